@@ -23,6 +23,7 @@ mod channel;
 mod checkpoint;
 pub mod client;
 pub mod clock;
+mod collections;
 mod error;
 mod extension;
 #[cfg(feature = "peer")]

@@ -1,10 +1,11 @@
 //! Raft as far as the rest can see it: votes rise, a majority commits, a new leader has all that was
 //! committed and perhaps some of what was not.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use standin::id::{NodeId, RaftId};
+use standin::protocol::VecMap;
 use standin::protocol::lease::{Flight, Granter, LeaseInput, MemberView};
 use standin::protocol::quorum_probe::is_quorum;
 use standin::protocol::state::State;
@@ -158,7 +159,7 @@ impl Cluster {
     }
 }
 
-fn members_of(state: &State) -> BTreeMap<NodeId, MemberView> {
+fn members_of(state: &State) -> VecMap<NodeId, MemberView> {
     let view =
         |m: &standin::protocol::state::Member| MemberView { incarnation: m.incarnation, status: m.standing };
     state.members.iter().map(|(node, m)| (node.clone(), view(m))).collect()

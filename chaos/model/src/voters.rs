@@ -1,8 +1,9 @@
 //! Who votes: as the leader drives it, one entry after another.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use standin::id::RaftId;
+use standin::protocol::VecMap;
 use standin::protocol::state::{Standing, State};
 use standin::protocol::voters::{self, Situation, VoterHealth, VoterStep, VotingMember};
 
@@ -26,7 +27,7 @@ impl Cluster {
     }
 
     fn change(&self, world: &World, process: &Process, leading: &Leading, state: &State) -> Option<Config> {
-        let mut members = BTreeMap::new();
+        let mut members = VecMap::new();
         for (node, m) in &state.members {
             let health = match m.standing {
                 Standing::Left => continue,

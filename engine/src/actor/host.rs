@@ -32,6 +32,7 @@ use crate::actor::supervise::{ActivationStart, Inherited, Launched, LoopEnded};
 use crate::actor::timers::Timers;
 use crate::actor::watches::WatchList;
 use crate::clock::millis;
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{ActorId, ActorName, Epoch};
 use crate::limits::{CONDITION_POLL, HOST_SHARDS, NEWCOMERS_POLL};
 use crate::protocol::reliable::MessageSource;
@@ -316,7 +317,7 @@ impl Host {
     /// What each kind has done here, and has to do. Takes a look at each actor, a part of them at a time.
     pub(crate) fn counts(&self) -> BTreeMap<String, KindCounts> {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let mut all: BTreeMap<&'static str, KindCounts> = BTreeMap::new();
+        let mut all: VecMap<&'static str, KindCounts> = VecMap::new();
         for kind in self.world.kinds.iter() {
             let ended = kind.counters();
             let counts = all.entry(kind.name()).or_default();
@@ -340,7 +341,7 @@ impl Host {
                 counts.mailbox_room = load.room;
             }
         }
-        all.into_iter().map(|(kind, counts)| (kind.to_owned(), counts)).collect()
+        all.into_iter().map(|(kind, counts)| (kind.to_owned(), counts)).collect_map()
     }
 
     /// How much has come for an actor that runs here, and waits.

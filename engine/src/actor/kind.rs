@@ -1,7 +1,6 @@
 //! What a peer can host: kinds of actors, and the messages that each handles.
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
@@ -13,6 +12,7 @@ use crate::actor::handler_table::HandlerTable;
 use crate::actor::policy::Policy;
 use crate::actor::resources::ResourceType;
 use crate::actor::supervise::{Newborn, Revived};
+use crate::collections::VecMap;
 use crate::limits::{MAX_KIND_BYTES, MAX_KINDS, MAX_MESSAGE_NAME_BYTES, MAX_MESSAGES_PER_KIND};
 
 /// A kind that cannot be registered.
@@ -261,7 +261,7 @@ impl<A: Actor> StateReader for TypedReader<A> {
 /// Every kind that a peer can host.
 #[derive(Clone, Default)]
 pub struct Kinds {
-    by_name: BTreeMap<&'static str, Kind>,
+    by_name: VecMap<&'static str, Kind>,
 }
 
 impl Kinds {

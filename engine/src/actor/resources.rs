@@ -1,8 +1,9 @@
 //! What a program hands to its actors, found by type: a database's pool, a device, settings.
 
 use std::any::{Any, TypeId, type_name};
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use crate::collections::VecMap;
 
 /// A handler asked for something that its peer's program did not hand out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -11,7 +12,7 @@ pub struct MissingResource(&'static str);
 
 /// One value of each type.
 #[derive(Clone, Default)]
-pub(crate) struct Resources(BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>);
+pub(crate) struct Resources(VecMap<TypeId, Arc<dyn Any + Send + Sync>>);
 
 impl Resources {
     pub(crate) fn insert<T: Any + Send + Sync>(&mut self, resource: T) {

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::clock::Mono;
+use crate::collections::VecMap;
 use crate::extension::extension;
 use crate::limits::{AGED_TIMERS, MAX_TIMER_BYTES, MAX_TIMERS, SHORTEST_PERIOD};
 
@@ -74,7 +74,7 @@ pub(super) struct SavedTimers {
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     newest: u64,
-    timers: BTreeMap<u64, ActorTimer>,
+    timers: VecMap<u64, ActorTimer>,
     /// The first that fires.
     next: Option<(Mono, u64)>,
     bytes: usize,

@@ -1,7 +1,7 @@
 //! The chunks on this disk, and who is at them.
 
 use bytes::Bytes;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
@@ -16,7 +16,7 @@ use crate::task::{apart, spawn};
 /// The actors of which this disk may hold chunks. Whoever relies on some of them to be there, or adds some that no
 /// copy names yet, holds the actor's lock for as long; who removes those that no copy names holds it alone.
 #[derive(Default)]
-pub(crate) struct ChunkPins(Mutex<BTreeMap<ActorId, Arc<RwLock<()>>>>);
+pub(crate) struct ChunkPins(Mutex<HashMap<ActorId, Arc<RwLock<()>>>>);
 
 /// Nothing of an actor's chunks is removed while this is held.
 pub(super) type InUse = Arc<OwnedRwLockReadGuard<()>>;

@@ -1,6 +1,7 @@
 //! Where the chunks of a copy go as they come: together again in memory, or onto this disk.
 
 use bytes::Bytes;
+use std::collections::HashMap;
 use std::future::Future;
 use std::io;
 
@@ -40,8 +41,7 @@ pub(super) struct Assembly {
 
 impl Sink for Assembly {
     async fn begin(&mut self, manifest: &Manifest, chunks: &[Chunk]) -> io::Result<ChunkIndexes> {
-        let places: std::collections::BTreeMap<_, _> =
-            chunks.iter().enumerate().map(|(at, chunk)| (chunk.digest, at)).collect();
+        let places: HashMap<_, _> = chunks.iter().enumerate().map(|(at, chunk)| (chunk.digest, at)).collect();
         self.offsets = vec![vec![]; chunks.len()];
         let mut end = 0;
         for chunk in manifest.chunks() {

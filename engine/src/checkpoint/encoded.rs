@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use fastcdc::v2020::FastCDC;
 use futures_util::{StreamExt, stream};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -141,7 +141,7 @@ fn parts(segment: &Segment, length: usize) -> Vec<Segment> {
 
 /// All chunks of a part, in their order. What occurs twice is packed once.
 fn cut_part(part: &Segment, cutting: Cutting, here: &BTreeSet<ChunkDigest>) -> Vec<EncodedChunk> {
-    let mut packed = BTreeMap::<ChunkDigest, Bytes>::new();
+    let mut packed = HashMap::<ChunkDigest, Bytes>::new();
     let mut encode = |(chunk, bytes): (Chunk, Bytes)| {
         let is_here = here.contains(&chunk.digest);
         let stored = packed.entry(chunk.digest).or_insert_with(|| if is_here { bytes } else { pack(bytes) });

@@ -2,12 +2,12 @@
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::checkpoint::garbage_collection::newest;
 use crate::checkpoint::replicate::candidate;
 use crate::checkpoint::{Checkpoints, transfer};
+use crate::collections::VecMap;
 use crate::id::{ActorId, RaftId};
 use crate::limits::{
     MAX_LINES_PER_LOOK, MAX_REPAIRS_PER_ORDER, REPAIR_DEADLINE, REPAIR_ROUNDS, SAVE_BATCH_BYTES,
@@ -19,7 +19,7 @@ use crate::protocol::placement::{self, Candidate};
 use crate::protocol::state::{ActorRecord, State};
 use crate::raft::Applied;
 use crate::store::CopyKey;
-use crate::task::apart;
+use crate::task::{apart, join_all};
 use crate::wire::{Answer, RepairOrder, Request};
 
 /// What a leader's walk through the directory has come to.
@@ -36,7 +36,7 @@ pub(crate) enum Walk {
 /// Which disk should fetch which copies, of some actors.
 #[derive(Debug, Default)]
 struct Shortages {
-    orders: BTreeMap<RaftId, Vec<RepairOrder>>,
+    orders: VecMap<RaftId, Vec<RepairOrder>>,
     /// How long the states are that are to be fetched.
     bytes: u64,
     /// The last of these actors; none if there are no others behind it.
@@ -135,7 +135,7 @@ impl Checkpoints {
     }
 
     /// How many copies were made again.
-    async fn order_repairs(self: &Arc<Self>, orders: BTreeMap<RaftId, Vec<RepairOrder>>) -> usize {
+    async fn order_repairs(self: &Arc<Self>, orders: VecMap<RaftId, Vec<RepairOrder>>) -> usize {
         let asked = orders.into_iter().map(|(disk, items)| async move {
             let held = if Some(disk) == self.cluster.admission().map(|a| a.raft_id) {
                 self.on_repair(items).await
@@ -155,7 +155,7 @@ impl Checkpoints {
             }
             made
         });
-        futures_util::future::join_all(asked).await.into_iter().sum()
+        join_all(asked).await.into_iter().sum()
     }
 
     /// Fetches copies onto this disk: those that are durable here now. An actor that is on its way back here comes
@@ -249,6 +249,7 @@ mod tests {
     use crate::id::{Epoch, Incarnation, NodeId};
     use crate::protocol::command::Checkpoint;
     use crate::protocol::state::{Member, Standing};
+    use std::collections::BTreeMap;
     use std::collections::BTreeSet;
 
     fn state(actors: usize, short: &[usize]) -> State {

@@ -1,13 +1,13 @@
 //! Copies of checkpoints on other disks: which are chosen, and how copies get there.
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 
 use crate::checkpoint::encoded::EncodedCheckpoint;
 use crate::checkpoint::save::SaveOrder;
 use crate::checkpoint::{Checkpoints, chunk_negotiation, other, save_deadline};
+use crate::collections::VecMap;
 use crate::id::{NodeId, RaftId};
 use crate::limits::{MAX_REPAIRS_PER_ORDER, SAVE_BATCH_BYTES, WRITE_COALESCE_BYTES};
 use crate::protocol::command::HeldCopy;
@@ -15,11 +15,12 @@ use crate::protocol::disk_set::Disks;
 use crate::protocol::placement::{self, Candidate};
 use crate::protocol::state::Member;
 use crate::store::CopyKey;
+use crate::task::join_all;
 use crate::transport::{FramedRecv, FramedSend};
 use crate::wire::{Answer, CopiesStored, RepairOrder, Request, StreamHeader, decode, encode_around};
 
 /// Which checkpoints of a batch, by their places in it, go to which disk.
-type Targets = BTreeMap<RaftId, Vec<usize>>;
+type Targets = VecMap<RaftId, Vec<usize>>;
 
 /// What the name of a copy takes in a frame, about.
 const NAME_BYTES: usize = 100;
@@ -140,7 +141,7 @@ impl Checkpoints {
         targets: &'t Targets,
     ) -> Vec<(RaftId, &'t [usize], io::Result<()>)> {
         // What goes to several disks is put into frames once.
-        let mut batches: BTreeMap<&[usize], CopyBatch<'_>> = BTreeMap::new();
+        let mut batches: VecMap<&[usize], CopyBatch<'_>> = VecMap::new();
         for items in targets.values() {
             let copies = || items.iter().map(|at| (&batch[*at].key, &batch[*at].encoded)).collect();
             batches.entry(items).or_insert_with(|| CopyBatch::new(copies()));
@@ -169,7 +170,7 @@ impl Checkpoints {
             let Ok(Answer::Repaired(some)) = answer else { break };
             held.extend(some);
         }
-        let held: BTreeSet<_> =
+        let held: HashSet<_> =
             held.iter().map(|HeldCopy { actor, epoch, seq, .. }| (actor, *epoch, *seq)).collect();
         for (order, has) in batch.iter().zip(holders) {
             if held.contains(&(&order.key.actor, order.key.epoch, order.key.seq)) {

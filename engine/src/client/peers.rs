@@ -5,7 +5,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hashbrown::HashMap;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::client::protocol::{ClientAnswer, PeerPort, Question, decode, question};
+use crate::collections::VecMap;
 use crate::id::{ActorId, Incarnation};
 use crate::limits::{
     CLIENT_ANSWER_DEADLINE, CLIENT_CONNECTIONS, CLIENT_FEW_PORTS_KEPT, CLIENT_HOSTS_KNOWN, CLIENT_IDLE_LOOK,
@@ -72,7 +72,7 @@ struct KnownPorts {
     /// The newest of those that others had named before, and the last one did not. It may only have lost touch.
     doubted: Vec<SocketAddr>,
     /// Those that run actors which were called.
-    hosts: BTreeMap<SocketAddr, Arc<PortConnection>>,
+    hosts: VecMap<SocketAddr, Arc<PortConnection>>,
     /// Who runs which actor. It may have moved: then its last host knows where it is.
     places: HashMap<ActorId, Arc<PortConnection>>,
 }

@@ -20,6 +20,7 @@ use std::time::Duration;
 use crate::actor::{FailoverPolicy, Mode};
 use crate::blob::Blob;
 use crate::call_head::{CallHead, HEAD_BYTES};
+use crate::collections::CollectMap;
 use crate::error::{CallError, Malformed, Outcome, Reason};
 use crate::id::{ActorId, ActorName, Incarnation, NodeId};
 use crate::protocol::actor_watch::ObservedActor;
@@ -352,7 +353,7 @@ impl Delivered {
             Ok(payload) => ClientReply::Payload(payload),
             Err(why) => ClientReply::Failure(why.into()),
         };
-        let replies = replies.into_iter().map(|(number, reply)| (number, told(reply))).collect();
+        let replies = replies.into_iter().map(|(number, reply)| (number, told(reply))).collect_map();
         Delivered::Durable { up_to, replies }
     }
 
@@ -367,7 +368,7 @@ impl Delivered {
             ClientReply::Payload(payload) => Ok(payload),
             ClientReply::Failure(why) => Err(why.into()),
         };
-        let replies = replies.into_iter().map(|(number, reply)| (number, heard(reply))).collect();
+        let replies = replies.into_iter().map(|(number, reply)| (number, heard(reply))).collect_map();
         if up_to >= last { Receipt::Durable(replies) } else { Receipt::Partly { up_to, replies } }
     }
 }

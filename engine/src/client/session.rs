@@ -18,6 +18,7 @@ use crate::client::Client;
 use crate::client::call::{ClientCore, random};
 use crate::client::protocol::{Delivered, Question};
 use crate::clock::moment;
+use crate::collections::CollectMap;
 use crate::error::{CallError, Reason};
 use crate::id::ActorId;
 use crate::limits::{CLIENT_RETRY, DEFAULT_CALL_DEADLINE, DELIVERY_DEADLINE, SESSION_KEPT};
@@ -286,7 +287,9 @@ impl Post for ClientDelivery {
                 Ok(delivered) => delivered.heard(last),
                 Err(why) if is_final(&why) => {
                     let refused: Replied = Err(why);
-                    Receipt::Durable(numbers.into_iter().map(|number| (number, refused.clone())).collect())
+                    Receipt::Durable(
+                        numbers.into_iter().map(|number| (number, refused.clone())).collect_map(),
+                    )
                 }
                 Err(CallError { reason, .. }) => {
                     if matches!(reason, Reason::SessionTaken | Reason::NoSuchSession) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use rcgen::SigningKey;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
+use crate::collections::CollectMap;
 use crate::identity::{CertificateName, IdentityError, Validity};
 use crate::limits::MAX_PEM_BYTES;
 
@@ -61,8 +62,8 @@ impl List {
             "none of the authorities in ca.pem has signed it as it is: copy it again from that authority's directory, \
              or remove it if that authority is gone",
         )?;
-        let all: Option<_> = lines.iter().map(|line| entry(line)).collect();
-        Ok(Self { by: by.clone(), all: all.ok_or("a later release wrote it")? })
+        let all: Option<Vec<_>> = lines.iter().map(|line| entry(line)).collect();
+        Ok(Self { by: by.clone(), all: all.ok_or("a later release wrote it")?.collect_map() })
     }
 
     fn refuses(&self, holder: &str, certificate: &CertificateDer<'_>) -> bool {
@@ -140,7 +141,7 @@ impl Revocations {
         by: &CertificateDer<'static>,
         key: &impl SigningKey,
     ) -> Result<Self, IdentityError> {
-        let mut all: BTreeMap<_, _> = self.lists.iter().flat_map(|list| list.all.clone()).collect();
+        let mut all: BTreeMap<_, _> = self.lists.iter().flat_map(|list| list.all.clone()).collect_map();
         all.insert(
             holder.to_string(),
             RevocationEntry { before, kept: keep.iter().filter_map(serial).collect() },

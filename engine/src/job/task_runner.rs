@@ -4,12 +4,13 @@
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::Placement;
+use crate::collections::VecMap;
 use crate::job::ending::{is_missing, is_passing};
 use crate::job::map::MapPlan;
 use crate::job::page::{Give, Return, Take, TakenTasks, TaskOutcome};
@@ -19,7 +20,7 @@ use crate::lock::lock;
 
 /// What this process has taken and not brought back, by page.
 #[derive(Default)]
-pub(super) struct Claims(Mutex<BTreeMap<usize, BTreeSet<u32>>>);
+pub(super) struct Claims(Mutex<VecMap<usize, BTreeSet<u32>>>);
 
 impl Claims {
     fn add(&self, page: usize, tasks: &[u32]) {
@@ -87,7 +88,7 @@ struct TaskRunner {
     /// How many pages in a row had nothing, and how long to rest when all had.
     fruitless: usize,
     rest: Duration,
-    outcomes: BTreeMap<usize, Vec<(u32, TaskOutcome)>>,
+    outcomes: VecMap<usize, Vec<(u32, TaskOutcome)>>,
     giving: BTreeSet<usize>,
     /// How many tasks run one after the other before the next ones are looked for.
     turn: usize,
@@ -115,7 +116,7 @@ pub(super) async fn work(job: Job, plan: Arc<MapPlan>, claims: Arc<Claims>) -> R
         is_asking: false,
         fruitless: 0,
         rest: JOB_POLL.0,
-        outcomes: BTreeMap::new(),
+        outcomes: VecMap::new(),
         giving: BTreeSet::new(),
         turn: 1,
         waits: FuturesUnordered::new(),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::collections::CollectMap;
 use crate::id::{ActorId, Incarnation, NodeId};
 use crate::limits::LINES_PER_TURN;
 use crate::peer::shared::Shared;
@@ -101,7 +102,8 @@ impl Shared {
             let (up, away): (Vec<_>, Vec<_>) =
                 s.members.iter().partition(|(_, member)| member.standing == Standing::Up);
             let up: BTreeSet<Incarnation> = up.into_iter().map(|(_, member)| member.incarnation).collect();
-            let away = away.into_iter().map(|(node, member)| (node.clone(), member.incarnation)).collect();
+            let away =
+                away.into_iter().map(|(node, member)| (node.clone(), member.incarnation)).collect_map();
             (up, away, s.gone_with_sessions())
         };
         let Some((up, away, others)) = self.own.state(look) else { return };

@@ -1,10 +1,10 @@
 //! Says so when too few voters are left to decide anything. Without that all merely takes long, everywhere.
 
-use futures_util::future::join_all;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
+use crate::collections::{CollectMap, VecMap};
 use crate::error::{CallError, Reason};
 use crate::id::{NodeId, RaftId};
 use crate::limits::{JOIN_DEADLINE, LOG_EVERY, MAX_OBSTACLE_BYTES};
@@ -12,12 +12,13 @@ use crate::lock::lock;
 use crate::peer::shared::Shared;
 use crate::peer::status::Status;
 use crate::raft::Consensus;
+use crate::task::join_all;
 use crate::transport::Lane;
 use crate::wire::{Answer, Request};
 
 /// What each peer of this process lacks, only for the words of errors that hold nothing but its [`Status`], to which no
 /// release may add a field.
-static OBSTACLES: Mutex<BTreeMap<(NodeId, Option<SocketAddr>), String>> = Mutex::new(BTreeMap::new());
+static OBSTACLES: Mutex<VecMap<(NodeId, Option<SocketAddr>), String>> = Mutex::new(VecMap::new());
 
 /// What the peer lacks that has, or had, this status.
 pub(super) fn obstacle_of(status: &Status) -> Option<String> {
@@ -25,7 +26,7 @@ pub(super) fn obstacle_of(status: &Status) -> Option<String> {
 }
 
 /// What is missing for a majority; nothing if there is one.
-fn missing(voters: &BTreeMap<RaftId, String>, silent: &BTreeSet<RaftId>) -> Option<String> {
+fn missing(voters: &VecMap<RaftId, String>, silent: &BTreeSet<RaftId>) -> Option<String> {
     let (all, answer) = (voters.len(), voters.len().saturating_sub(silent.len()));
     let needed = (all / 2 + 1).saturating_sub(answer);
     if needed == 0 {
@@ -99,7 +100,7 @@ impl Shared {
             let asked = others.map(|id| async move { (*id, self.runs(*id).await) });
             let silent =
                 join_all(asked).await.into_iter().filter(|(_, runs)| !runs).map(|(id, _)| id).collect();
-            let names = voters.iter().map(|id| (*id, name(id))).collect();
+            let names = voters.iter().map(|id| (*id, name(id))).collect_map();
             let why = missing(&names, &silent);
             if why.is_some() {
                 return why;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::clock::moment;
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{ActorId, Epoch, Incarnation, NodeId, RaftId};
 use crate::limits::{CONDITION_POLL, CONDITION_REST};
 use crate::peer::Peer;
@@ -280,12 +281,12 @@ fn note_members(status: &mut Status, state: &State, view: &crate::raft::View) {
             };
             (node.clone(), member)
         })
-        .collect();
+        .collect_map();
 }
 
 fn count_actors(status: &mut Status, actors: &ActorTable) {
     let living = status.members.values().filter(|m| m.standing == Standing::Up);
-    let hosts: BTreeMap<Incarnation, RaftId> = living.map(|m| (m.incarnation, m.raft_id)).collect();
+    let hosts: VecMap<Incarnation, RaftId> = living.map(|m| (m.incarnation, m.raft_id)).collect_map();
     let disks: std::collections::BTreeSet<RaftId> = hosts.values().copied().collect();
     status.actors = actors.len();
     for actor in actors.iter() {

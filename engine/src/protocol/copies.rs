@@ -1,7 +1,8 @@
 //! Whether the copies of a checkpoint are as many as they should be.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{Incarnation, RaftId};
 use crate::protocol::packed_entry::PackedEntry;
 use crate::protocol::state::State;
@@ -9,7 +10,7 @@ use crate::protocol::state::State;
 /// The disks that copies can be on.
 pub struct Living {
     disks: BTreeSet<RaftId>,
-    by_process: BTreeMap<Incarnation, RaftId>,
+    by_process: VecMap<Incarnation, RaftId>,
 }
 
 impl Living {
@@ -17,7 +18,7 @@ impl Living {
     pub fn of(state: &State) -> Self {
         Self {
             disks: state.living().map(|(_, m)| m.raft_id).collect(),
-            by_process: state.living().map(|(_, m)| (m.incarnation, m.raft_id)).collect(),
+            by_process: state.living().map(|(_, m)| (m.incarnation, m.raft_id)).collect_map(),
         }
     }
 

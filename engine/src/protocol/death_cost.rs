@@ -3,9 +3,10 @@
 //! One walk through the directory tells it for each member alone, another one for any set of them at once. Each takes a
 //! part at a time: others wait for the state meanwhile, and it may be long.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::canary::{Mistake, made};
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{ActorId, Incarnation, NodeId, RaftId};
 use crate::protocol::copies::Living;
 use crate::protocol::packed_entry::PackedEntry;
@@ -78,10 +79,10 @@ struct CountedMachine<'a> {
 struct Machines<'a> {
     state: &'a State,
     all: Vec<CountedMachine<'a>>,
-    by_process: BTreeMap<Incarnation, usize>,
-    by_disk: BTreeMap<RaftId, usize>,
+    by_process: VecMap<Incarnation, usize>,
+    by_disk: VecMap<RaftId, usize>,
     /// Who may be given actors of a kind.
-    able: BTreeMap<&'a str, Vec<usize>>,
+    able: VecMap<&'a str, Vec<usize>>,
 }
 
 impl<'a> Machines<'a> {
@@ -93,9 +94,9 @@ impl<'a> Machines<'a> {
             is_up: m.standing == Standing::Up,
         };
         let all: Vec<CountedMachine<'a>> = state.members.iter().map(machine).collect();
-        let by_process = all.iter().enumerate().map(|(at, m)| (m.incarnation, at)).collect();
-        let by_disk = all.iter().enumerate().map(|(at, m)| (m.disk, at)).collect();
-        Self { state, all, by_process, by_disk, able: BTreeMap::new() }
+        let by_process = all.iter().enumerate().map(|(at, m)| (m.incarnation, at)).collect_map();
+        let by_disk = all.iter().enumerate().map(|(at, m)| (m.disk, at)).collect_map();
+        Self { state, all, by_process, by_disk, able: VecMap::new() }
     }
 
     fn is_up(&self, at: usize) -> bool {
@@ -193,7 +194,7 @@ pub struct MemberShare {
 pub struct DirectorySurvey {
     /// The last actor that was looked at; none at the beginning.
     after: Option<ActorId>,
-    shares: BTreeMap<NodeId, MemberShare>,
+    shares: VecMap<NodeId, MemberShare>,
     actors: ActorCounts,
     /// On how many machines that are up the actor is that is on the fewest of them, but on one.
     fewest_copies: Option<usize>,

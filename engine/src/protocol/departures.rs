@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{ActorId, Epoch, Incarnation, NodeId, RaftId};
 use crate::protocol::apply::{At, Changes};
 use crate::protocol::command::{CommandRefused, Response};
@@ -92,7 +93,7 @@ impl State {
         if self.living().next().is_none() {
             return Err(CommandRefused::NoOtherHost);
         }
-        let mut gone = BTreeMap::new();
+        let mut gone = VecMap::new();
         for (node, incarnation) in nodes {
             match self.members.get(node).filter(|m| m.incarnation == *incarnation) {
                 Some(m) if m.standing != Standing::Up => drop(gone.insert(node.clone(), m.raft_id)),
@@ -123,8 +124,8 @@ impl State {
     }
 
     /// Those of some nodes on whose disks is all that is left of an actor.
-    fn with_only_copy(&self, nodes: &BTreeMap<NodeId, RaftId>) -> BTreeSet<NodeId> {
-        let names: BTreeMap<RaftId, &NodeId> = nodes.iter().map(|(node, disk)| (*disk, node)).collect();
+    fn with_only_copy(&self, nodes: &VecMap<NodeId, RaftId>) -> BTreeSet<NodeId> {
+        let names: VecMap<RaftId, &NodeId> = nodes.iter().map(|(node, disk)| (*disk, node)).collect_map();
         let mut found = BTreeSet::new();
         let disks = Holders::of(names.keys().copied());
         for line in self.actors.which(|summary| summary.may_be_on(disks)).filter(|line| !line.stopping()) {
@@ -137,7 +138,7 @@ impl State {
     }
 
     /// Those of some nodes that are an actor's home, or ran it last.
-    fn needed(&self, nodes: &BTreeMap<NodeId, RaftId>) -> BTreeSet<NodeId> {
+    fn needed(&self, nodes: &VecMap<NodeId, RaftId>) -> BTreeSet<NodeId> {
         let processes = self.processes_of(nodes);
         let homes: Vec<ShortNodeId> = nodes.keys().map(|node| ShortNodeId::of(node.as_str())).collect();
         let may_need = |summary: &Summary| {
@@ -153,15 +154,15 @@ impl State {
         needed
     }
 
-    fn processes_of<'a>(&self, nodes: &'a BTreeMap<NodeId, RaftId>) -> BTreeMap<Incarnation, &'a NodeId> {
+    fn processes_of<'a>(&self, nodes: &'a VecMap<NodeId, RaftId>) -> VecMap<Incarnation, &'a NodeId> {
         let process = |node: &'a NodeId| Some((self.members.get(node)?.incarnation, node));
-        nodes.keys().filter_map(process).collect()
+        nodes.keys().filter_map(process).collect_map()
     }
 
     /// Gives all actors of some nodes a home and a host elsewhere; none, if one of them would get none.
     fn give_away(
         &mut self,
-        nodes: &BTreeMap<NodeId, RaftId>,
+        nodes: &VecMap<NodeId, RaftId>,
         at: At,
         changes: &mut Changes,
     ) -> Result<(), CommandRefused> {

@@ -3,9 +3,10 @@
 //! Its home, whenever that is up: at once if nobody else runs it, and else when whoever does hands it over. While its
 //! home is away it waits, or others stand in: as many as there are, so that none has to run all.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::canary::{Mistake, made};
+use crate::collections::VecMap;
 use crate::id::{ActorId, Epoch, Incarnation, NodeId};
 use crate::protocol::apply::{At, Changes};
 use crate::protocol::command::{CommandRefused, HandOver, Response};
@@ -18,13 +19,13 @@ use crate::protocol::state::{Member, Standing, State};
 /// The living members that may stand in, with what each runs; better ones first.
 pub(super) struct FailoverTargets<'a> {
     members: Vec<(&'a NodeId, &'a Member, u64)>,
-    by_kind: BTreeMap<String, Vec<usize>>,
+    by_kind: VecMap<String, Vec<usize>>,
 }
 
 impl<'a> FailoverTargets<'a> {
     /// All but a node, if one is named.
     pub(super) fn of(state: &'a State, node: Option<&NodeId>) -> Self {
-        let mut runs: BTreeMap<Incarnation, u64> = BTreeMap::new();
+        let mut runs: VecMap<Incarnation, u64> = VecMap::new();
         for host in state.actors.hosts().flatten() {
             *runs.entry(host).or_default() += 1;
         }
@@ -35,7 +36,7 @@ impl<'a> FailoverTargets<'a> {
         let living = placement::stand_ins(node.map_or("", NodeId::as_str), others);
         let members = living.into_iter().filter_map(|n| Some((n, state.members.get(n)?)));
         let members = members.map(|(n, m)| (n, m, runs.get(&m.incarnation).copied().unwrap_or(0))).collect();
-        Self { members, by_kind: BTreeMap::new() }
+        Self { members, by_kind: VecMap::new() }
     }
 
     /// The one that runs the fewest actors of those that know the kind and did not decline this one.
@@ -189,7 +190,7 @@ impl State {
     ) -> Result<Response, CommandRefused> {
         let from = self.member_of(by).ok_or(CommandRefused::NewerIncarnation)?.0.clone();
         let mut answers = vec![];
-        let mut moved: BTreeMap<NodeId, u64> = BTreeMap::new();
+        let mut moved: VecMap<NodeId, u64> = VecMap::new();
         for HandOver { actor: id, epoch, to, by_hand } in items {
             let able = self.able_host(id, to);
             let Some(mut actor) = self.actors.get(id).filter(|a| !a.is_unborn()) else {

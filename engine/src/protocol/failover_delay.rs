@@ -1,7 +1,6 @@
 //! When others may run the actors of nodes that are away.
 
-use std::collections::BTreeMap;
-
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{ActorId, Incarnation, NodeId};
 use crate::protocol::packed_entry::PackedEntry;
 use crate::protocol::state::{Member, Standing, State};
@@ -12,21 +11,21 @@ use crate::protocol::state::{Member, Standing, State};
 pub struct Vacancies {
     /// The last actor that was looked at; none at the beginning.
     after: Option<ActorId>,
-    earliest: BTreeMap<NodeId, u32>,
+    earliest: VecMap<NodeId, u32>,
 }
 
 impl Vacancies {
     /// Looks at so many lines more. Whether there are others behind them.
     pub fn look(&mut self, state: &State, lines: usize) -> bool {
         let away = || state.members.iter().filter(|(_, m)| m.standing != Standing::Up);
-        let processes: BTreeMap<Incarnation, &NodeId> =
-            away().map(|(node, m)| (m.incarnation, node)).collect();
-        let names: BTreeMap<&str, &NodeId> = away().map(|(node, _)| (node.as_str(), node)).collect();
+        let processes: VecMap<Incarnation, &NodeId> =
+            away().map(|(node, m)| (m.incarnation, node)).collect_map();
+        let names: VecMap<&str, &NodeId> = away().map(|(node, _)| (node.as_str(), node)).collect_map();
         let left_by = |line: &PackedEntry<'_>| match line.host {
             Some(host) => processes.get(&host).copied(),
             None => names.get(line.home).copied(),
         };
-        let mut known: BTreeMap<&str, bool> = BTreeMap::new();
+        let mut known: VecMap<&str, bool> = VecMap::new();
         let (mut count, mut last) = (0, None);
         for line in state.actors.after(self.after.as_ref()).take(lines) {
             (count, last) = (count + 1, Some(line));
@@ -46,7 +45,7 @@ impl Vacancies {
 
     /// After how many milliseconds away, at the earliest, others may take over one of a node's actors that nobody has
     /// taken over yet; for each node that has any.
-    pub fn earliest(self) -> BTreeMap<NodeId, u32> {
+    pub fn earliest(self) -> VecMap<NodeId, u32> {
         self.earliest
     }
 }
@@ -60,7 +59,7 @@ mod tests {
     const CAST: Cast =
         Cast { nodes: &["a", "b", "c", "d"], zones: &[], kinds: &["k", "l"], entries_per_name: 10 };
 
-    fn earliest(state: &State, lines: usize) -> BTreeMap<NodeId, u32> {
+    fn earliest(state: &State, lines: usize) -> VecMap<NodeId, u32> {
         let mut vacancies = Vacancies::default();
         while vacancies.look(state, lines) {}
         vacancies.earliest()
@@ -70,7 +69,7 @@ mod tests {
     fn one_walk_in_parts_finds_what_a_look_for_each_node_does() {
         let mut found = 0;
         for seed in 0..100 {
-            let (mut state, mut before) = (State::default(), BTreeMap::new());
+            let (mut state, mut before) = (State::default(), VecMap::new());
             for (i, (at, command)) in log(seed, 250, CAST).iter().enumerate() {
                 let mut changes = Changes::default();
                 state.apply(*at, command, &mut changes);

@@ -5,16 +5,17 @@
 //! the smallest name founds. Who asks somebody that does not ask back leaves it to that one, which may never hear of
 //! the asker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::collections::VecMap;
 use crate::id::NodeId;
 
 /// Those that would found a cluster, each with whom it asks among them.
-pub type Founders = BTreeMap<NodeId, BTreeSet<NodeId>>;
+pub type Founders = VecMap<NodeId, BTreeSet<NodeId>>;
 
 /// Whether one of them is the one that does.
 pub fn is_founder(node: &NodeId, founders: &Founders) -> bool {
-    let mut asked_by: BTreeMap<&NodeId, Vec<&NodeId>> = BTreeMap::new();
+    let mut asked_by: VecMap<&NodeId, Vec<&NodeId>> = VecMap::new();
     for (asks, others) in founders {
         for other in others {
             asked_by.entry(other).or_default().push(asks);

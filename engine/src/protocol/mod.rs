@@ -33,6 +33,10 @@ pub mod restore_queue;
 pub mod state;
 pub mod voters;
 
+/// For the model, which feeds these rules.
+#[cfg(feature = "canary")]
+pub use crate::collections::VecMap;
+
 #[cfg(test)]
 mod apply_golden;
 #[cfg(test)]

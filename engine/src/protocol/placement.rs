@@ -6,8 +6,8 @@
 //! that it replaces.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{ActorId, NodeId, RaftId};
 use crate::protocol::constants::score;
 
@@ -39,7 +39,7 @@ pub fn holders<'a>(
 ) -> Vec<&'a Candidate> {
     let mut ranked: Vec<&Candidate> = candidates.iter().collect();
     ranked.sort_by_cached_key(|candidate| rank([host.as_str()], &candidate.node));
-    let mut copies_in: BTreeMap<&str, usize> = BTreeMap::from([(own_zone, 1)]);
+    let mut copies_in: VecMap<&str, usize> = [(own_zone, 1)].collect_map();
     let mut chosen = Vec::new();
     while chosen.len() < copies {
         let in_zone = |candidate: &Candidate| copies_in.get(candidate.zone.as_str()).copied().unwrap_or(0);
@@ -66,7 +66,7 @@ pub fn stand_ins<'a>(
 ) -> Vec<&'a NodeId> {
     let mut ranked: Vec<(&NodeId, &str)> = candidates.into_iter().collect();
     ranked.sort_by_cached_key(|(node, _)| rank([lost], node));
-    let mut seen_in: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut seen_in: VecMap<&str, usize> = VecMap::new();
     let mut in_turns: Vec<(usize, &NodeId)> = Vec::with_capacity(ranked.len());
     for (node, zone) in ranked {
         let seen = seen_in.entry(zone).or_default();
@@ -86,6 +86,7 @@ fn rank<const N: usize>(what: [&str; N], node: &NodeId) -> (Reverse<u64>, NodeId
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeMap;
     use std::collections::BTreeSet;
 
     fn actors(count: usize) -> Vec<ActorId> {

@@ -17,9 +17,10 @@
 //! 5. Every peer votes, up to `max_voters`. Past that learners stand by: one takes the place of a
 //!    voter that stays down. They are spread over zones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::canary::{Mistake, made};
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{NodeId, RaftId};
 use crate::protocol::quorum_probe::Voters;
 
@@ -55,7 +56,7 @@ pub struct Config {
     /// Who receives the log and does not vote.
     pub learners: BTreeSet<RaftId>,
     /// Whose disk each id is, retired ones included. One that is missing here belongs to nobody.
-    pub owners: BTreeMap<RaftId, NodeId>,
+    pub owners: VecMap<RaftId, NodeId>,
 }
 
 /// The next thing to do.
@@ -86,7 +87,7 @@ pub enum VoterStep {
 #[derive(Debug, Clone, Copy)]
 pub struct Situation<'a> {
     /// All members that have not left.
-    pub members: &'a BTreeMap<NodeId, VotingMember>,
+    pub members: &'a VecMap<NodeId, VotingMember>,
     /// The configuration in effect.
     pub config: &'a Config,
     /// Learners that have what the leader had a moment ago.
@@ -148,13 +149,13 @@ pub fn desired(situation: Situation<'_>) -> VoterStep {
 #[derive(Debug, Clone)]
 struct VoterPlan<'a> {
     situation: Situation<'a>,
-    disks: BTreeMap<RaftId, &'a VotingMember>,
+    disks: VecMap<RaftId, &'a VotingMember>,
     voters: BTreeSet<RaftId>,
 }
 
 impl<'a> VoterPlan<'a> {
     fn new(situation: Situation<'a>, voters: &BTreeSet<RaftId>) -> Self {
-        let disks = situation.members.values().map(|member| (member.raft_id, member)).collect();
+        let disks = situation.members.values().map(|member| (member.raft_id, member)).collect_map();
         Self { situation, disks, voters: voters.clone() }
     }
 
@@ -255,8 +256,8 @@ impl<'a> VoterPlan<'a> {
     }
 
     /// How many votes each zone has that has a member at all.
-    fn zones(&self) -> BTreeMap<&'a str, usize> {
-        let mut zones: BTreeMap<&'a str, usize> = BTreeMap::new();
+    fn zones(&self) -> VecMap<&'a str, usize> {
+        let mut zones: VecMap<&'a str, usize> = VecMap::new();
         for (id, member) in &self.disks {
             *zones.entry(member.zone.as_str()).or_default() += usize::from(self.voters.contains(id));
         }

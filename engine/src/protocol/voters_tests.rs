@@ -14,7 +14,7 @@ fn node(name: u64) -> NodeId {
 /// A cluster on paper. Node `n` begins with the disk `n`.
 #[derive(Clone, Debug)]
 struct World {
-    members: BTreeMap<NodeId, VotingMember>,
+    members: VecMap<NodeId, VotingMember>,
     config: Config,
     caught_up: BTreeSet<RaftId>,
     max_voters: usize,
@@ -24,7 +24,7 @@ struct World {
 impl World {
     fn voting(ids: &[u64]) -> Self {
         let mut world = Self {
-            members: BTreeMap::new(),
+            members: VecMap::new(),
             config: Config { voters: vec![set(ids)], ..Config::default() },
             caught_up: set(ids),
             max_voters: 15,

@@ -1,9 +1,9 @@
 //! Who was admitted on which disk, by the part of the log that is not applied yet.
 
 use openraft::EntryPayload;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use crate::collections::VecMap;
 use crate::id::{Incarnation, RaftId};
 use crate::lock::lock;
 use crate::protocol::command::Command;
@@ -14,10 +14,10 @@ use crate::raft::types::LogEntry;
 ///
 /// Who asks for votes must know them before they are applied: after a power cut nothing is, until somebody leads.
 #[derive(Clone, Default)]
-pub(super) struct Admissions(Arc<Mutex<BTreeMap<u64, (RaftId, u128)>>>);
+pub(super) struct Admissions(Arc<Mutex<VecMap<u64, (RaftId, u128)>>>);
 
 impl Admissions {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (RaftId, u128)>> {
+    fn lock(&self) -> MutexGuard<'_, VecMap<u64, (RaftId, u128)>> {
         lock(&self.0)
     }
 
@@ -33,19 +33,18 @@ impl Admissions {
 
     /// The log ends before this index now.
     pub(super) fn truncate(&self, from: u64) {
-        drop(self.lock().split_off(&from));
+        self.lock().retain(|index, _| *index < from);
     }
 
     /// The log begins after this index now.
     pub(super) fn purge(&self, to: u64) {
-        let mut all = self.lock();
-        *all = all.split_off(&to.saturating_add(1));
+        self.lock().retain(|index, _| *index > to);
     }
 
     /// The newest one on a disk, after what was applied: that one may have been refused.
     pub(super) fn newest_on(&self, disk: RaftId, applied: u64) -> Option<LastRun> {
         let all = self.lock();
-        let mut tail = all.range(applied.saturating_add(1)..).rev();
+        let mut tail = all.iter().rev().take_while(|(index, _)| **index > applied);
         let (index, (_, nonce)) = tail.find(|(_, (on, _))| *on == disk)?;
         Some(LastRun { incarnation: Incarnation(*index), nonce: *nonce })
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::millis;
+use crate::collections::CollectMap;
 use crate::id::RaftId;
 use crate::limits::{ENTRIES_PER_SNAPSHOT, LOG_KEPT_BEHIND_SNAPSHOT, MAX_PROPOSAL_BYTES};
 use crate::protocol::command::{Command, Response};
@@ -143,7 +144,7 @@ impl Consensus {
         if self.raft.is_initialized().await.map_err(|e| ConsensusError::Raft(e.to_string()))? {
             return Ok(());
         }
-        let me = BTreeMap::from([(*self.raft.node_id(), EmptyNode::new())]);
+        let me: BTreeMap<_, _> = [(*self.raft.node_id(), EmptyNode::new())].collect_map();
         quietly(self.raft.initialize(me)).await.map_err(|e| ConsensusError::Raft(e.to_string()))
     }
 

@@ -1,7 +1,8 @@
 //! What a peer knows of its Raft group at a moment.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::collections::{CollectMap, VecMap};
 use crate::id::RaftId;
 use crate::raft::types::{LogId, TypeConfig};
 
@@ -15,7 +16,7 @@ pub(crate) struct View {
     pub(crate) committed: Option<u64>,
     pub(crate) configuration: Configuration,
     /// On the leader: how far each other's log is known to match.
-    pub(crate) matched: BTreeMap<RaftId, u64>,
+    pub(crate) matched: VecMap<RaftId, u64>,
     /// Why consensus stopped for good, if it did: a failed disk, mostly.
     pub(crate) stopped: Option<String>,
 }
@@ -49,7 +50,7 @@ impl View {
                 .iter()
                 .flatten()
                 .filter_map(|(id, log)| Some((RaftId(*id), log.as_ref()?.index)))
-                .collect(),
+                .collect_map(),
             stopped: m.running_state.as_ref().err().map(ToString::to_string),
         }
     }

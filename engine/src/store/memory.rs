@@ -10,6 +10,7 @@ mod image;
 mod tests;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
@@ -150,7 +151,9 @@ impl MemoryStore {
 
     fn start_sync(&self) {
         match tokio::runtime::Handle::try_current() {
-            Ok(runtime) if !self.sync_delay.is_zero() => drop(runtime.spawn(self.clone().sync_later())),
+            Ok(runtime) if !self.sync_delay.is_zero() => {
+                drop(runtime.spawn(self.clone().sync_later().boxed()))
+            }
             _ => {
                 while self.sync_goes_on() {
                     self.sync_now();

@@ -8,11 +8,13 @@ mod process;
 
 #[cfg(test)]
 pub(crate) use counting_waker::Woken;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 pub(crate) use inline_task::{InlineTask, at_once};
 #[cfg(feature = "testing")]
 pub use process::Process;
+use std::any::Any;
 use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -102,7 +104,31 @@ pub(crate) async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
     if Process::current().is_some() {
         return Ok(work());
     }
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
+    // Boxed both ways, for the reason that `Spawner::spawn` gives.
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(move || Box::new(work()));
+    let done = tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?;
+    done.downcast().map(|done| *done).map_err(|_| io::ErrorKind::InvalidData.into())
+}
+
+/// Waits for all of some futures, which run at the same time. What they came to, in their order.
+///
+/// They are boxed, because the set that polls them is compiled for each type of future.
+pub(crate) fn join_all<'a, F>(futures: impl IntoIterator<Item = F>) -> BoxFuture<'a, Vec<F::Output>>
+where
+    F: Future<Output: Send> + Send + 'a,
+{
+    let futures: Vec<F> = futures.into_iter().collect();
+    Box::pin(async move {
+        let mut outputs: Vec<Option<F::Output>> = Vec::new();
+        outputs.resize_with(futures.len(), || None);
+        let mut running = FuturesUnordered::new();
+        for (future, output) in futures.into_iter().zip(&mut outputs) {
+            running.push(async move { *output = Some(future.await) }.boxed());
+        }
+        while running.next().await.is_some() {}
+        drop(running);
+        outputs.into_iter().flatten().collect()
+    })
 }
 
 /// A number of this thread's own, to choose among things that threads should not share.

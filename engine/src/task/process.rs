@@ -64,7 +64,7 @@ impl Process {
         runtime: &Handle,
         task: BoxFuture<'static, T>,
     ) -> JoinHandle<T> {
-        let task = runtime.spawn(ProcessTask { process: self.clone(), task });
+        let task = runtime.spawn(ProcessTask { process: self.clone(), task }.boxed());
         let mut inner = self.lock();
         if inner.killed {
             task.abort();

@@ -3,7 +3,7 @@
 //! What can be seen at one moment is looked at here; what must hold all the time is noted by the watch
 //! that every cluster has.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -199,7 +199,7 @@ impl Cluster {
 }
 
 /// The copies that a peer's own directory says are on its disk.
-fn held(peer: &Peer, disk: RaftId) -> BTreeSet<CopyKey> {
+fn held(peer: &Peer, disk: RaftId) -> HashSet<CopyKey> {
     let key = |line: PackedEntry<'_>| {
         let (epoch, c) = line.actor().checkpoint.filter(|(_, c)| c.holders.contains(disk))?;
         Some(CopyKey { actor: line.id(), epoch, seq: c.seq, digest: c.digest })

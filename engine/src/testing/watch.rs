@@ -1,10 +1,12 @@
 //! Looks on while a cluster runs, and notes what must never be seen.
 
-use std::collections::{BTreeMap, BTreeSet};
+use futures_util::FutureExt;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 
 use crate::actor::Observer;
+use crate::collections::VecMap;
 use crate::id::{ActorId, Epoch, Incarnation, NodeId, RaftId};
 use crate::limits::{CONDITION_POLL, ENTRIES_PER_SNAPSHOT, MAX_VIOLATIONS};
 use crate::lock::lock;
@@ -30,7 +32,7 @@ struct WatchedPeer {
     /// What was last looked at of its directory.
     seen: SeenDirectory,
     /// Retired processes that it listens to, and how often it had applied more since that was seen first.
-    old_visitors: BTreeMap<(NodeId, Incarnation), (u32, u64)>,
+    old_visitors: VecMap<(NodeId, Incarnation), (u32, u64)>,
 }
 
 /// A directory as it was looked at: up to which entry, by whom, with which processes and lines.
@@ -51,14 +53,14 @@ struct WatchRecord {
     violations: Vec<Violation>,
     /// Clocks may drift by more than leases allow for.
     wild_clocks: bool,
-    leaders: BTreeMap<u64, RaftId>,
+    leaders: VecMap<u64, RaftId>,
     /// What every peer, in every one of its lives, applied at an index: of the newest ones, as whoever starts again
     /// begins with a snapshot.
     entries: BTreeMap<u64, [u8; 32]>,
-    disks: BTreeMap<RaftId, PathBuf>,
+    disks: VecMap<RaftId, PathBuf>,
     /// The newest entry by which a process that was down may have leases again.
-    up_since: BTreeMap<Incarnation, u64>,
-    turns: BTreeMap<ActorId, Turns>,
+    up_since: VecMap<Incarnation, u64>,
+    turns: HashMap<ActorId, Turns>,
     /// Nodes that have spoken another version of the protocol. Those know each other.
     odd: BTreeSet<NodeId>,
     /// What the process knew of the Raft group that knew the newest configuration of those that have ended.
@@ -69,7 +71,7 @@ struct WatchRecord {
 #[derive(Default)]
 struct Turns {
     newest: Option<Epoch>,
-    running: BTreeSet<Epoch>,
+    running: HashSet<Epoch>,
 }
 
 impl Watch {
@@ -77,13 +79,13 @@ impl Watch {
     pub(super) fn start() -> Arc<Self> {
         let watch = Arc::new(Self::default());
         let weak = Arc::downgrade(&watch);
-        tokio::spawn(async move {
+        tokio::spawn(FutureExt::boxed(async move {
             while let Some(watch) = weak.upgrade() {
                 watch.look_at_all();
                 drop(watch);
                 tokio::time::sleep(CONDITION_POLL).await;
             }
-        });
+        }));
         watch
     }
 
@@ -95,7 +97,7 @@ impl Watch {
         let peer = Arc::downgrade(&peer.shared);
         let mut peers = lock(&self.peers);
         peers.retain(|watched| watched.peer.strong_count() > 0);
-        let (dir, old_visitors) = (dir.to_owned(), BTreeMap::new());
+        let (dir, old_visitors) = (dir.to_owned(), VecMap::new());
         peers.push(WatchedPeer { peer, dir, is_odd, seen: SeenDirectory::default(), old_visitors });
     }
 
@@ -133,7 +135,7 @@ impl Watch {
 
     pub(super) fn look_at_all(&self) {
         let mut peers = lock(&self.peers);
-        let mut open: BTreeMap<NodeId, Vec<Arc<Shared>>> = BTreeMap::new();
+        let mut open: VecMap<NodeId, Vec<Arc<Shared>>> = VecMap::new();
         for watched in peers.iter_mut() {
             let Some(peer) = watched.peer.upgrade() else { continue };
             watched.look(&peer, &mut lock(&self.record));
@@ -203,9 +205,9 @@ impl WatchedPeer {
             };
             // One that is retired itself, and hears itself, is on its way out.
             if peer.own.incarnation().is_some_and(|mine| is_old(&peer.own.node, mine)) {
-                return (BTreeSet::new(), index);
+                return (vec![], index);
             }
-            (transport.visitors_that(is_old).into_iter().collect::<BTreeSet<_>>(), index)
+            (transport.visitors_that(is_old), index)
         });
         self.old_visitors.retain(|who, _| old.contains(who));
         for who in old {

@@ -1,6 +1,5 @@
 //! What a simulated cluster stands on: a network, disks and clocks, all made from one seed.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -8,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::clock::{Clock, Mono};
+use crate::collections::VecMap;
 use crate::lock::lock;
 use crate::prng::Prng;
 use crate::store::MemoryStore;
@@ -23,7 +23,7 @@ const SYNC: Duration = Duration::from_micros(1500);
 #[derive(Clone)]
 pub struct World {
     network: SimNetwork,
-    disks: Arc<Mutex<BTreeMap<PathBuf, MemoryStore>>>,
+    disks: Arc<Mutex<VecMap<PathBuf, MemoryStore>>>,
     random: Arc<Mutex<Prng>>,
     sync: Duration,
 }

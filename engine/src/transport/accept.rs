@@ -1,17 +1,17 @@
 //! Who may come in: the acceptor's half of a connection, up to the accepted hello.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use futures_util::future::join_all;
 use quinn::{Connection, ConnectionError, Incoming, SendStream, WriteError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use crate::collections::VecMap;
 use crate::id::NodeId;
 use crate::identity::{CertificateName, Role};
 use crate::limits::{HANDSHAKE_DEADLINE, MAX_HELLO_BYTES};
 use crate::lock::lock;
+use crate::task::join_all;
 use crate::transport::accepted_connection::{self, Lanes};
 use crate::transport::counters::bump;
 use crate::transport::endpoint::EndpointState;
@@ -23,7 +23,7 @@ use crate::transport::wire::{CLOSE_DONE, Hello, Refusal, TAG_HELLO};
 
 /// The connections that were accepted and still stand.
 #[derive(Default)]
-pub(super) struct Accepted(Mutex<BTreeMap<u64, AcceptedConnection>>);
+pub(super) struct Accepted(Mutex<VecMap<u64, AcceptedConnection>>);
 
 struct AcceptedConnection {
     connection: Connection,
@@ -42,7 +42,7 @@ impl Accepted {
 
     fn insert(&self, connection: &Connection, remote: &Arc<Remote>, lanes: &Arc<Lanes>) -> u64 {
         let mut all = lock(&self.0);
-        let id = all.last_key_value().map_or(0, |(last, _)| last + 1);
+        let id = all.last().map_or(0, |(last, _)| last + 1);
         let (connection, remote, lanes) = (connection.clone(), remote.clone(), lanes.clone());
         all.insert(id, AcceptedConnection { connection, remote, lanes });
         id

@@ -1,11 +1,11 @@
 //! What a transport proves itself with, and by which it judges others. It may be changed while connections stand.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
+use crate::collections::VecMap;
 use crate::id::NodeId;
 use crate::identity::{Identity, Validity};
 use crate::limits::MAX_MEMBERS;
@@ -23,7 +23,7 @@ pub(super) struct Credentials {
     quic: [Arc<quinn::TransportConfig>; 2],
     current: Mutex<Current>,
     /// When the certificates of others end, in seconds since 1970, as they showed them last.
-    ends: Mutex<BTreeMap<NodeId, u64>>,
+    ends: Mutex<VecMap<NodeId, u64>>,
 }
 
 struct Current {

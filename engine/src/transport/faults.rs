@@ -1,7 +1,7 @@
 //! Links that tests cut. Packets are lost, as on a real cut: nobody is told.
 
 use crate::lock::lock;
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 /// Which directed links are cut, shared by the transports of one test process. Knows addresses only.
 #[derive(Debug, Clone, Default)]
 pub struct LinkTable {
-    cut: Arc<Mutex<BTreeSet<(SocketAddr, SocketAddr)>>>,
+    cut: Arc<Mutex<HashSet<(SocketAddr, SocketAddr)>>>,
 }
 
 impl LinkTable {

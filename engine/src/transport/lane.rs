@@ -1,6 +1,6 @@
 //! The dialer's end of one lane: requests out, answers in, matched by number.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -137,10 +137,11 @@ impl InFlight {
 
     pub(super) fn fail_all(&self, why: &str) {
         let over = PendingCalls { is_over: true, ..PendingCalls::default() };
-        let pending = std::mem::replace(&mut *lock(&self.pending), over).callers;
+        let mut pending = std::mem::replace(&mut *lock(&self.pending), over).callers;
         self.slots.add_permits(pending.len());
         // In their order, so that a simulation goes the same way every time.
-        for (_, caller) in pending.into_iter().collect::<BTreeMap<_, _>>() {
+        let numbers: BTreeSet<u64> = pending.keys().copied().collect();
+        for caller in numbers.iter().filter_map(|number| pending.remove(number)) {
             let _ = caller.send(Err(RequestError::Unknown(why.into())));
         }
     }

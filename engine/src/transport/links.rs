@@ -1,10 +1,10 @@
 //! All ways to other peers, bounded, and what this peer knows of who is too old to talk to.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use crate::canary::{Mistake, made};
+use crate::collections::VecMap;
 use crate::id::{Incarnation, NodeId};
 use crate::limits::{MAX_LINKS, MAX_MEMBERS};
 use crate::lock::lock;
@@ -13,7 +13,7 @@ use crate::transport::request::Dest;
 
 /// Ordered, so that a simulation visits links in the same order every time.
 #[derive(Default)]
-pub(super) struct Links(Mutex<BTreeMap<LinkKey, Arc<PeerLink>>>);
+pub(super) struct Links(Mutex<VecMap<LinkKey, Arc<PeerLink>>>);
 
 impl Links {
     /// The link to `dest`, made if it is new. None if there are too many in use.
@@ -54,7 +54,7 @@ impl Links {
 
 /// The newest known life of each node.
 #[derive(Debug, Default)]
-pub(super) struct Newest(Mutex<BTreeMap<NodeId, Incarnation>>);
+pub(super) struct Newest(Mutex<VecMap<NodeId, Incarnation>>);
 
 impl Newest {
     pub(super) fn raise(&self, node: &NodeId, newest: Incarnation) {

@@ -1,7 +1,7 @@
 //! A UDP network in memory: real QUIC above it, tokio's clock below it, every packet's fate drawn from a seed.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
+use std::collections::{BinaryHeap, HashSet, VecDeque};
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
@@ -10,11 +10,13 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::collections::VecMap;
 use crate::lock::lock;
 use crate::prng::Prng;
 use crate::transport::socket::Network;
@@ -82,16 +84,16 @@ struct Wires {
 struct NetworkState {
     random: Prng,
     weather: Weather,
-    links: BTreeMap<(IpAddr, IpAddr), Weather>,
-    cut: BTreeSet<(IpAddr, IpAddr)>,
-    pipes: BTreeMap<(IpAddr, IpAddr), Pipe>,
-    sockets: BTreeMap<SocketAddr, Weak<SimSocket>>,
-    next_port: BTreeMap<IpAddr, u16>,
+    links: VecMap<(IpAddr, IpAddr), Weather>,
+    cut: HashSet<(IpAddr, IpAddr)>,
+    pipes: VecMap<(IpAddr, IpAddr), Pipe>,
+    sockets: VecMap<SocketAddr, Weak<SimSocket>>,
+    next_port: VecMap<IpAddr, u16>,
     /// By time of arrival, and by number where that is the same.
     under_way: BinaryHeap<Reverse<Packet>>,
     count: u64,
     traffic: Traffic,
-    by_host: BTreeMap<IpAddr, HostTraffic>,
+    by_host: VecMap<IpAddr, HostTraffic>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -133,18 +135,18 @@ impl SimNetwork {
         let inner = NetworkState {
             random: Prng::new(seed),
             weather: Weather::fair(),
-            links: BTreeMap::new(),
-            cut: BTreeSet::new(),
-            pipes: BTreeMap::new(),
-            sockets: BTreeMap::new(),
-            next_port: BTreeMap::new(),
+            links: VecMap::new(),
+            cut: HashSet::new(),
+            pipes: VecMap::new(),
+            sockets: VecMap::new(),
+            next_port: VecMap::new(),
             under_way: BinaryHeap::new(),
             count: 0,
             traffic: Traffic::default(),
-            by_host: BTreeMap::new(),
+            by_host: VecMap::new(),
         };
         let wires = Arc::new(Wires { inner: Mutex::new(inner), news: Notify::new() });
-        tokio::spawn(deliver(Arc::downgrade(&wires)));
+        tokio::spawn(deliver(Arc::downgrade(&wires)).boxed());
         Self(wires)
     }
 

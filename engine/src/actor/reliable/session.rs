@@ -1,7 +1,6 @@
 //! A session's messages, from their client's hand until it has their replies. The client may be a program at a peer, or
 //! one outside the cluster: what differs is behind [`Post`] and [`Ownership`].
 
-use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -19,6 +18,7 @@ use crate::limits::{FAREWELL_BYTES, MAX_FAREWELLS, MAX_PARCELS};
 use crate::protocol::reliable::{
     MessageSource, OutgoingMessage, ParcelsExtension, ReliableBatch, ReliableOutbox, Replied,
 };
+use crate::task::join_all;
 
 /// A message for a session to bring.
 pub(crate) struct SessionMessage {
@@ -238,7 +238,7 @@ impl SessionTask {
         }
     }
 
-    fn extract(&mut self, which: impl Fn(u64, &ActorId) -> bool) -> BTreeMap<u64, WaitingSender> {
+    fn extract(&mut self, which: impl Fn(u64, &ActorId) -> bool) -> Vec<(u64, WaitingSender)> {
         self.waiting.extract_if(.., |number, waiting| which(*number, &waiting.to)).collect()
     }
 }

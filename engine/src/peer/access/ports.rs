@@ -1,12 +1,12 @@
 //! Where the other peers accept clients. Each process is asked once, and again after a while if it named no port: it
 //! may just have been starting, or be of a release that has none.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::client::protocol::PeerPort;
+use crate::collections::VecMap;
 use crate::id::{Incarnation, NodeId};
 use crate::limits::{CLIENT_PORTS_KEPT, CLIENT_PORTS_TOLD, MAX_MEMBERS};
 use crate::lock::lock;
@@ -18,7 +18,7 @@ use crate::wire::{Answer, Request};
 /// What was found out.
 #[derive(Default)]
 pub(super) struct OtherPorts {
-    known: Mutex<BTreeMap<Incarnation, KnownPort>>,
+    known: Mutex<VecMap<Incarnation, KnownPort>>,
     /// One of those that were asked has answered, or did not in time.
     answered: Notify,
 }

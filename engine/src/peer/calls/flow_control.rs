@@ -4,11 +4,12 @@
 //! Dynamic thresholds (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998):
 //! a target may have a fourth of the room that is left. However much greedy ones ask for, they leave some for others.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
+use crate::collections::VecMap;
 use crate::id::{ActorId, Incarnation};
 use crate::limits::{MAX_MEMBERS, MAX_REQUESTS_IN_FLIGHT};
 use crate::lock::lock;
@@ -20,7 +21,7 @@ const SHARED: usize = MAX_REQUESTS_IN_FLIGHT / 8 * 7;
 
 /// The credit of all processes that this one calls.
 #[derive(Default)]
-pub(crate) struct FlowControl(Mutex<BTreeMap<Incarnation, Arc<Flow>>>);
+pub(crate) struct FlowControl(Mutex<VecMap<Incarnation, Arc<Flow>>>);
 
 impl FlowControl {
     /// What is under way to a process.
@@ -37,7 +38,7 @@ impl FlowControl {
 #[derive(Debug, Default)]
 pub(crate) struct Flow {
     total: AtomicUsize,
-    targets: Mutex<BTreeMap<ActorId, Target>>,
+    targets: Mutex<HashMap<ActorId, Target>>,
 }
 
 #[derive(Debug, Default)]

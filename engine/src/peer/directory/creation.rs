@@ -5,15 +5,16 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::actor::create_options::{CreateOptions, Placement};
 use crate::actor::{ActivationError, Actor, ActorRef, Created, Kind, OnCall, encode_new};
+use crate::collections::VecMap;
 use crate::error::{CallError, Reason, unavailable};
 use crate::id::{ActorId, Epoch, NodeId};
 use crate::limits::{
@@ -27,7 +28,7 @@ use crate::protocol::command::{Command, CommandRefused, Create, Response};
 use crate::protocol::on_call::{is_same, once};
 use crate::protocol::placement;
 use crate::protocol::state::State;
-use crate::task::apart;
+use crate::task::{apart, join_all};
 use crate::transport::{Lane, RequestError};
 use crate::wire::{Answer, NewActor, Request};
 
@@ -170,7 +171,7 @@ impl Shared {
             let mut left: Vec<PendingCreation> = orders.into_iter().enumerate().map(new).collect();
             let mut given_up = vec![];
             while !left.is_empty() {
-                let mut homes: BTreeMap<Option<NodeId>, Vec<PendingCreation>> = BTreeMap::new();
+                let mut homes: VecMap<Option<NodeId>, Vec<PendingCreation>> = VecMap::new();
                 for attempt in left.drain(..) {
                     homes.entry(self.pick_home(&attempt.order.actor, &placement)).or_default().push(attempt);
                 }
@@ -342,7 +343,7 @@ impl Shared {
             };
             async move { self.begin_life(order, epoch?).await }
         });
-        join_all(begun.collect::<Vec<_>>()).await
+        join_all(begun).await
     }
 
     /// Lets an actor begin whose name is in the log, and waits until it is there.

@@ -4,20 +4,20 @@
 //! then it asks the log to let another go on. So nothing is undone, and callers see a pause. It is the home that
 //! asks, for a few at a time: it knows how fast it can restore them.
 
-use futures_util::future::{FutureExt, join_all};
+use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::canary::{Mistake, made};
+use crate::collections::VecMap;
 use crate::id::{ActorId, Epoch, Incarnation};
 use crate::limits::{HAND_OVER_PATIENCE, MAX_HAND_OVERS};
 use crate::peer::hosting::Hosting;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::command::{Command, HandOver};
 use crate::protocol::state::State;
-use crate::task::apart;
+use crate::task::{apart, join_all};
 use crate::wire::{Answer, HandOverOrder, Request};
 
 /// An actor whose home is up and does not run it: under which activation, and by whom, it runs.
@@ -136,7 +136,7 @@ impl Hosting {
 
     /// Asks for some, and waits a while until they run here.
     async fn call_some_home(self: &Arc<Self>, some: &[DisplacedHost]) {
-        let mut by_host: BTreeMap<Incarnation, Vec<ActorId>> = BTreeMap::new();
+        let mut by_host: VecMap<Incarnation, Vec<ActorId>> = VecMap::new();
         for one in some {
             by_host.entry(one.host).or_default().push(one.actor.clone());
         }

@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
@@ -78,7 +78,7 @@ impl Hosting {
     /// Moves all that others can run away from here.
     pub(crate) fn empty(self: &Arc<Self>) -> BoxFuture<'_, ()> {
         async move {
-            let mut asked: BTreeSet<(ActorId, Epoch)> = BTreeSet::new();
+            let mut asked: HashSet<(ActorId, Epoch)> = HashSet::new();
             loop {
                 let mut plan = self.own.state(|s| s.evacuation(&self.own.node)).unwrap_or_default();
                 // What cannot be written exists only here: no wait helps.

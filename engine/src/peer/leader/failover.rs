@@ -1,10 +1,10 @@
 //! Lets others run the actors of nodes that have been away for long enough.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::clock::{Mono, millis};
+use crate::collections::VecMap;
 use crate::id::NodeId;
 use crate::limits::{MAX_LINES_PER_LOOK, TAKE_OVER_LOOK, TAKE_OVER_LOOK_SHARE};
 use crate::lock::lock;
@@ -24,7 +24,7 @@ struct LookProgress {
     /// The newest entry that the last look has certainly seen; none if it must be done again.
     looked_at: Option<u64>,
     next_look: Mono,
-    earliest: BTreeMap<NodeId, u32>,
+    earliest: VecMap<NodeId, u32>,
 }
 
 impl LookProgress {
@@ -89,6 +89,7 @@ async fn look(leader: &Leader, consensus: &Consensus, known: &Mutex<LookProgress
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeMap;
 
     fn at(seconds: u64) -> Mono {
         Mono(seconds * 1_000_000_000)
@@ -106,7 +107,7 @@ mod tests {
     #[test]
     fn others_stand_in_for_who_is_away_for_long_enough() {
         let [a, b, c] = ["a", "b", "c"].map(|name| NodeId::new(name).unwrap());
-        let earliest = [(a.clone(), 10_000), (b.clone(), 2_000), (c, 0)].into();
+        let earliest = [(a.clone(), 10_000), (b.clone(), 2_000), (c, 0)].into_iter().collect();
         let known = LookProgress { earliest, ..LookProgress::default() };
         let due = |a_away: u64, b_away: u64| {
             let away = BTreeMap::from([(&a, a_away), (&b, b_away)]);

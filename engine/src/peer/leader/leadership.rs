@@ -4,13 +4,14 @@
 //! by; `peer/leader/term` feeds it, and carries out what it decides.
 
 use futures_util::future::{BoxFuture, FutureExt};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::clock::{Clock, Mono, millis};
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{NodeId, RaftId};
 use crate::lock::lock;
 use crate::protocol::command::{Command, Response};
@@ -365,11 +366,11 @@ impl Leadership {
     }
 }
 
-fn members_of(state: &State) -> BTreeMap<NodeId, MemberView> {
+fn members_of(state: &State) -> VecMap<NodeId, MemberView> {
     let view = |(node, m): (&NodeId, &crate::protocol::state::Member)| {
         (node.clone(), MemberView { incarnation: m.incarnation, status: m.standing })
     };
-    state.members.iter().map(view).collect()
+    state.members.iter().map(view).collect_map()
 }
 
 #[cfg(test)]

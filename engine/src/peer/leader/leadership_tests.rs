@@ -61,7 +61,7 @@ fn admit(applied: &Applied, at: usize) -> Place {
         raft_id: (at == 0).then_some(RaftId(0)),
         nonce: at as u128,
         kinds: BTreeSet::new(),
-        labels: BTreeMap::new(),
+        labels: Default::default(),
         replaces: None,
         term: 1,
         silent_ms: 0,
@@ -86,7 +86,7 @@ fn rig() -> Rig {
         last_log: None,
         committed: None,
         configuration: Default::default(),
-        matched: BTreeMap::new(),
+        matched: VecMap::new(),
         stopped: None,
     };
     view.configuration.voters = vec![places.iter().map(|place| place.raft_id).collect()];

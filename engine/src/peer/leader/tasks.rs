@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::checkpoint::Walk;
 use crate::clock::Mono;
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{Incarnation, NodeId, RaftId};
 use crate::limits::{
     DOWN_LONG, FORGOTTEN_AFTER, HUNG_COMMIT, MAX_BATCH_ITEMS, REPAIR_REST, SESSION_EXPIRY, SESSIONS_CROWDED,
@@ -30,7 +31,7 @@ pub(crate) struct LeaderTasks {
     repairing: Arc<AtomicBool>,
     stand_ins: StandIns,
     /// Whose disk an id was: the member table forgets retired ones.
-    owners: BTreeMap<RaftId, NodeId>,
+    owners: VecMap<RaftId, NodeId>,
     /// How the voters were changed last: it may take several attempts.
     last_step: Option<VoterStep>,
     /// When names were let go last: each time all actors are looked at.
@@ -156,8 +157,8 @@ impl LeaderTasks {
         at_work: &BTreeSet<NodeId>,
         downtime: &Downtime,
         now: Mono,
-    ) -> BTreeMap<NodeId, voters::VotingMember> {
-        let mut members = BTreeMap::new();
+    ) -> VecMap<NodeId, voters::VotingMember> {
+        let mut members = VecMap::new();
         for (node, m) in &state.members {
             self.owners.insert(m.raft_id, node.clone());
             let health = match m.standing {
@@ -209,7 +210,7 @@ impl LeaderTasks {
         };
         let nodes: BTreeMap<NodeId, Incarnation> = consensus.applied().read(|s| {
             let due = s.members.iter().filter(|(node, m)| is_due(node, m));
-            due.map(|(node, m)| (node.clone(), m.incarnation)).collect()
+            due.map(|(node, m)| (node.clone(), m.incarnation)).collect_map()
         });
         if !nodes.is_empty() {
             self.forgot_at = Some(now);
@@ -242,7 +243,7 @@ impl LeaderTasks {
             |(n, (gone, ..)): &(usize, (Duration, u64, u64))| *n < excess || *gone >= SESSION_EXPIRY;
         let over = oldest.into_iter().enumerate().take_while(is_over).take(MAX_BATCH_ITEMS);
         let sessions: BTreeMap<u64, u64> =
-            over.map(|(_, (_, number, generation))| (number, generation)).collect();
+            over.map(|(_, (_, number, generation))| (number, generation)).collect_map();
         if !sessions.is_empty() {
             let consensus = consensus.clone();
             leader.own.spawn(async move { drop(consensus.propose(Command::EndSessions { sessions }).await) });

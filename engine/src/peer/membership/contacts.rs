@@ -4,12 +4,13 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
+use crate::collections::VecMap;
 use crate::limits::{
     CONTACT_LOOK_UP, GREET_EVERY, JOIN_DEADLINE, MAX_ASKED_AT_ONCE, MAX_CONTACT_ADDRESSES, MAX_NAMES_AT_ONCE,
 };
@@ -33,7 +34,7 @@ pub(crate) struct Contacts {
     names: Vec<String>,
     resolver: Resolver,
     /// What was found behind each name, or why nothing ever was.
-    found: Mutex<BTreeMap<String, Result<BTreeSet<SocketAddr>, String>>>,
+    found: Mutex<VecMap<String, Result<BTreeSet<SocketAddr>, String>>>,
     wanted: Notify,
 }
 
@@ -135,6 +136,7 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeMap;
 
     fn addr(text: &str) -> SocketAddr {
         text.parse().unwrap()

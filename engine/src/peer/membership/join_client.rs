@@ -1,12 +1,13 @@
 //! The way into the cluster: whom a process asks to let it in, and what it makes of the answers.
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{ClusterId, NodeId, RaftId};
 use crate::limits::{JOIN_DEADLINE, MAX_ASKED_AT_ONCE, MAX_MEMBERS, MEMBERS_ASKED};
 use crate::lock::lock;
@@ -46,7 +47,7 @@ type Founder = (NodeId, Vec<SocketAddr>);
 struct ContactSurvey {
     own: SocketAddr,
     /// Who answers where, if it would found a cluster.
-    answers: BTreeMap<SocketAddr, Option<Founder>>,
+    answers: VecMap<SocketAddr, Option<Founder>>,
     /// Whether any of them knows of a cluster.
     founded: bool,
     /// What keeps one of them from its work.
@@ -103,7 +104,7 @@ impl Shared {
         let is_founder_to_be = self.bootstrap && disk.is_none();
         let mut survey = ContactSurvey {
             own: join.addr,
-            answers: BTreeMap::from([(join.addr, Some((self.own.node.clone(), self.contacts.addrs())))]),
+            answers: [(join.addr, Some((self.own.node.clone(), self.contacts.addrs())))].collect_map(),
             founded: disk.is_some_and(|d| d.incarnation.0 > 0),
             obstacle: None,
         };

@@ -5,7 +5,7 @@
 //! until a configuration without it is committed, and only then ends. Where all leave, the last ones need nobody.
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::actor::on_own_task;
 use crate::clock::{Mono, moment};
+use crate::collections::CollectMap;
 use crate::error::{CallError, Reason};
 use crate::id::{NodeId, RaftId};
 use crate::limits::{DEFAULT_CALL_DEADLINE, RETURN_PATIENCE};
@@ -24,6 +25,7 @@ use crate::peer::status::WaitError;
 use crate::protocol::command::{Command, CommandRefused, Response};
 use crate::protocol::lease::PeerInput;
 use crate::protocol::state::{Member, Standing, State};
+use crate::task::join_all;
 use crate::transport::Lane;
 use crate::wire::{Answer, Request};
 
@@ -301,7 +303,8 @@ impl Shared {
             };
             let incarnation = self.own.state(|s| s.members.get(&node).map(|m| m.incarnation)).flatten();
             let incarnation = incarnation.ok_or_else(|| unavailable(CommandRefused::NoSuchMember))?;
-            let command = Command::Forget { nodes: [(node.clone(), incarnation)].into(), by_hand: true };
+            let command =
+                Command::Forget { nodes: [(node.clone(), incarnation)].collect_map(), by_hand: true };
             let left = end.saturating_duration_since(Instant::now());
             match self.rpc.propose(command, left).await.map_err(undecided)? {
                 // An attempt before this one may have done it.

@@ -1,9 +1,9 @@
 //! Whether others need the copies on a disk whose member has left.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use crate::collections::VecMap;
 use crate::id::{ActorId, RaftId};
 use crate::limits::LINES_PER_TURN;
 use crate::lock::lock;
@@ -18,7 +18,7 @@ const COPYING: Duration = Duration::from_secs(10);
 /// What a leader knows of such disks. Who asks waits for a moment only, and to look at a million actors takes longer:
 /// it asks again, and then hears what the look has come to.
 #[derive(Default)]
-pub(crate) struct DepartureChecks(Mutex<BTreeMap<RaftId, DiskCheck>>);
+pub(crate) struct DepartureChecks(Mutex<VecMap<RaftId, DiskCheck>>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DiskCheck {

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::clock::{Mono, millis};
+use crate::collections::{CollectMap, VecMap};
 use crate::id::{Incarnation, NodeId};
 use crate::lock::lock;
 use crate::protocol::apply_times::{ApplyAges, History};
@@ -20,9 +21,9 @@ pub(crate) struct Downtime {
 struct Absences {
     /// Members that are away, with their last processes.
     members: BTreeMap<NodeId, Incarnation>,
-    gone: BTreeMap<Incarnation, Since>,
+    gone: VecMap<Incarnation, Since>,
     /// What this process was told when it was let in, before it had applied all that was decided by then.
-    told: BTreeMap<Incarnation, Since>,
+    told: VecMap<Incarnation, Since>,
 }
 
 /// So long before a moment. That may have been before this machine was started.
@@ -48,7 +49,7 @@ impl Downtime {
         lock(&self.history).begin(since, told, now);
         let ago = |(process, ms): (&Incarnation, &u64)| (*process, Since(now, Duration::from_millis(*ms)));
         let absences = &mut *lock(&self.absences);
-        absences.told = gone.iter().map(ago).collect();
+        absences.told = gone.iter().map(ago).collect_map();
         for (process, since) in &mut absences.gone {
             *since = absences.told.get(process).copied().unwrap_or(*since);
         }
@@ -67,7 +68,7 @@ impl Downtime {
     /// What another process is told that is let in. See [`Downtime::begin`].
     pub(crate) fn tell(&self, now: Mono) -> (ApplyAges, BTreeMap<Incarnation, u64>) {
         let gone = |(process, since): (&Incarnation, &Since)| (*process, millis(since.elapsed(now)));
-        (lock(&self.history).tell(now), lock(&self.absences).gone.iter().map(gone).collect())
+        (lock(&self.history).tell(now), lock(&self.absences).gone.iter().map(gone).collect_map())
     }
 
     /// These members are away, these processes are gone, and no others.
@@ -83,7 +84,7 @@ impl Downtime {
             let known = before.get(&process).or_else(|| absences.told.get(&process));
             (process, known.copied().unwrap_or(Since(now, Duration::ZERO)))
         };
-        absences.gone = members.values().copied().chain(others).map(since).collect();
+        absences.gone = members.values().copied().chain(others).map(since).collect_map();
         absences.members = members;
     }
 

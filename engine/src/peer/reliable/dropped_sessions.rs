@@ -1,10 +1,11 @@
 //! Ends sessions that were dropped here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use crate::clock::Mono;
+use crate::collections::CollectMap;
 use crate::limits::{
     DEFAULT_CALL_DEADLINE, GATHER_SESSION_ENDS, MAX_BATCH_ITEMS, SESSION_EXPIRY, SESSION_KEPT,
     SESSIONS_CROWDED, SESSIONS_LOOK,
@@ -23,7 +24,7 @@ pub(crate) struct Dropped {
 /// Sessions that are to end, each once. Servers open one for each request, so none of this looks at all others.
 #[derive(Default)]
 struct Endings {
-    by_session: BTreeMap<u64, SessionEnd>,
+    by_session: HashMap<u64, SessionEnd>,
     by_time: BTreeSet<(Mono, u64)>,
 }
 
@@ -96,7 +97,7 @@ impl Dropped {
             }
         }
         let taken = chosen.into_iter().filter_map(|n| Some((n, endings.remove(n)?.generation)));
-        taken.collect()
+        taken.collect_map()
     }
 
     /// They could not be ended: they are due again in a while, unless somebody has used them meanwhile.

@@ -12,6 +12,7 @@ use crate::actor::{
     encode_message,
 };
 use crate::clock::moment;
+use crate::collections::CollectMap;
 use crate::error::{CallError, Reason, unavailable};
 use crate::id::{ActorId, Incarnation};
 use crate::limits::DEFAULT_CALL_DEADLINE;
@@ -156,7 +157,7 @@ impl Shared {
         generation: u64,
     ) -> BoxFuture<'static, Result<(), CallError>> {
         async move {
-            let command = Command::EndSessions { sessions: [(id, generation)].into() };
+            let command = Command::EndSessions { sessions: [(id, generation)].collect_map() };
             match self.rpc.propose(command, DEFAULT_CALL_DEADLINE).await.map_err(undecided)? {
                 Response::Refused(CommandRefused::SessionTaken) => {
                     Err(CallError::not_executed(Reason::SessionTaken))

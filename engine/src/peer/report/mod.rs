@@ -5,6 +5,7 @@ mod name_pattern;
 use std::time::Duration;
 
 use crate::clock::{Mono, millis};
+use crate::collections::CollectMap;
 use crate::id::{ActorId, NodeId};
 use crate::identity;
 use crate::limits::{MAX_LINES_PER_LOOK, REPORT_KEPT, REPORT_SHARE};
@@ -127,7 +128,7 @@ impl Shared {
             kinds: self.hosting.host.counts(),
             commits: self.own.commit_times.read(),
             restores: self.own.restore_times.read(),
-            connections: connections.map(|(what, count)| (what.to_owned(), count)).collect(),
+            connections: connections.map(|(what, count)| (what.to_owned(), count)).collect_map(),
         }
     }
 
@@ -185,7 +186,7 @@ impl Shared {
                 };
                 (node.clone(), member)
             };
-            report.members = s.members.iter().map(member).collect();
+            report.members = s.members.iter().map(member).collect_map();
         });
         report
     }

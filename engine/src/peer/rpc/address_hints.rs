@@ -1,10 +1,10 @@
 //! Where processes are of which the member table cannot tell yet: after a power cut nobody is admitted before enough
 //! have voted, and they may all have other addresses than before.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 
+use crate::collections::VecMap;
 use crate::id::{NodeId, RaftId};
 use crate::limits::{MAX_MEMBERS, MAX_PLACES_TOLD};
 use crate::lock::lock;
@@ -13,7 +13,7 @@ use crate::wire::ProcessAddress;
 /// Where processes accept connections, and on which disks they run. Addresses to try, and no more: who is there shows
 /// its certificate.
 #[derive(Default)]
-pub(crate) struct AddressHints(Mutex<BTreeMap<NodeId, KnownAddress>>);
+pub(crate) struct AddressHints(Mutex<VecMap<NodeId, KnownAddress>>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct KnownAddress {

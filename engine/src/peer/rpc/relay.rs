@@ -3,13 +3,13 @@
 //! Without this memory every request on a cut link would first wait for its deadline, longer than
 //! consensus waits for a heartbeat; and the log would not reach a peer whose lease depends on it.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::clock::Mono;
+use crate::collections::VecMap;
 use crate::id::NodeId;
 use crate::limits::MAX_MEMBERS;
 use crate::lock::lock;
@@ -17,9 +17,9 @@ use crate::lock::lock;
 #[derive(Debug, Default)]
 pub(crate) struct Relays {
     /// When the direct way was last tried.
-    tried: Mutex<BTreeMap<NodeId, Mono>>,
+    tried: Mutex<VecMap<NodeId, Mono>>,
     /// When the direct way last worked.
-    worked: Mutex<BTreeMap<NodeId, Mono>>,
+    worked: Mutex<VecMap<NodeId, Mono>>,
     found: Notify,
 }
 

@@ -1,10 +1,11 @@
 //! The leader's view of all leases: whom to grant, who certainly holds none any more.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::canary::{Mistake, made};
 use crate::clock::Mono;
+use crate::collections::VecMap;
 use crate::id::{Incarnation, NodeId, RaftId};
 use crate::limits::{ADMISSION_RETRY, MAX_LEASE, MAX_MEMBERS};
 use crate::protocol::constants::granter_wait;
@@ -33,7 +34,7 @@ struct LeaderTerm {
     settled: Mono,
     /// Since when this leader could grant without a pause.
     granting_since: Mono,
-    seen: BTreeMap<NodeId, MemberContact>,
+    seen: VecMap<NodeId, MemberContact>,
     flights: Flights,
 }
 
@@ -44,7 +45,7 @@ pub struct Granter {
     lease: Duration,
     started: Option<Mono>,
     voters: Voters,
-    members: BTreeMap<NodeId, MemberView>,
+    members: VecMap<NodeId, MemberView>,
     members_at: u64,
     /// The newest term of which an entry was applied, and the first index of it.
     newest_term: Option<(u64, u64)>,
@@ -64,7 +65,7 @@ impl Granter {
             lease: lease.min(MAX_LEASE),
             started: None,
             voters: Voters::new(),
-            members: BTreeMap::new(),
+            members: VecMap::new(),
             members_at: 0,
             newest_term: None,
             probes: Probes::default(),
@@ -123,7 +124,7 @@ impl Granter {
             since: now,
             settled: self.started.map_or(now, |started| started.max(now)) + wait,
             granting_since: now,
-            seen: BTreeMap::new(),
+            seen: VecMap::new(),
             flights: Flights::default(),
         });
     }
@@ -174,7 +175,7 @@ impl Granter {
         }
     }
 
-    fn members_applied(&mut self, index: u64, members: BTreeMap<NodeId, MemberView>, now: Mono) {
+    fn members_applied(&mut self, index: u64, members: VecMap<NodeId, MemberView>, now: Mono) {
         if index < self.members_at {
             return;
         }

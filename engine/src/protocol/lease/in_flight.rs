@@ -1,7 +1,6 @@
 //! What was proposed about a node and is not applied yet. While there is anything, it gets no grant.
 
-use std::collections::BTreeMap;
-
+use crate::collections::VecMap;
 use crate::id::NodeId;
 
 /// A proposal that ends an incarnation's right to a lease.
@@ -27,7 +26,7 @@ struct OpenProposals {
 /// The proposals in flight of one term. Those of an older term need no entry here: a leader grants only
 /// after it applied an entry of its own term, and by then they are applied or can never be.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(super) struct Flights(BTreeMap<(NodeId, Flight), OpenProposals>);
+pub(super) struct Flights(VecMap<(NodeId, Flight), OpenProposals>);
 
 impl Flights {
     pub fn begin(&mut self, node: &NodeId, what: Flight) {

@@ -1,11 +1,12 @@
 //! What goes into a [`Granter`](super::Granter) and what comes out.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::clock::Mono;
+use crate::collections::VecMap;
 use crate::id::{Incarnation, NodeId, RaftId};
 use crate::protocol::lease::{Flight, Grant};
 use crate::protocol::quorum_probe::Voters;
@@ -106,7 +107,7 @@ pub enum LeaseInput {
         /// The newest index applied to the table.
         index: u64,
         /// All members.
-        members: BTreeMap<NodeId, MemberView>,
+        members: VecMap<NodeId, MemberView>,
     },
     /// Time passes. Often enough: every heartbeat interval or oftener.
     Tick,

@@ -1,9 +1,10 @@
 //! What a memory disk holds, and the writes that change it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
 
+use crate::collections::{CollectMap, VecMap};
 use crate::id::ActorId;
 use crate::store::error::corrupt;
 use crate::store::log_bounds::LogBounds;
@@ -15,12 +16,12 @@ type SharedBytes = Arc<[u8]>;
 /// A disk's content.
 #[derive(Clone, Default)]
 pub(super) struct Image {
-    pub(super) slots: BTreeMap<Slot, SharedBytes>,
+    pub(super) slots: VecMap<Slot, SharedBytes>,
     pub(super) bounds: LogBounds,
     pub(super) log: BTreeMap<u64, SharedBytes>,
     pub(super) snapshot: Option<(SharedBytes, SharedBytes)>,
     pub(super) copies: BTreeMap<CopyKey, SharedBytes>,
-    pub(super) chunks: BTreeMap<ActorId, BTreeMap<ChunkDigest, ImageChunk>>,
+    pub(super) chunks: HashMap<ActorId, HashMap<ChunkDigest, ImageChunk>>,
     /// What cannot be read any more.
     pub(super) rotten: BTreeSet<ImagePart>,
 }
@@ -72,7 +73,7 @@ impl Image {
             Write::Reset(identity) => {
                 let copies = std::mem::take(&mut self.copies);
                 let chunks = std::mem::take(&mut self.chunks);
-                let slots = BTreeMap::from([(Slot::Identity, identity)]);
+                let slots = [(Slot::Identity, identity)].collect_map();
                 *self = Self { slots, copies, chunks, ..Self::default() };
             }
             Write::Snapshot(meta, bytes) => {

@@ -6,7 +6,7 @@ mod bundle;
 mod index;
 
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 
 use self::bundle::{BundledCopy, CopyBundle, records};
@@ -113,7 +113,7 @@ impl RocksStore {
             None => self.names_behind([copy_prefix(CopyPart::Name, None)])?,
             Some(some) => self.names_behind(some.iter().map(|a| copy_prefix(CopyPart::Name, Some(a))))?,
         };
-        let wanted = actors.map(|some| some.iter().copied().collect::<BTreeSet<_>>());
+        let wanted = actors.map(|some| some.iter().copied().collect::<HashSet<_>>());
         let slots = lock(&self.index).slots_of(actors);
         for (number, slots) in slots {
             // Unchecked: whoever reads a copy will see whether it is spoiled.

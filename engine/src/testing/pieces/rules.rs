@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::clock::Mono;
+use crate::collections::VecMap;
 use crate::id::{ActorId, Epoch, Incarnation, NodeId, RaftId};
 use crate::protocol::apply::{At, Changes};
 use crate::protocol::command::{Checkpoint, Command, Commit, Response};
@@ -113,7 +114,7 @@ fn lease() -> Result<Round, Failure> {
     let beat = Duration::from_millis(100);
     let mut now = Mono(1_000_000_000);
     let mut granter = Granter::new(RaftId(1), beat * 10);
-    let (mut members, mut peers) = (BTreeMap::new(), Vec::new());
+    let (mut members, mut peers) = (VecMap::new(), Vec::new());
     for n in 1..=MEMBERS {
         let node = NodeId::new(format!("peer-{n}"))?;
         let view = MemberView { incarnation: Incarnation(n), status: Standing::Up };
