@@ -229,7 +229,7 @@ impl Shared {
         if !allowed {
             return Answer::Refused("this is not yours to propose".into());
         }
-        let Some(consensus) = self.own.consensus().filter(|c| c.view().leads()) else {
+        let Some(consensus) = self.own.consensus().filter(|c| c.leads()) else {
             return Answer::NotLeader;
         };
         match consensus.propose(command.written_anew()).await {

@@ -2,6 +2,7 @@
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{ClientWriteError, RaftError};
+use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Config, EmptyNode, RaftMetrics, SnapshotPolicy};
 use std::collections::BTreeMap;
@@ -83,14 +84,15 @@ impl Default for SnapshotSchedule {
 
 /// A running Raft member. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Consensus {
+pub(crate) struct Consensus(Arc<RaftMember>);
+
+struct RaftMember {
     raft: Raft,
     applied: Arc<Applied>,
     vote: VoteCell,
     admissions: Admissions,
     gatherer: WriteBatcher,
-    /// When this voter's leader was heard last.
-    pub(super) heard: LeaderContact,
+    heard: LeaderContact,
 }
 
 fn openraft_config(c: &ConsensusConfig) -> Result<Arc<Config>, ConsensusError> {
@@ -132,42 +134,53 @@ impl Consensus {
             .await
             .map_err(|e| ConsensusError::Raft(e.to_string()))?;
         let gatherer = WriteBatcher::start(raft.clone());
-        Ok(Self { raft, applied, vote, admissions, gatherer, heard: LeaderContact::default() })
+        let heard = LeaderContact::default();
+        Ok(Self(Arc::new(RaftMember { raft, applied, vote, admissions, gatherer, heard })))
     }
 
     pub(super) fn raft(&self) -> &Raft {
-        &self.raft
+        &self.0.raft
+    }
+
+    /// When this voter's leader was heard last.
+    pub(super) fn heard(&self) -> &LeaderContact {
+        &self.0.heard
+    }
+
+    /// The disk that this runs on.
+    pub(crate) fn id(&self) -> RaftId {
+        RaftId(*self.0.raft.node_id())
     }
 
     /// Founds a group of one, unless that was done before. For the bootstrap peer's disk only.
     pub(crate) async fn found(&self) -> Result<(), ConsensusError> {
-        if self.raft.is_initialized().await.map_err(|e| ConsensusError::Raft(e.to_string()))? {
+        if self.0.raft.is_initialized().await.map_err(|e| ConsensusError::Raft(e.to_string()))? {
             return Ok(());
         }
-        let me: BTreeMap<_, _> = [(*self.raft.node_id(), EmptyNode::new())].collect_map();
-        quietly(self.raft.initialize(me)).await.map_err(|e| ConsensusError::Raft(e.to_string()))
+        let me: BTreeMap<_, _> = [(*self.0.raft.node_id(), EmptyNode::new())].collect_map();
+        quietly(self.0.raft.initialize(me)).await.map_err(|e| ConsensusError::Raft(e.to_string()))
     }
 
     /// Whether both are the same running member.
     pub(crate) fn is(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.applied, &other.applied)
+        Arc::ptr_eq(&self.0, &other.0)
     }
 
     /// The applied state.
     pub(crate) fn applied(&self) -> &Arc<Applied> {
-        &self.applied
+        &self.0.applied
     }
 
     /// The newest process that was admitted on a disk, as far as this peer's log tells.
     pub(crate) fn last_run(&self, disk: RaftId) -> Option<LastRun> {
-        let (known, applied) = self.applied.read_at(|s, index, _| (s.last_run(disk), index));
-        self.admissions.newest_on(disk, applied).or(known)
+        let (known, applied) = self.0.applied.read_at(|s, index, _| (s.last_run(disk), index));
+        self.0.admissions.newest_on(disk, applied).or(known)
     }
 
     /// Who leads, who votes, how far the log is.
     pub(crate) fn view(&self) -> View {
         // Copied out at once: a held watch reference can deadlock the core.
-        View::of(&self.raft.metrics().borrow_watched())
+        View::of(&self.0.raft.metrics().borrow_watched())
     }
 
     /// The term, and who leads in it: [`Consensus::view`] for who looks very often. And how far the log has come, if
@@ -175,7 +188,7 @@ impl Consensus {
     /// there.
     #[cfg(feature = "testing")]
     pub(crate) fn glance(&self) -> (u64, Option<RaftId>, Option<String>) {
-        let metrics = self.raft.metrics();
+        let metrics = self.0.raft.metrics();
         let seen = metrics.borrow_watched();
         let committed = seen.local_committed.map(|id| id.index);
         let within = [seen.purged, seen.snapshot, seen.last_applied].map(|id| id.map(|id| id.index));
@@ -188,10 +201,14 @@ impl Consensus {
         (seen.current_term, seen.current_leader.map(RaftId), disorder)
     }
 
-    /// What [`View::leads`] says, for who looks very often.
-    #[cfg(feature = "testing")]
+    /// [`View::leader`], without the cost of a whole view.
+    pub(crate) fn leader(&self) -> Option<RaftId> {
+        self.0.raft.metrics().borrow_watched().current_leader.map(RaftId)
+    }
+
+    /// [`View::leads`], without the cost of a whole view.
     pub(crate) fn leads(&self) -> bool {
-        let metrics = self.raft.metrics();
+        let metrics = self.0.raft.metrics();
         let seen = metrics.borrow_watched();
         seen.current_leader == Some(seen.id) && seen.running_state.is_ok()
     }
@@ -200,21 +217,21 @@ impl Consensus {
     /// may be taken there for the answer to a later one that ends with the same entry, which nobody has seen yet.
     #[cfg(feature = "canary")]
     pub(crate) fn last_quorum_acked(&self) -> Option<Duration> {
-        let acked = self.raft.metrics().borrow_watched().last_quorum_acked?;
+        let acked = self.0.raft.metrics().borrow_watched().last_quorum_acked?;
         Some(openraft::Instant::elapsed(&acked.into_inner()))
     }
 
     /// Notices when who leads or who votes has changed, or consensus has stopped. How far the logs are
     /// changes with every message: whoever needs that looks when it has reason to.
     pub(crate) fn watch_view(&self) -> ViewWatcher {
-        let metrics = self.raft.metrics();
+        let metrics = self.0.raft.metrics();
         let seen = LeaderView::of(&metrics.borrow_watched());
-        ViewWatcher { metrics, seen }
+        ViewWatcher { metrics, server: self.0.raft.server_metrics(), seen }
     }
 
     /// Whether this voter's vote, as of now or later, still is the given leader's in this term.
     pub(crate) fn follows(&self, term: u64, leader: RaftId) -> bool {
-        self.vote.get().is_some_and(|v| v.leader_id.term == term && v.leader_id.voted_for == leader.0)
+        self.0.vote.get().is_some_and(|v| v.leader_id.term == term && v.leader_id.voted_for == leader.0)
     }
 
     /// Writes one command, and waits until this peer has applied it: the log index, and the answer.
@@ -228,9 +245,9 @@ impl Consensus {
             return Err(ProposeError::TooLong);
         }
         if matches!(*command, Command::Commit { .. } | Command::Create { .. } | Command::Stop { .. }) {
-            return self.gatherer.write(command).await;
+            return self.0.gatherer.write(command).await;
         }
-        match self.raft.client_write(command).await {
+        match self.0.raft.client_write(command).await {
             Ok(written) => Ok((written.log_id.index, written.data)),
             Err(RaftError::APIError(e)) => Err(refused(&e)),
             Err(RaftError::Fatal(e)) => Err(ProposeError::Stopped(e.to_string())),
@@ -244,12 +261,12 @@ impl Consensus {
         if to == view.me || !view.configuration.votes(to) {
             return;
         }
-        drop(quietly(self.raft.trigger().transfer_leader(to.0)).await);
+        drop(quietly(self.0.raft.trigger().transfer_leader(to.0)).await);
     }
 
     /// Stops Raft and waits for it.
     pub(crate) async fn shutdown(&self) {
-        drop(quietly(self.raft.shutdown()).await);
+        drop(quietly(self.0.raft.shutdown()).await);
     }
 }
 
@@ -281,25 +298,39 @@ impl LeaderView {
             stopped: metrics.running_state.is_err(),
         }
     }
+
+    fn agrees_with(&self, server: &RaftServerMetrics<TypeConfig>) -> bool {
+        (self.term, self.leader) == (server.vote.leader_id.term, server.current_leader)
+            && self.configured == *server.membership_config.log_id()
+    }
 }
 
 /// See [`Consensus::watch_view`].
 pub(crate) struct ViewWatcher {
+    /// What views are made of. They are sent anew after every message.
     metrics: WatchReceiverOf<TypeConfig, Metrics>,
+    /// These are sent only when they differ, and a moment before the others.
+    server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     seen: LeaderView,
 }
 
 impl ViewWatcher {
     /// Completes at the next change; false once consensus has stopped.
     pub(crate) async fn changed(&mut self) -> bool {
-        while self.metrics.changed().await.is_ok() {
+        loop {
             let now = LeaderView::of(&self.metrics.borrow_watched());
             if now != self.seen {
                 self.seen = now;
                 return true;
             }
+            let is_settled = self.seen.agrees_with(&self.server.borrow_watched());
+            if is_settled && self.server.changed().await.is_ok() {
+                continue;
+            }
+            if self.metrics.changed().await.is_err() {
+                return false;
+            }
         }
-        false
     }
 }
 

@@ -70,7 +70,7 @@ impl Consensus {
                 let follows = seen.state == ServerState::Follower && seen.current_leader.is_some();
                 (votes && follows, seen.id, seen.vote.leader_id.term)
             };
-            let due = self.heard.last() + lease + longest.saturating_sub(lease).mul_f64(share(id, term));
+            let due = self.heard().last() + lease + longest.saturating_sub(lease).mul_f64(share(id, term));
             if Instant::now() < due {
                 sleep_until(due).await;
                 continue;
@@ -79,7 +79,7 @@ impl Consensus {
                 return;
             }
             // The next attempt is another wait away.
-            self.heard.note();
+            self.heard().note();
         }
     }
 

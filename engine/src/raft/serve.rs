@@ -32,7 +32,7 @@ impl Consensus {
             Rpc::Append(rpc) => {
                 let answer = raft.append_entries(rpc).await.map_err(refused)?;
                 if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-                    self.heard.note();
+                    self.heard().note();
                 }
                 encode(&answer)
             }
@@ -70,7 +70,7 @@ impl Consensus {
         while let Some(reply) = replies.next().await {
             let reply = reply.map_err(refused)?;
             if !matches!(reply, Err(StreamAppendError::HigherVote(_))) {
-                self.heard.note();
+                self.heard().note();
             }
             sink.send(encode(&reply)?).await.map_err(refused)?;
         }

@@ -191,11 +191,6 @@ impl Cluster {
         }
         Ok(())
     }
-
-    /// Whether [`Cluster::everything_lives_again`] has nothing left to wait for.
-    pub(super) fn is_whole(&self) -> bool {
-        self.peers().all(|peer| ailment(peer).is_none())
-    }
 }
 
 /// The copies that a peer's own directory says are on its disk.

@@ -218,7 +218,7 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
                 }
                 // Before all is whole, another lost disk might be one more than a cluster outlives.
                 None if let Some((_, fault)) =
-                    faults.pop_if(|(at, _)| begun.elapsed() >= *at && self.cluster.is_whole()) =>
+                    faults.pop_if(|(at, _)| begun.elapsed() >= *at && self.cluster.is_well()) =>
                 {
                     let at = usize::try_from(random.below(peers as u64))?;
                     // One that has ended cannot fail, nor one that all others take for ended.

@@ -135,24 +135,21 @@ impl Watch {
 
     pub(super) fn look_at_all(&self) {
         let mut peers = lock(&self.peers);
-        let mut open: VecMap<NodeId, Vec<Arc<Shared>>> = VecMap::new();
+        let mut open: Vec<Arc<Shared>> = Vec::with_capacity(peers.len());
         for watched in peers.iter_mut() {
             let Some(peer) = watched.peer.upgrade() else { continue };
             watched.look(&peer, &mut lock(&self.record));
-            if peer.gate.is_open() {
-                open.entry(peer.own.node.clone()).or_default().push(peer);
+            if !peer.gate.is_open() {
+                continue;
             }
-        }
-        for (node, processes) in open.into_iter().filter(|(_, processes)| processes.len() > 1) {
-            // Open when the first look ended and open now: both were, at one moment.
-            let still: Vec<_> =
-                processes.iter().filter(|p| p.gate.is_open()).map(|p| p.own.incarnation()).collect();
-            if still.len() > 1 {
-                lock(&self.record).note_at_once(
-                    "one_live_incarnation_per_node",
-                    format!("{node}: {still:?} hold leases at the same time"),
-                );
+            // Open before the look at this one and after it: both were, at one moment.
+            let node = &peer.own.node;
+            if let Some(other) = open.iter().find(|other| other.own.node == *node && other.gate.is_open()) {
+                let both = [other.own.incarnation(), peer.own.incarnation()];
+                let what = format!("{node}: {both:?} hold leases at the same time");
+                lock(&self.record).note_at_once("one_live_incarnation_per_node", what);
             }
+            open.push(peer);
         }
     }
 }
@@ -181,18 +178,22 @@ impl WatchedPeer {
             }
         }
         let Some(place) = peer.own.admission() else { return };
-        self.look_at_visitors(peer, record);
-        record.uses_disk(place.raft_id, &self.dir);
         // The gate first: it opens after the entry is applied, maybe meanwhile.
         let runs = peer.gate.is_open();
-        consensus.applied().read_at(|state, index, _| {
+        let has_applied_more = consensus.applied().read_at(|state, index, _| {
             if runs {
                 record.holds_lease(place.incarnation, index, &peer.own.node);
             }
-            if (self.seen.by, self.seen.index) != (Some(place.incarnation), index) {
+            let is_new = (self.seen.by, self.seen.index) != (Some(place.incarnation), index);
+            if is_new {
                 self.seen.shows(record, place.incarnation, index, state);
             }
+            is_new
         });
+        if has_applied_more {
+            self.look_at_visitors(peer, record);
+            record.uses_disk(place.raft_id, &self.dir);
+        }
     }
 
     /// Whether a peer still listens to a process of which it knows that a newer one has its name. It gets a while to

@@ -110,7 +110,7 @@ impl Clock for SimClock {
     fn now(&self) -> Mono {
         let (since, reading, ppm) = *lock(&self.course);
         let nanos = i128::try_from(since.elapsed().as_nanos()).unwrap_or(i128::MAX >> 64);
-        let nanos = nanos + nanos * i128::from(ppm) / 1_000_000;
+        let nanos = if ppm == 0 { nanos } else { nanos + nanos * i128::from(ppm) / 1_000_000 };
         Mono(reading.saturating_add(u64::try_from(nanos).unwrap_or(0)))
     }
 }

@@ -21,7 +21,7 @@ impl Runtime for Errands {
     fn new_timer(&self, until: Instant) -> Pin<Box<dyn AsyncTimer>> {
         // Whoever polls the task may be on another runtime.
         let _here = self.0.enter();
-        Box::pin(LazyTimer { due: until, armed: until, sleep: Box::pin(sleep_until(until.into())) })
+        Box::pin(LazyTimer::new(until))
     }
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
@@ -40,7 +40,7 @@ impl Runtime for Errands {
 /// Every packet puts a connection's next deadline off, and hardly any deadline is ever reached. So this one is only set
 /// anew when it is to be earlier, or was reached too early.
 #[derive(Debug)]
-struct LazyTimer {
+pub(super) struct LazyTimer {
     due: Instant,
     /// When the sleep ends: never later than what is due.
     armed: Instant,
@@ -48,6 +48,10 @@ struct LazyTimer {
 }
 
 impl LazyTimer {
+    pub(super) fn new(until: Instant) -> Self {
+        Self { due: until, armed: until, sleep: Box::pin(sleep_until(until.into())) }
+    }
+
     fn arm(&mut self, until: Instant) {
         self.armed = until;
         self.sleep.as_mut().reset(until.into());

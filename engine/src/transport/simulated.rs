@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::collections::VecMap;
 use crate::lock::lock;
 use crate::prng::Prng;
+use crate::transport::runtime::LazyTimer;
 use crate::transport::socket::Network;
 
 /// Packets that wait in one socket; more are lost, as with a real one.
@@ -417,7 +418,7 @@ struct SimRuntime;
 
 impl Runtime for SimRuntime {
     fn new_timer(&self, at: std::time::Instant) -> Pin<Box<dyn AsyncTimer>> {
-        quinn::TokioRuntime.new_timer(at)
+        Box::pin(LazyTimer::new(at))
     }
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {

@@ -67,9 +67,11 @@ impl Leader {
 
     /// A member that was marked down is heard of again, and nobody took its place.
     pub(crate) fn mark_up(self: &Arc<Self>, node: NodeId, incarnation: Incarnation) {
-        let Some(consensus) = self.own.consensus() else { return };
+        let Some(consensus) = self.own.consensus().filter(|_| self.is_down(&node, incarnation)) else {
+            return;
+        };
         let view = consensus.view();
-        if !view.leads() || !self.is_down(&node, incarnation) || !self.leadership.begin_mark_up(&node) {
+        if !view.leads() || !self.leadership.begin_mark_up(&node) {
             return;
         }
         let leader = self.clone();

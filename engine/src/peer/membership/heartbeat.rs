@@ -86,8 +86,7 @@ impl Shared {
         consensus: &Consensus,
         heartbeat: Heartbeat,
     ) -> Option<HeartbeatAnswer> {
-        let view = consensus.view();
-        if view.leads() {
+        if consensus.leads() {
             let (node, incarnation) = (heartbeat.node.clone(), heartbeat.incarnation);
             let answer = self.on_heartbeat(heartbeat);
             self.leader.mark_up(node, incarnation);
@@ -95,7 +94,7 @@ impl Shared {
         }
         let seq = heartbeat.seq;
         let request = Request::Heartbeat(heartbeat);
-        let Some(leader) = view.leader else {
+        let Some(leader) = consensus.leader() else {
             // Nobody leads; or this process was replaced before it ever heard of a leader. Whoever knows that
             // refuses to talk to it, and says so.
             if let Some(dest) = in_turn(&self.whom_to_ask(), seq) {

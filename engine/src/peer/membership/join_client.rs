@@ -108,7 +108,7 @@ impl Shared {
             founded: disk.is_some_and(|d| d.incarnation.0 > 0),
             obstacle: None,
         };
-        let leader = self.own.consensus().and_then(|c| c.view().leader);
+        let leader = self.own.consensus().and_then(|c| c.leader());
         let own = self.on_join(join.clone()).await;
         if let Some(round) = self.judge(own, &mut survey.founded) {
             return round;
@@ -205,7 +205,7 @@ impl Shared {
         if let Some(consensus) = self.own.consensus() {
             let mut views = consensus.watch_view();
             loop {
-                let leader = consensus.view().leader;
+                let leader = consensus.leader();
                 if leader.is_some() && leader != than {
                     return;
                 }

@@ -222,7 +222,7 @@ impl Shared {
 
     /// Says so for as long as no leader reaches this process, although one has let it in.
     async fn tell_unreached(self: Arc<Self>, consensus: Consensus) {
-        let is_alone = || consensus.view().leader.is_none() && !self.own.phase.borrow().is_over();
+        let is_alone = || consensus.leader().is_none() && !self.own.phase.borrow().is_over();
         while self.own.pause(LOG_EVERY).await && is_alone() {
             let addr = self.own_addr();
             tracing::warn!(node = %self.own.node, %addr, "let in, and no leader reaches this peer at its address");

@@ -51,8 +51,7 @@ impl Shared {
 
     /// The consensus that a message is for, unless this is not that disk any more.
     pub(crate) fn consensus_on(&self, to: &ToDisk) -> Result<Consensus, &'static str> {
-        let consensus =
-            self.own.consensus().filter(|c| c.view().me == to.id).ok_or("that disk is not here")?;
+        let consensus = self.own.consensus().filter(|c| c.id() == to.id).ok_or("that disk is not here")?;
         if self.is_outdated(to.last_run.as_ref()) {
             return Err("this is an older copy of that disk");
         }

@@ -94,8 +94,7 @@ impl RpcClient {
         let Some(consensus) = self.own.consensus() else {
             return ProposeOutcome::NotDone("not a member yet".into());
         };
-        let view = consensus.view();
-        if view.leads() {
+        if consensus.leads() {
             return match consensus.propose(command.clone()).await {
                 Ok((_, response)) => ProposeOutcome::Done(response),
                 Err(ProposeError::NotLeader) => ProposeOutcome::NotDone("leadership was lost".into()),
@@ -104,7 +103,9 @@ impl RpcClient {
                 Err(e @ ProposeError::Stopped(_)) => ProposeOutcome::Unknown(e.to_string()),
             };
         }
-        let Some(leader) = view.leader else { return ProposeOutcome::NotDone("no leader is known".into()) };
+        let Some(leader) = consensus.leader() else {
+            return ProposeOutcome::NotDone("no leader is known".into());
+        };
         // A leader that hangs must not eat the whole deadline.
         let left = end.saturating_duration_since(Instant::now()).min(self.own.timing.lease * 2);
         match self.ask_disk(leader, Request::Propose(command.clone()), left).await {
