@@ -126,6 +126,11 @@ impl Operator {
         self.gone.values().filter_map(|gone| gone.disk.map(RaftId))
     }
 
+    /// The others have had their time to do without the machines that were lost.
+    pub(super) fn write_off_the_lost(&mut self) {
+        self.gone.values_mut().for_each(|gone| gone.lost = None);
+    }
+
     /// Whether a machine is not to be started.
     pub(super) fn keeps_away(&self, at: usize) -> bool {
         self.is_dark || self.gone.contains_key(&at)

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use standin::actor::FailoverPolicy;
+use standin::id::NodeId;
 use standin::{ActorStatus, CallError, MemberStatus, Peer, Standing};
 
 use super::operator::{DEPARTURE, MISSED};
@@ -230,9 +231,24 @@ impl Stage {
         self.all_goes_on("after a power cut").await
     }
 
+    /// Whether those that run would stand the loss of fewer than if they had always been by themselves.
+    fn counts_on_the_lost(&self) -> bool {
+        let members = self.anybody().status().members;
+        let runs = |node: &NodeId| self.running[self.cluster.index(node)];
+        let is_unnoticed = members.iter().any(|(node, m)| m.standing == Standing::Up && !runs(node));
+        let voters = members.iter().filter(|(_, m)| m.votes);
+        let (all, living) = (voters.clone().count(), voters.filter(|(node, _)| runs(node)).count());
+        is_unnoticed || all / 2 > living / 2 || !self.cluster.is_well()
+    }
+
     /// As many are lost as the others survive, once nobody counts any more on whom was lost before.
     async fn lose_a_minority(&mut self) {
-        sleep(MISSED).await;
+        // Quiet minutes take as long to simulate as all the faults, so only some runs sit them out.
+        let (end, sits_out) = (Instant::now() + MISSED, self.random.chance(5));
+        while Instant::now() < end && (sits_out || self.counts_on_the_lost()) {
+            sleep(Duration::from_secs(1)).await;
+        }
+        self.operator.write_off_the_lost();
         self.wiped.fill(false);
         let mut some = self.up();
         for last in (1..some.len()).rev() {
@@ -242,7 +258,7 @@ impl Stage {
         // Of many machines some have no vote: those that have must not lose their majority either.
         let members = self.anybody().status().members;
         let votes = |at: usize| members.get(&self.cluster.node(at)).is_some_and(|m| m.votes);
-        let mut spare = (members.values().filter(|m| m.votes).count().saturating_sub(1)) / 2;
+        let mut spare = self.up().into_iter().filter(|at| votes(*at)).count().saturating_sub(1) / 2;
         some.retain(|at| {
             let may_go = !votes(*at) || spare > 0;
             spare -= usize::from(votes(*at) && may_go);
