@@ -36,7 +36,7 @@ pub struct Context<A> {
     /// Whom this activation owes replies, if it ever did.
     callers: Option<Arc<Callers>>,
     /// Whether the message at hand came reliably: its reply is remembered, and leaves with the receipt.
-    is_parcel: bool,
+    is_reliable: bool,
     /// Whether a reply that leaves now would tell of something that a failure can still take back.
     is_unsettled: bool,
     wants_checkpoint: bool,
@@ -76,7 +76,7 @@ impl<A: Actor> Context<A> {
             timers,
             watches,
             callers,
-            is_parcel: false,
+            is_reliable: false,
             is_unsettled: false,
             wants_checkpoint: false,
             wants_stop: false,
@@ -340,13 +340,13 @@ impl<A: Actor> Context<A> {
     }
 
     /// Message number `stamp` is about to be handled.
-    pub(super) fn begin(&mut self, stamp: u64, is_parcel: bool, is_unsettled: bool) {
-        (self.is_parcel, self.is_unsettled) = (is_parcel, is_unsettled);
+    pub(super) fn begin(&mut self, stamp: u64, is_reliable: bool, is_unsettled: bool) {
+        (self.is_reliable, self.is_unsettled) = (is_reliable, is_unsettled);
         self.mail.begin(stamp);
     }
 
-    pub(super) fn is_parcel(&self) -> bool {
-        self.is_parcel
+    pub(super) fn is_reliable(&self) -> bool {
+        self.is_reliable
     }
 
     /// Whether a reply has to wait for the checkpoint that holds the reliable messages before it.

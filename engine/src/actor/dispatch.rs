@@ -244,14 +244,14 @@ impl Host {
     /// Not here or no room: `receipt` is handed back, uncalled, for the router to decide.
     pub fn deliver_parcels(
         &self,
-        parcels: ReliableBatch,
+        batch: ReliableBatch,
         receipt: WireReceipt,
     ) -> Result<(), (Refused, WireReceipt)> {
-        match self.door_of_life(&parcels.to) {
-            Some((life, door)) if life == parcels.life => door
-                .deliver_parcels(parcels, Ack::new(receipt))
+        match self.door_of_life(&batch.to) {
+            Some((life, door)) if life == batch.life => door
+                .deliver_batch(batch, Ack::new(receipt))
                 .or_else(|(refused, ack)| ack.into_inner().map_or(Ok(()), |receipt| Err((refused, receipt)))),
-            Some((life, _)) if life > parcels.life => {
+            Some((life, _)) if life > batch.life => {
                 receipt(Receipt::Over);
                 Ok(())
             }

@@ -24,7 +24,7 @@ use crate::actor::reply::{CallerReply, WireReply, Withheld};
 use crate::channel::{NoPlace, Permit, Receiver, Sender, channel};
 use crate::error::{CallError, Reason};
 use crate::limits::{MAX_MAILBOX, MAX_SPARE_LETTER_BYTES};
-use crate::protocol::reliable::{ParcelsExtension, ReliableBatch, ReliableMessage};
+use crate::protocol::reliable::{BatchExtension, ReliableBatch, ReliableMessage};
 
 /// What a caller waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,7 +206,7 @@ fn answer<A: Actor, R>(reply: CallerReply<R>, value: R, durable: bool, ctx: &Con
 where
     R: Serialize + DeserializeOwned + Send + 'static,
 {
-    if ctx.is_parcel() || !durable && !ctx.wants_checkpoint() && !ctx.is_held() {
+    if ctx.is_reliable() || !durable && !ctx.wants_checkpoint() && !ctx.is_held() {
         reply.send(value);
         return After::Done;
     }
@@ -245,7 +245,7 @@ pub(super) trait Door: Send + Sync {
         reply: WireReply,
     ) -> Result<(), (Refused, WireReply)>;
     /// Takes reliable messages. The acknowledgement comes back with a refusal.
-    fn deliver_parcels(&self, parcels: ReliableBatch, ack: Ack) -> Result<(), (Refused, Ack)>;
+    fn deliver_batch(&self, batch: ReliableBatch, ack: Ack) -> Result<(), (Refused, Ack)>;
     /// How much has come, and waits.
     fn load(&self) -> MailboxLoad;
     /// How many messages have come; counts from zero again.
@@ -355,22 +355,22 @@ impl<A: Actor> Door for Mailbox<A> {
         self.take_in(name, reply, |readers, place, reply| (readers.late)(place, payload, (mode, call), reply))
     }
 
-    fn deliver_parcels(&self, parcels: ReliableBatch, ack: Ack) -> Result<(), (Refused, Ack)> {
+    fn deliver_batch(&self, batch: ReliableBatch, ack: Ack) -> Result<(), (Refused, Ack)> {
         let place = match self.place() {
             Ok(place) => place,
             Err(refused) => return Err((refused, ack)),
         };
-        let open = |parcel: ReliableMessage| {
-            let reply = parcel.is_ask.then(ReplySlot::default);
+        let open = |reliable: ReliableMessage| {
+            let reply = reliable.is_ask.then(ReplySlot::default);
             let door = reply.as_ref().map(ReplySlot::door);
-            let letter = match self.items.beside().get(parcel.message.as_str()) {
-                Some(readers) => (readers.parcel)(&parcel.payload, door),
-                None => Err(CallError::not_executed(Reason::NotHandled(Self::unknown(&parcel.message)))),
+            let letter = match self.items.beside().get(reliable.message.as_str()) {
+                Some(readers) => (readers.reliable)(&reliable.payload, door),
+                None => Err(CallError::not_executed(Reason::NotHandled(Self::unknown(&reliable.message)))),
             };
-            Opened { parcel, letter, reply }
+            Opened { reliable, letter, reply }
         };
-        let ReliableBatch { from, answered, items, extension: ParcelsExtension { generation }, .. } = parcels;
-        let ends = [items.first(), items.last()].map(|parcel| parcel.map_or(0, |parcel| parcel.seq));
+        let ReliableBatch { from, answered, items, extension: BatchExtension { generation }, .. } = batch;
+        let ends = [items.first(), items.last()].map(|reliable| reliable.map_or(0, |reliable| reliable.seq));
         let more = items.len().saturating_sub(1) as u64;
         place.send(MailboxItem::Bundle(Box::new(InboundBatch {
             from,
@@ -411,7 +411,7 @@ type ReadLate<A> = fn(MailboxPlace<'_, A>, &[u8], (Mode, LateCall), WireReply);
 pub(super) struct Readers<A: Actor> {
     /// Answers by itself what does not decode; a tell is answered at once, because it has its place.
     call: fn(MailboxPlace<'_, A>, &[u8], Mode, WireReply),
-    parcel: fn(&[u8], Option<WireReply>) -> ReadMessage<A>,
+    reliable: fn(&[u8], Option<WireReply>) -> ReadMessage<A>,
     late: ReadLate<A>,
 }
 
@@ -420,16 +420,16 @@ impl<A: Actor> Readers<A> {
     where
         A: Handler<M>,
     {
-        Self { call: read_call::<A, M>, parcel: read_parcel::<A, M>, late: read_late::<A, M> }
+        Self { call: read_call::<A, M>, reliable: read_reliable::<A, M>, late: read_late::<A, M> }
     }
 
     /// A message to which nobody waits for a reply.
     pub(super) fn read(&self, payload: &[u8]) -> ReadMessage<A> {
-        (self.parcel)(payload, None)
+        (self.reliable)(payload, None)
     }
 }
 
-fn read_parcel<A: Handler<M>, M: Message>(payload: &[u8], reply: Option<WireReply>) -> ReadMessage<A> {
+fn read_reliable<A: Handler<M>, M: Message>(payload: &[u8], reply: Option<WireReply>) -> ReadMessage<A> {
     let message = decode_message::<M>(payload)?;
     Ok(Box::new(Letter::new(message, reply.map_or_else(CallerReply::nobody, CallerReply::wire), false)))
 }

@@ -40,5 +40,5 @@ pub(super) async fn read<A: Handler<M>, M: Message>(
         Err(text) => reply.fail(CallError::executed(Reason::Panicked(text))),
     }
     // One that came reliably is remembered, and that is a change.
-    if ctx.is_parcel() { After::Done } else { After::Read(None) }
+    if ctx.is_reliable() { After::Done } else { After::Read(None) }
 }

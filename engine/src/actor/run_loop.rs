@@ -192,7 +192,7 @@ impl<A: Actor> RunningActor<A> {
                     }
                 }
                 NextEvent::Item(MailboxItem::Bundle(bundle)) => self.begin(*bundle),
-                NextEvent::Parcel => self.parcel().await?,
+                NextEvent::Reliable => self.next_reliable().await?,
                 NextEvent::Rung => {
                     for mut change in self.ctx.watches().changes(self.life.gate.now()) {
                         self.open(&mut change, false).await?;
@@ -218,7 +218,7 @@ impl<A: Actor> RunningActor<A> {
         if self.is_due() {
             self.take(self.ledger.is_urgent()).await?;
         }
-        if self.ctx.mail().is_stirred() {
+        if self.ctx.mail().has_pending_work() {
             self.life.clear().await?;
             self.ctx.mail().run_jobs(self.ledger.durable());
         }
@@ -255,14 +255,19 @@ impl<A: Actor> RunningActor<A> {
     fn open(
         &mut self,
         letter: &mut dyn Envelope<A>,
-        is_parcel: bool,
+        is_reliable: bool,
     ) -> impl Future<Output = Result<(), End>> + Send {
-        self.play(letter, is_parcel, true)
+        self.play(letter, is_reliable, true)
     }
 
     /// A message that does not count is not worth a checkpoint by itself.
-    async fn play(&mut self, letter: &mut dyn Envelope<A>, is_parcel: bool, counts: bool) -> Result<(), End> {
-        self.ctx.begin(self.ledger.next_number(), is_parcel, self.ledger.is_unsettled());
+    async fn play(
+        &mut self,
+        letter: &mut dyn Envelope<A>,
+        is_reliable: bool,
+        counts: bool,
+    ) -> Result<(), End> {
+        self.ctx.begin(self.ledger.next_number(), is_reliable, self.ledger.is_unsettled());
         let begun = self.now();
         let after = {
             let opened = pin!(letter.open(&mut self.actor, &mut self.ctx));
@@ -301,7 +306,8 @@ impl<A: Actor> RunningActor<A> {
 
     /// What the last handler gave to callers of earlier messages leaves as its own reply does.
     fn reply_late(&mut self, is_saved: bool) {
-        let is_held = self.ctx.is_held() || (self.ctx.is_parcel() && self.ctx.mail().mode() == Outbox::Held);
+        let is_held =
+            self.ctx.is_held() || (self.ctx.is_reliable() && self.ctx.mail().mode() == Outbox::Held);
         let leaving = self.ctx.late().map(|callers| callers.leaving()).unwrap_or_default();
         for reply in leaving {
             match is_saved || is_held || reply.is_durable {

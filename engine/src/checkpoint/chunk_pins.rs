@@ -28,8 +28,8 @@ impl ChunkPins {
     }
 
     pub(super) async fn hold(&self, actor: &ActorId) -> InUse {
-        let shelf = lock(&self.0).entry(actor.clone()).or_default().clone();
-        Arc::new(shelf.read_owned().await)
+        let pin = lock(&self.0).entry(actor.clone()).or_default().clone();
+        Arc::new(pin.read_owned().await)
     }
 
     /// To remove what is not needed. None if there is nothing, or somebody is at it.
@@ -44,10 +44,10 @@ impl ChunkPins {
 
     /// Nothing is left of it. The lock is held alone by the caller, and must not be waited for by others.
     pub(super) fn forget(&self, actor: &ActorId) {
-        let mut shelves = lock(&self.0);
+        let mut pins = lock(&self.0);
         // This map, and the guard.
-        if shelves.get(actor).is_some_and(|shelf| Arc::strong_count(shelf) <= 2) {
-            shelves.remove(actor);
+        if pins.get(actor).is_some_and(|pin| Arc::strong_count(pin) <= 2) {
+            pins.remove(actor);
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::client::protocol::{
 use crate::error::{CallError, Reason};
 use crate::golden::{NEXT, Samples, actor, node};
 use crate::id::Incarnation;
-use crate::protocol::reliable::{MessageSource, ParcelsExtension, Receipt, ReliableBatch, ReliableMessage};
+use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::report::{
     ActorCounts, ActorReport, ActorState, DeathCost, Durations, KindCounts, MemberReport, MemberState,
     PastEvent, ProcessCounts, Report,
@@ -124,7 +124,7 @@ fn batch() -> ReliableBatch {
         life: 70_000,
         answered: 7,
         items: vec![message],
-        extension: ParcelsExtension { generation: 70_000 },
+        extension: BatchExtension { generation: 70_000 },
     }
 }
 

@@ -38,18 +38,18 @@ impl Shared {
                     self.own.emit(event);
                 }
             }
-            let one_is_homesick = self.reconcile_in_turns(&changes.actors).await;
+            let one_is_displaced = self.reconcile_in_turns(&changes.actors).await;
             // After that: a lease must not extend what one of these entries has ended here.
             self.step_lease(PeerInput::Applied { index });
-            if changes.members || one_is_homesick {
+            if changes.members || one_is_displaced {
                 self.hosting.displaced.notify_one();
             }
             if changes.members || !changes.actors.is_empty() {
-                self.hosting.actor_watchers.ring(&changes.actors, changes.members);
+                self.hosting.actor_watchers.notify(&changes.actors, changes.members);
                 self.checkpoints.note_changed(changes.actors).await;
             }
             if changes.members || !changes.sessions.is_empty() {
-                self.session_watchers.ring(&changes.sessions, changes.members);
+                self.session_watchers.notify(&changes.sessions, changes.members);
             }
             another_view = tokio::select! {
                 changed = applied.changed() => { if changed.is_err() { return } false }
@@ -75,19 +75,19 @@ impl Shared {
     /// Has what runs here follow the directory. A snapshot changes all actors at once, and heartbeats get their turn in
     /// between. Whether one of these actors could run here, its home, and does not.
     async fn reconcile_in_turns(&self, actors: &BTreeSet<ActorId>) -> bool {
-        let (mut rest, mut one_is_homesick) = (actors.iter(), false);
+        let (mut rest, mut one_is_displaced) = (actors.iter(), false);
         loop {
             let some: Vec<&ActorId> = rest.by_ref().take(LINES_PER_TURN).collect();
             self.hosting.reconcile(some.iter().copied());
-            one_is_homesick = one_is_homesick || self.is_one_homesick(&some);
+            one_is_displaced = one_is_displaced || self.is_one_displaced(&some);
             if some.len() < LINES_PER_TURN {
-                return one_is_homesick;
+                return one_is_displaced;
             }
             tokio::task::yield_now().await;
         }
     }
 
-    fn is_one_homesick(&self, actors: &[&ActorId]) -> bool {
+    fn is_one_displaced(&self, actors: &[&ActorId]) -> bool {
         let away = |s: &State, id: &ActorId| {
             s.actors
                 .line(id)

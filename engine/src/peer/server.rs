@@ -267,7 +267,7 @@ impl Shared {
         }
         let call = match Mail::read(body) {
             Ok(Mail::Call(call)) => call,
-            Ok(Mail::Rare(Rare::Parcels(parcels))) => return self.calls.on_parcels(parcels, reply),
+            Ok(Mail::Rare(Rare::Parcels(batch))) => return self.calls.on_reliable_batch(batch, reply),
             Ok(Mail::Rare(Rare::Late(late))) => return self.calls.on_late_call(&late, reply),
             Ok(Mail::Rare(Rare::Copy(key))) => {
                 let shared = self.clone();

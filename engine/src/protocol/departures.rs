@@ -176,7 +176,7 @@ impl State {
             |a: &PackedEntry<'_>| is_theirs(a) && (a.is_unborn() || (a.stopping() && !self.is_hosted(a)));
         let ended: Vec<ActorId> = self.actors.iter().filter(ends).map(|line| line.id()).collect();
         let mut heirs = vec![];
-        let mut crew = FailoverTargets::of(self, None);
+        let mut targets = FailoverTargets::of(self, None);
         let mut theirs: Vec<_> = self.actors.iter().filter(|a| is_theirs(a) && !ends(a)).collect();
         theirs.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         for line in theirs {
@@ -188,7 +188,7 @@ impl State {
                 None => self.home_of(&line).map(|host| (NodeId::of(line.home), host)),
             };
             let next = next.or_else(|| {
-                let (node, host) = crew.next(line.name.kind, self.declined_by(&line))?;
+                let (node, host) = targets.next(line.name.kind, self.declined_by(&line))?;
                 Some((node.clone(), host))
             });
             let (node, host) = next.ok_or(CommandRefused::NoOtherHost)?;

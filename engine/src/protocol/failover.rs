@@ -82,7 +82,7 @@ impl State {
 
     /// A node is away, and holds no lease: what it ran goes home if it can, and to others where it may.
     pub(super) fn take_over(&mut self, node: &NodeId, away_ms: u64, at: At, changes: &mut Changes) {
-        let (mut crew, mut moves, mut stand_ins) = (None, vec![], 0);
+        let (mut targets, mut moves, mut stand_ins) = (None, vec![], 0);
         // Those that may go home, or to others.
         let mut left: Vec<_> = self
             .left_at(node)
@@ -100,8 +100,8 @@ impl State {
                 moves.push((actor.id(), home));
                 continue;
             }
-            let crew = crew.get_or_insert_with(|| FailoverTargets::of(self, Some(node)));
-            let Some((_, host)) = crew.next(actor.name.kind, self.declined_by(&actor)) else { continue };
+            let targets = targets.get_or_insert_with(|| FailoverTargets::of(self, Some(node)));
+            let Some((_, host)) = targets.next(actor.name.kind, self.declined_by(&actor)) else { continue };
             moves.push((actor.id(), host));
             stand_ins += 1;
         }
@@ -145,15 +145,16 @@ impl State {
 
     /// Where the actors that a node runs may go, so that it runs none: to their homes, or to those who run the fewest.
     pub fn evacuation(&self, node: &NodeId) -> Vec<HandOver> {
-        let mut crew = FailoverTargets::of(self, Some(node));
+        let mut targets = FailoverTargets::of(self, Some(node));
         let ours =
             self.left_at(node).filter(|a| a.host.is_some() && !(a.stopping() || a.lost() || a.failed()));
         let place = |actor: PackedEntry<'_>| {
             // One at home here comes back when this node does, another when its own home does.
             let by_hand = actor.home == node.as_str();
             let home = self.home_of(&actor).filter(|_| !by_hand).map(|_| NodeId::of(actor.home));
-            let to = home
-                .or_else(|| crew.next(actor.name.kind, self.declined_by(&actor)).map(|(to, _)| to.clone()))?;
+            let to = home.or_else(|| {
+                targets.next(actor.name.kind, self.declined_by(&actor)).map(|(to, _)| to.clone())
+            })?;
             Some(HandOver { actor: actor.id(), epoch: actor.epoch, to, by_hand })
         };
         ours.filter_map(place).collect()

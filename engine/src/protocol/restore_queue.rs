@@ -26,7 +26,7 @@ pub struct Restore {
 pub struct Restores {
     wanted: BTreeMap<ActorId, WantedRestore>,
     /// May hold names that are not to be begun any more; bounded by what was ever wanted at once.
-    hurried: VecDeque<ActorId>,
+    prioritized: VecDeque<ActorId>,
     others: VecDeque<ActorId>,
     /// The weight of those that run, and how much of it there may be.
     running: usize,
@@ -36,7 +36,7 @@ pub struct Restores {
 #[derive(Debug)]
 struct WantedRestore {
     restore: Restore,
-    is_hurried: bool,
+    is_prioritized: bool,
     stage: Stage,
 }
 
@@ -51,7 +51,13 @@ enum Stage {
 impl Restores {
     /// None so far, and never of more weight than `most` at once, but that one always may run.
     pub fn new(most: usize) -> Self {
-        Self { wanted: BTreeMap::new(), hurried: VecDeque::new(), others: VecDeque::new(), running: 0, most }
+        Self {
+            wanted: BTreeMap::new(),
+            prioritized: VecDeque::new(),
+            others: VecDeque::new(),
+            running: 0,
+            most,
+        }
     }
 
     /// An actor is to be restored, unless this or a newer activation of it is wanted already.
@@ -60,10 +66,10 @@ impl Restores {
         if before.is_some_and(|before| before.restore.epoch >= epoch) {
             return;
         }
-        let is_hurried = before.is_some_and(|before| before.is_hurried);
+        let is_prioritized = before.is_some_and(|before| before.is_prioritized);
         let restore = Restore { actor: actor.clone(), epoch, since: now, weight, failures: 0 };
-        self.wanted.insert(actor.clone(), WantedRestore { restore, is_hurried, stage: Stage::Queued });
-        self.queue(actor.clone(), is_hurried);
+        self.wanted.insert(actor.clone(), WantedRestore { restore, is_prioritized, stage: Stage::Queued });
+        self.queue(actor.clone(), is_prioritized);
     }
 
     /// Whether an actor is to be restored, and is not back yet.
@@ -71,23 +77,23 @@ impl Restores {
         self.wanted.contains_key(actor)
     }
 
-    fn queue(&mut self, actor: ActorId, is_hurried: bool) {
-        if is_hurried { &mut self.hurried } else { &mut self.others }.push_back(actor);
+    fn queue(&mut self, actor: ActorId, is_prioritized: bool) {
+        if is_prioritized { &mut self.prioritized } else { &mut self.others }.push_back(actor);
     }
 
     /// Somebody waits for an actor.
     pub fn prioritize(&mut self, actor: &ActorId) {
-        let Some(wanted) = self.wanted.get_mut(actor).filter(|wanted| !wanted.is_hurried) else { return };
-        wanted.is_hurried = true;
+        let Some(wanted) = self.wanted.get_mut(actor).filter(|wanted| !wanted.is_prioritized) else { return };
+        wanted.is_prioritized = true;
         if wanted.stage == Stage::Queued {
-            self.hurried.push_back(actor.clone());
+            self.prioritized.push_back(actor.clone());
         }
     }
 
     /// The next one to begin, if there is room for it.
     pub fn begin(&mut self) -> Option<Restore> {
         loop {
-            let queue = if self.hurried.is_empty() { &mut self.others } else { &mut self.hurried };
+            let queue = if self.prioritized.is_empty() { &mut self.others } else { &mut self.prioritized };
             // One that was hurried is in both queues; another may be over.
             let Some(wanted) = self.wanted.get_mut(queue.front()?).filter(|w| w.stage == Stage::Queued)
             else {
@@ -126,8 +132,8 @@ impl Restores {
         let Some(wanted) = self.resting_or_running(ended) else { return };
         wanted.stage = Stage::Queued;
         wanted.restore.failures = wanted.restore.failures.saturating_add(1);
-        let is_hurried = wanted.is_hurried;
-        self.queue(ended.actor.clone(), is_hurried);
+        let is_prioritized = wanted.is_prioritized;
+        self.queue(ended.actor.clone(), is_prioritized);
     }
 
     fn resting_or_running(&mut self, ended: &Restore) -> Option<&mut WantedRestore> {

@@ -91,7 +91,7 @@ struct RaftMember {
     applied: Arc<Applied>,
     vote: VoteCell,
     admissions: Admissions,
-    gatherer: WriteBatcher,
+    batcher: WriteBatcher,
     heard: LeaderContact,
 }
 
@@ -133,9 +133,9 @@ impl Consensus {
         let raft = quietly(Raft::new(config.id.0, openraft_config(config)?, networks, log, machine))
             .await
             .map_err(|e| ConsensusError::Raft(e.to_string()))?;
-        let gatherer = WriteBatcher::start(raft.clone());
+        let batcher = WriteBatcher::start(raft.clone());
         let heard = LeaderContact::default();
-        Ok(Self(Arc::new(RaftMember { raft, applied, vote, admissions, gatherer, heard })))
+        Ok(Self(Arc::new(RaftMember { raft, applied, vote, admissions, batcher, heard })))
     }
 
     pub(super) fn raft(&self) -> &Raft {
@@ -245,7 +245,7 @@ impl Consensus {
             return Err(ProposeError::TooLong);
         }
         if matches!(*command, Command::Commit { .. } | Command::Create { .. } | Command::Stop { .. }) {
-            return self.0.gatherer.write(command).await;
+            return self.0.batcher.write(command).await;
         }
         match self.0.raft.client_write(command).await {
             Ok(written) => Ok((written.log_id.index, written.data)),

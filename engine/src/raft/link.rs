@@ -42,7 +42,7 @@ pub(crate) trait RaftLink: Send + Sync + 'static {
     fn is_relayed(&self, to: RaftId) -> bool;
 
     /// Completes once they do.
-    fn until_detoured(&self, to: RaftId) -> BoxFuture<'static, ()>;
+    fn until_relayed(&self, to: RaftId) -> BoxFuture<'static, ()>;
 
     /// A stream of its own, opened with a header. What is urgent comes before all that users send.
     #[allow(clippy::type_complexity)]

@@ -170,7 +170,7 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
         if link.is_relayed(target) {
             return Box::pin(async move {
                 let replies = stream_append_sequential(self, input, RPCOption::new(patience)).await?;
-                Ok(while_detoured(replies, link, target))
+                Ok(while_relayed(replies, link, target))
             });
         }
         let first = async move {
@@ -182,7 +182,7 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
             }
             let (sink, source) = self.open(&StreamKind::Append, patience).await?;
             // A cut link is noticed there long before a reply is overdue here.
-            let cut = link.until_detoured(target);
+            let cut = link.until_relayed(target);
             Ok(pipelined(input, sink, source, floor).take_until(cut).boxed())
         };
         Box::pin(async { Ok(stream::once(first).try_flatten().boxed()) })
@@ -297,7 +297,7 @@ where
 }
 
 /// Ends after a reply once the direct way works again, so that consensus opens a stream of its own.
-fn while_detoured<'s, T: Send + 's>(
+fn while_relayed<'s, T: Send + 's>(
     replies: BoxStream<'s, T>,
     link: Arc<dyn RaftLink>,
     target: RaftId,

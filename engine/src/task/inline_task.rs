@@ -1,7 +1,7 @@
 //! Work that whoever asks for it may do on the spot.
 //!
-//! Another thread that is to do something small must be woken first, which takes longer than most such things do. So an
-//! errand that was woken [at once](at_once) is done by the thread that woke it, unless somebody is at it already. (Flat
+//! Another thread that is to do something small must be woken first, which takes longer than most such things do. So a
+//! task that was woken [at once](at_once) is done by the thread that woke it, unless somebody is at it already. (Flat
 //! combining, Hendler, Incze, Shavit and Tzafrir, 2010, is this for many who ask at the same time.)
 
 use futures_util::task::AtomicWaker;
@@ -116,7 +116,7 @@ impl<T: Send + 'static> Wake for SharedTask<T> {
     }
 }
 
-/// An errand, whatever comes of it.
+/// An inline task, whatever comes of it.
 trait Due: Send + Sync {
     fn run_here(self: Arc<Self>);
     fn leave_to_task(&self);
@@ -140,16 +140,16 @@ thread_local! {
 }
 
 /// Whether this thread will do it, now that it was woken.
-fn take_on<T: Send + 'static>(errand: &Arc<SharedTask<T>>) -> bool {
+fn take_on<T: Send + 'static>(inline: &Arc<SharedTask<T>>) -> bool {
     let taken = AT_HAND.try_with(|list| {
         let mut list = list.borrow_mut();
-        list.as_mut().map(|list| list.push(Arc::clone(errand) as Arc<dyn Due>)).is_some()
+        list.as_mut().map(|list| list.push(Arc::clone(inline) as Arc<dyn Due>)).is_some()
     });
     // A thread that is about to end has no list any more.
     taken.unwrap_or(false)
 }
 
-/// Works, and then does the errands that were woken by that, some at least: the rest is for their tasks. The caller
+/// Works, then polls the inline tasks that were woken by that, some at least: the runtime does the rest. The caller
 /// must hold no lock that they could want.
 pub(crate) fn at_once<R>(work: impl FnOnce() -> R) -> R {
     if AT_HAND.with_borrow(Option::is_some) {
@@ -175,7 +175,7 @@ struct EndOfList;
 impl Drop for EndOfList {
     fn drop(&mut self) {
         let left = AT_HAND.replace(None);
-        left.into_iter().flatten().for_each(|errand| errand.leave_to_task());
+        left.into_iter().flatten().for_each(|inline| inline.leave_to_task());
     }
 }
 
@@ -186,9 +186,9 @@ mod tests {
     use std::future::poll_fn;
     use std::sync::atomic::AtomicUsize;
 
-    /// An errand that counts its polls, and what wakes it.
+    /// An inline task that counts its polls, and what wakes it.
     struct Counted {
-        errand: InlineTask<()>,
+        inline: InlineTask<()>,
         polls: Arc<AtomicUsize>,
         waker: Arc<Mutex<Option<Waker>>>,
         task: Arc<Woken>,
@@ -199,21 +199,21 @@ mod tests {
         fn new(is_restless: bool) -> Self {
             let (polls, waker) = (Arc::<AtomicUsize>::default(), Arc::<Mutex<Option<Waker>>>::default());
             let (counted, kept) = (polls.clone(), waker.clone());
-            let errand = InlineTask::new(poll_fn(move |task| {
+            let inline = InlineTask::new(poll_fn(move |task| {
                 *kept.lock().unwrap() = Some(task.waker().clone());
                 if counted.fetch_add(1, Ordering::SeqCst) > 0 && is_restless {
                     task.waker().wake_by_ref();
                 }
                 Poll::Pending
             }));
-            let mut counted = Self { errand, polls, waker, task: Arc::default() };
+            let mut counted = Self { inline, polls, waker, task: Arc::default() };
             counted.poll();
             counted
         }
 
         fn poll(&mut self) -> bool {
             let task = self.task.waker();
-            Pin::new(&mut self.errand).poll(&mut Context::from_waker(&task)).is_ready()
+            Pin::new(&mut self.inline).poll(&mut Context::from_waker(&task)).is_ready()
         }
 
         fn wake(&self) {
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn one_that_is_being_done_is_done_again_by_its_task() {
         let mut counted = Counted::new(false);
-        let shared = counted.errand.0.clone();
+        let shared = counted.inline.0.clone();
         let busy = shared.state.lock().unwrap();
         at_once(|| counted.wake());
         assert!(!counted.poll());
@@ -263,15 +263,15 @@ mod tests {
         let mut context = Context::from_waker(&waker);
         for panics in [false, true] {
             let mut polls = 0;
-            let mut errand = InlineTask::new(poll_fn(move |_| {
+            let mut inline = InlineTask::new(poll_fn(move |_| {
                 polls += 1;
                 assert!(polls < 2 || !panics, "as it was to");
                 if polls == 2 { Poll::Ready(7) } else { Poll::Pending }
             }));
-            assert!(Pin::new(&mut errand).poll(&mut context).is_pending());
-            errand.0.clone().run_here();
+            assert!(Pin::new(&mut inline).poll(&mut context).is_pending());
+            inline.0.clone().run_here();
             assert_eq!(task.take(), 1);
-            let ended = catch_unwind(AssertUnwindSafe(|| Pin::new(&mut errand).poll(&mut context)));
+            let ended = catch_unwind(AssertUnwindSafe(|| Pin::new(&mut inline).poll(&mut context)));
             assert_eq!(ended.ok(), (!panics).then_some(Poll::Ready(7)));
         }
     }

@@ -8,7 +8,7 @@
 //!    itself, so that one caller's order is kept. A link without a session dials first (`dial`).
 //! 2. The session's writer for that [`Lane`] (`lane`) takes all that waits (`request_queue`), claims each request,
 //!    which from then on counts as sent, and writes them in one go. That writer, and quinn's task which sends, are
-//!    errands (`runtime`): a caller may do them on the spot.
+//!    inline tasks (`runtime`): a caller may do them on the spot.
 //! 3. The other end (`accept`, `accepted_connection`) hands it to the [`RequestHandler`] with a [`Reply`] that never
 //!    blocks; replies gather (`reply_queue`) and are written in one go, too.
 //! 4. The answer resolves the caller's future. If the connection breaks instead, a request that was never claimed is

@@ -1,4 +1,4 @@
-//! How quinn's tasks run: as errands, so that whoever has something to send can send it, and with patient timers.
+//! How quinn's tasks run: inline, so that whoever has something to send can send it, and with lazy timers.
 
 use std::io;
 use std::pin::Pin;
@@ -15,9 +15,9 @@ use crate::transport::udp::Udp;
 
 /// A tokio runtime.
 #[derive(Debug)]
-pub(super) struct Errands(pub(super) Handle);
+pub(super) struct InlineRuntime(pub(super) Handle);
 
-impl Runtime for Errands {
+impl Runtime for InlineRuntime {
     fn new_timer(&self, until: Instant) -> Pin<Box<dyn AsyncTimer>> {
         // Whoever polls the task may be on another runtime.
         let _here = self.0.enter();
@@ -88,7 +88,7 @@ mod tests {
     async fn a_timer_ends_when_it_was_last_told_to() {
         let begun = TokioRuntime.now();
         let at = |ms| begun + Duration::from_millis(ms);
-        let mut timer = Errands(Handle::current()).new_timer(at(100));
+        let mut timer = InlineRuntime(Handle::current()).new_timer(at(100));
         for (resets, end) in [(vec![300, 200], 200), (vec![900, 250], 250), (vec![400], 400), (vec![], 400)] {
             resets.into_iter().for_each(|ms| timer.as_mut().reset(at(ms)));
             poll_fn(|task| timer.as_mut().poll(task)).await;

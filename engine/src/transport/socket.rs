@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 
 use crate::limits::{MAX_PACKET_BYTES, SOCKET_BUFFER_BYTES};
 use crate::transport::counters::{Counters, bump};
-use crate::transport::runtime::Errands;
+use crate::transport::runtime::InlineRuntime;
 use crate::transport::udp::Udp;
 
 /// Bits of a packet's first byte (RFC 9000, section 17).
@@ -59,7 +59,7 @@ impl Network {
         // lost otherwise, and its sender takes that for a full network.
         let _ = set_socket_recv_buffer_size(&socket, SOCKET_BUFFER_BYTES);
         let udp = Arc::new(Udp::new(socket, handle.clone())?);
-        let runtime = Arc::new(Errands(handle));
+        let runtime = Arc::new(InlineRuntime(handle));
         Ok(Self { socket: udp.clone(), runtime, seed: None, packet_bytes: None, udp: Some(udp) })
     }
 

@@ -14,7 +14,7 @@ use crate::golden::{NEXT, Samples, actor, node};
 use crate::id::ActorName;
 use crate::protocol::command::{Command, CommandRefused};
 use crate::protocol::golden::checkpoint;
-use crate::protocol::reliable::{MessageSource, ParcelsExtension, ReliableBatch};
+use crate::protocol::reliable::{BatchExtension, MessageSource, ReliableBatch};
 
 const LIFE: Incarnation = Incarnation(300);
 
@@ -278,8 +278,8 @@ fn calls(to: &mut Samples) {
         let reads = |frame: &[u8]| matches!(Mail::read(frame), Ok(Mail::Call(read)) if read == call);
         to.bytes(&format!("call {mode:?}"), frame, reads);
     }
-    let extension = ParcelsExtension::default();
-    let parcels = ReliableBatch {
+    let extension = BatchExtension::default();
+    let batch = ReliableBatch {
         from: MessageSource::Client(90),
         to: actor("1"),
         life: 5,
@@ -287,7 +287,7 @@ fn calls(to: &mut Samples) {
         items: vec![],
         extension,
     };
-    for (name, rare) in [("parcels", Rare::Parcels(parcels)), ("short copy", Rare::Copy(copy()))] {
+    for (name, rare) in [("parcels", Rare::Parcels(batch)), ("short copy", Rare::Copy(copy()))] {
         to.note(&rare);
         let reads = |frame: &[u8]| matches!(Mail::read(frame), Ok(Mail::Rare(read)) if read.frame() == frame);
         to.bytes(&format!("{name} among calls"), rare.frame(), reads);

@@ -84,7 +84,7 @@ impl ReplySlot {
 
 /// One message, read at the door: what could not be read is still taken, and put aside.
 pub(crate) struct Opened<A: Actor> {
-    pub(crate) parcel: ReliableMessage,
+    pub(crate) reliable: ReliableMessage,
     pub(crate) letter: Result<BoxEnvelope<A>, CallError>,
     /// None if the sender wants none.
     pub(crate) reply: Option<ReplySlot>,
@@ -105,7 +105,7 @@ pub(crate) struct InboundBatch<A: Actor> {
     pub(crate) errors: BTreeMap<u64, Replied>,
     /// The sender has the replies up to this number.
     pub(crate) answered: u64,
-    /// See [`ParcelsExtension::generation`](crate::protocol::reliable::ParcelsExtension::generation).
+    /// See [`BatchExtension::generation`](crate::protocol::reliable::BatchExtension::generation).
     pub(crate) generation: u64,
     pub(crate) items: VecDeque<Opened<A>>,
     pub(crate) ack: Ack,

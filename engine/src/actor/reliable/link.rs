@@ -72,14 +72,14 @@ pub trait Post: Send + Sync + 'static {
     fn look(&self, actor: &ActorId) -> Option<ObservedActor>;
 
     /// Rings when that may have changed, for as long as somebody listens.
-    fn watch(&self, actor: &ActorId, bell: mpsc::Sender<()>);
+    fn watch(&self, actor: &ActorId, subscriber: mpsc::Sender<()>);
 
     /// Brings messages to their receiver, and says what became of them, in bounded time.
-    fn deliver(&self, parcels: ReliableBatch) -> BoxFuture<'static, Receipt>;
+    fn deliver(&self, batch: ReliableBatch) -> BoxFuture<'static, Receipt>;
 
     /// Brings messages as [`Post::deliver`] does, but does not wait for a receiver that is away.
-    fn deliver_at_once(&self, parcels: ReliableBatch) -> BoxFuture<'static, Receipt> {
-        self.deliver(parcels)
+    fn deliver_at_once(&self, batch: ReliableBatch) -> BoxFuture<'static, Receipt> {
+        self.deliver(batch)
     }
 
     /// Tells the users of this peer what became of an actor's messages or checkpoints.

@@ -12,7 +12,7 @@ use crate::clock::Mono;
 use crate::id::ActorId;
 use crate::limits::{DELIVERY_RETRY, MAX_DELIVERIES};
 use crate::protocol::reliable::{
-    MessageSource, OutboxBatch, OutboxTask, ParcelsExtension, Receipt, ReliableBatch, ReliableOutbox, Replied,
+    BatchExtension, MessageSource, OutboxBatch, OutboxTask, Receipt, ReliableBatch, ReliableOutbox, Replied,
 };
 
 /// How a job ended.
@@ -50,25 +50,25 @@ pub(crate) enum Follow {
 /// Brings a sender's messages to their receivers.
 pub(crate) struct ReliableSender {
     pub(crate) me: MessageSource,
-    /// See [`ParcelsExtension::generation`].
+    /// See [`BatchExtension::generation`].
     pub(crate) generation: u64,
     pub(crate) post: Arc<dyn Post>,
     pub(crate) outbox: ReliableOutbox,
     under_way: SideTasks<Returned>,
     /// Whether there may be jobs to run.
-    pub(crate) is_stirred: bool,
+    pub(crate) has_pending_work: bool,
 }
 
 impl ReliableSender {
     pub(crate) fn new(me: MessageSource, post: Arc<dyn Post>, outbox: ReliableOutbox) -> Self {
-        let is_stirred = !outbox.is_empty();
-        Self { me, generation: 0, post, outbox, under_way: SideTasks::default(), is_stirred }
+        let has_pending_work = !outbox.is_empty();
+        Self { me, generation: 0, post, outbox, under_way: SideTasks::default(), has_pending_work }
     }
 
     /// Sends off what may leave, given how far the sender's checkpoints reach, and has room: the rest follows when
     /// something comes back.
     pub(crate) fn run_jobs(&mut self, durable: u64) {
-        self.is_stirred = false;
+        self.has_pending_work = false;
         let mut under_way = self.under_way.len();
         while under_way < MAX_DELIVERIES
             && let Some(job) = self.outbox.next(durable)
@@ -101,10 +101,9 @@ impl ReliableSender {
     ) -> BoxFuture<'static, Returned> {
         let (first, last) =
             (items.first().map_or(0, |first| first.seq), items.last().map_or(0, |last| last.seq));
-        let (from, extension) = (self.me.clone(), ParcelsExtension { generation: self.generation });
-        let parcels = ReliableBatch { from, to: to.clone(), life, answered, items, extension };
-        let delivered =
-            if may_wait { self.post.deliver(parcels) } else { self.post.deliver_at_once(parcels) };
+        let (from, extension) = (self.me.clone(), BatchExtension { generation: self.generation });
+        let batch = ReliableBatch { from, to: to.clone(), life, answered, items, extension };
+        let delivered = if may_wait { self.post.deliver(batch) } else { self.post.deliver_at_once(batch) };
         Box::pin(async move {
             let end = match delivered.await {
                 Receipt::Durable(replies) => SendOutcome::Delivered(last, replies),
@@ -129,7 +128,7 @@ impl ReliableSender {
         now: Mono,
         number: u64,
     ) -> Follow {
-        self.is_stirred = true;
+        self.has_pending_work = true;
         match end {
             SendOutcome::Delivered(up_to, replies) => {
                 self.outbox.delivered(&to, lane, up_to, now);
@@ -158,7 +157,7 @@ impl ReliableSender {
     pub(crate) fn wake(&mut self, now: Mono) {
         if self.outbox.wakes_at().is_some_and(|at| at <= now) {
             self.outbox.wake(now);
-            self.is_stirred = true;
+            self.has_pending_work = true;
         }
     }
 }

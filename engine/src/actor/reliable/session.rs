@@ -16,7 +16,7 @@ use crate::error::{CallError, Reason};
 use crate::id::ActorId;
 use crate::limits::{FAREWELL_BYTES, MAX_FAREWELLS, MAX_PARCELS};
 use crate::protocol::reliable::{
-    MessageSource, OutgoingMessage, ParcelsExtension, ReliableBatch, ReliableOutbox, Replied,
+    BatchExtension, MessageSource, OutgoingMessage, ReliableBatch, ReliableOutbox, Replied,
 };
 use crate::task::join_all;
 
@@ -120,7 +120,7 @@ impl SessionTask {
                 return None;
             }
             self.sender.wake(self.now());
-            if self.sender.is_stirred {
+            if self.sender.has_pending_work {
                 self.sender.run_jobs(u64::MAX);
             }
             match self.next(ownership).await {
@@ -142,7 +142,7 @@ impl SessionTask {
         let known = std::mem::take(&mut self.keepers).into_iter();
         let goodbyes = known.filter_map(|to| {
             let (life, from) = (post.life_of(&to)?, self.sender.me.clone());
-            let extension = ParcelsExtension { generation };
+            let extension = BatchExtension { generation };
             let answered = u64::MAX;
             Some(post.deliver_at_once(ReliableBatch { from, to, life, answered, items: vec![], extension }))
         });
@@ -199,7 +199,7 @@ impl SessionTask {
             Some(number) => {
                 self.newest.store(number, Ordering::Release);
                 self.waiting.insert(number, WaitingSender { to, is_ask, done });
-                self.sender.is_stirred = true;
+                self.sender.has_pending_work = true;
             }
             // Who has given up by now wants no answer. So below.
             None => drop(done.send(Err(CallError::not_executed(Reason::Full)))),

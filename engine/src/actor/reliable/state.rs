@@ -82,7 +82,7 @@ pub(crate) enum InboundDecision {
 
 pub(crate) struct ReliableState {
     mode: Mode,
-    courier: ReliableSender,
+    sender: ReliableSender,
     inbox: Inbox,
     dead: VecDeque<DeadLetter>,
     /// How many senders, and how long replies to them, are remembered before those are looked for that have ended.
@@ -106,7 +106,7 @@ impl ReliableState {
     pub(crate) fn new(me: MessageSource, mode: Mode, post: Arc<dyn Post>, saved: SavedMessages) -> Self {
         Self {
             mode,
-            courier: ReliableSender::new(me, post, saved.outbox.restored()),
+            sender: ReliableSender::new(me, post, saved.outbox.restored()),
             inbox: saved.inbox.restored(),
             dead: saved.dead,
             sweep_at: (SESSIONS_BEFORE_SWEEP, REPLIES_BEFORE_SWEEP),
@@ -127,7 +127,7 @@ impl ReliableState {
         now: &dyn Fn() -> Mono,
     ) -> Result<Rope, CodecError> {
         self.sweep(now);
-        let outbox = &self.courier.outbox;
+        let outbox = &self.sender.outbox;
         let has_sessions = !self.inbox.is_empty() || outbox.newest() > 0;
         if !has_sessions && timers.is_empty() && watched.is_empty() && late.is_empty() {
             return Ok(Rope::default());
@@ -163,7 +163,7 @@ impl ReliableState {
         let (now, is_full) = (now(), senders >= most_senders || replies >= most_replies);
         let due = self.sweep_by.filter(|(at, _)| *at <= now);
         if is_full || due.is_some() {
-            let post = &self.courier.post;
+            let post = &self.sender.post;
             self.sweep_at = self.inbox.sweep(|sender| post.standing(sender) == SenderStanding::Over);
             // Who finds nothing looks less and less often.
             let pause = due.map_or(IDLE_SWEEP, |(_, pause)| (pause * 2).min(SESSION_EXPIRY));
@@ -184,7 +184,7 @@ impl ReliableState {
 
     /// Tells the users of this peer.
     pub(crate) fn tell(&self, event: Event) {
-        self.courier.post.emit(event);
+        self.sender.post.emit(event);
     }
 
     /// The handler of message number `stamp` is about to run.
@@ -202,7 +202,7 @@ impl ReliableState {
     }
 
     pub(crate) fn push(&mut self, to: &ActorId, name: &str, payload: Vec<u8>) -> Result<(), SendError> {
-        let ReliableSender { me, outbox, post, .. } = &mut self.courier;
+        let ReliableSender { me, outbox, post, .. } = &mut self.sender;
         let content = OutgoingMessage { name, payload, is_ask: false };
         if outbox.push(to, || post.life_of(to), content, self.stamp).is_none() {
             if let MessageSource::Actor { id, .. } = me {
@@ -211,53 +211,53 @@ impl ReliableState {
             return Err(SendError::Full);
         }
         self.sent = true;
-        self.courier.is_stirred |= self.mode == Mode::Eager;
+        self.sender.has_pending_work |= self.mode == Mode::Eager;
         Ok(())
     }
 
     /// A checkpoint has become durable.
-    pub(crate) fn stir(&mut self) {
-        self.courier.is_stirred |= !self.is_drained();
+    pub(crate) fn mark_pending(&mut self) {
+        self.sender.has_pending_work |= !self.is_drained();
     }
 
-    pub(crate) fn is_stirred(&self) -> bool {
-        self.courier.is_stirred
+    pub(crate) fn has_pending_work(&self) -> bool {
+        self.sender.has_pending_work
     }
 
     /// Sends off all that may leave, given how far the checkpoints reach.
     pub(crate) fn run_jobs(&mut self, durable: u64) {
-        self.courier.run_jobs(if self.mode == Mode::Eager { u64::MAX } else { durable });
+        self.sender.run_jobs(if self.mode == Mode::Eager { u64::MAX } else { durable });
     }
 
     pub(crate) fn poll_returned(&mut self, task: &mut Task<'_>) -> Poll<Returned> {
-        self.courier.poll_returned(task)
+        self.sender.poll_returned(task)
     }
 
     /// `number` is that of the change which this may be.
     pub(crate) fn returned(&mut self, returned: Returned, now: Mono, number: u64) -> Follow {
-        let follow = self.courier.returned(returned, now, number);
+        let follow = self.sender.returned(returned, now, number);
         if let Follow::Over { to, messages, .. } = &follow {
-            let (from, to, messages) = (self.courier.me.clone(), to.clone(), *messages);
-            self.courier.post.emit(Event::Undelivered { from, to, messages });
+            let (from, to, messages) = (self.sender.me.clone(), to.clone(), *messages);
+            self.sender.post.emit(Event::Undelivered { from, to, messages });
         }
         follow
     }
 
     pub(crate) fn wakes_at(&self) -> Option<Mono> {
-        self.courier.outbox.wakes_at()
+        self.sender.outbox.wakes_at()
     }
 
     pub(crate) fn wake(&mut self, now: Mono) {
-        self.courier.wake(now);
+        self.sender.wake(now);
     }
 
     /// Until when nothing new should be taken in, because so much waits to leave.
     pub(crate) fn stalls_until(&mut self, now: impl FnOnce() -> Mono) -> Option<Mono> {
-        if !self.courier.outbox.is_heavy() {
+        if !self.sender.outbox.is_heavy() {
             self.heavy = None;
             return None;
         }
-        let (now, length) = (now(), self.courier.outbox.len());
+        let (now, length) = (now(), self.sender.outbox.len());
         let heavy = self.heavy.get_or_insert(Heavy { since: now, length });
         // Two that wait for each other must go on: what makes it no longer is taken in at once, what makes it longer
         // now and then.
@@ -271,35 +271,35 @@ impl ReliableState {
 
     /// How many messages have not arrived, as far as is known.
     pub(crate) fn unsettled(&self) -> usize {
-        self.courier.outbox.len()
+        self.sender.outbox.len()
     }
 
     pub(crate) fn is_drained(&self) -> bool {
-        self.courier.outbox.is_empty()
+        self.sender.outbox.is_empty()
     }
 
     /// Whether a reliable message is to be handled; notes it as taken then.
-    pub(crate) fn admit(&mut self, from: &MessageSource, parcel: &ReliableMessage) -> InboundDecision {
-        match self.inbox.judge(from, parcel) {
+    pub(crate) fn admit(&mut self, from: &MessageSource, reliable: &ReliableMessage) -> InboundDecision {
+        match self.inbox.judge(from, reliable) {
             InboxVerdict::Known => return InboundDecision::Skip,
             InboxVerdict::Other => {
-                return InboundDecision::Deny(CallError::unknown(Reason::OtherMessage(parcel.seq)));
+                return InboundDecision::Deny(CallError::unknown(Reason::OtherMessage(reliable.seq)));
             }
             InboxVerdict::Early => return InboundDecision::Refuse,
             InboxVerdict::Next => {}
         }
         // One that is not in the table is new, or was forgotten after its end.
         if !self.inbox.knows(from) {
-            if !matches!(self.courier.post.standing(from), SenderStanding::Current(_)) {
+            if !matches!(self.sender.post.standing(from), SenderStanding::Current(_)) {
                 return InboundDecision::Refuse;
             }
             if self.inbox.is_full() {
                 return InboundDecision::Full;
             }
         }
-        self.inbox.take(from, parcel.seq);
+        self.inbox.take(from, reliable.seq);
         if let MessageSource::Client(_) = from {
-            self.inbox.mark(from, parcel);
+            self.inbox.mark(from, reliable);
         }
         InboundDecision::Handle
     }
@@ -310,7 +310,7 @@ impl ReliableState {
         InboundBatch { from, answered, generation, .. }: &InboundBatch<A>,
     ) -> bool {
         if let MessageSource::Client(_) = from {
-            match self.courier.post.standing(from) {
+            match self.sender.post.standing(from) {
                 SenderStanding::Current(current) if current == *generation => {}
                 // Another client has the session, here or where this one was let in.
                 SenderStanding::Current(_) | SenderStanding::NotYet => return false,
@@ -338,16 +338,16 @@ impl ReliableState {
         self.inbox.replies(from, first, last)
     }
 
-    pub(crate) fn put_aside(&mut self, from: &MessageSource, parcel: ReliableMessage, why: CallError) {
-        let ReliableMessage { seq, message, payload, is_ask, .. } = parcel;
+    pub(crate) fn put_aside(&mut self, from: &MessageSource, reliable: ReliableMessage, why: CallError) {
+        let ReliableMessage { seq, message, payload, is_ask, .. } = reliable;
         if is_ask || matches!(from, MessageSource::Client(_)) {
             self.inbox.remember(from, seq, Err(why.clone()));
         }
-        if let MessageSource::Actor { id, .. } = &self.courier.me {
+        if let MessageSource::Actor { id, .. } = &self.sender.me {
             let (actor, from) = (id.clone(), from.clone());
             let event =
                 Event::DeadLetter { actor, from, message: message.clone(), why: why.reason.to_string() };
-            self.courier.post.emit(event);
+            self.sender.post.emit(event);
         }
         if self.dead.len() >= MAX_DEAD_LETTERS {
             self.dead.pop_front();

@@ -151,7 +151,7 @@ impl<A: Actor> RunningActor<A> {
                 self.saved_at = self.taken_at;
                 self.life.note_saved(self.ledger.is_dirty().then_some(self.taken_at));
                 (self.failing, self.unsaved) = (None, 0);
-                self.ctx.mail().stir();
+                self.ctx.mail().mark_pending();
             }
             Err(SaveError::Fenced) => return Err(End::Superseded),
             Err(SaveError::Codec(_)) if self.proof.may_try_again() => {

@@ -30,7 +30,7 @@ impl<A: Actor> RunningActor<A> {
     }
 
     /// The next message of the bundle at hand; after the last, its sender waits for a checkpoint.
-    pub(super) async fn parcel(&mut self) -> Result<(), End> {
+    pub(super) async fn next_reliable(&mut self) -> Result<(), End> {
         // A bundle is handled at one go otherwise, whoever else waits for the thread.
         tokio::task::coop::consume_budget().await;
         self.now = None;
@@ -40,8 +40,8 @@ impl<A: Actor> RunningActor<A> {
         let Some(opened) = has_room.then(|| bundle.items.pop_front()).flatten() else {
             return self.confirm(bundle).await;
         };
-        let seq = opened.parcel.seq;
-        match self.ctx.mail().admit(&bundle.from, &opened.parcel) {
+        let seq = opened.reliable.seq;
+        match self.ctx.mail().admit(&bundle.from, &opened.reliable) {
             InboundDecision::Refuse => return Ok(()),
             InboundDecision::Full => {
                 self.crowded = self.crowded.saturating_add(1);
@@ -56,7 +56,7 @@ impl<A: Actor> RunningActor<A> {
             }
             InboundDecision::Skip => {}
             InboundDecision::Deny(why) => drop(bundle.errors.insert(seq, Err(why))),
-            InboundDecision::Handle => bundle.replied += self.handle_parcel(&bundle.from, opened).await?,
+            InboundDecision::Handle => bundle.replied += self.handle_reliable(&bundle.from, opened).await?,
         }
         bundle.handled = seq;
         self.bundle = Some(bundle);
@@ -75,16 +75,16 @@ impl<A: Actor> RunningActor<A> {
     }
 
     /// How long the reply is.
-    async fn handle_parcel(&mut self, from: &MessageSource, opened: Opened<A>) -> Result<usize, End> {
-        let Opened { parcel, letter, reply } = opened;
-        let seq = parcel.seq;
+    async fn handle_reliable(&mut self, from: &MessageSource, opened: Opened<A>) -> Result<usize, End> {
+        let Opened { reliable, letter, reply } = opened;
+        let seq = reliable.seq;
         let poison = self.life.restarts().is_poison(from, seq);
         match letter {
             Ok(_) if poison => {
                 let why = format!("{MAX_PANICS_PER_MESSAGE} times");
-                self.put_aside(from, parcel, CallError::executed(Reason::Panicked(why)));
+                self.put_aside(from, reliable, CallError::executed(Reason::Panicked(why)));
             }
-            Err(why) => self.put_aside(from, parcel, why),
+            Err(why) => self.put_aside(from, reliable, why),
             Ok(mut letter) => match self.open(&mut *letter, true).await {
                 Err(End::Panicked(text)) => {
                     self.life.restarts().suspect(from, seq);
@@ -102,8 +102,8 @@ impl<A: Actor> RunningActor<A> {
         Ok(bytes)
     }
 
-    fn put_aside(&mut self, from: &MessageSource, parcel: ReliableMessage, why: CallError) {
-        self.ctx.mail().put_aside(from, parcel, why);
+    fn put_aside(&mut self, from: &MessageSource, reliable: ReliableMessage, why: CallError) {
+        self.ctx.mail().put_aside(from, reliable, why);
         self.ledger.changed(|| self.life.gate.now());
     }
 

@@ -18,7 +18,7 @@ use crate::clock::Mono;
 pub(super) enum NextEvent<A: Actor> {
     Item(MailboxItem<A>),
     /// One more message of the bundle at hand.
-    Parcel,
+    Reliable,
     /// The time of a message to itself has come.
     Timer(Box<(String, Vec<u8>)>),
     /// An actor that is watched may have changed.
@@ -116,7 +116,7 @@ impl<A: Actor> RunningActor<A> {
             return Poll::Ready(NextEvent::Rung);
         }
         if self.bundle.is_some() {
-            return Poll::Ready(NextEvent::Parcel);
+            return Poll::Ready(NextEvent::Reliable);
         }
         let item = self.queue.poll_next(task, self.life.visits.number());
         if item.is_pending()

@@ -98,7 +98,7 @@ pub struct FakePost {
     pub over: Mutex<BTreeSet<MessageSource>>,
     pub events: Mutex<Vec<Event>>,
     pub directory: Mutex<State>,
-    pub bells: Mutex<Vec<mpsc::Sender<()>>>,
+    pub subscribers: Mutex<Vec<mpsc::Sender<()>>>,
     batches: Mutex<VecDeque<(ReliableBatch, oneshot::Sender<Receipt>)>>,
     resolving: Mutex<VecDeque<oneshot::Sender<Resolved>>>,
 }
@@ -153,12 +153,12 @@ impl Post for FakePost {
     }
 
     fn watch(&self, _: &ActorId, bell: mpsc::Sender<()>) {
-        self.bells.lock().unwrap().push(bell);
+        self.subscribers.lock().unwrap().push(bell);
     }
 
-    fn deliver(&self, parcels: ReliableBatch) -> BoxFuture<'static, Receipt> {
+    fn deliver(&self, batch: ReliableBatch) -> BoxFuture<'static, Receipt> {
         let (answer, receipt) = oneshot::channel();
-        self.batches.lock().unwrap().push_back((parcels, answer));
+        self.batches.lock().unwrap().push_back((batch, answer));
         async { receipt.await.unwrap_or(Receipt::Later) }.boxed()
     }
 

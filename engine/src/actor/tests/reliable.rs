@@ -19,7 +19,7 @@ use crate::limits::{
 };
 use crate::protocol::event::Event;
 use crate::protocol::reliable::{
-    Inbox, MessageSource, OutgoingMessage, ParcelsExtension, Receipt, ReliableBatch, ReliableMessage,
+    BatchExtension, Inbox, MessageSource, OutgoingMessage, Receipt, ReliableBatch, ReliableMessage,
     ReliableOutbox as Mail,
 };
 use crate::rope::Segment;
@@ -116,9 +116,9 @@ fn from() -> MessageSource {
 }
 
 /// The numbers that a batch brings.
-fn numbers(parcels: &ReliableBatch) -> Vec<u64> {
+fn numbers(batch: &ReliableBatch) -> Vec<u64> {
     let read = |p: &ReliableMessage| rmp_serde::from_slice::<Forward>(&p.payload).unwrap().0;
-    parcels.items.iter().map(read).collect()
+    batch.items.iter().map(read).collect()
 }
 
 impl Rig {
@@ -145,9 +145,9 @@ impl Rig {
         };
         let items = (0..).zip(numbers).map(item).collect();
         let (done, receipt) = oneshot::channel();
-        let extension = ParcelsExtension::default();
-        let parcels = ReliableBatch { from, to: id::<Held>(), life: LIFE, answered: 0, items, extension };
-        let taken = self.host.deliver_parcels(parcels, Box::new(move |receipt| drop(done.send(receipt))));
+        let extension = BatchExtension::default();
+        let batch = ReliableBatch { from, to: id::<Held>(), life: LIFE, answered: 0, items, extension };
+        let taken = self.host.deliver_parcels(batch, Box::new(move |receipt| drop(done.send(receipt))));
         assert!(taken.is_ok());
         receipt
     }

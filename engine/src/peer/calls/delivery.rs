@@ -20,11 +20,11 @@ use crate::wire::{Rare, decode, encode};
 pub(crate) struct ReliableDelivery(pub(crate) Weak<Calls>);
 
 impl ReliableDelivery {
-    fn deliver_through(&self, parcels: ReliableBatch, may_wait: bool) -> BoxFuture<'static, Receipt> {
+    fn deliver_through(&self, batch: ReliableBatch, may_wait: bool) -> BoxFuture<'static, Receipt> {
         let calls = self.0.upgrade();
         async move {
             match calls {
-                Some(calls) => calls.deliver(parcels, may_wait).await,
+                Some(calls) => calls.deliver(batch, may_wait).await,
                 None => Receipt::Later,
             }
         }
@@ -73,18 +73,18 @@ impl Post for ReliableDelivery {
         self.0.upgrade()?.own.look(actor)
     }
 
-    fn watch(&self, actor: &ActorId, bell: mpsc::Sender<()>) {
+    fn watch(&self, actor: &ActorId, subscriber: mpsc::Sender<()>) {
         if let Some(calls) = self.0.upgrade() {
-            calls.hosting.actor_watchers.hang(actor, bell);
+            calls.hosting.actor_watchers.subscribe(actor, subscriber);
         }
     }
 
-    fn deliver(&self, parcels: ReliableBatch) -> BoxFuture<'static, Receipt> {
-        self.deliver_through(parcels, true)
+    fn deliver(&self, batch: ReliableBatch) -> BoxFuture<'static, Receipt> {
+        self.deliver_through(batch, true)
     }
 
-    fn deliver_at_once(&self, parcels: ReliableBatch) -> BoxFuture<'static, Receipt> {
-        self.deliver_through(parcels, false)
+    fn deliver_at_once(&self, batch: ReliableBatch) -> BoxFuture<'static, Receipt> {
+        self.deliver_through(batch, false)
     }
 
     fn emit(&self, event: Event) {
@@ -140,13 +140,13 @@ impl Calls {
     }
 
     /// Brings messages to their receiver, once it is somewhere: one attempt, within the deadline.
-    pub(crate) async fn deliver(&self, parcels: ReliableBatch, may_wait: bool) -> Receipt {
+    pub(crate) async fn deliver(&self, batch: ReliableBatch, may_wait: bool) -> Receipt {
         let end = Instant::now() + DELIVERY_DEADLINE;
         loop {
-            match self.receiver(&parcels) {
+            match self.receiver(&batch) {
                 ReceiverHost::Over => return Receipt::Over,
-                ReceiverHost::Here => return self.deliver_here(parcels, end).await,
-                ReceiverHost::There(dest) => return self.deliver_there(&dest, parcels, end).await,
+                ReceiverHost::Here => return self.deliver_here(batch, end).await,
+                ReceiverHost::There(dest) => return self.deliver_there(&dest, batch, end).await,
                 ReceiverHost::Away => {}
             }
             let left = end.saturating_duration_since(Instant::now());
@@ -157,27 +157,27 @@ impl Calls {
         }
     }
 
-    fn receiver(&self, parcels: &ReliableBatch) -> ReceiverHost {
-        if self.host.running(&parcels.to).is_some() {
+    fn receiver(&self, batch: &ReliableBatch) -> ReceiverHost {
+        if self.host.running(&batch.to).is_some() {
             return ReceiverHost::Here;
         }
-        match self.locate(&parcels.to) {
-            Some((Some(found), _)) if found.life > parcels.life => ReceiverHost::Over,
-            Some((None, applied)) if applied >= parcels.life => ReceiverHost::Over,
-            Some((Some(found), _)) if found.life == parcels.life => {
+        match self.locate(&batch.to) {
+            Some((Some(found), _)) if found.life > batch.life => ReceiverHost::Over,
+            Some((None, applied)) if applied >= batch.life => ReceiverHost::Over,
+            Some((Some(found), _)) if found.life == batch.life => {
                 found.host.map_or(ReceiverHost::Away, |(dest, _)| ReceiverHost::There(dest))
             }
             _ => ReceiverHost::Away,
         }
     }
 
-    async fn deliver_here(&self, parcels: ReliableBatch, end: Instant) -> Receipt {
+    async fn deliver_here(&self, batch: ReliableBatch, end: Instant) -> Receipt {
         let (done, wait) = oneshot::channel();
         let receipt: WireReceipt = Box::new(move |receipt| {
             // Nobody waits any more: it is brought again.
             let _ = done.send(receipt);
         });
-        if self.host.deliver_parcels(parcels, receipt).is_err() {
+        if self.host.deliver_parcels(batch, receipt).is_err() {
             return Receipt::Later;
         }
         match tokio::time::timeout_at(end, wait).await {
@@ -186,17 +186,17 @@ impl Calls {
         }
     }
 
-    async fn deliver_there(&self, dest: &Dest, parcels: ReliableBatch, end: Instant) -> Receipt {
-        let to = parcels.to.clone();
+    async fn deliver_there(&self, dest: &Dest, batch: ReliableBatch, end: Instant) -> Receipt {
+        let to = batch.to.clone();
         let Some(host) = dest.incarnation else { return Receipt::Later };
         let Some(_credit) = self.credit(&self.flow_control.to(host), &to, end).await else {
             return Receipt::Later;
         };
         let left = end.saturating_duration_since(Instant::now());
         // Long batches of short messages among them: one batch must not overtake another.
-        let longest = parcels.items.iter().map(|parcel| parcel.payload.len()).max();
+        let longest = batch.items.iter().map(|reliable| reliable.payload.len()).max();
         let lane = Lane::of_message(longest.unwrap_or(0));
-        let sent = self.rpc.send(dest, lane, Rare::Parcels(parcels).frame(), left);
+        let sent = self.rpc.send(dest, lane, Rare::Parcels(batch).frame(), left);
         let reply = tokio::select! {
             reply = sent => reply,
             // The answer of a host that is gone can never come, or not soon.
@@ -206,13 +206,13 @@ impl Calls {
     }
 
     /// Reliable messages from another peer.
-    pub(crate) fn on_parcels(&self, parcels: ReliableBatch, reply: Reply) {
-        if parcels.items.len() > MAX_PARCELS {
+    pub(crate) fn on_reliable_batch(&self, batch: ReliableBatch, reply: Reply) {
+        if batch.items.len() > MAX_PARCELS {
             return reply.refuse(&Refusal::Malformed);
         }
         let receipt: WireReceipt = Box::new(move |receipt| reply.send(encode(&receipt)));
-        self.hosting.restores.prioritize(&parcels.to);
-        if let Err((_, receipt)) = self.host.deliver_parcels(parcels, receipt) {
+        self.hosting.restores.prioritize(&batch.to);
+        if let Err((_, receipt)) = self.host.deliver_parcels(batch, receipt) {
             receipt(Receipt::Later);
         }
     }

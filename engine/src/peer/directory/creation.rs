@@ -337,7 +337,7 @@ impl Shared {
                 },
                 (true, Ok(Response::Refused(why))) => Err(refused(*why)),
                 (true, Ok(_)) => {
-                    Err(CallError::unknown(Reason::Unavailable("an answer to another question".into())))
+                    Err(CallError::unknown(Reason::Unavailable("unexpected response type".into())))
                 }
                 (true, Err(why)) => Err(why.clone()),
             };

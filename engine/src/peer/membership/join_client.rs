@@ -165,11 +165,11 @@ impl Shared {
                 Ok(Answer::Hints(hints)) => Ok((answer, Some(hints))),
                 // An older program, which does not know that question.
                 Err(RequestError::Refused(Refusal::Malformed)) => Ok((answer, None)),
-                Ok(_) => Err("an answer to another question".to_owned()),
+                Ok(_) => Err("unexpected response type".to_owned()),
                 Err(e) => Err(e.to_string()),
             },
             Ok(Answer::Join(answer)) => Ok((answer, None)),
-            Ok(_) => Err("an answer to another question".to_owned()),
+            Ok(_) => Err("unexpected response type".to_owned()),
             Err(e) => Err(e.to_string()),
         };
         if let Err(why) = &answer {

@@ -147,7 +147,7 @@ impl Shared {
                 CommandRefused::TooManySessions => Reason::TooManySessions,
                 _ => Reason::Unavailable(why.to_string()),
             })),
-            _ => Err(unavailable("an answer to another question")),
+            _ => Err(unavailable("unexpected response type")),
         }
     }
 

@@ -312,7 +312,7 @@ impl RaftLink for RaftRpc {
         self.rpc().is_ok_and(|rpc| rpc.is_relayed(to))
     }
 
-    fn until_detoured(&self, to: RaftId) -> BoxFuture<'static, ()> {
+    fn until_relayed(&self, to: RaftId) -> BoxFuture<'static, ()> {
         let rpc = self.rpc();
         async move {
             let found = rpc.ok().and_then(|rpc| Some((rpc.own.node_of(to)?, rpc)));
@@ -336,7 +336,7 @@ impl RaftLink for RaftRpc {
                 Answer::Raft(reply) => Ok(reply.into_vec()),
                 Answer::Refused(why) => Err(LinkError::Unreachable(why)),
                 Answer::Unknown => Err(unreachable("nor through others")),
-                _ => Err(LinkError::Broken("an answer to another question".into())),
+                _ => Err(LinkError::Broken("unexpected response type".into())),
             }
         }
         .boxed()

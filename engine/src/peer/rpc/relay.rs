@@ -97,31 +97,31 @@ mod tests {
 
     #[test]
     fn a_detour_is_used_until_the_direct_way_works_which_is_tried_now_and_then() {
-        let (detours, node) = (Relays::default(), NodeId::new("a").unwrap());
+        let (relays, node) = (Relays::default(), NodeId::new("a").unwrap());
         let (start, pause) = (Mono(0), Duration::from_secs(1));
-        assert!(!detours.goes_around(&node, start, pause));
-        detours.note(&node, start, "test");
-        assert!(detours.goes_around(&node, start, pause));
+        assert!(!relays.goes_around(&node, start, pause));
+        relays.note(&node, start, "test");
+        assert!(relays.goes_around(&node, start, pause));
         let later = start + pause;
-        assert!(!detours.goes_around(&node, later, pause), "time to try the direct way");
-        assert!(detours.goes_around(&node, later, pause), "others need not wait for that");
-        detours.note(&node, later + pause, "test");
-        assert!(!detours.goes_around(&node, later + pause, pause), "a note does not put the trial off");
-        detours.end(&node);
-        assert!(!detours.has(&node));
+        assert!(!relays.goes_around(&node, later, pause), "time to try the direct way");
+        assert!(relays.goes_around(&node, later, pause), "others need not wait for that");
+        relays.note(&node, later + pause, "test");
+        assert!(!relays.goes_around(&node, later + pause, pause), "a note does not put the trial off");
+        relays.end(&node);
+        assert!(!relays.has(&node));
     }
 
     #[test]
     fn who_is_heard_around_is_reached_around_unless_the_direct_way_has_just_worked() {
-        let (detours, node) = (Relays::default(), NodeId::new("a").unwrap());
+        let (relays, node) = (Relays::default(), NodeId::new("a").unwrap());
         let (start, just) = (Mono(0), Duration::from_millis(300));
-        detours.heard_around(&node, start, just);
-        assert!(detours.has(&node), "nothing is known of the direct way");
-        detours.works(&node, start);
-        assert!(!detours.has(&node));
-        detours.heard_around(&node, start + just / 2, just);
-        assert!(!detours.has(&node), "the other has yet to try the direct way again");
-        detours.heard_around(&node, start + just, just);
-        assert!(detours.has(&node));
+        relays.heard_around(&node, start, just);
+        assert!(relays.has(&node), "nothing is known of the direct way");
+        relays.works(&node, start);
+        assert!(!relays.has(&node));
+        relays.heard_around(&node, start + just / 2, just);
+        assert!(!relays.has(&node), "the other has yet to try the direct way again");
+        relays.heard_around(&node, start + just, just);
+        assert!(relays.has(&node));
     }
 }

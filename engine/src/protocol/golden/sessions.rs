@@ -5,29 +5,29 @@ use std::collections::BTreeMap;
 use crate::error::{CallError, Reason};
 use crate::golden::{Samples, actor};
 use crate::protocol::reliable::{
-    Inbox, MessageSource, OutgoingMessage, ParcelsExtension, Receipt, ReliableBatch, ReliableMessage,
+    BatchExtension, Inbox, MessageSource, OutgoingMessage, Receipt, ReliableBatch, ReliableMessage,
     ReliableOutbox, Replied,
 };
 
 pub(super) fn samples(to: &mut Samples) {
     to.value("sender, an actor", by_actor());
     to.value("sender, a client", MessageSource::Client(90));
-    let parcel = |seq, is_ask| ReliableMessage {
+    let reliable = |seq, is_ask| ReliableMessage {
         seq,
         after: seq - 1,
         message: "add".to_owned(),
         payload: vec![7; 3].into(),
         is_ask,
     };
-    let parcels = ReliableBatch {
+    let batch = ReliableBatch {
         from: by_actor(),
         to: actor("2"),
         life: 50,
         answered: 3,
-        items: vec![parcel(1, false), parcel(300, true)],
-        extension: ParcelsExtension::default(),
+        items: vec![reliable(1, false), reliable(300, true)],
+        extension: BatchExtension::default(),
     };
-    to.value("parcels", parcels);
+    to.value("parcels", batch);
     to.values("receipt", [Receipt::Durable(replies()), Receipt::Later, Receipt::Over]);
     kept("inbox", to, &inbox());
     // What it was in memory besides does not come back.
@@ -36,11 +36,11 @@ pub(super) fn samples(to: &mut Samples) {
 
 /// What has come since.
 pub(super) fn news(to: &mut Samples) {
-    let extension = ParcelsExtension { generation: 70_000 };
+    let extension = BatchExtension { generation: 70_000 };
     let from = MessageSource::Client(90);
-    let parcels =
+    let batch =
         ReliableBatch { from, to: actor("2"), life: 50, answered: u64::MAX, items: vec![], extension };
-    to.value("parcels of a later client", parcels);
+    to.value("parcels of a later client", batch);
     to.value("receipt for a part", Receipt::Partly { up_to: 300, replies: replies() });
     let mut inbox = inbox();
     for seq in [5, 300] {

@@ -25,12 +25,12 @@ struct MemberContact {
     granted_until: Option<Mono>,
 }
 
-/// What is known in one reign and dies with it.
+/// What is known in one term and dies with it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct LeaderTerm {
     term: u64,
     since: Mono,
-    /// Every lease that another leader, or this one in an earlier reign, granted is over from here on.
+    /// Every lease that another leader, or this one in an earlier term, granted is over from here on.
     settled: Mono,
     /// Since when this leader could grant without a pause.
     granting_since: Mono,
@@ -50,8 +50,8 @@ pub struct Granter {
     /// The newest term of which an entry was applied, and the first index of it.
     newest_term: Option<(u64, u64)>,
     probes: Probes,
-    reign: Option<LeaderTerm>,
-    /// The newest term whose reign is over. It never resumes: what was in flight in it is forgotten.
+    leading: Option<LeaderTerm>,
+    /// The newest term in which it stopped leading. It never resumes: what was in flight in it is forgotten.
     over: Option<u64>,
     /// Nobody is admitted here any more.
     is_closed: bool,
@@ -69,7 +69,7 @@ impl Granter {
             members_at: 0,
             newest_term: None,
             probes: Probes::default(),
-            reign: None,
+            leading: None,
             over: None,
             is_closed: false,
         }
@@ -100,7 +100,7 @@ impl Granter {
     }
 
     fn raft_started(&mut self, now: Mono) {
-        self.reign = None;
+        self.leading = None;
         self.started = Some(now);
         self.members.clear();
         self.members_at = 0;
@@ -108,18 +108,18 @@ impl Granter {
     }
 
     fn lost_leadership(&mut self) {
-        if let Some(reign) = self.reign.take() {
-            self.over = self.over.max(Some(reign.term));
+        if let Some(leading) = self.leading.take() {
+            self.over = self.over.max(Some(leading.term));
         }
     }
 
     fn became_leader(&mut self, term: u64, now: Mono) {
-        if self.over >= Some(term) || self.reign.as_ref().is_some_and(|reign| reign.term >= term) {
+        if self.over >= Some(term) || self.leading.as_ref().is_some_and(|leading| leading.term >= term) {
             return;
         }
         self.probes.start_term(term);
         let wait = if made(Mistake::NoWaitAfterElection) { Duration::ZERO } else { granter_wait(self.lease) };
-        self.reign = Some(LeaderTerm {
+        self.leading = Some(LeaderTerm {
             term,
             since: now,
             settled: self.started.map_or(now, |started| started.max(now)) + wait,
@@ -129,32 +129,32 @@ impl Granter {
         });
     }
 
-    /// It may be told before the reign is: the two come over different ways.
+    /// It may be told before the election is: the two come over different ways.
     fn applied_term(&mut self, term: u64, index: u64) {
         if self.newest_term.is_none_or(|(newest, _)| newest < term) {
             self.newest_term = Some((term, index));
         }
     }
 
-    /// The reign, once the member table shows everything that earlier leaders decided.
+    /// The term, once the member table shows everything that earlier leaders decided.
     fn ready(&self) -> Option<&LeaderTerm> {
         let (term, index) = self.newest_term?;
         let shows = index <= self.members_at;
-        self.reign.as_ref().filter(|reign| shows && reign.term == term)
+        self.leading.as_ref().filter(|leading| shows && leading.term == term)
     }
 
     fn probe(&mut self, now: Mono) -> Option<Effect> {
-        let reign = self.reign.as_ref()?;
+        let leading = self.leading.as_ref()?;
         let to: BTreeSet<RaftId> = self.voters.iter().flatten().copied().collect();
         let n = self.probes.start_round(now);
-        Some(Effect::Probe { term: reign.term, n, to })
+        Some(Effect::Probe { term: leading.term, n, to })
     }
 
     fn probe_ack(&mut self, from: RaftId, term: u64, n: u64, now: Mono) {
-        let Some(reign) = &mut self.reign else { return };
-        let base = self.probes.confirmed().unwrap_or(reign.since);
+        let Some(leading) = &mut self.leading else { return };
+        let base = self.probes.confirmed().unwrap_or(leading.since);
         if self.probes.ack(from, term, n, &self.voters) && now.since(base) >= self.lease {
-            reign.granting_since = now;
+            leading.granting_since = now;
         }
     }
 
@@ -162,16 +162,16 @@ impl Granter {
         if !self.members.contains_key(node) {
             return;
         }
-        if let Some(reign) = self.reign.as_mut().filter(|reign| reign.term == term) {
-            reign.flights.begin(node, what);
+        if let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) {
+            leading.flights.begin(node, what);
         }
     }
 
     fn end(&mut self, node: &NodeId, what: Flight, term: u64, at: Option<u64>) {
-        // The end of an older reign's proposal must not be taken for that of one of this reign.
-        if let Some(reign) = self.reign.as_mut().filter(|reign| reign.term == term) {
-            reign.flights.end(node, what, at);
-            reign.flights.settle(self.members_at);
+        // The end of an older term's proposal must not be taken for that of one of this term.
+        if let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) {
+            leading.flights.end(node, what, at);
+            leading.flights.settle(self.members_at);
         }
     }
 
@@ -179,20 +179,20 @@ impl Granter {
         if index < self.members_at {
             return;
         }
-        if let Some(reign) = &mut self.reign {
+        if let Some(leading) = &mut self.leading {
             for (node, member) in &members {
                 let before = self.members.get(node);
                 if before == Some(member) {
                     continue;
                 }
-                let seen = reign.seen.entry(node.clone()).or_default();
+                let seen = leading.seen.entry(node.clone()).or_default();
                 if before.is_some_and(|before| before.incarnation != member.incarnation) {
                     *seen = MemberContact::default();
                 }
                 seen.up_since = Some(now);
             }
-            reign.seen.retain(|node, _| members.contains_key(node));
-            reign.flights.settle(index);
+            leading.seen.retain(|node, _| members.contains_key(node));
+            leading.flights.settle(index);
         }
         self.members_at = index;
         self.members = members;
@@ -206,7 +206,7 @@ impl Granter {
         now: Mono,
     ) -> Result<Grant, GrantRefusal> {
         let is_ready = self.ready().is_some();
-        let reign = self.reign.as_mut().ok_or(GrantRefusal::NotLeader)?;
+        let leading = self.leading.as_mut().ok_or(GrantRefusal::NotLeader)?;
         if !is_ready {
             return Err(GrantRefusal::NotReady);
         }
@@ -217,7 +217,7 @@ impl Granter {
         if incarnation > member.incarnation {
             return Err(GrantRefusal::Unknown);
         }
-        let seen = reign.seen.entry(node.clone()).or_default();
+        let seen = leading.seen.entry(node.clone()).or_default();
         let applied = seen.heard.map_or(applied, |heard| heard.applied.max(applied));
         seen.heard = Some(LastHeartbeat { at: now, applied });
         match member.status {
@@ -225,7 +225,7 @@ impl Granter {
             Standing::Down => return Err(GrantRefusal::Down),
             Standing::Left => return Err(GrantRefusal::Left),
         }
-        if reign.flights.any(node) && !made(Mistake::GrantedDuringMarkDown) {
+        if leading.flights.any(node) && !made(Mistake::GrantedDuringMarkDown) {
             return Err(GrantRefusal::InFlight);
         }
         let age = self.probes.age(self.own, &self.voters, now).filter(|age| *age < self.lease);
@@ -234,21 +234,21 @@ impl Granter {
         // No later than one lease after the probe: the holder subtracts the quorum age.
         let end = now - quorum_age + granter_wait(self.lease);
         seen.granted_until = seen.granted_until.max(Some(end));
-        Ok(Grant { term: reign.term, quorum_age, lease: self.lease, applied: self.members_at })
+        Ok(Grant { term: leading.term, quorum_age, lease: self.lease, applied: self.members_at })
     }
 
     fn tick(&mut self, now: Mono) -> Vec<Effect> {
         let (is_able, lease) = (self.ready().is_some() && self.has_quorum(now), self.lease);
-        let Some(reign) = self.reign.as_mut().filter(|_| is_able) else { return Vec::new() };
+        let Some(leading) = self.leading.as_mut().filter(|_| is_able) else { return Vec::new() };
         let mut effects = Vec::new();
         for (node, member) in &self.members {
-            let due = member.status == Standing::Up && now >= reign.certain_end(node, lease);
-            if !due || reign.flights.any(node) {
+            let due = member.status == Standing::Up && now >= leading.certain_end(node, lease);
+            if !due || leading.flights.any(node) {
                 continue;
             }
-            reign.flights.begin(node, Flight::MarkDown);
-            let silent = reign.silent(node, now);
-            let (node, incarnation, term) = (node.clone(), member.incarnation, reign.term);
+            leading.flights.begin(node, Flight::MarkDown);
+            let silent = leading.silent(node, now);
+            let (node, incarnation, term) = (node.clone(), member.incarnation, leading.term);
             effects.push(Effect::Lapsed { node, incarnation, term, silent });
         }
         effects
@@ -261,23 +261,23 @@ impl Granter {
     /// Whether a process may be admitted under `node` now. [`Granter::admit`] decides it.
     pub fn admission(&self, node: &NodeId, now: Mono) -> AdmissionDecision {
         let later = AdmissionDecision::NotReady { retry_after: ADMISSION_RETRY };
-        let Some(reign) = self.ready().filter(|_| !self.is_closed) else { return later };
-        if !self.has_quorum(now) || reign.flights.len() >= MAX_MEMBERS {
+        let Some(leading) = self.ready().filter(|_| !self.is_closed) else { return later };
+        if !self.has_quorum(now) || leading.flights.len() >= MAX_MEMBERS {
             return later;
         }
-        let last_heard = reign.heard(node).map(|heard| now.since(heard.at));
-        if reign.flights.has(node, Flight::Admit) {
+        let last_heard = leading.heard(node).map(|heard| now.since(heard.at));
+        if leading.flights.has(node, Flight::Admit) {
             return AdmissionDecision::Wait { retry_after: ADMISSION_RETRY, last_heard };
         }
         let end = match self.members.get(node) {
             Some(_) if made(Mistake::NoWaitAfterElection) && last_heard.is_none() => now,
-            Some(member) if member.status == Standing::Up => reign.certain_end(node, self.lease),
-            _ => return AdmissionDecision::Free { term: reign.term },
+            Some(member) if member.status == Standing::Up => leading.certain_end(node, self.lease),
+            _ => return AdmissionDecision::Free { term: leading.term },
         };
         let retry_after = end.since(now);
         if now >= end {
-            AdmissionDecision::Free { term: reign.term }
-        } else if now < reign.settled && last_heard.is_none() {
+            AdmissionDecision::Free { term: leading.term }
+        } else if now < leading.settled && last_heard.is_none() {
             AdmissionDecision::NotReady { retry_after }
         } else {
             AdmissionDecision::Wait { retry_after, last_heard }
@@ -288,8 +288,8 @@ impl Granter {
     /// `Admit` is in flight from here on: propose it with that term, and report its [`LeaseInput::End`].
     pub fn admit(&mut self, node: &NodeId, now: Mono) -> AdmissionDecision {
         let admission = self.admission(node, now);
-        if let (AdmissionDecision::Free { .. }, Some(reign)) = (admission, &mut self.reign) {
-            reign.flights.begin(node, Flight::Admit);
+        if let (AdmissionDecision::Free { .. }, Some(leading)) = (admission, &mut self.leading) {
+            leading.flights.begin(node, Flight::Admit);
         }
         admission
     }
@@ -319,12 +319,12 @@ impl Granter {
     /// what a linearizable read waits for, after [`LeaseInput::AppliedTerm`], and what a restarting voter asks.
     pub fn confirmed_since(&self, asked: Mono) -> bool {
         let lone = is_lone(self.own, &self.voters);
-        self.reign.is_some() && (lone || self.probes.confirmed().is_some_and(|sent| sent >= asked))
+        self.leading.is_some() && (lone || self.probes.confirmed().is_some_and(|sent| sent >= asked))
     }
 
-    /// What this leader last heard from the current incarnation of `node` in this reign.
+    /// What this leader last heard from the current incarnation of `node` in this term.
     pub fn heard(&self, node: &NodeId) -> Option<LastHeartbeat> {
-        self.reign.as_ref().and_then(|reign| reign.heard(node))
+        self.leading.as_ref().and_then(|leading| leading.heard(node))
     }
 
     /// Members whose processes have applied the entry that admitted them, as this leader has heard: they work.
@@ -338,13 +338,13 @@ impl Granter {
     /// Whether anything that ends a right to a lease is in flight.
     #[cfg(feature = "testing")]
     pub fn decides(&self) -> bool {
-        self.reign.as_ref().is_some_and(|reign| reign.flights.len() > 0)
+        self.leading.as_ref().is_some_and(|leading| leading.flights.len() > 0)
     }
 
-    /// For how long at least the current incarnation of `node` has been silent: of what was before its own reign this
+    /// For how long at least the current incarnation of `node` has been silent: of what was before its own term this
     /// leader knows nothing.
     pub fn silent(&self, node: &NodeId, now: Mono) -> Duration {
-        self.reign.as_ref().map_or(Duration::ZERO, |reign| reign.silent(node, now))
+        self.leading.as_ref().map_or(Duration::ZERO, |leading| leading.silent(node, now))
     }
 }
 

@@ -36,7 +36,7 @@ pub struct MemberView {
 pub enum LeaseInput {
     /// Raft was started in this process: what was known before is void.
     RaftStarted,
-    /// This peer was elected in `term`. Told again about the same reign, nothing happens.
+    /// This peer was elected in `term`. Told again about the same term, nothing happens.
     BecameLeader {
         /// Its term.
         term: u64,
@@ -91,7 +91,7 @@ pub enum LeaseInput {
         term: u64,
     },
     /// The outcome of a proposal is known. While it is *unknown*, this must not be said: the flight
-    /// then lasts until this reign ends.
+    /// then lasts until this term ends.
     End {
         /// Whom it is about.
         node: NodeId,

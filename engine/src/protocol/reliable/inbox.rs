@@ -105,10 +105,10 @@ impl Inbox {
     }
 
     /// What to do with a message.
-    pub fn judge(&self, from: &MessageSource, parcel: &ReliableMessage) -> InboxVerdict {
+    pub fn judge(&self, from: &MessageSource, message: &ReliableMessage) -> InboxVerdict {
         let known = self.known.get(from);
         let newest = known.map_or(0, |known| known.newest);
-        match parcel {
+        match message {
             p if p.seq <= newest => {
                 let print = known.and_then(|known| known.extension.prints.get(&p.seq));
                 if print.is_some_and(|print| *print != p.print()) {
@@ -133,14 +133,14 @@ impl Inbox {
     }
 
     /// Remembers what a client's message said: whoever goes on with the session may take another one for it.
-    pub fn mark(&mut self, from: &MessageSource, parcel: &ReliableMessage) {
+    pub fn mark(&mut self, from: &MessageSource, message: &ReliableMessage) {
         let most = self.kept_per_sender();
         let Some(SenderRecord { replies, extension: KnownExtension { prints }, .. }) =
             self.known.get_mut(from)
         else {
             return;
         };
-        prints.insert(parcel.seq, parcel.print());
+        prints.insert(message.seq, message.print());
         while prints.len() > most + replies.len()
             && let Some(oldest) = prints.keys().find(|number| !replies.contains_key(number)).copied()
         {

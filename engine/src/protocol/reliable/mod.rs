@@ -110,13 +110,13 @@ pub struct ReliableBatch {
     pub answered: u64,
     /// The messages. None: the sender only says which replies it has.
     pub items: Vec<ReliableMessage>,
-    #[serde(default, skip_serializing_if = "ParcelsExtension::is_empty")]
-    pub extension: ParcelsExtension,
+    #[serde(default, skip_serializing_if = "BatchExtension::is_empty")]
+    pub extension: BatchExtension,
 }
 
 extension! {
     /// What has come to them since c205d37.
-    pub struct ParcelsExtension {
+    pub struct BatchExtension {
         /// Which of a session's clients sends them. Those of an older one than the directory has count no more.
         pub generation: u64,
     }

@@ -13,7 +13,7 @@ use crate::limits::{
 use crate::protocol::reliable::ReliableMessage;
 
 /// What each message weighs besides its payload, about.
-const PARCEL_OVERHEAD_BYTES: usize = 64;
+const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
 /// Messages that wait until a durable checkpoint of their receiver covers them: one lane for each target, and a few
 /// batches of each lane under way at a time. The receiver takes them in order; when one comes to nothing, all after it
@@ -32,7 +32,7 @@ pub struct ReliableOutbox {
     bytes: usize,
     /// Lanes that may have something to do.
     #[serde(skip)]
-    stirred: BTreeSet<ActorId>,
+    pending: BTreeSet<ActorId>,
     /// Lanes that wait before they try again.
     #[serde(skip)]
     resting: BTreeSet<(Mono, ActorId)>,
@@ -69,14 +69,14 @@ struct OutboxLane {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct KeptMessage {
-    parcel: ReliableMessage,
+    reliable: ReliableMessage,
     #[serde(skip)]
     stamp: u64,
 }
 
 impl KeptMessage {
     fn weight(&self) -> usize {
-        self.parcel.payload.len() + self.parcel.message.len() + PARCEL_OVERHEAD_BYTES
+        self.reliable.payload.len() + self.reliable.message.len() + MESSAGE_OVERHEAD_BYTES
     }
 }
 
@@ -125,9 +125,9 @@ impl ReliableOutbox {
     /// An outbox as a checkpoint held it.
     #[must_use]
     pub fn restored(mut self) -> Self {
-        self.stirred = self.lanes.keys().cloned().collect();
+        self.pending = self.lanes.keys().cloned().collect();
         for lane in self.lanes.values_mut() {
-            lane.id = lane.waiting.front().map_or(0, |kept| kept.parcel.seq);
+            lane.id = lane.waiting.front().map_or(0, |kept| kept.reliable.seq);
         }
         let kept = || self.lanes.values().flat_map(|lane| &lane.waiting);
         (self.messages, self.bytes) = (kept().count(), kept().map(KeptMessage::weight).sum());
@@ -162,16 +162,16 @@ impl ReliableOutbox {
         self.newest = self.newest.saturating_add(1);
         let seq = self.newest;
         // An empty lane is dropped: all that went before is durable at the target.
-        let after = lane.waiting.back().map_or(0, |last| last.parcel.seq);
+        let after = lane.waiting.back().map_or(0, |last| last.reliable.seq);
         let OutgoingMessage { name, payload, is_ask } = message;
-        let parcel =
+        let reliable =
             ReliableMessage { seq, after, message: name.to_owned(), payload: payload.into(), is_ask };
-        let kept = KeptMessage { parcel, stamp };
+        let kept = KeptMessage { reliable, stamp };
         self.messages += 1;
         self.bytes += kept.weight();
         lane.waiting.push_back(kept);
-        if !self.stirred.contains(to) {
-            self.stirred.insert(to.clone());
+        if !self.pending.contains(to) {
+            self.pending.insert(to.clone());
         }
         Some(seq)
     }
@@ -180,7 +180,7 @@ impl ReliableOutbox {
     pub fn next(&mut self, durable: u64) -> Option<OutboxTask> {
         let mut idle = Vec::new();
         let mut found = None;
-        for to in &self.stirred {
+        for to in &self.pending {
             let Some(lane) = self.lanes.get_mut(to).filter(|lane| lane.may_begin()) else {
                 idle.push(to.clone());
                 continue;
@@ -191,7 +191,7 @@ impl ReliableOutbox {
             }
         }
         for to in idle {
-            self.stirred.remove(&to);
+            self.pending.remove(&to);
         }
         found
     }
@@ -208,7 +208,7 @@ impl ReliableOutbox {
     pub fn delivered(&mut self, to: &ActorId, id: u64, up_to: u64, now: Mono) {
         let Some(lane) = self.lanes.get_mut(to).filter(|lane| lane.id == id) else { return };
         lane.failures = 0;
-        while let Some(kept) = lane.waiting.pop_front_if(|kept| kept.parcel.seq <= up_to) {
+        while let Some(kept) = lane.waiting.pop_front_if(|kept| kept.reliable.seq <= up_to) {
             self.messages = self.messages.saturating_sub(1);
             self.bytes = self.bytes.saturating_sub(kept.weight());
         }
@@ -255,7 +255,7 @@ impl ReliableOutbox {
             let Some((_, to)) = self.resting.pop_first() else { return };
             if let Some(lane) = self.lanes.get_mut(&to) {
                 lane.is_resting = false;
-                self.stirred.insert(to);
+                self.pending.insert(to);
             }
         }
     }
@@ -272,7 +272,7 @@ impl ReliableOutbox {
 
     /// What its messages say, in the order in which it is written.
     pub(crate) fn payloads(&self) -> impl Iterator<Item = &Blob> {
-        self.lanes.values().flat_map(|lane| &lane.waiting).map(|kept| &kept.parcel.payload)
+        self.lanes.values().flat_map(|lane| &lane.waiting).map(|kept| &kept.reliable.payload)
     }
 
     /// Whether nothing waits.
@@ -302,7 +302,7 @@ impl ReliableOutbox {
             lane.alone = false;
         }
         match lane.broken {
-            None => drop(self.stirred.insert(to.clone())),
+            None => drop(self.pending.insert(to.clone())),
             Some(pause) if lane.jobs == 0 => {
                 // All that was under way is brought again.
                 (lane.broken, lane.sent) = (None, 0);
@@ -317,7 +317,7 @@ impl ReliableOutbox {
 impl OutboxLane {
     fn may_begin(&self) -> bool {
         let has_more =
-            self.life.is_none() || self.waiting.back().is_some_and(|kept| kept.parcel.seq > self.sent);
+            self.life.is_none() || self.waiting.back().is_some_and(|kept| kept.reliable.seq > self.sent);
         has_more
             && self.jobs < MAX_BATCHES_UNDER_WAY
             && !self.alone
@@ -333,14 +333,14 @@ impl OutboxLane {
         };
         let items = if self.bound_at <= durable { self.batch(durable) } else { vec![] };
         // Replies come with the receipt of their batch: no other receipt may overtake that.
-        let alone = items.iter().any(|parcel| parcel.is_ask);
+        let alone = items.iter().any(|reliable| reliable.is_ask);
         let last = items.last()?.seq;
         if alone && self.jobs > 0 {
             return None;
         }
         (self.sent, self.alone) = (last, alone);
         self.jobs += 1;
-        let answered = self.waiting.front().map_or(0, |oldest| oldest.parcel.seq.saturating_sub(1));
+        let answered = self.waiting.front().map_or(0, |oldest| oldest.reliable.seq.saturating_sub(1));
         Some(OutboxTask::Deliver(OutboxBatch { to: to.clone(), lane: self.id, life, answered, items }))
     }
 
@@ -352,8 +352,8 @@ impl OutboxLane {
             bytes += kept.weight();
             fits
         };
-        let first = self.waiting.partition_point(|kept| kept.parcel.seq <= self.sent);
+        let first = self.waiting.partition_point(|kept| kept.reliable.seq <= self.sent);
         let ready = self.waiting.iter().skip(first).take_while(|kept| kept.stamp <= durable);
-        ready.take(MAX_PARCELS).take_while(fits).map(|kept| kept.parcel.clone()).collect()
+        ready.take(MAX_PARCELS).take_while(fits).map(|kept| kept.reliable.clone()).collect()
     }
 }

@@ -247,23 +247,23 @@ fn a_batch_is_bounded_in_bytes_but_for_a_message_that_is_larger_by_itself() {
 #[test]
 fn a_message_is_taken_once_and_none_before_the_one_that_it_follows() {
     let mut inbox = Inbox::default();
-    let parcel = |seq, after| ReliableMessage {
+    let reliable = |seq, after| ReliableMessage {
         seq,
         after,
         message: "m".into(),
         payload: Blob::default(),
         is_ask: false,
     };
-    assert_eq!(inbox.judge(&sender(), &parcel(4, 2)), InboxVerdict::Early);
-    assert_eq!(inbox.judge(&sender(), &parcel(4, 0)), InboxVerdict::Next);
+    assert_eq!(inbox.judge(&sender(), &reliable(4, 2)), InboxVerdict::Early);
+    assert_eq!(inbox.judge(&sender(), &reliable(4, 0)), InboxVerdict::Next);
     inbox.take(&sender(), 4);
-    assert_eq!(inbox.judge(&sender(), &parcel(4, 0)), InboxVerdict::Known);
-    assert_eq!(inbox.judge(&sender(), &parcel(3, 0)), InboxVerdict::Known);
-    assert_eq!(inbox.judge(&sender(), &parcel(9, 4)), InboxVerdict::Next);
+    assert_eq!(inbox.judge(&sender(), &reliable(4, 0)), InboxVerdict::Known);
+    assert_eq!(inbox.judge(&sender(), &reliable(3, 0)), InboxVerdict::Known);
+    assert_eq!(inbox.judge(&sender(), &reliable(9, 4)), InboxVerdict::Next);
     inbox.take(&sender(), 2);
-    assert_eq!(inbox.judge(&sender(), &parcel(4, 0)), InboxVerdict::Known, "nothing makes it forget");
+    assert_eq!(inbox.judge(&sender(), &reliable(4, 0)), InboxVerdict::Known, "nothing makes it forget");
     let another = MessageSource::Actor { id: name("source"), life: 8 };
-    assert_eq!(inbox.judge(&another, &parcel(1, 0)), InboxVerdict::Next);
+    assert_eq!(inbox.judge(&another, &reliable(1, 0)), InboxVerdict::Next);
     inbox.take(&another, 1);
     inbox.sweep(|s| *s == sender());
     assert!(inbox.knows(&another) && !inbox.knows(&sender()));
@@ -284,15 +284,15 @@ fn a_reply_is_there_for_who_asks_again_until_its_sender_has_it() {
     assert_eq!(again.replies(&sender(), 0, 3), (3, BTreeMap::from([(3, reply(3))])));
 }
 
-fn parcel(seq: u64, payload: &[u8]) -> ReliableMessage {
+fn reliable(seq: u64, payload: &[u8]) -> ReliableMessage {
     ReliableMessage { seq, after: 0, message: "m".into(), payload: payload.to_vec().into(), is_ask: true }
 }
 
 /// A client's message is taken, and answered with so many bytes.
 fn exchange(inbox: &mut Inbox, client: &MessageSource, seq: u64, bytes: usize) {
-    assert_eq!(inbox.judge(client, &parcel(seq, &seq.to_le_bytes())), InboxVerdict::Next);
+    assert_eq!(inbox.judge(client, &reliable(seq, &seq.to_le_bytes())), InboxVerdict::Next);
     inbox.take(client, seq);
-    inbox.mark(client, &parcel(seq, &seq.to_le_bytes()));
+    inbox.mark(client, &reliable(seq, &seq.to_le_bytes()));
     inbox.remember(client, seq, Ok(vec![seq as u8; bytes].into()));
 }
 
@@ -312,10 +312,10 @@ fn short_replies_are_there_for_a_successor_and_no_other_message_gets_them() {
     let mut inbox = saved(&inbox).restored();
     // The last one is not confirmed yet, and comes on top.
     assert_eq!(answered(&inbox, &client, kept + 5), (5..=kept + 5).collect::<Vec<_>>());
-    assert_eq!(inbox.judge(&client, &parcel(6, &6_u64.to_le_bytes())), InboxVerdict::Known);
-    assert_eq!(inbox.judge(&client, &parcel(6, &7_u64.to_le_bytes())), InboxVerdict::Other);
+    assert_eq!(inbox.judge(&client, &reliable(6, &6_u64.to_le_bytes())), InboxVerdict::Known);
+    assert_eq!(inbox.judge(&client, &reliable(6, &7_u64.to_le_bytes())), InboxVerdict::Other);
     assert_eq!(
-        inbox.judge(&client, &parcel(6, &6_u64.to_be_bytes())),
+        inbox.judge(&client, &reliable(6, &6_u64.to_be_bytes())),
         InboxVerdict::Known,
         "a map in another order"
     );
@@ -499,16 +499,16 @@ impl World {
         let (job, batch) =
             if self.draw.chance(30) { self.network[at].clone() } else { self.network.remove(at) };
         let mut last = 0;
-        for parcel in &batch.items {
-            match self.inbox.judge(&sender(), parcel) {
+        for reliable in &batch.items {
+            match self.inbox.judge(&sender(), reliable) {
                 InboxVerdict::Known => {}
                 InboxVerdict::Early | InboxVerdict::Other => return self.fail(job),
                 InboxVerdict::Next => {
-                    self.inbox.take(&sender(), parcel.seq);
-                    self.taken.push(u64::from_le_bytes(parcel.payload[..].try_into().unwrap()));
+                    self.inbox.take(&sender(), reliable.seq);
+                    self.taken.push(u64::from_le_bytes(reliable.payload[..].try_into().unwrap()));
                 }
             }
-            last = parcel.seq;
+            last = reliable.seq;
         }
         self.owed.push((job, last));
     }

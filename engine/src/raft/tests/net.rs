@@ -121,7 +121,7 @@ impl RaftLink for Port {
         false
     }
 
-    fn until_detoured(&self, _: RaftId) -> BoxFuture<'static, ()> {
+    fn until_relayed(&self, _: RaftId) -> BoxFuture<'static, ()> {
         std::future::pending().boxed()
     }
 

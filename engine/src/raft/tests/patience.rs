@@ -69,7 +69,7 @@ impl RaftLink for Slow {
         false
     }
 
-    fn until_detoured(&self, _: RaftId) -> BoxFuture<'static, ()> {
+    fn until_relayed(&self, _: RaftId) -> BoxFuture<'static, ()> {
         pending().boxed()
     }
 

@@ -17,7 +17,7 @@ use crate::protocol::state::{ActorRecord, Member, Standing, State};
 use crate::testing::pieces::{Failure, Piece, Round};
 
 /// Messages that go to one receiver at once.
-const PARCELS: u64 = 1000;
+const MESSAGES: u64 = 1000;
 /// Checkpoints that one entry commits, of so many actors.
 const COMMITS: u64 = 1000;
 const ACTORS: u64 = 10_000;
@@ -25,7 +25,7 @@ const ACTORS: u64 = 10_000;
 const MEMBERS: u64 = 5;
 
 pub(super) const SESSION: Piece =
-    Piece { name: "reliable message, both ends' books", times: PARCELS, begin: session };
+    Piece { name: "reliable message, both ends' books", times: MESSAGES, begin: session };
 pub(super) const COMMIT: Piece =
     Piece { name: "checkpoint's commit, applied", times: COMMITS, begin: commit };
 pub(super) const LEASE: Piece =
@@ -38,16 +38,16 @@ fn session() -> Result<Round, Failure> {
     let (mut outbox, mut inbox, mut taken) = (ReliableOutbox::default(), Inbox::default(), 0);
     Ok(Box::new(move |measure| {
         measure(&mut || {
-            for _ in 0..PARCELS {
+            for _ in 0..MESSAGES {
                 let content = OutgoingMessage { name: "add", payload: vec![7; 16], is_ask: false };
                 outbox.push(&to, || Some(9), content, 0);
             }
             while let Some(OutboxTask::Deliver(batch)) = outbox.next(0) {
                 let mut last = 0;
-                for parcel in &batch.items {
-                    last = parcel.seq;
-                    if inbox.judge(&from, parcel) == InboxVerdict::Next {
-                        inbox.take(&from, parcel.seq);
+                for reliable in &batch.items {
+                    last = reliable.seq;
+                    if inbox.judge(&from, reliable) == InboxVerdict::Next {
+                        inbox.take(&from, reliable.seq);
                         taken += 1;
                     }
                 }
