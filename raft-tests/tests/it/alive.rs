@@ -65,6 +65,32 @@ fn a_leader_whose_disk_hangs_lets_another_lead_and_counts_as_dead() {
     on_simulated_ground(a_disk_hangs(5, true));
 }
 
+/// The third still answers the leader, which so has a majority, and can commit nothing without the one that asks.
+#[test]
+fn who_restarts_while_the_disk_of_another_hangs_lends_its_log_and_gets_in() {
+    for led in [true, false] {
+        on_simulated_ground(async {
+            // Slow enough to hang between a vote and the first entry of that term.
+            let world = World::new(3).with_sync(Duration::from_millis(40));
+            let mut cluster = cluster_in(&world, 3).await;
+            let leader = cluster.leader().await.unwrap();
+            let restarted = if led { leader } else { other_than(&cluster, &[leader]) };
+            let there = counter(&cluster, restarted, "there", 1).await;
+            cluster.kill(restarted);
+            let leader = cluster.leader().await.unwrap();
+            let disk = world.disk(cluster.dir(other_than(&cluster, &[leader, restarted])));
+            disk.set_stalled(true);
+
+            let begun = Instant::now();
+            cluster.restart(restarted).await.unwrap();
+            took_at_most(Duration::from_secs(10), begun, "its admission");
+            assert_eq!(add(&cluster, leader, &there, 1).await, 2);
+            disk.set_stalled(false);
+            cluster.check_invariants().await.unwrap();
+        });
+    }
+}
+
 #[test]
 fn a_peer_whose_store_is_shut_ends_although_nobody_writes() {
     on_simulated_ground(async {

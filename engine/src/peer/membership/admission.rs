@@ -1,6 +1,8 @@
 //! Admission: how contacts and the leader answer a process that asks for its node id.
 
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
 
 use crate::canary::{Mistake, made};
 use crate::clock::millis;
@@ -9,7 +11,7 @@ use crate::limits::{ADMISSION_RETRY, JOIN_DEADLINE, MAX_LABELS, MAX_MEMBERS};
 use crate::peer::leader::leadership::LeaseVerdict;
 use crate::peer::membership::disk_identity::DiskRecord;
 use crate::peer::shared::Shared;
-use crate::protocol::command::{Admission as Place, Admit, Command, Response};
+use crate::protocol::command::{Admission, Admit, Command, Response};
 use crate::protocol::lease::{AdmissionDecision, Flight};
 use crate::protocol::level::Level;
 use crate::protocol::state::{Member, Standing, State};
@@ -58,7 +60,7 @@ impl Shared {
             || DiskRecord::read(self.store.as_ref()).map_or(true, |disk| disk.is_some())
     }
 
-    /// The leader's decision. None if it turns out that this peer does not lead.
+    /// The leader's decision. None if it turns out that this peer does not lead, or can commit nothing.
     async fn admit(self: &Arc<Self>, join: Join) -> Option<JoinAnswer> {
         if join.labels.len() > MAX_LABELS {
             return Some(JoinAnswer::Refused(format!("more than {MAX_LABELS} labels")));
@@ -73,6 +75,11 @@ impl Shared {
         // Only a leader that a quorum follows *after* the question may answer it.
         self.reads.confirm_leadership(JOIN_DEADLINE / 4).await.ok()?;
         let consensus = self.own.consensus()?;
+        // Voters whose disks hang still follow. The log may then wait for the very disk that asks, which takes part in
+        // consensus only once it hears that nobody can decide.
+        if !commits_within(&consensus, JOIN_DEADLINE / 4).await {
+            return None;
+        }
         let (first, known) = consensus.applied().read(|s| {
             // A new leader knows from the log how long it was already silent when it was marked down.
             let down_ms = |m: &Member| if m.standing == Standing::Down { m.silent_ms } else { 0 };
@@ -156,16 +163,29 @@ impl Shared {
         let raft_id = admit.raft_id.unwrap_or(RaftId(index));
         let consensus = consensus.clone();
         self.own.spawn(async move { drop(consensus.propose(Command::Admit(admit)).await) });
-        let admission = Place { incarnation: Incarnation(index), raft_id };
+        let admission = Admission { incarnation: Incarnation(index), raft_id };
         Some(JoinAnswer::admitted(admission, cluster_id))
     }
+}
+
+/// Whether the log has nothing to commit, or commits some of it in time.
+async fn commits_within(consensus: &Consensus, patience: Duration) -> bool {
+    let (mut applied, view) = (consensus.applied().watch(), consensus.view());
+    // The view of a new leader names no commit before its own first one.
+    let before = view.committed.max(Some(*applied.borrow()));
+    if before >= view.last_log {
+        return true;
+    }
+    let has_more = timeout(patience, applied.wait_for(|index| Some(*index) > before)).await.is_ok();
+    // An entry that changes all actors of a machine takes longer to apply.
+    has_more || consensus.view().committed > before
 }
 
 /// The answer that this very process got before, if it was admitted.
 fn first_answer(state: &State, join: &Join) -> Option<JoinAnswer> {
     let (cluster_id, _) = state.cluster.as_ref()?;
     let member = state.members.get(&join.node).filter(|m| m.nonce == join.nonce)?;
-    let admission = Place { incarnation: member.incarnation, raft_id: member.raft_id };
+    let admission = Admission { incarnation: member.incarnation, raft_id: member.raft_id };
     Some(JoinAnswer::admitted(admission, *cluster_id))
 }
 
