@@ -72,7 +72,8 @@ impl Stage {
             let clock = Member::Clock(number);
             let name = format!("{}/{}", clock.kind(), clock.key());
             let spans = line.actors.iter().filter(|actor| actor.name == name).flat_map(|actor| &actor.spans);
-            let ran: Vec<_> = spans.map(|span| span.from_ms..span.to_ms).collect();
+            let ran: Vec<_> =
+                spans.map(|span| self.operator.before_ending(span.peer, span.from_ms..span.to_ms)).collect();
             let judged = punctual::judge(&record, &ran, &meanwhile);
             judged.map_err(|what| Violation::new(promises::IN_TIME, format!("{name}: {what}")))?;
         }

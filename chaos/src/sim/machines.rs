@@ -58,6 +58,7 @@ impl Stage {
         end: impl Future<Output = ()> + Send + 'static,
     ) {
         self.conceal(at);
+        self.operator.note_ending(at);
         let end = self.cluster.process(at).spawn(end);
         if tokio::time::timeout(within, end).await.is_err() {
             self.trace.say(format_args!("peer-{} did not stop in good order", at + 1));

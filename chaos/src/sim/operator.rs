@@ -5,6 +5,7 @@ use standin::testing::{Process, SimClock};
 use standin::{PhaseStatus, WaitError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -13,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::stage::{Act, Backup, RETRY, Stage};
 use super::{Violation, promises};
 use crate::plan::{Back, Errand, Farewell};
+use crate::trace::now_ms;
 use crate::work::{keep_busy, make_register, move_to};
 
 /// How long a machine may take to leave.
@@ -75,6 +77,9 @@ pub(super) struct Operator {
     unrest: Instant,
     /// Actors whose creation nobody waited for.
     pub(super) begun: Vec<String>,
+    /// Who was told to end in good order, and from when until its next start, in milliseconds. Its actors take no more
+    /// messages then, while it may hold its lease for long.
+    endings: Vec<(usize, Range<u64>)>,
 }
 
 /// Something that takes him more than one moment.
@@ -117,6 +122,7 @@ impl Operator {
             suspended: vec![],
             unrest: Instant::now(),
             begun: vec![],
+            endings: vec![],
         };
         (operator, departures)
     }
@@ -129,6 +135,22 @@ impl Operator {
     /// The others have had their time to do without the machines that were lost.
     pub(super) fn write_off_the_lost(&mut self) {
         self.gone.values_mut().for_each(|gone| gone.lost = None);
+    }
+
+    pub(super) fn note_ending(&mut self, at: usize) {
+        self.endings.push((at, now_ms()..u64::MAX));
+    }
+
+    pub(super) fn note_start(&mut self, at: usize) {
+        for (_, time) in self.endings.iter_mut().filter(|(who, _)| *who == at) {
+            time.end = time.end.min(now_ms());
+        }
+    }
+
+    /// The part of an actor's time on a machine before that one was told to end.
+    pub(super) fn before_ending(&self, at: usize, ran: Range<u64>) -> Range<u64> {
+        let endings = self.endings.iter().filter(|(who, time)| *who == at && time.end > ran.start);
+        ran.start..endings.fold(ran.end, |end, (_, time)| end.min(time.start))
     }
 
     /// Whether a machine is not to be started.
@@ -279,6 +301,7 @@ impl Stage {
     fn leave_for_good(&mut self, at: usize, way: Farewell, calm: Option<Instant>) {
         self.note_hosts();
         self.operator.leaving.insert(at);
+        self.operator.note_ending(at);
         self.desk.set(at, None);
         let (peer, told, life) = (self.cluster.peer(at).clone(), self.operator.told.clone(), self.lives[at]);
         let disk = peer.status().raft_id.map(|disk| disk.0);
@@ -534,6 +557,7 @@ impl Stage {
         match what {
             Errand::Leave | Errand::Drain => {
                 self.operator.unrest = Instant::now() + after;
+                self.operator.note_ending(at);
                 // Whoever did that restarts the process; until then it may have no vote.
                 (self.wiped[at], self.sick[at]) = (true, true);
                 self.desk.set(at, None);

@@ -330,6 +330,7 @@ impl Stage {
         });
         self.running[at] = true;
         self.lives[at] += 1;
+        self.operator.note_start(at);
         self.desk.set(at, Some((Caller::Peer(peer), process)));
     }
 
