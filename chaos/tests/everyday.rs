@@ -18,14 +18,17 @@ fn is_thorough() -> bool {
 
 #[test]
 fn the_same_seed_gives_the_same_run_to_the_last_byte_in_another_process() {
-    let short = plan("a-slow-disk-elected-nobody");
+    let short = plan("actors-were-stopped-in-any-order");
     let (short, seeds) = ([["--plan", &short]], [["1", "--minutes=1"], ["9", "--minutes=1"]]);
     for what in if is_thorough() { &seeds[..] } else { &short } {
-        let runs = [0, 1].map(|_| chaos(&[&["replay"], &what[..]].concat()));
-        let [one, other] = runs.each_ref().map(text);
+        let run = || text(&chaos(&[&["replay"], &what[..]].concat()));
+        let one = run();
         assert!(one.lines().count() > 5, "{one}");
-        let differs = one.lines().zip(other.lines()).find(|(one, other)| one != other);
-        assert!(one == other, "{what:?}: {differs:?}");
+        // Two orders of a hash map are often the same by chance.
+        for other in (0..if is_thorough() { 1 } else { 4 }).map(|_| run()) {
+            let differs = one.lines().zip(other.lines()).find(|(one, other)| one != other);
+            assert!(one == other, "{what:?}: {differs:?}");
+        }
     }
 }
 
@@ -48,11 +51,12 @@ fn a_mistake_in_the_protocol_is_noticed() {
 }
 
 /// Plans on which a promise was broken once, by what broke it. Seeds draw others with every new fault; these stay.
-const ONCE_BROKEN: [&str; 8] = [
+const ONCE_BROKEN: [&str; 9] = [
     "a-departure-waited-for-a-busy-actor",
     "a-host-left-and-the-home-was-gone",
     "a-slow-disk-elected-nobody",
     "a-voter-left-beside-a-dead-one",
+    "actors-were-stopped-in-any-order",
     "one-of-two-left-and-the-other-was-dead",
     "some-could-not-leave-as-all-did",
     "those-who-left-had-all-copies",

@@ -288,9 +288,11 @@ impl Host {
 
     /// Ends every activation, like [`Host::stop`].
     pub fn stop_all(&self) {
-        for shard in &self.shards {
-            shard.write().drain().for_each(|(_, slot)| slot.halt(Some(slot.number)));
-        }
+        let mut all: Vec<_> =
+            self.shards.iter().flat_map(|shard| std::mem::take(&mut *shard.write())).collect();
+        // Their callers are woken, in an order that must not differ between two runs of a simulation.
+        all.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        all.into_iter().for_each(|(_, slot)| slot.halt(Some(slot.number)));
     }
 
     /// The epoch under which the actor runs here, if it does. One that panicked does not.
