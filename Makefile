@@ -6,7 +6,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup demo bank test test-real test-long test-released chaos bench bench-quick bench-guard check check-api fix
+.PHONY: help setup demo bank test test-real test-long test-released chaos scale bench bench-quick bench-guard check check-api fix
 
 WHOLE := --workspace --all-features
 TARGET := $(or $(CARGO_TARGET_DIR),target)
@@ -44,6 +44,9 @@ chaos: setup ## 15 minutes of clusters under faults, simulated and with real pro
 	cargo build --locked --release $(WHOLE) --bin chaos
 	$(TARGET)/release/chaos sim --wall-minutes 9 --seeds $(or $(SEEDS),0..100000)
 	$(TARGET)/release/chaos run --minutes 6 --seed $(or $(SEED),1) --out $(TARGET)/chaos-run-$$(date +%s)
+
+scale: setup ## up to 30 processes, 100,000 actors and a state of 1 GB: the figures of docs/scale.md (6 minutes once built)
+	cargo test --locked --release $(WHOLE) --test it -- --ignored --nocapture --test-threads 1 proc::scale::$(ONE)
 
 bench: setup ## compares with bare tokio and quinn, and with other libraries; writes benches/RESULTS.md (an hour)
 	@scripts/setup etcd:etcd-server || echo "bench: etcd is not compared with" >&2

@@ -2,17 +2,11 @@
 
 use standin::testing::{Cluster, World};
 use std::net::SocketAddr;
+use std::process;
 use std::time::Duration;
 
 use crate::support::{counters, logs, on_simulated_ground};
-
-/// Processor time of this process so far.
-fn processor_time() -> Duration {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
-    let ticks: u64 = fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap();
-    Duration::from_millis(ticks * 10)
-}
+use crate::usage::processor_time;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: cargo test -p raft-tests -- --ignored --nocapture idle"]
@@ -23,9 +17,9 @@ async fn an_idle_cluster_of_11_costs_less_than_a_fifth_of_a_core() {
         .wait_all(|s| s.members.values().filter(|m| m.votes).count() == 11, Duration::from_secs(30))
         .await
         .unwrap();
-    let (span, before) = (Duration::from_secs(20), processor_time());
+    let (span, before) = (Duration::from_secs(20), processor_time(process::id()));
     tokio::time::sleep(span).await;
-    let used = processor_time() - before;
+    let used = processor_time(process::id()) - before;
     println!(
         "idle: {:.1}% of one core for 11 peers in one process",
         100.0 * used.as_secs_f64() / span.as_secs_f64()
@@ -48,9 +42,9 @@ async fn ports_to_which_nobody_comes_cost_nothing() {
             move |peer| if has_ports { counters(peer).clients(any).http(any) } else { counters(peer) };
         let mut cluster = Cluster::start(5, setup).await.unwrap();
         cluster.everything_lives_again().await.unwrap();
-        let before = processor_time();
+        let before = processor_time(process::id());
         tokio::time::sleep(Duration::from_secs(8)).await;
-        used[usize::from(has_ports)] += processor_time() - before;
+        used[usize::from(has_ports)] += processor_time(process::id()) - before;
         cluster.shutdown().await;
     }
     println!("32 s of 5 idle peers: {:?} of a processor without the ports, {:?} with them", used[0], used[1]);

@@ -74,3 +74,4 @@ mod support;
 mod threads;
 mod tidy;
 mod timers;
+mod usage;

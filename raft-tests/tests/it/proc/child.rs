@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::actors::{Keeper, Note, Read, Walk, keep_journal};
 use super::links;
+use super::scale::load;
 use super::store::write_until_killed;
 use super::words::{Answer, MARK, MAX_LINE, Order, PeerRole, Role, Said, Sight, Want};
 use crate::support::{PATIENCE, logs_of_child};
@@ -81,7 +82,7 @@ fn be_a_peer(role: PeerRole) {
 async fn start(role: PeerRole) -> Result<Peer, String> {
     let (chain, key, roots) = &role.identity;
     let identity = Identity::from_pem(chain, key, roots).map_err(|e| e.to_string())?;
-    let mut peer = Peer::builder(role.node);
+    let mut peer = load::kinds(Peer::builder(role.node));
     if std::env::var_os(TAKES_CLIENTS).is_some() {
         peer = peer.clients(super::fleet::ANY_PORT);
     }
@@ -146,6 +147,7 @@ async fn answer(peer: &Peer, want: Want) -> Answer {
             Err(e) => Err(e),
         }),
         Want::Links(want) => links::answer(peer, want, PATIENCE).await,
+        Want::Load(what) => Answer::Timed(load::timed(peer, what).await),
         Want::Look => Answer::Sight(Box::new(look(peer))),
     }
 }

@@ -7,13 +7,7 @@ use std::time::Duration;
 
 use super::child::TAKES_CLIENTS;
 use super::fleet::{Fleet, Port};
-
-/// The most memory that a process ever had, in bytes.
-fn most_memory(process: u32) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-    let most = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    most.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
-}
+use crate::usage::peak_memory;
 
 /// Half a gigabyte, for an actor whose home is away: all of it would wait.
 #[tokio::test(flavor = "multi_thread")]
@@ -25,7 +19,7 @@ async fn what_clients_send_takes_a_bounded_part_of_a_peers_memory() {
     let port = peer.look().await.unwrap().clients.unwrap();
     let connect = |number| Client::connect(fleet.outsider(&format!("shop-{number}")), [port]);
     let clients = join_all((0..32).map(connect)).await;
-    let before = most_memory(peer.pid());
+    let before = peak_memory(peer.pid());
 
     let long = "x".repeat(4 << 20).into();
     let ask = |client: &Client| {
@@ -38,7 +32,7 @@ async fn what_clients_send_takes_a_bounded_part_of_a_peers_memory() {
     assert!(answers.iter().all(Result::is_err), "nobody was there");
     let is_busy =
         |answer: &Result<_, CallError>| matches!(answer, Err(CallError { reason: Reason::Busy(_), .. }));
-    let grown = most_memory(peer.pid()) - before;
+    let grown = peak_memory(peer.pid()) - before;
     println!("{} MiB more, {} calls too many", grown >> 20, answers.iter().filter(|a| is_busy(a)).count());
     // Once for frames that have not come whole, twice for calls that are passed on, and what the allocator keeps.
     assert!(grown < 4 * MAX_CLIENT_BYTES, "{} MiB more", grown >> 20);

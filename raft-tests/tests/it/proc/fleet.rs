@@ -57,22 +57,29 @@ impl Fleet {
         let root = tempfile::tempdir().unwrap();
         let evidence = Arc::new(Evidence::new(root.path().join("journal")));
         let authority = DevAuthority::create("test").unwrap();
-        let seats = (1..=n).map(|number| {
-            let node = NodeId::new(format!("peer-{number}")).unwrap();
-            let dir = root.path().join(node.as_str()).join("1");
-            let environment = odd.iter().find(|(at, _)| at + 1 == number).map_or(vec![], |(_, e)| e.to_vec());
-            Seat { node, dir, lives: 1, addr: ANY_PORT, environment, process: None }
-        });
-        let seats = seats.collect();
-        let mut fleet = Self { authority, root, seats, disks: BTreeMap::new(), evidence };
+        let mut fleet = Self { authority, root, seats: vec![], disks: BTreeMap::new(), evidence };
         for at in 0..n {
-            fleet.spawn(at, ANY_PORT).await;
+            fleet.add_with(odd.iter().find(|(odd, _)| *odd == at).map_or(vec![], |(_, e)| e.to_vec())).await;
             if at == 0 {
                 fleet.process(0).joined().await;
             }
         }
         fleet.joined().await;
         fleet
+    }
+
+    /// Starts a peer under a name that nobody had. Does not wait until it has joined.
+    pub async fn add(&mut self) -> usize {
+        self.add_with(vec![]).await
+    }
+
+    async fn add_with(&mut self, environment: Vec<(&'static str, &'static str)>) -> usize {
+        let at = self.seats.len();
+        let node = NodeId::new(format!("peer-{}", at + 1)).unwrap();
+        let dir = self.root.path().join(node.as_str()).join("1");
+        self.seats.push(Seat { node, dir, lives: 1, addr: ANY_PORT, environment, process: None });
+        self.spawn(at, ANY_PORT).await;
+        at
     }
 
     pub fn process(&self, at: usize) -> &Process {

@@ -13,6 +13,7 @@ mod namesake;
 mod power;
 mod process;
 mod reliable;
+mod scale;
 mod stand_in;
 mod store;
 mod words;

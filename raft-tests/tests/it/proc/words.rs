@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::links::LinkWant;
+use super::scale::load::Load;
 use crate::chain::Link;
 
 /// Longest line, in bytes.
@@ -88,6 +89,7 @@ pub enum Want {
         deadline: Duration,
     },
     Links(LinkWant),
+    Load(Load),
     Look,
 }
 
@@ -118,6 +120,7 @@ pub enum Answer {
         all_ms: u64,
         longest_ms: u64,
     },
+    Timed(Result<Duration, String>),
     Sight(Box<Sight>),
 }
 
