@@ -127,7 +127,7 @@ pub trait Store: Send + Sync + 'static {
     fn chunks_get(&self, actor: &ActorId, chunks: &[ChunkDigest]) -> io::Result<Vec<Option<Bytes>>>;
     /// The chunks held of one actor. Reads no chunk's bytes.
     fn chunks_of(&self, actor: &ActorId) -> io::Result<BTreeSet<ChunkDigest>>;
-    /// The actors of which any chunk is held.
+    /// The actors of which any chunk is held, in the same order each time.
     fn chunked_actors(&self) -> io::Result<Vec<ActorId>>;
     /// Removes chunks of an actor. Needs no sync, as above.
     fn chunks_delete(&self, actor: &ActorId, chunks: &[ChunkDigest]) -> io::Result<()>;

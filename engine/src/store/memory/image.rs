@@ -21,7 +21,7 @@ pub(super) struct Image {
     pub(super) log: BTreeMap<u64, SharedBytes>,
     pub(super) snapshot: Option<(SharedBytes, SharedBytes)>,
     pub(super) copies: BTreeMap<CopyKey, SharedBytes>,
-    pub(super) chunks: HashMap<ActorId, HashMap<ChunkDigest, ImageChunk>>,
+    pub(super) chunks: BTreeMap<ActorId, HashMap<ChunkDigest, ImageChunk>>,
     /// What cannot be read any more.
     pub(super) rotten: BTreeSet<ImagePart>,
 }
