@@ -4,7 +4,7 @@ mod call;
 #[cfg(test)]
 pub(crate) mod golden;
 
-pub(crate) use call::{LateMessage, Mail, Rare, answer, begin_call, read_answer};
+pub(crate) use call::{CallFrame, LateMessage, Rare, answer, begin_call, read_answer};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};

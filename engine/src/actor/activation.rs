@@ -30,7 +30,7 @@ pub trait Observer: Send + Sync + 'static {
 #[derive(Default)]
 struct Exit {
     /// Until that was used.
-    bell: Option<oneshot::Sender<Finished>>,
+    request: Option<oneshot::Sender<Finished>>,
     /// Why it went on all the same.
     why_not: Option<Box<str>>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct ActivationState {
     pub(super) gate: Arc<Gate>,
     pub(super) observer: Option<Arc<dyn Observer>>,
     pub(super) restarts: Arc<Mutex<RestartBackoff>>,
-    pub(super) visits: InlineExecution,
+    pub(super) inline: InlineExecution,
     halted: AtomicBool,
     ending: AtomicBool,
     over: AtomicBool,
@@ -59,7 +59,7 @@ impl ActivationState {
         gate: Arc<Gate>,
         observer: Option<Arc<dyn Observer>>,
         restarts: Arc<Mutex<RestartBackoff>>,
-        visits: InlineExecution,
+        inline: InlineExecution,
     ) -> Self {
         let policy = kind.policy();
         let (halted, ending, over) = <(AtomicBool, AtomicBool, AtomicBool)>::default();
@@ -73,7 +73,7 @@ impl ActivationState {
             gate,
             observer,
             restarts,
-            visits,
+            inline,
             halted,
             ending,
             over,
@@ -96,22 +96,22 @@ impl ActivationState {
     }
 
     /// What the loop is to hear when it should end by itself.
-    pub(super) fn hang_bell(&self) -> oneshot::Receiver<Finished> {
-        let (bell, rung) = oneshot::channel();
-        self.exit().bell = Some(bell);
-        rung
+    pub(super) fn listen_for_exit(&self) -> oneshot::Receiver<Finished> {
+        let (request, requested) = oneshot::channel();
+        self.exit().request = Some(request);
+        requested
     }
 
     /// Asks the loop to end by itself: it looks for that before every message. None if it was asked before.
     pub(super) fn ask_to_end(&self) -> Option<oneshot::Receiver<u64>> {
         let mut exit = self.exit();
-        let bell = exit.bell.take()?;
+        let request = exit.request.take()?;
         // That was the last time.
         exit.why_not = None;
         drop(exit);
         let (finished, wait) = oneshot::channel();
         self.ending.store(true, Ordering::Release);
-        bell.send(finished).ok()?;
+        request.send(finished).ok()?;
         Some(wait)
     }
 
@@ -119,7 +119,7 @@ impl ActivationState {
     pub(super) fn stay(&self, why: Box<str>) -> oneshot::Receiver<Finished> {
         self.ending.store(false, Ordering::Release);
         self.exit().why_not = Some(why);
-        self.hang_bell()
+        self.listen_for_exit()
     }
 
     /// Whether it did not end when it was asked to.
@@ -227,7 +227,7 @@ impl ActivationState {
 /// Shut out, it keeps the future as it is and polls it again when the gate opens. Once the gate is retired it ends
 /// with [`Retired`], noticed at its next poll; the future is dropped with it.
 pub(super) struct MessageTurn<'a, F> {
-    life: &'a ActivationState,
+    activation: &'a ActivationState,
     /// A moment that was read just now. No poll of a handler came between.
     now: Option<Mono>,
     inner: F,
@@ -235,8 +235,8 @@ pub(super) struct MessageTurn<'a, F> {
 }
 
 impl<'a, F: Future + Unpin> MessageTurn<'a, F> {
-    pub(super) fn new(life: &'a ActivationState, now: Mono, inner: F) -> Self {
-        Self { life, now: Some(now), inner, waiting: None }
+    pub(super) fn new(activation: &'a ActivationState, now: Mono, inner: F) -> Self {
+        Self { activation, now: Some(now), inner, waiting: None }
     }
 }
 
@@ -245,20 +245,20 @@ impl<F: Future<Output: From<Retired>> + Unpin> Future for MessageTurn<'_, F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
-        let life = this.life;
-        if life.gate.is_shut_at(this.now.take().unwrap_or_else(|| life.gate.now()))
-            && let Err(retired) = ready!(life.gate.poll_shut(&mut this.waiting, cx))
+        let activation = this.activation;
+        if activation.gate.is_shut_at(this.now.take().unwrap_or_else(|| activation.gate.now()))
+            && let Err(retired) = ready!(activation.gate.poll_shut(&mut this.waiting, cx))
         {
             return Poll::Ready(retired.into());
         }
         this.waiting = None;
-        if life.halted.load(Ordering::Acquire) {
+        if activation.halted.load(Ordering::Acquire) {
             return Poll::Pending;
         }
-        let Some(observer) = &life.observer else { return Pin::new(&mut this.inner).poll(cx) };
-        observer.on_poll_begin(&life.id, life.epoch);
+        let Some(observer) = &activation.observer else { return Pin::new(&mut this.inner).poll(cx) };
+        observer.on_poll_begin(&activation.id, activation.epoch);
         let poll = Pin::new(&mut this.inner).poll(cx);
-        observer.on_poll_end(&life.id, life.epoch);
+        observer.on_poll_end(&activation.id, activation.epoch);
         poll
     }
 }

@@ -260,34 +260,38 @@ mod tests {
             CheckpointPolicy::EveryMessages(2),
             CheckpointPolicy::Every(Duration::from_secs(1)),
         ] {
-            let mut ledger = CheckpointTracker::new(when, 0);
-            assert_eq!(ledger.due_at(), None);
-            ledger.ages_by(Some(Mono(5)));
-            assert_eq!((ledger.due_at(), ledger.is_urgent()), (Some(Mono(5)), false));
-            ledger.take();
-            ledger.failed(Mono(6));
-            assert!(ledger.due_at() > Some(Mono(6)), "{when:?}");
-            ledger.take();
-            assert!(!ledger.saved());
-            ledger.handled(|| Mono(1));
+            let mut checkpoints = CheckpointTracker::new(when, 0);
+            assert_eq!(checkpoints.due_at(), None);
+            checkpoints.ages_by(Some(Mono(5)));
+            assert_eq!((checkpoints.due_at(), checkpoints.is_urgent()), (Some(Mono(5)), false));
+            checkpoints.take();
+            checkpoints.failed(Mono(6));
+            assert!(checkpoints.due_at() > Some(Mono(6)), "{when:?}");
+            checkpoints.take();
+            assert!(!checkpoints.saved());
+            checkpoints.handled(|| Mono(1));
             // What is saved on request is not saved as it happens to be.
-            assert_eq!(ledger.due_at(), (when != CheckpointPolicy::OnRequest).then_some(Mono(5)), "{when:?}");
-            ledger.take();
-            assert!(ledger.saved());
+            assert_eq!(
+                checkpoints.due_at(),
+                (when != CheckpointPolicy::OnRequest).then_some(Mono(5)),
+                "{when:?}"
+            );
+            checkpoints.take();
+            assert!(checkpoints.saved());
         }
     }
 
     #[test]
     fn who_waits_need_not_wait_for_the_end_of_a_rest() {
-        let mut ledger = CheckpointTracker::new(CheckpointPolicy::OnRequest, 0);
-        ledger.handled(|| Mono(1));
-        ledger.want();
-        ledger.failed(Mono(1));
-        let soon = ledger.retry_at();
-        ledger.rest_until(Mono(u64::MAX));
-        assert_eq!(ledger.due_at(), Some(Mono(u64::MAX)));
-        ledger.withhold(Box::new(Nobody), Mono(0));
-        assert_eq!(ledger.due_at(), soon);
+        let mut checkpoints = CheckpointTracker::new(CheckpointPolicy::OnRequest, 0);
+        checkpoints.handled(|| Mono(1));
+        checkpoints.want();
+        checkpoints.failed(Mono(1));
+        let soon = checkpoints.retry_at();
+        checkpoints.rest_until(Mono(u64::MAX));
+        assert_eq!(checkpoints.due_at(), Some(Mono(u64::MAX)));
+        checkpoints.withhold(Box::new(Nobody), Mono(0));
+        assert_eq!(checkpoints.due_at(), soon);
     }
 
     struct Nobody;
@@ -300,22 +304,22 @@ mod tests {
     #[test]
     fn a_checkpoint_is_urgent_unless_only_a_long_time_brings_it() {
         let changed = |when| {
-            let mut ledger = CheckpointTracker::new(when, 0);
-            ledger.handled(|| Mono(1));
-            ledger
+            let mut checkpoints = CheckpointTracker::new(when, 0);
+            checkpoints.handled(|| Mono(1));
+            checkpoints
         };
-        let mut ledger = changed(CheckpointPolicy::Every(Duration::from_secs(1)));
-        assert!(!ledger.is_urgent());
-        ledger.note_reliable();
-        assert!(ledger.is_urgent(), "who sent it waits");
-        ledger.take();
-        ledger.saved();
-        assert!(!ledger.is_urgent());
-        ledger.want();
-        assert!(!ledger.is_urgent(), "what is wanted is durable already");
-        ledger.handled(|| Mono(2));
-        ledger.want_by(Mono(9));
-        assert!(ledger.is_urgent());
+        let mut checkpoints = changed(CheckpointPolicy::Every(Duration::from_secs(1)));
+        assert!(!checkpoints.is_urgent());
+        checkpoints.note_reliable();
+        assert!(checkpoints.is_urgent(), "who sent it waits");
+        checkpoints.take();
+        checkpoints.saved();
+        assert!(!checkpoints.is_urgent());
+        checkpoints.want();
+        assert!(!checkpoints.is_urgent(), "what is wanted is durable already");
+        checkpoints.handled(|| Mono(2));
+        checkpoints.want_by(Mono(9));
+        assert!(checkpoints.is_urgent());
         for when in [
             CheckpointPolicy::Every(Duration::from_millis(20)),
             CheckpointPolicy::EveryMessages(1),

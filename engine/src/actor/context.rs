@@ -28,9 +28,9 @@ pub type OutsideDoor = Box<dyn Fn() -> Outside + Send + Sync>;
 /// A handler's view of its surroundings.
 pub struct Context<A> {
     me: ActorRef<A>,
-    life: Arc<ActivationState>,
+    activation: Arc<ActivationState>,
     outside: Outside,
-    mail: ReliableState,
+    reliable: ReliableState,
     timers: Timers,
     watches: WatchList,
     /// Whom this activation owes replies, if it ever did.
@@ -63,16 +63,16 @@ pub(super) struct Requests {
 impl<A: Actor> Context<A> {
     pub(super) fn new(
         me: ActorRef<A>,
-        life: Arc<ActivationState>,
+        activation: Arc<ActivationState>,
         outside: Outside,
-        (mail, timers, watches): (ReliableState, Timers, WatchList),
+        (reliable, timers, watches): (ReliableState, Timers, WatchList),
         callers: Option<Arc<Callers>>,
     ) -> Self {
         Self {
             me,
-            life,
+            activation,
             outside,
-            mail,
+            reliable,
             timers,
             watches,
             callers,
@@ -94,7 +94,7 @@ impl<A: Actor> Context<A> {
     /// The fencing token of this activation: hand it to whatever outside the cluster is written to,
     /// and let that refuse a lower one than it has seen.
     pub fn epoch(&self) -> Epoch {
-        self.life.epoch
+        self.activation.epoch
     }
 
     /// Asks for a checkpoint once this handler has returned, and does not wait for it. The handler's reply does: it
@@ -124,11 +124,11 @@ impl<A: Actor> Context<A> {
     /// [`SendError`]; nothing was sent then. This never waits: two actors with full outboxes that face each other
     /// would wait for ever.
     pub fn send<B: Handler<M>, M: Message>(&mut self, to: &ActorRef<B>, message: M) -> Result<(), SendError> {
-        if !self.life.keeps_checkpoints() {
+        if !self.activation.keeps_checkpoints() {
             return Err(SendError::NoCheckpoints);
         }
         let payload = encode_message(&message).map_err(|e| SendError::Codec(why_not_encoded(e)))?;
-        self.mail.push(to.id(), M::NAME, payload)
+        self.reliable.push(to.id(), M::NAME, payload)
     }
 
     /// [`Context::send`] of a message that is encoded already.
@@ -138,7 +138,7 @@ impl<A: Actor> Context<A> {
         name: &str,
         payload: Vec<u8>,
     ) -> Result<(), SendError> {
-        self.mail.push(to, name, payload)
+        self.reliable.push(to, name, payload)
     }
 
     /// Sends this actor a message of its own after a while. The end of this activation (a failure, a panic, a move)
@@ -171,7 +171,7 @@ impl<A: Actor> Context<A> {
     where
         A: Handler<M>,
     {
-        if !self.life.keeps_checkpoints() {
+        if !self.activation.keeps_checkpoints() {
             return Err(ScheduleError::NoCheckpoints);
         }
         self.set_timer(after, message, true)
@@ -224,12 +224,12 @@ impl<A: Actor> Context<A> {
         message: M,
         durable: bool,
     ) -> Result<TimerId, ScheduleError> {
-        if !self.life.kind.handles(M::NAME) {
+        if !self.activation.kind.handles(M::NAME) {
             return Err(ScheduleError::NotHandled(M::NAME));
         }
         let payload = encode_message(&message).map_err(|e| ScheduleError::Codec(why_not_encoded(e)))?;
         self.has_set = true;
-        self.timers.set(self.life.gate.now() + after, M::NAME, payload, durable)
+        self.timers.set(self.activation.gate.now() + after, M::NAME, payload, durable)
     }
 
     /// Takes back a timer. Whether it had not fired yet.
@@ -259,7 +259,7 @@ impl<A: Actor> Context<A> {
     /// The reliable messages that were put aside because the handler panicked on them too often, or because they do
     /// not decode; the newest [`MAX_DEAD_LETTERS`](crate::limits::MAX_DEAD_LETTERS).
     pub fn dead_letters(&self) -> impl Iterator<Item = &DeadLetter> {
-        self.mail.dead_letters()
+        self.reliable.dead_letters()
     }
 
     /// Asks for this actor's end once this handler has returned and its reply is out. Messages
@@ -284,19 +284,19 @@ impl<A: Actor> Context<A> {
         self.is_untouched
     }
 
-    pub(super) fn life(&self) -> &ActivationState {
-        &self.life
+    pub(super) fn activation(&self) -> &ActivationState {
+        &self.activation
     }
 
     /// The handler has returned: whether what it did may leave now.
     pub(super) fn is_clear(&mut self) -> bool {
-        self.cleared = self.life.is_clear();
+        self.cleared = self.activation.is_clear();
         self.cleared.is_some()
     }
 
     /// Waits until that is so.
     pub(super) async fn clear(&mut self) -> Result<(), Retired> {
-        self.cleared = Some(self.life.clear().await?);
+        self.cleared = Some(self.activation.clear().await?);
         Ok(())
     }
 
@@ -316,13 +316,13 @@ impl<A: Actor> Context<A> {
     pub(super) fn late_or_new(&mut self) -> &Arc<Callers> {
         self.callers.get_or_insert_with(|| {
             let callers = Arc::<Callers>::default();
-            callers.begin(&self.life.gate, SavedReplies::default());
+            callers.begin(&self.activation.gate, SavedReplies::default());
             callers
         })
     }
 
-    pub(super) fn mail(&mut self) -> &mut ReliableState {
-        &mut self.mail
+    pub(super) fn reliable(&mut self) -> &mut ReliableState {
+        &mut self.reliable
     }
 
     pub(super) fn watches(&mut self) -> &mut WatchList {
@@ -336,13 +336,13 @@ impl<A: Actor> Context<A> {
     /// What a checkpoint is to hold besides the state.
     pub(super) fn save(&mut self) -> Result<Rope, CodecError> {
         let late = self.callers.as_ref().map(|callers| callers.save()).unwrap_or_default();
-        self.mail.save(&self.timers, self.watches.saved(), &late, &|| self.life.gate.now())
+        self.reliable.save(&self.timers, self.watches.saved(), &late, &|| self.activation.gate.now())
     }
 
     /// Message number `stamp` is about to be handled.
     pub(super) fn begin(&mut self, stamp: u64, is_reliable: bool, is_unsettled: bool) {
         (self.is_reliable, self.is_unsettled) = (is_reliable, is_unsettled);
-        self.mail.begin(stamp);
+        self.reliable.begin(stamp);
     }
 
     pub(super) fn is_reliable(&self) -> bool {
@@ -351,19 +351,19 @@ impl<A: Actor> Context<A> {
 
     /// Whether a reply has to wait for the checkpoint that holds the reliable messages before it.
     pub(super) fn is_held(&self) -> bool {
-        self.mail.mode() == Outbox::Held && (self.is_unsettled || self.mail.has_sent())
+        self.reliable.mode() == Outbox::Held && (self.is_unsettled || self.reliable.has_sent())
     }
 
     /// Whether the message at hand has sent others.
     pub(super) fn has_sent(&self) -> bool {
-        self.mail.has_sent()
+        self.reliable.has_sent()
     }
 
     /// What the last handler asked for.
     pub(super) fn take_requests(&mut self) -> Requests {
         let checkpoint = std::mem::take(&mut self.wants_checkpoint);
         let stop = std::mem::take(&mut self.wants_stop);
-        let sent = self.mail.has_sent();
+        let sent = self.reliable.has_sent();
         let replied = self.callers.as_ref().is_some_and(|callers| callers.has_news());
         let any = std::mem::take(&mut self.has_set) || checkpoint || stop || sent || replied;
         Requests { checkpoint, stop, sent, replied, any }

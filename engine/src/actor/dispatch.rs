@@ -65,11 +65,11 @@ fn put<A: Handler<M>, M: Message>(
         Err(refused) => return Err((message, refused)),
     };
     // Who waits for nothing, or for a disk, has no time to lend.
-    let visits = caller.is_some() && !durable && near.life.visits.are_open();
+    let runs_inline = caller.is_some() && !durable && near.activation.inline.is_possible();
     let letter = letter(message, caller, durable);
-    if !visits {
+    if !runs_inline {
         letter.put(place);
-    } else if letter.leave(place) && !near.life.visits.visit() {
+    } else if letter.leave(place) && !near.activation.inline.run() {
         mailbox.wake();
     }
     Ok(())

@@ -15,14 +15,13 @@ use tokio::time::{sleep, timeout};
 use crate::actor::activation::{ActivationState, Observer};
 use crate::actor::codec::StateError;
 use crate::actor::context::OutsideDoor;
-use crate::actor::counters::MailboxLoad;
 use crate::actor::inline_execution::InlineExecution;
 use crate::actor::kind::Kinds;
 use crate::actor::later::restoring;
 use crate::actor::lease_gate::{Gate, GateState};
 use crate::actor::location_cache::CachedLocation;
-use crate::actor::mailbox::Door;
-use crate::actor::reliable::link::Post;
+use crate::actor::mailbox::{Door, MailboxLoad};
+use crate::actor::reliable::link::ReliableLink;
 use crate::actor::reliable::state::{ReliableState, SavedMessages};
 use crate::actor::reply::dropping;
 use crate::actor::restored::Restored;
@@ -48,7 +47,7 @@ pub struct HostEnvironment {
     /// Where checkpoints go, and who is told of panics.
     pub saver: Arc<dyn Saver>,
     /// How reliable messages travel.
-    pub post: Arc<dyn Post>,
+    pub post: Arc<dyn ReliableLink>,
     /// What handlers see through their context.
     pub outside: OutsideDoor,
     /// Where actors run; not where heartbeats do, so that busy actors cannot starve those.
@@ -96,9 +95,9 @@ pub struct Start<'a> {
 }
 
 pub(super) struct ActivationSlot {
-    life: Arc<ActivationState>,
+    activation: Arc<ActivationState>,
     /// Which life of the actor this activation belongs to.
-    number: u64,
+    life: u64,
     pub(super) door: Arc<dyn Door>,
     task: AbortHandle,
     ended: LoopEnded,
@@ -107,17 +106,17 @@ pub(super) struct ActivationSlot {
 impl ActivationSlot {
     /// One that panicked does not, and no longer one that ended.
     pub(super) fn runs(&self) -> bool {
-        !self.life.is_over()
+        !self.activation.is_over()
     }
 
     /// `life` is the one that the actor is in by now; none if it is over.
     fn halt(&self, life: Option<u64>) {
-        self.life.kind.counters().messages.fetch_add(self.door.take_count(), Ordering::Relaxed);
-        let is_stopped = life != Some(self.number);
+        self.activation.kind.counters().messages.fetch_add(self.door.take_count(), Ordering::Relaxed);
+        let is_stopped = life != Some(self.life);
         if is_stopped {
-            self.life.visits.note_stopped();
+            self.activation.inline.note_stopped();
         }
-        dropping(is_stopped, || self.life.halt());
+        dropping(is_stopped, || self.activation.halt());
         self.task.abort();
     }
 }
@@ -142,16 +141,16 @@ impl HostShard {
 /// An activation that ended by itself keeps its place, so that its epoch is not started again, until
 /// [`Host::stop`] or a start under a newer epoch takes it.
 pub struct Host {
-    world: HostEnvironment,
+    environment: HostEnvironment,
     hasher: DefaultHashBuilder,
     shards: Vec<HostShard>,
 }
 
 impl Host {
     /// A host without actors.
-    pub fn new(world: HostEnvironment) -> Self {
+    pub fn new(environment: HostEnvironment) -> Self {
         let shards = (0..HOST_SHARDS).map(|_| HostShard::default()).collect();
-        Self { world, hasher: DefaultHashBuilder::default(), shards }
+        Self { environment, hasher: DefaultHashBuilder::default(), shards }
     }
 
     /// Decodes the state, migrating it if it is older, and runs the actor under `epoch`.
@@ -202,7 +201,7 @@ impl Host {
         first: Option<First>,
         wanted: impl FnOnce() -> bool,
     ) -> Result<(), ActivationError> {
-        let kind = self.world.kinds.get(id.kind());
+        let kind = self.environment.kinds.get(id.kind());
         let kind = kind.ok_or_else(|| ActivationError::UnknownKind(id.kind().to_owned()))?;
         self.refuse_stale(self.read(id.name()).get(&id), epoch)?;
         // Outside the lock: large states take their time.
@@ -211,7 +210,7 @@ impl Host {
         let late = std::mem::take(&mut saved.late);
         let callers = callers.or_else(|| (!late.is_empty()).then(Arc::default));
         if let Some(callers) = &callers {
-            callers.begin(&self.world.gate, late);
+            callers.begin(&self.environment.gate, late);
         }
         let mut shard = self.write(&id);
         self.refuse_stale(shard.get(&id), epoch)?;
@@ -221,33 +220,38 @@ impl Host {
         let (restarts, inherited) = match shard.remove(&id) {
             None => (Arc::new(Mutex::default()), Inherited::default()),
             Some(old) => {
-                let inbox = old.life.take_parked();
+                let inbox = old.activation.take_parked();
                 old.halt(Some(start.life));
                 let mailbox = inbox.map(|inbox| (old.door, inbox));
-                (Arc::clone(&old.life.restarts), Inherited { ended: Some(old.ended), mailbox })
+                (Arc::clone(&old.activation.restarts), Inherited { ended: Some(old.ended), mailbox })
             }
         };
-        let (gate, observer) = (Arc::clone(&self.world.gate), self.world.observer.clone());
-        let visits = InlineExecution::new(self.world.runtime.home());
-        let life = ActivationState::new((id.clone(), epoch, kind.clone()), gate, observer, restarts, visits);
-        let life = Arc::new(life);
-        let timers = Timers::restored(std::mem::take(&mut saved.timers), life.gate.now());
-        let watches = WatchList::restored(Arc::clone(&self.world.post), std::mem::take(&mut saved.watched));
+        let (gate, observer) = (Arc::clone(&self.environment.gate), self.environment.observer.clone());
+        let inline = InlineExecution::new(self.environment.runtime.home());
+        let activation =
+            ActivationState::new((id.clone(), epoch, kind.clone()), gate, observer, restarts, inline);
+        let activation = Arc::new(activation);
+        let timers = Timers::restored(std::mem::take(&mut saved.timers), activation.gate.now());
+        let watches =
+            WatchList::restored(Arc::clone(&self.environment.post), std::mem::take(&mut saved.watched));
         let me = MessageSource::Actor { id: id.clone(), life: start.life };
-        let mail = ReliableState::new(me, kind.policy().outbox, Arc::clone(&self.world.post), saved);
-        let begin = ActivationStart { seq: start.seq, mail, timers, watches, callers, first };
-        let launched = revived.launch(&self.world, Arc::clone(&life), begin, inherited);
+        let reliable =
+            ReliableState::new(me, kind.policy().outbox, Arc::clone(&self.environment.post), saved);
+        let begin = ActivationStart { seq: start.seq, reliable, timers, watches, callers, first };
+        let launched = revived.launch(&self.environment, Arc::clone(&activation), begin, inherited);
         let Launched { door, task, ended } = launched;
-        shard.insert(id, ActivationSlot { life, number: start.life, door, task, ended });
+        shard.insert(id, ActivationSlot { activation, life: start.life, door, task, ended });
         Ok(())
     }
 
     fn refuse_stale(&self, slot: Option<&ActivationSlot>, epoch: Epoch) -> Result<(), ActivationError> {
-        if self.world.gate.state() == GateState::Retired {
+        if self.environment.gate.state() == GateState::Retired {
             return Err(ActivationError::Retired);
         }
         match slot {
-            Some(slot) if slot.life.epoch >= epoch => Err(ActivationError::Stale(slot.life.epoch)),
+            Some(slot) if slot.activation.epoch >= epoch => {
+                Err(ActivationError::Stale(slot.activation.epoch))
+            }
             _ => Ok(()),
         }
     }
@@ -256,11 +260,11 @@ impl Host {
     /// that message hears "unknown", those of waiting messages "not executed".
     pub fn stop(&self, id: &ActorId, below: Epoch) {
         let mut shard = self.write(id);
-        if shard.get(id).is_none_or(|slot| slot.life.epoch >= below) {
+        if shard.get(id).is_none_or(|slot| slot.activation.epoch >= below) {
             return;
         }
         if let Some(slot) = shard.remove(id) {
-            slot.halt(Some(slot.number));
+            slot.halt(Some(slot.life));
         }
     }
 
@@ -281,8 +285,8 @@ impl Host {
     /// The same for one that is to follow in this life, if that is known.
     pub(crate) fn supersede_in(&self, id: &ActorId, below: Epoch, life: Option<u64>) {
         let shard = self.read(id.name());
-        if let Some(slot) = shard.get(id).filter(|slot| slot.life.epoch < below) {
-            slot.halt(life.or(Some(slot.number)));
+        if let Some(slot) = shard.get(id).filter(|slot| slot.activation.epoch < below) {
+            slot.halt(life.or(Some(slot.life)));
         }
     }
 
@@ -292,17 +296,17 @@ impl Host {
             self.shards.iter().flat_map(|shard| std::mem::take(&mut *shard.write())).collect();
         // Their callers are woken, in an order that must not differ between two runs of a simulation.
         all.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
-        all.into_iter().for_each(|(_, slot)| slot.halt(Some(slot.number)));
+        all.into_iter().for_each(|(_, slot)| slot.halt(Some(slot.life)));
     }
 
     /// The epoch under which the actor runs here, if it does. One that panicked does not.
     pub fn running(&self, id: &ActorId) -> Option<Epoch> {
-        self.read(id.name()).get(id).filter(|slot| slot.runs()).map(|slot| slot.life.epoch)
+        self.read(id.name()).get(id).filter(|slot| slot.runs()).map(|slot| slot.activation.epoch)
     }
 
     /// Whether that activation, or a later one, was begun here; it may be over.
     pub fn has_begun(&self, id: &ActorId, epoch: Epoch) -> bool {
-        self.read(id.name()).get(id).is_some_and(|slot| slot.life.epoch >= epoch)
+        self.read(id.name()).get(id).is_some_and(|slot| slot.activation.epoch >= epoch)
     }
 
     /// How many have a place here: those that run, and some that have ended by themselves. Quick, however many.
@@ -320,7 +324,7 @@ impl Host {
     pub(crate) fn counts(&self) -> BTreeMap<String, KindCounts> {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let mut all: VecMap<&'static str, KindCounts> = VecMap::new();
-        for kind in self.world.kinds.iter() {
+        for kind in self.environment.kinds.iter() {
             let ended = kind.counters();
             let counts = all.entry(kind.name()).or_default();
             counts.messages = read(&ended.messages);
@@ -330,13 +334,13 @@ impl Host {
         }
         for shard in &self.shards {
             for slot in shard.read().values() {
-                let Some(counts) = all.get_mut(slot.life.kind.name()) else { continue };
+                let Some(counts) = all.get_mut(slot.activation.kind.name()) else { continue };
                 let load = slot.door.load();
                 counts.messages += load.came;
                 if !slot.runs() {
                     continue;
                 }
-                let unsaved = millis(slot.life.unsaved_for());
+                let unsaved = millis(slot.activation.unsaved_for());
                 counts.actors += 1;
                 counts.unsaved_ms = counts.unsaved_ms.max(unsaved);
                 counts.fullest_mailbox = counts.fullest_mailbox.max(load.waiting);
@@ -360,8 +364,8 @@ impl Host {
         let mut all = Vec::new();
         for shard in &self.shards {
             let shard = shard.read();
-            let running = shard.iter().filter(|(_, slot)| slot.runs() && is_meant(&slot.life));
-            all.extend(running.map(|(id, slot)| (id.clone(), slot.life.epoch)));
+            let running = shard.iter().filter(|(_, slot)| slot.runs() && is_meant(&slot.activation));
+            all.extend(running.map(|(id, slot)| (id.clone(), slot.activation.epoch)));
         }
         all.sort_unstable();
         all
@@ -375,30 +379,30 @@ impl Host {
     ///
     /// It tries for as long as it takes: give the wait a deadline, and [`Host::stop`] it then.
     pub fn finish(&self, id: &ActorId, epoch: Epoch) -> Option<oneshot::Receiver<u64>> {
-        self.read(id.name()).get(id).filter(|slot| slot.life.epoch == epoch)?.life.ask_to_end()
+        self.read(id.name()).get(id).filter(|slot| slot.activation.epoch == epoch)?.activation.ask_to_end()
     }
 
     /// Why an actor that was to [finish](Host::finish) goes on here. Told once: it may be asked again then.
     pub fn why_it_stayed(&self, id: &ActorId) -> Option<String> {
-        self.read(id.name()).get(id)?.life.why_it_stayed().map(String::from)
+        self.read(id.name()).get(id)?.activation.why_it_stayed().map(String::from)
     }
 
     /// Whether an actor goes on here although it was to [finish](Host::finish).
     pub(crate) fn stays(&self, id: &ActorId) -> bool {
-        self.read(id.name()).get(id).is_some_and(|slot| slot.life.stays())
+        self.read(id.name()).get(id).is_some_and(|slot| slot.activation.stays())
     }
 
     /// Lets every actor here write a last checkpoint, those included that come meanwhile or are being handed over.
     pub(crate) async fn save_all(&self) {
         let mut ending = FuturesUnordered::new();
         loop {
-            let others = self.list_those(|life| !life.is_to_end() && !life.stays());
+            let others = self.list_those(|activation| !activation.is_to_end() && !activation.stays());
             ending.extend(others.iter().filter_map(|(id, epoch)| self.finish(id, *epoch)));
             // One may be at a long message, for which those that come meanwhile must not wait.
             if timeout(NEWCOMERS_POLL, async { while ending.next().await.is_some() {} }).await.is_err() {
                 continue;
             }
-            if self.list_those(|life| life.is_unsaved() && !life.stays()).is_empty() {
+            if self.list_those(|activation| activation.is_unsaved() && !activation.stays()).is_empty() {
                 return;
             }
             sleep(CONDITION_POLL).await;
@@ -410,9 +414,9 @@ impl Host {
     pub(crate) fn unsaved(&self) -> Vec<(ActorId, String)> {
         let why = |id: &ActorId| {
             let shard = self.read(id.name());
-            let life = &shard.get(id)?.life;
+            let activation = &shard.get(id)?.activation;
             let out_of_time = || "there was no time left for a last checkpoint".into();
-            life.why_it_stayed().or_else(|| life.is_unsaved().then(out_of_time)).map(String::from)
+            activation.why_it_stayed().or_else(|| activation.is_unsaved().then(out_of_time)).map(String::from)
         };
         self.list().into_iter().filter_map(|(id, _)| why(&id).map(|why| (id, why))).collect()
     }
@@ -450,14 +454,14 @@ impl Host {
 
     /// The life that an actor is in here, and its door.
     pub(super) fn door_of_life(&self, id: &ActorId) -> Option<(u64, Arc<dyn Door>)> {
-        self.read(id.name()).get(id).map(|slot| (slot.number, Arc::clone(&slot.door)))
+        self.read(id.name()).get(id).map(|slot| (slot.life, Arc::clone(&slot.door)))
     }
 
     /// What a reference to an actor that runs here may remember.
     pub(super) fn near(&self, id: &ActorId) -> Option<CachedLocation> {
         let shard = self.read(id.name());
         let slot = shard.get(id).filter(|slot| slot.runs())?;
-        Some(CachedLocation { life: Arc::clone(&slot.life), door: Arc::clone(&slot.door) })
+        Some(CachedLocation { activation: Arc::clone(&slot.activation), door: Arc::clone(&slot.door) })
     }
 
     pub(super) fn door(&self, id: ActorName<'_>) -> Option<Arc<dyn Door>> {
@@ -469,7 +473,7 @@ impl Host {
     }
 
     pub(super) fn gate(&self) -> &Arc<Gate> {
-        &self.world.gate
+        &self.environment.gate
     }
 
     fn write(&self, id: &ActorId) -> RwLockWriteGuard<'_, HashMap<ActorId, ActivationSlot>> {

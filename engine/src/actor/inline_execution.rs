@@ -53,7 +53,7 @@ pub(super) struct InlineExecution {
     home: Option<runtime::Id>,
     /// How many turns have been quick, up to as many as count.
     quick: AtomicU8,
-    /// How many visits have begun and ended: odd within one. Only who polls the loop looks at it.
+    /// How many inline runs have begun and ended: odd within one. Only who polls the loop looks at it.
     changes: AtomicU64,
     /// The actor's life is over.
     is_stopped: AtomicBool,
@@ -91,14 +91,14 @@ impl InlineExecution {
 
     /// Whether the caller's thread is one that may poll the loop, and it is worth a try.
     #[inline]
-    pub(super) fn are_open(&self) -> bool {
+    pub(super) fn is_possible(&self) -> bool {
         self.quick.load(Ordering::Relaxed) >= QUICK_TURNS && self.home.is_some() && here() == self.home
     }
 
     /// Lets the loop handle what has just come to it. False if somebody else polls it, or if this is within too many
-    /// visits already: its task is to be woken then.
-    pub(super) fn visit(&self) -> bool {
-        let Some(_within) = Within::one_more() else { return false };
+    /// inline runs already: its task is to be woken then.
+    pub(super) fn run(&self) -> bool {
+        let Some(_depth) = InlineDepth::one_more() else { return false };
         let Poll::Ready(Some(mut held)) = self.take(false) else { return false };
         let changes = self.changes.load(Ordering::Relaxed);
         self.changes.store(changes + 1, Ordering::Relaxed);
@@ -141,7 +141,7 @@ impl InlineExecution {
         Some(held.task)
     }
 
-    /// For the loop: the number of the visit at hand, if it is one.
+    /// For the loop: the number of the inline run at hand, if it is one.
     #[inline]
     pub(super) fn number(&self) -> u64 {
         let changes = self.changes.load(Ordering::Relaxed);
@@ -162,7 +162,7 @@ impl InlineExecution {
 }
 
 thread_local! {
-    static WITHIN: Cell<u8> = const { Cell::new(0) };
+    static DEPTH: Cell<u8> = const { Cell::new(0) };
     /// The task that asked last on this thread, and its runtime.
     static LAST: Cell<(Option<task::Id>, Option<runtime::Id>)> = const { Cell::new((None, None)) };
 }
@@ -182,7 +182,7 @@ fn here() -> Option<runtime::Id> {
 
 /// Waits until a handler that asks is polled by its actor's own task. Others do not wait.
 pub(crate) async fn on_own_task() {
-    poll_fn(|task| match WITHIN.get() {
+    poll_fn(|task| match DEPTH.get() {
         0 => Poll::Ready(()),
         _ => {
             // It wakes the actor's own task, whoever polls now.
@@ -193,22 +193,22 @@ pub(crate) async fn on_own_task() {
     .await;
 }
 
-/// A visit of this thread's. One handler may call another actor within its own: each takes room on the stack.
-struct Within;
+/// An inline run on this thread. One handler may call another actor within its own: each takes room on the stack.
+struct InlineDepth;
 
-impl Within {
+impl InlineDepth {
     fn one_more() -> Option<Self> {
-        let within = WITHIN.get();
+        let within = DEPTH.get();
         (within < VISITS_WITHIN).then(|| {
-            WITHIN.set(within + 1);
+            DEPTH.set(within + 1);
             Self
         })
     }
 }
 
-impl Drop for Within {
+impl Drop for InlineDepth {
     fn drop(&mut self) {
-        WITHIN.set(WITHIN.get() - 1);
+        DEPTH.set(DEPTH.get() - 1);
     }
 }
 
@@ -216,9 +216,13 @@ impl Drop for Within {
 pub(super) struct OwnTask(Arc<ActivationState>);
 
 impl OwnTask {
-    pub(super) fn new(life: Arc<ActivationState>, runs: impl Future<Output = ()> + Send + 'static) -> Self {
-        *life.visits.lock() = LoopState::Free(Loop { runs: Box::pin(runs), task: Waker::noop().clone() });
-        Self(life)
+    pub(super) fn new(
+        activation: Arc<ActivationState>,
+        runs: impl Future<Output = ()> + Send + 'static,
+    ) -> Self {
+        *activation.inline.lock() =
+            LoopState::Free(Loop { runs: Box::pin(runs), task: Waker::noop().clone() });
+        Self(activation)
     }
 }
 
@@ -226,12 +230,12 @@ impl Future for OwnTask {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<()> {
-        let Some(mut held) = ready!(self.0.visits.take(true)) else { return Poll::Ready(()) };
+        let Some(mut held) = ready!(self.0.inline.take(true)) else { return Poll::Ready(()) };
         if !held.task.will_wake(task.waker()) {
             held.task = task.waker().clone();
         }
         let polled = held.poll();
-        self.0.visits.leave(held, polled.is_pending());
+        self.0.inline.leave(held, polled.is_pending());
         polled
     }
 }
@@ -239,8 +243,8 @@ impl Future for OwnTask {
 impl Drop for OwnTask {
     /// Aborted while a caller polls the loop, that drops it.
     fn drop(&mut self) {
-        let held = std::mem::take(&mut *self.0.visits.lock());
-        self.0.visits.give_up(held);
+        let held = std::mem::take(&mut *self.0.inline.lock());
+        self.0.inline.give_up(held);
     }
 }
 
@@ -250,10 +254,10 @@ mod tests {
 
     #[test]
     fn a_thread_is_on_few_visits_at_once() {
-        let within: Vec<_> = std::iter::from_fn(Within::one_more).take(99).collect();
+        let within: Vec<_> = std::iter::from_fn(InlineDepth::one_more).take(99).collect();
         assert_eq!(within.len(), usize::from(VISITS_WITHIN));
         drop(within);
-        assert!(Within::one_more().is_some());
+        assert!(InlineDepth::one_more().is_some());
     }
 
     #[test]

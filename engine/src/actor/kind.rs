@@ -1,14 +1,14 @@
 //! What a peer can host: kinds of actors, and the messages that each handles.
 
-use std::any::Any;
+use std::any::{Any, TypeId};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::actor::api::{Actor, Handler, Message};
 use crate::actor::catch_panic::begin_caught;
 use crate::actor::codec::{CodecError, StateError, decode_state, encode_state};
-use crate::actor::counters::KindCounters;
-use crate::actor::handler_table::HandlerTable;
+use crate::actor::mailbox::Readers;
 use crate::actor::policy::Policy;
 use crate::actor::resources::ResourceType;
 use crate::actor::supervise::{Newborn, Revived};
@@ -299,5 +299,76 @@ impl Kinds {
     /// Every name, in order.
     pub fn names(&self) -> impl Iterator<Item = &'static str> + '_ {
         self.by_name.keys().copied()
+    }
+}
+
+/// The messages that a kind handles: by name for what comes from other peers, by type for what is sent here. Both in
+/// order: of few, which is usual, one is found faster so than by a hash.
+pub(super) struct HandlerTable<A: Actor> {
+    readers: Vec<(&'static str, Readers<A>)>,
+    types: Vec<TypeId>,
+}
+
+impl<A: Actor> HandlerTable<A> {
+    pub(super) fn new() -> Self {
+        Self { readers: Vec::new(), types: Vec::new() }
+    }
+
+    /// Adds a message; false if another one of its name was there, which it replaces.
+    pub(super) fn insert<M: Message>(&mut self) -> bool
+    where
+        A: Handler<M>,
+    {
+        let id = TypeId::of::<M>();
+        if let Err(at) = self.types.binary_search(&id) {
+            self.types.insert(at, id);
+        }
+        let entry = (M::NAME, Readers::of::<M>());
+        match self.at(M::NAME) {
+            Ok(at) => {
+                self.readers[at] = entry;
+                false
+            }
+            Err(at) => {
+                self.readers.insert(at, entry);
+                true
+            }
+        }
+    }
+
+    fn at(&self, name: &str) -> Result<usize, usize> {
+        self.readers.binary_search_by(|(other, _)| (*other).cmp(name))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.readers.len()
+    }
+
+    /// What reads a message of that name.
+    pub(super) fn get(&self, name: &str) -> Option<&Readers<A>> {
+        self.at(name).ok().map(|at| &self.readers[at].1)
+    }
+
+    /// Whether the kind handles it.
+    pub(super) fn has<M: Message>(&self) -> bool {
+        self.types.binary_search(&TypeId::of::<M>()).is_ok()
+    }
+}
+
+/// Counts of one kind. Messages are counted by their mailboxes, so that no thread waits for another one's count; here
+/// are those of activations that have ended.
+#[derive(Debug, Default)]
+pub(crate) struct KindCounters {
+    pub(super) messages: AtomicU64,
+    pub(super) panics: AtomicU64,
+    pub(super) checkpoints: AtomicU64,
+    pub(super) checkpoint_bytes: AtomicU64,
+}
+
+impl KindCounters {
+    /// A checkpoint of one of them is durable.
+    pub(crate) fn saved(&self, bytes: u64) {
+        self.checkpoints.fetch_add(1, Ordering::Relaxed);
+        self.checkpoint_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 }

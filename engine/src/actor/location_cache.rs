@@ -11,14 +11,14 @@ use crate::actor::mailbox::Door;
 
 /// An activation on a peer of this process. A reference that keeps it keeps the empty mailbox alive, nothing else.
 pub(super) struct CachedLocation {
-    pub(super) life: Arc<ActivationState>,
+    pub(super) activation: Arc<ActivationState>,
     pub(super) door: Arc<dyn Door>,
 }
 
 impl CachedLocation {
     /// Whether it is on the peer whose gate that is, and has not ended.
     pub(super) fn is_of(&self, gate: &Arc<Gate>) -> bool {
-        Arc::ptr_eq(&self.life.gate, gate) && !self.life.is_over()
+        Arc::ptr_eq(&self.activation.gate, gate) && !self.activation.is_over()
     }
 }
 

@@ -14,8 +14,7 @@ use crate::actor::api::{Actor, Handler, Message};
 use crate::actor::catch_panic::{begin_caught, poll_caught};
 use crate::actor::codec::decode_message;
 use crate::actor::context::Context;
-use crate::actor::counters::MailboxLoad;
-use crate::actor::handler_table::HandlerTable;
+use crate::actor::kind::HandlerTable;
 use crate::actor::later::{LateCall, handle_later};
 use crate::actor::lease_gate::Retired;
 use crate::actor::read::read;
@@ -97,7 +96,7 @@ pub(super) fn telling<'a>(told: impl Future<Output = ()> + Send + 'a) -> Handler
 /// What waits in a mailbox.
 pub(super) enum MailboxItem<A: Actor> {
     Letter(BoxEnvelope<A>),
-    Bundle(Box<InboundBatch<A>>),
+    Batch(Box<InboundBatch<A>>),
 }
 
 impl<A: Actor> MailboxItem<A> {
@@ -105,7 +104,7 @@ impl<A: Actor> MailboxItem<A> {
         match self {
             MailboxItem::Letter(mut letter) => letter.refuse(error),
             // Dropped, its sender brings it again.
-            MailboxItem::Bundle(_) => {}
+            MailboxItem::Batch(_) => {}
         }
     }
 }
@@ -156,7 +155,7 @@ impl<A: Handler<M>, M: Message> Envelope<A> for Letter<M> {
             return HandlerFuture::from_or_box(handle_later(actor, ctx, message, reply, durable));
         }
         HandlerFuture::from_or_box(async move {
-            if durable && !ctx.life().keeps_checkpoints() {
+            if durable && !ctx.activation().keeps_checkpoints() {
                 reply.fail(CallError::not_executed(keeps_none::<A>()));
                 return After::Done;
             }
@@ -210,7 +209,7 @@ where
         reply.send(value);
         return After::Done;
     }
-    if !ctx.life().keeps_checkpoints() {
+    if !ctx.activation().keeps_checkpoints() {
         reply.fail(CallError::executed(keeps_none::<A>()));
         return After::Done;
     }
@@ -259,7 +258,7 @@ pub(super) struct Mailbox<A: Actor> {
 /// The other end of a mailbox.
 pub(super) type MailboxReceiver<A> = Receiver<MailboxItem<A>, Arc<HandlerTable<A>>>;
 
-/// Room for one letter or bundle.
+/// Room for one letter or batch.
 pub(super) type MailboxPlace<'a, A> = Permit<'a, MailboxItem<A>, Arc<HandlerTable<A>>>;
 
 impl<A: Actor> Mailbox<A> {
@@ -372,7 +371,7 @@ impl<A: Actor> Door for Mailbox<A> {
         let ReliableBatch { from, answered, items, extension: BatchExtension { generation }, .. } = batch;
         let ends = [items.first(), items.last()].map(|reliable| reliable.map_or(0, |reliable| reliable.seq));
         let more = items.len().saturating_sub(1) as u64;
-        place.send(MailboxItem::Bundle(Box::new(InboundBatch {
+        place.send(MailboxItem::Batch(Box::new(InboundBatch {
             from,
             first: ends[0],
             last: ends[1],
@@ -466,4 +465,15 @@ fn read_call<A: Handler<M>, M: Message>(
         }
     };
     Letter::new(message, reply, mode == Mode::AskDurable).put(place);
+}
+
+/// What is in front of an actor, and behind it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct MailboxLoad {
+    /// Messages that came so far.
+    pub(crate) came: u64,
+    /// Those that wait.
+    pub(crate) waiting: u64,
+    /// How many may.
+    pub(crate) room: u64,
 }

@@ -21,17 +21,14 @@ mod catch_panic;
 mod checkpoint_tracker;
 mod codec;
 mod context;
-mod counters;
 pub(crate) mod create_options;
 mod dispatch;
-mod handler_table;
 mod host;
 mod inline_execution;
 mod kind;
 mod later;
 mod lease_gate;
 mod location_cache;
-mod loop_timer;
 mod mailbox;
 mod msgpack;
 mod policy;
@@ -45,7 +42,6 @@ mod restored;
 mod run_loop;
 mod saver;
 mod side_tasks;
-mod side_waker;
 mod supervise;
 #[cfg(test)]
 mod tests;
@@ -84,7 +80,10 @@ pub use watches::WatchError;
 
 // Names of earlier releases.
 #[doc(hidden)]
-pub use host::{ActivationError as StartError, HostEnvironment as World};
+pub use {
+    host::{ActivationError as StartError, HostEnvironment as World},
+    reliable::link::ReliableLink as Post,
+};
 
 // Parts of the runtime, for `Peer`. No job needs them.
 #[doc(hidden)]
@@ -100,7 +99,7 @@ pub use {
     lease_gate::{Gate, GateState, Retired},
     mailbox::{Mode, Refused},
     reliable::batch::WireReceipt,
-    reliable::link::{Post, Resolved},
+    reliable::link::{ReliableLink, Resolved},
     reply::WireReply,
     saver::{NewCheckpoint, SaveError, Saver},
 };

@@ -19,7 +19,7 @@ pub(super) async fn read<A: Handler<M>, M: Message>(
     mut reply: CallerReply<M::Reply>,
     durable: bool,
 ) -> After {
-    if durable && !ctx.life().keeps_checkpoints() {
+    if durable && !ctx.activation().keeps_checkpoints() {
         reply.fail(CallError::not_executed(keeps_none::<A>()));
         return After::Read(None);
     }

@@ -12,7 +12,7 @@ use crate::actor::msgpack::{Form, Notes, Shapes};
 use crate::clock::Mono;
 use crate::limits::{QUICK_READ, READ_AT_ONCE_BYTES, UNREAD_CHECKPOINTS};
 use crate::lock::lock;
-use crate::task::apart;
+use crate::task::run_blocking;
 
 /// What gives a state's bytes, and may take long.
 pub(super) type EncodeWork = Box<dyn FnOnce() -> Result<Vec<u8>, CodecError> + Send>;
@@ -147,7 +147,7 @@ pub(crate) async fn encode_new<A: Actor>(actor: A, limit: usize) -> Result<Vec<u
             WrittenState::Now(bytes) => return Ok(bytes),
             WrittenState::Later(work) => work,
         };
-        match apart(work).await.map_err(CodecError::new)? {
+        match run_blocking(work).await.map_err(CodecError::new)? {
             Err(_) if proof.may_try_again() => {}
             result => return result,
         }

@@ -3,7 +3,9 @@
 mod checkpointing;
 mod creation;
 mod inbound;
+mod loop_timer;
 mod next_event;
+mod side_waker;
 
 use bytes::Bytes;
 use std::convert::Infallible;
@@ -14,13 +16,14 @@ use tokio::sync::oneshot;
 
 use self::checkpointing::Failing;
 pub(crate) use self::creation::{Created, Creation};
+use self::loop_timer::Alarm;
 use self::next_event::{FastPath, NextEvent};
+use self::side_waker::SideWaker;
 use crate::actor::activation::{ActivationState, MessageTurn};
 use crate::actor::api::Actor;
 use crate::actor::checkpoint_tracker::CheckpointTracker;
 use crate::actor::context::{Context, Requests};
 use crate::actor::lease_gate::Retired;
-use crate::actor::loop_timer::Alarm;
 use crate::actor::mailbox::{After, Envelope, MailboxItem, MailboxReceiver};
 use crate::actor::policy::Outbox;
 use crate::actor::read_back::Proof;
@@ -28,7 +31,6 @@ use crate::actor::reliable::batch::InboundBatch;
 use crate::actor::reply::Withheld;
 use crate::actor::restored::Restored;
 use crate::actor::saver::{SaveError, Saver};
-use crate::actor::side_waker::SideWaker;
 use crate::clock::Mono;
 use crate::error::CallError;
 use crate::limits::{FINISH_DEADLINE, STOP_DRAIN_DEADLINE};
@@ -73,15 +75,15 @@ pub(super) struct RunningActor<A: Actor> {
     actor: A,
     ctx: Context<A>,
     first: Option<Box<First>>,
-    life: Arc<ActivationState>,
+    activation: Arc<ActivationState>,
     queue: MailboxReceiver<A>,
     /// The time, if it was read since a handler returned, or since anything else was done that may take long.
     now: Option<Mono>,
-    calm: FastPath,
+    fast_path: FastPath,
     /// Whom all but the mailbox wakes.
-    aside: Option<SideWaker>,
+    side: Option<SideWaker>,
     /// What is left of the reliable messages that came last.
-    bundle: Option<InboundBatch<A>>,
+    batch: Option<InboundBatch<A>>,
     /// How often a sender had to wait, because too many others live that are remembered.
     crowded: u32,
     /// Until when an actor that ends waits for what it sent to arrive.
@@ -106,7 +108,7 @@ pub(super) struct RunningActor<A: Actor> {
     as_created: Option<Bytes>,
     /// The last one could not be read, but may be if it is written in another way.
     is_to_write_anew: bool,
-    ledger: CheckpointTracker,
+    checkpoints: CheckpointTracker,
     alarm: Alarm,
     /// The last message was one to itself.
     has_rung: bool,
@@ -115,23 +117,24 @@ pub(super) struct RunningActor<A: Actor> {
 impl<A: Actor> RunningActor<A> {
     pub(super) fn new(
         Beginning { actor, mut ctx, seq, first }: Beginning<A>,
-        life: Arc<ActivationState>,
+        activation: Arc<ActivationState>,
         queue: MailboxReceiver<A>,
         saver: Arc<dyn Saver>,
     ) -> Self {
-        let (mut ledger, now) = (CheckpointTracker::new(life.policy.checkpoint, seq), life.gate.now());
-        ledger.ages_by(ctx.timers().age_by(now));
-        let finish = Some(life.hang_bell());
+        let (mut checkpoints, now) =
+            (CheckpointTracker::new(activation.policy.checkpoint, seq), activation.gate.now());
+        checkpoints.ages_by(ctx.timers().age_by(now));
+        let finish = Some(activation.listen_for_exit());
         Self {
             actor,
             ctx,
             first: first.map(Box::new),
-            life,
+            activation,
             queue,
             now: None,
-            calm: FastPath::default(),
-            aside: None,
-            bundle: None,
+            fast_path: FastPath::default(),
+            side: None,
+            batch: None,
             crowded: 0,
             draining: None,
             finish,
@@ -147,7 +150,7 @@ impl<A: Actor> RunningActor<A> {
             proof: Proof::default(),
             as_created: None,
             is_to_write_anew: false,
-            ledger,
+            checkpoints,
             alarm: Alarm::default(),
             has_rung: false,
         }
@@ -160,19 +163,19 @@ impl<A: Actor> RunningActor<A> {
 
     /// Drops the state, and returns the messages that wait.
     pub(super) fn into_queue(mut self, waiting: &CallError) -> MailboxReceiver<A> {
-        self.ledger.fail_waiting(waiting);
+        self.checkpoints.fail_waiting(waiting);
         self.queue
     }
 
     /// The time, read at most once between two handlers.
     fn now(&mut self) -> Mono {
-        *self.now.get_or_insert_with(|| self.life.gate.now())
+        *self.now.get_or_insert_with(|| self.activation.gate.now())
     }
 
     async fn turns(&mut self) -> Result<Infallible, End> {
         match self.first.take().map(|first| *first) {
             Some(First::Restored(restored)) => {
-                let resends = self.ctx.mail().unsettled();
+                let resends = self.ctx.reliable().unsettled();
                 self.play(&mut Restored { resends, ..restored }, false, false).await?;
             }
             // On the heap: this is done once, and takes more room than all that follows.
@@ -180,8 +183,8 @@ impl<A: Actor> RunningActor<A> {
             None => {}
         }
         loop {
-            if !self.is_calm() {
-                self.life.visits.end().await;
+            if !self.is_on_fast_path() {
+                self.activation.inline.end().await;
                 self.before_next().await?;
             }
             match poll_fn(|task| self.poll_next(task)).await {
@@ -191,10 +194,10 @@ impl<A: Actor> RunningActor<A> {
                         self.queue.give_back(MailboxItem::Letter(letter));
                     }
                 }
-                NextEvent::Item(MailboxItem::Bundle(bundle)) => self.begin(*bundle),
+                NextEvent::Item(MailboxItem::Batch(batch)) => self.begin(*batch),
                 NextEvent::Reliable => self.next_reliable().await?,
                 NextEvent::Rung => {
-                    for mut change in self.ctx.watches().changes(self.life.gate.now()) {
+                    for mut change in self.ctx.watches().changes(self.activation.gate.now()) {
                         self.open(&mut change, false).await?;
                     }
                 }
@@ -203,7 +206,7 @@ impl<A: Actor> RunningActor<A> {
                 NextEvent::Saved(result) => self.saved(result).await?,
                 NextEvent::Tick => {
                     self.alarm.clear();
-                    self.ctx.mail().wake(self.life.gate.now());
+                    self.ctx.reliable().wake(self.activation.gate.now());
                 }
                 NextEvent::Gone => self.finish().await?,
                 NextEvent::Finish(finished) => self.begin_end(finished).await?,
@@ -216,11 +219,11 @@ impl<A: Actor> RunningActor<A> {
         // Who has read what was durable already waits for nothing more.
         self.release().await?;
         if self.is_due() {
-            self.take(self.ledger.is_urgent()).await?;
+            self.take(self.checkpoints.is_urgent()).await?;
         }
-        if self.ctx.mail().has_pending_work() {
-            self.life.clear().await?;
-            self.ctx.mail().run_jobs(self.ledger.durable());
+        if self.ctx.reliable().has_pending_work() {
+            self.activation.clear().await?;
+            self.ctx.reliable().run_jobs(self.checkpoints.durable());
         }
         self.end_if_drained().await?;
         let until = self.finishing.as_ref().map(|(_, until)| *until);
@@ -234,12 +237,12 @@ impl<A: Actor> RunningActor<A> {
     async fn begin_end(&mut self, finished: Finished) -> Result<(), End> {
         self.note_age();
         if let Some(why) = self.cannot_be_written().await? {
-            (self.finish, self.finish_wakes) = (Some(self.life.stay(why)), false);
+            (self.finish, self.finish_wakes) = (Some(self.activation.stay(why)), false);
             return Ok(());
         }
         // Who calls from now on waits until the actor runs again, wherever that will be.
         self.queue.close();
-        self.finishing = Some((finished, self.life.gate.now() + FINISH_DEADLINE));
+        self.finishing = Some((finished, self.activation.gate.now() + FINISH_DEADLINE));
         Ok(())
     }
 
@@ -247,7 +250,7 @@ impl<A: Actor> RunningActor<A> {
     async fn finish(&mut self) -> Result<(), End> {
         let Some((finished, _)) = self.finishing.take() else { return Err(End::Superseded) };
         match self.flush().await? {
-            None => Err(End::Finished(finished, self.ledger.durable_seq())),
+            None => Err(End::Finished(finished, self.checkpoints.durable_seq())),
             Some(why) => Err(End::Unwritable(format!("the state cannot be encoded: {why}"))),
         }
     }
@@ -267,33 +270,33 @@ impl<A: Actor> RunningActor<A> {
         is_reliable: bool,
         counts: bool,
     ) -> Result<(), End> {
-        self.ctx.begin(self.ledger.next_number(), is_reliable, self.ledger.is_unsettled());
+        self.ctx.begin(self.checkpoints.next_number(), is_reliable, self.checkpoints.is_unsettled());
         let begun = self.now();
         let after = {
             let opened = pin!(letter.open(&mut self.actor, &mut self.ctx));
-            MessageTurn::new(&self.life, begun, opened).await
+            MessageTurn::new(&self.activation, begun, opened).await
         };
         self.now = self.ctx.take_cleared();
         if let Some(now) = self.now {
-            self.life.visits.note(now.since(begun));
+            self.activation.inline.note(now.since(begun));
         }
         let asked = self.ctx.take_requests();
         let has_read = matches!(after, After::Read(_));
-        let mut is_calm = !asked.any && matches!(after, After::Done | After::Read(None));
+        let mut is_on_fast_path = !asked.any && matches!(after, After::Done | After::Read(None));
         if (counts && !has_read) || asked.checkpoint || asked.sent {
-            let now = || self.now.unwrap_or_else(|| self.life.gate.now());
-            if self.ledger.handled(now) {
-                is_calm = false;
-                self.life.note_change(now());
+            let now = || self.now.unwrap_or_else(|| self.activation.gate.now());
+            if self.checkpoints.handled(now) {
+                is_on_fast_path = false;
+                self.activation.note_change(now());
             }
         }
-        if !is_calm {
-            self.calm = FastPath::default();
+        if !is_on_fast_path {
+            self.fast_path = FastPath::default();
         }
         match after {
             After::Done | After::Read(None) => {}
-            After::Withheld(reply) | After::Read(Some(reply)) => self.ledger.withhold(reply, Mono(0)),
-            After::Unsettled(reply) => self.ledger.withhold_until_settled(reply),
+            After::Withheld(reply) | After::Read(Some(reply)) => self.checkpoints.withhold(reply, Mono(0)),
+            After::Unsettled(reply) => self.checkpoints.withhold_until_settled(reply),
             After::Panicked(text) => return Err(End::Panicked(text)),
             After::Retired => return Err(End::Retired),
         }
@@ -307,11 +310,11 @@ impl<A: Actor> RunningActor<A> {
     /// What the last handler gave to callers of earlier messages leaves as its own reply does.
     fn reply_late(&mut self, is_saved: bool) {
         let is_held =
-            self.ctx.is_held() || (self.ctx.is_reliable() && self.ctx.mail().mode() == Outbox::Held);
+            self.ctx.is_held() || (self.ctx.is_reliable() && self.ctx.reliable().mode() == Outbox::Held);
         let leaving = self.ctx.late().map(|callers| callers.leaving()).unwrap_or_default();
         for reply in leaving {
             match is_saved || is_held || reply.is_durable {
-                true => self.ledger.withhold(Box::new(reply), Mono(0)),
+                true => self.checkpoints.withhold(Box::new(reply), Mono(0)),
                 false => Box::new(reply).release(),
             }
         }
@@ -321,13 +324,13 @@ impl<A: Actor> RunningActor<A> {
     #[inline]
     pub(super) fn apply_requests(&mut self, asked: &Requests) {
         if asked.checkpoint {
-            self.ledger.want();
+            self.checkpoints.want();
         }
         if asked.sent {
             self.note_sent();
         }
         if asked.stop {
-            self.draining = Some(self.life.gate.now() + STOP_DRAIN_DEADLINE);
+            self.draining = Some(self.activation.gate.now() + STOP_DRAIN_DEADLINE);
         }
     }
 
@@ -341,8 +344,9 @@ impl<A: Actor> RunningActor<A> {
             Some(Ok(mut letter)) => self.open(&mut *letter, false).await,
             unread => {
                 let error = unread.and_then(Result::err).map(|error| error.to_string());
-                tracing::error!(actor = %self.life.id, name, error, "a timer's message cannot be read, and is dropped");
-                self.ledger.changed(|| self.life.gate.now());
+                let actor = &self.activation.id;
+                tracing::error!(%actor, name, error, "a timer's message cannot be read, and is dropped");
+                self.checkpoints.changed(|| self.activation.gate.now());
                 Ok(())
             }
         }
@@ -351,10 +355,10 @@ impl<A: Actor> RunningActor<A> {
     /// An actor that is to end does so when what it owes has left.
     async fn end_if_drained(&mut self) -> Result<(), End> {
         let Some(until) = self.draining else { return Ok(()) };
-        if !self.ctx.mail().is_drained() && self.life.gate.now() < until {
+        if !self.ctx.reliable().is_drained() && self.activation.gate.now() < until {
             return Ok(());
         }
-        if self.ledger.waiting() > 0 {
+        if self.checkpoints.waiting() > 0 {
             self.flush().await?;
         }
         Err(End::Stopped)

@@ -14,9 +14,9 @@ use crate::actor::actor_ref::ActorRef;
 use crate::actor::api::Actor;
 use crate::actor::codec::panic_text;
 use crate::actor::context::Context;
-use crate::actor::handler_table::HandlerTable;
 use crate::actor::host::HostEnvironment;
 use crate::actor::inline_execution::OwnTask;
+use crate::actor::kind::HandlerTable;
 use crate::actor::later::Callers;
 use crate::actor::mailbox::{Door, Mailbox, MailboxReceiver};
 use crate::actor::reliable::state::ReliableState;
@@ -42,7 +42,7 @@ pub(super) struct Inherited {
 pub(super) struct ActivationStart {
     /// The number of the checkpoint that was restored.
     pub(super) seq: u64,
-    pub(super) mail: ReliableState,
+    pub(super) reliable: ReliableState,
     pub(super) timers: Timers,
     pub(super) watches: WatchList,
     pub(super) callers: Option<Arc<Callers>>,
@@ -60,8 +60,8 @@ pub(super) struct Launched {
 pub(super) trait Revived: Send {
     fn launch(
         self: Box<Self>,
-        world: &HostEnvironment,
-        life: Arc<ActivationState>,
+        environment: &HostEnvironment,
+        activation: Arc<ActivationState>,
         begin: ActivationStart,
         from: Inherited,
     ) -> Launched;
@@ -75,23 +75,29 @@ pub(super) struct Newborn<A: Actor> {
 impl<A: Actor> Revived for Newborn<A> {
     fn launch(
         self: Box<Self>,
-        world: &HostEnvironment,
-        life: Arc<ActivationState>,
-        ActivationStart { seq, mail, timers, watches, callers, first }: ActivationStart,
+        environment: &HostEnvironment,
+        activation: Arc<ActivationState>,
+        ActivationStart { seq, reliable, timers, watches, callers, first }: ActivationStart,
         from: Inherited,
     ) -> Launched {
         let (door, queue) = inherit::<A>(from.mailbox).unwrap_or_else(|| {
             let (mailbox, inbox) = Mailbox::new(Arc::clone(&self.table));
             (Arc::new(mailbox) as Arc<dyn Door>, inbox)
         });
-        let me = ActorRef::named(life.id.clone());
-        let ctx = Context::new(me, Arc::clone(&life), (world.outside)(), (mail, timers, watches), callers);
-        let saver = Arc::clone(&world.saver);
+        let me = ActorRef::named(activation.id.clone());
+        let ctx = Context::new(
+            me,
+            Arc::clone(&activation),
+            (environment.outside)(),
+            (reliable, timers, watches),
+            callers,
+        );
+        let saver = Arc::clone(&environment.saver);
         let start = Beginning { actor: self.actor, ctx, seq, first };
-        let running = RunningActor::new(start, Arc::clone(&life), queue, Arc::clone(&saver));
+        let running = RunningActor::new(start, Arc::clone(&activation), queue, Arc::clone(&saver));
         let (runs, ended) = oneshot::channel();
-        let runs = supervise(running, Arc::clone(&life), saver, from.ended, runs);
-        let task = world.runtime.spawn_unboxed(OwnTask::new(life, runs));
+        let runs = supervise(running, Arc::clone(&activation), saver, from.ended, runs);
+        let task = environment.runtime.spawn_unboxed(OwnTask::new(activation, runs));
         Launched { door, task, ended }
     }
 }
@@ -108,7 +114,7 @@ fn inherit<A: Actor>(mailbox: Option<(Arc<dyn Door>, Box<dyn Any + Send>)>) -> O
 #[expect(clippy::manual_async_fn)]
 fn supervise<A: Actor>(
     mut running: RunningActor<A>,
-    life: Arc<ActivationState>,
+    activation: Arc<ActivationState>,
     saver: Arc<dyn Saver>,
     mut before: Option<LoopEnded>,
     runs: oneshot::Sender<Infallible>,
@@ -120,11 +126,11 @@ fn supervise<A: Actor>(
         }
         let end = AssertUnwindSafe(running.run()).catch_unwind().await;
         let end = end.unwrap_or_else(|panic| End::Panicked(panic_text(&*panic)));
-        life.end();
-        if let Some((wait, text)) = conclude(end, running, &life, &*saver) {
-            tracing::debug!(actor = %life.id, epoch = %life.epoch, ?wait, "restarts");
+        activation.end();
+        if let Some((wait, text)) = conclude(end, running, &activation, &*saver) {
+            tracing::debug!(actor = %activation.id, epoch = %activation.epoch, ?wait, "restarts");
             tokio::time::sleep(wait).await;
-            saver.restart(&life.id, life.epoch, text);
+            saver.restart(&activation.id, activation.epoch, text);
         }
         drop(runs);
     }
@@ -134,24 +140,24 @@ fn supervise<A: Actor>(
 fn conclude<A: Actor>(
     end: End,
     running: RunningActor<A>,
-    life: &ActivationState,
+    activation: &ActivationState,
     saver: &dyn Saver,
 ) -> Option<(Duration, String)> {
     match end {
         End::Panicked(text) => {
             let unknown = CallError::unknown(Reason::Panicked(text.clone()));
             if let Some(queue) = dismantle(running, &unknown) {
-                life.park(Box::new(queue));
+                activation.park(Box::new(queue));
             }
-            let wait = life.note_panic();
-            if !life.restarts().exceeds(life.policy.max_restarts) {
+            let wait = activation.note_panic();
+            if !activation.restarts().exceeds(activation.policy.max_restarts) {
                 return Some((wait, text));
             }
-            saver.fail(&life.id, life.epoch, text);
+            saver.fail(&activation.id, activation.epoch, text);
         }
         End::Stopped => {
             refuse(running, Reason::Stopped);
-            saver.stop(&life.id, life.epoch);
+            saver.stop(&activation.id, activation.epoch);
         }
         End::Finished(finished, seq) => {
             refuse(running, Reason::HostGone);
@@ -160,7 +166,7 @@ fn conclude<A: Actor>(
         }
         End::Unwritable(text) => {
             refuse(running, Reason::HostGone);
-            return Some((life.note_panic(), text));
+            return Some((activation.note_panic(), text));
         }
         End::Superseded => refuse(running, Reason::HostGone),
         End::Retired => refuse(running, Reason::Retired),

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use crate::actor::api::Actor;
 use crate::actor::context::Context;
 use crate::actor::mailbox::{Envelope, HandlerFuture, telling};
-use crate::actor::reliable::link::{Post, Resolved};
+use crate::actor::reliable::link::{ReliableLink, Resolved};
 use crate::actor::side_tasks::SideTasks;
 use crate::clock::Mono;
 use crate::error::CallError;
@@ -27,21 +27,21 @@ pub enum WatchError {
 
 /// The watches of one activation. Its checkpoints hold them.
 pub(super) struct WatchList {
-    post: Arc<dyn Post>,
+    link: Arc<dyn ReliableLink>,
     list: BTreeMap<ActorId, Watching>,
-    /// Rings when one of them may have changed.
-    bell: mpsc::Sender<()>,
-    rings: mpsc::Receiver<()>,
+    /// Is told when one of them may have changed.
+    notify: mpsc::Sender<()>,
+    changes: mpsc::Receiver<()>,
     /// Questions to the leader: this peer may be the last to hear of an actor's creation.
     asking: SideTasks<(ActorId, Resolved)>,
     absent: BTreeSet<ActorId>,
 }
 
 impl WatchList {
-    pub(super) fn restored(post: Arc<dyn Post>, list: BTreeMap<ActorId, Watching>) -> Self {
-        let (bell, rings) = mpsc::channel(1);
+    pub(super) fn restored(link: Arc<dyn ReliableLink>, list: BTreeMap<ActorId, Watching>) -> Self {
+        let (notify, changes) = mpsc::channel(1);
         let mut watches =
-            Self { post, list, bell, rings, asking: SideTasks::default(), absent: BTreeSet::new() };
+            Self { link, list, notify, changes, asking: SideTasks::default(), absent: BTreeSet::new() };
         let all: Vec<ActorId> = watches.list.keys().cloned().collect();
         all.iter().for_each(|id| watches.listen(id));
         watches
@@ -69,21 +69,21 @@ impl WatchList {
     }
 
     fn listen(&mut self, id: &ActorId) {
-        self.post.watch(id, self.bell.clone());
+        self.link.watch(id, self.notify.clone());
         // Full: it rings already.
-        let _ = self.bell.try_send(());
-        if self.list.get(id).is_some_and(|watching| !watching.has_seen()) && self.post.look(id).is_none() {
+        let _ = self.notify.try_send(());
+        if self.list.get(id).is_some_and(|watching| !watching.has_seen()) && self.link.look(id).is_none() {
             self.ask(id.clone());
         }
     }
 
     fn ask(&mut self, id: ActorId) {
-        let resolved = self.post.resolve(id.clone());
+        let resolved = self.link.resolve(id.clone());
         self.asking.push(Box::pin(async move { (id, resolved.await) }));
     }
 
     /// Whether to look again.
-    pub(super) fn poll_rings(&mut self, task: &mut Task<'_>) -> Poll<()> {
+    pub(super) fn poll_changes(&mut self, task: &mut Task<'_>) -> Poll<()> {
         if self.list.is_empty() {
             return Poll::Pending;
         }
@@ -95,7 +95,7 @@ impl WatchList {
             }
             return Poll::Ready(());
         }
-        self.rings.poll_recv(task).map(drop)
+        self.changes.poll_recv(task).map(drop)
     }
 
     /// What has changed since the look before.
@@ -103,7 +103,7 @@ impl WatchList {
         let mut changes = vec![];
         for (id, watching) in &mut self.list {
             let is_absent = self.absent.contains(id) && !watching.has_seen();
-            let change = watching.step(self.post.look(id), now);
+            let change = watching.step(self.link.look(id), now);
             if let Some(change) = change.or(is_absent.then_some(ActorChange::Stopped)) {
                 changes.push(WatchedChange { of: id.clone(), change });
             }

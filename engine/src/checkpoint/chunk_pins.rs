@@ -11,7 +11,7 @@ use crate::id::ActorId;
 use crate::limits::{CHUNK_WRITE_BYTES, MAX_CHUNK_WRITES};
 use crate::lock::lock;
 use crate::store::{ChunkDigest, Store, durably};
-use crate::task::{apart, spawn};
+use crate::task::{run_blocking, spawn};
 
 /// The actors of which this disk may hold chunks. Whoever relies on some of them to be there, or adds some that no
 /// copy names yet, holds the actor's lock for as long; who removes those that no copy names holds it alone.
@@ -96,7 +96,7 @@ impl ChunkWriter {
             drop(in_use);
             written
         };
-        self.under_way.push_back(spawn(async move { apart(put).await?.await }));
+        self.under_way.push_back(spawn(async move { run_blocking(put).await?.await }));
     }
 
     async fn first(&mut self) -> io::Result<()> {

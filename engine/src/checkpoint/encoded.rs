@@ -14,7 +14,7 @@ use crate::checkpoint::manifest::{self, Manifest};
 use crate::limits::{CHUNK_BYTES, CHUNKED_BYTES, CUT_PART_BYTES, MAX_CHECKPOINT_BYTES, PARALLEL_CUTS};
 use crate::rope::Segment;
 use crate::store::ChunkDigest;
-use crate::task::apart;
+use crate::task::run_blocking;
 
 /// From which length on states are cut, and into what.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl EncodedCheckpoint {
         {
             let cut = |part: Segment| {
                 let here = here.clone();
-                apart(move || cut_part(&part, cutting, &here))
+                run_blocking(move || cut_part(&part, cutting, &here))
             };
             let parts: Vec<_> = segments.iter().flat_map(|segment| parts(segment, cutting.part)).collect();
             let mut parts = pin!(stream::iter(parts).map(cut).buffered(PARALLEL_CUTS));

@@ -15,7 +15,7 @@ use crate::protocol::command::Checkpoint;
 use crate::protocol::state::ActorRecord;
 use crate::raft::Saves;
 use crate::store::{ChunkDigest, CopyKey, Store};
-use crate::task::apart;
+use crate::task::run_blocking;
 
 /// Whether a copy can still become, or is, the one to restore from. One that was never committed may
 /// be, for as long as its epoch is the actor's own.
@@ -53,7 +53,8 @@ impl Checkpoints {
     /// Collects at a steady pace, for as long as the peer runs.
     pub(crate) async fn collect_copies(self: Arc<Self>) {
         let store = self.store.clone();
-        let actors = apart(move || store.chunked_actors()).await.and_then(|found| found).unwrap_or_default();
+        let actors =
+            run_blocking(move || store.chunked_actors()).await.and_then(|found| found).unwrap_or_default();
         self.chunk_pins.found(actors.iter().cloned());
         tell(self.collect_all_dead().await);
         self.sweep(actors).await;
@@ -121,7 +122,7 @@ impl Checkpoints {
     /// Looks at all copies. To list them takes seconds where there are a million.
     async fn collect_all_dead(&self) -> io::Result<()> {
         let store = self.store.clone();
-        let mut keys = apart(move || store.copies_of(None)).await??.into_iter();
+        let mut keys = run_blocking(move || store.copies_of(None)).await??.into_iter();
         loop {
             let some: Vec<CopyKey> = keys.by_ref().take(SAVES_PER_LOOK).collect();
             if some.is_empty() {
@@ -160,7 +161,7 @@ impl Checkpoints {
                 continue;
             };
             let store = self.store.clone();
-            match apart(move || (sweep_one(&*store, &actor), actor, alone)).await {
+            match run_blocking(move || (sweep_one(&*store, &actor), actor, alone)).await {
                 Ok((Ok(true), actor, _alone)) => self.chunk_pins.forget(&actor),
                 Ok((Ok(false), ..)) => {}
                 Ok((Err(e), ..)) | Err(e) => tell(Err(e)),

@@ -16,7 +16,7 @@ use crate::id::ActorId;
 use crate::limits::{CHUNK_READ_BYTES, CHUNK_READS_AHEAD};
 use crate::lock::lock;
 use crate::store::{ChunkDigest, CopyKey, Store, Written, durably};
-use crate::task::apart;
+use crate::task::run_blocking;
 
 /// What is kept of chunks of a copy that were read at once, by their places; none where this disk has no valid one.
 type ReadChunks<T> = Vec<(usize, Option<T>)>;
@@ -65,13 +65,13 @@ impl Checkpoints {
     /// The manifest of a copy on this disk, if it is there and whole. An error says that the disk could not tell.
     pub(super) async fn own_copy(&self, key: &CopyKey) -> io::Result<Option<Bytes>> {
         let (store, key) = (self.store.clone(), key.clone());
-        apart(move || read_copy(&*store, &key)).await?
+        run_blocking(move || read_copy(&*store, &key)).await?
     }
 
     /// Which chunks of an actor's copies this disk has, by name.
     pub(super) async fn own_chunk_names(&self, actor: &ActorId) -> io::Result<BTreeSet<ChunkDigest>> {
         let (store, actor) = (self.store.clone(), actor.clone());
-        apart(move || store.chunks_of(&actor)).await?
+        run_blocking(move || store.chunks_of(&actor)).await?
     }
 
     /// What is to be kept of chunks of a copy on this disk, in this order. An error says that the disk could not tell.
@@ -97,7 +97,7 @@ impl Checkpoints {
             let checked = read_chunks(&*store, &actor, &chunks)?;
             Ok(turn.iter().zip(checked).map(|((at, _), checked)| (*at, checked.map(keep))).collect())
         };
-        apart(read).await?
+        run_blocking(read).await?
     }
 
     /// Whether this disk has a valid copy with all of its chunks.

@@ -19,7 +19,7 @@ use crate::protocol::placement::{self, Candidate};
 use crate::protocol::state::{ActorRecord, State};
 use crate::raft::Applied;
 use crate::store::CopyKey;
-use crate::task::{apart, join_all};
+use crate::task::{join_all, run_blocking};
 use crate::wire::{Answer, RepairOrder, Request};
 
 /// What a leader's walk through the directory has come to.
@@ -205,7 +205,7 @@ impl Checkpoints {
             return;
         }
         let store = self.store.clone();
-        let Ok(Ok(keys)) = apart(move || store.copies_of(None)).await else { return };
+        let Ok(Ok(keys)) = run_blocking(move || store.copies_of(None)).await else { return };
         // There may be many, and of most the log knows.
         for some in keys.chunks(MAX_REPAIRS_PER_ORDER) {
             while let Some(items) = self.unnamed(&applied, some, place.raft_id).await {

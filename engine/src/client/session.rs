@@ -11,8 +11,8 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::actor::{
-    ActorRef, Handler, Message, Mode, Ownership, Post, Resolved, SessionMessage, SessionQueue, SessionTask,
-    decode_reply, encode_message,
+    ActorRef, Handler, Message, Mode, Ownership, ReliableLink, Resolved, SessionMessage, SessionQueue,
+    SessionTask, decode_reply, encode_message,
 };
 use crate::client::Client;
 use crate::client::call::{ClientCore, random};
@@ -69,8 +69,8 @@ impl Session {
     fn begin(client: &Client, (id, generation): (u64, u64), next: u64, is_known: bool) -> Self {
         let (owner, generation) = watch::channel(Ok(generation));
         let doubts = Arc::new(Notify::new());
-        let post = ClientDelivery { caller: client.caller.clone(), doubts: doubts.clone() };
-        let (messages, task) = SessionTask::new(id, Arc::new(post), next);
+        let link = ClientDelivery { caller: client.caller.clone(), doubts: doubts.clone() };
+        let (messages, task) = SessionTask::new(id, Arc::new(link), next);
         let (is_known, runtime) = (Arc::new(AtomicBool::new(is_known)), &client.caller.peers.runtime);
         runtime.spawn(keep(client.caller.clone(), id, owner, doubts));
         runtime.spawn(run(client.clone(), id, task, Owned(generation.clone()), is_known.clone()));
@@ -243,7 +243,7 @@ struct ClientDelivery {
     doubts: Arc<Notify>,
 }
 
-impl Post for ClientDelivery {
+impl ReliableLink for ClientDelivery {
     /// Only peers know, and only when they are asked.
     fn life_of(&self, _: &ActorId) -> Option<u64> {
         None

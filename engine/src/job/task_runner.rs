@@ -208,7 +208,7 @@ impl TaskRunner {
                 }
                 News::Ran { page, outcomes, left: left.collect(), took: begun.elapsed() }
             };
-            let ran = crate::task::apart(run);
+            let ran = crate::task::run_blocking(run);
             let ended = |e| JobError::Codec(format!("this process's tasks have ended: {e}"));
             self.waits.push(ran.map(move |ran| ran.map_err(ended)).boxed());
         }

@@ -9,7 +9,7 @@ use crate::identity::{self, Identity, IdentityDir, IdentityError};
 use crate::limits::{CERTIFICATE_WARNING, IDENTITY_LOOK};
 use crate::peer::Peer;
 use crate::peer::shared::Shared;
-use crate::task::apart;
+use crate::task::run_blocking;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: u64 = 24 * 3600;
@@ -72,7 +72,7 @@ impl Shared {
             if let Some(mut found) = dir.take() {
                 let shared = self.clone();
                 // A directory may be on a disk that hangs.
-                let looked = apart(move || {
+                let looked = run_blocking(move || {
                     let taken = found.look(|identity| shared.set_identity(identity));
                     (found, taken)
                 });

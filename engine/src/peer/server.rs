@@ -17,7 +17,7 @@ use crate::protocol::command::Command;
 use crate::protocol::proposal::Proposal;
 use crate::raft::ProposeError;
 use crate::transport::{FramedStream, Hello, Lane, Refusal, Remote, Reply, RequestHandler};
-use crate::wire::{Answer, Mail, Rare, Request, StreamHeader, answer, decode, encode};
+use crate::wire::{Answer, CallFrame, Rare, Request, StreamHeader, answer, decode, encode};
 
 /// The peer as its transport sees it.
 pub(crate) struct RpcServer(pub(crate) Weak<Shared>);
@@ -265,11 +265,11 @@ impl Shared {
         if from.hello.incarnation.is_none() {
             return reply.refuse(&Refusal::Malformed);
         }
-        let call = match Mail::read(body) {
-            Ok(Mail::Call(call)) => call,
-            Ok(Mail::Rare(Rare::Parcels(batch))) => return self.calls.on_reliable_batch(batch, reply),
-            Ok(Mail::Rare(Rare::Late(late))) => return self.calls.on_late_call(&late, reply),
-            Ok(Mail::Rare(Rare::Copy(key))) => {
+        let call = match CallFrame::read(body) {
+            Ok(CallFrame::Call(call)) => call,
+            Ok(CallFrame::Rare(Rare::Parcels(batch))) => return self.calls.on_reliable_batch(batch, reply),
+            Ok(CallFrame::Rare(Rare::Late(late))) => return self.calls.on_late_call(&late, reply),
+            Ok(CallFrame::Rare(Rare::Copy(key))) => {
                 let shared = self.clone();
                 return self.own.spawn(async move {
                     if let Some(copy) = shared.checkpoints.short_copy(&key) {

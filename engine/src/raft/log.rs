@@ -25,7 +25,7 @@ pub(super) const READ_BYTES: usize = 2 << 20;
 pub(super) struct Log {
     store: Arc<dyn Store>,
     vote: VoteCell,
-    recent: Arc<Mutex<EntryCache>>,
+    cache: Arc<Mutex<EntryCache>>,
     admissions: Admissions,
     floor: Floor,
     pace: SnapshotPace,
@@ -68,7 +68,7 @@ impl Log {
         let log = Self {
             store,
             vote,
-            recent: Arc::default(),
+            cache: Arc::default(),
             admissions: Admissions::default(),
             floor: Floor::default(),
             pace: SnapshotPace::default(),
@@ -105,13 +105,13 @@ impl Log {
         self.vote.clone()
     }
 
-    fn recent(&self) -> MutexGuard<'_, EntryCache> {
-        lock(&self.recent)
+    fn cache(&self) -> MutexGuard<'_, EntryCache> {
+        lock(&self.cache)
     }
 
     /// Entries of a range: as many as fit in `max_bytes`, but at least one.
     fn read(&self, range: std::ops::Range<u64>, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
-        if let Some(entries) = self.recent().read(&range, max_bytes) {
+        if let Some(entries) = self.cache().read(&range, max_bytes) {
             return Ok(entries);
         }
         self.store.log_read(range, max_bytes)?.iter().map(|(_, bytes)| decode(bytes)).collect()
@@ -236,8 +236,8 @@ impl RaftLogStorage<TypeConfig> for Log {
         self.pace.note_log(encoded.iter().map(|(_, bytes)| bytes.len()).sum());
         entries.iter().for_each(|entry| self.admissions.note(entry));
         {
-            let mut recent = self.recent();
-            encoded.iter().zip(entries).for_each(|((_, bytes), entry)| recent.push(bytes.len(), entry));
+            let mut cache = self.cache();
+            encoded.iter().zip(entries).for_each(|((_, bytes), entry)| cache.push(bytes.len(), entry));
         }
         if made(Mistake::AppendNotSynced) {
             self.store.log_append(encoded, Box::new(drop));
@@ -250,14 +250,14 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let from = index_after(last_log_id);
-        self.recent().truncate(from);
+        self.cache().truncate(from);
         self.admissions.truncate(from);
         self.store.log_truncate(from)
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.floor.raise(Some(log_id));
-        self.recent().purge(log_id.index);
+        self.cache().purge(log_id.index);
         self.admissions.purge(log_id.index);
         self.store.log_purge(log_id.index, Slot::Purged, encode(&log_id)?)
     }

@@ -9,7 +9,7 @@ use crate::protocol::state::State;
 use crate::raft::codec::{decode, encode, encode_state};
 use crate::raft::types::{LogId, RaftSnapshot, SnapshotMeta, TypeConfig};
 use crate::store::{Durable, Store, durably};
-use crate::task::apart;
+use crate::task::run_blocking;
 
 /// A state as it is written and sent.
 #[derive(Clone)]
@@ -23,7 +23,7 @@ impl EncodedState {
     /// Bytes from another peer: an error if they are no state at all. openraft takes an install error for a broken
     /// disk, so that this is found out before. A long one takes a while, in which this thread has heartbeats to answer.
     pub(super) async fn received(bytes: Vec<u8>) -> io::Result<Self> {
-        apart(move || {
+        run_blocking(move || {
             let state = Some(decode(&bytes)?);
             Ok(Self { bytes, state })
         })
@@ -70,12 +70,12 @@ impl SnapshotSlot {
             this.store.put_snapshot(encoded, bytes, done);
         };
         // It may be long: to hand it over takes a while, in which this thread has heartbeats to answer.
-        apart(move || durably(write)).await?.await
+        run_blocking(move || durably(write)).await?.await
     }
 
     pub(super) async fn read(&self) -> io::Result<Option<RaftSnapshot>> {
         let store = self.store.clone();
-        let Some((meta, bytes)) = apart(move || store.snapshot()).await?? else { return Ok(None) };
+        let Some((meta, bytes)) = run_blocking(move || store.snapshot()).await?? else { return Ok(None) };
         Ok(Some(RaftSnapshot { meta: decode(&meta)?, snapshot: bytes.into() }))
     }
 }

@@ -25,7 +25,7 @@ use crate::raft::snapshot::{EncodedState, SnapshotSlot, StateView};
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::types::{LogId, RaftSnapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::store::Store;
-use crate::task::apart;
+use crate::task::run_blocking;
 
 /// The applied state, shared between consensus (which writes) and the peer (which reads).
 pub(crate) struct Applied {
@@ -45,7 +45,7 @@ pub(crate) struct Applied {
     changed: AtomicU64,
     /// Kept once somebody has asked for it.
     #[cfg(feature = "testing")]
-    trail: Mutex<Option<VecDeque<AppliedEntry>>>,
+    trace: Mutex<Option<VecDeque<AppliedEntry>>>,
     /// Checkpoints that became the ones to restore from.
     #[cfg(feature = "testing")]
     saves: AtomicU64,
@@ -105,7 +105,7 @@ impl Applied {
             changed: AtomicU64::new(last),
             index,
             #[cfg(feature = "testing")]
-            trail: Mutex::default(),
+            trace: Mutex::default(),
             #[cfg(feature = "testing")]
             saves: AtomicU64::new(0),
         })
@@ -121,15 +121,15 @@ impl Applied {
 
     /// Applies what may change hundreds of thousands of lines, to a clone and apart from the threads that answer
     /// heartbeats: those look at the state, too, and see the one before until this is done.
-    async fn apply_apart(&self, id: LogId, command: Proposal) -> io::Result<(Response, Changes)> {
+    async fn apply_blocking(&self, id: LogId, command: Proposal) -> io::Result<(Response, Changes)> {
         let mut next = self.inner().clone();
-        let (next, done) = apart(move || {
+        let (next, done) = run_blocking(move || {
             let done = next.apply(id, &command);
             (next, done)
         })
         .await?;
         let before = std::mem::replace(&mut *self.write(), next);
-        apart(move || drop(before)).await?;
+        run_blocking(move || drop(before)).await?;
         Ok(done)
     }
 
@@ -196,8 +196,8 @@ impl Applied {
     /// Takes what was applied since the last call, as far as it was kept; nothing the first time.
     #[cfg(feature = "testing")]
     pub(crate) fn take_trail(&self) -> VecDeque<AppliedEntry> {
-        let mut trail = lock(&self.trail);
-        trail.replace(VecDeque::new()).unwrap_or_default()
+        let mut trace = lock(&self.trace);
+        trace.replace(VecDeque::new()).unwrap_or_default()
     }
 
     /// How many checkpoints became the ones to restore from since this process began.
@@ -215,16 +215,16 @@ impl Applied {
 
     #[cfg(feature = "testing")]
     fn keeps_trail(&self) -> bool {
-        lock(&self.trail).is_some()
+        lock(&self.trace).is_some()
     }
 
     #[cfg(feature = "testing")]
     fn note_step(&self, step: AppliedEntry) {
-        let mut trail = lock(&self.trail);
-        let Some(trail) = trail.as_mut() else { return };
-        trail.push_back(step);
-        let excess = trail.len().saturating_sub(crate::limits::APPLIED_TRAIL);
-        trail.drain(..excess);
+        let mut trace = lock(&self.trace);
+        let Some(trace) = trace.as_mut() else { return };
+        trace.push_back(step);
+        let excess = trace.len().saturating_sub(crate::limits::APPLIED_TRAIL);
+        trace.drain(..excess);
     }
 
     /// Keeps what has changed for whoever looks when the index is announced.
@@ -338,7 +338,7 @@ impl RaftStateMachine<TypeConfig> for RaftMachine {
                 EntryPayload::Normal(command) => {
                     placed |= command.may_place();
                     match command.may_change_many() {
-                        true => self.applied.apply_apart(entry.log_id, command).await?,
+                        true => self.applied.apply_blocking(entry.log_id, command).await?,
                         false => self.applied.write().apply(entry.log_id, &command),
                     }
                 }
@@ -388,7 +388,7 @@ impl RaftStateMachine<TypeConfig> for RaftMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: EncodedState) -> io::Result<()> {
         let theirs = meta.clone();
-        let (restored, mut actors, bytes) = apart(move || {
+        let (restored, mut actors, bytes) = run_blocking(move || {
             let (state, bytes) = snapshot.read()?;
             let actors: BTreeSet<_> = state.actors.ids().collect();
             Ok::<_, io::Error>((restore(&theirs, state), actors, bytes))
@@ -396,7 +396,7 @@ impl RaftStateMachine<TypeConfig> for RaftMachine {
         .await??;
         self.snapshots.write(meta, bytes).await?;
         let before = std::mem::replace(&mut *self.applied.write(), restored);
-        let actors = apart(move || {
+        let actors = run_blocking(move || {
             actors.extend(before.state.actors.ids());
             actors
         })

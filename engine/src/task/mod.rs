@@ -99,7 +99,9 @@ where
 ///
 /// # Errors
 /// If it panicked, or the runtime ends first.
-pub(crate) async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
     #[cfg(feature = "testing")]
     if Process::current().is_some() {
         return Ok(work());
@@ -142,4 +144,26 @@ pub(crate) fn own_number() -> usize {
         OWN.set(Some(own));
         own
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+    use tokio::time::{Instant, sleep};
+
+    #[tokio::test(start_paused = true)]
+    async fn joined_futures_run_at_once_and_answer_in_the_order_given() {
+        let begun = Instant::now();
+        let after = |seconds| sleep(Duration::from_secs(seconds)).map(move |()| seconds);
+        assert_eq!(join_all([3, 1, 2].map(after)).await, [3, 1, 2]);
+        assert_eq!(begun.elapsed(), Duration::from_secs(3));
+    }
+
+    #[tokio::test]
+    async fn blocking_work_runs_on_another_thread_and_its_panic_is_an_error() {
+        let thread = || std::thread::current().id();
+        assert_ne!(run_blocking(thread).await.unwrap(), thread());
+        assert!(run_blocking(|| panic!("on purpose")).await.is_err());
+    }
 }

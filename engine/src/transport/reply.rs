@@ -10,7 +10,7 @@ use crate::transport::wire::{Refusal, encode_refusal};
 /// The right to answer one request, once. Dropped unused, it tells the caller that the outcome is unknown.
 pub struct Reply {
     id: u64,
-    outlet: Arc<ReplyQueue>,
+    queue: Arc<ReplyQueue>,
     is_answered: bool,
 }
 
@@ -21,19 +21,19 @@ impl fmt::Debug for Reply {
 }
 
 impl Reply {
-    pub(super) fn new(id: u64, outlet: Arc<ReplyQueue>) -> Self {
-        Self { id, outlet, is_answered: false }
+    pub(super) fn new(id: u64, queue: Arc<ReplyQueue>) -> Self {
+        Self { id, queue, is_answered: false }
     }
 
     /// How many requests of its lane are under way, this one included, and the bytes of replies that its dialer has not
     /// taken yet.
     pub(crate) fn load(&self) -> (usize, usize) {
-        self.outlet.load()
+        self.queue.load()
     }
 
     /// Whoever asked, to be watched while this is elsewhere.
     pub(crate) fn caller(&self) -> Caller {
-        Caller(self.outlet.clone())
+        Caller(self.queue.clone())
     }
 
     /// Answers. Never waits; if the connection is gone nobody hears it. A body that is larger than a
@@ -41,7 +41,7 @@ impl Reply {
     /// caller with an unknown outcome.
     pub fn send(mut self, body: Vec<u8>) {
         let bytes = body.len();
-        if !self.outlet.charge(bytes) {
+        if !self.queue.charge(bytes) {
             return self.put(STATUS_REPLY_LOST, vec![], 0);
         }
         self.put(STATUS_OK, body, bytes);
@@ -58,7 +58,7 @@ impl Reply {
         if let Some(id) = head.first_chunk_mut::<ID_BYTES>() {
             *id = self.id.to_be_bytes();
         }
-        self.outlet.send(&head, body, bytes);
+        self.queue.send(&head, body, bytes);
     }
 }
 

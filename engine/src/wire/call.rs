@@ -70,7 +70,7 @@ impl LateMessage {
 
 /// A frame of those lanes, read.
 #[derive(Debug, Clone)]
-pub(crate) enum Mail<'a> {
+pub(crate) enum CallFrame<'a> {
     /// Its reply is an [`answer`].
     Call(WireCall<'a>),
     Rare(Rare),
@@ -93,12 +93,12 @@ impl<'a> WireCall<'a> {
     }
 }
 
-impl<'a> Mail<'a> {
+impl<'a> CallFrame<'a> {
     /// Reads a frame that may be anything.
     pub(crate) fn read(frame: &'a [u8]) -> Result<Self, Malformed> {
         match frame.split_first() {
-            Some((&RARE, rare)) => decode(rare).map(Mail::Rare),
-            _ => WireCall::read(frame).map(Mail::Call).ok_or_else(|| Malformed("no call".into())),
+            Some((&RARE, rare)) => decode(rare).map(CallFrame::Rare),
+            _ => WireCall::read(frame).map(CallFrame::Call).ok_or_else(|| Malformed("no call".into())),
         }
     }
 }
@@ -151,9 +151,9 @@ mod tests {
     fn a_call_is_read_as_it_was_written_and_what_is_cut_is_none() {
         for mode in [Mode::Ask, Mode::AskDurable, Mode::Tell] {
             let (frame, call) = call(mode);
-            assert!(matches!(Mail::read(&frame), Ok(Mail::Call(read)) if read == call));
+            assert!(matches!(CallFrame::read(&frame), Ok(CallFrame::Call(read)) if read == call));
             for cut in 0..frame.len() - call.payload.len() {
-                assert!(Mail::read(&frame[..cut]).is_err(), "{cut}");
+                assert!(CallFrame::read(&frame[..cut]).is_err(), "{cut}");
             }
         }
         assert!(begin_call(ActorName { kind: "k", key: "" }, &"m".repeat(256), Mode::Ask).is_none());
@@ -166,7 +166,7 @@ mod tests {
             for byte in 0..=u8::MAX {
                 let mut other = frame.clone();
                 other[at] = byte;
-                if let Ok(Mail::Call(call)) = Mail::read(&other) {
+                if let Ok(CallFrame::Call(call)) = CallFrame::read(&other) {
                     let CallHead { to, message, .. } = call.head;
                     let length = to.kind.len() + to.key.len() + message.len() + call.payload.len();
                     assert_eq!(length + HEAD_BYTES, other.len());

@@ -68,7 +68,8 @@ pub(crate) fn samples(to: &mut Samples) {
     let call = LateCall { id: (7, 1 << 40), again: true, left: Duration::from_millis(1500) };
     let late = Rare::Late(LateMessage::new(&actor("1"), "add", Mode::AskDurable, call, b"payload"));
     to.note(&late);
-    let reads = |frame: &[u8]| matches!(Mail::read(frame), Ok(Mail::Rare(read)) if read.frame() == frame);
+    let reads =
+        |frame: &[u8]| matches!(CallFrame::read(frame), Ok(CallFrame::Rare(read)) if read.frame() == frame);
     to.bytes("call with a late reply", late.frame(), reads);
 }
 
@@ -275,7 +276,8 @@ fn calls(to: &mut Samples) {
         let call = WireCall { head: CallHead { to: rank, message: "add", mode }, payload: b"payload" };
         let mut frame = begin_call(rank, "add", mode).unwrap();
         frame.extend(call.payload);
-        let reads = |frame: &[u8]| matches!(Mail::read(frame), Ok(Mail::Call(read)) if read == call);
+        let reads =
+            |frame: &[u8]| matches!(CallFrame::read(frame), Ok(CallFrame::Call(read)) if read == call);
         to.bytes(&format!("call {mode:?}"), frame, reads);
     }
     let extension = BatchExtension::default();
@@ -289,7 +291,7 @@ fn calls(to: &mut Samples) {
     };
     for (name, rare) in [("parcels", Rare::Parcels(batch)), ("short copy", Rare::Copy(copy()))] {
         to.note(&rare);
-        let reads = |frame: &[u8]| matches!(Mail::read(frame), Ok(Mail::Rare(read)) if read.frame() == frame);
+        let reads = |frame: &[u8]| matches!(CallFrame::read(frame), Ok(CallFrame::Rare(read)) if read.frame() == frame);
         to.bytes(&format!("{name} among calls"), rare.frame(), reads);
     }
     for (name, outcome) in [

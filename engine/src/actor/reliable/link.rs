@@ -53,7 +53,7 @@ pub enum Resolved {
 }
 
 /// The peer, as its actors' reliable messages see it. No method may block.
-pub trait Post: Send + Sync + 'static {
+pub trait ReliableLink: Send + Sync + 'static {
     /// The life that an actor is in, as far as this peer knows.
     fn life_of(&self, actor: &ActorId) -> Option<u64>;
 
@@ -77,7 +77,7 @@ pub trait Post: Send + Sync + 'static {
     /// Brings messages to their receiver, and says what became of them, in bounded time.
     fn deliver(&self, batch: ReliableBatch) -> BoxFuture<'static, Receipt>;
 
-    /// Brings messages as [`Post::deliver`] does, but does not wait for a receiver that is away.
+    /// Brings messages as [`ReliableLink::deliver`] does, but does not wait for a receiver that is away.
     fn deliver_at_once(&self, batch: ReliableBatch) -> BoxFuture<'static, Receipt> {
         self.deliver(batch)
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context as Task, Poll};
 
-use crate::actor::reliable::link::{Post, Resolved};
+use crate::actor::reliable::link::{ReliableLink, Resolved};
 use crate::actor::side_tasks::SideTasks;
 use crate::backoff::backoff;
 use crate::clock::Mono;
@@ -52,7 +52,7 @@ pub(crate) struct ReliableSender {
     pub(crate) me: MessageSource,
     /// See [`BatchExtension::generation`].
     pub(crate) generation: u64,
-    pub(crate) post: Arc<dyn Post>,
+    pub(crate) link: Arc<dyn ReliableLink>,
     pub(crate) outbox: ReliableOutbox,
     under_way: SideTasks<Returned>,
     /// Whether there may be jobs to run.
@@ -60,9 +60,9 @@ pub(crate) struct ReliableSender {
 }
 
 impl ReliableSender {
-    pub(crate) fn new(me: MessageSource, post: Arc<dyn Post>, outbox: ReliableOutbox) -> Self {
+    pub(crate) fn new(me: MessageSource, link: Arc<dyn ReliableLink>, outbox: ReliableOutbox) -> Self {
         let has_pending_work = !outbox.is_empty();
-        Self { me, generation: 0, post, outbox, under_way: SideTasks::default(), has_pending_work }
+        Self { me, generation: 0, link, outbox, under_way: SideTasks::default(), has_pending_work }
     }
 
     /// Sends off what may leave, given how far the sender's checkpoints reach, and has room: the rest follows when
@@ -83,7 +83,7 @@ impl ReliableSender {
     }
 
     fn resolve(&self, to: ActorId, lane: u64) -> BoxFuture<'static, Returned> {
-        let resolved = self.post.resolve_receiver(to.clone());
+        let resolved = self.link.resolve_receiver(to.clone());
         Box::pin(async move {
             let end = match resolved.await {
                 Resolved::Life(life) => SendOutcome::Bound(life),
@@ -103,7 +103,7 @@ impl ReliableSender {
             (items.first().map_or(0, |first| first.seq), items.last().map_or(0, |last| last.seq));
         let (from, extension) = (self.me.clone(), BatchExtension { generation: self.generation });
         let batch = ReliableBatch { from, to: to.clone(), life, answered, items, extension };
-        let delivered = if may_wait { self.post.deliver(batch) } else { self.post.deliver_at_once(batch) };
+        let delivered = if may_wait { self.link.deliver(batch) } else { self.link.deliver_at_once(batch) };
         Box::pin(async move {
             let end = match delivered.await {
                 Receipt::Durable(replies) => SendOutcome::Delivered(last, replies),

@@ -1,5 +1,5 @@
 //! A session's messages, from their client's hand until it has their replies. The client may be a program at a peer, or
-//! one outside the cluster: what differs is behind [`Post`] and [`Ownership`].
+//! one outside the cluster: what differs is behind [`ReliableLink`] and [`Ownership`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::actor::reliable::link::Post;
+use crate::actor::reliable::link::ReliableLink;
 use crate::actor::reliable::sender::{Follow, ReliableSender};
 use crate::blob::Blob;
 use crate::clock::Mono;
@@ -94,12 +94,12 @@ enum SessionEvent {
 
 impl SessionTask {
     /// A session whose next message has the number `next`.
-    pub(crate) fn new(id: u64, post: Arc<dyn Post>, next: u64) -> (SessionQueue, Self) {
+    pub(crate) fn new(id: u64, link: Arc<dyn ReliableLink>, next: u64) -> (SessionQueue, Self) {
         let (sender, queue) = mpsc::channel(MAX_PARCELS);
         let newest = Arc::new(AtomicU64::new(next.saturating_sub(1)));
         let task = Self {
             begin: Instant::now(),
-            sender: ReliableSender::new(MessageSource::Client(id), post, ReliableOutbox::beginning_at(next)),
+            sender: ReliableSender::new(MessageSource::Client(id), link, ReliableOutbox::beginning_at(next)),
             queue: Some(queue),
             waiting: BTreeMap::new(),
             newest: newest.clone(),
@@ -138,13 +138,13 @@ impl SessionTask {
 
     /// Says to receivers that nobody will ask for their last replies again: they need not be in the next checkpoint.
     pub(crate) async fn say_goodbye(&mut self) {
-        let (post, generation) = (&self.sender.post, self.sender.generation);
+        let (link, generation) = (&self.sender.link, self.sender.generation);
         let known = std::mem::take(&mut self.keepers).into_iter();
         let goodbyes = known.filter_map(|to| {
-            let (life, from) = (post.life_of(&to)?, self.sender.me.clone());
+            let (life, from) = (link.life_of(&to)?, self.sender.me.clone());
             let extension = BatchExtension { generation };
             let answered = u64::MAX;
-            Some(post.deliver_at_once(ReliableBatch { from, to, life, answered, items: vec![], extension }))
+            Some(link.deliver_at_once(ReliableBatch { from, to, life, answered, items: vec![], extension }))
         });
         // One that is lost does no harm: they ask the directory about all who sent them something, later.
         join_all(goodbyes).await;
@@ -195,7 +195,7 @@ impl SessionTask {
         done: oneshot::Sender<Replied>,
     ) {
         let content = OutgoingMessage { name, payload, is_ask };
-        match self.sender.outbox.push(&to, || self.sender.post.life_of(&to), content, 0) {
+        match self.sender.outbox.push(&to, || self.sender.link.life_of(&to), content, 0) {
             Some(number) => {
                 self.newest.store(number, Ordering::Release);
                 self.waiting.insert(number, WaitingSender { to, is_ask, done });

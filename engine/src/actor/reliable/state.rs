@@ -12,7 +12,7 @@ use crate::actor::codec::CodecError;
 use crate::actor::later::SavedReplies;
 use crate::actor::policy::Outbox as Mode;
 use crate::actor::reliable::batch::InboundBatch;
-use crate::actor::reliable::link::{Post, SendError};
+use crate::actor::reliable::link::{ReliableLink, SendError};
 use crate::actor::reliable::sender::{Follow, ReliableSender, Returned};
 use crate::actor::timers::{SavedTimers, Timers};
 use crate::canary::{Mistake, made};
@@ -102,11 +102,16 @@ struct Heavy {
 }
 
 impl ReliableState {
-    /// The mail of an activation, as its checkpoint held it.
-    pub(crate) fn new(me: MessageSource, mode: Mode, post: Arc<dyn Post>, saved: SavedMessages) -> Self {
+    /// The reliable messages of an activation, as its checkpoint held them.
+    pub(crate) fn new(
+        me: MessageSource,
+        mode: Mode,
+        link: Arc<dyn ReliableLink>,
+        saved: SavedMessages,
+    ) -> Self {
         Self {
             mode,
-            sender: ReliableSender::new(me, post, saved.outbox.restored()),
+            sender: ReliableSender::new(me, link, saved.outbox.restored()),
             inbox: saved.inbox.restored(),
             dead: saved.dead,
             sweep_at: (SESSIONS_BEFORE_SWEEP, REPLIES_BEFORE_SWEEP),
@@ -163,8 +168,8 @@ impl ReliableState {
         let (now, is_full) = (now(), senders >= most_senders || replies >= most_replies);
         let due = self.sweep_by.filter(|(at, _)| *at <= now);
         if is_full || due.is_some() {
-            let post = &self.sender.post;
-            self.sweep_at = self.inbox.sweep(|sender| post.standing(sender) == SenderStanding::Over);
+            let link = &self.sender.link;
+            self.sweep_at = self.inbox.sweep(|sender| link.standing(sender) == SenderStanding::Over);
             // Who finds nothing looks less and less often.
             let pause = due.map_or(IDLE_SWEEP, |(_, pause)| (pause * 2).min(SESSION_EXPIRY));
             self.sweep_by = Some((now + pause, pause));
@@ -184,7 +189,7 @@ impl ReliableState {
 
     /// Tells the users of this peer.
     pub(crate) fn tell(&self, event: Event) {
-        self.sender.post.emit(event);
+        self.sender.link.emit(event);
     }
 
     /// The handler of message number `stamp` is about to run.
@@ -202,11 +207,11 @@ impl ReliableState {
     }
 
     pub(crate) fn push(&mut self, to: &ActorId, name: &str, payload: Vec<u8>) -> Result<(), SendError> {
-        let ReliableSender { me, outbox, post, .. } = &mut self.sender;
+        let ReliableSender { me, outbox, link, .. } = &mut self.sender;
         let content = OutgoingMessage { name, payload, is_ask: false };
-        if outbox.push(to, || post.life_of(to), content, self.stamp).is_none() {
+        if outbox.push(to, || link.life_of(to), content, self.stamp).is_none() {
             if let MessageSource::Actor { id, .. } = me {
-                post.emit(Event::Stalled { actor: id.clone() });
+                link.emit(Event::Stalled { actor: id.clone() });
             }
             return Err(SendError::Full);
         }
@@ -238,7 +243,7 @@ impl ReliableState {
         let follow = self.sender.returned(returned, now, number);
         if let Follow::Over { to, messages, .. } = &follow {
             let (from, to, messages) = (self.sender.me.clone(), to.clone(), *messages);
-            self.sender.post.emit(Event::Undelivered { from, to, messages });
+            self.sender.link.emit(Event::Undelivered { from, to, messages });
         }
         follow
     }
@@ -290,7 +295,7 @@ impl ReliableState {
         }
         // One that is not in the table is new, or was forgotten after its end.
         if !self.inbox.knows(from) {
-            if !matches!(self.sender.post.standing(from), SenderStanding::Current(_)) {
+            if !matches!(self.sender.link.standing(from), SenderStanding::Current(_)) {
                 return InboundDecision::Refuse;
             }
             if self.inbox.is_full() {
@@ -310,7 +315,7 @@ impl ReliableState {
         InboundBatch { from, answered, generation, .. }: &InboundBatch<A>,
     ) -> bool {
         if let MessageSource::Client(_) = from {
-            match self.sender.post.standing(from) {
+            match self.sender.link.standing(from) {
                 SenderStanding::Current(current) if current == *generation => {}
                 // Another client has the session, here or where this one was let in.
                 SenderStanding::Current(_) | SenderStanding::NotYet => return false,
@@ -338,7 +343,7 @@ impl ReliableState {
         self.inbox.replies(from, first, last)
     }
 
-    pub(crate) fn put_aside(&mut self, from: &MessageSource, reliable: ReliableMessage, why: CallError) {
+    pub(crate) fn dead_letter(&mut self, from: &MessageSource, reliable: ReliableMessage, why: CallError) {
         let ReliableMessage { seq, message, payload, is_ask, .. } = reliable;
         if is_ask || matches!(from, MessageSource::Client(_)) {
             self.inbox.remember(from, seq, Err(why.clone()));
@@ -347,7 +352,7 @@ impl ReliableState {
             let (actor, from) = (id.clone(), from.clone());
             let event =
                 Event::DeadLetter { actor, from, message: message.clone(), why: why.reason.to_string() };
-            self.sender.post.emit(event);
+            self.sender.link.emit(event);
         }
         if self.dead.len() >= MAX_DEAD_LETTERS {
             self.dead.pop_front();

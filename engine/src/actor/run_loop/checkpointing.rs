@@ -15,7 +15,7 @@ use crate::limits::{
     DEFAULT_CHECKPOINT_INTERVAL, EAGER_CHECKPOINT_DELAY, FAILING_CHECKPOINTS_SHARE, FAILING_CHECKPOINTS_TOLD,
 };
 use crate::protocol::event::Event;
-use crate::task::{self, apart};
+use crate::task::{self, run_blocking};
 
 /// What is known of checkpoints that cannot be written.
 pub(super) struct Failing {
@@ -32,7 +32,7 @@ fn save_later(
 ) -> oneshot::Receiver<Result<(), SaveError>> {
     let (done, wait) = oneshot::channel();
     task::spawn(async move {
-        let written = apart(work).await;
+        let written = run_blocking(work).await;
         let result = match written {
             Ok(Ok(bytes)) => {
                 let saved = saver.save(NewCheckpoint { bytes, ..checkpoint }).await;
@@ -48,46 +48,46 @@ fn save_later(
 
 impl<A: Actor> RunningActor<A> {
     pub(super) fn is_due(&mut self) -> bool {
-        let due = self.ledger.due_at();
+        let due = self.checkpoints.due_at();
         due.is_some_and(|at| at == Mono(0) || at <= self.now())
     }
 
     /// The last message came, or sent others, reliably: a checkpoint is to hold that soon.
     pub(super) fn note_reliable(&mut self) {
-        self.ledger.note_reliable();
+        self.checkpoints.note_reliable();
         let by = self.soon();
-        self.ledger.want_by(by);
+        self.checkpoints.want_by(by);
     }
 
     /// The last message sent others reliably. What left at once needs no checkpoint to arrive: after a failure it is
     /// sent again.
     pub(super) fn note_sent(&mut self) {
-        match self.ctx.mail().mode() {
+        match self.ctx.reliable().mode() {
             Outbox::Held => self.note_reliable(),
             Outbox::Eager => {
-                self.ledger.note_reliable();
-                self.ledger.want_by(self.life.gate.now() + DEFAULT_CHECKPOINT_INTERVAL);
+                self.checkpoints.note_reliable();
+                self.checkpoints.want_by(self.activation.gate.now() + DEFAULT_CHECKPOINT_INTERVAL);
             }
         }
     }
 
     pub(super) fn soon(&mut self) -> Mono {
-        match self.ctx.mail().mode() {
+        match self.ctx.reliable().mode() {
             Outbox::Held => Mono(0),
-            Outbox::Eager => self.life.gate.now() + EAGER_CHECKPOINT_DELAY,
+            Outbox::Eager => self.activation.gate.now() + EAGER_CHECKPOINT_DELAY,
         }
     }
 
     /// Takes a checkpoint. Whoever waits for one that cannot be encoded is told; whether it is encoded already.
     pub(super) async fn take(&mut self, is_urgent: bool) -> Result<bool, End> {
         // Without a lease nothing is written, so nothing is serialized either.
-        self.life.clear().await?;
+        self.activation.clear().await?;
         self.now = None;
-        (self.taken_at, self.is_to_write_anew) = (self.life.gate.now(), false);
+        (self.taken_at, self.is_to_write_anew) = (self.activation.gate.now(), false);
         let state = match self.as_created.take() {
             Some(bytes) => Ok(WrittenState::Now(bytes.into())),
             None => snapshot_of(&self.actor).and_then(|snapshot| {
-                let (limit, gate) = (self.saver.longest_state(), &self.life.gate);
+                let (limit, gate) = (self.saver.longest_state(), &self.activation.gate);
                 match snapshot {
                     Some(snapshot) => Ok(WrittenState::Later(self.proof.write_later::<A>(snapshot, limit))),
                     None => self.proof.write(&self.actor, limit, || gate.now()),
@@ -102,19 +102,19 @@ impl<A: Actor> RunningActor<A> {
                 return Ok(false);
             }
         };
-        self.life.clear().await?;
+        self.activation.clear().await?;
         self.unwritable = None;
         let timers_age = self.ctx.timers().age_by(self.taken_at);
-        let ages_by = [timers_age, self.ctx.mail().sweeps_by()].into_iter().flatten().min();
-        self.ledger.ages_by(ages_by);
+        let ages_by = [timers_age, self.ctx.reliable().sweeps_by()].into_iter().flatten().min();
+        self.checkpoints.ages_by(ages_by);
         let checkpoint = NewCheckpoint {
-            actor: self.life.id.clone(),
-            epoch: self.life.epoch,
-            seq: self.ledger.take(),
+            actor: self.activation.id.clone(),
+            epoch: self.activation.epoch,
+            seq: self.checkpoints.take(),
             kind_version: A::VERSION,
             bytes: vec![],
             sessions,
-            copies: self.life.policy.copies,
+            copies: self.activation.policy.copies,
             is_urgent,
         };
         let is_written = matches!(state, WrittenState::Now(_));
@@ -126,45 +126,45 @@ impl<A: Actor> RunningActor<A> {
     }
 
     fn cannot_encode(&mut self, error: &str) {
-        self.unwritable = Some((self.ledger.next_number(), error.into()));
-        let now = self.life.gate.now();
-        self.ledger.failed(now);
+        self.unwritable = Some((self.checkpoints.next_number(), error.into()));
+        let now = self.activation.gate.now();
+        self.checkpoints.failed(now);
         // What takes long in vain is not to take up the actor's time.
-        self.ledger.rest_until(now + now.since(self.taken_at) * FAILING_CHECKPOINTS_SHARE);
-        self.ledger.fail_waiting(&CallError::executed(Reason::Codec(format!("checkpoint: {error}"))));
+        self.checkpoints.rest_until(now + now.since(self.taken_at) * FAILING_CHECKPOINTS_SHARE);
+        self.checkpoints.fail_waiting(&CallError::executed(Reason::Codec(format!("checkpoint: {error}"))));
         let failing = self.failing.get_or_insert(Failing { since: now, told: Mono(0) });
         if failing.told == Mono(0) || now.since(failing.told) >= FAILING_CHECKPOINTS_TOLD {
             failing.told = now;
-            tracing::warn!(actor = %self.life.id, %error, "the state cannot be encoded");
+            tracing::warn!(actor = %self.activation.id, %error, "the state cannot be encoded");
             let since_ms = millis(now.since(failing.since));
-            let (actor, why) = (self.life.id.clone(), error.to_owned());
-            self.ctx.mail().tell(Event::CheckpointsFail { actor, why, since_ms });
+            let (actor, why) = (self.activation.id.clone(), error.to_owned());
+            self.ctx.reliable().tell(Event::CheckpointsFail { actor, why, since_ms });
         }
     }
 
     pub(super) async fn saved(&mut self, result: Result<(), SaveError>) -> Result<(), End> {
         match result {
             Ok(()) => {
-                if self.ledger.saved() {
-                    self.life.restarts().progressed();
+                if self.checkpoints.saved() {
+                    self.activation.restarts().progressed();
                 }
                 self.saved_at = self.taken_at;
-                self.life.note_saved(self.ledger.is_dirty().then_some(self.taken_at));
+                self.activation.note_saved(self.checkpoints.is_dirty().then_some(self.taken_at));
                 (self.failing, self.unsaved) = (None, 0);
-                self.ctx.mail().mark_pending();
+                self.ctx.reliable().mark_pending();
             }
             Err(SaveError::Fenced) => return Err(End::Superseded),
             Err(SaveError::Codec(_)) if self.proof.may_try_again() => {
-                self.ledger.failed(self.life.gate.now());
+                self.checkpoints.failed(self.activation.gate.now());
                 self.is_to_write_anew = true;
             }
             Err(SaveError::Codec(error)) => self.cannot_encode(&error),
             Err(SaveError::Failed(error)) => {
                 self.unsaved = self.unsaved.saturating_add(1);
                 if self.unsaved.is_power_of_two() {
-                    tracing::warn!(actor = %self.life.id, %error, "a checkpoint failed; another follows");
+                    tracing::warn!(actor = %self.activation.id, %error, "a checkpoint failed; another follows");
                 }
-                self.ledger.failed(self.life.gate.now());
+                self.checkpoints.failed(self.activation.gate.now());
             }
         }
         self.release().await
@@ -172,8 +172,8 @@ impl<A: Actor> RunningActor<A> {
 
     /// Lets out what a durable checkpoint holds.
     pub(super) async fn release(&mut self) -> Result<(), End> {
-        while let Some(reply) = self.ledger.pop_durable() {
-            self.life.clear().await?;
+        while let Some(reply) = self.checkpoints.pop_durable() {
+            self.activation.clear().await?;
             reply.release();
         }
         Ok(())
@@ -190,18 +190,19 @@ impl<A: Actor> RunningActor<A> {
 
     /// Durable timers have less time left than the newest checkpoint says: to whoever goes on with it that is a change.
     pub(super) fn note_age(&mut self) {
-        let now = self.life.gate.now();
-        if !self.ledger.is_dirty() && now > self.saved_at && self.ctx.timers().age_by(now).is_some() {
-            self.ledger.changed(|| now);
+        let now = self.activation.gate.now();
+        if !self.checkpoints.is_dirty() && now > self.saved_at && self.ctx.timers().age_by(now).is_some() {
+            self.checkpoints.changed(|| now);
         }
     }
 
     /// Why no checkpoint can hold the state as it is now. If one can, it is under way.
     pub(super) async fn cannot_be_written(&mut self) -> Result<Option<Box<str>>, End> {
         self.settle().await?;
-        let is_same = self.unwritable.as_ref().is_some_and(|(next, _)| *next == self.ledger.next_number());
-        let is_known = is_same && self.ledger.retry_at() > Some(self.life.gate.now());
-        while self.ledger.is_dirty() && !is_known && !self.take(true).await? {
+        let is_same =
+            self.unwritable.as_ref().is_some_and(|(next, _)| *next == self.checkpoints.next_number());
+        let is_known = is_same && self.checkpoints.retry_at() > Some(self.activation.gate.now());
+        while self.checkpoints.is_dirty() && !is_known && !self.take(true).await? {
             self.settle().await?;
             if !std::mem::take(&mut self.is_to_write_anew) {
                 break;
@@ -215,11 +216,11 @@ impl<A: Actor> RunningActor<A> {
     pub(super) async fn flush(&mut self) -> Result<Option<Box<str>>, End> {
         loop {
             self.settle().await?;
-            if !self.ledger.is_dirty() {
+            if !self.checkpoints.is_dirty() {
                 return Ok(None);
             }
-            if let Some(at) = self.ledger.retry_at() {
-                tokio::time::sleep(at.since(self.life.gate.now())).await;
+            if let Some(at) = self.checkpoints.retry_at() {
+                tokio::time::sleep(at.since(self.activation.gate.now())).await;
             }
             if !self.take(true).await? {
                 self.settle().await?;

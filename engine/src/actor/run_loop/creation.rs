@@ -40,14 +40,14 @@ impl<A: Actor> Envelope<A> for Begin {
 
 /// Polls what an actor does before it exists: under the lease, and without a word to who watches whose actors act. It
 /// is none yet, and another peer may begin it as well.
-async fn before_life(life: &ActivationState, begins: HandlerFuture<'_>) -> After {
+async fn before_life(activation: &ActivationState, begins: HandlerFuture<'_>) -> After {
     let (mut begins, mut waiting) = (pin!(begins), None);
     let poll = |task: &mut Task<'_>| -> Poll<Result<After, Retired>> {
-        if life.gate.is_shut_at(life.gate.now()) {
-            ready!(life.gate.poll_shut(&mut waiting, task))?;
+        if activation.gate.is_shut_at(activation.gate.now()) {
+            ready!(activation.gate.poll_shut(&mut waiting, task))?;
         }
         waiting = None;
-        if life.is_halted() { Poll::Pending } else { begins.as_mut().poll(task).map(Ok) }
+        if activation.is_halted() { Poll::Pending } else { begins.as_mut().poll(task).map(Ok) }
     };
     poll_fn(poll).await.unwrap_or(After::Retired)
 }
@@ -68,14 +68,14 @@ impl<A: Actor> RunningActor<A> {
 
     /// Why it cannot be.
     async fn begin_life(&mut self, state: Bytes) -> Result<Option<Reason>, End> {
-        self.ledger.begin_life();
-        self.ctx.begin(self.ledger.next_number(), false, false);
-        match before_life(&self.life, Begin.open(&mut self.actor, &mut self.ctx)).await {
+        self.checkpoints.begin_life();
+        self.ctx.begin(self.checkpoints.next_number(), false, false);
+        match before_life(&self.activation, Begin.open(&mut self.actor, &mut self.ctx)).await {
             After::Panicked(text) => return Ok(Some(Reason::Panicked(text))),
             After::Retired => return Err(End::Retired),
             _ => {}
         }
-        self.ledger.changed(|| self.life.gate.now());
+        self.checkpoints.changed(|| self.activation.gate.now());
         let asked = self.ctx.take_requests();
         self.apply_requests(&asked);
         // What nobody has touched need not be written again.

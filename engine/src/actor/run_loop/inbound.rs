@@ -17,60 +17,60 @@ use crate::limits::{
 use crate::protocol::reliable::{MessageSource, ReliableMessage};
 
 impl<A: Actor> RunningActor<A> {
-    pub(super) fn begin(&mut self, bundle: InboundBatch<A>) {
-        self.calm = FastPath::default();
+    pub(super) fn begin(&mut self, batch: InboundBatch<A>) {
+        self.fast_path = FastPath::default();
         // Without checkpoints it can remember nothing, and the sender is not told that it does.
-        if !self.life.keeps_checkpoints() || !self.ctx.mail().hear(&bundle) {
+        if !self.activation.keeps_checkpoints() || !self.ctx.reliable().hear(&batch) {
             return;
         }
-        match bundle.items.is_empty() {
-            true => Box::new(bundle.ack).release(),
-            false => self.bundle = Some(bundle),
+        match batch.items.is_empty() {
+            true => Box::new(batch.ack).release(),
+            false => self.batch = Some(batch),
         }
     }
 
-    /// The next message of the bundle at hand; after the last, its sender waits for a checkpoint.
+    /// The next message of the batch at hand; after the last, its sender waits for a checkpoint.
     pub(super) async fn next_reliable(&mut self) -> Result<(), End> {
-        // A bundle is handled at one go otherwise, whoever else waits for the thread.
+        // A batch is handled at one go otherwise, whoever else waits for the thread.
         tokio::task::coop::consume_budget().await;
         self.now = None;
-        let Some(mut bundle) = self.bundle.take() else { return Ok(()) };
+        let Some(mut batch) = self.batch.take() else { return Ok(()) };
         // Past that, what is left is brought again: its replies would find no room in the receipt.
-        let has_room = bundle.replied < REPLIES_AT_ONCE_BYTES;
-        let Some(opened) = has_room.then(|| bundle.items.pop_front()).flatten() else {
-            return self.confirm(bundle).await;
+        let has_room = batch.replied < REPLIES_AT_ONCE_BYTES;
+        let Some(opened) = has_room.then(|| batch.items.pop_front()).flatten() else {
+            return self.confirm(batch).await;
         };
         let seq = opened.reliable.seq;
-        match self.ctx.mail().admit(&bundle.from, &opened.reliable) {
+        match self.ctx.reliable().admit(&batch.from, &opened.reliable) {
             InboundDecision::Refuse => return Ok(()),
             InboundDecision::Full => {
                 self.crowded = self.crowded.saturating_add(1);
                 if self.crowded.is_power_of_two() {
-                    let actor = &self.life.id;
+                    let actor = &self.activation.id;
                     tracing::warn!(%actor, most = MAX_SESSIONS, "too many senders live; the messages of others wait");
                 }
                 // Those that have ended go before a checkpoint.
-                self.ledger.changed(|| self.life.gate.now());
-                self.ledger.want_by(self.life.gate.now() + DEFAULT_CHECKPOINT_INTERVAL);
+                self.checkpoints.changed(|| self.activation.gate.now());
+                self.checkpoints.want_by(self.activation.gate.now() + DEFAULT_CHECKPOINT_INTERVAL);
                 return Ok(());
             }
             InboundDecision::Skip => {}
-            InboundDecision::Deny(why) => drop(bundle.errors.insert(seq, Err(why))),
-            InboundDecision::Handle => bundle.replied += self.handle_reliable(&bundle.from, opened).await?,
+            InboundDecision::Deny(why) => drop(batch.errors.insert(seq, Err(why))),
+            InboundDecision::Handle => batch.replied += self.handle_reliable(&batch.from, opened).await?,
         }
-        bundle.handled = seq;
-        self.bundle = Some(bundle);
+        batch.handled = seq;
+        self.batch = Some(batch);
         Ok(())
     }
 
     /// The sender waits for a checkpoint that holds what was handled.
-    async fn confirm(&mut self, mut bundle: InboundBatch<A>) -> Result<(), End> {
-        let (up_to, mut replies) = self.ctx.mail().replies(&bundle.from, bundle.first, bundle.handled);
-        bundle.errors.retain(|number, _| *number <= up_to);
-        replies.append(&mut bundle.errors);
-        let ack = bundle.ack.with(replies, (up_to < bundle.last).then_some(up_to));
+    async fn confirm(&mut self, mut batch: InboundBatch<A>) -> Result<(), End> {
+        let (up_to, mut replies) = self.ctx.reliable().replies(&batch.from, batch.first, batch.handled);
+        batch.errors.retain(|number, _| *number <= up_to);
+        replies.append(&mut batch.errors);
+        let ack = batch.ack.with(replies, (up_to < batch.last).then_some(up_to));
         let by = self.soon();
-        self.ledger.withhold(Box::new(ack), by);
+        self.checkpoints.withhold(Box::new(ack), by);
         self.release().await
     }
 
@@ -78,16 +78,16 @@ impl<A: Actor> RunningActor<A> {
     async fn handle_reliable(&mut self, from: &MessageSource, opened: Opened<A>) -> Result<usize, End> {
         let Opened { reliable, letter, reply } = opened;
         let seq = reliable.seq;
-        let poison = self.life.restarts().is_poison(from, seq);
+        let poison = self.activation.restarts().is_poison(from, seq);
         match letter {
             Ok(_) if poison => {
                 let why = format!("{MAX_PANICS_PER_MESSAGE} times");
-                self.put_aside(from, reliable, CallError::executed(Reason::Panicked(why)));
+                self.dead_letter(from, reliable, CallError::executed(Reason::Panicked(why)));
             }
-            Err(why) => self.put_aside(from, reliable, why),
+            Err(why) => self.dead_letter(from, reliable, why),
             Ok(mut letter) => match self.open(&mut *letter, true).await {
                 Err(End::Panicked(text)) => {
-                    self.life.restarts().suspect(from, seq);
+                    self.activation.restarts().suspect(from, seq);
                     return Err(End::Panicked(text));
                 }
                 handled => handled?,
@@ -96,28 +96,28 @@ impl<A: Actor> RunningActor<A> {
         let mut bytes = 0;
         if let Some(reply) = reply.and_then(|slot| slot.take()) {
             bytes = reply.as_ref().map_or(0, |reply| reply.len());
-            self.ctx.mail().remember(from, seq, reply);
+            self.ctx.reliable().remember(from, seq, reply);
         }
         self.note_reliable();
         Ok(bytes)
     }
 
-    fn put_aside(&mut self, from: &MessageSource, reliable: ReliableMessage, why: CallError) {
-        self.ctx.mail().put_aside(from, reliable, why);
-        self.ledger.changed(|| self.life.gate.now());
+    fn dead_letter(&mut self, from: &MessageSource, reliable: ReliableMessage, why: CallError) {
+        self.ctx.reliable().dead_letter(from, reliable, why);
+        self.checkpoints.changed(|| self.activation.gate.now());
     }
 
     /// A job of the outbox has ended.
     pub(super) async fn returned(&mut self, returned: Returned) -> Result<(), End> {
-        let (now, number) = (self.life.gate.now(), self.ledger.next_number());
-        match self.ctx.mail().returned(returned, now, number) {
+        let (now, number) = (self.activation.gate.now(), self.checkpoints.next_number());
+        match self.ctx.reliable().returned(returned, now, number) {
             Follow::Nothing => {}
             Follow::Arrived(..) => {
-                self.ledger.changed(|| now);
-                self.ledger.want_by(now + DEFAULT_CHECKPOINT_INTERVAL);
+                self.checkpoints.changed(|| now);
+                self.checkpoints.want_by(now + DEFAULT_CHECKPOINT_INTERVAL);
             }
             Follow::Bound => {
-                self.ledger.changed(|| now);
+                self.checkpoints.changed(|| now);
                 self.note_reliable();
             }
             Follow::Over { to, messages, .. } => self.open(&mut Undelivered { to, messages }, false).await?,

@@ -5,19 +5,19 @@ use std::task::{Context as Task, Poll};
 use tokio::sync::oneshot;
 use tokio::task::coop::has_budget_remaining;
 
+use super::side_waker::SideWaker;
 use crate::actor::api::Actor;
 use crate::actor::mailbox::{Mailbox, MailboxItem};
 use crate::actor::reliable::sender::Returned;
 use crate::actor::run_loop::checkpointing::unanswered;
 use crate::actor::run_loop::{Finished, RunningActor};
 use crate::actor::saver::SaveError;
-use crate::actor::side_waker::SideWaker;
 use crate::clock::Mono;
 
 /// Small, because each message goes this way: what is rare is on the heap.
 pub(super) enum NextEvent<A: Actor> {
     Item(MailboxItem<A>),
-    /// One more message of the bundle at hand.
+    /// One more message of the batch at hand.
     Reliable,
     /// The time of a message to itself has come.
     Timer(Box<(String, Vec<u8>)>),
@@ -43,17 +43,17 @@ pub(super) struct FastPath {
 impl<A: Actor> RunningActor<A> {
     /// Messages first: what else there is, is looked at only if it may be there.
     pub(super) fn poll_next(&mut self, task: &mut Task<'_>) -> Poll<NextEvent<A>> {
-        let is_own = self.aside.as_ref().is_some_and(|aside| aside.wakes(task.waker()));
-        let next = if is_own && self.is_calm() {
+        let is_own = self.side.as_ref().is_some_and(|side| side.wakes(task.waker()));
+        let next = if is_own && self.is_on_fast_path() {
             self.queue
-                .poll_next(task, self.life.visits.number())
+                .poll_next(task, self.activation.inline.number())
                 .map(|item| item.map_or(NextEvent::Gone, NextEvent::Item))
         } else {
             self.finish_wakes &= is_own;
-            let aside = SideWaker::of(self.aside.take(), task.waker());
-            aside.clear();
-            let next = self.look_around(&mut Task::from_waker(aside.waker()), task);
-            self.aside = Some(aside);
+            let side = SideWaker::of(self.side.take(), task.waker());
+            side.clear();
+            let next = self.look_around(&mut Task::from_waker(side.waker()), task);
+            self.side = Some(side);
             next
         };
         if next.is_pending() {
@@ -63,43 +63,43 @@ impl<A: Actor> RunningActor<A> {
     }
 
     /// Whether there is nothing to look at but messages.
-    pub(super) fn is_calm(&mut self) -> bool {
+    pub(super) fn is_on_fast_path(&mut self) -> bool {
         // Before the time is read: mostly neither is asked for before a look around.
-        self.calm.until > Mono(0)
-            && self.now() < self.calm.until
-            && !self.life.is_to_end()
-            && self.aside.as_ref().is_some_and(|aside| !aside.has_come())
+        self.fast_path.until > Mono(0)
+            && self.now() < self.fast_path.until
+            && !self.activation.is_to_end()
+            && self.side.as_ref().is_some_and(|side| !side.has_come())
     }
 
-    /// `aside` is whom all but the mailbox wakes.
-    fn look_around(&mut self, aside: &mut Task<'_>, task: &mut Task<'_>) -> Poll<NextEvent<A>> {
-        self.calm = FastPath::default();
+    /// `side` is whom all but the mailbox wakes.
+    fn look_around(&mut self, side: &mut Task<'_>, task: &mut Task<'_>) -> Poll<NextEvent<A>> {
+        self.fast_path = FastPath::default();
         // Whoever asks for the end says so first, and wakes whom this has told: most looks need not touch it.
-        if !self.finish_wakes || self.life.is_to_end() {
+        if !self.finish_wakes || self.activation.is_to_end() {
             // Without budget nobody is told.
             let is_told = has_budget_remaining();
             // An error means that the host let go of this activation, and that it is being aborted.
-            if let Some(Ok(finished)) = poll_once(&mut self.finish, aside) {
+            if let Some(Ok(finished)) = poll_once(&mut self.finish, side) {
                 return Poll::Ready(NextEvent::Finish(finished));
             }
             self.finish_wakes = is_told;
         }
-        if let Some(result) = poll_once(&mut self.saving, aside) {
+        if let Some(result) = poll_once(&mut self.saving, side) {
             return Poll::Ready(NextEvent::Saved(result.unwrap_or_else(|_| Err(unanswered()))));
         }
-        if let Poll::Ready(returned) = self.ctx.mail().poll_returned(aside) {
+        if let Poll::Ready(returned) = self.ctx.reliable().poll_returned(side) {
             return Poll::Ready(NextEvent::Returned(Box::new(returned)));
         }
-        let stalled = self.ctx.mail().stalls_until(|| self.life.gate.now());
+        let stalled = self.ctx.reliable().stalls_until(|| self.activation.gate.now());
         // Replies that wait are bounded like the mailbox: past that, messages wait there.
-        let is_full = self.ledger.waiting() >= Mailbox::<A>::capacity();
+        let is_full = self.checkpoints.waiting() >= Mailbox::<A>::capacity();
         let is_closed = is_full || stalled.is_some() || self.draining.is_some();
         // One that is to end here finds its durable timers where it goes on.
         let rings_at = self.ctx.timers().fires_at().filter(|_| !is_closed && self.finishing.is_none());
         let alarm = self.alarm_at(stalled, rings_at);
         if let Some(at) = alarm {
             let now = self.now();
-            if self.alarm.poll(at, now, aside).is_ready() {
+            if self.alarm.poll(at, now, side).is_ready() {
                 return Poll::Ready(NextEvent::Tick);
             }
         }
@@ -112,20 +112,20 @@ impl<A: Actor> RunningActor<A> {
         if !rings_last && let Some(timer) = self.ring_due(rings_at) {
             return Poll::Ready(timer);
         }
-        if self.ctx.watches().poll_rings(aside).is_ready() {
+        if self.ctx.watches().poll_changes(side).is_ready() {
             return Poll::Ready(NextEvent::Rung);
         }
-        if self.bundle.is_some() {
+        if self.batch.is_some() {
             return Poll::Ready(NextEvent::Reliable);
         }
-        let item = self.queue.poll_next(task, self.life.visits.number());
+        let item = self.queue.poll_next(task, self.activation.inline.number());
         if item.is_pending()
             && rings_last
             && let Some(timer) = self.ring_due(rings_at)
         {
             return Poll::Ready(timer);
         }
-        self.calm = FastPath { until: alarm.unwrap_or(NEVER) };
+        self.fast_path = FastPath { until: alarm.unwrap_or(NEVER) };
         item.map(|item| item.map_or(NextEvent::Gone, NextEvent::Item))
     }
 
@@ -139,8 +139,14 @@ impl<A: Actor> RunningActor<A> {
     /// When there is something to do that only the time brings.
     fn alarm_at(&mut self, stalled: Option<Mono>, rings_at: Option<Mono>) -> Option<Mono> {
         let finishing = self.finishing.as_ref().map(|(_, until)| *until);
-        let alarms =
-            [self.ledger.due_at(), self.ctx.mail().wakes_at(), stalled, self.draining, finishing, rings_at];
+        let alarms = [
+            self.checkpoints.due_at(),
+            self.ctx.reliable().wakes_at(),
+            stalled,
+            self.draining,
+            finishing,
+            rings_at,
+        ];
         alarms.into_iter().flatten().min()
     }
 }

@@ -10,7 +10,7 @@ use crate::actor::codec::{decode_state, encode_own_reply, encode_reply, encode_s
 use crate::actor::later::SavedReplies;
 use crate::actor::msgpack;
 use crate::actor::reliable::state::{DeadLetter, ReliableState, SavedMessages};
-use crate::actor::tests::harness::FakePost;
+use crate::actor::tests::harness::FakeLink;
 use crate::actor::timers::{SavedTimers, Timers};
 use crate::actor::{
     Actor, ActorRef, Message, Outbox, ReplyTo, TimerId, decode_message, decode_reply, encode_message,
@@ -93,7 +93,7 @@ fn sessions(to: &mut Samples) {
     let dead = VecDeque::from([dead]);
     let before = rmp_serde::to_vec(&(inbox(), outbox(), dead, SavedTimers::default(), &watched)).unwrap();
     let me = MessageSource::Actor { id: actor("1"), life: 50 };
-    let mail = |saved| ReliableState::new(me.clone(), Outbox::Held, Arc::new(FakePost::default()), saved);
+    let mail = |saved| ReliableState::new(me.clone(), Outbox::Held, Arc::new(FakeLink::default()), saved);
     let mut mail = mail(SavedMessages::read(&before).unwrap());
     let written = mail.save(&timers, &watched, &SavedReplies::default(), &|| Mono(1_500_000_000)).unwrap();
     let written = written.joined().to_vec();

@@ -93,7 +93,7 @@ impl FakeLog {
 
 /// Plays the other peers: reliable messages end here, and the test says what becomes of each batch.
 #[derive(Default)]
-pub struct FakePost {
+pub struct FakeLink {
     pub unknown: Mutex<BTreeSet<ActorId>>,
     pub over: Mutex<BTreeSet<MessageSource>>,
     pub events: Mutex<Vec<Event>>,
@@ -106,7 +106,7 @@ pub struct FakePost {
 /// The life of whatever exists.
 pub const LIFE: u64 = 7;
 
-impl FakePost {
+impl FakeLink {
     pub async fn await_batch(&self) -> (ReliableBatch, oneshot::Sender<Receipt>) {
         soon(first(&self.batches)).await
     }
@@ -129,7 +129,7 @@ async fn first<T>(queue: &Mutex<VecDeque<T>>) -> T {
     }
 }
 
-impl Post for FakePost {
+impl ReliableLink for FakeLink {
     fn life_of(&self, actor: &ActorId) -> Option<u64> {
         (!self.unknown.lock().unwrap().contains(actor)).then_some(LIFE)
     }
@@ -225,7 +225,7 @@ pub struct Rig {
     pub log: Arc<FakeLog>,
     pub stage: Arc<Stage>,
     pub polls: Arc<Polls>,
-    pub post: Arc<FakePost>,
+    pub post: Arc<FakeLink>,
     pub asked: mpsc::UnboundedReceiver<Asked>,
     pub host: Arc<Host>,
 }
@@ -250,7 +250,7 @@ fn build(by_hand: bool) -> Rig {
     #[expect(clippy::disallowed_methods, reason = "a test saves a handful of checkpoints")]
     let (tx, asked) = mpsc::unbounded_channel();
     let saver = FakeSaver { log: log.clone(), gate: gate.clone(), stage: stage.clone(), asked: tx };
-    let post = Arc::new(FakePost::default());
+    let post = Arc::new(FakeLink::default());
     let host = Arc::new(Host::new(HostEnvironment {
         kinds: Arc::new(kinds()),
         gate: gate.clone(),

@@ -144,7 +144,7 @@ async fn the_actors_task_that_comes_during_a_visit_comes_again() {
     let gate = Arc::new(Gate::new(Arc::new(HandClock::default())));
     let visits = InlineExecution::new(Some(Handle::current().id()));
     let kind = Kind::of::<Tally>().into();
-    let life =
+    let activation =
         Arc::new(ActivationState::new((id::<Tally>(), Epoch(1), kind), gate, None, Arc::default(), visits));
     let woken = Arc::new(Woken::default());
     let own: Arc<Mutex<Option<OwnTask>>> = Arc::default();
@@ -156,15 +156,15 @@ async fn the_actors_task_that_comes_during_a_visit_comes_again() {
         }
         Poll::Pending
     });
-    let mut task = OwnTask::new(life.clone(), runs);
+    let mut task = OwnTask::new(activation.clone(), runs);
     assert!(task.poll_unpin(&mut with(&woken)).is_pending());
     *own.lock().unwrap() = Some(task);
-    assert!(life.visits.visit());
+    assert!(activation.inline.run());
     assert_eq!(woken.take(), 1);
     // Nobody else polls it now.
-    assert!(life.visits.visit());
+    assert!(activation.inline.run());
     drop(own.lock().unwrap().take());
-    assert!(!life.visits.visit(), "its task has given it up");
+    assert!(!activation.inline.run(), "its task has given it up");
 }
 
 fn with(woken: &Arc<Woken>) -> task::Context<'static> {

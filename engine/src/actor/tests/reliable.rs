@@ -20,7 +20,7 @@ use crate::limits::{
 use crate::protocol::event::Event;
 use crate::protocol::reliable::{
     BatchExtension, Inbox, MessageSource, OutgoingMessage, Receipt, ReliableBatch, ReliableMessage,
-    ReliableOutbox as Mail,
+    ReliableOutbox as CallFrame,
 };
 use crate::rope::Segment;
 
@@ -274,7 +274,7 @@ async fn a_sender_too_many_waits_until_another_has_ended() {
     for client in 0..MAX_SESSIONS as u64 {
         inbox.take(&MessageSource::Client(client), 1);
     }
-    let sessions = rmp_serde::to_vec(&(inbox, Mail::beginning_at(1), [(); 0])).unwrap();
+    let sessions = rmp_serde::to_vec(&(inbox, CallFrame::beginning_at(1), [(); 0])).unwrap();
     let state = encode_state(&Held::default()).unwrap();
     let start =
         Start { seq: 0, kind_version: 1, state: &state, sessions: &sessions, life: LIFE, restored: None };
@@ -317,7 +317,7 @@ async fn an_actor_that_nobody_asks_any_more_forgets_clients_that_have_ended() {
 #[test]
 fn long_replies_and_messages_are_not_copied_into_each_checkpoint() {
     let long = vec![7; BLOB_PIECE_BYTES];
-    let (mut inbox, mut outbox) = (Inbox::default(), Mail::default());
+    let (mut inbox, mut outbox) = (Inbox::default(), CallFrame::default());
     for client in (0..3).map(MessageSource::Client) {
         inbox.take(&client, 1);
         inbox.remember(&client, 1, Ok(long.clone().into()));
@@ -328,7 +328,7 @@ fn long_replies_and_messages_are_not_copied_into_each_checkpoint() {
     }
     let sessions = rmp_serde::to_vec(&(inbox, outbox, [(); 0])).unwrap();
     let saved = SavedMessages::read(&sessions).unwrap();
-    let mut mail = ReliableState::new(from(), Outbox::Held, Arc::new(FakePost::default()), saved);
+    let mut mail = ReliableState::new(from(), Outbox::Held, Arc::new(FakeLink::default()), saved);
     let mut shared = || {
         let (timers, late) = (Timers::default(), SavedReplies::default());
         let saved = mail.save(&timers, &BTreeMap::new(), &late, &|| Mono(0)).unwrap();

@@ -22,7 +22,7 @@ use crate::transport::{
     Dest, FramedStream, Hello, Lane, Refusal, Remote, Reply, RequestError, RequestHandler, SimNetwork,
     Transport, TransportConfig,
 };
-use crate::wire::{Answer, Mail, Rare, Request, StreamHeader, decode, encode};
+use crate::wire::{Answer, CallFrame, Rare, Request, StreamHeader, decode, encode};
 
 /// States of so many bytes are cut into chunks.
 pub const LARGE: usize = 2_000;
@@ -219,7 +219,9 @@ impl RequestHandler for Peer {
                 let Request::Repair(orders) = decode(&body).unwrap() else { panic!("another request") };
                 return reply.send(encode(&Answer::Repaired(checkpoints.on_repair(orders).await)));
             }
-            let Ok(Mail::Rare(Rare::Copy(key))) = Mail::read(&body) else { panic!("another message") };
+            let Ok(CallFrame::Rare(Rare::Copy(key))) = CallFrame::read(&body) else {
+                panic!("another message")
+            };
             if let Some(copy) = checkpoints.short_copy(&key) {
                 reply.send(copy);
             }

@@ -19,7 +19,7 @@ use crate::peer::membership::leave::Departure;
 use crate::peer::rpc::propose::undecided_read;
 use crate::peer::shared::Shared;
 use crate::protocol::state::{Standing, State};
-use crate::task::apart;
+use crate::task::run_blocking;
 use crate::transport::Lane;
 use crate::wire::{Answer, Request};
 
@@ -149,7 +149,7 @@ impl Shared {
         look: impl FnOnce(&Peer) -> Vec<u8> + Send + 'static,
     ) -> Result<Vec<u8>, CallError> {
         let peer = Peer { shared: self };
-        apart(move || look(&peer)).await.map_err(|e| unavailable(e.to_string()))
+        run_blocking(move || look(&peer)).await.map_err(|e| unavailable(e.to_string()))
     }
 
     /// What a client has not heard of yet, once there is anything, or nothing after so long.

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::actor::{Post, Resolved};
+use crate::actor::{ReliableLink, Resolved};
 use crate::client::protocol::{Delivered, PeerPort};
 use crate::clock::moment;
 use crate::error::{CallError, Reason, unavailable};

@@ -64,10 +64,10 @@ impl Calls {
                 }
             }
             Ok(pending) => {
-                let mut patient = self.timer.limit(pending, deadline);
-                match settled((&mut patient).await, || self.late(to.id())) {
+                let mut limited = self.timer.limit(pending, deadline);
+                match settled((&mut limited).await, || self.late(to.id())) {
                     Ok(answer) => return answer,
-                    Err((back, _)) => (back, moment(patient.left()), true),
+                    Err((back, _)) => (back, moment(limited.left()), true),
                 }
             }
         };

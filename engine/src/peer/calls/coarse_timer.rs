@@ -52,18 +52,18 @@ impl CoarseTimer {
         let nanos = u64::try_from(deadline.as_nanos()).unwrap_or(u64::MAX);
         let ticks = nanos.div_ceil(TICK_NANOS);
         let until = self.now.load(Ordering::Relaxed).saturating_add(ticks).saturating_add(1).min(NEVER - 1);
-        CoarseTimeout { timer: self, what, until, seat: None }
+        CoarseTimeout { timer: self, what, until, guard: None }
     }
 
     #[inline]
     fn enter(&self, until: u64, waker: &Waker) -> Box<TimerGuard> {
-        let seat = match LEFT.take() {
-            Some(mut seat) if seat.is_of(self) => {
-                LEFT.set(seat.next.take());
-                seat.wake(waker);
+        let guard = match LEFT.take() {
+            Some(mut guard) if guard.is_of(self) => {
+                LEFT.set(guard.next.take());
+                guard.wake(waker);
                 // In one order with what the clock does before it stands still, as below.
-                seat.place.until.swap(until, Ordering::SeqCst);
-                seat
+                guard.entry.until.swap(until, Ordering::SeqCst);
+                guard
             }
             _ => Box::new(TimerGuard::new(self, until, waker)),
         };
@@ -71,7 +71,7 @@ impl CoarseTimer {
         if self.is_idle.load(Ordering::SeqCst) {
             self.wound.notify_one();
         }
-        seat
+        guard
     }
 
     /// One tick; whether anybody waits.
@@ -79,11 +79,11 @@ impl CoarseTimer {
         let now = self.now.fetch_add(1, Ordering::Relaxed) + 1;
         let (mut over, mut waits) = (Vec::new(), false);
         for shard in &*self.shards {
-            for (_, place) in &*lock(&shard.0) {
-                let until = place.until.load(Ordering::SeqCst);
+            for (_, entry) in &*lock(&shard.0) {
+                let until = entry.until.load(Ordering::SeqCst);
                 waits |= until != NEVER;
                 if until <= now {
-                    over.push(lock(&place.waker).clone());
+                    over.push(lock(&entry.waker).clone());
                 }
             }
         }
@@ -92,7 +92,7 @@ impl CoarseTimer {
     }
 
     fn nobody_waits(&self) -> bool {
-        let is_free = |(_, place): (usize, &Arc<TimerEntry>)| place.until.load(Ordering::SeqCst) == NEVER;
+        let is_free = |(_, entry): (usize, &Arc<TimerEntry>)| entry.until.load(Ordering::SeqCst) == NEVER;
         self.shards.iter().all(|shard| lock(&shard.0).iter().all(is_free))
     }
 
@@ -123,7 +123,7 @@ struct TimerGuard {
     list: Weak<[TimerShard]>,
     at: usize,
     key: usize,
-    place: Arc<TimerEntry>,
+    entry: Arc<TimerEntry>,
     /// Whom it wakes. The place holds that waker, so nobody else comes to have the same address meanwhile.
     wakes: [usize; 2],
     /// Of those that were left on a thread: which one before, and how many with this one.
@@ -134,14 +134,14 @@ struct TimerGuard {
 impl TimerGuard {
     fn new(timer: &CoarseTimer, until: u64, waker: &Waker) -> Self {
         let at = own_number() % timer.shards.len();
-        let place = TimerEntry { until: AtomicU64::new(until), waker: Mutex::new(waker.clone()) };
-        let place = Arc::new(place);
-        let key = lock(&timer.shards[at].0).insert(place.clone());
+        let entry = TimerEntry { until: AtomicU64::new(until), waker: Mutex::new(waker.clone()) };
+        let entry = Arc::new(entry);
+        let key = lock(&timer.shards[at].0).insert(entry.clone());
         Self {
             list: Arc::downgrade(&timer.shards),
             at,
             key,
-            place,
+            entry,
             wakes: address(waker),
             next: None,
             depth: 0,
@@ -158,7 +158,7 @@ impl TimerGuard {
         if self.wakes != address {
             self.wakes = address;
             // What ends with the old one ends when nothing is locked any more.
-            let old = std::mem::replace(&mut *lock(&self.place.waker), waker.clone());
+            let old = std::mem::replace(&mut *lock(&self.entry.waker), waker.clone());
             drop(old);
         }
     }
@@ -166,7 +166,7 @@ impl TimerGuard {
     /// Nobody waits here any more.
     #[inline]
     fn leave(mut self: Box<Self>) {
-        self.place.until.store(NEVER, Ordering::Release);
+        self.entry.until.store(NEVER, Ordering::Release);
         // A thread that ends keeps none.
         drop(LEFT.try_with(|left| {
             self.next = left.take();
@@ -199,7 +199,7 @@ pub(crate) struct CoarseTimeout<'a, F> {
     timer: &'a CoarseTimer,
     what: F,
     until: u64,
-    seat: Option<Box<TimerGuard>>,
+    guard: Option<Box<TimerGuard>>,
 }
 
 impl<F> CoarseTimeout<'_, F> {
@@ -219,10 +219,10 @@ impl<F: Future + Unpin> Future for CoarseTimeout<'_, F> {
         if let Poll::Ready(done) = Pin::new(&mut this.what).poll(task) {
             return Poll::Ready(Some(done));
         }
-        match &mut this.seat {
+        match &mut this.guard {
             Some(_) if this.timer.now.load(Ordering::Relaxed) >= this.until => return Poll::Ready(None),
-            Some(seat) => seat.wake(task.waker()),
-            None => this.seat = Some(this.timer.enter(this.until, task.waker())),
+            Some(guard) => guard.wake(task.waker()),
+            None => this.guard = Some(this.timer.enter(this.until, task.waker())),
         }
         Poll::Pending
     }
@@ -230,8 +230,8 @@ impl<F: Future + Unpin> Future for CoarseTimeout<'_, F> {
 
 impl<F> Drop for CoarseTimeout<'_, F> {
     fn drop(&mut self) {
-        if let Some(seat) = self.seat.take() {
-            seat.leave();
+        if let Some(guard) = self.guard.take() {
+            guard.leave();
         }
     }
 }
@@ -244,8 +244,8 @@ mod tests {
     use futures_util::task::noop_waker;
     use std::future::{pending, ready};
 
-    fn poll<F: Future + Unpin>(patient: &mut CoarseTimeout<'_, F>) -> Poll<Option<F::Output>> {
-        Pin::new(patient).poll(&mut Context::from_waker(&noop_waker()))
+    fn poll<F: Future + Unpin>(timeout: &mut CoarseTimeout<'_, F>) -> Poll<Option<F::Output>> {
+        Pin::new(timeout).poll(&mut Context::from_waker(&noop_waker()))
     }
 
     #[test]
@@ -273,8 +273,8 @@ mod tests {
         assert_eq!((poll(&mut waits), waits.left()), (Poll::Ready(None), Duration::ZERO));
     }
 
-    fn polls<F: Future + Unpin>(task: &Arc<Woken>, patient: &mut CoarseTimeout<'_, F>) -> bool {
-        Pin::new(patient).poll(&mut Context::from_waker(&task.waker())).is_ready()
+    fn polls<F: Future + Unpin>(task: &Arc<Woken>, timeout: &mut CoarseTimeout<'_, F>) -> bool {
+        Pin::new(timeout).poll(&mut Context::from_waker(&task.waker())).is_ready()
     }
 
     fn places(timer: &CoarseTimer) -> usize {

@@ -5,7 +5,7 @@ use std::sync::Weak;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::actor::{Post, Resolved, WireReceipt};
+use crate::actor::{ReliableLink, Resolved, WireReceipt};
 use crate::error::Reason;
 use crate::id::ActorId;
 use crate::limits::{DELIVERY_DEADLINE, MAX_PARCELS};
@@ -32,7 +32,7 @@ impl ReliableDelivery {
     }
 }
 
-impl Post for ReliableDelivery {
+impl ReliableLink for ReliableDelivery {
     fn life_of(&self, actor: &ActorId) -> Option<u64> {
         self.0.upgrade()?.own.life_of(actor)
     }

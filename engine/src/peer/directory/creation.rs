@@ -28,7 +28,7 @@ use crate::protocol::command::{Command, CommandRefused, Create, Response};
 use crate::protocol::on_call::{is_same, once};
 use crate::protocol::placement;
 use crate::protocol::state::State;
-use crate::task::{apart, join_all};
+use crate::task::{join_all, run_blocking};
 use crate::transport::{Lane, RequestError};
 use crate::wire::{Answer, NewActor, Request};
 
@@ -366,7 +366,7 @@ impl Shared {
         } else {
             // To decode it takes as long as its author's code does: no heartbeat waits for that.
             let (shared, order) = (self.clone(), order.clone());
-            let begun = apart(move || shared.begin_here(&order, epoch, state, created)).await;
+            let begun = run_blocking(move || shared.begin_here(&order, epoch, state, created)).await;
             begun.map_err(|e| CallError::unknown(Reason::Unavailable(e.to_string())))?
         };
         if let Err(why @ (ActivationError::UnknownKind(_) | ActivationError::State(_))) = begun {

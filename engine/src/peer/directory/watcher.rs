@@ -17,7 +17,7 @@ pub struct Watcher {
     shared: Arc<Shared>,
     actor: ActorId,
     watching: Watching,
-    rings: mpsc::Receiver<()>,
+    changes: mpsc::Receiver<()>,
     is_over: bool,
 }
 
@@ -38,13 +38,13 @@ impl Peer {
 
 impl Watcher {
     fn begin(shared: &Arc<Shared>, actor: &ActorId) -> Result<Self, CallError> {
-        let rings = shared.hosting.actor_watchers.listen(actor);
+        let changes = shared.hosting.actor_watchers.listen(actor);
         let mut watching = Watching::default();
         watching.step(shared.own.look(actor), shared.own.now());
         if !watching.has_seen() {
             return Err(CallError::not_executed(Reason::NoSuchActor));
         }
-        Ok(Self { shared: shared.clone(), actor: actor.clone(), watching, rings, is_over: false })
+        Ok(Self { shared: shared.clone(), actor: actor.clone(), watching, changes, is_over: false })
     }
 
     /// The next change; none after [`ActorChange::Stopped`], or when this peer has ended.
@@ -56,7 +56,7 @@ impl Watcher {
                 return Some(change);
             }
             tokio::select! {
-                rung = self.rings.recv() => self.is_over = rung.is_none(),
+                rung = self.changes.recv() => self.is_over = rung.is_none(),
                 () = self.shared.own.stopped() => self.is_over = true,
             }
         }

@@ -17,7 +17,7 @@ use crate::peer::hosting::Hosting;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::command::{Command, HandOver};
 use crate::protocol::state::State;
-use crate::task::{apart, join_all};
+use crate::task::{join_all, run_blocking};
 use crate::wire::{Answer, HandOverOrder, Request};
 
 /// An actor whose home is up and does not run it: under which activation, and by whom, it runs.
@@ -131,7 +131,7 @@ impl Hosting {
             };
             state.actors.away_from(&node, me).filter_map(away).collect()
         };
-        apart(look).await.unwrap_or_default()
+        run_blocking(look).await.unwrap_or_default()
     }
 
     /// Asks for some, and waits a while until they run here.

@@ -16,7 +16,7 @@ use crate::protocol::command::{Activation, Checkpoint, Command};
 use crate::protocol::event::Event;
 use crate::protocol::restore_queue::Restore;
 use crate::protocol::state::{ActorRecord, State};
-use crate::task::apart;
+use crate::task::run_blocking;
 
 /// The peer as it restores actors.
 pub(crate) struct PeerRestorer(pub(crate) Weak<Hosting>);
@@ -186,7 +186,7 @@ impl Hosting {
             Ok(content) => {
                 // To decode it takes as long as its author's code does: no heartbeat waits for that.
                 let (hosting, actor, since) = (self.clone(), restore.actor.clone(), restore.since);
-                match apart(move || hosting.revive(&actor, &a, &content, since)).await {
+                match run_blocking(move || hosting.revive(&actor, &a, &content, since)).await {
                     Ok(true) => {}
                     Ok(false) => self.decline(restore).await,
                     Err(e) => {

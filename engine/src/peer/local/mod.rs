@@ -105,13 +105,13 @@ impl Peer {
     /// # Errors
     /// [`SpawnError`]; the actor was dropped then.
     pub fn spawn<A: LocalActor>(&self, actor: A) -> Result<LocalRef<A>, SpawnError> {
-        let crowd = &self.shared.local_actors;
-        let seat =
-            crowd.enter().map_err(|error| self.shared.why_locals_end().map_or(error, SpawnError::Over))?;
+        let registry = &self.shared.local_actors;
+        let slot =
+            registry.enter().map_err(|error| self.shared.why_locals_end().map_or(error, SpawnError::Over))?;
         let (items, inbox) = channel(A::MAILBOX.clamp(1, MAX_MAILBOX), self.clone());
-        let ctx = LocalContext::new(items.downgrade(), seat);
+        let ctx = LocalContext::new(items.downgrade(), slot);
         let task = self.shared.actors.spawn_unboxed(run(actor, inbox, ctx));
-        crowd.begun(seat, task);
+        registry.begun(slot, task);
         Ok(LocalRef { items })
     }
 }

@@ -53,7 +53,7 @@ impl Default for LocalRegistry {
 }
 
 impl LocalRegistry {
-    /// Lets one more in, if there is room. It must [leave](LocalRegistry::leave) its seat.
+    /// Lets one more in, if there is room. It must [leave](LocalRegistry::leave) its slot.
     pub(super) fn enter(&self) -> Result<LocalSlot, SpawnError> {
         let shard = own_number() % LOCAL_SHARDS;
         let tasks = &mut *lock(&self.shards[shard].0);
@@ -78,12 +78,12 @@ impl LocalRegistry {
     }
 
     /// Nothing was locked while it was begun: a runtime that shuts down lets it leave at once.
-    pub(super) fn begun(&self, seat: LocalSlot, end: AbortHandle) {
-        let mut tasks = lock(&self.shards[seat.shard].0);
+    pub(super) fn begun(&self, slot: LocalSlot, end: AbortHandle) {
+        let mut tasks = lock(&self.shards[slot.shard].0);
         match &mut tasks.all {
             Some(all) => {
                 // It may have left already, and another may sit there.
-                if let Some(task) = all.get_mut(seat.key).filter(|task| task.number == seat.number) {
+                if let Some(task) = all.get_mut(slot.key).filter(|task| task.number == slot.number) {
                     task.end = Some(end);
                 }
             }
@@ -94,14 +94,14 @@ impl LocalRegistry {
         }
     }
 
-    pub(super) fn leave(&self, seat: LocalSlot) {
-        let mut tasks = lock(&self.shards[seat.shard].0);
+    pub(super) fn leave(&self, slot: LocalSlot) {
+        let mut tasks = lock(&self.shards[slot.shard].0);
         tasks.free += 1;
         if tasks.free >= 2 * LOCAL_ACTORS_GRANTED {
             tasks.free -= LOCAL_ACTORS_GRANTED;
             self.granted.fetch_sub(LOCAL_ACTORS_GRANTED, Ordering::Relaxed);
         }
-        let left = tasks.all.as_mut().and_then(|all| all.try_remove(seat.key));
+        let left = tasks.all.as_mut().and_then(|all| all.try_remove(slot.key));
         drop(tasks);
         drop(left);
     }
@@ -128,36 +128,36 @@ mod tests {
 
     #[test]
     fn there_is_an_end_to_how_many_there_are() {
-        let crowd = LocalRegistry::default();
+        let registry = LocalRegistry::default();
         for _ in 0..3 {
-            let all: Vec<_> = (0..MAX_LOCAL_ACTORS).map(|_| crowd.enter().unwrap()).collect();
-            assert_eq!(crowd.enter().err(), Some(SpawnError::TooMany));
-            crowd.leave(all[0]);
-            crowd.enter().unwrap();
-            assert_eq!(crowd.enter().err(), Some(SpawnError::TooMany));
-            all.into_iter().for_each(|seat| crowd.leave(seat));
-            assert!(crowd.granted.load(Ordering::Relaxed) <= 2 * LOCAL_ACTORS_GRANTED);
+            let all: Vec<_> = (0..MAX_LOCAL_ACTORS).map(|_| registry.enter().unwrap()).collect();
+            assert_eq!(registry.enter().err(), Some(SpawnError::TooMany));
+            registry.leave(all[0]);
+            registry.enter().unwrap();
+            assert_eq!(registry.enter().err(), Some(SpawnError::TooMany));
+            all.into_iter().for_each(|slot| registry.leave(slot));
+            assert!(registry.granted.load(Ordering::Relaxed) <= 2 * LOCAL_ACTORS_GRANTED);
         }
-        crowd.end();
-        assert_eq!(crowd.enter().err(), Some(SpawnError::Over(Reason::Shutdown)));
+        registry.end();
+        assert_eq!(registry.enter().err(), Some(SpawnError::Over(Reason::Shutdown)));
     }
 
     #[tokio::test]
     async fn a_seat_that_was_left_is_not_told_of_who_sat_there() {
-        let crowd = LocalRegistry::default();
+        let registry = LocalRegistry::default();
         let (one, other) =
             (tokio::spawn(std::future::pending::<()>()), tokio::spawn(std::future::pending::<()>()));
-        let before = crowd.enter().unwrap();
-        crowd.leave(before);
-        let seat = crowd.enter().unwrap();
-        assert_eq!((seat.shard, seat.key), (before.shard, before.key));
-        crowd.begun(seat, other.abort_handle());
-        crowd.begun(before, one.abort_handle());
-        crowd.end();
+        let before = registry.enter().unwrap();
+        registry.leave(before);
+        let slot = registry.enter().unwrap();
+        assert_eq!((slot.shard, slot.key), (before.shard, before.key));
+        registry.begun(slot, other.abort_handle());
+        registry.begun(before, one.abort_handle());
+        registry.end();
         let ended = tokio::time::timeout(Duration::from_secs(20), other).await.expect("it goes on");
         assert!(ended.unwrap_err().is_cancelled() && !one.is_finished());
         // One that is begun while all are ended ends as well.
-        crowd.begun(before, one.abort_handle());
+        registry.begun(before, one.abort_handle());
         assert!(one.await.unwrap_err().is_cancelled());
     }
 }

@@ -15,13 +15,13 @@ use crate::peer::local::{LocalActor, LocalRef};
 /// A local actor's view of its surroundings.
 pub struct LocalContext<A> {
     me: WeakSender<BoxLocalEnvelope<A>, Peer>,
-    seat: LocalSlot,
+    slot: LocalSlot,
     wants_stop: bool,
 }
 
 impl<A: LocalActor> LocalContext<A> {
-    pub(super) fn new(me: WeakSender<BoxLocalEnvelope<A>, Peer>, seat: LocalSlot) -> Self {
-        Self { me, seat, wants_stop: false }
+    pub(super) fn new(me: WeakSender<BoxLocalEnvelope<A>, Peer>, slot: LocalSlot) -> Self {
+        Self { me, slot, wants_stop: false }
     }
 
     /// The peer that runs this actor: to call others, to spawn more.
@@ -56,7 +56,7 @@ impl<A> LocalContext<A> {
 
 impl<A> Drop for LocalContext<A> {
     fn drop(&mut self) {
-        self.me.beside().shared.local_actors.leave(self.seat);
+        self.me.beside().shared.local_actors.leave(self.slot);
     }
 }
 

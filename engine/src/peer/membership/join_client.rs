@@ -129,7 +129,7 @@ impl Shared {
                         if let Some(round) = self.judge(answer, &mut survey.founded) {
                             return round;
                         }
-                        let founder = hints.and_then(|hints| self.heed_hints(hints, &mut survey));
+                        let founder = hints.and_then(|hints| self.record_hints(hints, &mut survey));
                         survey.answers.insert(addr, founder.filter(|_| is_founder_to_be));
                     }
                 }
@@ -179,7 +179,7 @@ impl Shared {
     }
 
     /// Remembers what another process knows. Whether that one would found a cluster.
-    fn heed_hints(&self, hints: Hints, survey: &mut ContactSurvey) -> Option<Founder> {
+    fn record_hints(&self, hints: Hints, survey: &mut ContactSurvey) -> Option<Founder> {
         survey.founded |= hints.founded;
         survey.obstacle = survey.obstacle.take().or(hints.obstacle);
         self.rpc.address_hints.hear_of(hints.places);

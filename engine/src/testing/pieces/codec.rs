@@ -12,7 +12,7 @@ use crate::limits::MAX_FRAME_BYTES;
 use crate::rope::Rope;
 use crate::testing::pieces::{Failure, Piece, Round};
 use crate::transport::{Batch, FrameReader};
-use crate::wire::{Mail, answer, begin_call, read_answer};
+use crate::wire::{CallFrame, answer, begin_call, read_answer};
 
 /// Calls that one write carries.
 const CALLS: u64 = 64;
@@ -59,7 +59,7 @@ fn requests() -> Result<Vec<u8>, Failure> {
 fn answers(wire: &[u8]) -> Result<Vec<u8>, Failure> {
     let mut batch = Batch::default();
     each_frame(wire, |frame| {
-        if let Mail::Call(call) = Mail::read(&frame[HEAD..])? {
+        if let CallFrame::Call(call) = CallFrame::read(&frame[HEAD..])? {
             let Add(n) = decode_message(call.payload)?;
             let mut head = [0; ANSWER_HEAD];
             head[..HEAD].copy_from_slice(&frame[..HEAD]);

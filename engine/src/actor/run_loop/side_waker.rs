@@ -32,7 +32,7 @@ pub(super) struct SideWaker {
 impl SideWaker {
     /// The same as before, if it still wakes the right task.
     pub(super) fn of(before: Option<Self>, task: &Waker) -> Self {
-        before.filter(|aside| aside.wakes(task)).unwrap_or_else(|| {
+        before.filter(|side| side.wakes(task)).unwrap_or_else(|| {
             let nudge = Arc::new(Nudge { has_come: AtomicBool::new(true), task: task.clone() });
             Self { waker: Waker::from(Arc::clone(&nudge)), nudge }
         })
@@ -69,16 +69,16 @@ mod tests {
     fn it_wakes_the_task_and_says_so_until_that_looks_around() {
         let task = Arc::new(Woken::default());
         let waker = task.waker();
-        let aside = SideWaker::of(None, &waker);
-        assert!(aside.has_come(), "nobody has looked around yet");
-        aside.clear();
-        assert!(!aside.has_come());
-        aside.waker().wake_by_ref();
-        assert!(aside.has_come() && task.take() == 1);
-        let aside = SideWaker::of(Some(aside), &waker);
-        assert!(aside.has_come(), "it is the same");
-        aside.clear();
+        let side = SideWaker::of(None, &waker);
+        assert!(side.has_come(), "nobody has looked around yet");
+        side.clear();
+        assert!(!side.has_come());
+        side.waker().wake_by_ref();
+        assert!(side.has_come() && task.take() == 1);
+        let side = SideWaker::of(Some(side), &waker);
+        assert!(side.has_come(), "it is the same");
+        side.clear();
         let other = Arc::new(Woken::default()).waker();
-        assert!(!aside.wakes(&other) && SideWaker::of(Some(aside), &other).has_come());
+        assert!(!side.wakes(&other) && SideWaker::of(Some(side), &other).has_come());
     }
 }
