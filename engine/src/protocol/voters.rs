@@ -29,7 +29,8 @@ use crate::protocol::quorum_probe::Voters;
 pub enum VoterHealth {
     /// It is `Up`, and works.
     Up,
-    /// It is `Up`, and has not shown yet that it works: its disk may be spoiled, and the process end in a moment.
+    /// It is `Up`, and has not shown that it works since the members last changed: it may have died just now, or its
+    /// disk may be spoiled, and the process end in a moment.
     Coming,
     /// It is `Down`, and may be back soon.
     Down,

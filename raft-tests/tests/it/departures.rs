@@ -445,3 +445,22 @@ fn nobody_is_forgotten_who_is_needed() {
         assert!(cluster.peer(0).ask(&name, Add(1)).await.is_err());
     });
 }
+
+#[test]
+fn who_leaves_a_moment_after_a_death_keeps_its_vote_until_the_dead_one_is_missed() {
+    on_simulated_ground(async {
+        let mut cluster = cluster(3).await;
+        let stays = cluster.leader().await.unwrap();
+        let dies = other_than(&cluster, &[stays]);
+        let leaves = other_than(&cluster, &[stays, dies]);
+        let name = counter(&cluster, stays, "apples", 3).await;
+        only_the_living_vote(&cluster, stays).await;
+        // The leader takes it for alive for another second.
+        cluster.kill(dies);
+        leave_at_once(&mut cluster, &[leaves]).await;
+        cluster.replace(dies).await.unwrap();
+        assert_eq!(add(&cluster, stays, &name, 1).await, 4);
+        cluster.check_invariants().await.unwrap();
+        cluster.shutdown().await;
+    });
+}

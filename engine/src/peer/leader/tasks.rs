@@ -32,6 +32,10 @@ pub(crate) struct LeaderTasks {
     stand_ins: StandIns,
     /// Whose disk an id was: the member table forgets retired ones.
     owners: VecMap<RaftId, NodeId>,
+    /// Each member's disk and standing at the last look.
+    standings: Vec<(RaftId, Standing)>,
+    /// How much of the log was applied when those were last seen to change.
+    standings_since: u64,
     /// How the voters were changed last: it may take several attempts.
     last_step: Option<VoterStep>,
     /// When names were let go last: each time all actors are looked at.
@@ -73,8 +77,13 @@ impl LeaderTasks {
     }
 
     fn voters(&mut self, leader: &Arc<Leader>, consensus: &Consensus, view: &View) {
-        let (now, at_work) = (leader.own.now(), leader.leadership.at_work());
-        let (members, max_voters) = consensus.applied().read(|s| {
+        let (now, mut at_work) = (leader.own.now(), leader.leadership.at_work());
+        let (members, max_voters) = consensus.applied().read_at(|s, index, _| {
+            // A machine that has died is not missed for a lease, and a change that counts on it would never commit. So
+            // only those count who have stored the entry that calls for the change.
+            let since = self.note_standings(s, index);
+            let has_stored = |m: &Member| view.matched.get(&m.raft_id) >= Some(&since);
+            at_work.retain(|node| s.members.get(node).is_some_and(has_stored));
             (
                 self.members(s, &at_work, &leader.downtime, now),
                 s.cluster.as_ref().map_or(usize::MAX, |(_, settings)| settings.max_voters),
@@ -129,6 +138,15 @@ impl LeaderTasks {
             }
             drop(changing);
         });
+    }
+
+    /// An entry no older than the last one by which a member came, went or got another disk.
+    fn note_standings(&mut self, state: &State, applied: u64) -> u64 {
+        let standings = state.members.values().map(|m| (m.raft_id, m.standing));
+        if !standings.clone().eq(self.standings.iter().copied()) {
+            (self.standings, self.standings_since) = (standings.collect(), applied);
+        }
+        self.standings_since
     }
 
     /// Whether this leader has just heard of that peer. One that died a moment ago is not missed yet: who let it lead
