@@ -464,3 +464,31 @@ fn who_leaves_a_moment_after_a_death_keeps_its_vote_until_the_dead_one_is_missed
         cluster.shutdown().await;
     });
 }
+
+#[test]
+fn a_leader_that_is_voted_out_while_it_admits_itself_asks_the_next_one() {
+    on_simulated_ground(async {
+        let mut cluster = cluster(3).await;
+        only_the_living_vote(&cluster, 0).await;
+        // It is back with the longest log while nobody leads, so it is elected before it is let in.
+        assert_eq!(cluster.leader().await.unwrap(), 0);
+        (0..3).for_each(|at| cluster.isolate(at));
+        cluster.write_nothing(0);
+        until("its lease has ended", || !cluster.peer(0).status().holds_lease).await;
+        cluster.kill(0);
+        cluster.restart_at_same_address_unjoined(0).await.unwrap();
+        cluster.heal(0, 1);
+        until("it leads", || standin::testing::leads(cluster.peer(0))).await;
+        cluster.heal_all();
+        until("it admits itself", || cluster.decides(0)).await;
+        cluster.isolate(0);
+
+        // Its vote goes with this one's, and it is sent no log that could tell it the outcome.
+        leave_at_once(&mut cluster, &[2]).await;
+        cluster.heal_all();
+        cluster.peer(0).joined(PATIENCE).await.unwrap();
+        works(&cluster, 0, "pears").await;
+        cluster.check_invariants().await.unwrap();
+        cluster.shutdown().await;
+    });
+}

@@ -1,5 +1,6 @@
 //! The way into the cluster: whom a process asks to let it in, and what it makes of the answers.
 
+use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -109,8 +110,8 @@ impl Shared {
             obstacle: None,
         };
         let leader = self.own.consensus().and_then(|c| c.leader());
-        let own = self.on_join(join.clone()).await;
-        if let Some(round) = self.judge(own, &mut survey.founded) {
+        let own = self.ask_itself(join.clone()).await;
+        if let Some(round) = own.and_then(|own| self.judge(own, &mut survey.founded)) {
             return round;
         }
         let mut ahead: VecDeque<SocketAddr> = self.likeliest(leader).into();
@@ -154,6 +155,19 @@ impl Shared {
         }
         let founds = is_founder_to_be && all_answered && !survey.founded;
         JoinRound::Nobody { silent, founds: founds && is_founder(&self.own.node, &survey.founders()) }
+    }
+
+    /// This peer's own answer, if it has one as soon as others must. A leader that is voted out while it admits itself
+    /// is sent no more of the log, and so never learns what came of that entry.
+    async fn ask_itself(self: &Arc<Self>, join: Join) -> Option<JoinAnswer> {
+        let shared = self.clone();
+        let mut deciding = async move { shared.on_join(join).await }.boxed();
+        let answer = tokio::time::timeout(JOIN_DEADLINE, &mut deciding).await.ok();
+        if answer.is_none() {
+            // The commit may only be slow, and this node gets no lease until the leader has seen its outcome.
+            self.own.spawn(deciding.map(drop));
+        }
+        answer
     }
 
     /// Asks one process to let this one in; if it knows of no leader, also what else it knows. None if it is silent.
