@@ -276,6 +276,11 @@ impl Stage {
         self.machines().into_iter().filter(|at| self.is_about_to_be_replaced(*at)).count()
     }
 
+    /// While others leave, such a process may be one of two that vote, and then its disk cannot be spared.
+    fn one_may_leave(&self) -> bool {
+        self.about_to_be_replaced() == 0 || self.who_stay() > 1
+    }
+
     pub(super) fn is_about_to_be_replaced(&self, at: usize) -> bool {
         let mut ghosts = self.cluster.ghosts().filter(|(ghost, _)| *ghost.node_id() == self.cluster.node(at));
         ghosts.any(|(ghost, _)| !self.cluster.is_superseded(ghost))
@@ -455,9 +460,7 @@ impl Stage {
     }
 
     async fn restart(&mut self, at: usize, way: Farewell, away_ms: u64) {
-        // While others leave, such a process may be one of two that vote, and then its disk cannot be spared.
-        let may_leave = self.about_to_be_replaced() == 0 || self.who_stay() > 1;
-        let way = if may_leave || way == Farewell::Kill { way } else { Farewell::Stop };
+        let way = if self.one_may_leave() || way == Farewell::Kill { way } else { Farewell::Stop };
         self.trace.say(format_args!("peer-{} is restarted: {way:?}", at + 1));
         match way {
             Farewell::Kill => {
@@ -555,6 +558,7 @@ impl Stage {
         let (peer, process) = (self.cluster.peer(at).clone(), self.cluster.process(at));
         let after = Duration::from_millis(after_ms);
         match what {
+            Errand::Leave | Errand::Drain if !self.one_may_leave() => {}
             Errand::Leave | Errand::Drain => {
                 self.operator.unrest = Instant::now() + after;
                 self.operator.note_ending(at);

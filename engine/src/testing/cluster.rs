@@ -444,10 +444,11 @@ impl Cluster {
         async move {
             let protocol = self.seats[at].protocol.take();
             let seat = &self.seats[at];
-            let fresh = self.peers().next().is_none();
+            // With only some as its contacts, an empty disk might found a second cluster.
+            let fresh = self.peers().next().is_none() && self.contacts.is_empty();
             let mut builder =
                 self.describe(&seat.node, &seat.dir)?.listen(listen).bootstrap(at == 0 && fresh);
-            if fresh && self.contacts.is_empty() {
+            if fresh {
                 // After a power cut the others are where they were, or will be.
                 let others = self.seats.iter().filter(|seat| !seat.is_given_up);
                 builder = builder.contacts(others.map(|seat| seat.addr).filter(|a| a.port() != 0));

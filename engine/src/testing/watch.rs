@@ -264,7 +264,8 @@ impl WatchRecord {
         let met = odd.rpc.transport().map(|transport| transport.company()).unwrap_or_default();
         let others: Vec<_> = met.iter().filter(|node| !self.odd.contains(*node)).collect();
         // Who has the only vote asks nobody whether it may come in: all peers of that cluster are of its version.
-        let is_alone = odd.own.consensus().is_some_and(|consensus| {
+        // One that is ending has no consensus any more, and was looked at before.
+        let is_alone = odd.own.consensus().is_none_or(|consensus| {
             let view = consensus.view();
             view.configuration.voters.iter().flatten().all(|voter| *voter == view.me)
         });
