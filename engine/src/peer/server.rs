@@ -15,6 +15,7 @@ use crate::peer::rpc::client::halves;
 use crate::peer::shared::Shared;
 use crate::protocol::command::Command;
 use crate::protocol::proposal::Proposal;
+use crate::protocol::state::{Standing, State};
 use crate::raft::ProposeError;
 use crate::transport::{FramedStream, Hello, Lane, Refusal, Remote, Reply, RequestHandler};
 use crate::wire::{Answer, CallFrame, Rare, Request, StreamHeader, answer, decode, encode};
@@ -114,8 +115,21 @@ impl Shared {
             Request::Heartbeat(h) if Some(h.incarnation) != from.hello.incarnation => {
                 Answer::Refused("a heartbeat for another process".into())
             }
+            Request::Heartbeat(_) if let Some(leader) = self.leader_unknown_to(&from.hello.node_id) => {
+                self.relay(from, leader, Box::new(request)).await
+            }
             request => self.answer_any_way(from.hello.incarnation, request).await,
         }
+    }
+
+    /// The leader, if that is another peer and a member cannot hear of it: one that is down and outside the Raft
+    /// configuration is sent no log until its heartbeat gets there.
+    fn leader_unknown_to(&self, node: &NodeId) -> Option<NodeId> {
+        let consensus = self.own.consensus().filter(|consensus| !consensus.leads())?;
+        let down =
+            |s: &State| s.members.get(node).filter(|m| m.standing == Standing::Down).map(|m| m.raft_id);
+        let (disk, view) = (consensus.applied().read(down)?, consensus.view());
+        self.own.node_of(view.leader.filter(|_| !view.configuration.has(disk))?)
     }
 
     /// The requests that may also come around a cut link. `speaker` is the process that asks.

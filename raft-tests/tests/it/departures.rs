@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::support::*;
 
 /// Longer than a member is down before others vote in its place.
-const LONG: Duration = Duration::from_secs(90);
+pub const LONG: Duration = Duration::from_secs(90);
 
 /// Some leave at the same moment, and their processes end.
-async fn leave_at_once(cluster: &mut Cluster, some: &[usize]) {
+pub async fn leave_at_once(cluster: &mut Cluster, some: &[usize]) {
     let peers: Vec<_> = some.iter().map(|at| cluster.peer(*at).clone()).collect();
     let left = join_all(peers.iter().map(|peer| peer.leave(PATIENCE))).await;
     some.iter().for_each(|at| cluster.kill(*at));
@@ -24,18 +24,18 @@ async fn leave_at_once(cluster: &mut Cluster, some: &[usize]) {
 }
 
 /// Whether those that stay go on: they create, and save what they are told.
-async fn works(cluster: &Cluster, at: usize, key: &str) {
+pub async fn works(cluster: &Cluster, at: usize, key: &str) {
     let made = cluster.peer(at).create(key, Counter { n: 1 }, Placement::Here).await.unwrap();
     assert_eq!(add(cluster, at, &made, 1).await, 2);
 }
 
 /// The nodes that vote, as one of them sees it.
-fn voters(cluster: &Cluster, at: usize) -> BTreeSet<NodeId> {
+pub fn voters(cluster: &Cluster, at: usize) -> BTreeSet<NodeId> {
     let members = cluster.peer(at).status().members;
     members.into_iter().filter(|(_, member)| member.votes).map(|(node, _)| node).collect()
 }
 
-async fn only_the_living_vote(cluster: &Cluster, at: usize) {
+pub async fn only_the_living_vote(cluster: &Cluster, at: usize) {
     let living: BTreeSet<NodeId> = cluster.peers().map(|peer| peer.node_id().clone()).collect();
     until("only the living vote", || voters(cluster, at) == living).await;
 }
@@ -311,12 +311,13 @@ fn machines_may_be_replaced_under_new_names_for_ever() {
         let mut cluster = cluster(3).await;
         let mut living = vec![0, 1, 2];
         for round in 0..repeated(3, 5) {
-            cluster.kill(living.remove(0));
+            let dies = living.remove(0);
+            lose(&mut cluster, dies, living[0]).await;
             living.push(cluster.add().await.unwrap());
             works(&cluster, living[0], &format!("apples-{round}")).await;
-            sleep(LONG).await;
+            // Well before the dead one has been down for long.
+            only_the_living_vote(&cluster, living[0]).await;
         }
-        only_the_living_vote(&cluster, living[0]).await;
         cluster.shutdown().await;
     });
 }
@@ -460,34 +461,6 @@ fn who_leaves_a_moment_after_a_death_keeps_its_vote_until_the_dead_one_is_missed
         leave_at_once(&mut cluster, &[leaves]).await;
         cluster.replace(dies).await.unwrap();
         assert_eq!(add(&cluster, stays, &name, 1).await, 4);
-        cluster.check_invariants().await.unwrap();
-        cluster.shutdown().await;
-    });
-}
-
-#[test]
-fn a_leader_that_is_voted_out_while_it_admits_itself_asks_the_next_one() {
-    on_simulated_ground(async {
-        let mut cluster = cluster(3).await;
-        only_the_living_vote(&cluster, 0).await;
-        // It is back with the longest log while nobody leads, so it is elected before it is let in.
-        assert_eq!(cluster.leader().await.unwrap(), 0);
-        (0..3).for_each(|at| cluster.isolate(at));
-        cluster.write_nothing(0);
-        until("its lease has ended", || !cluster.peer(0).status().holds_lease).await;
-        cluster.kill(0);
-        cluster.restart_at_same_address_unjoined(0).await.unwrap();
-        cluster.heal(0, 1);
-        until("it leads", || standin::testing::leads(cluster.peer(0))).await;
-        cluster.heal_all();
-        until("it admits itself", || cluster.decides(0)).await;
-        cluster.isolate(0);
-
-        // Its vote goes with this one's, and it is sent no log that could tell it the outcome.
-        leave_at_once(&mut cluster, &[2]).await;
-        cluster.heal_all();
-        cluster.peer(0).joined(PATIENCE).await.unwrap();
-        works(&cluster, 0, "pears").await;
         cluster.check_invariants().await.unwrap();
         cluster.shutdown().await;
     });

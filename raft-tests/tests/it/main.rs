@@ -75,3 +75,4 @@ mod threads;
 mod tidy;
 mod timers;
 mod usage;
+mod voted_out;

@@ -97,18 +97,31 @@ impl Shared {
         let Some(leader) = consensus.leader() else {
             // Nobody leads; or this process was replaced before it ever heard of a leader. Whoever knows that
             // refuses to talk to it, and says so.
-            if let Some(dest) = in_turn(&self.whom_to_ask(), seq) {
-                drop(self.rpc.ask(dest, &request, Lane::Control, self.own.timing.heartbeat * 2).await);
-            }
+            self.look_for_leader(seq, &request).await;
             return None;
         };
-        match self.rpc.ask_disk(leader, request, self.own.timing.heartbeat * 2).await {
+        let answer = match self.rpc.ask_disk(leader, request.clone(), self.own.timing.heartbeat * 2).await {
             Ok(Answer::Heartbeat(answer)) => Some(answer),
             Ok(_) => None,
             Err(e) => {
                 tracing::debug!(node = %self.own.node, %e, "no answer to a heartbeat");
                 None
             }
+        };
+        // A voter campaigns when its leader is gone, and so hears of the next. Others hear of it with the log alone,
+        // and one that was marked down before it became a learner is sent none.
+        let is_gone = answer.as_ref().is_none_or(|it| matches!(it.lease, Err(GrantRefusal::NotLeader)));
+        if is_gone && !self.gate.is_open() && !consensus.view().configuration.votes(consensus.id()) {
+            self.look_for_leader(seq, &request).await;
+        }
+        answer
+    }
+
+    /// Sends a heartbeat to another peer each time. If need be, that one passes it on to the leader, which marks this
+    /// peer up and sends it the log.
+    async fn look_for_leader(&self, seq: u64, heartbeat: &Request) {
+        if let Some(dest) = in_turn(&self.whom_to_ask(), seq) {
+            drop(self.rpc.ask(dest, heartbeat, Lane::Control, self.own.timing.heartbeat * 2).await);
         }
     }
 
