@@ -12,7 +12,8 @@
 //!    While that one catches up, the old one stays: it costs little as long as one more voter may die.
 //!    If none may, and without the gone ones one may, those leave ahead.
 //!    Who has been down for long has no vote either where the living would stand the loss of more without
-//!    it. It gets one back when it returns.
+//!    it; nor has who is down, where a newcomer would else be needed for every majority. Both get one back when they
+//!    return.
 //! 4. Where all have left, who leads ends last: only its vote stays.
 //! 5. Every peer votes, up to `max_voters`. Past that learners stand by: one takes the place of a
 //!    voter that stays down. They are spread over zones.
@@ -319,7 +320,7 @@ impl<'a> VoterPlan<'a> {
     }
 
     /// Those who are down do not stay where their votes stand in the way of the living: after a while, and at once
-    /// where a change that is due would leave no majority with them.
+    /// where a change that is due would leave no majority with them, or make a newcomer one more who must not die.
     fn spare_absent(&mut self) {
         let is = |id: &RaftId, healths: &[VoterHealth]| {
             self.disks.get(id).is_some_and(|member| healths.contains(&member.health))
@@ -334,7 +335,15 @@ impl<'a> VoterPlan<'a> {
         } else if self.spare(&self.voters).is_none() && self.situation.is_followed {
             // If it were not followed, that would come to pass when they are back.
             self.voters = without_down;
+        } else if self.needs_more_than_before() && self.spare(&without_down) > Some(0) {
+            self.voters = without_down;
         }
+    }
+
+    /// Whether a majority would take all who live, and more of them than it does now.
+    fn needs_more_than_before(&self) -> bool {
+        let before = self.situation.config.voters.first().map_or(0, BTreeSet::len);
+        self.spare(&self.voters) == Some(0) && self.voters.len() / 2 > before / 2
     }
 }
 

@@ -229,6 +229,16 @@ fn a_gone_disk_whose_successor_stays_down_waits_no_longer() {
 }
 
 #[test]
+fn a_newcomer_takes_the_vote_of_one_that_is_down_where_it_would_else_be_needed_for_every_majority() {
+    for (voters, removed) in [(&[1, 2, 3][..], &[2][..]), (&[1, 2, 3, 4, 5], &[])] {
+        let mut world = World::voting(voters);
+        world.health(2, VoterHealth::Down);
+        world.learner(9, 9);
+        assert_eq!(world.next(), swap(&[9], removed));
+    }
+}
+
+#[test]
 fn a_down_voter_without_a_stand_by_keeps_its_vote() {
     let mut world = World::voting(&[1, 2, 3]);
     world.health(2, VoterHealth::DownLong);
