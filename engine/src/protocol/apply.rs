@@ -264,6 +264,7 @@ impl State {
             answers.push(match self.actors.get(actor) {
                 Some(a) if a.nonce == *nonce && a.host == Some(by) => Ok(a.epoch),
                 Some(a) if a.checkpoint.is_some() => Err(CommandRefused::AlreadyExists),
+                _ if self.is_spent(*nonce) => Err(CommandRefused::AlreadyExists),
                 None if self.is_directory_full() => Err(CommandRefused::TooManyActors),
                 // Without a checkpoint it never was there for anybody: who began may never end.
                 _ => self.may_begin(create).map(|()| {
@@ -388,6 +389,9 @@ impl State {
     ) -> Result<Response, CommandRefused> {
         let actor = self.actors.get(id).filter(|a| a.life == life).ok_or(CommandRefused::NoSuchActor)?;
         self.note_end(id, &actor);
+        if !actor.is_unborn() {
+            self.spend(actor.nonce);
+        }
         let may_run =
             !actor.is_unborn() && actor.host != by && actor.host.is_some_and(|host| self.is_up(host));
         if may_run && !made(Mistake::NameFreedEarly) {

@@ -172,10 +172,12 @@ impl Author {
                 Command::Leave { node, incarnation }
             }
             22..34 => {
+                // Five nonces would soon all be spent.
+                let fresh = if state.extension.level < Level::SPENT_NONCES { 0 } else { at.index / 20 };
                 let items = (0..=self.rng.below(2))
                     .map(|_| Create {
                         actor: self.actor(),
-                        nonce: self.rng.below(5).into(),
+                        nonce: (fresh + self.rng.below(5)).into(),
                         stand_in_ms: self.rng.chance(60).then(|| self.rng.below(4) as u32),
                     })
                     .collect();

@@ -25,6 +25,8 @@ pub const MAX_CLIENT_SESSIONS: usize = 16_384;
 /// The directory of actors, in bytes as it lies in memory: past it no actor is created. A snapshot of it, which is at
 /// most half as long again, still fits into [one value](MAX_STORED_VALUE_BYTES) of the store.
 pub const MAX_DIRECTORY_BYTES: usize = 640 << 20;
+/// Of so many of the actors that were stopped last, at least, the creation is not carried out again.
+pub const SPENT_NONCES: usize = 16_384;
 
 // What a peer refuses of another.
 

@@ -8,6 +8,7 @@
 //! - Level 1: members that have left do not count as possible holders of copies, and it is remembered what they ran;
 //!   others run the actors of which home and host are gone; no new member's name differs from another's in letter case
 //!   alone.
+//! - Level 2: a creation whose actor was stopped is not carried out again.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +20,10 @@ pub struct Level(u64);
 impl Level {
     /// The first one with members that can be forgotten.
     pub const DEPARTURES: Self = Self(1);
+    /// The first one that remembers creations whose actors were stopped.
+    pub const SPENT_NONCES: Self = Self(2);
     /// The highest that this program knows.
-    pub const NEWEST: Self = Self::DEPARTURES;
+    pub const NEWEST: Self = Self::SPENT_NONCES;
 
     /// The one above it, if this program knows that.
     pub fn next(self) -> Option<Self> {
@@ -49,9 +52,9 @@ mod tests {
     #[test]
     fn a_level_that_this_program_does_not_know_is_not_read() {
         let read = |level: u64| crate::msgpack::from_slice::<Level>(&rmp_serde::to_vec(&level).unwrap());
-        assert_eq!(read(1).unwrap(), Level::NEWEST);
-        let why = read(2).unwrap_err().to_string();
-        assert!(why.contains("works at level 2, and this program knows 1"), "{why}");
+        assert_eq!(read(2).unwrap(), Level::NEWEST);
+        let why = read(3).unwrap_err().to_string();
+        assert!(why.contains("works at level 3, and this program knows 2"), "{why}");
         assert_eq!(Level::default().next(), Some(Level::DEPARTURES));
         assert_eq!(Level::NEWEST.next(), None);
     }

@@ -30,6 +30,7 @@ pub mod proposal;
 pub mod quorum_probe;
 pub mod reliable;
 pub mod restore_queue;
+mod spent_nonces;
 pub mod state;
 pub mod voters;
 

@@ -38,6 +38,8 @@ extension! {
         pub declined: BTreeMap<ActorId, Vec<Incarnation>>,
         /// Names whose actors were stopped, and that no call gives another one: see `on_call`.
         pub ended: BTreeSet<ActorId>,
+        /// Creations whose actors were stopped, the older ones and the newer: see `spent_nonces`.
+        pub spent_nonces: [BTreeSet<u64>; 2],
     }
 }
 

@@ -494,3 +494,35 @@ fn reads_and_late_replies_outlive_the_peer_that_was_asked() {
         assert_eq!(waiting.await.unwrap(), Ok(7));
     });
 }
+
+#[test]
+fn a_creation_that_was_held_up_at_one_peer_does_not_bring_back_what_was_stopped_since() {
+    for (slow, if_absent) in (0..3).flat_map(|slow| [(slow, false), (slow, true)]) {
+        on_simulated_ground(async {
+            let cluster = start(3, open).await;
+            cluster.everything_lives_again().await.unwrap();
+            let client = shop(&cluster).await;
+            // It takes the request, if the client chooses it, and then says no more: the client asks another.
+            cluster.isolate(slow);
+            let falls_silent = async {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                cluster.process(slow).freeze();
+            };
+            let creates = async {
+                match if_absent {
+                    true => client.create_if_absent("apples", Counter { n: 0 }, Placement::Here).await,
+                    false => client.create("apples", Counter { n: 0 }, Placement::Here).await,
+                }
+            };
+            let apples = tokio::join!(creates, falls_silent).0.unwrap();
+            client.stop(&apples).await.unwrap();
+            cluster.heal_all();
+            cluster.process(slow).thaw();
+            let is_back =
+                cluster.peer(slow).wait_until(|s| s.holds_lease && s.actors > 0, PATIENCE / 6).await;
+            assert!(is_back.is_err(), "{:?}", cluster.peer(slow).actors());
+            assert_eq!(client.ask(&apples, Add(1)).await, Err(CallError::not_executed(Reason::NoSuchActor)));
+            cluster.check_invariants().await.unwrap();
+        });
+    }
+}

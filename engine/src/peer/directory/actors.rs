@@ -111,17 +111,18 @@ impl Shared {
     /// Creates an actor, unless there is one of that name.
     pub(crate) async fn create_if_absent(
         self: &Arc<Self>,
-        order: NewActor,
+        mut order: NewActor,
         placement: Placement,
     ) -> Result<(), CallError> {
         loop {
-            let again = NewActor { nonce: fresh_nonce()?, ..order.clone() };
-            let placement = placement.clone();
+            let (again, placement) = (order.clone(), placement.clone());
             let created = self.run_detached(|shared| shared.create(vec![again], placement)).await?;
             match created.into_iter().collect::<Result<(), CallError>>() {
                 Err(e) if e.reason == Reason::AlreadyExists => {
                     let actor = order.actor.clone();
-                    if self.run_detached(|shared| shared.is_or_will_be(actor)).await? {
+                    let is_there = self.run_detached(|shared| shared.is_or_will_be(actor)).await?;
+                    // A client may have asked another peer for the same since.
+                    if is_there || self.own.state(|s| s.is_spent(order.nonce)) == Some(true) {
                         return Ok(());
                     }
                 }
@@ -129,6 +130,7 @@ impl Shared {
                 Err(e) if e.reason == Reason::Stopped => {}
                 created => return created,
             }
+            order.nonce = fresh_nonce()?;
         }
     }
 

@@ -213,9 +213,11 @@ impl Shared {
         .boxed()
     }
 
-    /// Whether an earlier attempt under this number has created an actor, at another home.
+    /// Whether an earlier attempt under this number has created an actor, at another home. It may be stopped by now.
     pub(crate) async fn is_ours(self: &Arc<Self>, actor: &ActorId, nonce: u128, end: Instant) -> bool {
-        let is_ours = |s: &State| s.actors.get(actor).is_some_and(|line| is_same(line.nonce, nonce));
+        let is_ours = |s: &State| {
+            s.is_spent(nonce) || s.actors.get(actor).is_some_and(|line| is_same(line.nonce, nonce))
+        };
         self.reads.catch_up(end).await.is_ok() && self.own.state(is_ours) == Some(true)
     }
 

@@ -44,6 +44,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.value("resume session", resume);
     to.value("end sessions", Command::EndSessions { sessions: [(90, 0), (300, 70_000)].into() });
     to.value("response refused to a client", Response::Refused(CommandRefused::SessionTaken));
+    to.value("SPENT_NONCES", crate::limits::SPENT_NONCES as u64);
     to.value("raise", Command::Raise { to: Level::DEPARTURES });
     let (home, by) = (node("worker-1"), Incarnation(300));
     let forget = |by_hand| Command::Forget { nodes: [(home.clone(), by)].into(), by_hand };
@@ -66,6 +67,7 @@ pub(crate) fn extension() -> StateExtension {
         draining: [Incarnation(40)].into(),
         declined,
         ended: [actor("2")].into(),
+        spent_nonces: [[7].into(), [300, 1 << 40].into()],
     }
 }
 
