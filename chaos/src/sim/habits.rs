@@ -28,6 +28,8 @@ impl Stage {
         if self.plan.visitors == 0 {
             return Ok(());
         }
+        // The hour of a session that nobody claims begins when its peer next looks.
+        sleep(SESSIONS_LOOK).await;
         self.cluster.expect_wild_clocks();
         self.cluster.suspend_all(SESSION_EXPIRY + SESSIONS_LOOK).await;
         let running = self.up();

@@ -28,7 +28,7 @@ use crate::peer::membership::contacts::{Contacts, Resolver, system};
 use crate::peer::membership::needed_copies::DepartureChecks;
 use crate::peer::own_process::OwnProcess;
 use crate::peer::own_process::timing::Timing;
-use crate::peer::reliable::dropped_sessions::{Dropped, end_dropped};
+use crate::peer::reliable::dropped_sessions::{Dropped, adopt_unclaimed, end_dropped};
 use crate::peer::server::RpcServer;
 use crate::peer::shared::Shared;
 use crate::peer::threads::{check_runtime, control_threads};
@@ -504,6 +504,7 @@ impl Builder {
         let calls = shared.calls.clone();
         shared.own.spawn(async move { calls.timer.run().await });
         shared.own.spawn(end_dropped(shared.clone()));
+        shared.own.spawn(adopt_unclaimed(shared.clone()));
         shared.own.spawn(shared.clone().enter());
         Ok(Peer { shared })
     }

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use standin::actor::{Actor, ActorRef, Context, Handler, Kind, Message};
-use standin::limits::{IDLE_SWEEP, MAX_CLIENT_SESSIONS};
+use standin::limits::{IDLE_SWEEP, MAX_CLIENT_SESSIONS, SESSION_EXPIRY, SESSIONS_LOOK};
 use standin::testing::Cluster;
 use standin::{Builder, CallError, Outcome, Placement, Reason};
 use std::ops::Range;
@@ -282,5 +282,28 @@ fn who_knows_its_id_can_resume_a_session_that_was_dropped() {
         assert_eq!(next.ask(&counter, Add(1)).await, Ok(2));
         cluster.check_invariants().await.unwrap();
         cluster.shutdown().await;
+    });
+}
+
+#[test]
+fn a_session_that_was_opened_after_its_caller_gave_up_ends_and_one_in_use_stays() {
+    on_simulated_ground(async {
+        let cluster = cluster(3).await;
+        cluster.everything_lives_again().await.unwrap();
+        let leader = cluster.leader().await.unwrap();
+        let apples = counter(&cluster, leader, "apples", 0).await;
+        let used = cluster.peer(leader).session().await.unwrap();
+        (0..3).for_each(|at| cluster.isolate(at));
+        assert_eq!(cluster.peer(leader).session().await.err().unwrap().outcome, Outcome::Unknown);
+        cluster.heal(leader, other_than(&cluster, &[leader]));
+        until("the log has it after all", || cluster.sessions(leader) == 2).await;
+        cluster.heal_all();
+
+        sleep(SESSIONS_LOOK).await;
+        cluster.expect_wild_clocks();
+        cluster.suspend_all(SESSION_EXPIRY).await;
+        until("it has ended", || cluster.sessions(leader) == 1).await;
+        assert_eq!(used.ask(&apples, Add(1)).await, Ok(1));
+        cluster.check_invariants().await.unwrap();
     });
 }

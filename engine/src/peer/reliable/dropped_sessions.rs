@@ -1,6 +1,6 @@
 //! Ends sessions that were dropped here.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
@@ -26,6 +26,8 @@ pub(crate) struct Dropped {
 struct Endings {
     by_session: HashMap<u64, SessionEnd>,
     by_time: BTreeSet<(Mono, u64)>,
+    /// Those that are not to end, because this process has a `Session` for them; with their generations.
+    in_use: HashSet<(u64, u64)>,
 }
 
 /// The end of a session that is to come.
@@ -59,6 +61,31 @@ impl Endings {
 }
 
 impl Dropped {
+    /// A client in this process has it from now on.
+    pub(crate) fn claim(&self, session: u64, generation: u64) {
+        let mut endings = lock(&self.endings);
+        endings.in_use.insert((session, generation));
+        if endings.by_session.get(&session).is_some_and(|ending| ending.generation <= generation) {
+            endings.remove(session);
+        }
+    }
+
+    /// It has it no longer.
+    pub(crate) fn release(&self, session: u64, generation: u64) {
+        lock(&self.endings).in_use.remove(&(session, generation));
+    }
+
+    /// Treats one that nobody here knows of like that of a program outside: its client may still turn up.
+    fn adopt(&self, session: u64, generation: u64, now: Mono) {
+        let mut endings = lock(&self.endings);
+        let is_to_end =
+            endings.by_session.get(&session).is_some_and(|ending| ending.generation >= generation);
+        if !is_to_end && !endings.in_use.contains(&(session, generation)) {
+            endings.set(session, SessionEnd { until: now + SESSION_EXPIRY, generation, is_outside: true });
+            self.came.notify_one();
+        }
+    }
+
     /// One of a program outside the cluster has an hour from here on.
     pub(crate) fn keep(&self, session: u64, generation: u64, now: Mono) {
         self.set(session, SessionEnd { until: now + SESSION_EXPIRY, generation, is_outside: true });
@@ -108,6 +135,19 @@ impl Dropped {
                 endings.set(session, SessionEnd { until, generation, is_outside: false });
             }
         }
+    }
+}
+
+/// Finds sessions that the log gave to this process after whoever asked for them had given up. Nobody else ends those
+/// while the process lives.
+pub(crate) async fn adopt_unclaimed(shared: Arc<Shared>) {
+    while shared.own.pause(SESSIONS_LOOK).await {
+        let (me, now) = (shared.own.incarnation(), shared.own.now());
+        shared.own.state(|s| {
+            for (number, session) in s.sessions.iter().filter(|(_, session)| Some(session.by) == me) {
+                shared.dropped.adopt(*number, session.extension.generation, now);
+            }
+        });
     }
 }
 

@@ -181,6 +181,7 @@ impl Shared {
         if end.is_none() {
             self.dropped.note(id, generation, may_return, self.own.now());
         }
+        self.dropped.release(id, generation);
         if end == Some(Reason::NoSuchSession) || (end.is_none() && !may_return) {
             task.say_goodbye().await;
         }
@@ -192,6 +193,7 @@ impl Shared {
 
 impl Session {
     fn begin(shared: &Arc<Shared>, (id, generation): (u64, u64), next: u64, is_known: bool) -> Self {
+        shared.dropped.claim(id, generation);
         let is_known = Arc::new(AtomicBool::new(is_known));
         let (messages, task) =
             SessionTask::new(id, Arc::new(ReliableDelivery(Arc::downgrade(&shared.calls))), next);
