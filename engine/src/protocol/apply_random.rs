@@ -173,7 +173,7 @@ impl Author {
             }
             22..34 => {
                 // Five nonces would soon all be spent.
-                let fresh = if state.extension.level < Level::SPENT_NONCES { 0 } else { at.index / 20 };
+                let fresh = if state.extension.level < Level::SPENT_NONCES { 0 } else { at / 20 };
                 let items = (0..=self.rng.below(2))
                     .map(|_| Create {
                         actor: self.actor(),
