@@ -22,6 +22,7 @@ use crate::checkpoint::replicate::CopyBatch;
 use crate::checkpoint::{Checkpoints, other};
 use crate::id::{ActorId, Epoch, RaftId};
 use crate::limits::SAVE_DEADLINE;
+use crate::lock::lock;
 use crate::protocol::command::{Checkpoint, Command, HeldCopy};
 use crate::protocol::state::State;
 use crate::store::CopyKey;
@@ -100,6 +101,11 @@ async fn receive_manifest(from: &mut FramedRecv, key: &CopyKey) -> io::Result<Op
     Ok(Some(manifest).filter(|manifest| is_copy(manifest, key)))
 }
 
+/// Whether a disk's member is down, or has left.
+pub(super) fn is_away(state: &State, disk: RaftId) -> bool {
+    state.living().all(|(_, m)| m.raft_id != disk)
+}
+
 impl Checkpoints {
     /// Gets a committed checkpoint, verified: from this disk, else from the others in turn.
     /// Holders that have no valid copy are reported to the log.
@@ -155,6 +161,7 @@ impl Checkpoints {
                 true => self.read_own(fetch).await,
                 false => self.read_other(disk, fetch).await,
             };
+            self.note_answer(disk, copy.is_ok());
             match copy {
                 Ok(()) if fetch.is_complete() => break,
                 Ok(()) => drop(without.insert(disk)),
@@ -183,11 +190,21 @@ impl Checkpoints {
             let first = self.fetches.fetch_add(1, Ordering::Relaxed) % others.len();
             others.rotate_left(first);
         }
-        // Those that are down last: each would cost the wait for an answer that does not come.
-        let lives = |s: &State, disk| s.living().any(|(_, m)| m.raft_id == disk);
-        self.state(|s| others.sort_by_key(|disk| !lives(s, *disk)));
+        // Those that are away last: each may cost the wait for an answer that does not come. Among them one that is
+        // still leaving differs from those that have ended only in that it answers.
+        let silent = lock(&self.silent_holders);
+        self.state(|s| others.sort_by_key(|disk| is_away(s, *disk).then(|| silent.contains(disk))));
         disks.extend(others);
         disks
+    }
+
+    fn note_answer(&self, disk: RaftId, has_answered: bool) {
+        let mut silent = lock(&self.silent_holders);
+        if has_answered {
+            silent.remove(&disk);
+        } else if silent.insert(disk) {
+            self.state(|s| silent.retain(|disk| s.disk(*disk).is_some()));
+        }
     }
 
     /// Gives a copy again to those that lacked a part of it, or all. Whoever does not take it is reported.

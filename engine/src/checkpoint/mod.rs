@@ -49,7 +49,7 @@ pub(crate) use encoded::EncodedCheckpoint;
 pub(crate) use fetch::FetchError;
 pub(crate) use repair::Walk;
 
-use crate::id::{ActorId, NodeId};
+use crate::id::{ActorId, NodeId, RaftId};
 use crate::limits::{PARALLEL_LARGE_SAVES, SAVE_DEADLINE, SLOWEST_COPY_BYTES_PER_SECOND};
 use crate::protocol::state::State;
 use crate::store::Store;
@@ -71,6 +71,8 @@ pub(crate) struct Checkpoints {
     chunk_pins: ChunkPins,
     /// How many copies were fetched, to begin with another holder each time.
     fetches: AtomicUsize,
+    /// Members' disks that did not answer when they were last asked for a copy.
+    silent_holders: Mutex<BTreeSet<RaftId>>,
     /// Which copies on this disk nothing can name any more.
     superseded: Mutex<SupersededCopies>,
     /// Actors of which older copies, or chunks that no copy names, may be on this disk.
@@ -106,6 +108,7 @@ impl Checkpoints {
             large_saves: Semaphore::new(PARALLEL_LARGE_SAVES),
             chunk_pins: ChunkPins::default(),
             fetches: AtomicUsize::new(0),
+            silent_holders: Mutex::default(),
             superseded: Mutex::default(),
             collectable: Mutex::default(),
         })

@@ -2,8 +2,10 @@
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::checkpoint::fetch::is_away;
 use crate::checkpoint::garbage_collection::newest;
 use crate::checkpoint::replicate::candidate;
 use crate::checkpoint::{Checkpoints, transfer};
@@ -13,6 +15,7 @@ use crate::limits::{
     MAX_LINES_PER_LOOK, MAX_REPAIRS_PER_ORDER, REPAIR_DEADLINE, REPAIR_ROUNDS, SAVE_BATCH_BYTES,
     SAVE_DEADLINE,
 };
+use crate::lock::lock;
 use crate::protocol::command::{Command, HeldCopy};
 use crate::protocol::copies::Living;
 use crate::protocol::placement::{self, Candidate};
@@ -169,11 +172,21 @@ impl Checkpoints {
         let (mut fetched, mut in_use, mut bytes) = (Vec::new(), Vec::new(), 0);
         let is_back = |order: &RepairOrder| !self.cluster.is_restoring(&order.actor);
         let mut orders = orders.into_iter().take(MAX_REPAIRS_PER_ORDER).filter(is_back).peekable();
+        // To wait for these again for each copy would take longer than the leader waits for all.
+        let mut gone = BTreeSet::new();
         while let Some(RepairOrder { actor, epoch, checkpoint }) = orders.next() {
-            if let Ok((key, manifest, chunks)) = self.fetch_chunks(&actor, epoch, &checkpoint).await {
-                bytes += manifest.len();
-                fetched.push((key, manifest));
-                in_use.extend(chunks);
+            let holders = || checkpoint.holders.iter();
+            if !holders().all(|disk| gone.contains(&disk)) {
+                if let Ok((key, manifest, chunks)) = self.fetch_chunks(&actor, epoch, &checkpoint).await {
+                    bytes += manifest.len();
+                    fetched.push((key, manifest));
+                    in_use.extend(chunks);
+                } else {
+                    let silent = lock(&self.silent_holders);
+                    self.state(|s| {
+                        gone.extend(holders().filter(|it| silent.contains(it) && is_away(s, *it)))
+                    });
+                }
             }
             if bytes < SAVE_BATCH_BYTES && orders.peek().is_some() {
                 continue;

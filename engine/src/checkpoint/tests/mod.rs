@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tracing::subscriber::NoSubscriber;
 
 use crate::actor::SaveError;
-use crate::checkpoint::tests::harness::{LARGE, Lab, content};
+use crate::checkpoint::tests::harness::{LARGE, Lab, STORE_TIMEOUT, content};
 use crate::checkpoint::{FetchError, Walk};
 use crate::limits::COLLECT_INTERVAL;
 use crate::lock::lock;
@@ -245,4 +245,30 @@ async fn a_disk_offers_the_copies_that_the_log_does_not_know_to_be_there() {
     lab.peers[1].checkpoints.clone().offer_copies().await;
     let holders = actors.map(|(actor, _)| lab.holders(&actor));
     assert_eq!(holders, [BTreeSet::from([0, 1, 2]), BTreeSet::from([0, 2])], "a spoiled one does not count");
+}
+
+/// Forty actors with copies on the same three of four peers, all of which are away. Who those are.
+async fn all_holders_are_away(lab: &Lab) -> Vec<usize> {
+    let actors: Vec<_> = (0..40).map(|key| lab.actor(&key.to_string())).collect();
+    for actor in &actors {
+        lab.peers[0].save(actor, 1, 2, b"state").await.unwrap();
+    }
+    let holders: Vec<usize> = lab.holders(&actors[0].0).into_iter().collect();
+    holders.iter().for_each(|at| lab.lose(*at));
+    holders
+}
+
+#[tokio::test(start_paused = true)]
+async fn holders_that_are_gone_are_waited_for_once_and_not_for_each_copy() {
+    // One that has left answers until its copies are elsewhere.
+    for (one_answers, expected) in [(true, Walk::Repaired), (false, Walk::Stuck)] {
+        let lab = Lab::new(4);
+        let holders = all_holders_are_away(&lab).await;
+        *lock(&lab.peers[holders[1]].is_silent) = !one_answers;
+        let living = &lab.peers[(0..4).find(|at| !holders.contains(at)).unwrap()];
+        let begun = Instant::now();
+        assert_eq!(living.checkpoints.repair_copies().await, expected);
+        assert!(begun.elapsed() < STORE_TIMEOUT * 4, "{one_answers}: {:?}", begun.elapsed());
+        assert_eq!(matches!(living.checkpoints.repair_copies().await, Walk::Whole(_)), one_answers);
+    }
 }
