@@ -465,3 +465,22 @@ fn who_leaves_a_moment_after_a_death_keeps_its_vote_until_the_dead_one_is_missed
         cluster.shutdown().await;
     });
 }
+
+#[test]
+fn who_takes_long_to_leave_is_given_no_actors_meanwhile() {
+    on_simulated_ground(async {
+        let mut cluster = cluster(3).await;
+        let (busy, slow) = (counter(&cluster, 1, "busy", 0).await, cluster.peer(1).clone());
+        for key in 0..8 {
+            counter(&cluster, 2, &key.to_string(), 0).await;
+        }
+        slow.tell(&busy, AddSlowly(1, 600_000)).await.unwrap();
+        assert!(slow.ask_within(&busy, Add(0), Duration::from_secs(1)).await.is_err());
+        assert!(timeout(Duration::from_secs(2), slow.leave(PATIENCE)).await.is_err());
+        // One that came at its last moment could not be saved any more.
+        cluster.drain(2).await.unwrap();
+        let stays = cluster.peer(0).status().incarnation;
+        assert_eq!(cluster.peer(0).actors().iter().filter(|actor| actor.host == stays).count(), 8);
+        cluster.nothing_was_violated().unwrap();
+    });
+}

@@ -131,7 +131,7 @@ impl Shared {
         if departure == Departure::Drain && tokio::time::timeout_at(half(), self.drain()).await.is_err() {
             tracing::warn!(node = %self.own.node, "leaving before every actor could move");
         }
-        drop(tokio::time::timeout_at(half(), self.hosting.host.save_all()).await);
+        drop(tokio::time::timeout_at(half(), self.save_all()).await);
         let unsaved = self.hosting.host.unsaved();
         if let Some((actor, why)) = unsaved.first() {
             let (node, count) = (&self.own.node, unsaved.len());
@@ -165,11 +165,30 @@ impl Shared {
 
     /// Moves all that others can run away from here, for good.
     async fn drain(self: &Arc<Self>) {
+        self.take_no_more_actors().await;
+        self.hosting.empty().await;
+    }
+
+    /// Has every actor here write its last checkpoint.
+    async fn save_all(&self) {
+        // Where this takes long, an actor that came at the last moment would have no time left for one.
+        let announces = async {
+            tokio::time::sleep(self.own.timing.lease).await;
+            self.take_no_more_actors().await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = self.hosting.host.save_all() => {}
+            () = announces => {}
+        }
+    }
+
+    /// Others that leave at the same time would bring their actors here.
+    async fn take_no_more_actors(&self) {
         if let Some(incarnation) = self.own.incarnation() {
-            // Others that leave at the same time would bring their actors here.
             self.rpc.propose_until_moot(Command::Drain { node: self.own.node.clone(), incarnation }).await;
         }
-        self.hosting.empty().await;
     }
 
     /// Waits until nobody needs this peer's vote. It leaves since then.
