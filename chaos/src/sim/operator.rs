@@ -276,9 +276,10 @@ impl Stage {
         self.machines().into_iter().filter(|at| self.is_about_to_be_replaced(*at)).count()
     }
 
-    /// While others leave, such a process may be one of two that vote, and then its disk cannot be spared.
+    /// While others leave, such a process may be one of two that vote, and then its disk cannot be spared. And the
+    /// cluster ends if the only one that was to stay leaves, too.
     fn one_may_leave(&self) -> bool {
-        self.about_to_be_replaced() == 0 || self.who_stay() > 1
+        (self.about_to_be_replaced() == 0 && self.operator.leaving.is_empty()) || self.who_stay() > 1
     }
 
     pub(super) fn is_about_to_be_replaced(&self, at: usize) -> bool {

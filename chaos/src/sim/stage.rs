@@ -1,6 +1,7 @@
 //! The run itself: start, faults in time, healing, and the last questions.
 
 use standin::id::{ActorId, Incarnation};
+use standin::limits::DEFAULT_MAX_VOTERS;
 use standin::testing::{Cluster, Prng, Process, World};
 use standin::{PhaseStatus, Placement, Standing, Timing, WaitError};
 use std::cmp::Reverse;
@@ -418,8 +419,13 @@ impl Stage {
         let disks = self.disks();
         let enough = |some: &[usize]| {
             let intact: Vec<u64> = some.iter().filter_map(|at| disks[*at]).collect();
-            let most =
-                |set: &BTreeSet<u64>| intact.iter().filter(|id| set.contains(id)).count() > set.len() / 2;
+            let most = |set: &BTreeSet<u64>| {
+                // One that is killed now may get its vote before the leader misses it.
+                let killed = self.up().into_iter().filter(|at| !some.contains(at));
+                let coming = killed.filter_map(|at| self.disk(at)).filter(|id| !set.contains(id)).count();
+                let voters = (set.len() + coming).min(DEFAULT_MAX_VOTERS);
+                intact.iter().filter(|id| set.contains(id)).count() > voters / 2
+            };
             !electorates.is_empty() && electorates.iter().all(most)
         };
         let size = (peers / 2 + 1..=peers).find(|n| enough(&order[..*n])).unwrap_or(peers);

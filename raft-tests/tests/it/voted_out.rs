@@ -100,7 +100,7 @@ fn many_that_join_at_once_find_a_leader_that_is_not_among_their_contacts() {
         let mut cluster = on_slow_disks(3).await;
         let leader = cluster.leader().await.unwrap();
         cluster.set_contacts([other_than(&cluster, &[leader])]);
-        for _ in 0..8 {
+        for _ in 0..16 {
             cluster.add_unjoined().await.unwrap();
         }
         cluster.everything_lives_again().await.unwrap();
