@@ -150,12 +150,16 @@ impl Peers {
     }
 
     /// A peer that has ended named others.
-    pub(super) fn hear_farewell(&self, told: Vec<SocketAddr>) {
+    pub(super) fn hear_farewell(self: &Arc<Self>, told: Vec<SocketAddr>) {
         if !told.is_empty() {
             tracing::debug!(?told, "a peer has ended, and names others");
             let mut known = lock(&self.known);
             known.hear(told);
             known.asked_at = None;
+            // Those may leave next, and tell only clients that are connected.
+            let peers = self.clone();
+            self.runtime
+                .spawn(async move { drop(peers.find(Instant::now() + CLIENT_ANSWER_DEADLINE).await) });
         }
     }
 

@@ -140,3 +140,19 @@ fn a_client_that_was_idle_does_not_wait_for_peers_that_have_gone() {
         }
     });
 }
+
+#[test]
+fn a_client_follows_peers_that_leave_in_quick_succession_between_two_of_its_calls() {
+    on_simulated_ground(async {
+        let mut cluster = start(1, open).await;
+        let apples = cluster.peer(0).create("apples", Counter { n: 0 }, Placement::Here).await.unwrap();
+        let client = shop(&cluster).await;
+        assert_eq!(client.ask(&apples, Add(1)).await, Ok(1));
+        for at in 0..3 {
+            cluster.add().await.unwrap();
+            cluster.drain(at).await.unwrap();
+        }
+        assert_eq!(client.ask(&apples, Add(1)).await, Ok(2));
+        cluster.check_invariants().await.unwrap();
+    });
+}
