@@ -87,7 +87,7 @@ pub(crate) struct CheckpointSettings {
     pub(crate) cutting: Cutting,
     /// How long another peer may take to store a batch of short copies, or to show one.
     pub(crate) store_timeout: Duration,
-    /// How long to wait before the log is told again of copies that it does not know.
+    /// How long to wait before the log is told again of copies that it does not know, or asked again who is away.
     pub(crate) retry_pause: Duration,
 }
 

@@ -145,10 +145,14 @@ impl Checkpoints {
             } else {
                 let bytes = items.iter().map(|order| order.checkpoint.length).sum();
                 let within = REPAIR_DEADLINE + transfer(bytes);
-                match self.cluster.ask(disk, Request::Repair(items), within).await {
-                    Ok(Answer::Repaired(held)) => held,
-                    _ => return 0,
-                }
+                let answer = tokio::select! {
+                    biased;
+                    answer = self.cluster.ask(disk, Request::Repair(items), within) => answer,
+                    // Machines often die together, and the next walk waits for this one.
+                    () = self.until_away(disk) => return 0,
+                };
+                let Ok(Answer::Repaired(held)) = answer else { return 0 };
+                held
             };
             let made = held.len();
             // Each as soon as it has answered: another one may hang.
@@ -159,6 +163,12 @@ impl Checkpoints {
             made
         });
         join_all(asked).await.into_iter().sum()
+    }
+
+    /// Waits until a disk's member is down or has left, or this peer ends.
+    async fn until_away(&self, disk: RaftId) {
+        let is_there = || self.state(|s| is_away(s, disk)) == Some(false);
+        while self.cluster.pause(self.settings.retry_pause).await && is_there() {}
     }
 
     /// Fetches copies onto this disk: those that are durable here now. An actor that is on its way back here comes

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::subscriber::NoSubscriber;
 
 use crate::actor::SaveError;
@@ -271,4 +271,18 @@ async fn holders_that_are_gone_are_waited_for_once_and_not_for_each_copy() {
         assert!(begun.elapsed() < STORE_TIMEOUT * 4, "{one_answers}: {:?}", begun.elapsed());
         assert_eq!(matches!(living.checkpoints.repair_copies().await, Walk::Whole(_)), one_answers);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_dies_before_it_has_made_a_copy_holds_up_no_further_repairs() {
+    let lab = Lab::new(3);
+    let actor = lab.actor("a");
+    lab.peers[0].save(&actor, 1, 1, b"state").await.unwrap();
+    let (holder, spare) = if lab.holders(&actor.0).contains(&1) { (1, 2) } else { (2, 1) };
+    lab.lose(holder);
+    *lock(&lab.peers[spare].is_silent) = true;
+    let mut walk = std::pin::pin!(lab.peers[0].checkpoints.repair_copies());
+    assert!(timeout(Duration::from_secs(1), &mut walk).await.is_err(), "it may only be slow");
+    lab.lose(spare);
+    assert_eq!(timeout(STORE_TIMEOUT * 2, walk).await, Ok(Walk::Stuck));
 }
