@@ -320,7 +320,7 @@ impl<'a> VoterPlan<'a> {
     }
 
     /// Those who are down do not stay where their votes stand in the way of the living: after a while, and at once
-    /// where a change that is due would leave no majority with them, or make a newcomer one more who must not die.
+    /// where a dismissal would leave no majority with them, or a newcomer would be one more who must not die.
     fn spare_absent(&mut self) {
         let is = |id: &RaftId, healths: &[VoterHealth]| {
             self.disks.get(id).is_some_and(|member| healths.contains(&member.health))
@@ -332,12 +332,18 @@ impl<'a> VoterPlan<'a> {
         let without_down = without(&[VoterHealth::DownLong, VoterHealth::Down]);
         if self.spare(&without_long_down) > self.spare(&self.voters) {
             self.voters = without_long_down;
-        } else if self.spare(&self.voters).is_none() && self.situation.is_followed {
+        } else if self.spare(&self.voters).is_none() && self.situation.is_followed && self.dismisses() {
             // If it were not followed, that would come to pass when they are back.
             self.voters = without_down;
         } else if self.needs_more_than_before() && self.spare(&without_down) > Some(0) {
             self.voters = without_down;
         }
+    }
+
+    /// Whether somebody waits to lose its vote. If not, voters that are down and follow can be waited for: after a
+    /// power cut they vote before they are let in.
+    fn dismisses(&self) -> bool {
+        self.situation.config.voters.first().is_some_and(|before| !before.is_subset(&self.voters))
     }
 
     /// Whether a majority would take all who live, and more of them than it does now.

@@ -349,6 +349,16 @@ fn who_leaves_beside_a_dead_one_takes_its_vote_along() {
 }
 
 #[test]
+fn voters_that_follow_while_they_wait_to_be_let_in_keep_their_votes() {
+    let mut world = World::voting(&[1, 2, 3]);
+    [2, 3].iter().for_each(|name| world.health(*name, VoterHealth::Down));
+    let step = |world: &World| desired(Situation { is_followed: true, ..world.situation() });
+    assert_eq!(step(&world), VoterStep::Nothing, "all would hang on the leader's disk");
+    world.learner(4, 4);
+    assert_eq!(step(&world), VoterStep::Nothing, "a newcomer can wait for them");
+}
+
+#[test]
 fn once_all_have_left_only_the_vote_of_the_leader_stays() {
     let mut world = World::voting(&[1, 2, 3]);
     world.members.clear();
