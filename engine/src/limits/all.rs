@@ -332,7 +332,7 @@ pub const MAX_NAMES_AT_ONCE: usize = 8;
 /// How long a peer waits before it looks names up again, so that many that look for a cluster do not burden who knows
 /// them.
 pub const CONTACT_LOOK_UP: Duration = Duration::from_secs(1);
-/// How often a member says hello at the addresses of contacts that are away.
+/// How often a member says hello at the addresses of contacts that are away, and a leader to the voted out.
 pub const GREET_EVERY: Duration = Duration::from_secs(10);
 /// Processes that are asked for the way into the cluster at once, while others are slow to answer.
 pub const MAX_ASKED_AT_ONCE: usize = 16;

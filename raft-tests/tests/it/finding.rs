@@ -230,3 +230,20 @@ fn who_tells_others_a_wrong_address_hears_of_it() {
         }
     });
 }
+
+#[test]
+fn who_has_lost_its_leader_does_not_doubt_its_own_address() {
+    on_simulated_ground(async {
+        let mut machines = cluster(3, 2).await;
+        let mut told = machines.start(3, addr(3), [addr(0), addr(1)], false).await;
+        all_vote(&machines, 4).await;
+        machines.kill(0);
+        event(&mut told, |e| matches!(e, Event::LeaderChanged { leader: None, term: 2.. })).await;
+        (1..3).for_each(|at| machines.kill(at));
+        sleep(secs(30)).await;
+        assert_eq!(machines.peer(3).status().leader, None);
+        while let Ok(event) = told.try_recv() {
+            assert!(!matches!(event, Event::Unreached { .. }));
+        }
+    });
+}

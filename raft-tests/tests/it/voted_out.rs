@@ -108,3 +108,34 @@ fn many_that_join_at_once_find_a_leader_that_is_not_among_their_contacts() {
         cluster.shutdown().await;
     });
 }
+
+/// A voter is cut off while all whom it knows are replaced, by one that does not have it as a contact.
+async fn is_found_by_strangers(has_led: bool) {
+    let mut cluster = cluster(3).await;
+    only_the_living_vote(&cluster, 0).await;
+    let leader = cluster.leader().await.unwrap();
+    let away = if has_led { leader } else { other_than(&cluster, &[leader]) };
+    let known: Vec<usize> = (0..3).filter(|at| *at != away).collect();
+    cluster.set_contacts(known.clone());
+    cluster.isolate(away);
+    let new = cluster.add_unjoined().await.unwrap();
+    cluster.isolate(away);
+    cluster.peer(new).joined(PATIENCE).await.unwrap();
+    leave_at_once(&mut cluster, &known).await;
+    sleep(LONG).await;
+    cluster.heal_all();
+    only_the_living_vote(&cluster, new).await;
+    works(&cluster, away, "pears").await;
+    cluster.check_invariants().await.unwrap();
+    cluster.shutdown().await;
+}
+
+#[test]
+fn a_follower_that_knows_nobody_who_is_left_is_found() {
+    on_simulated_ground(is_found_by_strangers(false));
+}
+
+#[test]
+fn a_former_leader_that_knows_nobody_who_is_left_is_found() {
+    on_simulated_ground(is_found_by_strangers(true));
+}

@@ -15,8 +15,10 @@ use crate::limits::{
     CONTACT_LOOK_UP, GREET_EVERY, JOIN_DEADLINE, MAX_ASKED_AT_ONCE, MAX_CONTACT_ADDRESSES, MAX_NAMES_AT_ONCE,
 };
 use crate::lock::lock;
+use crate::peer::rpc::address_hints::some;
 use crate::peer::shared::Shared;
 use crate::protocol::state::Standing;
+use crate::raft::Consensus;
 use crate::transport::{Dest, Lane};
 use crate::wire::Request;
 
@@ -111,13 +113,33 @@ impl Shared {
             if !self.contacts.known().iter().any(is_absent) {
                 continue;
             }
-            let absent = stream::iter(self.contacts.addrs().into_iter().filter(is_absent));
-            let greet = async |addr| {
-                let dest = Dest { node_id: None, addr, incarnation: None };
-                drop(self.rpc.ask(&dest, &Request::Hints, Lane::Control, JOIN_DEADLINE).await);
-            };
-            absent.for_each_concurrent(MAX_ASKED_AT_ONCE, greet).await;
+            self.greet(self.contacts.addrs().into_iter().filter(is_absent).collect()).await;
         }
+    }
+
+    /// On the leader, says hello to members that are down and are sent no log, to a few at a time. One that was only
+    /// cut off may know nobody who is left.
+    pub(crate) async fn greet_voted_out(self: Arc<Self>, consensus: Consensus) {
+        for from in (0..).step_by(MAX_ASKED_AT_ONCE) {
+            if !self.own.pause(GREET_EVERY).await {
+                return;
+            }
+            let view = consensus.view();
+            if view.leads() {
+                let out =
+                    self.addrs_of(|m| m.standing == Standing::Down && !view.configuration.has(m.raft_id));
+                self.greet(some(out, MAX_ASKED_AT_ONCE, from)).await;
+            }
+        }
+    }
+
+    /// Whoever is at these addresses learns this peer's.
+    async fn greet(&self, addrs: Vec<SocketAddr>) {
+        let greet = async |addr| {
+            let dest = Dest { node_id: None, addr, incarnation: None };
+            drop(self.rpc.ask(&dest, &Request::Hints, Lane::Control, JOIN_DEADLINE).await);
+        };
+        stream::iter(addrs).for_each_concurrent(MAX_ASKED_AT_ONCE, greet).await;
     }
 
     /// Looks names up when somebody wants to know the addresses behind them, and not more often than need be.

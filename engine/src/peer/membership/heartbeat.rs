@@ -86,13 +86,18 @@ impl Shared {
         consensus: &Consensus,
         heartbeat: Heartbeat,
     ) -> Option<HeartbeatAnswer> {
+        let seq = heartbeat.seq;
         if consensus.leads() {
-            let (node, incarnation) = (heartbeat.node.clone(), heartbeat.incarnation);
-            let answer = self.on_heartbeat(heartbeat);
-            self.leader.mark_up(node, incarnation);
+            let answer = self.on_heartbeat(heartbeat.clone());
+            self.leader.mark_up(heartbeat.node.clone(), heartbeat.incarnation);
+            // It hears of a successor from those whom it sends the log. They may be gone, or it may send none any more
+            // because it has handed over.
+            if matches!(answer.lease, Err(GrantRefusal::NoQuorum)) && !self.gate.is_open() {
+                let (shared, request) = (self.clone(), Request::Heartbeat(heartbeat));
+                self.own.spawn(async move { shared.look_for_leader(seq, &request).await });
+            }
             return Some(answer);
         }
-        let seq = heartbeat.seq;
         let request = Request::Heartbeat(heartbeat);
         let Some(leader) = consensus.leader() else {
             // Nobody leads; or this process was replaced before it ever heard of a leader. Whoever knows that
@@ -108,10 +113,10 @@ impl Shared {
                 None
             }
         };
-        // A voter campaigns when its leader is gone, and so hears of the next. Others hear of it with the log alone,
-        // and one that was marked down before it became a learner is sent none.
+        // The next leader makes itself known with the log, and sends none to who is down and outside the configuration.
+        // This peer cannot tell whether it is: it may have been voted out while it was cut off.
         let is_gone = answer.as_ref().is_none_or(|it| matches!(it.lease, Err(GrantRefusal::NotLeader)));
-        if is_gone && !self.gate.is_open() && !consensus.view().configuration.votes(consensus.id()) {
+        if is_gone && !self.gate.is_open() {
             self.look_for_leader(seq, &request).await;
         }
         answer

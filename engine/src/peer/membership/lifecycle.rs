@@ -216,13 +216,17 @@ impl Shared {
         self.own.spawn(self.clone().greet_absent_contacts());
         self.own.spawn(self.checkpoints.clone().offer_copies());
         self.own.spawn(self.checkpoints.clone().collect_copies());
-        self.own.spawn(self.clone().tell_unreached(consensus));
+        self.own.spawn(self.clone().greet_voted_out(consensus.clone()));
+        self.own.spawn(self.clone().tell_unreached(consensus, admission.incarnation));
         Ok(())
     }
 
     /// Says so for as long as no leader reaches this process, although one has let it in.
-    async fn tell_unreached(self: Arc<Self>, consensus: Consensus) {
-        let is_alone = || consensus.leader().is_none() && !self.own.phase.borrow().is_over();
+    async fn tell_unreached(self: Arc<Self>, consensus: Consensus, own: Incarnation) {
+        // Who has applied its own admission was reached, whatever has become of the leader since.
+        let was_reached = || consensus.applied().read_at(|_, index, _| index >= own.0);
+        let is_alone =
+            || consensus.leader().is_none() && !was_reached() && !self.own.phase.borrow().is_over();
         while self.own.pause(LOG_EVERY).await && is_alone() {
             let addr = self.own_addr();
             tracing::warn!(node = %self.own.node, %addr, "let in, and no leader reaches this peer at its address");

@@ -70,7 +70,7 @@ impl Dropped {
         }
     }
 
-    /// It has it no longer.
+    /// The client in this process has let it go.
     pub(crate) fn release(&self, session: u64, generation: u64) {
         lock(&self.endings).in_use.remove(&(session, generation));
     }
