@@ -59,7 +59,7 @@ impl Stage {
         // While a majority is healed the others are killed.
         let healed = line.phases.iter().find(|phase| phase.name == promises::MAJORITY);
         faults.extend(healed.map(|phase| phase.at_ms..u64::MAX - 1_000_000));
-        let stalls = line.faults.iter().filter(|fault| fault.family == "Stall");
+        let stalls = line.faults.iter().filter(|fault| fault.family == "Stall" || fault.family == "Lag");
         let mut hung: Vec<_> = stalls.map(|fault| fault.from_ms..fault.to_ms).collect();
         // Of some machines without which the others are to go on only the disk hangs.
         let operated = healed.filter(|_| self.plan.operator.is_some());

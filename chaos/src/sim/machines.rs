@@ -92,11 +92,13 @@ impl Stage {
         self.trace.say(format_args!("another machine is started as peer-{}", at + 1));
         let old = self.cluster.host(at);
         self.later(for_ms, Act::HearHost(old));
-        if self.cluster.peer(at).status().phase == PhaseStatus::Member {
+        // Two that keep their names until all is healed would lose their disks at once, whatever is on them by then.
+        let is_second = self.machines().into_iter().any(|other| self.is_about_to_be_replaced(other));
+        if self.cluster.peer(at).status().phase == PhaseStatus::Member && !is_second {
             self.haunt(at);
             self.conceal(at);
         } else {
-            // It could get the name back at the new one's next restart, and a second disk would be lost.
+            // One that is no member could get the name back at the new one's next restart: a second disk would be lost.
             self.kill(at);
         }
         match self.cluster.usurp(at).await {

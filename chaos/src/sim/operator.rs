@@ -294,6 +294,7 @@ impl Stage {
             self.up().into_iter().filter(|at| !leaving.contains(at) && self.has_joined(*at)).collect();
         let place = some.iter().position(|at| *at == first);
         some.rotate_left(place.unwrap_or(0));
+        self.spare_the_best_known(&mut some, self.operator.unrest);
         some.truncate((many as usize).min(self.who_stay().saturating_sub(1)));
         let is_calm = self.plan.is_ordinary()
             && self.machines().iter().all(|at| self.running[*at])

@@ -5,7 +5,7 @@ use standin::identity::Role;
 use standin::testing::Process;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::stage::Stage;
 use super::{Violation, promises};
@@ -13,6 +13,9 @@ use crate::work::{Caller, Desk, is_answered};
 
 /// Where every machine accepts them.
 const PORT: u16 = 7401;
+
+/// How long a program may take to notice that its peer has died, and to hear from another who is there.
+const RECONNECTED: Duration = Duration::from_secs(5);
 
 /// A peer that does.
 pub(super) fn accepted_by(peer: Builder) -> Builder {
@@ -43,6 +46,15 @@ impl Stage {
         }
         self.desk.open_to(outside);
         Ok(())
+    }
+
+    /// Takes the oldest member off a list of those who are to leave, if a process has ended `since` a moment ago. A
+    /// program that was connected to that one hears no farewell, and its contacts here are addresses, not names.
+    pub(super) fn spare_the_best_known(&self, leaving: &mut Vec<usize>, since: Instant) {
+        if self.plan.outsiders > 0 && since.elapsed() < RECONNECTED {
+            let oldest = leaving.iter().copied().min_by_key(|at| self.disk(*at));
+            leaving.retain(|at| Some(*at) != oldest);
+        }
     }
 
     /// Whatever has become of the peers that they knew.
