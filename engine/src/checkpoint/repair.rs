@@ -10,7 +10,7 @@ use crate::checkpoint::garbage_collection::newest;
 use crate::checkpoint::replicate::candidate;
 use crate::checkpoint::{Checkpoints, transfer};
 use crate::collections::VecMap;
-use crate::id::{ActorId, RaftId};
+use crate::id::{ActorId, Epoch, RaftId};
 use crate::limits::{
     MAX_LINES_PER_LOOK, MAX_REPAIRS_PER_ORDER, REPAIR_DEADLINE, REPAIR_ROUNDS, SAVE_BATCH_BYTES,
     SAVE_DEADLINE,
@@ -184,9 +184,10 @@ impl Checkpoints {
         let mut orders = orders.into_iter().take(MAX_REPAIRS_PER_ORDER).filter(is_back).peekable();
         // To wait for these again for each copy would take longer than the leader waits for all.
         let mut gone = BTreeSet::new();
-        while let Some(RepairOrder { actor, epoch, checkpoint }) = orders.next() {
+        while let Some(RepairOrder { actor, epoch, mut checkpoint }) = orders.next() {
+            checkpoint.holders = checkpoint.holders.iter().filter(|disk| !gone.contains(disk)).collect();
             let holders = || checkpoint.holders.iter();
-            if !holders().all(|disk| gone.contains(&disk)) {
+            if holders().next().is_some() && !self.is_superseded(&actor, epoch, checkpoint.seq) {
                 if let Ok((key, manifest, chunks)) = self.fetch_chunks(&actor, epoch, &checkpoint).await {
                     bytes += manifest.len();
                     fetched.push((key, manifest));
@@ -218,6 +219,12 @@ impl Checkpoints {
             in_use.clear();
         }
         held
+    }
+
+    /// Whether an actor has a newer checkpoint by now. The living drop the older one, which leaves only the dead.
+    fn is_superseded(&self, actor: &ActorId, epoch: Epoch, seq: u64) -> bool {
+        let newest = self.state(|s| s.actors.get(actor)?.checkpoint).flatten();
+        newest.is_some_and(|(of, newest)| (of, newest.seq) > (epoch, seq))
     }
 
     /// Tells the log of copies on this disk that count and that it does not name here: those of a disk whose Raft half
@@ -269,7 +276,7 @@ impl Checkpoints {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::{Epoch, Incarnation, NodeId};
+    use crate::id::{Incarnation, NodeId};
     use crate::protocol::command::Checkpoint;
     use crate::protocol::state::{Member, Standing};
     use std::collections::BTreeMap;

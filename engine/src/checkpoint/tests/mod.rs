@@ -17,6 +17,7 @@ use crate::lock::lock;
 use crate::prng::Prng;
 use crate::protocol::command::{Command, HeldCopy};
 use crate::store::Store;
+use crate::wire::RepairOrder;
 
 /// Bytes that do not compress, and of which no two chunks are the same.
 fn noise(length: usize) -> Vec<u8> {
@@ -285,4 +286,26 @@ async fn a_peer_that_dies_before_it_has_made_a_copy_holds_up_no_further_repairs(
     assert!(timeout(Duration::from_secs(1), &mut walk).await.is_err(), "it may only be slow");
     lab.lose(spare);
     assert_eq!(timeout(STORE_TIMEOUT * 2, walk).await, Ok(Walk::Stuck));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_holder_is_not_asked_for_each_copy_that_the_living_lack() {
+    for (is_saved_anew, patience) in [(true, STORE_TIMEOUT / 2), (false, STORE_TIMEOUT * 2)] {
+        let lab = Lab::new(3);
+        let actors: Vec<_> = (0..10).map(|key| lab.actor(&key.to_string())).collect();
+        let mut orders = vec![];
+        for actor in &actors {
+            lab.peers[0].save(actor, 1, 1, b"state").await.unwrap();
+            lab.peers[0].spoil(&actor.0).await;
+            let (epoch, checkpoint) = lab.newest(&actor.0);
+            orders.push(RepairOrder { actor: actor.0.clone(), epoch, checkpoint });
+        }
+        let (holder, spare) = if lab.holders(&actors[0].0).contains(&1) { (1, 2) } else { (2, 1) };
+        lab.lose(holder);
+        for actor in actors.iter().filter(|_| is_saved_anew) {
+            lab.peers[0].save(actor, 2, 1, b"newer").await.unwrap();
+        }
+        let made = timeout(patience, lab.peers[spare].checkpoints.on_repair(orders)).await;
+        assert_eq!(made, Ok(vec![]), "saved anew: {is_saved_anew}");
+    }
 }
