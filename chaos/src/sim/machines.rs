@@ -5,6 +5,7 @@ use standin::store::WriteKind;
 use standin::{ActorStatus, PhaseStatus};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::time::Instant;
 
 use super::stage::{Act, Backup, RETRY, Stage};
 use crate::plan::{Back, Way, Who};
@@ -229,6 +230,7 @@ impl Stage {
         match started {
             Ok(()) => {
                 self.newest = at;
+                self.operator.returned = Instant::now();
                 self.announce(at);
             }
             Err(e) => self.trace.say(format_args!("peer-{} did not start: {e}", at + 1)),

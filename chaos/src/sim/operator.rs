@@ -75,6 +75,8 @@ pub(super) struct Operator {
     suspended: Vec<Arc<SimClock>>,
     /// When somebody was last taken out of the cluster unasked.
     unrest: Instant,
+    /// When a process was last started in another one's place.
+    pub(super) returned: Instant,
     /// Actors whose creation nobody waited for.
     pub(super) begun: Vec<String>,
     /// Who was told to end in good order, and from when until its next start, in milliseconds. Its actors take no more
@@ -121,6 +123,7 @@ impl Operator {
             is_moving: false,
             suspended: vec![],
             unrest: Instant::now(),
+            returned: Instant::now(),
             begun: vec![],
             endings: vec![],
         };
@@ -276,10 +279,12 @@ impl Stage {
         self.machines().into_iter().filter(|at| self.is_about_to_be_replaced(*at)).count()
     }
 
-    /// While others leave, such a process may be one of two that vote, and then its disk cannot be spared. And the
-    /// cluster ends if the only one that was to stay leaves, too.
+    /// While others leave, such a process or a spoiled disk may be one of two that vote, and cannot be spared then. And
+    /// the cluster ends if the only one that was to stay leaves, too.
     fn one_may_leave(&self) -> bool {
-        (self.about_to_be_replaced() == 0 && self.operator.leaving.is_empty()) || self.who_stay() > 1
+        let are_sound =
+            self.about_to_be_replaced() == 0 && !self.machines().iter().any(|at| self.spoiled[*at]);
+        (are_sound && self.operator.leaving.is_empty()) || self.who_stay() > 1
     }
 
     pub(super) fn is_about_to_be_replaced(&self, at: usize) -> bool {
@@ -294,7 +299,7 @@ impl Stage {
             self.up().into_iter().filter(|at| !leaving.contains(at) && self.has_joined(*at)).collect();
         let place = some.iter().position(|at| *at == first);
         some.rotate_left(place.unwrap_or(0));
-        self.spare_the_best_known(&mut some, self.operator.unrest);
+        self.spare_the_best_known(&mut some, self.operator.unrest.max(self.operator.returned));
         some.truncate((many as usize).min(self.who_stay().saturating_sub(1)));
         let is_calm = self.plan.is_ordinary()
             && self.machines().iter().all(|at| self.running[*at])

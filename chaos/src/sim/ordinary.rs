@@ -178,6 +178,9 @@ impl Stage {
             let joined = self.cluster.peer(home).joined(self.soon()).await;
             return joined.map_err(|e| format!("{key}, whose home is back: {e}"));
         }
+        // Its disk may have hung until a moment ago.
+        let is_up = peer.wait_until(|status| status.holds_lease, self.soon()).await;
+        is_up.map_err(|e| format!("{key}, whose next home is not up: {e}"))?;
         let moved = adopt(&peer).await;
         self.trace.say(format_args!("{key}, whose home is gone, is moved: {moved:?}"));
         moved.map_err(|e| format!("{key}, whose home is gone: {e}"))

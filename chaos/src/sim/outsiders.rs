@@ -48,8 +48,8 @@ impl Stage {
         Ok(())
     }
 
-    /// Takes the oldest member off a list of those who are to leave, if a process has ended `since` a moment ago. A
-    /// program that was connected to that one hears no farewell, and its contacts here are addresses, not names.
+    /// Takes the oldest member off a list of those who are to leave, if a process has ended or returned a moment ago.
+    /// A program that has lost its connection hears no farewell, and its contacts here are addresses, not names.
     pub(super) fn spare_the_best_known(&self, leaving: &mut Vec<usize>, since: Instant) {
         if self.plan.outsiders > 0 && since.elapsed() < RECONNECTED {
             let oldest = leaving.iter().copied().min_by_key(|at| self.disk(*at));
