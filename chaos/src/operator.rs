@@ -5,6 +5,8 @@ use crate::profile::Profile;
 
 /// What he does, by number.
 const CHORES: u64 = 10;
+/// In how many runs of a hundred each of the rare things happens.
+const RARE: u64 = 12;
 
 impl Plan {
     /// The same plan with an operator, if the profile has one.
@@ -29,10 +31,44 @@ impl Plan {
             self.steps.push(Step { at_ms, fault: draw.chore(one, scale) });
             at_ms += draw.between(500, most_gap);
         }
-        self.steps.sort_by_key(|step| step.at_ms);
         let endings = [Ending::PowerCut, Ending::Losses, Ending::Farewell];
         self.operator = Some(*draw.random.pick(&endings));
+        self.add_rare_days(&mut draw, scale);
+        self.steps.sort_by_key(|step| step.at_ms);
         self
+    }
+
+    /// What does not happen every day, or in every cluster.
+    fn add_rare_days(&mut self, draw: &mut Draw, scale: u64) {
+        let end_ms = self.seconds * 1000;
+        if draw.random.chance(RARE) {
+            self.max_voters = Some(*draw.random.pick(&[1, 3, 3]));
+        }
+        if draw.random.chance(RARE) {
+            for _ in 0..draw.between(1, 2) {
+                self.steps.push(Step {
+                    at_ms: draw.between(0, end_ms / 2),
+                    fault: Fault::Upgrade { who: draw.who() },
+                });
+            }
+        }
+        if draw.random.chance(RARE) {
+            let (starts, up_ms) =
+                (draw.between(2, 24) as u8, scale * draw.between(1, 45) * draw.between(1, 45));
+            self.steps.push(Step {
+                at_ms: draw.between(0, end_ms),
+                fault: Fault::CrashLoop { who: draw.who(), starts, up_ms },
+            });
+        }
+        if draw.random.chance(RARE) {
+            // A volume hangs for longer than anybody waits, while the job goes on creating actors.
+            let (at_ms, for_ms) = (draw.between(0, end_ms / 4), draw.between(30_000, 45_000));
+            self.steps.push(Step { at_ms, fault: Fault::Stall { who: draw.who(), for_ms } });
+            for _ in 0..3 {
+                let fault = Fault::Abandon { who: draw.who(), what: Errand::Create, after_ms: for_ms };
+                self.steps.push(Step { at_ms: at_ms + draw.between(0, 10_000), fault });
+            }
+        }
     }
 }
 
@@ -50,6 +86,8 @@ impl Fault {
                 | Self::Unmount { .. }
                 | Self::Suspend { .. }
                 | Self::Abandon { .. }
+                | Self::Upgrade { .. }
+                | Self::CrashLoop { .. }
         )
     }
 }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use standin::actor::FailoverPolicy;
+use standin::limits::DEFAULT_MAX_VOTERS;
 use standin::store::{Moment, WriteKind};
 use standin::testing::Prng;
 use std::time::Duration;
@@ -16,6 +17,9 @@ pub struct Plan {
     pub seed: u64,
     /// How many peers.
     pub peers: usize,
+    /// How many of them vote at most, if not as many as usual.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_voters: Option<usize>,
     /// Timing for wide-area links instead of a data centre's.
     pub wide: bool,
     /// How long the faults go on, in simulated seconds.
@@ -201,6 +205,10 @@ pub enum Fault {
     Suspend { who: Who, for_ms: u64 },
     /// Somebody begins something, and does not wait for what comes of it.
     Abandon { who: Who, what: Errand, after_ms: u64 },
+    /// A machine is restarted with a newer program, whose states the older one cannot read.
+    Upgrade { who: Who },
+    /// A process ends soon after each start, and its supervisor starts it again.
+    CrashLoop { who: Who, starts: u8, up_ms: u64 },
 }
 
 /// How the days end that an operator sees.
@@ -501,6 +509,7 @@ impl Plan {
         Self {
             seed,
             peers,
+            max_voters: None,
             wide,
             seconds,
             clients: draw.between(2, 8) as u32,
@@ -520,6 +529,11 @@ impl Plan {
             steps,
         }
         .with_operator(profile, scale)
+    }
+
+    /// How many peers vote at most.
+    pub fn most_voters(&self) -> usize {
+        self.max_voters.unwrap_or(DEFAULT_MAX_VOTERS)
     }
 
     /// Whether nothing happens but what an operator does.

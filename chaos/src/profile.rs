@@ -122,8 +122,20 @@ mod tests {
         assert_eq!(drawn(Profile::Clocks), names(&["Freeze", "Drift", "Wake"]));
         assert_eq!(drawn(Profile::Calm), names(&[]));
         assert!(drawn(Profile::Default).len() >= 14);
-        let chores =
-            ["Depart", "Grow", "Churn", "Lose", "Roll", "Relocate", "Unmount", "Suspend", "Stall", "Abandon"];
+        let chores = [
+            "Depart",
+            "Grow",
+            "Churn",
+            "Lose",
+            "Roll",
+            "Relocate",
+            "Unmount",
+            "Suspend",
+            "Stall",
+            "Abandon",
+            "Upgrade",
+            "CrashLoop",
+        ];
         assert!(drawn(Profile::Operator).is_superset(&names(&chores)));
     }
 

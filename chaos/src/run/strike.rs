@@ -116,6 +116,8 @@ impl Stage {
             | Fault::Relocate { .. }
             | Fault::Unmount { .. }
             | Fault::Suspend { .. }
+            | Fault::Upgrade { .. }
+            | Fault::CrashLoop { .. }
             | Fault::Abandon { .. } => {}
         }
     }

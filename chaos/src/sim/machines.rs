@@ -94,7 +94,7 @@ impl Stage {
         let old = self.cluster.host(at);
         self.later(for_ms, Act::HearHost(old));
         // Two that keep their names until all is healed would lose their disks at once, whatever is on them by then.
-        let is_second = self.machines().into_iter().any(|other| self.is_about_to_be_replaced(other));
+        let is_second = self.about_to_be_replaced() > 0;
         if self.cluster.peer(at).status().phase == PhaseStatus::Member && !is_second {
             self.haunt(at);
             self.conceal(at);

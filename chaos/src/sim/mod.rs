@@ -15,6 +15,7 @@ mod promises;
 mod relapse;
 mod stage;
 mod strike;
+mod upgrade;
 mod versions;
 
 use serde::{Deserialize, Serialize};

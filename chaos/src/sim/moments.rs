@@ -1,7 +1,6 @@
 //! Faults that wait for their moment.
 
 use standin::PhaseStatus;
-use standin::limits::DEFAULT_MAX_VOTERS;
 use standin::store::{Moment, WriteKind};
 use standin::testing::{Process, Weather};
 use std::time::Duration;
@@ -97,7 +96,7 @@ impl Stage {
     fn is_in(&self, situation: Situation, before: Option<usize>) -> bool {
         // Each status is a walk over a directory: it is asked of few.
         let mut running = self.up().into_iter();
-        let voters = self.machines().len().min(DEFAULT_MAX_VOTERS);
+        let voters = self.machines().len().min(self.plan.most_voters());
         match situation {
             Situation::Joint => running.any(|at| self.cluster.configuration(at).0.len() > 1),
             Situation::Joining => {

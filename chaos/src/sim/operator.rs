@@ -275,7 +275,7 @@ impl Stage {
 
     /// Processes that have a name which another one waits for. They are ended before all is healed, and their disks are
     /// gone then.
-    fn about_to_be_replaced(&self) -> usize {
+    pub(super) fn about_to_be_replaced(&self) -> usize {
         self.machines().into_iter().filter(|at| self.is_about_to_be_replaced(*at)).count()
     }
 

@@ -4,7 +4,10 @@
 //! within a minute
 //! - a machine under a fresh name gets in;
 //! - actors are created, also under a name whose creation was given up half way;
-//! - every actor answers whoever waits for a checkpoint, and whoever does not.
+//! - every actor answers whoever waits for a checkpoint, and whoever does not. That includes one whose state only
+//!   a newer program can read, as long as one machine runs that.
+//!
+//! A move undoes nothing, even if the state cannot be written.
 //!
 //! Who leaves and is told that it has takes nothing along that the others need: no vote, and no last copy.
 //!
@@ -23,7 +26,7 @@ use super::operator::{DEPARTURE, MISSED};
 use super::stage::{RETRY, Stage, origin};
 use super::{Violation, promises};
 use crate::plan::{Back, Ending};
-use crate::work::{History, adopt_register, is_decided, make_register, probe};
+use crate::work::{History, adopt_register, is_decided, make_register, probe, survives_a_move, versioned};
 
 /// How long one attempt may take.
 const ATTEMPT: Duration = Duration::from_secs(5);
@@ -46,13 +49,12 @@ impl Stage {
     pub(super) async fn all_goes_on(&mut self, when: &str) -> Result<(), Violation> {
         let broken = |name, what: String| Err(Violation::new(name, format!("{when}: {what}")));
         let end = Instant::now() + self.soon();
-        let fresh = self.add().await;
-        let joined = match &fresh {
-            Ok(at) => self.cluster.peer(*at).joined(self.soon()).await.map_err(|e| e.to_string()),
-            Err(e) => Err(e.clone()),
+        let newcomer = match self.add().await {
+            Ok(at) => self.cluster.peer(at).clone(),
+            Err(why) => return broken(promises::LETS_IN, why),
         };
-        if let Err(why) = joined {
-            return broken(promises::LETS_IN, why);
+        if let Err(why) = newcomer.joined(self.soon()).await {
+            return broken(promises::LETS_IN, why.to_string());
         }
         self.operator.begun.push(format!("new-{}", self.running.len()));
         for key in std::mem::take(&mut self.operator.begun) {
@@ -95,6 +97,16 @@ impl Stage {
                 if Instant::now() >= end {
                     let line = self.line_of(&member.key());
                     return broken(promises::ANSWERS, format!("{}: {why}; {line:?}", member.key()));
+                }
+                sleep(RETRY).await;
+            }
+        }
+        // The newcomer has the newer program, if there is one.
+        for number in self.upgrade.actors().await {
+            while let Err(why) = versioned::answers(&newcomer, number, ATTEMPT).await {
+                if Instant::now() >= end {
+                    let line = self.line_of(&versioned::key(number));
+                    return broken(promises::ANSWERS, format!("of the newer program: {why}; {line:?}"));
                 }
                 sleep(RETRY).await;
             }
@@ -203,6 +215,7 @@ impl Stage {
 
     /// What comes after the last faults.
     pub(super) async fn end_days(&mut self, ending: Ending, history: &mut History) -> Result<(), Violation> {
+        self.a_move_undoes_nothing().await?;
         match ending {
             Ending::PowerCut => self.power_cut().await?,
             Ending::Losses => {
@@ -215,6 +228,19 @@ impl Stage {
         }
         self.check_invariants().await?;
         self.last_questions(history).await
+    }
+
+    async fn a_move_undoes_nothing(&mut self) -> Result<(), Violation> {
+        let up = self.up();
+        let (from, to) = (*self.random.pick(&up), *self.random.pick(&up));
+        let is_writable = self.random.chance(90);
+        let what = match survives_a_move(self.cluster.peer(from), &self.cluster.node(to), is_writable).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => "its last message is undone".to_owned(),
+            Err(e) => e.to_string(),
+        };
+        let what = format!("peer-{} to peer-{}, writable: {is_writable}: {what}", from + 1, to + 1);
+        Err(Violation::new(promises::MOVES_WHOLE, what))
     }
 
     async fn power_cut(&mut self) -> Result<(), Violation> {

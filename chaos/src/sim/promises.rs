@@ -46,10 +46,11 @@ pub(super) const CREATES: &str = "actors_are_created";
 pub(super) const ANSWERS: &str = "every_actor_answers";
 pub(super) const MOVES: &str = "an_orphan_finds_a_home";
 pub(super) const FORGETS: &str = "a_dead_name_is_forgotten";
+pub(super) const MOVES_WHOLE: &str = "a_move_undoes_nothing";
 pub(super) const IS_BACK: &str = "a_power_cut_is_soon_over";
 
 /// Its name, what it says, and when it counts as kept.
-const PROMISES: [(&str, &str, Kept); 36] = [
+const PROMISES: [(&str, &str, Kept); 37] = [
     ("a_cluster_starts", "A cluster without faults comes up.", Before(FAULTS)),
     ("create", "Actors are created before the faults begin.", Before(FAULTS)),
     ("raft_is_safe", "One leader a term; the same entries and state everywhere.", Watched),
@@ -86,6 +87,7 @@ const PROMISES: [(&str, &str, Kept); 36] = [
     (CREATES, "Actors can be created.", AtTheEnd),
     (ANSWERS, "Every actor answers.", AtTheEnd),
     (MOVES, "An actor whose home is gone for good goes on where it is moved to.", AtTheEnd),
+    (MOVES_WHOLE, "An actor that is moved keeps all that it did, or stays where it is.", AtTheEnd),
     (FORGETS, "The name of a machine that is gone for good can be forgotten.", AtTheEnd),
     (IS_BACK, "After a power cut all are back within a third of a minute.", AtTheEnd),
     ("no_panic", "Nothing panics.", Watched),
@@ -117,7 +119,7 @@ pub fn verdicts(report: &Report) -> Vec<Verdict> {
         Verdict { invariant: name.into(), says: says.into(), held, what: what.into() }
     };
     let has_operator = report.plan.operator.is_some();
-    let own = [LEAVES, LEAVES_COPIES, LETS_IN, CREATES, ANSWERS, MOVES, FORGETS, IS_BACK];
+    let own = [LEAVES, LEAVES_COPIES, LETS_IN, CREATES, ANSWERS, MOVES, MOVES_WHOLE, FORGETS, IS_BACK];
     // Either scene is the last one.
     let judged =
         |(name, ..): &(&str, &str, Kept)| if has_operator { *name != COSTS } else { !own.contains(name) };

@@ -1,7 +1,6 @@
 //! The run itself: start, faults in time, healing, and the last questions.
 
 use standin::id::{ActorId, Incarnation};
-use standin::limits::DEFAULT_MAX_VOTERS;
 use standin::testing::{Cluster, Prng, Process, World};
 use standin::{PhaseStatus, Placement, Standing, Timing, WaitError};
 use std::cmp::Reverse;
@@ -15,6 +14,7 @@ use super::moments::Ambush;
 use super::notes::Notes;
 use super::operator::{Departure, Operator, Task};
 use super::relapse::Relapse;
+use super::upgrade::Upgrade;
 use super::{Violation, outsiders, promises};
 use crate::plan::{Back, Fault, Plan};
 use crate::report::Happening;
@@ -117,6 +117,7 @@ pub(super) struct Stage {
     pub(super) struck: u64,
     pub(super) noisy: bool,
     pub(super) operator: Operator,
+    pub(super) upgrade: Upgrade,
     departures: mpsc::Receiver<Departure>,
 }
 
@@ -131,8 +132,10 @@ pub(super) async fn play(
     let (every, kept) = (plan.snapshot_every, plan.snapshot_every / 4);
     let (is_chunked, has_visitors, has_alarms) = (plan.chunked, plan.visitors > 0, plan.alarms);
     let has_outsiders = plan.outsiders > 0;
+    let (upgrade, max_voters) = (Upgrade::default(), plan.most_voters());
+    let with_program = upgrade.setup(plan);
     let setup = move |peer: standin::Builder| {
-        let peer = peer.timing(timing.clone()).snapshots(every, kept);
+        let peer = with_program(peer).max_voters(max_voters).timing(timing.clone()).snapshots(every, kept);
         let peer = if has_outsiders { outsiders::accepted_by(peer) } else { peer };
         let peer = register(if is_chunked { peer.cut_from(SMALL_CHECKPOINT) } else { peer });
         let peer = if has_visitors { visits::with_books(peer) } else { peer };
@@ -177,6 +180,7 @@ pub(super) async fn play(
         struck: 0,
         noisy: false,
         operator,
+        upgrade,
         departures,
     };
     let mut history = History::default();
@@ -423,7 +427,7 @@ impl Stage {
                 // One that is killed now may get its vote before the leader misses it.
                 let killed = self.up().into_iter().filter(|at| !some.contains(at));
                 let coming = killed.filter_map(|at| self.disk(at)).filter(|id| !set.contains(id)).count();
-                let voters = (set.len() + coming).min(DEFAULT_MAX_VOTERS);
+                let voters = (set.len() + coming).min(self.plan.most_voters());
                 intact.iter().filter(|id| set.contains(id)).count() > voters / 2
             };
             !electorates.is_empty() && electorates.iter().all(most)

@@ -211,6 +211,11 @@ impl Stage {
             Fault::Unmount { who, for_ms } => self.unmount(self.find(who)?, for_ms).await,
             Fault::Suspend { who, for_ms } => self.suspend(self.find(who)?, for_ms),
             Fault::Abandon { who, what, after_ms } => self.abandon(self.find(who)?, what, after_ms),
+            Fault::Upgrade { who } => self.upgrade(self.find(who)?).await,
+            Fault::CrashLoop { who, starts, up_ms } => {
+                let at = self.find(who)?;
+                (0..u64::from(starts)).for_each(|start| self.later(start * up_ms, Act::Restart(at)));
+            }
             Fault::When { situation, who, blow } => self.lie_in_wait(situation, blow.against(who)),
             Fault::Noise { who, draw } => {
                 let at = self.find(who)?;

@@ -1,7 +1,8 @@
 //! The actors.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use standin::actor::{Actor, CheckpointPolicy, Context, Handler, Kind, Message, Policy};
+use standin::id::NodeId;
 use standin::{Builder, CallError, Peer, Placement, Reason};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -19,7 +20,18 @@ const MOMENT: Duration = Duration::from_millis(50);
 /// Holds one value.
 #[derive(Serialize, Deserialize, Default)]
 pub struct Register {
+    #[serde(serialize_with = "unless_unwritable")]
     value: u64,
+}
+
+/// While a register holds this value, its state cannot be encoded.
+const UNWRITABLE: u64 = u64::MAX;
+
+fn unless_unwritable<S: Serializer>(value: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+    match *value {
+        UNWRITABLE => Err(serde::ser::Error::custom("as the plan wants it")),
+        value => serializer.serialize_u64(value),
+    }
 }
 
 impl Actor for Register {
@@ -171,6 +183,21 @@ pub async fn adopt_register(peer: &Peer, key: &str) -> Result<(), CallError> {
     let register = standin::actor::ActorRef::<Register>::new(key);
     let register = register.map_err(|e| CallError::not_executed(Reason::InvalidName(e.to_string())))?;
     peer.move_to(&register, peer.node_id()).await
+}
+
+/// Gives a new register a value that no checkpoint has, and moves it. Whether it has the value then. A state that
+/// cannot be written may stay where it is.
+pub async fn survives_a_move(peer: &Peer, to: &NodeId, is_writable: bool) -> Result<bool, CallError> {
+    let value = if is_writable { 1 } else { UNWRITABLE };
+    let register = peer.create_if_absent("moved", Register::default(), Placement::Here).await?;
+    peer.ask(&register, Access::Write(value)).await?;
+    let moved = peer.move_to(&register, to).await;
+    if is_writable {
+        moved?;
+    }
+    let found = peer.ask(&register, Access::Write(0)).await?;
+    peer.stop(&register).await?;
+    Ok(found == value)
 }
 
 /// A peer that hosts all of these.

@@ -17,6 +17,7 @@ pub mod punctual;
 mod purse;
 pub mod ranks;
 mod request;
+pub mod versioned;
 pub mod visits;
 mod workers;
 
@@ -29,6 +30,7 @@ pub use desk::{Desk, Ticks};
 pub use judge::{Found, judge};
 pub use kinds::{
     Register, adopt_register, is_answered, is_decided, keep_busy, make_register, probe, register,
+    survives_a_move,
 };
 pub use names::{NameAct, NameCall};
 pub use request::{Request, Site, What, perform};
