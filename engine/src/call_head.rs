@@ -20,6 +20,7 @@ pub(crate) struct CallHead<'a> {
 
 impl<'a> CallHead<'a> {
     /// What a frame begins with. None if a name is longer than any is.
+    #[inline]
     pub(crate) fn begin(&self) -> Option<[u8; HEAD_BYTES]> {
         let mode = match self.mode {
             Mode::Ask => ASK,
@@ -32,6 +33,7 @@ impl<'a> CallHead<'a> {
     }
 
     /// Appends the texts of which [`CallHead::begin`] has the lengths. The payload follows them.
+    #[inline]
     pub(crate) fn append_names(&self, frame: &mut Vec<u8>) {
         [self.to.kind, self.to.key, self.message]
             .iter()
@@ -39,6 +41,7 @@ impl<'a> CallHead<'a> {
     }
 
     /// Reads both parts, which may be anything; the rest is the payload.
+    #[inline]
     pub(crate) fn read(begin: [u8; HEAD_BYTES], names: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let [mode, kind, message, key_high, key_low] = begin;
         let mode = match mode {
@@ -54,6 +57,7 @@ impl<'a> CallHead<'a> {
     }
 }
 
+#[inline]
 fn text(bytes: &[u8], length: usize) -> Option<(&str, &[u8])> {
     let (text, rest) = bytes.split_at_checked(length)?;
     Some((str::from_utf8(text).ok()?, rest))

@@ -73,7 +73,12 @@ impl Disks {
 impl Extend<RaftId> for Disks {
     fn extend<I: IntoIterator<Item = RaftId>>(&mut self, disks: I) {
         for disk in disks {
-            self.insert(disk);
+            // Most come in order.
+            if self.0.last().is_none_or(|last| *last < disk) {
+                self.0.push(disk);
+            } else {
+                self.insert(disk);
+            }
         }
     }
 }

@@ -368,7 +368,7 @@ impl LeaderTerm {
         let granted = seen.and_then(|seen| seen.granted_until).unwrap_or_default();
         let safe = self.settled.max(granted);
         let came = seen.and_then(|seen| seen.up_since).map_or(self.since, |up| up + granter_wait(lease));
-        let heard = self.heard(node).map_or(self.since, |heard| heard.at + lease / 2);
+        let heard = seen.and_then(|seen| seen.heard).map_or(self.since, |heard| heard.at + lease / 2);
         safe.max(self.granting_since + lease).max(came).max(heard)
     }
 }

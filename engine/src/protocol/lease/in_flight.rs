@@ -52,9 +52,9 @@ impl Flights {
     }
 
     pub fn any(&self, node: &NodeId) -> bool {
-        [Flight::MarkDown, Flight::Admit, Flight::Retire, Flight::Leave]
-            .iter()
-            .any(|what| self.has(node, *what))
+        // Each heartbeat asks, and nearly always nothing is in flight.
+        let all = [Flight::MarkDown, Flight::Admit, Flight::Retire, Flight::Leave];
+        !self.0.is_empty() && all.iter().any(|what| self.has(node, *what))
     }
 
     /// The nodes about which something of this kind was proposed.
