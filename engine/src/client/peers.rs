@@ -85,6 +85,14 @@ impl KnownPorts {
         before.truncate(CLIENT_PORTS_DOUBTED);
         self.doubted = before;
     }
+
+    /// A peer that has left names one that stays.
+    fn hear_of_one(&mut self, addr: SocketAddr) {
+        if !self.told.contains(&addr) && !self.doubted.contains(&addr) {
+            self.doubted.insert(0, addr);
+            self.doubted.truncate(CLIENT_PORTS_DOUBTED);
+        }
+    }
 }
 
 impl Peers {
@@ -245,7 +253,10 @@ impl Peers {
         let answered = self.transport.queue_on(&port.way, Lane::Call, question(asked), until).in_time().await;
         let answer = answered.map_err(|e| format!("{}: {e}", port.addr))?;
         let nonsense = || format!("{}: what it says makes no sense", port.addr);
-        let outcome = ClientAnswer::read(answer).map_err(|_| nonsense())?.outcome;
+        let ClientAnswer { outcome, host } = ClientAnswer::read(answer).map_err(|_| nonsense())?;
+        if let Some(instead) = host {
+            lock(&self.known).hear_of_one(instead.addr);
+        }
         decode(&outcome.map_err(|e| format!("{}: {e}", port.addr))?).map_err(|_| nonsense())
     }
 

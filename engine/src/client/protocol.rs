@@ -222,7 +222,8 @@ pub(crate) struct CallFailure {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClientAnswer {
     pub(crate) outcome: Result<Bytes, CallError>,
-    /// Who runs the actor, if that is another peer than the one that answers.
+    /// Who runs the actor, if that is another peer than the one that answers. From a peer that has left and is asked
+    /// for ports: whom to ask instead.
     pub(crate) host: Option<PeerPort>,
 }
 

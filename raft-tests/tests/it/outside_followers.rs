@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use standin::identity::Role;
 use standin::limits::CLIENT_IDLE_LOOK;
-use standin::{CallError, Placement, Reason};
+use standin::{CallError, Placement, Reason, Standing, Status};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -154,5 +154,36 @@ fn a_client_follows_peers_that_leave_in_quick_succession_between_two_of_its_call
         }
         assert_eq!(client.ask(&apples, Add(1)).await, Ok(2));
         cluster.check_invariants().await.unwrap();
+    });
+}
+
+/// Its farewell comes only when it ends, and is one packet, which may be lost.
+#[test]
+fn a_peer_that_has_left_and_cannot_end_yet_sends_its_clients_on() {
+    on_simulated_ground(async {
+        let mut cluster = start(1, open).await;
+        let client = shop(&cluster).await;
+        for _ in 0..3 {
+            cluster.add().await.unwrap();
+        }
+        cluster.everything_lives_again().await.unwrap();
+        let apples = cluster.peer(1).create("apples", Counter { n: 0 }, Placement::Here).await.unwrap();
+        // A peer asks where the others accept clients when a client wants to know.
+        let (old, identity) = (cluster.peer(0).clone(), cluster.outsider(Role::Client, "other").unwrap());
+        cluster.client_at(identity, vec![old.client_addr().unwrap()]).await.unwrap();
+        let asks = async {
+            let has_left = |status: &Status| status.members[old.node_id()].standing == Standing::Left;
+            while !has_left(&old.status()) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            (1..4).for_each(|other| cluster.cut(0, other));
+            let begin = Instant::now();
+            assert_eq!(client.ask(&apples, Add(1)).await, Ok(1));
+            took_at_most(Duration::from_secs(8), begin, "an answer of those that stay");
+        };
+        tokio::select! {
+            left = old.leave(PATIENCE) => panic!("it has ended before its client was answered: {left:?}"),
+            () = asks => {}
+        }
     });
 }

@@ -31,10 +31,7 @@ impl Shared {
         host: &OnceLock<PeerPort>,
     ) -> Result<Vec<u8>, CallError> {
         match asked {
-            Question::Ports => {
-                self.check_member()?;
-                Ok(encode(&self.all_ports().await))
-            }
+            Question::Ports => self.ports_for_client(host).await.map(|ports| encode(&ports)),
             Question::HasEnded { process } => Ok(encode(&self.has_ended(process))),
             Question::Report => self.walk(|peer| encode(&peer.report())).await,
             Question::WhatIf { nodes } => {
@@ -111,14 +108,22 @@ impl Shared {
 
     /// An error if this process is no member any more. It knows less and less of the others then, and a client that
     /// listened to it would find none of them.
-    fn check_member(&self) -> Result<(), CallError> {
-        self.own.check_usable()?;
+    async fn ports_for_client(
+        self: &Arc<Self>,
+        instead: &OnceLock<PeerPort>,
+    ) -> Result<Vec<PeerPort>, CallError> {
         let has_left =
             |s: &State| s.members.get(&self.own.node).is_some_and(|m| m.standing == Standing::Left);
-        match self.own.state(has_left) {
-            Some(true) => Err(CallError::not_executed(Reason::Shutdown)),
-            _ => Ok(()),
+        if self.own.state(has_left) != Some(true) {
+            self.own.check_usable()?;
+            return Ok(self.all_ports().await);
         }
+        // It may take long to end, and to say farewell. The newest process is the one that a client is least likely
+        // to know.
+        if let Some(newest) = self.all_ports().await.into_iter().skip(1).max_by_key(|port| port.process) {
+            instead.get_or_init(|| newest);
+        }
+        Err(CallError::not_executed(Reason::Shutdown))
     }
 
     /// An error if there is no member of one of these names. A peer that has joined a moment ago has yet to hear of the
