@@ -12,7 +12,7 @@ const SEEN_BY_THE_MODEL: [Mistake; 2] = [Mistake::GivenAwayWhileItRuns, Mistake:
 
 /// Makes every mistake (or those named) until it is caught, and prints a table.
 pub fn catch_all(only: &[String], seeds: u64, terms: &Terms, jobs: usize) -> ExitCode {
-    let minutes = terms.minutes;
+    let minutes = terms.seconds / 60;
     println!("{:<30} {:<34} {:>6} {:>8}", "mistake", "caught by", "seeds", "minutes");
     let mut missed = 0;
     for mistake in Mistake::ALL {

@@ -16,7 +16,8 @@ use crate::sim::{self, Report, Violation};
 /// What each run of a campaign has in common.
 #[derive(Debug, Clone, Default)]
 pub struct Terms {
-    pub minutes: u64,
+    /// For how long faults strike.
+    pub seconds: u64,
     pub nodes: Option<usize>,
     pub mistake: Option<String>,
     pub profile: Profile,
@@ -25,12 +26,16 @@ pub struct Terms {
 impl Terms {
     /// The plan of one run.
     pub fn plan(&self, seed: u64) -> Plan {
-        Plan::draw(seed, self.nodes, self.minutes * 60, self.profile)
+        Plan::draw(seed, self.nodes, self.seconds, self.profile)
     }
 
     /// The arguments that make one run.
     pub fn arguments(&self, seed: u64) -> Vec<String> {
-        let mut all = vec!["replay".into(), seed.to_string(), "--minutes".into(), self.minutes.to_string()];
+        let (unit, length) = match self.seconds % 60 {
+            0 => ("--minutes", self.seconds / 60),
+            _ => ("--seconds", self.seconds),
+        };
+        let mut all = vec!["replay".into(), seed.to_string(), unit.into(), length.to_string()];
         all.extend(self.nodes.into_iter().flat_map(|n| ["--nodes".into(), n.to_string()]));
         all.extend(self.mistake.iter().flat_map(|m| ["--mistake".into(), m.clone()]));
         if self.profile != Profile::Default {

@@ -127,7 +127,7 @@ enum What {
         #[arg(required_unless_present = "plan")]
         seed: Option<u64>,
         /// A plan as JSON instead of a seed, as `shrink` writes it; `-` is standard input.
-        #[arg(long, conflicts_with_all = ["seed", "nodes", "minutes", "profile"])]
+        #[arg(long, conflicts_with_all = ["seed", "nodes", "minutes", "seconds", "profile"])]
         plan: Option<PathBuf>,
         #[command(flatten)]
         drawn: Drawn,
@@ -155,6 +155,9 @@ struct Drawn {
     /// For how many simulated minutes faults strike.
     #[arg(long, default_value_t = 2)]
     minutes: u64,
+    /// The same in seconds. Short runs try more mixes of faults in an hour, and more endings.
+    #[arg(long, conflicts_with = "minutes")]
+    seconds: Option<u64>,
     /// What faults there are.
     #[arg(long, default_value = "default")]
     profile: Profile,
@@ -162,7 +165,8 @@ struct Drawn {
 
 impl Drawn {
     fn terms(self, mistake: Option<String>) -> Terms {
-        Terms { minutes: self.minutes, nodes: self.nodes, mistake, profile: self.profile }
+        let seconds = self.seconds.unwrap_or(self.minutes * 60);
+        Terms { seconds, nodes: self.nodes, mistake, profile: self.profile }
     }
 }
 
@@ -191,7 +195,8 @@ fn main() -> ExitCode {
             campaign::campaign(wanted, &drawn.terms(None))
         }
         What::Canary { only, seeds, minutes, jobs, profile } => {
-            canary::catch_all(&only, seeds, &Terms { minutes, profile, ..Terms::default() }, jobs)
+            let terms = Terms { seconds: minutes * 60, profile, ..Terms::default() };
+            canary::catch_all(&only, seeds, &terms, jobs)
         }
         What::Shrink { seed, drawn, mistake, jobs, tries, wall_minutes, out } => {
             let wall = Duration::from_secs(wall_minutes * 60);
