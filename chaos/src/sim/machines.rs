@@ -166,7 +166,8 @@ impl Stage {
             return self.may_lose_a_disk(at);
         }
         let has_vote = |disk: u64| self.electorates().iter().any(|set| set.contains(&disk));
-        if !self.disk(at).is_some_and(has_vote) {
+        // A sound disk that has no vote may get one in the moment in which it is lost.
+        if self.spoiled[at] && !self.disk(at).is_some_and(has_vote) {
             return self.leaves_a_copy(at);
         }
         // There may be fewer machines than there were then.
