@@ -103,5 +103,15 @@ async fn install(
     snapshot: Vec<u8>,
 ) -> io::Result<SnapshotResponse<TypeConfig>> {
     let snapshot = EncodedState::received(snapshot).await?;
-    raft.install_full_snapshot(vote, RaftSnapshot { meta, snapshot }).await.map_err(refused)
+    let prev_log_id = meta.last_log_id;
+    let response =
+        raft.install_full_snapshot(vote, RaftSnapshot { meta, snapshot }).await.map_err(refused)?;
+    // The leader takes the response to mean that all this is durable here, and never sends it again. But openraft
+    // responds at once if it has those entries, synced or not. An empty append waits for the disk.
+    let barrier = AppendEntriesRequest { vote, prev_log_id, entries: vec![], leader_commit: None };
+    match raft.append_entries(barrier).await.map_err(refused)? {
+        AppendEntriesResponse::HigherVote(vote) => Ok(SnapshotResponse::new(vote)),
+        AppendEntriesResponse::Conflict => Err(refused("the log does not go on where the snapshot ends")),
+        _ => Ok(response),
+    }
 }

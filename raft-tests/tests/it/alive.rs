@@ -65,6 +65,42 @@ fn a_leader_whose_disk_hangs_lets_another_lead_and_counts_as_dead() {
     on_simulated_ground(a_disk_hangs(5, true));
 }
 
+/// It applies entries that are not on its disk yet, so a snapshot of them is nothing new to it.
+#[test]
+fn a_peer_that_was_sent_a_snapshot_while_its_disk_hung_catches_up_after_a_crash() {
+    const SNAPSHOT: u64 = 300;
+    // What a crash leaves of writes that were not synced differs.
+    for seed in 0..3 {
+        on_simulated_ground(async {
+            let world = World::new(seed);
+            let setup = |peer| counters(peer).snapshots(SNAPSHOT, 0);
+            let mut cluster = Cluster::simulated(world.clone(), 3, setup).await.unwrap();
+            cluster.everything_lives_again().await.unwrap();
+            let leader = cluster.leader().await.unwrap();
+            let sick = other_than(&cluster, &[leader]);
+            let name = counter(&cluster, sick, "apples", 1).await;
+            let mut events = cluster.peer(sick).events();
+            let write_up_to = async |end: u64| {
+                for index in cluster.peer(leader).status().applied..end {
+                    cluster.write_nothing(leader);
+                    cluster.peer(sick).wait_until(|status| status.applied > index, PATIENCE).await.unwrap();
+                }
+            };
+
+            write_up_to(SNAPSHOT - 20).await;
+            world.disk(cluster.dir(sick)).set_stalled(true);
+            write_up_to(SNAPSHOT + 2).await;
+            event(&mut events, |e| matches!(e, Event::DiskHangs { .. })).await;
+            // Meanwhile the leader gives up on those entries, purges them, and sends the snapshot.
+            tokio::time::sleep(PAST_LEASES).await;
+            cluster.kill(sick);
+            cluster.restart(sick).await.unwrap();
+            assert_eq!(add(&cluster, leader, &name, 1).await, 2);
+            cluster.check_invariants().await.unwrap();
+        });
+    }
+}
+
 /// The third still answers the leader, which so has a majority, and can commit nothing without the one that asks.
 #[test]
 fn who_restarts_while_the_disk_of_another_hangs_lends_its_log_and_gets_in() {
