@@ -1,12 +1,14 @@
 //! A peer that lives and can save nothing counts as dead.
 
+use futures_util::future::{FutureExt, join_all};
 use serde::{Deserialize, Serialize, Serializer};
 use standin::actor::{Actor, ActorRef, Context, FailoverPolicy, Handler, Kind};
 use standin::id::NodeId;
 use standin::identity::Identity;
+use standin::limits::RETURN_PATIENCE;
 use standin::store::{Slot, Store};
 use standin::testing::{Cluster, World};
-use standin::{CallError, Event, Outcome, Peer, Placement, Reason, Standing, WaitError};
+use standin::{CallError, Event, Outcome, Peer, Placement, Reason, Standing, Status, WaitError};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -63,6 +65,38 @@ fn a_peer_whose_disk_hangs_counts_as_dead_until_it_answers() {
 fn a_leader_whose_disk_hangs_lets_another_lead_and_counts_as_dead() {
     on_simulated_ground(a_disk_hangs(3, true));
     on_simulated_ground(a_disk_hangs(5, true));
+}
+
+/// It counts as dead, but the cluster must not end while it lives.
+#[test]
+fn those_who_leave_last_wait_for_a_peer_whose_disk_hangs_or_say_that_they_are_needed() {
+    for hangs_for in [RETURN_PATIENCE * 2, PATIENCE * 2] {
+        on_simulated_ground(async {
+            let world = World::new(3);
+            let mut cluster = cluster_in(&world, 3).await;
+            let name = counter(&cluster, 0, "apples", 1).await;
+            let (disk, sick) = (world.disk(cluster.dir(0)), cluster.node(0));
+            disk.set_stalled(true);
+            counter(&cluster, 1, "pears", 1).await;
+            let is_down = |status: &Status| status.members[&sick].standing == Standing::Down;
+            cluster.peer(1).wait_until(is_down, PATIENCE).await.unwrap();
+
+            let leaves = [1, 2].map(|at| cluster.peer(at).leave(PATIENCE));
+            let (left, ()) =
+                tokio::join!(join_all(leaves), tokio::time::sleep(hangs_for).map(|()| disk.mend()));
+            for (at, left) in (1..).zip(left) {
+                cluster.kill(at);
+                if hangs_for < PATIENCE {
+                    left.unwrap();
+                } else {
+                    assert!(matches!(left, Err(WaitError::Undecided(_))), "{left:?}");
+                    cluster.restart_unjoined(at).await.unwrap();
+                }
+            }
+            assert_eq!(add(&cluster, 0, &name, 1).await, 2);
+            cluster.check_invariants().await.unwrap();
+        });
+    }
 }
 
 /// It applies entries that are not on its disk yet, so a snapshot of them is nothing new to it.

@@ -26,7 +26,7 @@ use crate::protocol::command::{Command, CommandRefused, Response};
 use crate::protocol::lease::PeerInput;
 use crate::protocol::state::{Member, Standing, State};
 use crate::task::join_all;
-use crate::transport::Lane;
+use crate::transport::{Lane, RequestError};
 use crate::wire::{Answer, Request};
 
 /// Who leaves asks whether it may end this often at least, in heartbeats.
@@ -193,11 +193,12 @@ impl Shared {
 
     /// Waits until nobody needs this peer's vote. It leaves since then.
     async fn until_dispensable(self: &Arc<Self>, departure: Departure, begun: Mono) {
-        let may_be_back = || departure != Departure::End && self.may_be_back(begun);
         let mut last_since = None;
         for round in 0u32.. {
+            let is_last =
+                self.is_last() && (departure == Departure::End || !self.another_may_go_on(begun).await);
+            last_since = is_last.then(|| last_since.unwrap_or_else(Instant::now));
             let Some(consensus) = self.own.consensus() else { return };
-            last_since = (self.is_last() && !may_be_back()).then(|| last_since.unwrap_or_else(Instant::now));
             let view = consensus.view();
             let votes_alone = view.configuration.voters.iter().flatten().all(|id| *id == view.me);
             if last_since.is_some_and(|since| self.may_close(votes_alone && view.leads(), since)) {
@@ -241,6 +242,16 @@ impl Shared {
         self.own.state(|s| !s.members.iter().any(counts)) == Some(true)
     }
 
+    /// Whether a member that is not up may want to go on with the cluster, and needs this peer for that.
+    async fn another_may_go_on(&self, begun: Mono) -> bool {
+        if self.may_be_back(begun) {
+            return true;
+        }
+        // One that is down and answers is not dead: its disk hangs, or it takes long to start.
+        let down = self.disks_of(|_, m| m.standing == Standing::Down);
+        self.ask_each(down, &Request::Hints).await.iter().any(Result::is_ok)
+    }
+
     /// Whether another member had left a moment before this one began to: to be restarted, maybe. It could not go on
     /// without this disk. Those that leave at the same time have all done their work.
     fn may_be_back(&self, begun: Mono) -> bool {
@@ -276,21 +287,28 @@ impl Shared {
                 return may_stop;
             }
         }
-        let others = self.own.state(|s| {
-            let may_be_there = s.members.iter().filter(|(node, m)| match m.standing {
-                Standing::Up => true,
-                Standing::Down => false,
-                Standing::Left => self.left_just_now(node),
-            });
-            may_be_there.map(|(_, m)| m.raft_id).filter(|disk| *disk != me && Some(*disk) != leader).collect()
+        let mut others = self.disks_of(|node, m| match m.standing {
+            Standing::Up => true,
+            Standing::Down => false,
+            Standing::Left => self.left_just_now(node),
         });
-        let others: Vec<RaftId> = others.unwrap_or_default();
-        let answers =
-            others.into_iter().flat_map(|disk| self.rpc.dests_of_disk(disk).into_iter().next()).map(|to| {
-                let request = &request;
-                async move { self.rpc.ask(&to, request, Lane::Control, patience).await }
-            });
-        join_all(answers).await.iter().any(|answer| matches!(answer, Ok(Answer::MayStop(true))))
+        others.retain(|disk| *disk != me && Some(*disk) != leader);
+        self.ask_each(others, &request).await.iter().any(|answer| matches!(answer, Ok(Answer::MayStop(true))))
+    }
+
+    fn disks_of(&self, which: impl Fn(&NodeId, &Member) -> bool) -> Vec<RaftId> {
+        let disks =
+            |s: &State| s.members.iter().filter(|(node, m)| which(node, m)).map(|(_, m)| m.raft_id).collect();
+        self.own.state(disks).unwrap_or_default()
+    }
+
+    /// Asks the processes that run these disks, all at once.
+    async fn ask_each(&self, disks: Vec<RaftId>, request: &Request) -> Vec<Result<Answer, RequestError>> {
+        let dests = disks.into_iter().flat_map(|disk| self.rpc.dests_of_disk(disk).into_iter().next());
+        let ask = |to| async move {
+            self.rpc.ask(&to, request, Lane::Control, self.own.timing.heartbeat * 2).await
+        };
+        join_all(dests.map(ask)).await
     }
 
     /// A peer that has left asks whether it may end. Only who leads can tell.
