@@ -218,6 +218,8 @@ pub const HOST_SHARDS: usize = 32;
 pub const MAX_HEARTBEATS_OUTSTANDING: usize = 64;
 /// Grants that wait for the peer's own state to catch up; the oldest is forgotten first.
 pub const MAX_GRANTS_PENDING: usize = 64;
+/// For so many leases a peer may be behind its leader's log and keep its lease, and for no more than twice as many.
+pub const MAX_APPLY_LAG: u32 = 5;
 /// Probe rounds that wait for a quorum; one more takes the place of the newest.
 pub const MAX_PROBE_ROUNDS: usize = 64;
 /// When a joiner should ask again after an answer that names no better moment.

@@ -7,7 +7,7 @@ use crate::canary::{Mistake, made};
 use crate::clock::Mono;
 use crate::collections::VecMap;
 use crate::id::{Incarnation, NodeId, RaftId};
-use crate::limits::{ADMISSION_RETRY, MAX_LEASE, MAX_MEMBERS};
+use crate::limits::{ADMISSION_RETRY, MAX_APPLY_LAG, MAX_LEASE, MAX_MEMBERS};
 use crate::protocol::constants::granter_wait;
 use crate::protocol::lease::in_flight::Flights;
 use crate::protocol::lease::messages::{
@@ -23,6 +23,26 @@ struct MemberContact {
     heard: Option<LastHeartbeat>,
     /// No grant of this leader is valid from here on.
     granted_until: Option<Mono>,
+    /// How much of the log this leader had applied at the first of the grants that have had no gap since.
+    granted_from: u64,
+}
+
+/// How much of the log every holder of a lease must have applied: what the leader had a while ago.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct ApplyDeadline {
+    due: u64,
+    /// What is due next, and since when the leader has had it.
+    next: (u64, Mono),
+}
+
+impl ApplyDeadline {
+    fn due(&mut self, applied: u64, now: Mono, patience: Duration) -> u64 {
+        let (next, since) = self.next;
+        if now.since(since) >= patience {
+            *self = Self { due: next, next: (applied, now) };
+        }
+        self.due
+    }
 }
 
 /// What is known in one term and dies with it.
@@ -36,6 +56,7 @@ struct LeaderTerm {
     granting_since: Mono,
     seen: VecMap<NodeId, MemberContact>,
     flights: Flights,
+    apply_deadline: ApplyDeadline,
 }
 
 /// The leader's side of all leases. It exists on every peer and idles where there is no leader.
@@ -126,6 +147,7 @@ impl Granter {
             granting_since: now,
             seen: VecMap::new(),
             flights: Flights::default(),
+            apply_deadline: ApplyDeadline { due: 0, next: (0, now) },
         });
     }
 
@@ -233,8 +255,13 @@ impl Granter {
         let quorum_age = stale.or(age).ok_or(GrantRefusal::NoQuorum)?;
         // No later than one lease after the probe: the holder subtracts the quorum age.
         let end = now - quorum_age + granter_wait(self.lease);
+        // Only in a gap between its leases can it have been down, and its actors given to others.
+        if seen.granted_until.is_none_or(|until| now >= until) {
+            seen.granted_from = self.members_at;
+        }
         seen.granted_until = seen.granted_until.max(Some(end));
-        Ok(Grant { term: leading.term, quorum_age, lease: self.lease, applied: self.members_at })
+        let due = leading.apply_deadline.due(self.members_at, now, self.lease * MAX_APPLY_LAG);
+        Ok(Grant { term: leading.term, quorum_age, lease: self.lease, applied: seen.granted_from.max(due) })
     }
 
     fn tick(&mut self, now: Mono) -> Vec<Effect> {

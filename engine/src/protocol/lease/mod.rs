@@ -14,7 +14,11 @@
 //! What follows from a lapse (`MarkDown`, and the `Admit` of a namesake) is decided only then, carries
 //! its term, and stops grants to the node from the decision until its outcome is applied. A leader
 //! grants only after it applied an entry of its own term, so it knows what earlier leaders decided.
-//! A grant names the index that the leader had applied, and counts only once the peer has, too.
+//!
+//! A grant names an index of the log, and counts only once the peer has applied that. Nothing is taken from a member
+//! that is up, so it is enough to name what the leader had applied after the last gap between the member's leases. An
+//! entry that takes long to apply thus pauses nobody. So that no peer runs without the log for good, the index also
+//! follows the leader's at a distance of some leases.
 
 mod granter;
 mod in_flight;
