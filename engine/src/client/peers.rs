@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::client::protocol::{ClientAnswer, PeerPort, Question, decode, question};
@@ -57,6 +57,8 @@ pub(super) struct Peers {
     known: Mutex<KnownPorts>,
     /// One caller looks for a peer, and the others wait for what it finds.
     search: tokio::sync::Mutex<()>,
+    /// There are new [referrals](KnownPorts::referrals).
+    referred: Notify,
     /// Ends what goes on until this is dropped.
     _is_there: oneshot::Sender<Infallible>,
 }
@@ -71,6 +73,8 @@ struct KnownPorts {
     asked_at: Option<Instant>,
     /// The newest of those that others had named before, and the last one did not. It may only have lost touch.
     doubted: Vec<SocketAddr>,
+    /// Whom a peer that leaves has named last, until a search asks them.
+    referrals: Vec<SocketAddr>,
     /// Those that run actors which were called.
     hosts: VecMap<SocketAddr, Arc<PortConnection>>,
     /// Who runs which actor. It may have moved: then its last host knows where it is.
@@ -86,20 +90,22 @@ impl KnownPorts {
         self.doubted = before;
     }
 
-    /// A peer that has left names one that stays.
-    fn hear_of_one(&mut self, addr: SocketAddr) {
-        if !self.told.contains(&addr) && !self.doubted.contains(&addr) {
+    /// A peer that has left names one that stays. Whether that is news.
+    fn hear_of_one(&mut self, addr: SocketAddr) -> bool {
+        let is_news = !self.told.contains(&addr) && !self.doubted.contains(&addr);
+        if is_news {
             self.doubted.insert(0, addr);
             self.doubted.truncate(CLIENT_PORTS_DOUBTED);
         }
+        is_news
     }
 }
 
 impl Peers {
     pub(super) fn new(transport: Transport, runtime: Spawner, contacts: Vec<String>) -> Arc<Self> {
         let (_is_there, gone) = oneshot::channel();
-        let (known, search) = (Mutex::default(), tokio::sync::Mutex::default());
-        let peers = Arc::new(Self { transport, runtime, contacts, known, search, _is_there });
+        let (known, search, referred) = <_>::default();
+        let peers = Arc::new(Self { transport, runtime, contacts, known, search, referred, _is_there });
         peers.runtime.spawn(refresh_when_idle(Arc::downgrade(&peers), gone));
         peers
     }
@@ -142,25 +148,40 @@ impl Peers {
         }
         let mut faults = Vec::new();
         let places = self.places(&mut faults).await;
-        match first_answer(places, |addr| self.greet_first(self.way_to(addr), addr)).await {
-            Ok((port, told)) => {
-                let mut known = lock(&self.known);
-                known.any = Some(port.clone());
-                known.hear(told);
-                known.asked_at = Some(Instant::now());
-                Ok(port)
-            }
-            Err(why) => {
-                faults.extend(why);
-                Err(faults.join("; "))
+        let ask = |places| first_answer(places, |addr| self.greet_first(self.way_to(addr), addr));
+        let mut rounds = FuturesUnordered::from_iter([ask(places)]);
+        loop {
+            tokio::select! {
+                biased;
+                // Those that are being asked may be dead, and these may be gone as well when a deadline has told so.
+                () = self.referred.notified() => rounds.push(ask(std::mem::take(&mut lock(&self.known).referrals))),
+                round = rounds.next() => match round {
+                    Some(Ok((port, told))) => {
+                        let mut known = lock(&self.known);
+                        known.any = Some(port.clone());
+                        known.hear(told);
+                        known.asked_at = Some(Instant::now());
+                        return Ok(port);
+                    }
+                    Some(Err(why)) => faults.extend(why),
+                    None => return Err(faults.join("; ")),
+                },
             }
         }
+    }
+
+    /// Has these asked at once, by the search that is under way or by the next one.
+    fn refer_to(&self, mut others: Vec<SocketAddr>) {
+        shuffle(&mut others);
+        lock(&self.known).referrals = others;
+        self.referred.notify_one();
     }
 
     /// A peer that has ended named others.
     pub(super) fn hear_farewell(self: &Arc<Self>, told: Vec<SocketAddr>) {
         if !told.is_empty() {
             tracing::debug!(?told, "a peer has ended, and names others");
+            self.refer_to(told.clone());
             let mut known = lock(&self.known);
             known.hear(told);
             known.asked_at = None;
@@ -254,8 +275,8 @@ impl Peers {
         let answer = answered.map_err(|e| format!("{}: {e}", port.addr))?;
         let nonsense = || format!("{}: what it says makes no sense", port.addr);
         let ClientAnswer { outcome, host } = ClientAnswer::read(answer).map_err(|_| nonsense())?;
-        if let Some(instead) = host {
-            lock(&self.known).hear_of_one(instead.addr);
+        if let Some(instead) = host.filter(|instead| lock(&self.known).hear_of_one(instead.addr)) {
+            self.refer_to(vec![instead.addr]);
         }
         decode(&outcome.map_err(|e| format!("{}: {e}", port.addr))?).map_err(|_| nonsense())
     }

@@ -162,7 +162,11 @@ fn a_client_follows_peers_that_leave_in_quick_succession_between_two_of_its_call
 fn a_peer_that_has_left_and_cannot_end_yet_sends_its_clients_on() {
     on_simulated_ground(async {
         let mut cluster = start(1, open).await;
-        let client = shop(&cluster).await;
+        // The client must not wait for this contact, of which only a deadline tells that it is gone.
+        let gone = SocketAddr::from(([10, 9, 9, 9], 7401));
+        let contacts = vec![cluster.peer(0).client_addr().unwrap(), gone];
+        let client =
+            cluster.client_at(cluster.outsider(Role::Client, "shop").unwrap(), contacts).await.unwrap();
         for _ in 0..3 {
             cluster.add().await.unwrap();
         }
@@ -179,7 +183,7 @@ fn a_peer_that_has_left_and_cannot_end_yet_sends_its_clients_on() {
             (1..4).for_each(|other| cluster.cut(0, other));
             let begin = Instant::now();
             assert_eq!(client.ask(&apples, Add(1)).await, Ok(1));
-            took_at_most(Duration::from_secs(8), begin, "an answer of those that stay");
+            took_at_most(Duration::from_secs(1), begin, "an answer of those that stay");
         };
         tokio::select! {
             left = old.leave(PATIENCE) => panic!("it has ended before its client was answered: {left:?}"),
