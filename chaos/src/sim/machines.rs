@@ -182,8 +182,10 @@ impl Stage {
         }
     }
 
-    fn is_spoiled(&self, at: usize) -> bool {
-        self.spoiled[at] || self.rotten.iter().any(|actor| self.cluster.holds_spoiled(at, actor))
+    /// Whether something on a disk cannot be read: flipped bits, or the newest copy of a register.
+    pub(super) fn is_spoiled(&self, at: usize) -> bool {
+        let is_rotten = |actor| self.running[at] && self.cluster.holds_spoiled(at, actor);
+        self.spoiled[at] || self.rotten.iter().any(is_rotten)
     }
 
     /// Whether each actor's checkpoint is on one more disk than those that are lost, and this one. While few peers

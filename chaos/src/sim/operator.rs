@@ -268,8 +268,8 @@ impl Stage {
     fn who_stay(&self) -> usize {
         let machines = self.machines();
         let stays =
-            |at: &usize| !self.operator.leaving.contains(at) && !self.spoiled[*at] && self.has_joined(*at);
-        let spoiled = machines.iter().filter(|at| self.spoiled[**at]).count();
+            |at: &usize| !self.operator.leaving.contains(at) && !self.is_spoiled(*at) && self.has_joined(*at);
+        let spoiled = machines.iter().filter(|at| self.is_spoiled(**at)).count();
         machines.into_iter().filter(stays).count().saturating_sub(2 * self.about_to_be_replaced() + spoiled)
     }
 
@@ -283,7 +283,7 @@ impl Stage {
     /// the cluster ends if the only one that was to stay leaves, too.
     fn one_may_leave(&self) -> bool {
         let are_sound =
-            self.about_to_be_replaced() == 0 && !self.machines().iter().any(|at| self.spoiled[*at]);
+            self.about_to_be_replaced() == 0 && !self.machines().iter().any(|at| self.is_spoiled(*at));
         (are_sound && self.operator.leaving.is_empty()) || self.who_stay() > 1
     }
 
