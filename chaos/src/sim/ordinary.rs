@@ -163,7 +163,10 @@ impl Stage {
         // Whose machine was lost just now is not missed yet.
         let end = Instant::now() + self.soon();
         let (line, host) = loop {
-            let Some(line) = self.line_of(key) else { return Ok(()) };
+            // Without a checkpoint it never came into being.
+            let Some(line) = self.line_of(key).filter(|line| line.checkpoint.is_some()) else {
+                return Ok(());
+            };
             let is_host = |member: &MemberStatus| Some(member.incarnation) == line.host;
             let members = peer.status().members;
             let host = members.iter().find(|(_, member)| is_host(member));
