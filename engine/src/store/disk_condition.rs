@@ -7,7 +7,7 @@
 pub struct Condition {
     /// Whether anybody waits for the disk.
     pub is_awaited: bool,
-    /// How many writes and syncs it has done.
+    /// How many syncs it has done. Other writes show nothing: a cache takes them.
     pub done: u64,
     /// How much it has to sync, in bytes, as far as that is known.
     pub bytes: u64,

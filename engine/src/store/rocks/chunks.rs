@@ -81,7 +81,7 @@ impl RocksStore {
     fn write_pack<'a>(&self, chunks: impl Iterator<Item = &'a Bytes>, bytes: usize) -> io::Result<u64> {
         let pulse = self.flusher.pulse();
         pulse.owes(bytes);
-        let work = pulse.begin();
+        let work = pulse.begin_sync();
         let written = self.packs.write(chunks);
         drop(work);
         pulse.paid(bytes as u64);

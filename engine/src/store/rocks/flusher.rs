@@ -161,7 +161,7 @@ impl FlusherState {
         }
         let panicked = |_| Err(io::Error::other("the sync panicked"));
         let owed = if let FlushStep::Sync(_) = step { self.pulse.owed() } else { 0 };
-        let work = self.pulse.begin();
+        let work = self.pulse.begin_sync();
         let done = catch_unwind(AssertUnwindSafe(|| disk(step))).unwrap_or_else(panicked);
         drop(work);
         self.pulse.paid(owed);

@@ -138,7 +138,7 @@ impl RocksStore {
     fn write(&self, batch: StoreBatch) -> io::Result<u64> {
         self.flusher.admit()?;
         self.flusher.pulse().owes(batch.bytes());
-        let _work = self.flusher.pulse().begin();
+        let _work = self.flusher.pulse().begin_write();
         self.disk.write(batch).inspect_err(|e| self.stop(e))
     }
 

@@ -78,7 +78,7 @@ impl RocksStore {
         self.flusher.admit()?;
         let pulse = self.flusher.pulse();
         pulse.owes(bytes.len());
-        let work = pulse.begin();
+        let work = pulse.begin_sync();
         let written = patiently(|| self.snapshots.write(meta, bytes));
         drop(work);
         pulse.paid(bytes.len() as u64);

@@ -13,12 +13,25 @@ pub(super) struct StallDetector {
 }
 
 /// A write or a sync that may take as long as the disk likes: until this is dropped.
-pub(super) struct TimedWork<'a>(&'a StallDetector);
+pub(super) struct TimedWork<'a> {
+    detector: &'a StallDetector,
+    is_sync: bool,
+}
 
 impl StallDetector {
-    pub(super) fn begin(&self) -> TimedWork<'_> {
+    /// Work that ends when the disk itself has answered.
+    pub(super) fn begin_sync(&self) -> TimedWork<'_> {
+        self.begin(true)
+    }
+
+    /// A write that is synced later. Its end is no sign of life: the page cache takes it while the disk hangs.
+    pub(super) fn begin_write(&self) -> TimedWork<'_> {
+        self.begin(false)
+    }
+
+    fn begin(&self, is_sync: bool) -> TimedWork<'_> {
         self.at_work.fetch_add(1, Ordering::Relaxed);
-        TimedWork(self)
+        TimedWork { detector: self, is_sync }
     }
 
     pub(super) fn owes(&self, bytes: usize) {
@@ -46,7 +59,23 @@ impl StallDetector {
 
 impl Drop for TimedWork<'_> {
     fn drop(&mut self) {
-        self.0.done.fetch_add(1, Ordering::Relaxed);
-        self.0.at_work.fetch_sub(1, Ordering::Relaxed);
+        self.detector.done.fetch_add(self.is_sync.into(), Ordering::Relaxed);
+        self.detector.at_work.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_that_end_beside_a_hung_sync_are_no_progress() {
+        let detector = StallDetector::default();
+        let sync = detector.begin_sync();
+        let hung = detector.condition();
+        drop(detector.begin_write());
+        assert!(hung.is_awaited && detector.condition() == hung);
+        drop(sync);
+        assert!(!detector.condition().is_awaited && detector.condition().done > hung.done);
     }
 }
