@@ -4,6 +4,7 @@ mod campaign;
 mod canary;
 mod fleet;
 mod heap;
+mod hung_disk;
 mod operator;
 mod plan;
 mod plan_file;

@@ -1,12 +1,14 @@
 //! What an operator does in a run, drawn from its seed: apart from the faults, which are the same without him.
 
-use crate::plan::{Draw, Ending, Errand, Farewell, Fault, Plan, Step};
+use crate::plan::{Draw, Drill, Ending, Errand, Farewell, Fault, Plan, Step};
 use crate::profile::Profile;
 
 /// What he does, by number.
-const CHORES: u64 = 10;
+pub const CHORES: u64 = 10;
 /// In how many runs of a hundred each of the rare things happens.
 const RARE: u64 = 12;
+/// How long a disk may take to sync that is not slow, in microseconds.
+const QUICK_SYNC_US: u64 = 8000;
 
 impl Plan {
     /// The same plan with an operator, if the profile has one.
@@ -35,7 +37,30 @@ impl Plan {
         self.operator = Some(*draw.random.pick(&endings));
         self.add_rare_days(&mut draw, scale);
         self.steps.sort_by_key(|step| step.at_ms);
+        self.drill = self.draw_drill(&mut draw);
         self
+    }
+
+    /// What drills ask for takes a cluster that is still there, with a vote to spare, and the disks and links of a data
+    /// centre.
+    fn draw_drill(&self, draw: &mut Draw) -> Option<Drill> {
+        let is_fit = self.operator != Some(Ending::Farewell) && self.most_voters() >= 3;
+        if !is_fit || self.wide || self.sync_us > QUICK_SYNC_US {
+            return None;
+        }
+        // The longer one takes to simulate, the rarer it is.
+        Some(match draw.random.below(60) {
+            0..10 => Drill::Succession,
+            10..14 => Drill::Burst,
+            14..18 => Drill::Silence,
+            18..22 => Drill::DisksFail,
+            22..26 => Drill::Visitor,
+            26 => Drill::LongReplies { sessions: 1, at_once: 3 },
+            27 => Drill::LongReplies { sessions: 12, at_once: 1 },
+            28 => Drill::Restores,
+            29 | 30 if self.snapshot_every < 200 => Drill::SlowLink,
+            _ => return None,
+        })
     }
 
     /// What does not happen every day, or in every cluster.
@@ -92,8 +117,15 @@ impl Fault {
     }
 }
 
+impl Farewell {
+    /// Whether it tells the others not to count on it.
+    pub fn leaves(self) -> bool {
+        !matches!(self, Self::Kill | Self::Stop)
+    }
+}
+
 /// Makes his numbers others than those of the faults.
-const OWN: u64 = 0x6f70_6572_6174_6f72;
+pub const OWN: u64 = 0x6f70_6572_6174_6f72;
 
 impl Draw {
     fn few(&mut self) -> u32 {
@@ -105,7 +137,8 @@ impl Draw {
         *self.random.pick(&[Kill, Stop, Leave, Leave, LeaveBusy, Drain, Drain])
     }
 
-    fn chore(&mut self, of: u64, scale: u64) -> Fault {
+    /// One of the [`CHORES`].
+    pub fn chore(&mut self, of: u64, scale: u64) -> Fault {
         let for_ms = scale * self.between(1, 60) * self.between(1, 10) * 10;
         match of {
             0 | 1 => {

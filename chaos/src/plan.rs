@@ -59,6 +59,9 @@ pub struct Plan {
     /// What the operator does when the faults have stopped; none, if there is no operator.
     #[serde(default)]
     pub operator: Option<Ending>,
+    /// What comes after that, if anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drill: Option<Drill>,
     /// In order of time.
     pub steps: Vec<Step>,
 }
@@ -220,6 +223,27 @@ pub enum Ending {
     Losses,
     /// The job is done: all leave.
     Farewell,
+}
+
+/// Something that happens to a cluster that is well, and what must come of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Drill {
+    /// The leader dies: the others keep their leases.
+    Succession,
+    /// Thousands of actors that do not exist are asked at once: nobody loses its lease.
+    Burst,
+    /// A machine with large states is replaced over thin links: nobody loses its lease.
+    Restores,
+    /// A machine joins a large and busy cluster over thin links: it catches up.
+    SlowLink,
+    /// No contact answers a new machine: it says whom it misses.
+    Silence,
+    /// All disks fail: whoever wanted to save something gives up.
+    DisksFail,
+    /// A machine joins and leaves: its name goes by itself.
+    Visitor,
+    /// One session after the other asks for replies near the limit: all arrive.
+    LongReplies { sessions: u8, at_once: u8 },
 }
 
 /// How a machine is stopped.
@@ -526,6 +550,7 @@ impl Plan {
             outsiders: apart.below(4) as u32,
             wild_clocks,
             operator: None,
+            drill: None,
             steps,
         }
         .with_operator(profile, scale)

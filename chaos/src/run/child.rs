@@ -4,6 +4,7 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::Serialize;
 use standin::actor::FailoverPolicy;
 use standin::canary;
+use standin::id::NodeId;
 use standin::identity::Identity;
 use standin::{ActorStatus, Peer, Placement};
 use std::io::{BufRead, Read, Write};
@@ -12,11 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::broadcast::error::RecvError;
+use tokio::time::timeout;
 
 use super::clock::{self, DriftClock};
 use super::words::{Answer, MAX_LINE, Order, Role, Said, Sight, Want};
-use crate::wall_clock;
-use crate::work::{Caller, move_to, perform, probe, register};
+use crate::plan::Farewell;
+use crate::work::{Caller, make_and_stop_register, make_register, move_to, perform, probe, register};
+use crate::{hung_disk, wall_clock};
 
 /// The peer, until the run is gone or lets go of it.
 pub fn main() -> ExitCode {
@@ -148,15 +151,24 @@ async fn answer(peer: &Peer, clock: &DriftClock, want: Want) -> Answer {
             Answer::Done(probe(peer, &format!("r{actor}"), deadline).await.map(drop))
         }
         Want::Move { actor, to } => Answer::Done(move_to(peer, actor, &to).await.map_err(|e| e.to_string())),
-        Want::End { drains: true, deadline_ms } => {
-            let drained = peer.drain(Duration::from_millis(deadline_ms)).await;
-            Answer::Done(drained.map_err(|e| e.to_string()))
+        Want::End { way, deadline_ms } => {
+            Answer::Done(end(peer, way, Duration::from_millis(deadline_ms)).await)
         }
-        Want::End { drains: false, .. } => {
-            peer.shutdown().await;
+        Want::Forget(node) => Answer::Done(forget(peer, &node).await),
+        Want::Joined { deadline_ms } => {
+            let joined = peer.joined(Duration::from_millis(deadline_ms)).await;
+            Answer::Done(joined.map(drop).map_err(|e| e.to_string()))
+        }
+        Want::Make(key) => Answer::Done(make_register(peer, &key).await.map_err(|e| e.to_string())),
+        Want::MakeAndStop(key) => Answer::Done(make_and_stop_register(peer, &key).await),
+        Want::Abandon { want, after_ms } => {
+            let begun = Box::pin(answer(peer, clock, *want));
+            timeout(Duration::from_millis(after_ms), begun).await.unwrap_or(Answer::Done(Ok(())))
+        }
+        Want::Hang(hangs) => {
+            hung_disk::set(hangs);
             Answer::Done(Ok(()))
         }
-        Want::Forget(node) => Answer::Done(peer.forget(&node).await.map_err(|e| e.to_string())),
         Want::Look => Answer::Sight(Box::new(look(peer))),
         Want::Drift(ppm) => {
             clock.drift(ppm);
@@ -167,6 +179,25 @@ async fn answer(peer: &Peer, clock: &DriftClock, want: Want) -> Answer {
             Answer::Done(Ok(()))
         }
     }
+}
+
+async fn end(peer: &Peer, way: Farewell, deadline: Duration) -> Result<(), String> {
+    let ended = match way {
+        Farewell::Drain => peer.drain(deadline).await,
+        Farewell::Leave | Farewell::LeaveBusy => peer.leave(deadline).await,
+        Farewell::Kill | Farewell::Stop => {
+            peer.shutdown().await;
+            Ok(())
+        }
+    };
+    ended.map_err(|e| e.to_string())
+}
+
+async fn forget(peer: &Peer, node: &NodeId) -> Result<(), String> {
+    let Err(why) = peer.forget(node).await else { return Ok(()) };
+    // Without a lease it may not have heard of that name yet.
+    let status = peer.status();
+    if status.holds_lease && !status.members.contains_key(node) { Ok(()) } else { Err(why.to_string()) }
 }
 
 fn look(peer: &Peer) -> Sight {

@@ -47,8 +47,8 @@ struct Drift {
 
 impl Drift {
     fn ahead_at(&self, now: Mono) -> i64 {
-        let passed = i64::try_from(now.since(self.since).as_nanos()).unwrap_or(i64::MAX);
-        self.ahead_ns.saturating_add(passed / 1_000_000 * self.ppm)
+        let gained = now.since(self.since).as_nanos().cast_signed() * i128::from(self.ppm) / 1_000_000;
+        self.ahead_ns.saturating_add(i64::try_from(gained).unwrap_or_default())
     }
 }
 
@@ -63,7 +63,8 @@ impl DriftClock {
 
 impl Clock for DriftClock {
     fn now(&self) -> Mono {
-        let drift = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Held meanwhile, or the clock could go back when its speed changes.
+        let drift = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = BootClock.now();
         Mono(now.0.saturating_add_signed(drift.ahead_at(now)))
     }
@@ -79,5 +80,7 @@ mod tests {
         assert_eq!(fast.ahead_at(Mono(1_000_000_000)), 5_000_000);
         let right_again = Drift { ppm: 0, since: Mono(7), ahead_ns: -3 };
         assert_eq!(right_again.ahead_at(Mono(1_000_000_000)), -3);
+        let still = Drift { ppm: -1_000_000, since: Mono(0), ahead_ns: 0 };
+        assert_eq!(still.ahead_at(Mono(1_234_567)), -1_234_567);
     }
 }

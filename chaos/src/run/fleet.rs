@@ -24,6 +24,8 @@ pub struct Fleet {
     pub ghosts: Vec<Ghost>,
     processes: u32,
     last_host: Host,
+    /// Of how many others a process is told at most when it starts.
+    pub most_contacts: usize,
 }
 
 /// One machine's place, and who has it now.
@@ -61,6 +63,32 @@ fn pems(authority: &DevAuthority, node: &NodeId) -> Result<(String, String, Stri
     Ok((id.chain_pem().into(), id.key_pem().into(), id.roots_pem().into()))
 }
 
+impl Seat {
+    fn new(
+        name: &str,
+        number: usize,
+        host: Host,
+        authority: &DevAuthority,
+        disks: &Disks,
+    ) -> Result<Self, String> {
+        let node = NodeId::new(name).map_err(|e| e.to_string())?;
+        Ok(Self {
+            identity: pems(authority, &node)?,
+            dir: disks.place(name, number, 1),
+            node,
+            renewed: 0,
+            is_new: false,
+            disks: 1,
+            host,
+            front: None,
+            process: None,
+            sick: false,
+            wiped: None,
+            attic: None,
+        })
+    }
+}
+
 impl Fleet {
     /// Machines that do not run yet.
     pub fn new(
@@ -70,23 +98,7 @@ impl Fleet {
         recorder: &Recorder,
     ) -> Result<Self, String> {
         let authority = DevAuthority::create("chaos").map_err(|e| e.to_string())?;
-        let seat = |number: usize| {
-            let node = NodeId::new(format!("peer-{number}")).map_err(|e| e.to_string())?;
-            Ok(Seat {
-                identity: pems(&authority, &node)?,
-                dir: disks.place(node.as_str(), number, 1),
-                node,
-                renewed: 0,
-                is_new: false,
-                disks: 1,
-                host: number as Host,
-                front: None,
-                process: None,
-                sick: false,
-                wiped: None,
-                attic: None,
-            })
-        };
+        let seat = |number| Seat::new(&format!("peer-{number}"), number, number as Host, &authority, disks);
         let seats = (1..=options.nodes).map(seat).collect::<Result<_, String>>()?;
         let (disks, relay, recorder) = (disks.clone(), relay.clone(), recorder.clone());
         let last_host = options.nodes as Host;
@@ -101,6 +113,7 @@ impl Fleet {
             ghosts: vec![],
             processes: 0,
             last_host,
+            most_contacts: usize::MAX,
         })
     }
 
@@ -110,6 +123,34 @@ impl Fleet {
 
     pub fn runs(&self, at: usize) -> bool {
         self.seats[at].process.is_some()
+    }
+
+    /// Whether this process still has that place.
+    pub fn has(&self, at: usize, process: &Process) -> bool {
+        self.seats[at].process.as_ref().is_some_and(|now| now.name().number == process.name().number)
+    }
+
+    /// One more machine, which does not run yet. Its place.
+    pub fn add(&mut self, name: &str) -> Result<usize, String> {
+        let host = self.spare_host();
+        self.seats.push(Seat::new(name, self.size() + 1, host, &self.authority, &self.disks)?);
+        Ok(self.size() - 1)
+    }
+
+    /// Takes the machine away that was added last.
+    pub async fn remove_last(&mut self) {
+        self.end(self.size() - 1).await;
+        if let Some(seat) = self.seats.pop() {
+            self.obeys(self.relay.forget(seat.host));
+        }
+    }
+
+    /// A machine that does not run gets another address. Nobody is found any more at the one that it had.
+    pub async fn new_address(&mut self, at: usize) -> Result<(), String> {
+        let host = self.seats[at].host;
+        let front = Front::open(&self.relay, host, self.relay.address_on(host)?).await;
+        self.seats[at].front = Some(front.map_err(|e| e.to_string())?);
+        Ok(())
     }
 
     pub fn running(&self) -> Vec<usize> {
@@ -153,7 +194,8 @@ impl Fleet {
             }
         };
         let others = self.seats.iter().enumerate().filter(|(other, _)| *other != at);
-        let contacts = others.filter_map(|(_, seat)| Some(seat.front.as_ref()?.addr())).collect();
+        let contacts = others.filter_map(|(_, seat)| Some(seat.front.as_ref()?.addr()));
+        let contacts = contacts.take(self.most_contacts).collect();
         self.disks.make_room(&self.seats[at].dir);
         let seat = &self.seats[at];
         let role = Role {

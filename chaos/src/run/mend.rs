@@ -4,6 +4,7 @@ use tokio::time::Instant;
 
 use super::process::Process;
 use super::stage::{Act, Stage};
+use super::words::Want;
 use crate::plan::Back;
 use crate::sim::Violation;
 
@@ -36,7 +37,19 @@ impl Stage {
                     self.bring_back(at, Back::Disk).await;
                 }
             }
-            Act::Roll(next, before) => self.roll(id, next, before).await,
+            Act::Roll(next, before, way) => self.roll(id, next, before, way).await,
+            Act::Resume(process) => {
+                process.tell(Want::Drift(0));
+                process.thaw();
+            }
+            Act::Flow(process) => process.tell(Want::Hang(false)),
+            Act::Mount(at, without) => {
+                if self.fleet.has(at, &without) {
+                    self.kill(at).await;
+                    self.bring_back(at, Back::Backup).await;
+                }
+            }
+            Act::Forget(node) => self.forget(id, node),
         }
         self.nothing_was_violated()
     }
@@ -86,7 +99,8 @@ impl Stage {
             return Back::Disk;
         }
         let keeps = matches!(back, Back::Disk | Back::DiskMoved);
-        if !keeps && self.fleet.seats[at].wiped.is_none() && !self.may_lose_a_disk() {
+        let is_lost_anyway = self.fleet.seats[at].wiped.is_some() && self.operator.unsettled.is_none();
+        if !keeps && !is_lost_anyway && !self.may_lose_a_disk() {
             return Back::Disk;
         }
         if !keeps {

@@ -9,6 +9,8 @@ mod clock;
 mod disks;
 mod fleet;
 mod mend;
+mod newcomer;
+mod operator;
 mod orderly;
 mod partition;
 mod process;
@@ -177,7 +179,9 @@ async fn rounds(options: &Options, site: &Site, recorder: &Recorder) -> Result<(
         }
         let seconds = left.clamp(SHORTEST_ROUND_S, ROUND_S);
         // The last seconds of a schedule are cut off; what comes before is the same however long a run is.
-        ended = stage.play(number, Round::draw(options.seed, number, seconds)).await;
+        ended = stage
+            .play(number, Round::draw(options.seed, number, seconds).with_operator(options.seed % 3 + number))
+            .await;
     }
     if let (Err(Violation { invariant, what }), None) = (ended, recorder.violation()) {
         recorder.violated(&invariant, what);

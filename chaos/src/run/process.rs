@@ -227,6 +227,13 @@ impl Process {
         }
     }
 
+    /// It runs, its clock is right, and its disk syncs.
+    pub fn mend(&self) {
+        self.thaw();
+        self.tell(Want::Drift(0));
+        self.tell(Want::Hang(false));
+    }
+
     /// Whether it was frozen a moment ago, or is.
     pub fn was_frozen_within(&self, time: Duration) -> bool {
         let pauses = lock(&self.0.pauses);

@@ -17,7 +17,7 @@ use crate::work::ranks::Job;
 use crate::work::{Cast, History, Member, NameCall, Ticks, Work, judge, start_clients};
 
 /// How long well machines may need to get going.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 /// How often a condition is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
@@ -64,6 +64,7 @@ impl Stage {
         self.recorder.keep_history(number, &history);
         self.nothing_was_violated()?;
         let generations = NameCall::generation(history.names.len()) + 1;
+        self.welcome_a_newcomer(number).await?;
         self.last_questions(history).await?;
         self.end_actors(generations).await?;
         self.phase(number, "kept", None);
@@ -103,11 +104,11 @@ impl Stage {
             let stand_in_ms = self.round.stand_in_ms(actor, kind);
             let want = || Want::Create { member, home: home.clone(), stand_in_ms };
             let found =
-                self.until_done(want).await.map_err(|why| Violation::new("an_actor_is_created", why))?;
+                self.until_done(0, want).await.map_err(|why| Violation::new("an_actor_is_created", why))?;
             self.recorder.created(member.kind(), &member.key(), home.or(found).as_ref());
         }
         let begin = || Want::Begin { cast: cast.clone(), patience_ms: PATIENCE.as_millis() as u64 };
-        self.until_done(begin).await.map_err(|why| Violation::new("an_actor_is_created", why)).map(drop)
+        self.until_done(0, begin).await.map_err(|why| Violation::new("an_actor_is_created", why)).map(drop)
     }
 
     /// Who is there in this round.
@@ -120,14 +121,14 @@ impl Stage {
 
     async fn end_actors(&mut self, generations: u64) -> Result<(), Violation> {
         let cast = self.cast();
-        let ended = self.until_done(|| Want::EndAll { cast: cast.clone(), generations }).await;
+        let ended = self.until_done(0, || Want::EndAll { cast: cast.clone(), generations }).await;
         ended.map_err(|why| Violation::new("an_actor_is_ended", why)).map(drop)
     }
 
-    /// Asks the first peer, until it has done it. Where an actor lives, if that created one.
-    async fn until_done(&self, want: impl Fn() -> Want) -> Result<Option<NodeId>, String> {
+    /// Asks a peer, until it has done it. Where an actor lives, if that created one.
+    pub async fn until_done(&self, at: usize, want: impl Fn() -> Want) -> Result<Option<NodeId>, String> {
         let end = Instant::now() + PATIENCE;
-        let process = self.fleet.seats[0].process.clone().ok_or("peer-1 does not run")?;
+        let process = self.fleet.seats[at].process.clone().ok_or("the peer does not run")?;
         loop {
             let why = match tokio::time::timeout(PATIENCE, process.ask(want())).await {
                 Ok(Ok(Answer::Done(Ok(())))) => return Ok(None),
@@ -153,6 +154,7 @@ impl Stage {
         let since = Instant::now();
         let all: Vec<usize> = (0..self.fleet.size()).collect();
         self.mend(&all).await;
+        self.forget_the_gone().await?;
         self.all_live().await?;
         self.recorder.sums().everybody_ms.push(took_ms(since));
         self.phase(number, "all_live", Some(took_ms(since)));
@@ -174,6 +176,7 @@ impl Stage {
         let intact = |at: &&usize| !wiped[**at] && voters.contains(at);
         let enough = |some: &[usize]| some.iter().filter(intact).count() > voters.len() / 2;
         let count = (size / 2 + 1..=size).find(|n| enough(&order[..*n])).unwrap_or(size);
+        let count = if self.operator.unsettled.is_some() { size } else { count };
         let (healed, others) = (order[..count].to_vec(), order[count..].to_vec());
         for at in others {
             self.kill(at).await;
@@ -236,8 +239,7 @@ impl Stage {
         self.fleet.obeys(self.relay.heal_all());
         for at in some.iter().copied() {
             if let Some(process) = self.fleet.seats[at].process.clone() {
-                process.thaw();
-                process.tell(Want::Drift(0));
+                process.mend();
                 if self.fleet.seats[at].sick || self.is_broken(at) {
                     self.kill(at).await;
                 }
@@ -298,7 +300,7 @@ impl Stage {
         let ghosts: Vec<Process> = self.fleet.ghosts.iter().map(|ghost| ghost.process.clone()).collect();
         let end = Instant::now() + PATIENCE;
         for ghost in ghosts {
-            ghost.thaw();
+            ghost.mend();
             loop {
                 let sight = ghost.look().await;
                 // It may have failed before, or left.

@@ -3,7 +3,8 @@
 use standin::limits::CERTIFICATE_BACKDATE;
 use standin::testing::Prng;
 
-use crate::plan::{Back, Draw, Fault, Who, family};
+use crate::operator::{CHORES, OWN};
+use crate::plan::{Back, Draw, Errand, Farewell, Fault, Who, family};
 
 /// One round: faults, then healing, then the judgement.
 #[derive(Debug, Clone, PartialEq)]
@@ -29,8 +30,6 @@ pub struct Round {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Strike {
     Fault(Fault),
-    /// Every peer is restarted, one after the other.
-    Rolling,
     /// A peer is restarted with another certificate of the same name.
     NewCertificate {
         who: Who,
@@ -67,6 +66,13 @@ impl Strike {
             Self::Fault(Fault::Kill { back, .. }) => loses(back),
             // Who has left does not vote: as with a lost disk, fewer others may be lost.
             Self::Fault(Fault::Usurp { .. } | Fault::Drain { .. }) | Self::Renew { .. } => true,
+            Self::Fault(
+                Fault::Depart { .. }
+                | Fault::Lose { .. }
+                | Fault::Relocate { .. }
+                | Fault::Unmount { .. }
+                | Fault::Abandon { what: Errand::Leave | Errand::Drain, .. },
+            ) => true,
             _ => false,
         }
     }
@@ -110,7 +116,7 @@ fn shuffle<T>(draw: &mut Draw, cards: &mut [T]) {
 
 fn strike(draw: &mut Draw, card: u64) -> Strike {
     match card {
-        ROLLING => Strike::Rolling,
+        ROLLING => Strike::Fault(Fault::Roll { way: Farewell::Kill, away_ms: 0 }),
         NEW_CERTIFICATE => Strike::NewCertificate { who: draw.who(), away_ms: draw.between(0, 500) },
         RENEW => Strike::Renew { who: draw.who(), away_ms: draw.between(0, 2_000) },
         JUMP => {
@@ -125,6 +131,19 @@ fn strike(draw: &mut Draw, card: u64) -> Strike {
         },
         of => Strike::Fault(draw.fault(of, 1)),
     }
+}
+
+/// Each thing that an operator does to real processes, in some order.
+fn chores(draw: &mut Draw) -> Vec<Fault> {
+    let mut all: Vec<Fault> = (0..CHORES).map(|of| draw.chore(of, 1)).collect();
+    all.retain(|chore| !matches!(chore, Fault::Grow { .. } | Fault::Churn { .. }));
+    // These would be rare otherwise. A disk counts as hung after some seconds only.
+    let way = *draw.random.pick(&[Farewell::Leave, Farewell::Drain]);
+    all.push(Fault::Depart { who: draw.who(), many: u32::MAX, way });
+    all.push(Fault::Suspend { who: draw.who(), for_ms: draw.between(500, 5_000) });
+    all.push(Fault::Stall { who: draw.who(), for_ms: draw.between(6_000, 12_000) });
+    shuffle(draw, &mut all);
+    all
 }
 
 impl Round {
@@ -154,6 +173,29 @@ impl Round {
         }
         let parts = *draw.random.pick(&[0, 2, 5]);
         Self { seconds, clients, pause_ms, actors, parts, stand_ins, draw: stands_in, steps }
+    }
+
+    /// The same round with an operator, with an operator in place of its faults, or as it is: one after the other.
+    pub fn with_operator(mut self, turn: u64) -> Self {
+        let mut draw = Draw::new(self.draw ^ OWN);
+        let most_gap = match turn % 3 {
+            0 => 12_000,
+            1 => {
+                self.steps.clear();
+                6_000
+            }
+            _ => return self,
+        };
+        let (mut at_ms, mut cards) = (draw.between(0, 1_000), vec![]);
+        while at_ms < self.seconds * 1000 {
+            if cards.is_empty() {
+                cards = chores(&mut draw);
+            }
+            self.steps.extend(cards.pop().map(|chore| (at_ms, Strike::Fault(chore))));
+            at_ms += draw.between(500, most_gap);
+        }
+        self.steps.sort_by_key(|(at_ms, _)| *at_ms);
+        self
     }
 
     /// After how many milliseconds others stand in for the home of an actor, if ever.

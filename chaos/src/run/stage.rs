@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use standin::PhaseStatus;
+use standin::id::NodeId;
 use standin::testing::Prng;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,12 +10,13 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::fleet::Fleet;
+use super::operator::Operator;
 use super::process::Process;
 use super::record::Recorder;
 use super::relay::{Link, Relay};
 use super::schedule::{Round, Strike};
 use super::words::Sight;
-use crate::plan::{Back, Who};
+use crate::plan::{Back, Farewell, Who};
 use crate::sim::Violation;
 use crate::work::Desk;
 
@@ -40,17 +42,22 @@ pub enum Act {
     /// A disk that fails is noticed, and its machine restarted.
     Restart(usize),
     /// The next one of a rolling restart, once the one before is back, or should be.
-    Roll(usize, Instant),
+    Roll(usize, Instant, Farewell),
+    /// A machine that was paused goes on, and so does its clock.
+    Resume(Process),
+    /// A disk syncs again.
+    Flow(Process),
+    /// A machine gets its volume back, if this process still runs without it.
+    Mount(usize, Process),
+    Forget(NodeId),
 }
 
 /// How a process ends in good order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Departure {
-    Stop,
-    /// Its actors go elsewhere, and it leaves, until it is back.
-    Drain,
-    /// It leaves for good, and another machine comes.
-    Renew,
+pub struct Departure {
+    pub way: Farewell,
+    /// Whether a machine of another name comes in its place.
+    pub is_for_good: bool,
 }
 
 /// A process that ends in good order, if it does so in time.
@@ -62,7 +69,7 @@ pub struct Ending {
     pub until: Instant,
     /// For how long its machine is away then.
     pub away_ms: u64,
-    pub way: Departure,
+    pub how: Departure,
 }
 
 /// The machines, and what is wrong with them.
@@ -78,6 +85,7 @@ pub struct Stage {
     pub newest: usize,
     /// Whether somebody wished in this round that actors run elsewhere than at home.
     pub by_hand: bool,
+    pub operator: Operator,
     agenda: BTreeMap<(Instant, u64), (u64, Act)>,
     number: u64,
     /// Faults that are not over: their kind, and what is still to be done for each.
@@ -96,6 +104,7 @@ impl Stage {
             desk: Desk::default(),
             newest: 0,
             by_hand: false,
+            operator: Operator::default(),
             agenda: BTreeMap::new(),
             number: 0,
             open: BTreeMap::new(),
@@ -201,34 +210,43 @@ impl Stage {
         sight.is_some_and(|sight| !matches!(sight.status.phase, PhaseStatus::Joining | PhaseStatus::Member))
     }
 
-    /// Puts a fault off that would take one disk too many, unless it was put off too often.
+    /// Puts a fault off that would take one disk too many, unless it was put off too often. The operator waits as long as
+    /// it takes.
     pub fn is_put_off(&mut self, id: u64, strike: Strike, waits: u32) -> bool {
-        let off = strike.takes_a_disk() && waits > 0 && !self.may_lose_a_disk();
+        let off = strike.takes_a_disk()
+            && match strike {
+                Strike::Fault(fault) if fault.is_chore() => !self.is_settled(),
+                _ => waits > 0 && !self.may_lose_a_disk(),
+            };
         if off {
-            self.later(WAIT_MS, id, Act::Begin(strike, waits - 1));
+            self.later(WAIT_MS, id, Act::Begin(strike, waits.saturating_sub(1)));
         }
         off
     }
 
     /// Whether one more disk may be lost: no other is, or all has been well again since.
     pub fn may_lose_a_disk(&mut self) -> bool {
-        let Some(lost) = self.fleet.seats.iter().filter_map(|seat| seat.wiped).max() else { return true };
+        let lost = self.fleet.seats.iter().filter_map(|seat| seat.wiped).max();
+        let Some(lost) = lost.max(self.operator.unsettled) else { return true };
         if !self.all_was_well_since(lost) {
             return false;
         }
+        self.operator.unsettled = None;
         self.fleet.seats.iter_mut().for_each(|seat| seat.wiped = None);
         self.recorder.sums().well_again += 1;
         true
     }
 
     /// Whether some peer with a lease has seen since then that nothing is amiss: everybody is up and votes, and the
-    /// processes on new disks are those that run on them now.
+    /// processes on new disks are those that run on them now, and are not about to end.
     fn all_was_well_since(&self, moment: Instant) -> bool {
         let in_place = |sight: &Sight| {
-            self.fleet.seats.iter().filter(|seat| seat.wiped.is_some()).all(|seat| {
-                let own = seat.process.as_ref().and_then(|p| p.sight_since(moment)?.status.incarnation);
-                own.is_some() && own == sight.incarnation_of(&seat.node)
-            })
+            self.fleet.seats.iter().filter(|seat| seat.wiped.or(self.operator.unsettled).is_some()).all(
+                |seat| {
+                    let own = seat.process.as_ref().and_then(|p| p.sight_since(moment)?.status.incarnation);
+                    !seat.sick && own.is_some() && own == sight.incarnation_of(&seat.node)
+                },
+            )
         };
         let sights = self.fleet.processes().filter_map(|process| process.sight_since(moment));
         sights.into_iter().any(|sight| sight.ailment().is_none() && in_place(&sight))

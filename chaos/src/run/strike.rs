@@ -8,10 +8,8 @@ use super::relay::Link;
 use super::schedule::Strike;
 use super::stage::{Act, Departure, Stage};
 use super::words::Want;
-use crate::plan::{Back, Fault, Way, Who};
+use crate::plan::{Back, Farewell, Fault, Way, Who};
 
-/// How long a rolling restart waits for each peer.
-const ROLL_PATIENCE: Duration = Duration::from_secs(10);
 /// How much room is left on a disk that gets full slowly, or by how much a file there may still grow.
 const LAST_ROOM: u64 = 16 << 10;
 
@@ -24,10 +22,6 @@ impl Stage {
         let detail = format!("{strike:?}");
         match strike {
             Strike::Fault(fault) => self.fault(id, fault, &detail).await,
-            Strike::Rolling => {
-                self.struck(id, "rolling restart", &[], &detail);
-                self.later(0, id, Act::Roll(0, Instant::now()));
-            }
             Strike::NewCertificate { who, away_ms } => {
                 let Some(at) = self.find(who) else { return };
                 if self.fleet.new_certificate(at).is_ok() {
@@ -36,7 +30,15 @@ impl Stage {
                     self.later(away_ms, id, Act::Return(at, Back::Disk));
                 }
             }
-            Strike::Renew { who, away_ms } => self.begin_end(id, who, away_ms, Departure::Renew, &detail),
+            Strike::Renew { who, away_ms } => {
+                self.begin_end(
+                    id,
+                    who,
+                    away_ms,
+                    Departure { way: Farewell::Drain, is_for_good: true },
+                    &detail,
+                );
+            }
             Strike::Jump { who, seconds } => {
                 let Some(at) = self.find(who) else { return };
                 self.struck(id, "wall clock jump", &[at], &detail);
@@ -53,6 +55,7 @@ impl Stage {
     }
 
     async fn fault(&mut self, id: u64, fault: Fault, detail: &str) {
+        let for_a_while = |way| Departure { way, is_for_good: false };
         match fault {
             Fault::Kill { who, away_ms, back } => {
                 let Some(at) = self.find(who) else { return };
@@ -77,8 +80,12 @@ impl Stage {
             }
             Fault::BadDisk { who, full, away_ms } => self.full_disk(id, who, full, away_ms, detail),
             Fault::Usurp { who, way, for_ms } => self.usurp(id, who, way, for_ms, detail).await,
-            Fault::Stop { who, away_ms } => self.begin_end(id, who, away_ms, Departure::Stop, detail),
-            Fault::Drain { who, away_ms } => self.begin_end(id, who, away_ms, Departure::Drain, detail),
+            Fault::Stop { who, away_ms } => {
+                self.begin_end(id, who, away_ms, for_a_while(Farewell::Stop), detail)
+            }
+            Fault::Drain { who, away_ms } => {
+                self.begin_end(id, who, away_ms, for_a_while(Farewell::Drain), detail)
+            }
             Fault::Move { actor, to } => {
                 let Some(at) = self.find(Who::Peer(to)) else { return };
                 self.struck(id, "move", &[at], detail);
@@ -91,10 +98,20 @@ impl Stage {
                 self.partition(id, fault, detail);
             }
             Fault::Storm { .. } | Fault::BadLink { .. } => self.weather(id, fault, detail),
+            Fault::Roll { way, .. } => {
+                self.struck(id, "rolling restart", &[], detail);
+                self.later(0, id, Act::Roll(0, Instant::now(), way));
+            }
+            Fault::Depart { who, many, way } => self.scale_down(id, who, many, way, detail),
+            Fault::Lose { who, away_ms, .. } => self.lose(id, who, away_ms, detail).await,
+            Fault::Relocate { contacts, .. } => self.relocate(id, contacts, detail).await,
+            Fault::Unmount { who, for_ms } => self.unmount(id, who, for_ms, detail).await,
+            Fault::Suspend { who, for_ms } => self.suspend(id, who, for_ms, detail).await,
+            Fault::Stall { who, for_ms } => self.stall(id, who, for_ms, detail),
+            Fault::Abandon { who, what, after_ms } => self.abandon(id, who, what, after_ms, detail),
             // What is inside of a real disk or process cannot be reached from outside.
             Fault::Rot { .. }
             | Fault::FlipBits { .. }
-            | Fault::Stall { .. }
             | Fault::CrashAt { .. }
             | Fault::HandOver { .. }
             | Fault::Overthrow { .. }
@@ -107,22 +124,12 @@ impl Stage {
             | Fault::Disown { .. }
             | Fault::OtherVersion { .. }
             | Fault::Echo { .. } => {}
-            // Its machines stay the same.
-            Fault::Depart { .. }
-            | Fault::Grow { .. }
-            | Fault::Churn { .. }
-            | Fault::Lose { .. }
-            | Fault::Roll { .. }
-            | Fault::Relocate { .. }
-            | Fault::Unmount { .. }
-            | Fault::Suspend { .. }
-            | Fault::Upgrade { .. }
-            | Fault::CrashLoop { .. }
-            | Fault::Abandon { .. } => {}
+            // Machines of fresh names come after a scale-down, and all run the same program.
+            Fault::Grow { .. } | Fault::Churn { .. } | Fault::Upgrade { .. } | Fault::CrashLoop { .. } => {}
         }
     }
 
-    fn tell(&self, at: usize, want: Want) {
+    pub fn tell(&self, at: usize, want: Want) {
         if let Some(process) = &self.fleet.seats[at].process {
             process.tell(want);
         }
@@ -196,24 +203,6 @@ impl Stage {
                 self.later(for_ms, id, Act::FairLink(link));
             }
             _ => {}
-        }
-    }
-
-    /// Restarts one peer of a rolling restart, or waits for the one before.
-    pub async fn roll(&mut self, id: u64, next: usize, before: Instant) {
-        let is_back = |at: usize| {
-            let process = self.fleet.seats[at].process.as_ref();
-            process.and_then(|p| p.sight_since(before)).is_some_and(|sight| sight.ailment().is_none())
-        };
-        if next > 0 && !is_back(next - 1) && before.elapsed() < ROLL_PATIENCE {
-            return self.later(100, id, Act::Roll(next, before));
-        }
-        if next < self.fleet.size() {
-            if self.fleet.runs(next) {
-                self.kill(next).await;
-                self.bring_back(next, Back::Disk).await;
-            }
-            self.later(100, id, Act::Roll(next + 1, Instant::now()));
         }
     }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use crate::plan::Farewell;
 use crate::work::{Cast, End, Found, Member, Request, Transfer};
 
 /// Longest line, in bytes.
@@ -47,10 +48,20 @@ pub enum Want {
     Probe { actor: u32, deadline_ms: u64 },
     /// The register and the purse of this number go on at another node.
     Move { actor: u32, to: NodeId },
-    /// The peer stops in good order, after its actors were moved away or as it is.
-    End { drains: bool, deadline_ms: u64 },
-    /// A node that has left is to be forgotten.
+    /// The peer stops in good order.
+    End { way: Farewell, deadline_ms: u64 },
+    /// A node that is gone is to be forgotten, unless it is already.
     Forget(NodeId),
+    /// Whether the peer gets in.
+    Joined { deadline_ms: u64 },
+    /// A register of this key.
+    Make(String),
+    /// The same, whether somebody began that before or not; it must answer, and is stopped then.
+    MakeAndStop(String),
+    /// Something that is dropped after so long, if it has not ended.
+    Abandon { want: Box<Want>, after_ms: u64 },
+    /// Whether the disk hangs from now on.
+    Hang(bool),
     /// What the peer sees.
     Look,
     /// The clock that leases are measured with runs fast or slow from now on, by parts per million.

@@ -89,7 +89,7 @@ impl Stage {
     /// Starts another machine under a running peer's name; if some do not hear that one, they do again after a while.
     pub(super) async fn take_name(&mut self, at: usize, for_ms: u64) {
         self.wiped[at] = true;
-        self.spoiled[at] = false;
+        self.flipped[at] = false;
         self.trace.say(format_args!("another machine is started as peer-{}", at + 1));
         let old = self.cluster.host(at);
         self.later(for_ms, Act::HearHost(old));
@@ -130,7 +130,7 @@ impl Stage {
         self.kill(at);
         if self.world.disk(self.cluster.dir(at)).flip_bits(what, draw) {
             self.wiped[at] = true;
-            self.spoiled[at] = true;
+            self.flipped[at] = true;
         }
         self.later(away_ms, Act::Return(at, Back::Disk));
         // It may take a while until it is read, and noticed.
@@ -167,7 +167,7 @@ impl Stage {
         }
         let has_vote = |disk: u64| self.electorates().iter().any(|set| set.contains(&disk));
         // A sound disk that has no vote may get one in the moment in which it is lost.
-        if self.spoiled[at] && !self.disk(at).is_some_and(has_vote) {
+        if self.flipped[at] && !self.disk(at).is_some_and(has_vote) {
             return self.leaves_a_copy(at);
         }
         // There may be fewer machines than there were then.
@@ -185,7 +185,7 @@ impl Stage {
     /// Whether something on a disk cannot be read: flipped bits, or the newest copy of a register.
     pub(super) fn is_spoiled(&self, at: usize) -> bool {
         let is_rotten = |actor| self.running[at] && self.cluster.holds_spoiled(at, actor);
-        self.spoiled[at] || self.rotten.iter().any(is_rotten)
+        self.flipped[at] || self.rotten.iter().any(is_rotten)
     }
 
     /// Whether each actor's checkpoint is on one more disk than those that are lost, and this one. While few peers
@@ -225,7 +225,7 @@ impl Stage {
         }
         let mut started = self.start(at, back).await;
         if let Err(e) = &started
-            && self.spoiled[at]
+            && self.flipped[at]
         {
             self.trace.say(format_args!("peer-{} is replaced: {e}", at + 1));
             started = self.start(at, Back::Empty).await;
@@ -242,7 +242,7 @@ impl Stage {
 
     async fn start(&mut self, at: usize, back: Back) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         if matches!(back, Back::Empty | Back::EmptySamePort | Back::Backup) {
-            self.spoiled[at] = false;
+            self.flipped[at] = false;
             self.known[at].fill(None);
         }
         match back {
@@ -300,7 +300,7 @@ impl Stage {
 
     /// Replaces a machine that broke down over its disk.
     pub(super) async fn replace_if_broken(&mut self, at: usize) {
-        if self.running[at] && self.spoiled[at] && self.is_broken(at) {
+        if self.running[at] && self.flipped[at] && self.is_broken(at) {
             self.kill(at);
             self.bring_back(at, Back::Empty).await;
         }

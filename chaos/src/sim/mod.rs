@@ -2,6 +2,7 @@
 
 mod deaths;
 mod disown;
+mod drills;
 mod echo;
 mod habits;
 mod links;
@@ -11,7 +12,7 @@ mod notes;
 mod operator;
 mod ordinary;
 mod outsiders;
-mod promises;
+pub mod promises;
 mod relapse;
 mod stage;
 mod strike;

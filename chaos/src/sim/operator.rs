@@ -380,7 +380,7 @@ impl Stage {
             return Err("all machines are off".into());
         }
         let added = self.cluster.add_unjoined().await;
-        for list in [&mut self.running, &mut self.sick, &mut self.odd, &mut self.spoiled, &mut self.wiped] {
+        for list in [&mut self.running, &mut self.sick, &mut self.odd, &mut self.flipped, &mut self.wiped] {
             list.push(false);
         }
         self.lives.push(0);

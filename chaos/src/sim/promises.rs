@@ -1,6 +1,7 @@
 //! What is checked in a run, in order, and what became of each.
 
 use super::{Report, Violation};
+use crate::plan::Drill;
 use crate::report::{Happening, Held, Verdict};
 
 /// When a promise counts as kept, though another was broken.
@@ -39,18 +40,22 @@ pub(super) const OUTSIDE: &str = "programs_outside_are_answered";
 pub(super) const COSTS: &str = "a_death_costs_what_was_said";
 
 /// What an operator may count on; see [`super::ordinary`].
-pub(super) const LEAVES: &str = "a_departure_is_in_time";
+pub const LEAVES: &str = "a_departure_is_in_time";
 pub(super) const LEAVES_COPIES: &str = "who_leaves_takes_no_last_copy";
-pub(super) const LETS_IN: &str = "a_fresh_name_gets_in";
-pub(super) const CREATES: &str = "actors_are_created";
+pub const LETS_IN: &str = "a_fresh_name_gets_in";
+pub const CREATES: &str = "actors_are_created";
 pub(super) const ANSWERS: &str = "every_actor_answers";
 pub(super) const MOVES: &str = "an_orphan_finds_a_home";
-pub(super) const FORGETS: &str = "a_dead_name_is_forgotten";
+pub const FORGETS: &str = "a_dead_name_is_forgotten";
 pub(super) const MOVES_WHOLE: &str = "a_move_undoes_nothing";
 pub(super) const IS_BACK: &str = "a_power_cut_is_soon_over";
 
+/// What he may count on in a drill, too.
+pub(super) const STEADY: &str = "healthy_peers_keep_their_leases";
+pub(super) const TELLS: &str = "a_peer_in_trouble_says_so";
+
 /// Its name, what it says, and when it counts as kept.
-const PROMISES: [(&str, &str, Kept); 37] = [
+const PROMISES: [(&str, &str, Kept); 39] = [
     ("a_cluster_starts", "A cluster without faults comes up.", Before(FAULTS)),
     ("create", "Actors are created before the faults begin.", Before(FAULTS)),
     ("raft_is_safe", "One leader a term; the same entries and state everywhere.", Watched),
@@ -90,6 +95,8 @@ const PROMISES: [(&str, &str, Kept); 37] = [
     (MOVES_WHOLE, "An actor that is moved keeps all that it did, or stays where it is.", AtTheEnd),
     (FORGETS, "The name of a machine that is gone for good can be forgotten.", AtTheEnd),
     (IS_BACK, "After a power cut all are back within a third of a minute.", AtTheEnd),
+    (STEADY, "Nobody pauses for the death of a leader, for many questions, or for large states.", AtTheEnd),
+    (TELLS, "A peer that finds nobody, or can save nothing, says so within seconds.", AtTheEnd),
     ("no_panic", "Nothing panics.", Watched),
     ("a_run_ends", "The run comes to its end.", AtTheEnd),
 ];
@@ -123,7 +130,12 @@ pub fn verdicts(report: &Report) -> Vec<Verdict> {
     // Either scene is the last one.
     let judged =
         |(name, ..): &(&str, &str, Kept)| if has_operator { *name != COSTS } else { !own.contains(name) };
-    let mut all: Vec<Verdict> = PROMISES.into_iter().filter(judged).map(verdict).collect();
+    let drilled = |(name, ..): &(&str, &str, Kept)| match *name {
+        STEADY => matches!(report.plan.drill, Some(Drill::Succession | Drill::Burst | Drill::Restores)),
+        TELLS => matches!(report.plan.drill, Some(Drill::Silence | Drill::DisksFail)),
+        _ => true,
+    };
+    let mut all: Vec<Verdict> = PROMISES.into_iter().filter(judged).filter(drilled).map(verdict).collect();
     let listed = |violation: &&Violation| PROMISES.iter().any(|(name, ..)| *name == violation.invariant);
     if let Some(Violation { invariant, what }) = broken.filter(|violation| !listed(violation)) {
         let (invariant, what) = (invariant.clone(), what.clone());

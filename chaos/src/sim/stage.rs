@@ -99,8 +99,8 @@ pub(super) struct Stage {
     pub(super) sick: Vec<bool>,
     /// Who speaks another version of the protocol.
     pub(super) odd: Vec<bool>,
-    /// Disks of which something cannot be read.
-    pub(super) spoiled: Vec<bool>,
+    /// Disks on which bits have flipped.
+    pub(super) flipped: Vec<bool>,
     /// How many processes each peer has been.
     pub(super) lives: Vec<u64>,
     pub(super) traps: mpsc::Sender<Trapped>,
@@ -168,7 +168,7 @@ pub(super) async fn play(
         running: vec![true; peers],
         sick: vec![false; peers],
         odd: vec![false; peers],
-        spoiled: vec![false; peers],
+        flipped: vec![false; peers],
         lives: vec![0; peers],
         traps,
         trapped,
@@ -241,7 +241,8 @@ impl Stage {
         match self.plan.operator {
             Some(ending) => {
                 self.end_days(ending, history).await?;
-                self.sessions_end().await
+                self.sessions_end().await?;
+                self.drill().await
             }
             None => {
                 self.sessions_end().await?;
@@ -455,7 +456,7 @@ impl Stage {
                 continue;
             }
             // A spoiled disk that the others could not spare yet says nothing.
-            let able: Vec<usize> = healed.iter().copied().filter(|at| !self.spoiled[*at]).collect();
+            let able: Vec<usize> = healed.iter().copied().filter(|at| !self.flipped[*at]).collect();
             let askers = if able.is_empty() { &healed } else { &able };
             let from = *self.random.pick(askers);
             let key = format!("r{actor}");
@@ -543,7 +544,7 @@ impl Stage {
     async fn heal_everybody(&mut self) {
         let all = self.machines();
         self.notes.phase(promises::ALL);
-        let (spoiled, others): (Vec<usize>, Vec<usize>) = all.iter().partition(|at| self.spoiled[**at]);
+        let (spoiled, others): (Vec<usize>, Vec<usize>) = all.iter().partition(|at| self.flipped[**at]);
         if !spoiled.is_empty() {
             // These are replaced once the others can spare them.
             spoiled.into_iter().for_each(|at| self.kill(at));
@@ -569,13 +570,13 @@ impl Stage {
                 self.cluster.process(at).thaw();
                 self.cluster.clock(at).drift(0);
                 self.world.disk(self.cluster.dir(at)).mend();
-                if self.sick[at] || self.odd[at] || self.spoiled[at] || self.is_broken(at) {
+                if self.sick[at] || self.odd[at] || self.flipped[at] || self.is_broken(at) {
                     self.kill(at);
                 }
             }
             if !self.running[at] {
                 // Bits that flipped may not have been read yet; they would be, some day.
-                self.bring_back(at, if self.spoiled[at] { Back::Empty } else { Back::Disk }).await;
+                self.bring_back(at, if self.flipped[at] { Back::Empty } else { Back::Disk }).await;
             }
         }
     }

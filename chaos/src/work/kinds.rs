@@ -3,11 +3,13 @@
 use serde::{Deserialize, Serialize, Serializer};
 use standin::actor::{Actor, CheckpointPolicy, Context, Handler, Kind, Message, Policy};
 use standin::id::NodeId;
+use standin::limits::DEFAULT_CALL_DEADLINE;
 use standin::{Builder, CallError, Peer, Placement, Reason};
 use std::time::Duration;
 use tokio::time::Instant;
 
 use super::bank::{Account, Book, Statement};
+use super::bulk::Recite;
 use super::caller::Caller;
 use super::guise::Guise;
 use super::names::{Name, WhoMadeYou};
@@ -22,6 +24,15 @@ const MOMENT: Duration = Duration::from_millis(50);
 pub struct Register {
     #[serde(serialize_with = "unless_unwritable")]
     value: u64,
+    #[serde(default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
+    ballast: Vec<u8>,
+}
+
+impl Register {
+    /// One whose state is longer by these bytes.
+    pub(super) fn with(ballast: Vec<u8>) -> Self {
+        Self { value: 0, ballast }
+    }
 }
 
 /// While a register holds this value, its state cannot be encoded.
@@ -178,6 +189,15 @@ pub async fn make_register(peer: &Peer, key: &str) -> Result<(), CallError> {
     peer.create_if_absent(key, Register::default(), Placement::Spread).await.map(drop)
 }
 
+/// Makes a register, whether somebody began that before or not, sees that it answers, and stops it.
+pub async fn make_and_stop_register(peer: &Peer, key: &str) -> Result<(), String> {
+    is_decided(peer, key, DEFAULT_CALL_DEADLINE).await?;
+    let made = peer.create_if_absent(key, Register::default(), Placement::Spread).await;
+    let register = made.map_err(|e| e.to_string())?;
+    probe(peer, key, DEFAULT_CALL_DEADLINE).await?;
+    peer.stop(&register).await.map_err(|e| e.to_string())
+}
+
 /// Lets a register go on at the peer that is asked.
 pub async fn adopt_register(peer: &Peer, key: &str) -> Result<(), CallError> {
     let register = standin::actor::ActorRef::<Register>::new(key);
@@ -203,7 +223,13 @@ pub async fn survives_a_move(peer: &Peer, to: &NodeId, is_writable: bool) -> Res
 /// A peer that hosts all of these.
 pub fn register(builder: Builder) -> Builder {
     builder
-        .kind(Kind::of::<Register>().handles::<Access>().handles::<Panic>().handles::<Doze>())
+        .kind(
+            Kind::of::<Register>()
+                .handles::<Access>()
+                .handles::<Panic>()
+                .handles::<Doze>()
+                .handles::<Recite>(),
+        )
         .kind(Kind::of::<Ledger>().handles::<Enter>().handles::<Entries>())
         .kind(Kind::of::<Account>().handles::<Book>().handles::<Statement>())
         .kind(Kind::of::<Name>().handles::<WhoMadeYou>())

@@ -2,6 +2,7 @@
 
 pub mod alarms;
 mod bank;
+pub mod bulk;
 mod call;
 mod caller;
 mod cast;
@@ -29,8 +30,8 @@ pub use client::{Work, start_clients};
 pub use desk::{Desk, Ticks};
 pub use judge::{Found, judge};
 pub use kinds::{
-    Register, adopt_register, is_answered, is_decided, keep_busy, make_register, probe, register,
-    survives_a_move,
+    Register, adopt_register, is_answered, is_decided, keep_busy, make_and_stop_register, make_register,
+    probe, register, survives_a_move,
 };
 pub use names::{NameAct, NameCall};
 pub use request::{Request, Site, What, perform};
