@@ -10,7 +10,7 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::operator::DEPARTURE;
+use super::operator::{DEPARTURE, MISSED};
 use super::stage::{RETRY, Stage};
 use super::{Violation, promises};
 use crate::plan::{Back, Drill, Way};
@@ -111,7 +111,16 @@ impl Stage {
         }
     }
 
+    /// Whether a majority outlives one more voter. Machines that were lost just now still have their votes.
+    fn has_a_vote_to_spare(&self) -> bool {
+        let members = self.anybody().status().members;
+        let voters = members.iter().filter(|(_, member)| member.votes);
+        let living = voters.clone().filter(|(node, _)| self.running[self.cluster.index(node)]).count();
+        living > voters.count() / 2 + 1 && self.cluster.is_well()
+    }
+
     async fn leaders_die(&mut self) -> Result<(), String> {
+        until(MISSED, "the lost are still counted on", || self.has_a_vote_to_spare()).await?;
         let mut steady = Ok(());
         for _ in 0..ELECTIONS {
             let leader = self.cluster.leader().await.map_err(|e| e.to_string())?;
