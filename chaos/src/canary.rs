@@ -6,9 +6,10 @@ use std::sync::Mutex;
 
 use crate::fleet::{Summary, Terms, run_all};
 
-/// Two hosts of one actor for the blink of an eye, which a simulation hits once in very many runs: the model sees
-/// every state, and notices these.
-const SEEN_BY_THE_MODEL: [Mistake; 2] = [Mistake::GivenAwayWhileItRuns, Mistake::TakenOverWhileUp];
+/// Two hosts of one actor, or two processes of one node, for the blink of an eye, which a simulation hits once in
+/// very many runs: the model sees every state, and notices these.
+const SEEN_BY_THE_MODEL: [Mistake; 3] =
+    [Mistake::GrantedDuringMarkDown, Mistake::GivenAwayWhileItRuns, Mistake::TakenOverWhileUp];
 
 /// Makes every mistake (or those named) until it is caught, and prints a table.
 pub fn catch_all(only: &[String], seeds: u64, terms: &Terms, jobs: usize) -> ExitCode {
