@@ -16,7 +16,7 @@ impl Plan {
         if profile != Profile::Operator {
             return self;
         }
-        let mut draw = Draw::new(self.seed.rotate_left(17) ^ OWN);
+        let mut draw = Draw::new(self.seed.rotate_left(17) ^ OPERATOR_SALT);
         if draw.random.chance(50) {
             self.steps.clear();
             self.wild_clocks = false;
@@ -41,8 +41,7 @@ impl Plan {
         self
     }
 
-    /// What drills ask for takes a cluster that is still there, with a vote to spare, and the disks and links of a data
-    /// centre.
+    /// A drill needs a cluster that has not left, three voters, and the disks and links of a data centre.
     fn draw_drill(&self, draw: &mut Draw) -> Option<Drill> {
         let is_fit = self.operator != Some(Ending::Farewell) && self.most_voters() >= 3;
         if !is_fit || self.wide || self.sync_us > QUICK_SYNC_US {
@@ -50,11 +49,11 @@ impl Plan {
         }
         // The longer one takes to simulate, the rarer it is.
         Some(match draw.random.below(60) {
-            0..10 => Drill::Succession,
+            0..10 => Drill::LeaderDeath,
             10..14 => Drill::Burst,
-            14..18 => Drill::Silence,
+            14..18 => Drill::SilentContacts,
             18..22 => Drill::DisksFail,
-            22..26 => Drill::Visitor,
+            22..26 => Drill::NameExpiry,
             26 => Drill::LongReplies { sessions: 1, at_once: 3 },
             27 => Drill::LongReplies { sessions: 12, at_once: 1 },
             28 => Drill::Restores,
@@ -125,7 +124,7 @@ impl Farewell {
 }
 
 /// Makes his numbers others than those of the faults.
-pub const OWN: u64 = 0x6f70_6572_6174_6f72;
+pub const OPERATOR_SALT: u64 = 0x6f70_6572_6174_6f72;
 
 impl Draw {
     fn few(&mut self) -> u32 {

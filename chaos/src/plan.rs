@@ -229,7 +229,7 @@ pub enum Ending {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Drill {
     /// The leader dies: the others keep their leases.
-    Succession,
+    LeaderDeath,
     /// Thousands of actors that do not exist are asked at once: nobody loses its lease.
     Burst,
     /// A machine with large states is replaced over thin links: nobody loses its lease.
@@ -237,11 +237,11 @@ pub enum Drill {
     /// A machine joins a large and busy cluster over thin links: it catches up.
     SlowLink,
     /// No contact answers a new machine: it says whom it misses.
-    Silence,
+    SilentContacts,
     /// All disks fail: whoever wanted to save something gives up.
     DisksFail,
     /// A machine joins and leaves: its name goes by itself.
-    Visitor,
+    NameExpiry,
     /// One session after the other asks for replies near the limit: all arrive.
     LongReplies { sessions: u8, at_once: u8 },
 }

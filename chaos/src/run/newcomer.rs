@@ -21,7 +21,7 @@ impl Stage {
     }
 
     /// Lets a machine come that nobody knows, and go again.
-    pub async fn welcome_a_newcomer(&mut self, round: u64) -> Result<(), Violation> {
+    pub async fn check_with_a_newcomer(&mut self, round: u64) -> Result<(), Violation> {
         let name = format!("new-{round}");
         let at = self.fleet.add(&name).map_err(|why| Violation::new(promises::LETS_IN, why))?;
         self.fleet.start(at, false).await.map_err(|why| Violation::new(promises::LETS_IN, why))?;

@@ -64,7 +64,7 @@ impl Stage {
         self.recorder.keep_history(number, &history);
         self.nothing_was_violated()?;
         let generations = NameCall::generation(history.names.len()) + 1;
-        self.welcome_a_newcomer(number).await?;
+        self.check_with_a_newcomer(number).await?;
         self.last_questions(history).await?;
         self.end_actors(generations).await?;
         self.phase(number, "kept", None);

@@ -3,7 +3,7 @@
 use standin::limits::CERTIFICATE_BACKDATE;
 use standin::testing::Prng;
 
-use crate::operator::{CHORES, OWN};
+use crate::operator::{CHORES, OPERATOR_SALT};
 use crate::plan::{Back, Draw, Errand, Farewell, Fault, Who, family};
 
 /// One round: faults, then healing, then the judgement.
@@ -177,7 +177,7 @@ impl Round {
 
     /// The same round with an operator, with an operator in place of its faults, or as it is: one after the other.
     pub fn with_operator(mut self, turn: u64) -> Self {
-        let mut draw = Draw::new(self.draw ^ OWN);
+        let mut draw = Draw::new(self.draw ^ OPERATOR_SALT);
         let most_gap = match turn % 3 {
             0 => 12_000,
             1 => {

@@ -1,5 +1,5 @@
-//! The last scene of some of an operator's runs. The cluster has been through all that went before, and is well; now one
-//! ordinary thing happens, and more is asked than that everything goes on in the end. [`Drill`] says what.
+//! The last step of some runs with an operator: one ordinary event strikes a cluster that is well again. It is not enough
+//! here that the cluster recovers in the end; [`Drill`] says what is expected.
 
 use futures_util::future::join_all;
 use standin::id::NodeId;
@@ -68,13 +68,13 @@ impl Stage {
         self.calm_down().await.map_err(broken("everything_lives_again"))?;
         self.trace.say(format_args!("drill: {drill:?}"));
         match drill {
-            Drill::Succession => self.leaders_die().await.map_err(broken(promises::STEADY)),
+            Drill::LeaderDeath => self.leaders_die().await.map_err(broken(promises::STEADY)),
             Drill::Burst => self.many_ask_at_once().await.map_err(broken(promises::STEADY)),
             Drill::Restores => self.large_states_are_restored().await.map_err(broken(promises::STEADY)),
-            Drill::SlowLink => self.a_disk_is_far_away().await.map_err(broken(promises::LETS_IN)),
-            Drill::Silence => self.no_contact_answers().await.map_err(broken(promises::TELLS)),
+            Drill::SlowLink => self.a_new_disk_catches_up().await.map_err(broken(promises::LETS_IN)),
+            Drill::SilentContacts => self.no_contact_answers().await.map_err(broken(promises::TELLS)),
             Drill::DisksFail => self.all_disks_fail().await.map_err(broken(promises::TELLS)),
-            Drill::Visitor => self.a_name_goes().await.map_err(broken(promises::FORGETS)),
+            Drill::NameExpiry => self.a_name_expires().await.map_err(broken(promises::FORGETS)),
             Drill::LongReplies { sessions, at_once } => {
                 self.long_replies(sessions, at_once).await.map_err(broken(promises::ANSWERS))
             }
@@ -113,10 +113,8 @@ impl Stage {
 
     /// Whether a majority outlives one more voter. Machines that were lost just now still have their votes.
     fn has_a_vote_to_spare(&self) -> bool {
-        let members = self.anybody().status().members;
-        let voters = members.iter().filter(|(_, member)| member.votes);
-        let living = voters.clone().filter(|(node, _)| self.running[self.cluster.index(node)]).count();
-        living > voters.count() / 2 + 1 && self.cluster.is_well()
+        let (all, living) = self.count_voters();
+        living > all / 2 + 1 && self.cluster.is_well()
     }
 
     async fn leaders_die(&mut self) -> Result<(), String> {
@@ -153,7 +151,7 @@ impl Stage {
         let (peer, home) = (self.anybody().clone(), Placement::On(self.cluster.node(at)));
         let keys: Vec<_> = (0..32).map(|n| format!("heavy-{n}")).collect();
         for key in &keys {
-            let made = bulk::make_heavy(&peer, key, home.clone(), 1 << 20, &mut self.random).await;
+            let made = bulk::make_large_register(&peer, key, home.clone(), 1 << 20, &mut self.random).await;
             made.map_err(|e| e.to_string())?;
         }
         self.calm_down().await?;
@@ -175,7 +173,7 @@ impl Stage {
         until(PATIENCE, &format!("they do not go on without peer-{}", dead + 1), go_on).await
     }
 
-    async fn a_disk_is_far_away(&mut self) -> Result<(), String> {
+    async fn a_new_disk_catches_up(&mut self) -> Result<(), String> {
         // A snapshot of these takes three seconds, and the log has enough for another one each second.
         let keys: Vec<_> = (0..600).map(|n| format!("{n}-{}", "x".repeat(240))).collect();
         let per_second = self.plan.snapshot_every;
@@ -208,12 +206,14 @@ impl Stage {
         let mut events = self.cluster.peer(at).events();
         let names_one = async {
             loop {
-                let told = events.recv().await;
-                let text = format!("{told:?}");
-                if told == Err(RecvError::Closed)
-                    || contacts.iter().any(|addr| text.contains(&addr.to_string()))
-                {
-                    return told.is_ok();
+                match events.recv().await {
+                    Ok(Event::NoLeaderFound { silent })
+                        if silent.iter().any(|addr| contacts.contains(addr)) =>
+                    {
+                        return true;
+                    }
+                    Err(RecvError::Closed) => return false,
+                    _ => {}
                 }
             }
         };
@@ -226,7 +226,7 @@ impl Stage {
 
     async fn all_disks_fail(&mut self) -> Result<(), String> {
         let (host, _) = self.two_peers();
-        let made = bulk::make_heavy(&host, "last", Placement::Here, 100, &mut self.random).await;
+        let made = bulk::make_large_register(&host, "last", Placement::Here, 100, &mut self.random).await;
         made.map_err(|e| e.to_string())?;
         self.calm_down().await?;
         self.up().into_iter().for_each(|at| self.world.disk(self.cluster.dir(at)).fail_next_sync());
@@ -238,7 +238,7 @@ impl Stage {
             .await
     }
 
-    async fn a_name_goes(&mut self) -> Result<(), String> {
+    async fn a_name_expires(&mut self) -> Result<(), String> {
         let at = self.newcomer().await?;
         let (node, peer) = (self.cluster.node(at), self.cluster.peer(at).clone());
         let left = self.cluster.process(at).spawn(async move { peer.leave(DEPARTURE).await }).await;
@@ -259,14 +259,14 @@ impl Stage {
 
     async fn long_replies(&mut self, sessions: u8, at_once: u8) -> Result<(), String> {
         let (asker, host) = self.two_peers();
-        let made = bulk::make_heavy(&host, "talker", Placement::Here, 0, &mut self.random).await;
+        let made = bulk::make_large_register(&host, "talker", Placement::Here, 0, &mut self.random).await;
         made.map_err(|e| e.to_string())?;
         for _ in 0..sessions {
             // Each fits into a message; two of them do not.
             let most = MAX_MESSAGE_BYTES as u64;
             let lengths: Vec<_> =
                 (0..at_once).map(|_| (most * 3 / 4 + self.random.below(most / 5)) as usize).collect();
-            bulk::hear_out(&asker, "talker", &lengths, PATIENCE).await?;
+            bulk::ask_for_long_replies(&asker, "talker", &lengths, PATIENCE).await?;
         }
         Ok(())
     }

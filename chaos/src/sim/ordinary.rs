@@ -263,13 +263,19 @@ impl Stage {
         self.all_goes_on("after a power cut").await
     }
 
+    /// How many members vote, and how many of these run.
+    pub(super) fn count_voters(&self) -> (usize, usize) {
+        let members = self.anybody().status().members;
+        let voters = members.iter().filter(|(_, member)| member.votes);
+        (voters.clone().count(), voters.filter(|(node, _)| self.running[self.cluster.index(node)]).count())
+    }
+
     /// Whether those that run would stand the loss of fewer than if they had always been by themselves.
     fn counts_on_the_lost(&self) -> bool {
         let members = self.anybody().status().members;
         let runs = |node: &NodeId| self.running[self.cluster.index(node)];
         let is_unnoticed = members.iter().any(|(node, m)| m.standing == Standing::Up && !runs(node));
-        let voters = members.iter().filter(|(_, m)| m.votes);
-        let (all, living) = (voters.clone().count(), voters.filter(|(node, _)| runs(node)).count());
+        let (all, living) = self.count_voters();
         is_unnoticed || all / 2 > living / 2 || !self.cluster.is_well()
     }
 

@@ -131,8 +131,8 @@ pub fn verdicts(report: &Report) -> Vec<Verdict> {
     let judged =
         |(name, ..): &(&str, &str, Kept)| if has_operator { *name != COSTS } else { !own.contains(name) };
     let drilled = |(name, ..): &(&str, &str, Kept)| match *name {
-        STEADY => matches!(report.plan.drill, Some(Drill::Succession | Drill::Burst | Drill::Restores)),
-        TELLS => matches!(report.plan.drill, Some(Drill::Silence | Drill::DisksFail)),
+        STEADY => matches!(report.plan.drill, Some(Drill::LeaderDeath | Drill::Burst | Drill::Restores)),
+        TELLS => matches!(report.plan.drill, Some(Drill::SilentContacts | Drill::DisksFail)),
         _ => true,
     };
     let mut all: Vec<Verdict> = PROMISES.into_iter().filter(judged).filter(drilled).map(verdict).collect();

@@ -25,7 +25,7 @@ impl Handler<Recite> for Register {
 }
 
 /// Makes a register with so many bytes more, which no other one has and which cannot be compressed.
-pub async fn make_heavy(
+pub async fn make_large_register(
     peer: &Peer,
     key: &str,
     home: Placement,
@@ -43,7 +43,12 @@ pub async fn write_durably(peer: &Peer, key: &str, deadline: Duration) -> Result
 }
 
 /// Opens a session, asks for texts of these lengths all at once, and closes it.
-pub async fn hear_out(peer: &Peer, key: &str, lengths: &[usize], deadline: Duration) -> Result<(), String> {
+pub async fn ask_for_long_replies(
+    peer: &Peer,
+    key: &str,
+    lengths: &[usize],
+    deadline: Duration,
+) -> Result<(), String> {
     let register = ActorRef::<Register>::new(key).map_err(|e| e.to_string())?;
     let session = peer.session().await.map_err(|e| e.to_string())?;
     let asks = lengths.iter().map(|bytes| session.ask_within(&register, Recite(*bytes), deadline));
