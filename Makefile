@@ -72,7 +72,7 @@ check: setup ## changes nothing: format, lints, documentation, licences, house r
 	cargo test --locked $(WHOLE) --test it tidy::
 	cd examples/deploy/check && cargo test --locked
 
-check-api: setup ## the public API has all that the last release had (where cargo-semver-checks is installed)
+check-api: setup ## the public API has all that the last release had (2 minutes; 3 more once, for cargo-semver-checks)
 	@scripts/released --api $(lastword $(RELEASES))
 
 fix: setup ## formats, and applies what clippy can
