@@ -2,6 +2,7 @@
 
 use standin::id::{Incarnation, NodeId};
 use standin::identity::DevAuthority;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -24,8 +25,6 @@ pub struct Fleet {
     pub ghosts: Vec<Ghost>,
     processes: u32,
     last_host: Host,
-    /// Of how many others a process is told at most when it starts.
-    pub most_contacts: usize,
 }
 
 /// One machine's place, and who has it now.
@@ -57,6 +56,8 @@ pub struct Ghost {
 
 /// The most peers: as many hosts are needed for twice as many processes.
 pub const MAX_PEERS: usize = 15;
+/// For a process that is told the addresses of all others.
+pub const ALL_CONTACTS: usize = usize::MAX;
 
 fn pems(authority: &DevAuthority, node: &NodeId) -> Result<(String, String, String), String> {
     let id = authority.issue(node).map_err(|e| e.to_string())?;
@@ -113,7 +114,6 @@ impl Fleet {
             ghosts: vec![],
             processes: 0,
             last_host,
-            most_contacts: usize::MAX,
         })
     }
 
@@ -148,9 +148,14 @@ impl Fleet {
     /// A machine that does not run gets another address. Nobody is found any more at the one that it had.
     pub async fn new_address(&mut self, at: usize) -> Result<(), String> {
         let host = self.seats[at].host;
-        let front = Front::open(&self.relay, host, self.relay.address_on(host)?).await;
-        self.seats[at].front = Some(front.map_err(|e| e.to_string())?);
-        Ok(())
+        self.open_front(at, self.relay.address_on(host)?).await.map(drop)
+    }
+
+    /// Gives a machine a new address that leads to `listen`, and returns it.
+    async fn open_front(&mut self, at: usize, listen: SocketAddr) -> Result<SocketAddr, String> {
+        let seat = &mut self.seats[at];
+        let front = Front::open(&self.relay, seat.host, listen).await.map_err(|e| e.to_string())?;
+        Ok(seat.front.insert(front).addr())
     }
 
     pub fn running(&self) -> Vec<usize> {
@@ -162,7 +167,7 @@ impl Fleet {
     }
 
     /// Where others find a peer.
-    pub fn front_of(&self, at: usize) -> Option<std::net::SocketAddr> {
+    pub fn front_of(&self, at: usize) -> Option<SocketAddr> {
         self.seats[at].front.as_ref().map(Front::addr)
     }
 
@@ -177,25 +182,21 @@ impl Fleet {
         self.sights().filter_map(|sight| sight.incarnation_of(node)).max()
     }
 
-    /// Starts a process on the disk that there is; at the address that the node had, or at another.
-    pub async fn start(&mut self, at: usize, same_address: bool) -> Result<Process, String> {
-        let (host, relay) = (self.seats[at].host, self.relay.clone());
-        let failed = |e: std::io::Error| e.to_string();
-        let listen = relay.address_on(host)?;
-        let seat = &mut self.seats[at];
-        let advertise = match &seat.front {
+    /// Starts a process on the disk that there is; at the address that the node had, or at another. It is told the
+    /// addresses of the first `contacts` others.
+    pub async fn start(&mut self, at: usize, same_address: bool, contacts: usize) -> Result<Process, String> {
+        let host = self.seats[at].host;
+        let listen = self.relay.address_on(host)?;
+        let advertise = match &self.seats[at].front {
             Some(front) if same_address => {
                 front.lead_to(host, listen);
                 front.addr()
             }
-            _ => {
-                let front = Front::open(&relay, host, listen).await.map_err(failed)?;
-                seat.front.insert(front).addr()
-            }
+            _ => self.open_front(at, listen).await?,
         };
         let others = self.seats.iter().enumerate().filter(|(other, _)| *other != at);
-        let contacts = others.filter_map(|(_, seat)| Some(seat.front.as_ref()?.addr()));
-        let contacts = contacts.take(self.most_contacts).collect();
+        let addresses = others.filter_map(|(_, seat)| Some(seat.front.as_ref()?.addr()));
+        let contacts = addresses.take(contacts).collect();
         self.disks.make_room(&self.seats[at].dir);
         let seat = &self.seats[at];
         let role = Role {

@@ -2,6 +2,7 @@
 
 use tokio::time::Instant;
 
+use super::fleet::ALL_CONTACTS;
 use super::process::Process;
 use super::stage::{Act, Stage};
 use super::words::Want;
@@ -72,12 +73,12 @@ impl Stage {
             Back::EmptySamePort => "replacement with an empty disk, same port",
             Back::Backup => "replacement with an old disk",
         });
-        self.launch(at, matches!(back, Back::Disk | Back::EmptySamePort)).await;
+        self.launch(at, matches!(back, Back::Disk | Back::EmptySamePort), ALL_CONTACTS).await;
     }
 
     /// Starts a process on the disk that there is.
-    pub async fn launch(&mut self, at: usize, same_address: bool) {
-        match self.fleet.start(at, same_address).await {
+    pub async fn launch(&mut self, at: usize, same_address: bool, contacts: usize) {
+        match self.fleet.start(at, same_address, contacts).await {
             Ok(process) => {
                 self.newest = at;
                 self.desk.set(at, Some(process));

@@ -1,6 +1,7 @@
 //! What an operator may count on when a round's faults are over and all machines run: names that actors wait for can
 //! be forgotten; a machine under a fresh name gets in, creates actors, and is told in time that it has left.
 
+use super::fleet::ALL_CONTACTS;
 use super::round::PATIENCE;
 use super::stage::Stage;
 use super::words::Want;
@@ -24,7 +25,10 @@ impl Stage {
     pub async fn check_with_a_newcomer(&mut self, round: u64) -> Result<(), Violation> {
         let name = format!("new-{round}");
         let at = self.fleet.add(&name).map_err(|why| Violation::new(promises::LETS_IN, why))?;
-        self.fleet.start(at, false).await.map_err(|why| Violation::new(promises::LETS_IN, why))?;
+        self.fleet
+            .start(at, false, ALL_CONTACTS)
+            .await
+            .map_err(|why| Violation::new(promises::LETS_IN, why))?;
         let deadline_ms = PATIENCE.as_millis() as u64;
         let joined = self.until_done(at, || Want::Joined { deadline_ms }).await;
         joined.map_err(|why| Violation::new(promises::LETS_IN, why))?;

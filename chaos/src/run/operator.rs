@@ -104,11 +104,9 @@ impl Stage {
             self.fleet.obeys(moved);
         }
         self.operator.unsettled = Some(Instant::now());
-        self.fleet.most_contacts = contacts as usize;
         for at in all {
-            self.launch(at, true).await;
+            self.launch(at, true, contacts as usize).await;
         }
-        self.fleet.most_contacts = usize::MAX;
     }
 
     /// A machine is started without its volume, and later with it.

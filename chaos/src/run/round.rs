@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::clock;
+use super::fleet::ALL_CONTACTS;
 use super::process::Process;
 use super::schedule::Round;
 use super::stage::Stage;
@@ -29,7 +30,7 @@ impl Stage {
     /// Starts all machines for the first time.
     pub async fn open(&mut self) -> Result<(), Violation> {
         for at in 0..self.fleet.size() {
-            self.launch(at, false).await;
+            self.launch(at, false, ALL_CONTACTS).await;
             self.nothing_was_violated()?;
         }
         self.all_live().await

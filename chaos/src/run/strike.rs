@@ -4,6 +4,7 @@ use standin::testing::{Prng, Weather};
 use std::time::Duration;
 use tokio::time::Instant;
 
+use super::fleet::ALL_CONTACTS;
 use super::relay::Link;
 use super::schedule::Strike;
 use super::stage::{Act, Departure, Stage};
@@ -170,7 +171,7 @@ impl Stage {
         self.desk.set(at, None);
         self.fleet.let_go(at);
         self.fleet.seats[at].wiped = Some(Instant::now());
-        self.launch(at, false).await;
+        self.launch(at, false, ALL_CONTACTS).await;
     }
 
     fn noise(&mut self, id: u64, who: Who, draw: u64, detail: &str) {
