@@ -33,13 +33,16 @@ const THINNEST: u64 = 64 << 10;
 struct Witnesses(Vec<(NodeId, Receiver<Event>)>);
 
 impl Witnesses {
-    /// Who has lost its lease meanwhile, as an error.
+    /// Who has lost its lease meanwhile, or may have, as an error.
     fn nobody_paused(self) -> Result<(), String> {
         for (node, mut events) in self.0 {
             loop {
                 match events.try_recv() {
                     Ok(Event::LeasePaused) => return Err(format!("{node} lost its lease")),
-                    Ok(_) | Err(TryRecvError::Lagged(_)) => {}
+                    Ok(_) => {}
+                    Err(TryRecvError::Lagged(missed)) => {
+                        return Err(format!("{node} may have lost its lease: {missed} events were dropped"));
+                    }
                     Err(_) => break,
                 }
             }
