@@ -6,7 +6,7 @@ use benches::Sample;
 use pagerank::run::cost::loopback_bytes;
 use serde::{Deserialize, Serialize};
 use standin::Placement;
-use standin::actor::{Actor, Context, Handler, Kind, Message, Policy, CheckpointPolicy};
+use standin::actor::{Actor, CheckpointPolicy, Context, Handler, Kind, Message, Policy};
 use standin::testing::Cluster;
 
 use super::{BACK, CHANGED, FULL, MEMORY, MOVED, noise, rate};

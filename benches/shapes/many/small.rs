@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use standin::actor::{Actor, Context, Handler, Message, Policy, CheckpointPolicy};
+use standin::actor::{Actor, CheckpointPolicy, Context, Handler, Message, Policy};
 
 const BYTES: usize = 200;
 
