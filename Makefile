@@ -33,6 +33,7 @@ test: setup ## all tests that take seconds (ONE=name runs those with that in the
 
 test-real: setup ## the clusters that `make test` simulates, on real parts; the examples; longer simulations
 	@scripts/test --real
+	cd examples/deploy/check && cargo test --locked
 
 test-long: setup ## a million requests, a dead hour, and the like (15 minutes)
 	@scripts/test --long
@@ -70,7 +71,6 @@ check: setup ## changes nothing: format, lints, documentation, licences, house r
 	else echo "cargo-deny is not installed: licences and advisories are not checked"; fi
 	@$(MAKE) --no-print-directory check-api
 	cargo test --locked $(WHOLE) --test it tidy::
-	cd examples/deploy/check && cargo test --locked
 
 check-api: setup ## the public API has all that the last release had (2 minutes; 3 more once, for cargo-semver-checks)
 	@scripts/released --api $(lastword $(RELEASES))

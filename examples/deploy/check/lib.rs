@@ -1,1 +1,1 @@
-//! Has tests only: `make check` runs them.
+//! Has tests only: `make test-real` runs them.

@@ -52,7 +52,7 @@ fn kubernetes_takes_the_manifests_and_the_parts_fit_together() {
 
     // Each variable is a setting, and all peers are contacts: a cluster is founded when each of them has answered.
     let env = container.env.as_ref().unwrap();
-    let settings = read("src/job/settings.rs");
+    let settings = read("engine/src/job/settings.rs");
     for variable in env {
         assert!(settings.contains(&format!("\"{}\"", variable.name)), "{} is no setting", variable.name);
     }
@@ -61,12 +61,12 @@ fn kubernetes_takes_the_manifests_and_the_parts_fit_together() {
     assert_eq!(value("STANDIN_CONTACTS"), contacts.join(","));
     assert_eq!(value("STANDIN_PEERS"), replicas.to_string());
 
-    // Each has an identity where it looks for it.
+    // Each has an identity, and the list of revoked certificates, where it looks for them.
     let volumes = pod.volumes.as_ref().unwrap();
     let sources = volumes[0].projected.as_ref().unwrap().sources.as_ref().unwrap();
     let items = sources.iter().flat_map(|source| source.secret.as_ref().unwrap().items.as_ref().unwrap());
     let found: BTreeSet<String> = items.map(|item| item.path.clone()).collect();
-    let files = ["node.pem", "node.key", "ca.pem"];
+    let files = ["node.pem", "node.key", "ca.pem", "revoked.txt"];
     let wanted = nodes.iter().flat_map(|node| files.map(|file| format!("{node}/{file}"))).collect();
     assert_eq!(found, wanted);
     let mounts = container.volume_mounts.as_ref().unwrap();
