@@ -103,6 +103,12 @@ impl Disks {
     pub fn settle(&self) {
         for place in std::mem::take(&mut *self.mounted()) {
             drop(std::fs::remove_file(place.join(BALLAST)));
+            // Its machine was never started. A plain disk would not be there either.
+            if place.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+                unmount(&place);
+                drop(std::fs::remove_dir(&place));
+                continue;
+            }
             let kept = place.with_extension("kept");
             let (from, to) = (place.display().to_string(), kept.display().to_string());
             let copied = command("cp", &["-a", "--", &from, &to], "");
@@ -169,7 +175,9 @@ mod tests {
             disks.make_room(dir);
             std::fs::write(dir.join("more"), vec![1; 1 << 16]).unwrap();
         }
+        let unused = disks.place("unused", 1, 1);
         disks.settle();
+        assert!(!unused.exists() && !folder.join("unused.1").exists(), "nothing is kept of an unused disk");
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
         assert!(!mounts.contains(folder.to_str().unwrap()), "{mounts}");
         for dir in &dirs {
