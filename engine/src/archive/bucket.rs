@@ -14,8 +14,8 @@ pub(crate) trait Bucket: Send + Sync {
     /// Reads a range that is not empty, up to the end of the object. Returns `None` if there is no such object.
     fn get<'a>(&'a self, path: &'a str, range: Range<u64>) -> BoxFuture<'a, io::Result<Option<Bytes>>>;
 
-    /// Writes the concatenation of `pieces`.
-    fn put<'a>(&'a self, path: &'a str, pieces: Vec<Bytes>) -> BoxFuture<'a, io::Result<()>>;
+    /// Writes an object, and replaces it if it exists.
+    fn put<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<()>>;
 
     /// Writes an object unless it exists, and returns whether it did.
     fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<bool>>;

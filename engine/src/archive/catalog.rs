@@ -87,7 +87,7 @@ impl Catalog {
 
     /// The savepoints from which the next generation may start, best first. An operator's restore rules out all that
     /// were taken before it, except for the one that it names.
-    pub(crate) fn candidates(&self, records: &GenerationRecords) -> Vec<SavepointName> {
+    fn candidates(&self, records: &GenerationRecords) -> Vec<SavepointName> {
         let restored = records.restored().next_back().map(|(_, name)| name);
         let names = self.entries.iter().filter(|entry| entry.has_head()).map(|entry| entry.name);
         let is_later = |name: &SavepointName| !records.has_undone(*name) && Some(*name) != restored;

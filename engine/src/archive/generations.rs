@@ -147,7 +147,7 @@ impl Generation {
     }
 }
 
-/// Reads and appends to the records of a location. Records never change, so each is read only once.
+/// Reads and appends to the records of a location. Records never change, so only the newest is read again.
 pub(crate) struct GenerationLog {
     archive: Archive,
     known: Mutex<GenerationRecords>,

@@ -66,7 +66,7 @@ impl Archive {
     }
 
     pub(crate) async fn write(&self, path: &str, value: &(impl Serialize + Sync)) -> io::Result<()> {
-        within(SMALL_TIMEOUT, self.bucket.put(path, vec![record::encode(value)?])).await
+        within(SMALL_TIMEOUT, self.bucket.put(path, record::encode(value)?)).await
     }
 
     /// Writes a record unless it exists. After a lost reply, `false` may refer to this very request.
@@ -103,7 +103,7 @@ impl Archive {
     }
 
     async fn put(&self, path: &str, bytes: Bytes) -> io::Result<()> {
-        within(BULK_TIMEOUT, self.bucket.put(path, vec![bytes])).await
+        within(BULK_TIMEOUT, self.bucket.put(path, bytes)).await
     }
 
     pub(crate) async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {

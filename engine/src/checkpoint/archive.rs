@@ -37,7 +37,7 @@ pub(super) struct ArchivedCopies {
 }
 
 /// The key of an actor's newest checkpoint, and its length.
-fn newest_copy(line: &PackedEntry<'_>) -> Option<(CopyKey, u64)> {
+pub(crate) fn newest_copy(line: &PackedEntry<'_>) -> Option<(CopyKey, u64)> {
     let (epoch, c) = line.checkpoint()?;
     Some((CopyKey { actor: line.id(), epoch, seq: c.seq, digest: c.digest }, c.length))
 }

@@ -46,7 +46,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::Instant;
 
-pub(crate) use archive::{share_of, verify_copy, write_copies};
+pub(crate) use archive::{newest_copy, share_of, verify_copy, write_copies};
 pub(crate) use cluster::ClusterView;
 pub(crate) use content::Content;
 pub(crate) use encoded::Cutting;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::checkpoint::garbage_collection::newest;
 use crate::checkpoint::local_copies::read_copy;
 use crate::checkpoint::manifest::Manifest;
-use crate::checkpoint::{Checkpoints, other};
+use crate::checkpoint::{Checkpoints, newest_copy, other};
 use crate::id::{ActorId, RaftId};
 use crate::limits::CHUNK_READ_BYTES;
 use crate::lock::lock;
@@ -74,9 +74,9 @@ fn next_copies(state: &State, after: Option<&ActorId>, disk: RaftId) -> (Vec<Cop
     let (mut keys, mut last) = (vec![], None);
     for line in state.actors.after(after).take(ENTRIES_PER_STEP) {
         if line.copies().1.any(|holder| holder == disk)
-            && let Some((epoch, Checkpoint { seq, digest, .. })) = line.checkpoint()
+            && let Some((key, _)) = newest_copy(&line)
         {
-            keys.push(CopyKey { actor: line.id(), epoch, seq, digest });
+            keys.push(key);
         }
         last = Some(line);
     }

@@ -134,6 +134,14 @@ impl Shared {
         self.leader.leadership.reset();
     }
 
+    /// Shuts this process's consensus down, if it is running.
+    pub(super) async fn stop_consensus(&self) {
+        if let Some(consensus) = self.own.consensus() {
+            self.set_consensus(None);
+            consensus.shutdown().await;
+        }
+    }
+
     /// Ends this process's life as a member, unless that has happened already.
     fn end_as(&self, end: Phase) -> bool {
         let fresh = self.own.end_as(end);
@@ -176,7 +184,7 @@ impl Shared {
         self.savepoints.is_some() || disk.is_some_and(|disk| Generation::base_of(disk.0) > 0)
     }
 
-    /// Stops the actors for good: a grant that is in flight does not open the gate again.
+    /// Stops the actors permanently: a grant that is in flight does not open the gate again.
     pub(super) fn revoke_lease(&self) {
         lock(&self.lease).step(PeerInput::Retired);
         self.gate.close();

@@ -118,9 +118,14 @@ impl State {
         required.is_some_and(|required| labels.get(SETTINGS_LABEL) != Some(required))
     }
 
+    /// The cluster's newest savepoint, if it was taken with these settings.
+    pub(crate) fn newest_savepoint(&self, settings: &str) -> Option<&TakenSavepoint> {
+        self.extension.savepoints.newest.as_ref().filter(|newest| newest.settings == settings)
+    }
+
     /// Whether the cluster has a savepoint that was taken with these settings.
     pub(crate) fn has_savepoint(&self, settings: &str) -> bool {
-        self.extension.savepoints.newest.as_ref().is_some_and(|newest| newest.settings == settings)
+        self.newest_savepoint(settings).is_some()
     }
 
     /// Whether this actor is lost, and an automatic recovery is going to bring it back.

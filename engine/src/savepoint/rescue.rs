@@ -19,6 +19,7 @@ use crate::id::{ActorId, ClusterId, NodeId};
 use crate::peer::DiskRecord;
 use crate::protocol::state::{Standing, State};
 use crate::raft::encode_state;
+use crate::savepoint::verify::kept_checkpoints;
 use crate::savepoint::{Location, Savepoint, SavepointError};
 use cut::{CutSearch, SurvivingDigests, losses};
 use export::{EXPORTS, ExportHead, ExportedLog, HEAD, LogReplay};
@@ -224,13 +225,6 @@ fn is_outdated(disk: &DiskRecord, state: &State, end: u64) -> bool {
             Some(member) => !disk.claim().knows(&member.last_run()),
             None => disk.incarnation.0 < end,
         }
-}
-
-/// The digest of each checkpoint that a restore needs, and whether its actor keeps copies.
-fn kept_checkpoints(state: &State) -> impl Iterator<Item = ([u8; 32], bool)> {
-    let checkpoints =
-        state.actors.iter().filter(|line| !line.stopping()).filter_map(|line| line.checkpoint());
-    checkpoints.map(|(_, checkpoint)| (checkpoint.digest, checkpoint.copies > 0))
 }
 
 impl RescuePlan {

@@ -57,6 +57,13 @@ fn naming_actor(error: io::Error, state: &State, digest: &[u8; 32]) -> io::Error
     }
 }
 
+/// The digest of each checkpoint that a restore needs, and whether its actor keeps copies.
+pub(super) fn kept_checkpoints(state: &State) -> impl Iterator<Item = ([u8; 32], bool)> {
+    let checkpoints =
+        state.actors.iter().filter(|line| !line.stopping()).filter_map(|line| line.checkpoint());
+    checkpoints.map(|(_, checkpoint)| (checkpoint.digest, checkpoint.copies > 0))
+}
+
 impl Archive {
     /// Loads the state and the indexes of a savepoint, and checks that they agree with each other and with the head.
     pub(crate) async fn load(&self, head: &SavepointHead) -> io::Result<(State, SavepointReader)> {
@@ -64,9 +71,8 @@ impl Archive {
         let state = self.state(&folder, &head.state).await?;
         let reader = SavepointReader::open(self, folder, &head.parts).await?;
         let check = move || {
-            let kept =
-                state.actors.iter().filter(|line| !line.stopping()).filter_map(|line| line.checkpoint());
-            let missing = kept.filter(|(_, c)| c.copies > 0 && !reader.has(&c.digest)).count() as u64;
+            let is_missing = |(digest, keeps_copies): &([u8; 32], bool)| *keeps_copies && !reader.has(digest);
+            let missing = kept_checkpoints(&state).filter(is_missing).count() as u64;
             if missing > lost_actors {
                 return Err(damaged(format!("{missing} checkpoints are missing from its indexes")));
             }

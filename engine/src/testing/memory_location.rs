@@ -108,8 +108,8 @@ impl Bucket for MemoryBucket {
         })
     }
 
-    fn put<'a>(&'a self, path: &'a str, pieces: Vec<Bytes>) -> BoxFuture<'a, io::Result<()>> {
-        self.request(path, true, move |objects| drop(objects.insert(path.to_owned(), pieces.concat().into())))
+    fn put<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<()>> {
+        self.request(path, true, move |objects| drop(objects.insert(path.to_owned(), bytes)))
     }
 
     fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<bool>> {

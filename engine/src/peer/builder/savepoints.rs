@@ -64,8 +64,8 @@ impl Builder {
         }
         let location =
             options.archive.as_ref().and_then(|archive| fs::canonicalize(archive.to_string()).ok());
-        let data_dir = self.data_dir.as_ref().and_then(|dir| fs::canonicalize(dir).ok());
-        if location.zip(data_dir).is_some_and(|(location, data_dir)| location.starts_with(data_dir)) {
+        let data_dir = || fs::canonicalize(self.data_dir.as_ref()?).ok();
+        if location.is_some_and(|location| data_dir().is_some_and(|dir| location.starts_with(dir))) {
             return Some(
                 "`savepoints` is in the data directory, and would be lost with it: use a shared directory"
                     .into(),

@@ -247,11 +247,10 @@ impl Shared {
         if same_disk {
             fresh.write(self.store.as_ref()).await?;
         } else {
-            if let Some(consensus) = self.own.consensus() {
+            if self.own.consensus().is_some() {
                 tracing::warn!(node = %self.own.node,
                     "this disk is not the node's most recent one; discarding its log");
-                self.set_consensus(None);
-                consensus.shutdown().await;
+                self.stop_consensus().await;
             }
             fresh.renew(self.store.as_ref()).await?;
         }

@@ -95,10 +95,7 @@ impl Shared {
         let Some(disk) = disk.as_mut().filter(|disk| !disk.is_old && lock(&self.own_disk).is_old) else {
             return Ok(());
         };
-        if let Some(consensus) = self.own.consensus() {
-            self.set_consensus(None);
-            consensus.shutdown().await;
-        }
+        self.stop_consensus().await;
         disk.is_old = true;
         disk.write(self.store.as_ref()).await
     }

@@ -1,7 +1,6 @@
 //! What this peer tells of the cluster to whoever looks at it.
 
 mod name_pattern;
-mod savepoints;
 mod upgrade;
 
 use std::time::Duration;

@@ -60,10 +60,7 @@ impl Shared {
             // The disk is overwritten only once there is a new cluster. Until then, it is of use to a rescue.
             tracing::info!(node = %self.own.node,
                 "the data directory belongs to an earlier generation, and counts as empty");
-            if let Some(consensus) = self.own.consensus() {
-                self.set_consensus(None);
-                consensus.shutdown().await;
-            }
+            self.stop_consensus().await;
             (*lock(&self.own_disk), *greets_as) = Default::default();
         }
         let (count, newest) = savepoints.generations.known(|all| (all.count(), all.newest_cluster()));

@@ -84,8 +84,7 @@ impl Shared {
         let savepoints = self.savepoints.as_ref().filter(|_| self.own.admission().is_some())?;
         self.fence_end().filter(|end| *end <= self.own.now())?;
         let contact = lock(&savepoints.contact);
-        let is_empty = contact.fence.is_some_and(|(of, _)| of.is_none())
-            && self.own.state(|s| s.has_savepoint(&savepoints.settings)) == Some(true);
+        let is_empty = contact.fence.is_some_and(|(of, _)| of.is_none()) && self.relies_on_record(savepoints);
         let why = contact.problem.clone().or_else(|| is_empty.then(|| savepoints.describe(EMPTIED)))?;
         Some(format!("runs no actors until it can read the {why}"))
     }

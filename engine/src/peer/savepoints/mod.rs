@@ -30,6 +30,7 @@ use crate::peer::savepoints::upload::PartUpload;
 use crate::peer::shared::Shared;
 use crate::protocol::fence::poll_interval;
 use crate::protocol::savepoint::TakenSavepoint;
+use crate::report::SavepointReport;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(120);
 
@@ -111,35 +112,19 @@ impl PeerSavepoints {
     }
 }
 
-/// What users are told about savepoints.
-#[derive(Debug, Clone)]
-pub(crate) struct SavepointStatus {
-    pub(crate) location: String,
-    pub(crate) every: Duration,
-    /// `None` if only an operator starts a recovery.
-    pub(crate) recover_after: Option<Duration>,
-    /// `None` until the first savepoint, or while the store has not answered.
-    pub(crate) generation: Option<u64>,
-    /// The newest savepoint and its age.
-    pub(crate) newest: Option<(TakenSavepoint, Duration)>,
-    /// Why no savepoint can be taken, or why the last attempt failed.
-    pub(crate) problem: Option<String>,
-}
-
 fn age_by_date(taken_at_ms: u64) -> Duration {
     Duration::from_millis(wall_clock_ms().saturating_sub(taken_at_ms))
 }
 
 impl Shared {
     /// Returns `None` if this peer has no location.
-    pub(crate) fn savepoint_status(&self) -> Option<SavepointStatus> {
+    pub(in crate::peer) fn savepoint_report(&self) -> Option<SavepointReport> {
         let savepoints = self.savepoints.as_ref()?;
         let (newest, failure) = self
             .own
             .state(|s| {
-                let known = &s.extension.savepoints;
-                let failure = known.failure.as_ref().map(|(_, why)| why.clone());
-                let newest = known.newest.clone().filter(|_| s.has_savepoint(&savepoints.settings));
+                let failure = s.extension.savepoints.failure.as_ref().map(|(_, why)| why.clone());
+                let newest = s.newest_savepoint(&savepoints.settings).cloned();
                 (newest, s.savepoint_obstacle(&savepoints.settings).or(failure))
             })
             .unwrap_or_default();
@@ -151,15 +136,14 @@ impl Shared {
             let of_leader = contact.prune_problem.clone().or_else(|| contact.sign_problem.clone());
             contact.problem.clone().or(failure).or(of_leader.filter(|_| leads))
         };
-        Some(SavepointStatus {
+        Some(SavepointReport {
             location: savepoints.archive.to_string(),
-            every: savepoints.every,
-            recover_after: savepoints.recover_after,
+            every_ms: millis(savepoints.every),
+            recover_after_ms: savepoints.recover_after.map(millis),
             generation,
-            newest: newest.map(|newest| {
-                let age = self.age_of(&newest);
-                (newest, age)
-            }),
+            age_ms: newest.as_ref().map(|newest| millis(self.age_of(newest))),
+            bytes: newest.as_ref().map(|newest| newest.bytes),
+            newest: newest.map(|newest| newest.name),
             problem,
         })
     }

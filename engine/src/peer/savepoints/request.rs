@@ -76,12 +76,8 @@ impl Shared {
     ) -> Result<String, NoSavepoint> {
         let (asked_at, heartbeat) = (self.applied_index(), self.own.timing.heartbeat);
         let outcome = |s: &State| {
-            let known = &s.extension.savepoints;
-            let newest = known
-                .newest
-                .as_ref()
-                .filter(|newest| newest.index >= index && s.has_savepoint(&savepoints.settings));
-            let failure = known.failure.clone().filter(|(at, _)| *at > asked_at);
+            let newest = s.newest_savepoint(&savepoints.settings).filter(|newest| newest.index >= index);
+            let failure = s.extension.savepoints.failure.clone().filter(|(at, _)| *at > asked_at);
             let error = s.savepoint_obstacle(&savepoints.settings).map(NoSavepoint::Impossible);
             let error = error.or(failure.map(|(_, why)| NoSavepoint::AttemptFailed(why)));
             newest.map(|newest| Ok(newest.name.clone())).or(error.map(Err))

@@ -33,8 +33,7 @@ impl Shared {
             let requested = std::mem::take(&mut *lock(&savepoints.requested));
             let Some((consensus, term)) = self.leading() else { continue };
             let (cluster, newest, is_possible) = consensus.applied().read(|s| {
-                let newest =
-                    s.extension.savepoints.newest.as_ref().filter(|_| s.has_savepoint(&savepoints.settings));
+                let newest = s.newest_savepoint(&savepoints.settings);
                 let is_possible =
                     s.savepoint_obstacle(&savepoints.settings).is_none() && s.living().next().is_some();
                 (s.cluster.as_ref().map(|(id, _)| *id), newest.map(|newest| newest.index), is_possible)

@@ -172,9 +172,8 @@ impl Bucket for CloudBucket {
         self.request(path, is_transient, move |client, path| get(client, path, range.clone()))
     }
 
-    fn put<'a>(&'a self, path: &'a str, pieces: Vec<Bytes>) -> BoxFuture<'a, io::Result<()>> {
-        let payload = PutPayload::from_iter(pieces);
-        self.request(path, is_transient, move |client, path| put(client, path, payload.clone()))
+    fn put<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<()>> {
+        self.request(path, is_transient, move |client, path| put(client, path, bytes.clone().into()))
     }
 
     fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<bool>> {

@@ -5,7 +5,7 @@
 //! files of killed processes.
 
 use std::fs::{self, File};
-use std::io::{self, BufWriter, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -33,8 +33,6 @@ const MAX_FOLDER_RACES: usize = 8;
 
 /// The length of a read is not known in advance, so its time limit assumes at most a pack.
 const MAX_TIMED_READ_BYTES: u64 = 16 << 20;
-
-const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
 pub(super) struct DirectoryBucket {
     files: Arc<SharedDirectory>,
@@ -142,20 +140,16 @@ impl SharedDirectory {
     }
 
     /// Writes a temporary file, and calls `publish` with its path once the folders of `path` exist.
-    fn write<T>(
-        &self,
-        path: &Path,
-        pieces: &[Bytes],
-        publish: impl Fn(&Path) -> io::Result<T>,
-    ) -> io::Result<T> {
+    fn write<T>(&self, path: &Path, bytes: &[u8], publish: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
         let staging = self.root.join(STAGING);
         if !self.is_marked.load(Ordering::Acquire) {
             unless(ErrorKind::AlreadyExists, fs::create_dir(&staging))?;
         }
         let random = getrandom::u64().map_err(|e| io::Error::other(e.to_string()))?;
         let staged = staging.join(format!("{random:016x}"));
-        let file = File::create_new(&staged)?;
-        let result = write_pieces(&file, pieces).and_then(|()| self.publish(path, || publish(&staged)));
+        let mut file = File::create_new(&staged)?;
+        let written = file.write_all(bytes).and_then(|()| file.sync_all());
+        let result = written.and_then(|()| self.publish(path, || publish(&staged)));
         // This also runs after a failure, because it may free the space that was lacking.
         remove_abandoned(&staging, &file).ok();
         drop(file);
@@ -220,13 +214,6 @@ impl SharedDirectory {
     }
 }
 
-fn write_pieces(file: &File, pieces: &[Bytes]) -> io::Result<()> {
-    let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, file);
-    pieces.iter().try_for_each(|piece| writer.write_all(piece))?;
-    writer.flush()?;
-    file.sync_all()
-}
-
 /// Ages are relative to a file that was just written, so only the file system's clock matters.
 fn remove_abandoned(staging: &Path, fresh: &File) -> io::Result<()> {
     let now = fresh.metadata()?.modified()?;
@@ -267,16 +254,14 @@ impl Bucket for DirectoryBucket {
         self.run(path, limit, move |_, path| read(path, range))
     }
 
-    fn put<'a>(&'a self, path: &'a str, pieces: Vec<Bytes>) -> BoxFuture<'a, io::Result<()>> {
-        let limit = transfer_timeout(pieces.iter().map(|piece| piece.len() as u64).sum());
-        self.run(path, limit, move |files, path| {
-            files.write(path, &pieces, |staged| fs::rename(staged, path))
-        })
+    fn put<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<()>> {
+        let limit = transfer_timeout(bytes.len() as u64);
+        self.run(path, limit, move |files, path| files.write(path, &bytes, |staged| fs::rename(staged, path)))
     }
 
     fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<bool>> {
         let limit = transfer_timeout(bytes.len() as u64);
-        self.run(path, limit, move |files, path| files.write(path, &[bytes], |staged| link(staged, path)))
+        self.run(path, limit, move |files, path| files.write(path, &bytes, |staged| link(staged, path)))
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, io::Result<Vec<(String, u64)>>> {

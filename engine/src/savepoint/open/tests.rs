@@ -5,17 +5,12 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 use super::background::in_background;
 use super::directory::DirectoryBucket;
 use crate::archive::Bucket;
-
-fn pieces(text: &'static str) -> Vec<Bytes> {
-    text.split_inclusive(' ').map(Bytes::from).collect()
-}
 
 fn entries(folder: &Path) -> Vec<String> {
     let mut names: Vec<String> = fs::read_dir(folder)
@@ -34,9 +29,9 @@ async fn objects_are_written_read_listed_and_deleted_with_their_folders() {
     assert_eq!(bucket.list("a").await.unwrap(), []);
     assert!(entries(dir.path()).is_empty());
 
-    bucket.put("a/b/c", pieces("old")).await.unwrap();
-    bucket.put("a/b/c", pieces("one two")).await.unwrap();
-    bucket.put("ab", pieces("")).await.unwrap();
+    bucket.put("a/b/c", "old".into()).await.unwrap();
+    bucket.put("a/b/c", "one two".into()).await.unwrap();
+    bucket.put("ab", "".into()).await.unwrap();
     for (range, expected) in [(0..u64::MAX, "one two"), (2..5, "e t"), (4..99, "two"), (50..60, "")] {
         assert_eq!(bucket.get("a/b/c", range).await.unwrap().unwrap(), expected);
     }
@@ -65,13 +60,13 @@ async fn a_directory_that_vanishes_or_is_replaced_is_an_error_and_is_not_created
     let (root, elsewhere) = (dir.path().join("root"), dir.path().join("elsewhere"));
     fs::create_dir(&root).unwrap();
     let writer = DirectoryBucket::open(&root).unwrap();
-    writer.put("a/b", pieces("kept")).await.unwrap();
+    writer.put("a/b", "kept".into()).await.unwrap();
     let reader = DirectoryBucket::open(&root).unwrap();
     let every_request_fails = async || {
         for bucket in [&writer, &reader] {
             let errors = [
                 bucket.get("a/b", 0..9).await.unwrap_err(),
-                bucket.put("a/b", pieces("new")).await.unwrap_err(),
+                bucket.put("a/b", "new".into()).await.unwrap_err(),
                 bucket.create("a/b", "new".into()).await.unwrap_err(),
                 bucket.list("a").await.unwrap_err(),
                 bucket.delete("a/b").await.unwrap_err(),
@@ -99,7 +94,7 @@ async fn a_write_removes_only_old_temporary_files() {
     for name in ["000000000000000b", "foreign"] {
         File::create(staging.join(name)).unwrap().set_modified(UNIX_EPOCH).unwrap();
     }
-    DirectoryBucket::open(dir.path()).unwrap().put("a", pieces("a")).await.unwrap();
+    DirectoryBucket::open(dir.path()).unwrap().put("a", "a".into()).await.unwrap();
     assert_eq!(entries(&staging), ["000000000000000a", "foreign"]);
 }
 

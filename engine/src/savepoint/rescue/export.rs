@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::archive::{Archive, PackCursor, PartWriter, SavepointName, SavepointPart, damaged};
-use crate::checkpoint::{valid_copies, write_copies};
+use crate::checkpoint::{newest_copy, valid_copies, write_copies};
 use crate::id::NodeId;
 use crate::peer::DiskRecord;
 use crate::protocol::apply::Changes;
@@ -162,10 +162,7 @@ impl Location {
 
 /// The newest checkpoints of which the store has, or fails to read, a copy.
 fn held_copies(state: &State, store: &Arc<dyn Store>) -> Vec<CopyKey> {
-    let keys = state.actors.iter().filter_map(|line| {
-        let (epoch, checkpoint) = line.checkpoint()?;
-        Some(CopyKey { actor: line.id(), epoch, seq: checkpoint.seq, digest: checkpoint.digest })
-    });
+    let keys = state.actors.iter().filter_map(|line| newest_copy(&line)).map(|(key, _)| key);
     keys.filter(|key| !matches!(store.copy_get(key), Ok(None))).collect()
 }
 
