@@ -56,7 +56,8 @@ impl RecoveryPath {
                 format!("start empty machines: after {after_s} s, they recover the cluster from its newest savepoint")
             }
             Self::Restore => {
-                "stop all peers, run `standin savepoint restore latest --old-cluster-is-stopped`, and start them again"
+                "stop all peers, run `standin savepoint restore latest --old-cluster-is-stopped`, and start them \
+                 with empty data directories"
                     .to_owned()
             }
             Self::Rescue => "`standin rescue` can rebuild the cluster from the remaining disks".to_owned(),

@@ -19,10 +19,12 @@ pub enum OldCluster {
 }
 
 impl Location {
-    /// Verifies a savepoint, and ends the cluster that uses this location. The next peers that start with this location
-    /// continue from that savepoint, on any number of machines.
+    /// Verifies a savepoint, and supersedes the cluster that uses this location. The next peers that start with this
+    /// location continue from that savepoint, on any number of machines.
     ///
-    /// Peers of the old cluster stop when they notice. Their data directories then count as empty.
+    /// Peers of the old cluster stop when they read the location, and their data directories are then treated as empty.
+    /// Without automatic recovery, start the new peers with empty data directories: peers that keep their old ones and
+    /// cannot read the store would revive the old cluster.
     ///
     /// # Errors
     /// Fails as [`Location::verify`] does. Returns [`SavepointError::Refused`] if the old cluster may be running and

@@ -208,15 +208,18 @@ async fn restore(
 ) -> Result<SavepointOutput, SavepointError> {
     let savepoint = location.restore(&resolve(location, name).await?, old).await?;
     let next = match old {
-        OldCluster::IsStopped => "Start the machines with the same settings as before.",
+        OldCluster::IsStopped => {
+            "Start the machines with empty data directories and the same settings as before. With `recover-after = \
+             \"never\"`, machines that keep their old directories and cannot read the store would revive the old \
+             cluster."
+        }
         _ => {
             "Running peers stop when they notice, and those of a job restart automatically. Start the others with \
-             the same settings as before."
+             the same settings as before. They can keep their data directories, which are treated as empty."
         }
     };
     let text = format!(
-        "The cluster will continue from savepoint {}: {}.\n{next}\nTheir data directories now count as empty, and \
-         all changes after the savepoint are rolled back.",
+        "The cluster will continue from savepoint {}: {}.\n{next}\nAll changes after the savepoint are rolled back.",
         savepoint.name,
         contents(&savepoint)
     );
