@@ -398,7 +398,7 @@ fn an_operator_looks_after_a_cluster_by_the_command_alone() {
         fs::rename(evening.path("new").join(file), evening.path("worker-1").join(file)).unwrap();
     }
     evening.until("the new certificate is in use", || {
-        fs::read_to_string(evening.path("log-1")).unwrap().contains("took its new certificate")
+        fs::read_to_string(evening.path("log-1")).unwrap().contains("switched to the new certificate")
     });
     evening.until_well(3);
     check_counters(&evening);

@@ -14,7 +14,7 @@ use crate::limits::{ASKED_AT_ONCE, DEFAULT_CALL_DEADLINE, MAX_MISSING_TOLD};
 type ReplyFuture<M> = BoxFuture<'static, Result<<M as Message>::Reply, CallError>>;
 
 /// A request that sends the same message to many actors. See [`Peer::ask_all`](crate::Peer::ask_all).
-#[must_use = "no request is sent until the replies are folded"]
+#[must_use = "no request is sent until you call `fold` and await it"]
 pub struct AskAll<A, M: Message> {
     actors: Vec<ActorRef<A>>,
     message: M,

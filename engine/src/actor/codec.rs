@@ -232,14 +232,14 @@ fn append<T: Serialize, const LIMIT: usize>(
     let mut bytes = write(bytes, &mut notes)?;
     let Some(reads) = reads.filter(|_| notes.is_doubtful) else { return Ok(bytes) };
     if notes.is_too_deep {
-        return Err(CodecError(format!("a {what} that is nested too deeply to be read")));
+        return Err(CodecError(format!("the {what} is nested too deeply to be read")));
     }
     if reads(&bytes[before..]).is_ok() {
         return Ok(bytes);
     }
     bytes.truncate(before);
     let bytes = write(bytes, &mut Notes { form: Form::Long, ..Notes::default() })?;
-    let unread = |cause| CodecError(format!("a {what} that cannot be read back: {cause}"));
+    let unread = |cause| CodecError(format!("the {what} cannot be read back: {cause}"));
     reads(&bytes[before..]).map_err(unread).map(|()| bytes)
 }
 
@@ -260,7 +260,7 @@ fn too_long(length: usize, limit: usize, what: &str) -> CodecError {
         "value" => "split it into several values",
         _ => "spread the state over several actors",
     };
-    CodecError(format!("a {what} of {length} bytes; the limit is {limit}: {instead}"))
+    CodecError(format!("a {what} of {length} bytes is too large; the limit is {limit}: {instead}"))
 }
 
 /// Nothing that `code` may leave half done is looked at after a panic: it builds a new value, or

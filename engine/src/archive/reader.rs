@@ -126,7 +126,7 @@ impl Archive {
     pub(crate) async fn head(&self, name: SavepointName) -> io::Result<Option<SavepointHead>> {
         match self.read::<SavepointHead>(&name.path(SavepointHead::FILE)).await? {
             Some(head) if head.name() != name => {
-                Err(damaged(format!("{name} has the head of {}", head.name())))
+                Err(damaged(format!("{name} contains the metadata of savepoint {}", head.name())))
             }
             head => Ok(head),
         }

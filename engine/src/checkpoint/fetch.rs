@@ -433,7 +433,7 @@ impl Checkpoints {
                 tracing::warn!(actor = %key.actor, seq = key.seq, ?nodes,
                     "disks without a valid copy no longer count as holders");
             }
-            Err(e) => tracing::warn!(%e, "could not report a missing copy; the next restore will"),
+            Err(e) => tracing::warn!(%e, "could not report a missing copy; the next restore will report it"),
         }
     }
 

@@ -164,10 +164,14 @@ impl Scrape {
 
     fn savepoints(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
         let Some(savepoints) = &self.report.savepoints else { return Ok(()) };
-        let help = "Whether savepoints fail, or this peer cannot reach their location";
+        let help = "Whether savepoints are failing, or this peer cannot reach their location";
         out.gauge("savepoints_failing", help, savepoints.problem.is_some())?;
         if let Some(generation) = savepoints.generation {
-            out.gauge("generation", "Generation of the cluster, which each recovery raises", generation)?;
+            out.gauge(
+                "generation",
+                "Generation of the cluster, which increases with each recovery",
+                generation,
+            )?;
         }
         if let Some(ms) = savepoints.recover_after_ms {
             let help = "Time after which a lost cluster is recovered automatically";

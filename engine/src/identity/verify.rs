@@ -93,7 +93,7 @@ fn explain(error: &webpki::Error, identity: &Identity, usage: &str, now: UnixTim
         }
         E::CertNotValidYet { .. } => {
             let (subject, dates) = invalid_dates();
-            format!("{subject} is not valid yet, but {dates}; check this machine's clock")
+            format!("{subject} is not valid yet; it is valid {dates}; check this machine's clock")
         }
         E::UnknownIssuer | E::InvalidSignatureForPublicKey => {
             "none of the trusted CAs has signed it; if an intermediate CA issued it, append that CA's certificate to it"

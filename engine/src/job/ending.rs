@@ -314,7 +314,7 @@ impl Job {
             if shared.own.over().is_some() {
                 return Err(self.why(CallError::not_executed(Reason::Unavailable(why))));
             }
-            tracing::warn!(node = %self.peer().node_id(), why, "no savepoint has the job's result");
+            tracing::warn!(node = %self.peer().node_id(), why, "no savepoint contains the job's result");
         }
         Ok(())
     }

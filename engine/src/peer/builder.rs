@@ -402,7 +402,7 @@ impl Builder {
         }
         if self.listen.ip().is_unspecified() && self.advertise.is_none() {
             return config(format!(
-                "{} is no address that others can connect to: set advertise",
+                "{} provides no address that others can connect to: set advertise",
                 self.listen
             ));
         }

@@ -85,7 +85,7 @@ impl Shared {
                 let shown = found.path().display();
                 match taken {
                     Ok(true) => {
-                        tracing::info!(node = %self.own.node, dir = %shown, "took its new certificate")
+                        tracing::info!(node = %self.own.node, dir = %shown, "switched to the new certificate")
                     }
                     Ok(false) => {}
                     Err(why) => tracing::warn!(node = %self.own.node, dir = %shown, %why,

@@ -103,7 +103,7 @@ fn open(text: &str, options: &OptionSource) -> Result<Location, String> {
         ));
     }
     let folder = ObjectPath::parse(folder.trim_end_matches('/'))
-        .map_err(|_| "the folder in the URL must not contain `//`, `.`, `..` or a control character")?;
+        .map_err(|_| "the path in the URL must not contain `//`, `.`, `..` or a control character")?;
     let name = format!("{scheme}://{bucket}/{folder}").trim_end_matches('/').to_owned();
     let store = provider.store(bucket, options).map_err(|reason| format!("{name}: {reason}"))?;
     Ok(Location::new(name, Arc::new(CloudBucket::new(store, folder))))
@@ -138,8 +138,9 @@ fn checked_path(path: &str) -> io::Result<ObjectPath> {
 
 fn push_listed(listed: &mut Vec<(String, u64)>, path: String, size: u64) -> io::Result<()> {
     if listed.len() == MAX_LISTED {
-        let reason =
-            format!("the location has more than {MAX_LISTED} objects: give the cluster its own folder");
+        let reason = format!(
+            "the location has more than {MAX_LISTED} objects: give the cluster its own directory or prefix"
+        );
         return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
     }
     listed.push((path, size));

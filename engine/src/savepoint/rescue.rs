@@ -149,7 +149,7 @@ impl Location {
                 heads.first().filter(|(_, it)| it.disk.cluster_id != head.disk.cluster_id)
             {
                 return Err(SavepointError::Refused(format!(
-                    "{other} and {folder} in {self} are of different clusters: delete the exports of one of them"
+                    "{other} and {folder} in {self} are from different clusters: delete the exports of one of them"
                 )));
             }
             heads.push((folder.to_owned(), head));

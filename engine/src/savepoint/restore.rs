@@ -69,7 +69,7 @@ impl Location {
 
     fn unknown(&self, error: &io::Error) -> SavepointError {
         SavepointError::Store(format!(
-            "{self}: {error}; the old cluster may have been ended, so restore again"
+            "{self}: {error}; the restore may have partly taken effect and stopped the old cluster, so run it again"
         ))
     }
 
@@ -114,9 +114,7 @@ impl Location {
     }
 
     fn in_use(&self) -> SavepointError {
-        SavepointError::Refused(format!(
-            "{self} is in use by a cluster, or has been: choose an empty location"
-        ))
+        SavepointError::Refused(format!("{self} is or was in use by a cluster: choose an empty location"))
     }
 }
 

@@ -392,7 +392,7 @@ impl WatchRecord {
         }
         if let Some(before) = before.filter(|before| before.life == line.life) {
             if before.epoch > line.epoch || saved(&before) > now {
-                wrong.push(format!("went back to epoch {}", line.epoch));
+                wrong.push(format!("regressed to epoch {}", line.epoch));
             }
             let written = now.filter(|new| Some(*new) != saved(&before));
             if written.is_some_and(|(under, _)| under < before.epoch) {

@@ -54,7 +54,7 @@ pub enum TransportError {
         cause: std::io::Error,
     },
     /// `0.0.0.0` or `[::]` is no address that others can dial.
-    #[error("{0} is no address that others can reach; set the address to advertise")]
+    #[error("{0} provides no address that others can reach; set the address to advertise")]
     Unreachable(SocketAddr),
     /// The identity cannot be used, or a setting is out of range.
     #[error("invalid identity or settings: {0}")]

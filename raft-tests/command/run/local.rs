@@ -25,7 +25,7 @@ fn a_job_survives_a_crash_a_rebuild_foreign_settings_and_a_concurrent_run() {
     run.expect("] sum 285\n", 3);
     assert_eq!(run.stdout().matches("] sum 285\n").count(), 3);
     let notices =
-        ["[2] was ended by signal 9; restarting", "ignoring STANDIN_NODE, STANDIN_TOKEN, standin.toml"];
+        ["[2] was killed by signal 9; restarting", "ignoring STANDIN_NODE, STANDIN_TOKEN, standin.toml"];
     run.exits(0, &[notices[0], notices[1], &echoed_arguments("3"), "[1] token 600 <token>\n"]);
     let output = failing.exits(70, &["as requested", "standin: the job has failed"]);
     assert!(!output.contains("restarting"), "{output}");

@@ -221,8 +221,8 @@ fn check_straggler(desk: &Desk, run: Launcher, labels: [&str; 3]) {
     }
     run.expect(&echoed_arguments(labels[0]), 2);
     desk.write(&format!("release-{quick}"), "");
-    run.expect(&format!("[{}] still waits for the cluster although the job has ended", labels[0]), 1);
+    run.expect(&format!("[{}] is still waiting for the cluster although the job has ended", labels[0]), 1);
     desk.write(&format!("release-{slow}"), "");
     let output = run.exits(0, &[&format!("released {slow}")]);
-    assert_eq!(output.matches("still waits").count(), 1, "{output}");
+    assert_eq!(output.matches("is still waiting for the cluster").count(), 1, "{output}");
 }

@@ -149,7 +149,7 @@ fn listing(location: &str, all: &[Savepoint], screen: &Screen) -> SavepointOutpu
     };
     let row = |savepoint: &Savepoint| {
         let Savepoint { name, generation, actors, lost_actors, bytes, problem, .. } = savepoint;
-        let superseded = savepoint.is_superseded.then(|| "another one was restored since".to_owned());
+        let superseded = savepoint.is_superseded.then(|| "superseded by a later restore".to_owned());
         let lost = Some(*lost_actors).filter(|lost| *lost > 0);
         let lost = lost.map(|lost| count(lost, "actor is lost", "actors are lost"));
         [

@@ -187,7 +187,7 @@ fn advice(report: &Report) -> Vec<String> {
         format!(
             "Messages and timers of program {withdrawn} that the members cannot read are kept, and delay later \
              messages from the same sender. Roll out a program that reads them, or run `standin upgrade finalize` to \
-             give them up."
+             discard them."
         )
     }));
     lines

@@ -133,7 +133,7 @@ impl<'n> WriterPage<'n> {
         if self.bytes.len().saturating_add(more) > self.end {
             return Err(CodecError::new(format!("it is larger than {} bytes", self.end - self.begin)));
         }
-        u32::try_from(more).map_err(|_| CodecError::new("longer than MessagePack allows"))
+        u32::try_from(more).map_err(|_| CodecError::new("a value is longer than MessagePack allows"))
     }
 
     /// What was written since `from` is within a `Some`.

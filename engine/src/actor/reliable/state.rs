@@ -155,7 +155,7 @@ impl ReliableState {
             self.inbox.forget_replies(0, None);
             let (is, most) = (saved.len(), MAX_SESSIONS_BYTES);
             return Err(CodecError::new(format!(
-                "reliable messages and timers of {is} bytes; the limit is {most}"
+                "the actor's reliable messages and timers take {is} bytes; the limit is {most}"
             )));
         }
         Ok(saved)

@@ -379,11 +379,11 @@ function show(report, now) {
   const known = (value) => (report.holds_lease ? value : "?");
   const values = [["machines up", `${known(up)} of ${all.filter((member) => member.state !== "left").length}`],
     ["failures tolerated", report.spare_machines === null ? "none" : count(report.spare_machines)],
-    ["actors", count(actors.all)], ["run", known(count(actors.running))], ["wait", count(actors.waiting)],
+    ["actors", count(actors.all)], ["running", known(count(actors.running))], ["waiting", count(actors.waiting)],
     ["failed", count(actors.failed)], ["lost", count(actors.lost)],
     ["under-replicated", count(actors.short_of_copies)]];
   refresh(figures, JSON.stringify(values), () => values.map(([name, value]) => el("div", {}, el("span", {}, name),
-    el("b", { class: value !== "0" && ["wait", "failed", "lost"].includes(name) ? "bad" : null }, value))));
+    el("b", { class: value !== "0" && ["waiting", "failed", "lost"].includes(name) ? "bad" : null }, value))));
   const order = ([a], [b]) => a.localeCompare(b, "en", { numeric: true });
   showTasks(report);
   showSavepoints(report);

@@ -145,7 +145,8 @@ impl Scheduler {
             let (deaths, machines) = (suspicion.deaths.len() as u64, suspicion.machines());
             if deaths >= (DEATHS.0 + self.unexplained_deaths - suspicion.baseline).min(DEATHS.1) {
                 let why = format!(
-                    "{deaths} processes died while they ran it ({machines}); it may abort or run out of memory"
+                    "{deaths} processes died while they ran it ({machines}); the task may be aborting or running \
+                     out of memory"
                 );
                 stage.show_error(task, &holder.node, &why);
                 stage.fail(task, why, holder.program, step);
@@ -170,8 +171,8 @@ impl Scheduler {
         };
         for (task, suspicion) in Vec::from_iter(stage.again.iter().filter_map(culprit)) {
             let why = format!(
-                "{} processes died soon after they started it ({}), and the cluster cannot lose another machine; it \
-                 may abort or run out of memory",
+                "{} processes died soon after they started it ({}), and the cluster cannot lose another machine; \
+                 the task may be aborting or running out of memory",
                 suspicion.deaths.len(),
                 suspicion.machines()
             );

@@ -30,7 +30,7 @@ const DEFAULT_BACKOFF: Duration = Duration::from_secs(2);
 ///
 /// Await it for all results in the order of the inputs, or take them [one by one](Map::results). Awaiting returns
 /// [`JobError::Task`] if a task fails. Results of other tasks are kept, so a new run repeats only the rest.
-#[must_use = "tasks run when this is awaited, or its results are taken"]
+#[must_use = "no task runs until you await this stage or read its `results`"]
 pub struct Map<R> {
     job: Job,
     plan: Result<(InProgress, StagePlan), JobError>,

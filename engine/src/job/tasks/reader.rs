@@ -188,7 +188,10 @@ impl StageReader {
                 }
                 StageNews::Discarded(depth) => {
                     stage.plan.name.scope.abandon(depth).await;
-                    let why = format!("stage {:?} belongs to a round that is over", stage.plan.name.title);
+                    let why = format!(
+                        "stage {:?} belongs to a loop round that has already finished",
+                        stage.plan.name.title
+                    );
                     return Err(JobError::Stage(why));
                 }
             };

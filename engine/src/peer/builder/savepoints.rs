@@ -75,7 +75,9 @@ impl Builder {
             return Some("`savepoint-every` must be longer than zero".into());
         }
         options.recover_after.filter(|after| *after < least).map(|after| {
-            format!("`recover-after` is {after:?}, which an election may take: set it to at least {least:?}")
+            format!(
+                "`recover-after` is {after:?}, but an election can take that long: set it to at least {least:?}"
+            )
         })
     }
 }

@@ -309,7 +309,7 @@ impl Shared {
             Ok(Answer::CreatedMany(results)) if results.len() == many => results,
             Ok(_) => all(unavailable("the actor's home peer is not ready")),
             Err(RequestError::TooLarge) => all(CallError::not_executed(Reason::Codec(format!(
-                "a state of {length} bytes; for an actor that is created on another peer, the limit is \
+                "a state of {length} bytes is too large; for an actor that is created on another peer, the limit is \
                  {MAX_MESSAGE_BYTES}: create it on {home} itself, or create it with a smaller state and let \
                  it grow there"
             )))),

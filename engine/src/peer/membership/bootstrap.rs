@@ -109,7 +109,7 @@ fn describe(objection: Objection, peers: usize) -> String {
              again with empty data directories"
         ),
         Objection::TooFew(met) => {
-            format!("it has found no cluster; a new one needs {peers} empty machines and has {met}")
+            format!("it has found no cluster; a new one needs {peers} empty machines, and it has found {met}")
         }
         Objection::Listening => "it is listening for an existing cluster before it bootstraps one".into(),
     }

@@ -123,7 +123,7 @@ impl Shared {
             .map_or(Err(io::Error::other("it is empty")), |entry| entry.check_packs(head));
         if let (Err(e), false) = (seen, made(Mistake::HeadBeforePacks)) {
             return Err(io::Error::other(format!(
-                "the leader does not see what was uploaded ({e}); a directory must be shared by all machines"
+                "the leader cannot find the uploaded files ({e}); a directory must be shared by all machines"
             )));
         }
         savepoints.archive.write(&head.name().path(SavepointHead::FILE), head).await?;
@@ -167,7 +167,7 @@ async fn begin(savepoints: &PeerSavepoints, consensus: &Consensus) -> Result<Arc
         (_, Response::Refused(why)) => Err(why.to_string()),
         (index, _) => {
             let cut = consensus.applied().savepoint_cut().filter(|cut| cut.index == index);
-            cut.ok_or_else(|| "another leader has begun a savepoint".to_owned())
+            cut.ok_or_else(|| "another leader has started a savepoint".to_owned())
         }
     }
 }

@@ -151,7 +151,7 @@ impl Shared {
         if has_won {
             let (generation, wait) = (records.count() + 1, records.longest_lease_before(records.count() + 1));
             tracing::info!(node = %self.own.node, generation, ?wait,
-                "claimed the next generation; waiting until the old cluster has certainly stopped");
+                "claimed the next generation; waiting until the old cluster is guaranteed to have stopped");
         }
         Ok(has_won)
     }

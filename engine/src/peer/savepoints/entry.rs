@@ -59,7 +59,7 @@ impl Shared {
         if disk.take_if(|_| self.is_superseded()).is_some() {
             // The disk is overwritten only once there is a new cluster. Until then, it is of use to a rescue.
             tracing::info!(node = %self.own.node,
-                "the data directory belongs to an earlier generation, and counts as empty");
+                "the data directory belongs to an earlier generation, and is treated as empty");
             self.stop_consensus().await;
             (*lock(&self.own_disk), *greets_as) = Default::default();
         }
@@ -167,15 +167,17 @@ impl Shared {
             (Some(problem), _) => format!("it cannot use the {problem}"),
             _ if count == 0 => return,
             _ if newest.is_none() || newest == own => {
-                "it is restoring a savepoint, and waits until the old cluster has certainly stopped"
+                "it is restoring a savepoint, and is waiting until the old cluster is guaranteed to have stopped"
                     .to_owned()
             }
             (_, Some(after)) => format!(
-                "{} has a cluster; if that gives no sign of life for {after:?}, it is restored from a savepoint",
+                "{} belongs to an existing cluster; if that cluster shows no activity for {after:?}, it will be \
+                 restored from a savepoint",
                 savepoints.archive
             ),
             (_, None) => format!(
-                "{} has a cluster; if that is lost, run `standin savepoint restore`. A new job needs a new location",
+                "{} belongs to an existing cluster; if that cluster is lost, run `standin savepoint restore`. A new \
+                 job needs a new location",
                 savepoints.archive
             ),
         };

@@ -175,7 +175,9 @@ impl Shared {
             (Some(why), None) => {
                 tracing::warn!(node = %self.own.node, why, "cannot read the savepoint location");
             }
-            (None, Some(_)) => tracing::info!(node = %self.own.node, "the savepoint location answers again"),
+            (None, Some(_)) => {
+                tracing::info!(node = %self.own.node, "the savepoint location is reachable again")
+            }
             _ => {}
         }
         contact.problem = problem;
@@ -189,8 +191,8 @@ impl Shared {
         let Some(newest) = records.newest() else { return };
         match self.own_cluster().map(|own| records.number_of(own)) {
             Some(None) => self.fail(savepoints.describe(
-                "it belongs to another cluster than this peer's data directory: give each cluster its own location, or \
-                 start with an empty data directory",
+                "it belongs to another cluster, not to the one in this peer's data directory: give each cluster its \
+                 own location, or start with an empty data directory",
             )),
             Some(Some(own)) if own < records.count() && self.own.admission().is_some() => {
                 self.supersede(savepoints, own);
@@ -200,8 +202,8 @@ impl Shared {
             {
                 let mode = newest.recover_after().map_or("never".to_owned(), |after| format!("{after:?}"));
                 self.fail(savepoints.describe(format!(
-                    "its cluster has `recover-after` = {mode}, and this peer has another value: use the same one, or \
-                     change it with `standin savepoint restore`"
+                    "its cluster has `recover-after` = {mode}, and this peer has a different value: use the same \
+                     one, or change it with `standin savepoint restore`"
                 )));
             }
             _ => {}
@@ -237,7 +239,7 @@ impl Shared {
                 let written = within(savepoints.poll_interval() * READING_POLLS, write).await;
                 lock(&savepoints.contact).sign_problem = written
                     .err()
-                    .map(|e| savepoints.describe(format!("cannot write the leader's sign of life: {e}")));
+                    .map(|e| savepoints.describe(format!("cannot write the leader's liveness record: {e}")));
             }
             self.own.pause((began + savepoints.poll_interval()).since(self.own.now())).await;
             if self.own.phase.borrow().is_over() || self.own.is_stopped() {
@@ -265,8 +267,8 @@ async fn first_reading(savepoints: &PeerSavepoints, is_empty: bool) -> io::Resul
     let records = records?;
     if was_used && records.count() == 0 {
         return Err(damaged(
-            "it has had a cluster, but `generations` has been deleted: continue with `standin savepoint restore`, or \
-             use an empty location",
+            "a cluster has used it, but `generations` has been deleted: continue with `standin savepoint restore`, \
+             or use an empty location",
         ));
     }
     // A store that is full, or that no longer accepts writes, must not keep the members of a cluster from restarting.

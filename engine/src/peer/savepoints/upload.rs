@@ -39,7 +39,7 @@ impl Shared {
             return PartProgress::Pending;
         }
         let Some(cut) = applied.savepoint_cut().filter(|cut| cut.index == index) else {
-            return PartProgress::Failed("it has missed the log entry that began the savepoint".into());
+            return PartProgress::Failed("it missed the log entry that started the savepoint".into());
         };
         *upload = Some(PartUpload { index, progress: PartProgress::Pending, asked_at, is_collected: false });
         let (shared, savepoints) = (self.clone(), savepoints.clone());

@@ -39,7 +39,7 @@ pub(super) async fn in_background<T: Send + 'static>(
     task.spawn_on(request, runtime()?.handle());
     match task.join_next().await {
         Some(Ok(result)) => result,
-        Some(Err(_)) | None => Err(io::Error::other("the client of the store failed unexpectedly")),
+        Some(Err(_)) | None => Err(io::Error::other("the object store client failed unexpectedly")),
     }
 }
 

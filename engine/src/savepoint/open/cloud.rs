@@ -118,7 +118,7 @@ async fn read_body(response: GetResult, length: u64) -> io::Result<Bytes> {
         body.extend_from_slice(&piece.map_err(|e| explain(&e))?);
     }
     if body.len() as u64 != length {
-        return Err(io::Error::other("the store sent another number of bytes than it announced"));
+        return Err(io::Error::other("the store sent a different number of bytes than it announced"));
     }
     Ok(body.into())
 }

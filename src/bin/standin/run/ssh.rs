@@ -145,7 +145,7 @@ impl SshSession {
         }
         drop(timeout(STDERR_TIMEOUT, last_error.wait_for(|_| false)).await);
         let why = Some(last_error.borrow().clone()).filter(|why| !why.is_empty());
-        let why = why.unwrap_or_else(|| format!("ssh ended with {status}"));
+        let why = why.unwrap_or_else(|| format!("ssh exited with {status}"));
         Err(if matches!(status.code(), None | Some(255)) {
             SshError::Unreachable(why)
         } else {

@@ -58,7 +58,7 @@ impl fmt::Display for ProcessExit {
             Self::Status { code: 0, had_peer: false } => {
                 f.write_str("exited with status 0 without starting a job (does the program call Job::start?)")
             }
-            Self::Status { code: code @ 129..=192, .. } => write!(f, "was ended by signal {}", code - 128),
+            Self::Status { code: code @ 129..=192, .. } => write!(f, "was killed by signal {}", code - 128),
             Self::Status { code, .. } => write!(f, "exited with status {code}"),
             Self::Vanished => f.write_str("lost its process without an exit status"),
             Self::Stopped => f.write_str("was stopped"),
@@ -326,7 +326,7 @@ impl JobSupervisor {
         process.peer_since = has_peer.then(|| process.peer_since.unwrap_or(now));
         if process.peer_since.is_some_and(|since| now >= since.max(answered) + STRAGGLER_TIMEOUT) {
             if process.signalled.is_none() {
-                self.notify(slot, "still waits for the cluster although the job has ended; stopping it");
+                self.notify(slot, "is still waiting for the cluster although the job has ended; stopping it");
             }
             self.stop(slot, now);
         }

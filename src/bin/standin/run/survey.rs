@@ -104,7 +104,7 @@ pub fn existing_job(
     let holders = || hosts.iter().filter_map(|(label, host)| Some((label, *host, host.job.as_ref()?)));
     let Some((first, _, job)) = holders().next() else { return Ok(None) };
     let remedy =
-        "Add --discard to delete what is there and start a new job, or choose another --name and --port";
+        "Add --discard to delete the existing data and start a new job, or choose another --name and --port";
     if let Some((other, ..)) = holders().find(|(.., other)| other.id != job.id) {
         return Err(format!("{first} and {other} hold different jobs with this name. {remedy}"));
     }

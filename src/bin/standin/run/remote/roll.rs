@@ -206,7 +206,7 @@ impl ProgramRoll {
             } else if started.elapsed() >= self.within {
                 return Err(format!("it was not restarted, because {why}. {CONTINUE}"));
             } else if why != noted {
-                self.notify(host, &format!("waits, because {why}"));
+                self.notify(host, &format!("is waiting, because {why}"));
                 noted = why;
             }
             sleep(POLL_INTERVAL).await;

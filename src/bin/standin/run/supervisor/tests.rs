@@ -87,7 +87,7 @@ fn restarts_back_off_until_a_process_has_been_stable() {
     run.wait(60_000);
     run.send(RunEvent::Exited(1, ProcessExit::Vanished));
     assert_eq!(run.wait(250), [Start(1)]);
-    assert!(run.notices.contains("[2] was ended by signal 9; restarting it in 250ms"), "{}", run.notices);
+    assert!(run.notices.contains("[2] was killed by signal 9; restarting it in 250ms"), "{}", run.notices);
 }
 
 #[test]
