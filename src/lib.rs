@@ -10,9 +10,10 @@
 //!   single result.
 //! - [`Client`] calls actors from a program that is not a member of the cluster.
 //! - [`identity`] manages the certificates with which peers authenticate each other.
+//! - [`savepoint`] copies the whole cluster to a directory or an object store, so that it can survive the loss of all
+//!   machines.
 //! - `testing` (behind the feature of that name) runs a whole cluster in one process, so that you can test your
 //!   program.
-//! - `testing` (a feature) has whole clusters in one process, for tests of your job.
 //!
 //! ```
 //! use serde::{Deserialize, Serialize};

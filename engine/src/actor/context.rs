@@ -321,7 +321,8 @@ impl<A: Actor> Context<A> {
     ///
     /// The reliable messages that the actor sent are delivered first, however long their receivers are unavailable.
     /// Until then the actor keeps its name, calls fail with [`Reason::Stopped`](crate::Reason::Stopped), and only
-    /// [`Actor::on_undelivered`] and [`Actor::on_restored`] still run. `Peer::stop` ends the wait.
+    /// [`Actor::on_undelivered`] and [`Actor::on_restored`] still run. Call `Peer::stop` to stop the actor without
+    /// waiting indefinitely.
     pub fn stop(&mut self) {
         self.wants_stop = true;
     }

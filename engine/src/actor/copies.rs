@@ -40,7 +40,7 @@ impl fmt::Display for Copies {
     }
 }
 
-/// The error returned when a text is not a valid [`Copies`].
+/// The error returned when a string is not a valid [`Copies`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected `majority` or a number from 0 to 255")]
 #[non_exhaustive]

@@ -112,7 +112,7 @@ impl<A: Actor> KindOf<A> {
         Self { is_private: true, ..self }
     }
 
-    /// Sets the copies of this kind's checkpoints. It overrides [`Policy::copies`] and
+    /// Sets how many copies of this kind's checkpoints are stored. It overrides [`Policy::copies`] and
     /// [`Builder::default_copies`](crate::Builder::default_copies).
     #[must_use]
     pub fn copies(mut self, copies: Copies) -> Self {

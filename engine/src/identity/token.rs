@@ -165,7 +165,8 @@ impl Token {
         self.issue_at(role, name, now())
     }
 
-    /// Returns the CA that is derived from the token. It issues certificates for those who must not have the token.
+    /// Returns the CA that is derived from the token. It issues certificates for users and programs that must not have
+    /// the token.
     ///
     /// # Errors
     /// Fails if the CA's certificate cannot be generated.

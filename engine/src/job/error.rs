@@ -27,9 +27,10 @@ pub enum JobError {
     /// A task has failed, and is not retried in this run.
     #[error("task {index} failed: {why}")]
     Task {
-        /// The index of its input, counted from 0.
+        /// The index of the task's input, counted from 0.
         index: usize,
-        /// The stage, the input, the machine, and the last error or the processes that died while they ran it.
+        /// A description of the failure: the stage, the input, the machine, and either the last error or the processes
+        /// that died while they ran the task.
         why: String,
     },
     /// The processes passed different inputs to the same map.
@@ -67,7 +68,7 @@ pub enum JobError {
 }
 
 impl JobError {
-    /// The exit status that tells a supervisor why the program ended.
+    /// Returns the exit status that tells a supervisor why the program exited.
     ///
     /// | status | error | restart the process? |
     /// |---|---|---|

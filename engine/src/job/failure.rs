@@ -25,9 +25,9 @@ impl Job {
     /// gracefully, and its pending job calls return [`JobError::Failed`] with `why`. Starting the job again on its data
     /// directories clears the failure.
     ///
-    /// The first outcome of a job is final: if it has a result already, only this process fails. You do not need this
-    /// method to pass on the failure of a task with `?`. While a process with a higher program number takes part, this
-    /// method waits for that program to end the job.
+    /// The first outcome of a job is final: if the job already has a result, only this process fails. You do not need
+    /// this method to pass on the failure of a task with `?`. While a process with a higher program number takes part,
+    /// this method waits for that program to finish or fail the job.
     ///
     /// ```
     /// # use standin_engine as standin;

@@ -177,8 +177,8 @@ impl Job {
         }
     }
 
-    /// Repeats a call for as long as it times out or the cluster is unavailable, so that a slow cluster does not end
-    /// the program. The call must be idempotent, because an attempt that failed may have taken effect.
+    /// Repeats a call for as long as it times out or the cluster is unavailable, so that a slow cluster does not make
+    /// the program fail. The call must be idempotent, because an attempt that failed may have taken effect.
     ///
     /// ```
     /// # use standin_engine as standin;
@@ -189,8 +189,8 @@ impl Job {
     /// ```
     ///
     /// # Errors
-    /// [`JobError::Call`] for any other error of the call. [`JobError::Signal`], [`JobError::Drained`] or
-    /// [`JobError::Failed`] if this process's part in the job has ended.
+    /// Returns [`JobError::Call`] for any other error of the call. Returns [`JobError::Signal`], [`JobError::Drained`]
+    /// or [`JobError::Failed`] if this process's part in the job has ended.
     pub async fn retry<T, F>(&self, mut call: impl FnMut() -> F) -> Result<T, JobError>
     where
         F: Future<Output = Result<T, CallError>>,

@@ -46,7 +46,7 @@ impl KnownProgress {
 }
 
 impl Job {
-    /// The progress of the job's stages, in all processes together. It lists no stage until one has started.
+    /// Returns the progress of the job's stages across all processes. The report lists only stages that have started.
     ///
     /// ```
     /// # use standin_engine as standin;
@@ -58,8 +58,8 @@ impl Job {
     /// ```
     ///
     /// # Errors
-    /// [`JobError::Call`] if the cluster is unavailable for 30 seconds; retrying is safe. [`JobError::Signal`],
-    /// [`JobError::Drained`] or [`JobError::Failed`] if this process's part in the job has ended.
+    /// Returns [`JobError::Call`] if the cluster is unavailable for 30 seconds; it is safe to retry. Returns
+    /// [`JobError::Signal`], [`JobError::Drained`] or [`JobError::Failed`] if this process's part in the job has ended.
     pub async fn progress(&self) -> Result<JobReport, JobError> {
         fetch(self.peer(), DEFAULT_CALL_DEADLINE).await.map_err(|e| self.why(e))
     }

@@ -16,7 +16,7 @@ pub(super) struct ProgramVersion {
 }
 
 impl Job {
-    /// Makes all stages and loops that the program starts after this call begin from scratch. They share no results or
+    /// Makes all stages and loops that the program starts after this call run from scratch. They share no results or
     /// saved progress with a program that lacks the call or passes another number. Earlier stages are reused.
     ///
     /// Add a call before the first stage whose stored results a change has made invalid, and raise the number after
@@ -24,7 +24,7 @@ impl Job {
     /// program's main flow, not from one of several concurrent branches.
     ///
     /// To roll the change out while the job runs, also raise the [program number](crate::Builder::program). Older
-    /// processes then cannot end the job while a newer one is up. Their results are kept for a rollback.
+    /// processes then cannot finish the job while a newer one is up. Their results are kept for a rollback.
     ///
     /// ```
     /// # use standin_engine as standin;
@@ -38,8 +38,8 @@ impl Job {
     /// ```
     ///
     /// # Errors
-    /// [`JobError::Stage`] if it is called in a task, or in a step of [`Job::iterate`]. A loop's state depends on all
-    /// its rounds, so revise the whole loop.
+    /// Returns [`JobError::Stage`] if this method is called in a task, or in a step of [`Job::iterate`]. A loop's state
+    /// depends on all its rounds, so revise the whole loop.
     pub fn revise(&self, revision: u64) -> Result<(), JobError> {
         self.inner.scope.revise(revision)
     }

@@ -27,8 +27,8 @@ impl Job {
     /// pending job calls in `main` return an error. A second signal, or a signal after [`Job::finish`], exits the
     /// process.
     ///
-    /// With [savepoints](crate::savepoint), the process replaces itself with a new run of the same program if its
-    /// cluster is restored from one.
+    /// If the cluster is restored from a [savepoint](crate::savepoint), the process restarts itself by executing the
+    /// same program again.
     ///
     /// The peer also leaves if `main` returns without a result. If most processes do that after a task has failed, the
     /// job fails on every machine with [`JobError::Failed`].

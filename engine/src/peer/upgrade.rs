@@ -20,7 +20,7 @@ const BLOCKERS_NAMED: usize = 8;
 
 impl Peer {
     /// Returns the lowest and the highest [program number](crate::Builder::program) among the members that have not
-    /// left. Before this peer has joined, both are its own.
+    /// left. Before this peer has joined, both values are its own program number.
     ///
     /// During a rolling upgrade, check the lowest number before you call an actor with a new type of message.
     pub fn programs(&self) -> RangeInclusive<u64> {

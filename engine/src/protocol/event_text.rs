@@ -4,8 +4,9 @@ use std::fmt;
 
 use crate::protocol::event::Event;
 
-/// What happened, in one sentence that is not closed. "This peer" is the one that tells it. Names of actors and texts
-/// of errors are written as they are: whoever shows them on a terminal or a page takes care of what that would obey.
+/// Describes the event in one sentence without a final period. "This peer" is the peer that observed the event.
+///
+/// Actor names and error messages are not escaped. Escape them before you show the text on a terminal or a web page.
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

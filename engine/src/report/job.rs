@@ -6,12 +6,12 @@ use std::fmt;
 
 use crate::id::NodeId;
 
-/// The progress of a job's tasks, in all processes together.
+/// The progress of a job's tasks across all processes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct JobReport {
-    /// The most recent stages that have ended, followed by all that are in progress.
+    /// The most recent stages that have finished, followed by all that are in progress.
     pub stages: Vec<StageReport>,
     /// The number of stages that are no longer listed.
     pub earlier_stages: u64,
@@ -21,8 +21,8 @@ pub struct JobReport {
     pub paused_ms: BTreeMap<NodeId, u64>,
     /// For each machine, the task time in milliseconds that would have to be repeated if it died now.
     pub unsaved_ms: BTreeMap<NodeId, u64>,
-    /// The [program numbers](crate::Builder::program) that have contributed to any stage, in ascending order. Of more
-    /// than 16, the lowest and the 15 highest are listed.
+    /// The [program numbers](crate::Builder::program) that have contributed to any stage, in ascending order. If there
+    /// are more than 16, only the lowest and the 15 highest are listed.
     pub programs: Vec<u64>,
 }
 
@@ -35,19 +35,20 @@ pub struct StageReport {
     pub name: String,
     /// The number of tasks. It grows if tasks add tasks.
     pub total: u64,
-    /// Tasks that have a result.
+    /// The number of tasks that have a result.
     pub done: u64,
-    /// Tasks that are executing.
+    /// The number of tasks that are running.
     pub running: u64,
-    /// Tasks that wait for a machine or for a retry.
+    /// The number of tasks that are waiting for a machine or for a retry.
     pub waiting: u64,
-    /// Tasks that have failed and are not retried in this run.
+    /// The number of tasks that have failed and are not retried in this run.
     pub failed: u64,
     /// Whether every task is done or has failed.
     pub is_finished: bool,
     /// The time during which tasks were running, in milliseconds.
     pub elapsed_ms: u64,
-    /// The average rate so far. `None` until a task is done, and in a stage's first 100 ms.
+    /// The average number of tasks completed per second so far. `None` until a task is done, and during the stage's
+    /// first 100 ms.
     pub tasks_per_second: Option<f64>,
     /// The estimated time until the stage finishes at that rate, in milliseconds.
     pub remaining_ms: Option<u64>,
@@ -55,13 +56,13 @@ pub struct StageReport {
     pub oldest: Option<RunningTask>,
     /// The last five failed attempts, oldest first.
     pub errors: Vec<TaskFailure>,
-    /// Why waiting tasks cannot start, unless all machines are only busy.
+    /// The reason why waiting tasks cannot start. `None` if they are only waiting for a busy machine.
     pub blocked: Option<String>,
     /// The program numbers that have computed results or saved progress, listed as in [`JobReport::programs`].
     pub programs: Vec<u64>,
 }
 
-/// The stage's progress without its name: `30/100 done, 2 failed, 8 running, 1.5/s, 45s left`.
+/// Formats the stage's progress without its name: `30/100 done, 2 failed, 8 running, 1.5/s, 45s left`.
 impl fmt::Display for StageReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{} done", self.done, self.total)?;
@@ -95,9 +96,9 @@ impl fmt::Display for StageReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RunningTask {
-    /// The index of its input, counted from 0.
+    /// The index of the task's input, counted from 0.
     pub index: u64,
-    /// The machine that runs it.
+    /// The machine that runs the task.
     pub node: NodeId,
     /// The duration of the current attempt so far, in milliseconds.
     pub age_ms: u64,

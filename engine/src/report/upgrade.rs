@@ -12,7 +12,7 @@ use crate::id::NodeId;
 pub struct SoftwareReport {
     /// The version of standin. `None` if the member last ran a release that did not declare it.
     pub release: Option<String>,
-    /// The highest level of formats that the member supports.
+    /// The highest level (version of the log and wire formats) that the member supports.
     pub level: u64,
     /// The member's [program number](crate::Builder::program).
     pub program: u64,
@@ -23,9 +23,10 @@ pub struct SoftwareReport {
 #[serde(default)]
 #[non_exhaustive]
 pub struct UpgradeReport {
-    /// The level of formats that the cluster writes. A release that does not support it cannot join.
+    /// The level (version of the log and wire formats) that the cluster writes. A release that does not support it
+    /// cannot join.
     pub level: u64,
-    /// The program number that was last finalized, or 0. A lower one cannot join.
+    /// The program number that was last finalized, or 0. A program with a lower number cannot join.
     pub finalized_program: u64,
     /// The highest program number whose messages and timers are kept. After a rollback, it can be higher than that of
     /// every member.

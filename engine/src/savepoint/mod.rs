@@ -23,7 +23,7 @@ use crate::archive::{
     Archive, Bucket, Catalog, GenerationLog, GenerationRecords, SavepointHead, SavepointName, is_damage,
 };
 
-/// The place where a cluster keeps its savepoints. Each cluster needs a location of its own.
+/// The place where a cluster keeps its savepoints. Each cluster needs a separate location.
 #[derive(Clone)]
 pub struct Location {
     pub(crate) archive: Archive,
@@ -33,22 +33,25 @@ pub struct Location {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Savepoint {
-    /// Its name, which is unique within the location.
+    /// The savepoint's name, which is unique within the location.
     pub name: String,
-    /// When it was taken, by the leader's clock. This is `None` if its head is unreadable.
+    /// The time at which the savepoint was taken, according to the leader's clock. `None` if its metadata is
+    /// unreadable.
     pub taken_at: Option<SystemTime>,
     /// The number of actors, including those that jobs use internally.
     pub actors: u64,
-    /// The number of actors whose state it lacks although they keep copies. Only a rescue makes this positive.
+    /// The number of actors whose state is missing from the savepoint, not counting actors that are configured without
+    /// copies. It is zero unless the savepoint comes from a rescue.
     pub lost_actors: u64,
-    /// Its size in the store.
+    /// The savepoint's size in the store, in bytes.
     pub bytes: u64,
-    /// The generation that took it, counted from 1. This is `None` if it came from another location or a rescue, and
-    /// for a moment after a location's first savepoint.
+    /// The generation of the cluster that took the savepoint, counted from 1. `None` if the savepoint came from another
+    /// location or a rescue, and briefly after a location's first savepoint.
     pub generation: Option<u64>,
-    /// Why it cannot be restored, if that is known.
+    /// The reason why the savepoint cannot be restored, if a problem is known.
     pub problem: Option<String>,
-    /// Whether another savepoint has been restored since it was taken. Automatic recovery does not use it then.
+    /// Whether another savepoint has been restored since this one was taken. Automatic recovery skips superseded
+    /// savepoints.
     pub is_superseded: bool,
 }
 
@@ -56,13 +59,14 @@ pub struct Savepoint {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SavepointError {
-    /// The request cannot be carried out as it is. Nothing was changed, and the message says what to do.
+    /// The request is invalid or not allowed in the current state. Nothing was changed, and the message says what to
+    /// do.
     #[error("{0}")]
     Refused(String),
     /// A part of a savepoint or of the location is missing or corrupt.
     #[error("{0}")]
     Damaged(String),
-    /// The store has failed or rejected a request. The operation may be repeated.
+    /// The store has failed or rejected a request. It is safe to retry the operation.
     #[error("{0}")]
     Store(String),
 }

@@ -27,7 +27,7 @@ const FORMS: &str =
     "use an existing directory, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
 
 impl Location {
-    /// Opens a directory, or a folder in an object store. Requires the feature `savepoints`.
+    /// Opens a directory, or a prefix in an object store. Requires the feature `savepoints`.
     ///
     /// - `/shared/job` or `file:///shared/job` is an existing directory that all machines share.
     /// - `s3://bucket/job` is in Amazon S3 or a compatible server. It is configured by the environment variables
@@ -71,7 +71,7 @@ impl Location {
     /// ```
     ///
     /// # Errors
-    /// As for [`open`](Self::open), or an option is unknown.
+    /// Fails for the same reasons as [`open`](Self::open), or if an option is unknown.
     pub fn open_with(
         text: &str,
         options: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,

@@ -24,17 +24,18 @@ use crate::savepoint::{Location, Savepoint, SavepointError};
 use cut::{CutSearch, SurvivingDigests, losses};
 use export::{EXPORTS, ExportHead, ExportedLog, HEAD, LogReplay};
 
-/// What a rescue does with the export of a disk that the cluster had replaced, or of an older copy of a disk.
+/// Controls how a rescue treats an outdated export: one from a disk that the cluster had replaced, or from an older
+/// copy of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OutdatedDisks {
-    /// It fails, because the wrong directory may have been exported.
+    /// The rescue fails, because the wrong directory may have been exported.
     Refuse,
-    /// It uses the export like any other. This cannot make the result inconsistent.
+    /// The rescue uses the export like any other. This cannot make the result inconsistent.
     Include,
 }
 
-/// What a rescue will recover. Nothing is written before [`RescuePlan::finish`].
+/// Describes what a rescue will recover. Nothing is written until you call [`RescuePlan::finish`].
 ///
 /// Changes that only the lost machines had logged are gone in any case, and the survivors cannot tell whether there
 /// were any.
@@ -43,13 +44,14 @@ pub struct RescuePlan {
     pub exports: Vec<DiskExport>,
     /// The members of the cluster that have no export.
     pub absent: Vec<NodeId>,
-    /// The number of actors that will have their state.
+    /// The number of actors whose state will be recovered.
     pub recovered: u64,
-    /// The actors of whose state no copy has survived, in order. Calls to them fail until they are stopped and created
-    /// again.
+    /// The actors whose state has no surviving copy, in sorted order. Calls to them fail until they are stopped and
+    /// created again.
     pub missing: Vec<ActorId>,
-    /// The actors that return to an earlier checkpoint than the best log names, in order. They are rolled back
-    /// together, so that an actor of which only an earlier checkpoint has survived is not missing.
+    /// The actors that are rolled back to an earlier checkpoint than the best surviving log records, in sorted order.
+    /// If only an earlier checkpoint of one actor has survived, the rescue rolls these actors back together instead of
+    /// losing that actor.
     pub rolled_back: Vec<ActorId>,
     location: Location,
     cluster_id: ClusterId,
@@ -70,9 +72,10 @@ impl Location {
     /// Verifies all exports in this location, and determines which actors a rescue recovers. This changes nothing.
     ///
     /// # Errors
-    /// Returns [`SavepointError::Refused`] if there is no export with a log, if the exports are of different clusters,
-    /// if one is outdated, or if the location has been used. Returns [`SavepointError::Damaged`] if an export is
-    /// incomplete, or if its log or index is corrupt. A single corrupt checkpoint only counts as absent.
+    /// Returns [`SavepointError::Refused`] if there is no export with a log, if the exports are from different
+    /// clusters, if one is outdated, or if the location has been used. Returns [`SavepointError::Damaged`] if an export
+    /// is incomplete, or if its log or index is corrupt. A corrupt checkpoint is not an error, and is treated as
+    /// missing.
     pub async fn plan_rescue(&self, outdated: OutdatedDisks) -> Result<RescuePlan, SavepointError> {
         self.check_unused().await?;
         let heads = self.export_heads().await?;
@@ -228,7 +231,7 @@ fn is_outdated(disk: &DiskRecord, state: &State, end: u64) -> bool {
 }
 
 impl RescuePlan {
-    /// Whether an actor is missing or rolled back, or a damaged log may have had newer entries.
+    /// Returns whether an actor is missing or rolled back, or a damaged log may have contained newer entries.
     pub fn has_loss(&self) -> bool {
         let lacks_log =
             self.exports.iter().any(|export| export.last_log_index.is_err() || export.has_lost_writes);

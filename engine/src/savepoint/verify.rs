@@ -11,7 +11,7 @@ use crate::savepoint::{Location, Savepoint, SavepointError, describe};
 const CHECKPOINTS_IN_FLIGHT: usize = 8;
 
 impl Location {
-    /// Downloads a savepoint and checks all of it against its digests. This changes nothing.
+    /// Downloads a savepoint and verifies all of its data against its digests. This changes nothing.
     ///
     /// # Errors
     /// Returns [`SavepointError::Damaged`] if a part is missing or corrupt, and [`SavepointError::Refused`] if there is

@@ -162,8 +162,9 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Records, without syncing, the last actor whose copy the peer has verified, so that the next process continues
-    /// there. The default implementation records nothing, and each process then starts at the first copy.
+    /// Records, without syncing, the last actor whose copy the peer has verified, so that the next process resumes the
+    /// verification from that actor. The default implementation records nothing, and each process then starts at the
+    /// first copy.
     fn set_scrub_position(&self, _position: Option<&ActorId>) {}
 }
 

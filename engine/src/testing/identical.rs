@@ -135,8 +135,8 @@ impl IdenticalMachines {
     }
 
     /// Returns the number of clusters that these machines have ever bootstrapped. A cluster whose first disk was
-    /// destroyed before a second one joined has left no trace, and does not count. Nor does one that was restored
-    /// from a savepoint.
+    /// destroyed before a second one joined has left no trace, and does not count. A cluster that was restored from a
+    /// savepoint does not count either.
     pub fn clusters(&mut self) -> usize {
         (0..self.machines.len()).for_each(|machine| self.note_cluster(machine));
         self.clusters.len()

@@ -24,7 +24,7 @@ pub struct MemoryLocation {
     objects: Arc<Mutex<Objects>>,
 }
 
-/// What happens to one request to a [`MemoryLocation`]. By default, it succeeds immediately.
+/// The simulated outcome of one request to a [`MemoryLocation`]. By default, it succeeds immediately.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct RequestFate {
@@ -32,9 +32,9 @@ pub struct RequestFate {
     pub request_delay: Duration,
     /// The time until the reply reaches the caller.
     pub reply_delay: Duration,
-    /// The request has no effect, and fails with this kind of error.
+    /// If set, the request has no effect and fails with this kind of error.
     pub error: Option<io::ErrorKind>,
-    /// The request takes effect, but the caller gets an error.
+    /// Whether the caller gets an error although the request takes effect.
     pub loses_reply: bool,
 }
 
@@ -49,7 +49,8 @@ impl MemoryLocation {
         self.with_faults(|_, _| RequestFate::default())
     }
 
-    /// Returns a location that asks `fate` about each request, with the path and whether the request writes.
+    /// Returns a location that calls `fate` to decide the outcome of each request. `fate` receives the object's path
+    /// and whether the request is a write.
     pub fn with_faults(&self, fate: impl Fn(&str, bool) -> RequestFate + Send + Sync + 'static) -> Location {
         Location::new(
             self.name.clone(),

@@ -32,12 +32,12 @@ const MAX_CRASHES: usize = 100;
 /// The number of periodic savepoints in the time that the program takes without faults.
 const SAVEPOINTS_PER_RUN: u32 = 16;
 
-/// A job's program under faults, in a simulation: a test of a job in one line.
+/// Tests a job's program under injected faults, in a simulation.
 ///
-/// The program runs on some machines at once. First all is well; then it is run again and again while machines die and
-/// come back with empty disks, and while processes are started again, stand still, or reach nobody, at moments drawn by
-/// chance. Every process must come to the same result each time. Simulated time passes in a jump whenever all wait, so
-/// an hour of pauses takes no time; computing does.
+/// The program runs on several simulated machines concurrently. The first run has no faults. In each further run, at
+/// random times, machines die and are replaced with empty disks, and processes are restarted, paused or cut off from
+/// the network. Every process must return the same result in every run. Simulated time jumps ahead whenever all tasks
+/// are waiting, so only computation takes real time.
 ///
 /// Tasks can fail too: they can return errors, panic, hang, or fail on one machine only. To simulate an abort or
 /// running out of memory, call [`kill`](super::Process::kill) on [`Process::current`](super::Process::current). The
@@ -90,28 +90,33 @@ enum Fault {
 const OUTAGES: [Fault; 3] = [Fault::Restart, Fault::Pause, Fault::Isolation];
 
 impl Trial {
-    /// A trial with so many machines. In each of ten runs one of them dies, and one fails in a way that loses no disk.
+    /// Creates a trial with `peers` machines. By default it has ten runs with faults. In each of them, one machine dies
+    /// with its disk, and one has an [outage](Trial::outages).
     pub fn of(peers: usize) -> Self {
         Self { peers, runs: 10, kills: 1, outages: 1, stops: 0, seed: 1, recoveries: 0 }
     }
 
-    /// How many runs there are with faults.
+    /// Sets the number of runs with faults. The default is 10.
     #[must_use]
     pub fn runs(mut self, runs: u64) -> Self {
         self.runs = runs;
         self
     }
 
-    /// How many machines die in each run, disk and all. One fails at a time: the next one does when the last one is
-    /// back, with its vote, and what it had is there in as many copies as before.
+    /// Sets how many machines die with their disks in each run. The default is 1.
+    ///
+    /// Machines fail one at a time. The next failure waits until the previous machine has been replaced, its vote has
+    /// been restored, and the lost copies have been replicated again.
     #[must_use]
     pub fn kills(mut self, kills: usize) -> Self {
         self.kills = kills;
         self
     }
 
-    /// How often a machine fails in each run and keeps its disk: its process is killed and started again, stands still
-    /// for two seconds, or reaches nobody for as long.
+    /// Sets how often a machine fails in each run without losing its disk. The default is 1.
+    ///
+    /// The machine's process is either killed and restarted, paused for two seconds, or cut off from the network for
+    /// two seconds.
     #[must_use]
     pub fn outages(mut self, outages: usize) -> Self {
         self.outages = outages;
@@ -128,27 +133,29 @@ impl Trial {
 
     /// Sets how often a majority or all of the machines die together in each run, with their disks. The default is 0.
     ///
-    /// The cluster then keeps [savepoints](crate::savepoint) in memory, and new machines recover it from the newest.
-    /// The program starts again on the surviving machines too, as it does after [`Job::start`].
+    /// The cluster then keeps [savepoints](crate::savepoint) in memory, and new machines recover it from the newest
+    /// one. The program starts again on the surviving machines too, as it does after [`Job::start`].
     #[must_use]
     pub fn recoveries(mut self, recoveries: usize) -> Self {
         self.recoveries = recoveries;
         self
     }
 
-    /// Where chance begins. The same seed gives the same faults at the same moments.
+    /// Sets the random seed. The default is 1. The same seed produces the same faults at the same times.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = seed;
         self
     }
 
-    /// Runs the program, and returns its result. `setup` adds the kinds of its actors. Not to be called on a tokio
-    /// runtime: it has one of its own.
+    /// Runs the trial, and returns the program's result. `setup` configures each peer, for example to register the
+    /// program's actor kinds.
+    ///
+    /// This method creates its own tokio runtime, so do not call it from inside one.
     ///
     /// # Errors
-    /// If a process failed, or came to another result; the text has the seed of that run. The text says "the job
-    /// failed" if the failure would have ended the job on every machine.
+    /// Fails if a process returns an error or a different result. The message contains the seed of that run. It says
+    /// "the job failed" if the failure would have ended the job on every machine.
     pub fn run<R, F>(
         &self,
         setup: impl Fn(Builder) -> Builder + Send + Sync + 'static,

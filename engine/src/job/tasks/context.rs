@@ -21,7 +21,8 @@ const ENCODING_BUDGET: (Duration, u32) = (Duration::from_millis(20), 50);
 /// The maximum total size of the inputs that one task adds, in bytes.
 const MAX_SPAWNED_BYTES: usize = 256 << 20;
 
-/// The error of a task. Any error that is `Send` and `Sync` converts to it with `?`, and text with `.into()`.
+/// The error of a task. Any error that is `Send` and `Sync` converts to it with `?`, and a string converts with
+/// `.into()`.
 ///
 /// The task is retried, on another machine if there is one, unless the error is [permanent](TaskError::permanent).
 #[derive(Clone)]
@@ -31,7 +32,7 @@ pub struct TaskError {
 }
 
 impl TaskError {
-    /// An error that a retry cannot fix, such as an invalid input. The task fails immediately.
+    /// Creates an error that a retry cannot fix, such as an invalid input. The task fails immediately.
     pub fn permanent(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self { is_permanent: true, ..Self::from(error) }
     }
@@ -66,7 +67,7 @@ impl fmt::Debug for TaskError {
     }
 }
 
-/// The error of a method of [`Task`]: the task should stop, or a value cannot be saved, stored or read. Pass it on
+/// The error of a method of [`Task`]: the task should stop, or a value cannot be saved, stored or read. Propagate it
 /// with `?`.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{message}")]
@@ -108,18 +109,19 @@ impl<T> Task<T> {
         Self { attempt: attempt.clone(), input: PhantomData }
     }
 
-    /// The index of this task's input, counted from 0. Added tasks follow the initial ones.
+    /// Returns the index of this task's input, counted from 0. Tasks added with [`Task::spawn`] follow the initial
+    /// ones.
     pub fn index(&self) -> usize {
         self.attempt.task() as usize
     }
 
-    /// The number of this attempt, counted from 1. Only errors, panics and timeouts increase it.
+    /// Returns the number of this attempt, counted from 1. Only errors, panics and timeouts increase it.
     pub fn attempt(&self) -> u32 {
         self.attempt.assignment.errors.saturating_add(1)
     }
 
-    /// Which units of a resource this task has, numbered from 0: for example, the indexes of its GPUs. Empty unless the
-    /// stage [needs](crate::job::Map::needs) the resource.
+    /// Returns the units of a resource that are reserved for this task, such as the indexes of its GPUs. Units are
+    /// numbered from 0. The slice is empty unless the stage [needs](crate::job::Map::needs) the resource.
     pub fn slots(&self, resource: &str) -> &[u16] {
         self.attempt.slots.get(resource).map_or(&[], Vec::as_slice)
     }
@@ -128,7 +130,8 @@ impl<T> Task<T> {
     /// needed from this process. [`Task::save`] makes the same check.
     ///
     /// # Errors
-    /// If it should stop. Return the error with `?`. Whatever the function returns afterwards is discarded.
+    /// Fails if the task should stop. Propagate the error with `?`. Any value that the task returns afterwards is
+    /// discarded.
     pub fn check(&self) -> Result<(), ContextError> {
         match self.attempt.observe_cancellation() {
             None => Ok(()),
@@ -142,7 +145,7 @@ impl<T> Task<T> {
     /// Returns the progress that this task saved last, in this attempt or an earlier one on any machine.
     ///
     /// # Errors
-    /// If the saved progress is not an `S`, for example because the program has changed.
+    /// Fails if the saved progress cannot be decoded as an `S`, for example because the program has changed.
     pub fn restore<S: DeserializeOwned>(&self) -> Result<Option<S>, ContextError> {
         let progress = lock(&self.attempt.data).progress.clone();
         let unreadable = |error| {
@@ -161,8 +164,8 @@ impl<T> Task<T> {
     /// more than 2% of the task's time, some calls are skipped.
     ///
     /// # Errors
-    /// If the task should stop, as in [`Task::check`]; the progress is saved first. Also if `progress` cannot be
-    /// encoded, or contains a handle from this attempt's [`Task::store`].
+    /// Fails if the task should stop, as [`Task::check`] does; the progress is saved first. Also fails if `progress`
+    /// cannot be encoded, or contains a handle from this attempt's [`Task::store`].
     pub fn save<S: Serialize + DeserializeOwned>(&self, progress: &S) -> Result<(), ContextError> {
         let (attempt, begun) = (&self.attempt, self.attempt.now());
         let budget = ENCODING_BUDGET.0 + begun.since(attempt.started) / ENCODING_BUDGET.1;
@@ -190,7 +193,7 @@ impl<T> Task<T> {
     /// together with that result, so an attempt that fails stores nothing.
     ///
     /// # Errors
-    /// If the value cannot be encoded, or this task's values exceed 2 GiB together.
+    /// Fails if the value cannot be encoded, or if this task's values exceed 2 GiB in total.
     pub fn store<V: Serialize + DeserializeOwned>(&self, value: &V) -> Result<Stored<V>, ContextError> {
         let bytes = codec::encode(value).map_err(ContextError::permanent)?;
         let mut data = lock(&self.attempt.data);
@@ -206,7 +209,7 @@ impl<T> Task<T> {
     /// Reads the value of a handle in this task's input. It was fetched before the task started.
     ///
     /// # Errors
-    /// If the handle is not part of the input.
+    /// Fails if the handle is not part of the input.
     pub fn read<V: DeserializeOwned>(&self, handle: &Stored<V>) -> Result<V, ContextError> {
         let bytes = lock(&self.attempt.data).fetched.get(&handle.location).cloned().ok_or_else(|| {
             ContextError::permanent(
@@ -222,7 +225,7 @@ impl<T: Serialize + DeserializeOwned> Task<T> {
     /// with this task's result, so an attempt that fails adds nothing.
     ///
     /// # Errors
-    /// If the input cannot be encoded, or the inputs that this task adds exceed 256 MiB.
+    /// Fails if the input cannot be encoded, or if the inputs that this task adds exceed 256 MiB in total.
     pub fn spawn(&self, input: T) -> Result<(), ContextError> {
         // Inputs are compared in this form, so it is the one to check.
         let bytes = codec::encode_unchecked(&input).map_err(ContextError::permanent)?;

@@ -66,8 +66,8 @@ impl Job {
     /// ```
     ///
     /// # Errors
-    /// An error of `step`, [`JobError::Codec`] if a state cannot be encoded, or another error if this process has left
-    /// the job.
+    /// Returns the error that `step` returned, [`JobError::Codec`] if a state cannot be encoded, or another error if
+    /// this process has left the job.
     pub async fn iterate<S, R, F>(
         &self,
         name: &str,

@@ -28,7 +28,7 @@ const DEFAULT_BACKOFF: Duration = Duration::from_secs(2);
 
 /// A stage: tasks that all processes of a job run together. See [`Job::run`].
 ///
-/// Await it for all results in the order of the inputs, or take them [one by one](Map::results). Awaiting returns
+/// Await the stage to get all results in input order, or receive them [one by one](Map::results). Awaiting returns
 /// [`JobError::Task`] if a task fails. Results of other tasks are kept, so a new run repeats only the rest.
 #[must_use = "no task runs until you await this stage or read its `results`"]
 pub struct Map<R> {
@@ -120,8 +120,8 @@ impl Job {
     /// returns is an ordinary result.
     ///
     /// The stage has no name, and is identified by the order of these calls, which must be the same in every process.
-    /// Prefer [`Job::run`] in code that runs concurrently. If several tasks fail, awaiting returns the one with the
-    /// lowest index, as soon as all tasks before it have ended.
+    /// Prefer [`Job::run`] in code that runs concurrently. If several tasks fail, awaiting returns the error of the one
+    /// with the lowest index, as soon as all tasks before it have finished.
     ///
     /// ```
     /// # use standin_engine as standin;
@@ -157,7 +157,8 @@ impl Job {
     /// listing, for example. This is a stage with one task.
     ///
     /// # Errors
-    /// [`JobError::Task`] if `compute` fails on every attempt, or another error if this process has left the job.
+    /// Returns [`JobError::Task`] if `compute` fails on every attempt, or another error if this process has left the
+    /// job.
     pub async fn once<T>(
         &self,
         name: &str,
@@ -171,11 +172,11 @@ impl Job {
             .map_err(|e| with_remedy(&format!("the value {name:?}"), e))
     }
 
-    /// Like [`Job::once`], for a large input that later tasks capture. Each machine fetches the value once. It can have
-    /// up to 2 GiB when encoded.
+    /// Like [`Job::once`], for a large input that later tasks capture. Each machine fetches the value once. The encoded
+    /// value can be up to 2 GiB.
     ///
     /// # Errors
-    /// As [`Job::once`].
+    /// Fails for the same reasons as [`Job::once`].
     pub async fn share<T>(
         &self,
         name: &str,
@@ -298,7 +299,8 @@ impl<R: DeserializeOwned> Map<R> {
 
     /// Reserves `count` units of a resource for each task, so tasks run only on machines that declare it: with the
     /// setting `resources`, or with [`Builder::task_resource`](crate::Builder::task_resource). [`Task::slots`] tells a
-    /// task which units it has. While no machine has the resource, the stage waits, and the log and the status say so.
+    /// task which units it has. While no machine has the resource, the stage waits, and the log and the status report
+    /// the reason.
     pub fn needs(self, resource: &str, count: u16) -> Self {
         self.with(|plan| plan.needs.extend((count > 0).then(|| (resource.to_owned(), count))))
     }

@@ -31,11 +31,12 @@ impl<R: DeserializeOwned> Results<R> {
         Self { stream: stream.map_err(Some), result: PhantomData }
     }
 
-    /// Returns the next result with the index of its input, counted from 0, or `None` after the last one. This is
-    /// cancel safe.
+    /// Returns the next result with the index of its input, counted from 0, or `None` after the last one. This method
+    /// is cancel safe.
     ///
     /// # Errors
-    /// [`JobError::Task`] is the outcome of one task, and more results may follow. Any other error ends the results.
+    /// [`JobError::Task`] reports the failure of one task, and more results may follow. No results follow any other
+    /// error.
     pub async fn next(&mut self) -> Option<Result<(usize, R), JobError>> {
         let stream = match &mut self.stream {
             Ok(stream) => stream,

@@ -20,7 +20,7 @@ pub struct Stored<T> {
 }
 
 impl<T> Stored<T> {
-    /// The size of the encoded value, in bytes.
+    /// Returns the size of the encoded value, in bytes.
     pub fn bytes(&self) -> u64 {
         self.location.len
     }
@@ -79,7 +79,7 @@ impl Job {
     /// Fetches a value that a task has stored.
     ///
     /// # Errors
-    /// [`JobError::Stage`] if the value no longer exists, or another error if this process has left the job.
+    /// Returns [`JobError::Stage`] if the value no longer exists, or another error if this process has left the job.
     pub async fn fetch<T: DeserializeOwned>(&self, handle: &Stored<T>) -> Result<T, JobError> {
         match values::get(self.peer(), &handle.location).await {
             Ok(bytes) => codec::decode(&bytes),

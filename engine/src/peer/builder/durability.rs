@@ -5,8 +5,8 @@ use crate::peer::builder::Builder;
 use crate::protocol::stable::STABLE_LABEL;
 
 impl Builder {
-    /// Marks this machine as stable: expected to stay, like an on-demand machine among spot machines. The default is
-    /// `false`.
+    /// Marks this machine as stable, which means that it is expected to stay available, like an on-demand machine among
+    /// spot machines. The default is `false`.
     ///
     /// While a cluster has stable members, they hold the majority of the votes, and one of them stores every checkpoint
     /// before it is acknowledged. All other machines may then be lost at the same time.
@@ -24,25 +24,25 @@ impl Builder {
         self
     }
 
-    /// Sets the copies of the checkpoints that this peer writes, for kinds that have not chosen their own.
+    /// Sets how many copies of this peer's checkpoints are stored, for kinds that have no setting of their own.
     ///
-    /// A kind has chosen if it calls [`KindOf::copies`](crate::actor::KindOf::copies), or if its
+    /// A kind has its own setting if it calls [`KindOf::copies`](crate::actor::KindOf::copies), or if its
     /// [`Policy::copies`](crate::actor::Policy::copies) is not the default of 2.
     ///
     /// The setting also applies to a job's task results, saved progress and topics, which otherwise use
-    /// [`Copies::Majority`]. A job's scheduler and final result always use that.
+    /// [`Copies::Majority`]. A job's scheduler and final result always use a majority.
     #[must_use]
     pub fn default_copies(mut self, copies: Copies) -> Self {
         self.defaults.copies = Some(copies);
         self
     }
 
-    /// Sets the failover policy of the actors that this peer creates, for kinds that have not chosen their own.
+    /// Sets the failover policy of the actors that this peer creates, for kinds that have no policy of their own.
     /// Existing actors keep the policy with which they were created.
     ///
-    /// A kind has chosen if it calls [`KindOf::failover`](crate::actor::KindOf::failover), or if its
-    /// [`Policy::down`](crate::actor::Policy::down) is not the default of [`FailoverPolicy::Wait`].
-    /// [Creation options](crate::CreateOptions) override both.
+    /// A kind has its own policy if it calls [`KindOf::failover`](crate::actor::KindOf::failover), or if its
+    /// [`Policy::down`](crate::actor::Policy::down) is not the default of [`FailoverPolicy::Wait`]. [Creation
+    /// options](crate::CreateOptions) override both.
     #[must_use]
     pub fn default_failover(mut self, failover: FailoverPolicy) -> Self {
         self.defaults.failover = Some(failover);

@@ -10,7 +10,7 @@ use crate::savepoint::Location;
 const MIN_RECOVER_LEASES: u32 = 4;
 
 impl Builder {
-    /// Makes the cluster keep [savepoints](crate::savepoint) in this location. All peers must have the same one. By
+    /// Makes the cluster keep [savepoints](crate::savepoint) in this location. All peers must use the same location. By
     /// default, there are no savepoints.
     ///
     /// A peer with an empty data directory then bootstraps a new cluster only if the location is unused.

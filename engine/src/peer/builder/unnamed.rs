@@ -50,13 +50,14 @@ impl Peer {
 }
 
 impl Builder {
-    /// Allows this peer to bootstrap a cluster, but only together with enough others to make `peers` empty machines.
+    /// Allows this peer to bootstrap a cluster, but only once `peers` machines with empty data directories have found
+    /// each other, including this one.
     ///
     /// Unlike [`Builder::bootstrap`], this setting is safe to use on every machine, including replacements. Set `peers`
     /// to the number of machines: as long as fewer than that are replaced, they cannot bootstrap a second cluster.
     ///
-    /// In addition, all contacts must have answered, and the machines must have heard nothing of an existing cluster
-    /// for four lease durations. A single peer without contacts does not wait.
+    /// In addition, all contacts must have answered, and the machines must have seen no sign of an existing cluster for
+    /// four lease durations. A single peer without contacts does not wait.
     #[must_use]
     pub fn bootstrap_expect(mut self, peers: usize) -> Self {
         self.joining.peers = Some(peers);

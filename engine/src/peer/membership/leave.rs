@@ -60,8 +60,8 @@ impl Peer {
     /// peers may leave concurrently, and a single remaining peer continues alone. If all leave together, they keep
     /// their votes and copies, and a majority of their disks can restart the cluster.
     ///
-    /// With [savepoints](crate::Builder::savepoints), the peer first waits for a new one, for half of `deadline` at
-    /// most.
+    /// With [savepoints](crate::Builder::savepoints), the peer first waits up to half of `deadline` for a new
+    /// savepoint.
     ///
     /// A handler that runs on this peer must not await this method, because the method waits for the handler to return.
     /// Call it from a separate task (`tokio::spawn`) and let the handler return.

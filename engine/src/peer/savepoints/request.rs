@@ -29,8 +29,8 @@ enum NoSavepoint {
 impl Peer {
     /// Takes a savepoint of the whole cluster, and returns its name. The actors keep running meanwhile.
     ///
-    /// The savepoint has every checkpoint that was committed before this call. Like a power failure, it does not have
-    /// the changes that an actor has made since its last checkpoint.
+    /// The savepoint contains every checkpoint that was committed before this call. It does not contain the changes
+    /// that an actor has made since its last checkpoint, which a power failure would also lose.
     ///
     /// # Errors
     /// Returns [`Reason::Unavailable`] with the cause if the cluster has no [location](crate::Builder::savepoints) or

@@ -44,7 +44,7 @@ pub struct DiskExport {
     pub copies: u64,
     /// The number of copies that are left out because they are corrupt or unreadable.
     pub corrupt_copies: u64,
-    /// Whether corruption has cost the disk writes that it had acknowledged, so that its log may end early.
+    /// Whether the disk has lost acknowledged writes through corruption, so that its log may be incomplete.
     pub has_lost_writes: bool,
 }
 
