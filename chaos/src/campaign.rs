@@ -49,8 +49,7 @@ impl Sums {
     fn show(&self) {
         self.coverage.iter().for_each(|(feature, count)| println!("{count:>8} {feature}"));
         println!(
-            "{} runs, {} broken promises; {:.1} simulated hours, {} faults, {} calls; \
-             {:.0} times as fast as time",
+            "{} runs, {} violations; {:.1} simulated hours, {} faults, {} calls; {:.0} times as fast as real time",
             self.runs,
             self.bad,
             self.simulated_s / 3600.0,

@@ -170,7 +170,7 @@ fn run(arguments: &[String], input: &str, deadline: Duration) -> std::io::Result
     drop(child.kill());
     let status = child.wait()?;
     text.map(|text| if text.is_empty() { status.to_string() } else { text })
-        .map_err(|_| std::io::Error::other(format!("no end within {deadline:?}")))
+        .map_err(|_| std::io::Error::other(format!("did not finish within {deadline:?}")))
 }
 
 /// Runs seeds in order, several at once, until `see` has seen enough. It sees each as it ends.

@@ -35,7 +35,7 @@ use fleet::Terms;
 use profile::Profile;
 
 #[derive(Parser)]
-#[command(about = "Runs clusters under faults, and checks what they promise.")]
+#[command(about = "Runs clusters under injected faults, and checks their invariants.")]
 struct Cli {
     #[command(subcommand)]
     what: What,
@@ -43,124 +43,124 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum What {
-    /// Many seeds, in simulated time; stops at the first broken promise.
+    /// Simulates many seeds, and stops at the first invariant violation.
     Sim {
-        /// Which seeds: A..B, without B.
+        /// The range of seeds, as A..B. B is excluded.
         #[arg(long, value_parser = seeds, default_value = "0..100")]
         seeds: Range<u64>,
-        /// How many at once.
+        /// How many seeds run concurrently.
         #[arg(long, default_value_t = 2)]
         jobs: usize,
         #[command(flatten)]
         drawn: Drawn,
-        /// Begin no more runs after so many minutes.
+        /// Start no more runs after this many minutes of real time.
         #[arg(long)]
         wall_minutes: Option<u64>,
-        /// Go on after a broken promise.
+        /// Continue after an invariant violation.
         #[arg(long)]
         keep_going: bool,
-        /// Writes a page about all runs there, as HTML.
+        /// Write an HTML report on all runs to this file.
         #[arg(long)]
         report: Option<PathBuf>,
     },
-    /// Simulates identical machines without names that an autoscaler replaces. A single seed prints its trace.
+    /// Simulates identical unnamed machines that an autoscaler replaces. With a single seed, prints its trace.
     Autoscale {
-        /// The seeds: A..B, without B.
+        /// The range of seeds, as A..B. B is excluded.
         #[arg(long, value_parser = seeds, default_value = "0..100")]
         seeds: Range<u64>,
         /// How many seeds run concurrently.
         #[arg(long, default_value_t = 2)]
         jobs: usize,
     },
-    /// Simulates rolling upgrades and rollbacks of the library and the program. A single seed prints its trace.
+    /// Simulates rolling upgrades and rollbacks of the library and the program. With a single seed, prints its trace.
     Upgrade(Seeds),
-    /// Simulates the loss of 3 to 11 of 11 machines that have savepoints. A single seed prints its trace.
+    /// Simulates the loss of 3 to 11 of 11 machines that have savepoints. With a single seed, prints its trace.
     Savepoints(Seeds),
-    /// Makes one known mistake after another, each until a check notices it.
+    /// Injects each known bug in turn, and runs seeds until a check detects it.
     Canary {
-        /// Only these.
+        /// Inject only these bugs.
         #[arg(long)]
         only: Vec<String>,
-        /// How many seeds each gets.
+        /// The maximum number of seeds to try for each bug.
         #[arg(long, default_value_t = 500)]
         seeds: u64,
         #[arg(long, default_value_t = 1)]
         minutes: u64,
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// What faults there are.
+        /// The kinds of fault to inject.
         #[arg(long, default_value = "default")]
         profile: Profile,
     },
-    /// Makes the faults of a seed that breaks a promise fewer, as long as it breaks the same one.
+    /// Reduces the faults of a failing seed to a smaller plan that still violates the same invariant.
     Shrink {
-        /// Which seed.
+        /// The seed to shrink.
         seed: u64,
         #[command(flatten)]
         drawn: Drawn,
-        /// With this mistake in the protocol; see `canary`.
+        /// Inject this bug; see `canary`.
         #[arg(long)]
         mistake: Option<String>,
-        /// How many at once.
+        /// How many simulations run concurrently.
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// No more runs than about so many.
+        /// The approximate maximum number of runs.
         #[arg(long, default_value_t = 500)]
         tries: usize,
-        /// Begin no more runs after so many minutes.
+        /// Start no more runs after this many minutes of real time.
         #[arg(long, default_value_t = 15)]
         wall_minutes: u64,
-        /// Writes what is left there, for `replay --plan`; without it, to plan-SEED.json.
+        /// Write the reduced plan to this file, for `replay --plan`. The default is plan-SEED.json.
         #[arg(long)]
         out: Option<PathBuf>,
     },
-    /// Looks whether the plans that are named after a mistake still show it, and gives those that do not another seed.
+    /// Checks that each plan named after an injected bug still detects it, and finds a new seed for those that do not.
     Renew {
-        /// Where they are.
+        /// The directory that contains the plans.
         #[arg(default_value = "chaos/plans")]
         dir: PathBuf,
-        /// How many seeds each may try.
+        /// The maximum number of seeds to try for each plan.
         #[arg(long, default_value_t = 500)]
         seeds: u64,
-        /// How many at once.
+        /// How many seeds run concurrently.
         #[arg(long, default_value_t = 2)]
         jobs: usize,
     },
-    /// A page about a run with real processes, from what it left in its directory.
+    /// Writes an HTML report on a run with real processes, from the files in its output directory.
     Report {
-        /// It holds events.jsonl, and history.jsonl if there were clients.
+        /// The run's output directory. It contains events.jsonl, and history.jsonl if there were clients.
         dir: PathBuf,
-        /// Writes the page there, as HTML.
+        /// Write the HTML report to this file.
         #[arg(long)]
         out: PathBuf,
     },
-    /// Every state of a small cluster, on the library's own core.
+    /// Explores every state of a small cluster, using the library's own protocol code.
     Model(chaos_model::Arguments),
-    /// Real processes with real disks, killed, replaced, frozen and cut off; stops at the first broken promise.
+    /// Kills, replaces, freezes and isolates real processes with real disks. Stops at the first invariant violation.
     Run(run::Options),
-    /// One peer of such a run.
+    /// Runs one peer for `chaos run`.
     #[command(hide = true)]
     Peer,
-    /// One seed again, with all that happened in it.
+    /// Replays one seed, and prints its full trace.
     Replay {
-        /// Which seed.
+        /// The seed to replay.
         #[arg(required_unless_present = "plan")]
         seed: Option<u64>,
-        /// A plan as JSON instead of a seed, as `shrink` writes it; `-` is standard input.
+        /// Replay this JSON plan from `shrink` instead of a seed. `-` means standard input.
         #[arg(long, conflicts_with_all = ["seed", "nodes", "minutes", "seconds", "profile"])]
         plan: Option<PathBuf>,
         #[command(flatten)]
         drawn: Drawn,
-        /// With this mistake in the protocol; see `canary`.
+        /// Inject this bug; see `canary`.
         #[arg(long)]
         mistake: Option<String>,
-        /// Prints one JSON object at the end instead.
+        /// Print one JSON object at the end instead of the trace.
         #[arg(long)]
         json: bool,
-        /// Writes the clients' calls there, one JSON object a line.
+        /// Write the clients' calls to this file, one JSON object per line.
         #[arg(long)]
         history: Option<PathBuf>,
-        /// Writes a page about the run there, as HTML.
+        /// Write an HTML report on the run to this file.
         #[arg(long)]
         report: Option<PathBuf>,
     },
@@ -169,30 +169,30 @@ enum What {
 /// The runs of a scenario that needs no plan.
 #[derive(clap::Args)]
 struct Seeds {
-    /// The seeds: A..B, without B.
+    /// The range of seeds, as A..B. B is excluded.
     #[arg(long, value_parser = seeds, default_value = "0..100")]
     seeds: Range<u64>,
     /// How many seeds run concurrently.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Injects this bug; see `canary`.
+    /// Inject this bug; see `canary`.
     #[arg(long)]
     mistake: Option<String>,
 }
 
-/// What a seed's plan is drawn for.
+/// The options from which a seed's plan is generated.
 #[derive(clap::Args)]
 struct Drawn {
-    /// How many peers, instead of what the seed says.
+    /// The number of peers. By default the seed determines it.
     #[arg(long)]
     nodes: Option<usize>,
-    /// For how many simulated minutes faults strike.
+    /// How long faults are injected, in simulated minutes.
     #[arg(long, default_value_t = 2)]
     minutes: u64,
-    /// The same in seconds. Short runs try more mixes of faults in an hour, and more endings.
+    /// How long faults are injected, in simulated seconds. Short runs cover more fault mixes and recoveries per hour.
     #[arg(long, conflicts_with = "minutes")]
     seconds: Option<u64>,
-    /// What faults there are.
+    /// The kinds of fault to inject.
     #[arg(long, default_value = "default")]
     profile: Profile,
 }
@@ -205,7 +205,7 @@ impl Drawn {
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
-    let (from, to) = text.split_once("..").ok_or("A..B, such as 0..100")?;
+    let (from, to) = text.split_once("..").ok_or("expected A..B, such as 0..100")?;
     let number = |text: &str| text.parse::<u64>().map_err(|e| format!("{text}: {e}"));
     Ok(number(from)?..number(to)?)
 }

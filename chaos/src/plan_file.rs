@@ -100,8 +100,8 @@ fn check(plan: &Plan) -> Result<(), String> {
 
 /// The plan that a text holds.
 fn parse(text: &str) -> Result<Plan, String> {
-    let plan: Plan = serde_json::from_str(text).map_err(|e| format!("this is no plan: {e}"))?;
-    check(&plan).map_err(|e| format!("this plan cannot be played: {e}"))?;
+    let plan: Plan = serde_json::from_str(text).map_err(|e| format!("this is not a valid plan: {e}"))?;
+    check(&plan).map_err(|e| format!("this plan cannot be replayed: {e}"))?;
     Ok(plan)
 }
 
@@ -153,16 +153,16 @@ mod tests {
             change(&mut value);
             parse(&value.to_string()).unwrap_err()
         };
-        assert!(parse("\u{1b}[2J{").unwrap_err().contains("no plan"));
+        assert!(parse("\u{1b}[2J{").unwrap_err().contains("not a valid plan"));
         assert!(with(&|v| v["peers"] = 0.into()).contains("peers is 0"));
         assert!(with(&|v| v["actors"] = 0.into()).contains("actors is 0"));
         assert!(with(&|v| v["pause_ms"] = 0.into()).contains("pause_ms"));
-        assert!(with(&|v| v["peers"] = (-1).into()).contains("no plan"));
+        assert!(with(&|v| v["peers"] = (-1).into()).contains("not a valid plan"));
         assert!(with(&|v| v["colour"] = 1.into()).contains("unknown field"));
         let freeze =
             |ms: i64| serde_json::json!({"at_ms": 1, "fault": {"Freeze": {"who": "Leader", "for_ms": ms}}});
         assert!(with(&|v| v["steps"] = vec![freeze(1 << 62)].into()).contains("step 0, Freeze: for_ms"));
-        assert!(with(&|v| v["steps"] = vec![freeze(-5)].into()).contains("no plan"));
+        assert!(with(&|v| v["steps"] = vec![freeze(-5)].into()).contains("not a valid plan"));
         let drift = serde_json::json!({"at_ms": 1, "fault": {"Drift": {"who": "Leader", "ppm": 900_000}}});
         assert!(with(&|v| v["steps"] = vec![drift.clone()].into()).contains("ppm"));
     }

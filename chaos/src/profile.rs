@@ -7,28 +7,28 @@ use crate::plan::family;
 /// What a plan may be made of.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum Profile {
-    /// Whatever the seed draws
+    /// Any faults, chosen by the seed
     #[default]
     Default,
     /// Partitions, storms and bad links only
     Network,
-    /// Killed and stopped processes, power cuts and replaced machines only
+    /// Killed and stopped processes, power failures and replaced machines only
     Crash,
-    /// Rotten copies, flipped bits, and disks that fail or hang only
+    /// Corrupt copies, flipped bits, and disks that fail or hang only
     Disks,
     /// Drifting clocks and frozen processes only
     Clocks,
-    /// No faults: the clients' work alone
+    /// No faults, only the clients' workload
     Calm,
-    /// Whatever the seed draws, with 21 peers
+    /// Any faults, with 21 peers
     Large,
-    /// An operator at work; in half of the runs amid whatever else the seed draws
+    /// Operator actions, combined with other faults in half of the runs
     Operator,
     /// Only actors that combine many features, on three or four peers with dense faults
     Combined,
     /// Only a job with long and misbehaving tasks, with faults and an operator
     Jobs,
-    /// Whatever the seed draws, with stable machines or copies on half of the voters
+    /// Any faults, with stable machines or copies on half of the voters
     Durable,
 }
 

@@ -52,11 +52,11 @@ pub fn renew(dir: &Path, seeds: u64, jobs: usize) -> ExitCode {
             continue;
         }
         let renewed = plan_file::read(&path).and_then(|plan| match telling(&plan, &mistake, seeds, jobs) {
-            Some(new) if new == plan => Ok("as it was".into()),
+            Some(new) if new == plan => Ok("unchanged".into()),
             Some(new) => plan_file::write(&path, &new).map(|()| format!("seed {}", new.seed)),
-            None => {
-                Err(format!("none of {seeds} seeds shows {mistake}; `canary` and `shrink` find another plan"))
-            }
+            None => Err(format!(
+                "none of {seeds} seeds detects {mistake}; use `canary` and `shrink` to find another plan"
+            )),
         });
         failed |= renewed.is_err();
         println!("{}: {}", path.display(), renewed.unwrap_or_else(|why| why));

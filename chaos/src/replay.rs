@@ -34,7 +34,7 @@ pub fn replay(plan: &Plan, wanted: &Wanted) -> ExitCode {
 
 fn mistake(name: &str) -> Result<Mistake, String> {
     let all = Mistake::ALL;
-    canary::named(name).ok_or_else(|| format!("there is no mistake {name}; those there are: {all:?}"))
+    canary::named(name).ok_or_else(|| format!("there is no mistake {name}; the known ones are: {all:?}"))
 }
 
 fn play(plan: &Plan, wanted: &Wanted) -> Result<Report, String> {

@@ -299,11 +299,11 @@ fn a_plan_is_shrunk_and_what_is_left_breaks_the_same_promise() {
 #[test]
 fn a_garbled_plan_is_refused_with_a_reason() {
     let plan = file("garbled", "plan.json");
-    for (garbage, why) in [("", "no plan"), ("[1]", "no plan"), ("\u{0}\u{1}", "no plan")] {
+    for garbage in ["", "[1]", "\u{0}\u{1}"] {
         std::fs::write(&plan, garbage).unwrap();
         let run = chaos(&["replay", "--plan", &plan]);
         let said = String::from_utf8_lossy(&run.stderr).into_owned();
-        assert!(run.status.code() == Some(2) && said.contains(why), "{said}");
+        assert!(run.status.code() == Some(2) && said.contains("not a valid plan"), "{said}");
     }
     assert_eq!(chaos(&["replay", "--plan", &file("garbled", "none.json")]).status.code(), Some(2));
 }

@@ -15,7 +15,7 @@ macro_rules! bounds {
             pub const NONE: Self = Self { peers: 3, skews: 1, ..Self { $($name: 0),* } };
         }
 
-        /// What is to be larger or smaller than in the chosen scope.
+        /// Overrides for the bounds of the chosen scope.
         #[derive(Debug, Clone, Copy, Default, clap::Args)]
         pub struct Changes {
             $($(#[doc = $doc])* #[arg(long)] $name: Option<u8>),*
@@ -43,49 +43,48 @@ macro_rules! bounds {
 }
 
 bounds! {
-    /// Node ids, each with one process to begin with; the first one leads.
+    /// Number of node ids. Each starts with one process, and the first one is the leader.
     peers,
-    /// Actors, at home on the second node, the third, and so on.
+    /// Number of actors. Their homes are the second node, the third, and so on.
     actors,
-    /// Assignments of fast and slow clocks that are tried: 1 or 2.
+    /// Number of assignments of fast and slow clocks to try: 1 or 2.
     skews,
-    /// New processes under an old node id: on an empty disk, beside the old process, or on its disk.
+    /// Number of new processes with an existing node id: on an empty disk, beside the old process, or on its disk.
     replacements,
-    /// Steps of time, three to a lease.
+    /// Number of clock ticks. A lease lasts three ticks.
     ticks,
-    /// Elections after the first.
+    /// Number of elections after the first.
     elections,
-    /// Rounds of probes.
+    /// Number of probe rounds.
     probes,
-    /// Heartbeats; at most one by each process between two steps of time.
+    /// Number of heartbeats. Each process sends at most one between two ticks.
     beats,
-    /// Heartbeats and grants that do not arrive at once, but any time later, never, or often.
+    /// Number of heartbeats and grants that may be delayed, lost or duplicated.
     delays,
-    /// Rounds of probes whose answers do so.
+    /// Number of probe rounds whose replies may be delayed, lost or duplicated.
     slow,
-    /// Processes, the leader perhaps, that do not apply what is committed at once, but any time later.
+    /// Number of processes, possibly including the leader, that apply committed entries late.
     lags,
-    /// Decisions that a leader keeps for a while before it hands them to Raft.
+    /// Number of decisions that a leader delays before it proposes them to Raft.
     late,
-    /// Checkpoints.
+    /// Number of checkpoints.
     saves,
-    /// Panics in handlers.
+    /// Number of handler panics.
     panics,
-    /// Wishes of processes that reach a leader (checkpoints, restarts, leaves and so on), repeats included.
+    /// Number of requests that reach a leader (checkpoints, restarts, departures and so on), including duplicates.
     wishes,
-    /// Processes that leave in good order.
+    /// Number of processes that leave gracefully.
     leaves,
-    /// Actors, of those there are, that others may run while their home is away.
+    /// Number of actors that may fail over while their home is unavailable.
     stand_ins,
-    /// Orders of a leader to take over what a node ran that has been away for a while. Without any, others take over
-    /// as soon as it is marked down.
+    /// Number of delayed failovers that a leader orders. With 0, actors fail over as soon as their node is marked down.
     take_overs,
-    /// Activations that end so that another node may go on: a home that calls, a move, a drained peer.
+    /// Number of handovers of an actor to another node: a return to its home, a move or a drain.
     hand_overs,
-    /// Steps of the voters towards what they should be.
+    /// Number of changes to the set of voters.
     reconfigurations,
-    /// Lost copies that are made again.
+    /// Number of lost copies that are repaired.
     repairs,
-    /// Actors that are ended, and made anew elsewhere.
+    /// Number of actors that are stopped and then recreated on another node.
     recreations,
 }

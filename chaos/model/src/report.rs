@@ -17,22 +17,22 @@ const MOST_STATES: usize = 100_000_000;
 /// The name of the scope that explores the fence between generations.
 const FENCE: &str = "fence";
 
-/// What to explore.
+/// The options that select what the model checker explores.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Only this scope, of those that are listed with the results.
+    /// Explore only the scope with this name. The results list the names.
     #[arg(long)]
     scope: Option<String>,
-    /// The scopes for every day.
+    /// Explore only the small scopes, which are quick enough for everyday use.
     #[arg(long)]
     small: bool,
-    /// With this mistake in the protocol, in the small scope where it shows, and with the way to it.
+    /// Inject this bug, explore the small scope that detects it, and print the steps that lead to the violation.
     #[arg(long)]
     mistake: Option<String>,
-    /// Makes one known mistake after another, and says which the model notices.
+    /// Inject each known bug in turn, and report which ones the model detects.
     #[arg(long)]
     mistakes: bool,
-    /// Stops a scope after so many states, seen again or not.
+    /// Stop exploring a scope after this many states, including repeated ones.
     #[arg(long, default_value_t = MOST_STATES)]
     max_states: usize,
     #[command(flatten)]
@@ -65,7 +65,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
         None => None,
         Some(Ok(mistake)) => Some(mistake),
         Some(Err(name)) => {
-            eprintln!("there is no mistake {name}; those there are: {:?}", Mistake::ALL);
+            eprintln!("there is no mistake {name}; the known ones are: {:?}", Mistake::ALL);
             return ExitCode::from(2);
         }
     };
@@ -84,7 +84,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
     let chosen: Vec<&Scope> = all.iter().filter(is_chosen).collect();
     if chosen.is_empty() && !has_fence {
         let names: Vec<&str> = all.iter().map(|scope| scope.name).chain([FENCE]).collect();
-        eprintln!("no scope for that; those there are: {names:?}");
+        eprintln!("no scope matches; the known ones are: {names:?}");
         return ExitCode::from(2);
     }
     let mut is_good = true;
@@ -159,10 +159,10 @@ fn print(outcome: &Outcome) -> bool {
         outcome.unique,
         outcome.depth,
         outcome.took.as_secs_f64(),
-        if outcome.is_whole { "" } else { ": NOT ALL OF THEM" }
+        if outcome.is_whole { "" } else { ": INCOMPLETE" }
     );
     if !outcome.counts.is_empty() {
-        println!("  on the way: {}", outcome.counts);
+        println!("  covered: {}", outcome.counts);
     }
     for property in &outcome.properties {
         match outcome.broken.iter().find(|(name, _)| name == property) {
@@ -207,7 +207,7 @@ fn catch_all(max_states: usize) -> ExitCode {
     for mistake in Mistake::ALL {
         let name = format!("{mistake:?}");
         let Some(Hunt { scope, caught_by, states }) = hunt_within(*mistake, max_states) else {
-            println!("{name:<30} outside of what is modelled");
+            println!("{name:<30} not covered by the model");
             continue;
         };
         println!("{name:<30} {scope:<18} {:<58} {states:>9}", caught_by.unwrap_or("NOT CAUGHT"));

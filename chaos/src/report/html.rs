@@ -40,7 +40,7 @@ pub fn page(title: &str, model: &impl Serialize, scripts: &[&str]) -> String {
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <meta name=\"color-scheme\" content=\"light dark\">\n<title>{title}</title>\n\
          <style>\n{STYLE}</style>\n</head>\n<body>\n<main id=\"page\"></main>\n\
-         <noscript><p>This page is drawn by a script that it holds itself.</p></noscript>\n\
+         <noscript><p>This page requires JavaScript.</p></noscript>\n\
          <script type=\"application/json\" id=\"data\">{data}</script>\n\
          <script>\n\"use strict\";\n{scripts}\n</script>\n</body>\n</html>\n"
     )

@@ -63,28 +63,28 @@ impl Site {
     }
 }
 
-/// What a run is to be.
+/// The options of a run with real processes.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Options {
-    /// For how long.
+    /// The duration of the run, in minutes.
     #[arg(long, default_value_t = 5.0)]
     pub minutes: f64,
-    /// Which faults strike when.
+    /// The random seed, which determines the faults and their timing.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// How many peers.
+    /// The number of peers.
     #[arg(long, default_value_t = 5)]
     pub nodes: usize,
-    /// Where disks, logs, calls and events are kept; a new directory.
+    /// A new directory for the disks, logs, calls and events.
     #[arg(long)]
     pub out: PathBuf,
-    /// What stands for machines in the network.
+    /// How machines are represented on the network.
     #[arg(long, default_value = "auto")]
     pub net: Net,
-    /// With this mistake in the protocol, where actors run; see `canary`. Those made elsewhere have no effect here.
+    /// Inject this bug; see `canary`. Only bugs in the code that runs actors take effect here.
     #[arg(long)]
     pub mistake: Option<String>,
-    /// Prints one JSON object at the end instead.
+    /// Print one JSON object at the end instead of text.
     #[arg(long)]
     pub json: bool,
 }
@@ -96,13 +96,13 @@ pub fn run(options: &Options) -> ExitCode {
         return ExitCode::from(2);
     }
     if options.mistake.as_deref().is_some_and(|name| standin::canary::named(name).is_none()) {
-        eprintln!("there is no such mistake; those there are: {:?}", standin::canary::Mistake::ALL);
+        eprintln!("there is no such mistake; the known ones are: {:?}", standin::canary::Mistake::ALL);
         return ExitCode::from(2);
     }
     let recorder = match Recorder::create(&options.out) {
         Ok(recorder) => recorder,
         Err(e) => {
-            eprintln!("{}: {e}; name a new directory with --out", options.out.display());
+            eprintln!("{}: {e}; choose a new directory with --out", options.out.display());
             return ExitCode::from(2);
         }
     };

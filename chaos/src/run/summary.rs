@@ -163,23 +163,20 @@ impl Summary {
             "{} calls answered, {} not executed, {} unknown",
             calls.done, calls.not_executed, calls.unknown
         );
-        println!(
-            "{} times an actor ran in its home's place, {} times one moved",
-            self.sums.taken_over, self.sums.moved
-        );
+        println!("{} actor failovers, {} actor moves", self.sums.taken_over, self.sums.moved);
         println!("actors ran again after a kill {}", self.downtimes);
         println!("and after the new process listened {}", self.restores);
-        println!("a healed majority lived {}; everybody {}", self.majority_lives, self.everybody_lives);
+        println!("a healed majority recovered {}; all peers {}", self.majority_lives, self.everybody_lives);
         println!("kept in {}: events.jsonl, history.jsonl, summary.json, logs/, disks/", self.out.display());
         if let Some(Violation { invariant, what }) = &self.violation {
             println!("the last events:");
             self.last.iter().for_each(|line| println!("  {line}"));
             println!("VIOLATION {invariant}: {what}");
-            println!("the same faults again: {}", self.repeat);
+            println!("to repeat these faults: {}", self.repeat);
         } else if self.interrupted {
-            println!("interrupted; no promise was broken until then");
+            println!("interrupted; no invariant was violated until then");
         } else {
-            println!("every promise was kept");
+            println!("no invariant was violated");
         }
     }
 }

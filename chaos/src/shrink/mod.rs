@@ -30,7 +30,7 @@ pub fn shrink(seed: u64, terms: &Terms, bounds: Bounds, out: Option<PathBuf>) ->
     let mistake = terms.mistake.as_deref();
     let run = fleet::run_plan(&whole, mistake, fleet::DEADLINE);
     let Some(broken) = run.violation.clone() else {
-        println!("seed {seed} keeps every promise: there is nothing to make smaller");
+        println!("seed {seed} violates no invariant: there is nothing to shrink");
         return ExitCode::from(2);
     };
     println!("seed {seed} breaks {}: {}", broken.invariant, broken.what);
@@ -40,7 +40,7 @@ pub fn shrink(seed: u64, terms: &Terms, bounds: Bounds, out: Option<PathBuf>) ->
     let mut search = Search::new(&broken.invariant, bounds, &breaks, |line| println!("{line}"));
     let whole = search.until(whole, run.simulated_s);
     let least = search.least(whole);
-    println!("{} tries, {}; what is left:", search.tries(), search.why_it_ended());
+    println!("{} tries, {}; the reduced plan:", search.tries(), search.why_it_ended());
     println!("{}", size(&least));
     for step in &least.steps {
         println!("  {:>7.3} s  {:?}", step.at_ms as f64 / 1000.0, step.fault);

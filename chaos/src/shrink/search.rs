@@ -42,7 +42,11 @@ impl<'a, Say: Fn(String)> Search<'a, Say> {
     }
 
     pub fn why_it_ended(&self) -> &'static str {
-        if self.is_spent() { "as many or as long as allowed" } else { "and nothing more can be left out" }
+        if self.is_spent() {
+            "stopped at the limit on tries or time"
+        } else {
+            "and nothing more can be removed"
+        }
     }
 
     fn is_spent(&self) -> bool {

@@ -6,7 +6,7 @@ const times = (number) => `${fixed(number, number < 10 ? 1 : 0)}×`;
 function sorted(columns, rows, most) {
   let by = 0, down = false, shown = most, text = "";
   const body = el("tbody", {}), heads = el("tr", {}), more = el("p", { class: "tools" });
-  const wanted = el("input", { type: "search", placeholder: "filter: a seed, a broken promise, ...",
+  const wanted = el("input", { type: "search", placeholder: "filter: a seed, an invariant, ...",
     "aria-label": "filter the runs", oninput: () => { text = wanted.value.toLowerCase(); shown = most; fillBody(); } });
   const cells = rows.map((row) => ({ row, text: columns.map((column) => column.show(row)).join(" ").toLowerCase() }));
   function fillBody() {
@@ -42,7 +42,7 @@ function byFamily() {
   const rows = Object.entries(data.by_family).sort((a, b) => b[1].faults - a[1].faults);
   return bars(rows.map(([name, sum]) => ({ name, number: sum.faults, colour: colourOf(name),
     tip: [name, `struck ${count(sum.faults)} times in ${count(sum.runs)} runs`,
-      `${count(sum.broken)} of these runs broke a promise`] })), "faults");
+      `${count(sum.broken)} of these runs had a violation`] })), "faults");
 }
 
 function violations() {
@@ -68,7 +68,7 @@ const columns = [
     style: (row) => (row.broken ? "bad" : "good") },
 ];
 const all = data.all;
-const figures = [["runs", count(all.runs)], ["broken promises", count(all.broken)],
+const figures = [["runs", count(all.runs)], ["violations", count(all.broken)],
   ["simulated", hours(all.simulated_s)], ["faults", count(all.faults)], ["calls", count(all.calls)],
   ["recoveries", count(data.recoveries.count)],
   ["median recovery", data.recoveries.count ? span(data.recoveries.median) : "none"]];
@@ -76,10 +76,10 @@ page.append(
   el("header", {}, el("div", {}, el("h1", {}, data.title),
     el("p", { class: "soft" }, `${count(all.runs)} seeds, each a run of its own`)),
     el("div", { class: `verdict ${all.broken ? "bad" : "good"}` },
-      all.broken ? `${count(all.broken)} broken promise${all.broken > 1 ? "s" : ""}` : "every promise was kept")),
+      all.broken ? `${count(all.broken)} violation${all.broken > 1 ? "s" : ""}` : "all invariants held")),
   el("div", { class: "figures" }, figures.map(([name, value]) =>
     el("div", {}, el("span", {}, name), el("b", {}, value)))),
-  all.broken ? section("Broken promises", null, violations()) : "",
+  all.broken ? section("Violations", null, violations()) : "",
   el("div", { class: "pair" },
     section("How long actors were away", "From the moment an actor last ran until it ran again, restored from a "
       + "checkpoint, in all runs. This holds the time in which there was no majority or no machine.",

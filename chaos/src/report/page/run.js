@@ -130,7 +130,7 @@ function families() {
 }
 
 function verdicts() {
-  if (!data.verdicts.length) return el("p", { class: "soft" }, "No promise was broken, as far as its events tell.");
+  if (!data.verdicts.length) return el("p", { class: "soft" }, "The recorded events show no invariant violation.");
   const shown = { kept: ["good", "● kept"], broken: ["bad", "✕ broken"], open: ["soft", "○ open"] };
   return el("div", { class: "scroll" }, el("table", {}, data.verdicts.map((verdict) => el("tr", {},
     el("td", { class: shown[verdict.held][0] }, shown[verdict.held][1]),
@@ -169,7 +169,7 @@ const broken = data.verdicts.find((verdict) => verdict.held === "broken");
 page.append(
   el("header", {}, el("div", {}, el("h1", {}, data.title), el("p", { class: "soft" }, data.subtitle)),
     el("div", { class: `verdict ${broken ? "bad" : "good"}` },
-      broken ? "a promise was broken" : data.verdicts.length ? "every promise was kept" : "no promise was broken")),
+      broken ? "an invariant was violated" : data.verdicts.length ? "all invariants held" : "no violation was seen")),
   broken ? el("div", { class: "alarm" }, el("code", {}, broken.invariant), el("div", {}, broken.what)) : "",
   el("div", { class: "figures" }, [...data.figures, ["recoveries", count(data.recoveries.count)]].map(([name, value]) =>
     el("div", {}, el("span", {}, name), el("b", {}, value)))),
@@ -182,7 +182,7 @@ page.append(
       + "checkpoint. This holds the time in which there was no majority or no machine.",
       histogram(data.recoveries, span, "recoveries"), slowest()),
     section("Which faults struck", null, families())),
-  section("What was promised", null, verdicts()),
+  section("Invariants", null, verdicts()),
   !data.replay.length ? "" : section("Run it again",
     "The same version makes the same run, to the last byte of its trace.",
     data.replay.map((command) => el("pre", { class: "command" }, command))),

@@ -37,7 +37,7 @@ const FIRST_PORT: u16 = 7400;
 /// What hosts are made of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Net {
-    /// Network namespaces where they can be made, or else loopback addresses
+    /// Network namespaces if they can be created, and otherwise loopback addresses
     Auto,
     /// Loopback addresses
     Relay,
