@@ -84,7 +84,7 @@ impl Handler<Deposit> for Account {
             self.balance += amount;
         }
         // A panic where this cannot be sent: the deposit is then handled again, when there is room.
-        ctx.send(&payer, Settled { transfer, is_taken }).expect("an account owes few answers at a time");
+        ctx.send(&payer, Settled { transfer, is_taken }).expect("an account has few messages in its outbox");
     }
 }
 

@@ -2,26 +2,26 @@
 
 use clap::Parser;
 
-/// Accounts that pay each other on peers that are killed at random; and the total, which stays.
+/// Transfers money between accounts while peers are killed at random, and checks that the total does not change.
 #[derive(Debug, Clone, Parser)]
 #[command(version)]
 pub struct Args {
-    /// How many peers
+    /// Number of peers
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(3..=31))]
     pub peers: u64,
-    /// How many accounts, each with 1000 in it; the last one is closed, and sends back what it gets
+    /// Number of accounts, each starting with 1000; the last one is closed, and returns every payment
     #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u32).range(3..=10_000))]
     pub accounts: u32,
-    /// How many transfers
+    /// Number of transfers
     #[arg(long, default_value_t = 5000)]
     pub transfers: u64,
-    /// How many peers are killed, at least; it goes on until all is paid
+    /// Minimum number of peers to kill; the kills continue until all transfers are done
     #[arg(long, default_value_t = 5)]
     pub kills: u32,
-    /// Where chance begins
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// One JSON object a second, and at the end, instead of a picture
+    /// Print one JSON object per second and one at the end, instead of the live view
     #[arg(long)]
     pub json: bool,
 }

@@ -88,7 +88,7 @@ async fn run(cluster: &mut Cluster, args: &Args) -> Result<Look, Failure> {
             return Ok(look);
         }
         if begin.elapsed() > PATIENCE {
-            return Err("not done in time".into());
+            return Err("the transfers did not finish in time".into());
         }
         let at = 1 + random.below(args.peers - 1) as usize;
         view.show(&look.with_a_dead_peer(at))?;
@@ -97,7 +97,10 @@ async fn run(cluster: &mut Cluster, args: &Args) -> Result<Look, Failure> {
         tokio::time::sleep(RESPITE).await;
         let actors = watch.report().await?.actors;
         if !is_as_told(&actors, cost) {
-            return Err(format!("a death was to cost {cost:?}, and after a while {actors:?}").into());
+            return Err(format!(
+                "the predicted impact of a failure was {cost:?}, but the actor counts are {actors:?}"
+            )
+            .into());
         }
         cluster.replace(at).await?;
         // As soon as its vote and its copies are in their places, the next one may die.

@@ -54,9 +54,11 @@ pub async fn kill(cluster: &mut Cluster, at: usize, watch: &Client) -> Result<De
             return Ok(told);
         }
         if Instant::now() > end {
-            return Err(
-                format!("the death of {node} was to cost {told:?}, and now {:?}", report.actors).into()
-            );
+            return Err(format!(
+                "the predicted impact of losing {node} was {told:?}, but the actor counts are {:?}",
+                report.actors
+            )
+            .into());
         }
         sleep(Duration::from_millis(20)).await;
     }

@@ -80,8 +80,8 @@ fn picture(look: &Look) -> String {
     };
     let peers: String = look.peers.iter().enumerate().map(peer).collect();
     format!(
-        "{:>4} s  {} of {} transfers ended ({} paid, {} refused, {} came back), {} peers killed\n{peers}\
-         \x20 in accounts {:>9}   on the way {:>7}   of {}{}\n",
+        "{:>4} s  {} of {} transfers done ({} paid, {} refused, {} returned), {} peers killed\n{peers}\
+         \x20 in accounts {:>9}   in transit {:>7}   of {}{}\n",
         look.seconds,
         look.ended(),
         look.transfers,

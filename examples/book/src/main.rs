@@ -32,7 +32,7 @@ impl Message for Order {
 impl Handler<Order> for Book {
     async fn handle(&mut self, Order(number, buys, price): Order, ctx: &mut Context<Self>) -> u64 {
         if number == 0 {
-            job::finish(ctx, &self.done).expect("there is room for one message");
+            job::finish(ctx, &self.done).expect("the outbox has space for one message");
         } else if !self.done.contains_key(&number) {
             let fits = |other| if buys { other <= price } else { other >= price };
             let other = self.open.iter().find(|(_, (buyer, other))| *buyer != buys && fits(*other));
@@ -66,7 +66,7 @@ async fn main() -> Result<(), Failure> {
     let job = Job::start(|peer| peer.kind(Kind::of::<Book>().handles::<Order>())).await?;
     job.retry(|| job.peer().create_if_absent("book", Book::default(), Placement::Spread)).await?;
     let (door, peer) = (TcpListener::bind("127.0.0.1:0").await?, job.peer().clone());
-    println!("orders are taken at {}", door.local_addr()?);
+    println!("accepting orders at {}", door.local_addr()?);
     tokio::spawn(async move {
         while let Ok((program, _)) = door.accept().await {
             tokio::spawn(serve(program, peer.clone()));

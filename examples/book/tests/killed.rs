@@ -14,7 +14,7 @@ const ORDERS: u64 = 300;
 fn order(machines: &mut [Process], number: u64, order: &str) {
     for at in number as usize.. {
         let machine = &mut machines[at % 5];
-        let Some(door) = machine.printed("orders are taken at ") else { continue };
+        let Some(door) = machine.printed("accepting orders at ") else { continue };
         let Ok(mut stream) = TcpStream::connect(door) else { continue };
         stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         let mut answer = String::new();

@@ -49,7 +49,7 @@ impl Handler<Say> for Player {
     async fn handle(&mut self, Say(number): Say, ctx: &mut Context<Self>) {
         if number == self.said {
             let line = Line(format!("{} says {number}", ctx.me().key()));
-            self.room.publish(ctx, &line).expect("a player says little at a time");
+            self.room.publish(ctx, &line).expect("a player sends few messages at a time");
             self.said += 1;
         }
     }
@@ -104,7 +104,7 @@ async fn chat(job: Job, players: usize) -> Result<usize, JobError> {
 async fn main() -> Result<(), JobError> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let job = Job::start(|peer| peer.kind(player())).await?;
-    println!("{} lines were heard", chat(job, PLAYERS).await?);
+    println!("{} lines were received", chat(job, PLAYERS).await?);
     Ok(())
 }
 

@@ -32,7 +32,7 @@ pub struct Outcome {
 /// # Errors
 /// It is none, or a task panicked.
 pub async fn run(args: &RunArgs) -> Result<Outcome, String> {
-    let Source::Rmat(rmat) = args.source() else { return Err("only --rmat is run like this".to_owned()) };
+    let Source::Rmat(rmat) = args.source() else { return Err("this mode requires --rmat".to_owned()) };
     let (partitions, iterations) = (args.partitions as usize, args.iterations);
     let nodes = rmat.nodes();
     let plan = Plan {

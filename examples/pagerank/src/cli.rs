@@ -18,7 +18,7 @@ const MAX_PEERS: u64 = 64;
 const MAX_PARTITIONS: u64 = 1024;
 const MAX_ITERATIONS: u64 = 10_000;
 
-/// PageRank on peers that may die: one process a peer, killed and replaced in the middle.
+/// Computes PageRank with one process per peer. Peers can be killed and replaced during the computation.
 #[derive(Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 pub struct Cli {
@@ -28,100 +28,100 @@ pub struct Cli {
     pub role: Option<Role>,
 }
 
-/// What else this program can be.
+/// The internal subcommands.
 #[derive(Subcommand)]
 pub enum Role {
-    /// One peer: started by the run, spoken to over its standard input and output.
+    /// Run one peer, which the parent process controls through standard input and output.
     #[command(hide = true)]
     Worker(WorkerArgs),
 }
 
-/// The job, and what is to go wrong in it.
+/// The job, and the faults to inject.
 #[derive(Args, Clone)]
 pub struct RunArgs {
-    /// Edge list: in each line two names, between tabs, commas, semicolons or spaces; plain or .zst
+    /// Edge list with two names per line, separated by tabs, commas, semicolons or spaces; plain or .zst
     #[arg(long, value_name = "FILE", default_value_os_t = default_edges())]
     pub edges: PathBuf,
     /// The edge list's code page, such as windows-1252, if it is neither UTF-8 nor UTF-16
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub encoding: Option<&'static Encoding>,
-    /// Rank a generated R-MAT graph of 2^SCALE nodes instead (as in Graph500, 16 edges for each)
+    /// Rank a generated R-MAT graph of 2^SCALE nodes instead (16 edges per node, as in Graph500)
     #[arg(long, value_name = "SCALE", conflicts_with = "edges")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SCALE)))]
     pub rmat: Option<u32>,
-    /// Another seed is another such graph
+    /// Random seed of the generated graph
     #[arg(long, value_name = "N", default_value_t = 1, requires = "rmat")]
     pub seed: u64,
-    /// Iterations to compute
+    /// Number of iterations to compute
     #[arg(long, value_name = "K", default_value_t = 50, value_parser = within(1, MAX_ITERATIONS))]
     pub iterations: u64,
-    /// Jump to another quarter of the nodes after so many iterations (topic-sensitive PageRank); 0: anywhere
+    /// Teleport to a different quarter of the nodes every K iterations (topic-sensitive PageRank); 0 means to any node
     #[arg(long, value_name = "K", default_value_t = 0, value_parser = within(0, MAX_ITERATIONS))]
     pub topic_every: u64,
-    /// Peers, each a process of its own
+    /// Number of peers, each in a separate process
     #[arg(long, value_name = "N", default_value_t = 11, value_parser = within(1, MAX_PEERS))]
     pub peers: u64,
-    /// Partitions of the graph, each an actor
+    /// Number of partitions of the graph; each partition is an actor
     #[arg(long, value_name = "P", default_value_t = 44, value_parser = within(1, MAX_PARTITIONS))]
     pub partitions: u64,
     /// Kill a peer with SIGKILL after an iteration; NODE is worker-N, leader or coordinator (may be repeated)
     #[arg(long = "kill", value_name = "NODE@ITERATION")]
     pub kills: Vec<Kill>,
-    /// What the replacement finds on its disk; none: there is no replacement
+    /// Whether the replacement starts with an empty disk or the old one; none starts no replacement
     #[arg(long, value_enum, default_value_t = Replace::Empty)]
     pub replace: Replace,
-    /// Wait before the replacement starts
+    /// Delay before the replacement starts
     #[arg(long, value_name = "SECONDS", default_value = "0", value_parser = seconds)]
     pub after: f64,
-    /// The replacement listens where the dead peer did
+    /// Make the replacement listen on the dead peer's port
     #[arg(long)]
     pub same_port: bool,
-    /// Shortest time from one superstep to the next
+    /// Minimum time between two supersteps
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 0, value_parser = within(0, 3_600_000))]
     pub pace: u64,
-    /// Supersteps from one checkpoint of a partition to the next, at most
+    /// Maximum number of supersteps between two checkpoints of a partition
     #[arg(long, value_name = "K", default_value_t = 1, value_parser = within(1, MAX_ITERATIONS))]
     pub checkpoint_every: u64,
-    /// What survives failures; in supersteps of many MB the reliable messages cost more than the arithmetic
+    /// Recovery strategy; with many MB per superstep, reliable messages cost more than the computation
     #[arg(long, value_enum, value_name = "WHAT", default_value_t = Checkpoints::Reliable)]
     #[arg(conflicts_with = "checkpoint_every")]
     pub checkpoints: Checkpoints,
-    /// Keep the peers' directories and logs here [default: a temporary directory]
+    /// Keep the peers' data directories and logs here [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Do not compute the ranks in this process as well, to compare with
+    /// Skip the comparison with a single-process computation of the ranks
     #[arg(long)]
     pub unchecked: bool,
     /// Print one JSON object at the end, and nothing else
     #[arg(long)]
     pub json: bool,
-    /// Give up, and say where it hangs
+    /// Give up after this time, and report where the job is stuck
     #[arg(long, value_name = "SECONDS", default_value = "110", value_parser = seconds)]
     pub deadline: f64,
 }
 
-/// One peer, as the run starts it.
+/// The arguments with which the parent process starts a peer.
 #[derive(Args, Clone)]
 pub struct WorkerArgs {
-    /// Its node id
+    /// The peer's node id
     #[arg(long)]
     pub node: NodeId,
-    /// Where it listens; port 0 takes a free one
+    /// The address to listen on; port 0 selects a free port
     #[arg(long)]
     pub listen: SocketAddr,
     /// Members to ask for admission
     #[arg(long, value_delimiter = ',')]
     pub contacts: Vec<SocketAddr>,
-    /// Its certificate and key
+    /// The directory with the peer's certificate and key
     #[arg(long)]
     pub identity: PathBuf,
-    /// Its disk
+    /// The peer's data directory
     #[arg(long)]
     pub data_dir: PathBuf,
-    /// Found the cluster
+    /// Bootstrap the cluster
     #[arg(long)]
     pub bootstrap: bool,
-    /// Messages from one checkpoint of a partition to the next, at most; 0: segments instead, with plain messages
+    /// Maximum number of messages between two checkpoints of a partition; 0 uses segments with plain messages instead
     #[arg(long)]
     pub checkpoint_every: u64,
 }
@@ -129,11 +129,11 @@ pub struct WorkerArgs {
 /// What is kept of the job while it runs.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Checkpoints {
-    /// All messages are reliable, and only who died goes back
+    /// All messages are reliable, and only the actors of a dead peer roll back
     Reliable,
-    /// Plain messages; all keep the same superstep, and go back to it after a failure
+    /// Plain messages; all actors checkpoint the same superstep, and roll back to it after a failure
     EverySecond,
-    /// Plain messages, and no checkpoints after the first: after a failure all begin anew
+    /// Plain messages, and no checkpoints after the first; the job starts from scratch after a failure
     Off,
 }
 
@@ -164,8 +164,8 @@ impl FromStr for Kill {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (victim, iteration) = text.rsplit_once('@').ok_or("not NODE@ITERATION")?;
-        let iteration = iteration.parse().map_err(|_| format!("{iteration:?} is no iteration"))?;
+        let (victim, iteration) = text.rsplit_once('@').ok_or("expected NODE@ITERATION")?;
+        let iteration = iteration.parse().map_err(|_| format!("{iteration:?} is not an iteration number"))?;
         let victim = match victim {
             "leader" => Victim::Leader,
             "coordinator" => Victim::Coordinator,
@@ -207,7 +207,7 @@ impl RunArgs {
         let nodes = self.nodes();
         if !self.kills.is_empty() && self.peers < 3 && self.replace != Replace::Disk {
             return Err(
-                "--kill needs 3 peers: of fewer, no majority is left to admit a replacement".to_owned()
+                "--kill needs 3 peers: with fewer, no majority is left to admit a replacement".to_owned()
             );
         }
         for Kill { victim, iteration } in &self.kills {
@@ -217,7 +217,9 @@ impl RunArgs {
                 return Err(format!("--kill {node}: the peers are worker-1 to worker-{}", self.peers));
             }
             if *victim == Victim::Coordinator && self.checkpoints != Checkpoints::Reliable {
-                return Err("--kill coordinator: there is one only if messages are reliable".to_owned());
+                return Err(
+                    "--kill coordinator: a coordinator exists only with --checkpoints reliable".to_owned()
+                );
             }
             if *iteration >= self.iterations {
                 return Err(format!("--kill at iteration {iteration}: there are only {}", self.iterations));
@@ -237,12 +239,16 @@ fn within(least: u64, most: u64) -> RangedU64ValueParser {
 }
 
 fn encoding(label: &str) -> Result<&'static Encoding, String> {
-    Encoding::for_label(label.as_bytes()).ok_or_else(|| "no encoding is called so".to_owned())
+    Encoding::for_label(label.as_bytes()).ok_or_else(|| "unknown encoding".to_owned())
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
     let seconds: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
-    if (0.0..=86_400.0).contains(&seconds) { Ok(seconds) } else { Err("not within a day".to_owned()) }
+    if (0.0..=86_400.0).contains(&seconds) {
+        Ok(seconds)
+    } else {
+        Err("expected 0 to 86400 seconds".to_owned())
+    }
 }
 
 #[cfg(test)]

@@ -44,8 +44,8 @@ struct FirstRow {
     has_more: bool,
 }
 
-const TOO_MANY: &str = "has more than the two nodes of an edge and a weight: leave other columns out, and put names \
-                        with spaces between tabs";
+const TOO_MANY: &str = "has more than the two nodes of an edge and a weight: remove the other columns, and separate \
+                        names that contain spaces with tabs";
 const ONE_COLUMN: &str = "has one column, and an edge needs two: `from<TAB>to`";
 
 impl EdgeList {
@@ -94,7 +94,7 @@ impl EdgeList {
             }
         }
         if self.has_weights {
-            remarks.push("weights are not used: all edges of a node count alike".to_owned());
+            remarks.push("weights are not used: all edges of a node have equal weight".to_owned());
         }
         self.nodes.finish(remarks)
     }
@@ -133,7 +133,7 @@ impl EdgeList {
         // Names end up on a terminal, where a control character can do harm.
         if columns.iter().any(|column| column.chars().any(char::is_control)) {
             return Err(GraphError::problem(
-                "has a control character in a name; or is a quotation mark before it not closed?",
+                "has a control character in a name, or follows an unclosed quotation mark",
             ));
         }
         let is_first = self.first.is_none() && self.ends.is_none();
@@ -271,7 +271,7 @@ impl Rows {
                     continue;
                 }
                 ReadRecordResult::OutputFull => {
-                    "is longer than 4096 bytes; or is a quotation mark not closed?"
+                    "is longer than 4096 bytes, or has an unclosed quotation mark"
                 }
                 ReadRecordResult::OutputEndsFull => "has more than 64 columns",
             };

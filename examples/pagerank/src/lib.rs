@@ -55,7 +55,7 @@ fn fresh(dir: &PathBuf) -> Result<PathBuf, String> {
     let describe = |error: io::Error| format!("{}: {error}", dir.display());
     std::fs::create_dir_all(dir).map_err(describe)?;
     if std::fs::read_dir(dir).map_err(describe)?.next().is_some() {
-        return Err(format!("{} is not empty; name another --data-dir", dir.display()));
+        return Err(format!("{} is not empty; choose another --data-dir", dir.display()));
     }
     std::fs::canonicalize(dir).map_err(describe)
 }

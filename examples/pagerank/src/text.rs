@@ -34,7 +34,7 @@ impl Text {
                 DecoderResult::OutputFull => {}
                 DecoderResult::Malformed(..) if self.encoding == UTF_8 => {
                     return Err(
-                        "is not UTF-8: save the file as UTF-8, or name its code page, such as `--encoding \
+                        "is not UTF-8: save the file as UTF-8, or specify its code page, such as `--encoding \
                                 windows-1252`"
                             .to_owned(),
                     );

@@ -167,11 +167,11 @@ pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncBufRead + Unpin)) -
 /// The line is too long, or is not such an object.
 pub fn parse<T: DeserializeOwned>(line: &[u8]) -> io::Result<T> {
     if line.len() as u64 > MAX_LINE_BYTES {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "a line of more than 1 MiB"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "a line is longer than 1 MiB"));
     }
     let garbled = |error| {
         let start = String::from_utf8_lossy(line.get(..80).unwrap_or(line)).into_owned();
-        io::Error::new(io::ErrorKind::InvalidData, format!("not an object of ours: {start:?}: {error}"))
+        io::Error::new(io::ErrorKind::InvalidData, format!("invalid message: {start:?}: {error}"))
     };
     serde_json::from_slice(line).map_err(garbled)
 }

@@ -39,7 +39,7 @@ pub fn serialize<T: Word, S: Serializer>(words: &[T], to: S) -> Result<S::Ok, S:
 pub fn deserialize<'de, T: Word, D: Deserializer<'de>>(from: D) -> Result<Vec<T>, D::Error> {
     let bytes = ByteBuf::deserialize(from)?;
     if bytes.len() % T::BYTES != 0 {
-        return Err(D::Error::custom("a column ends within a number"));
+        return Err(D::Error::custom("a column is truncated in the middle of a number"));
     }
     Ok(bytes.chunks_exact(T::BYTES).map(T::read).collect())
 }

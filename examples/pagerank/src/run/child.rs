@@ -62,7 +62,7 @@ impl Child {
             // Killed, or it closed its output: then it is about to end, or of no use any more.
             let _ = child.start_kill();
             let status = child.wait().await.map_or_else(|error| error.to_string(), |s| s.to_string());
-            let why = garbled.map_or(status, |error| format!("it was ended: {error}"));
+            let why = garbled.map_or(status, |error| format!("it was killed: {error}"));
             let _ = inbox.send((who, News::Gone(why))).await;
         });
         Ok(Self { id, commands: Some(commands), kill: Some(kill) })

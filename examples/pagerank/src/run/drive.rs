@@ -28,7 +28,7 @@ impl<W: Write> Run<'_, W> {
             News::Gone(why) if self.fleet.state(who.peer) == State::Dying => self.buried(who.peer, &why),
             News::Gone(why) => {
                 let words = self.fleet.last_words(who.peer);
-                Err(format!("{} ended by itself ({why})\n{words}", self.name(who.peer)))
+                Err(format!("{} exited unexpectedly ({why})\n{words}", self.name(who.peer)))
             }
             News::Said(_) if self.fleet.state(who.peer) == State::Dying => Ok(()),
             News::Said(report) => self.on_report(who.peer, report),
@@ -162,7 +162,7 @@ impl<W: Write> Run<'_, W> {
             Phase::Creating => "the actors were not created".to_owned(),
             Phase::Stepping => format!("superstep {} did not end", self.progress.iteration + 1),
             Phase::Collecting => "the ranks were not collected".to_owned(),
-            Phase::Done => "the ranks are there, but a recovery is not complete".to_owned(),
+            Phase::Done => "the ranks were collected, but a recovery is not complete".to_owned(),
         };
         let mut text = format!("not finished after {} s: {phase}", self.args.deadline);
         for (state, word) in [(State::Absent, "not running"), (State::Starting, "not admitted")] {

@@ -209,7 +209,7 @@ impl<W: Write> Run<'_, W> {
 
     fn summary(&self, graph: &Graph) -> Result<Summary, String> {
         if let Some(kill) = self.kills.first() {
-            return Err(format!("{:?} was never there to be killed", kill.victim));
+            return Err(format!("{:?} was never available to be killed", kill.victim));
         }
         let ranks = self.progress.all_ranks()?;
         let digest = rank::digest(graph.names(), &ranks);

@@ -50,7 +50,7 @@ impl<W: Write> Run<'_, W> {
         let killed = self.now();
         self.fleet.kill(peer);
         let text = format!("SIGKILL to {node}{role} in superstep {}", self.progress.iteration + 1);
-        self.event(&format!("{text}: {actors} actors lived there"));
+        self.event(&format!("{text}: {actors} actors were running there"));
         self.recoveries.push(Recovery::new(node, self.progress.iteration, actors, probe, killed));
         if self.driving == Some(peer) {
             self.driving = None;
@@ -114,7 +114,7 @@ impl<W: Write> Run<'_, W> {
                     None => told_by_speaker,
                 };
                 if first {
-                    self.event(&format!("{} says that {node} is down", self.name(by)));
+                    self.event(&format!("{} reports that {node} is down", self.name(by)));
                 }
             }
             Sighting::Replaced { node } => {

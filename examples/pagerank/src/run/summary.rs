@@ -52,7 +52,7 @@ impl Display for Summary {
         }
         writeln!(f, "\ndigest {}", self.digest)?;
         writeln!(f, "wall time {:.1} s", self.wall_s)?;
-        writeln!(f, "supersteps {:.2} s, {:.1} s of processors", self.steps_s, self.steps_cpu_s)?;
+        writeln!(f, "supersteps {:.2} s, {:.1} s of CPU time", self.steps_s, self.steps_cpu_s)?;
         let matches = match &self.reference_digest {
             None => "not compared",
             Some(_) if self.matches => "yes",

@@ -137,7 +137,7 @@ async fn a_wrong_rank_and_a_wrong_answer_do_not_pass() {
 async fn a_peer_that_ends_by_itself_or_babbles_is_an_error_with_its_last_words() {
     let (summary, _) = Stage::new().run("", "#!/bin/sh\necho 'disk on fire' >&2; exit 4\n").await;
     let error = summary.unwrap_err();
-    assert!(error.contains("worker-1 ended by itself") && error.contains("disk on fire"), "{error}");
+    assert!(error.contains("worker-1 exited unexpectedly") && error.contains("disk on fire"), "{error}");
     let (summary, _) = Stage::new().run("", "#!/bin/sh\necho hello; exec sleep 100\n").await;
     assert!(summary.unwrap_err().contains("hello"));
 }

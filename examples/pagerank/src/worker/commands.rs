@@ -151,7 +151,8 @@ async fn read_out<A: Handler<Read>>(
     let mut first = 0;
     loop {
         let read = worker.peer.ask(&actor, Read { first }).await;
-        let ranks = read.map_err(|error| error.to_string())?.ok_or_else(|| "it went back".to_owned())?;
+        let ranks =
+            read.map_err(|error| error.to_string())?.ok_or_else(|| "it was rolled back".to_owned())?;
         let (from, more) = (first, ranks.len() == RANKS_PER_LINE);
         first += ranks.len();
         worker.say(Report::Ranks { partition, first: from, ranks }).await;

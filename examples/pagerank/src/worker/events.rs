@@ -30,7 +30,7 @@ fn sighting(event: Event) -> Option<Sighting> {
         Event::ActorRecovered { actor, .. } => Sighting::Recovered { actor: actor.to_string() },
         Event::ActorLost { actor } => Sighting::Lost { actor: actor.to_string() },
         Event::CopiesRepaired { count } => Sighting::Repaired { copies: count },
-        Event::LeasePaused => Sighting::Other { text: "a peer pauses: it holds no lease".to_owned() },
+        Event::LeasePaused => Sighting::Other { text: "a peer is paused: it holds no lease".to_owned() },
         _ => return None,
     })
 }

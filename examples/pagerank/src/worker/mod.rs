@@ -50,7 +50,7 @@ pub async fn run(args: WorkerArgs) -> Result<(), String> {
     let peer = start(args).await?;
     let worker = Worker { peer, reports, is_reliable };
     tokio::spawn(events::pass_on(worker.clone()));
-    let addr = worker.peer.status().addr.ok_or("it does not listen")?;
+    let addr = worker.peer.status().addr.ok_or("the peer has no listen address")?;
     worker.say(Report::Listening { addr }).await;
     tokio::spawn(join(worker.clone()));
     while let Some(command) = commands.recv().await {
