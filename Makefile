@@ -19,34 +19,34 @@ BASELINE := 771f62a
 # Packages outside the workspace.
 OTHERS := benches examples/deploy/check scripts/list-api
 BENCH_JOBS_TOOLS := @scripts/setup unshare:util-linux ip:iproute2; \
-	scripts/ray-and-dask || echo "bench: Ray and Dask are not compared with" >&2
+	scripts/ray-and-dask || echo "bench: skipping the comparison with Ray and Dask" >&2
 BENCH_JOBS := cd benches && cargo run --locked --release --bin jobs --
 
 help: ## lists the commands
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):[^#]*## (.*)/make \1\t\2/'
 
-setup: ## installs what is missing on this machine (Debian, Ubuntu), or says what to install; builds RocksDB, once
+setup: ## installs missing packages (Debian, Ubuntu), or lists what to install; builds RocksDB once
 	@scripts/setup
 	@scripts/rocksdb
 
-demo: setup ## PageRank on eleven processes, one of them killed on the way (ARGS="--help" for its options)
+demo: setup ## runs PageRank on eleven processes, and kills one of them (ARGS="--help" for its options)
 	cargo build --locked $(WHOLE) --bin pagerank --bin standin
 	$(TARGET)/debug/pagerank $(or $(ARGS),--kill worker-7@20 --pace 200)
 
-bank: setup ## transfers between accounts while peers are killed at random (ARGS="--help" for its options)
+bank: setup ## runs transfers between accounts while peers are killed at random (ARGS="--help" for its options)
 	cargo build --locked $(WHOLE) --bin bank
 	$(TARGET)/debug/bank $(ARGS)
 
-test: setup ## all tests that take seconds (ONE=name runs those with that in their name)
+test: setup ## runs all fast tests (ONE=text runs only those whose name contains the text)
 	@scripts/test $(if $(ONE),one $(ONE),default)
 
-test-real: setup ## the clusters that `make test` simulates, on real parts; the examples; all regression plans
+test-real: setup ## runs the cluster tests with real networking and disks, the examples, and all regression plans
 	@STANDIN_REAL=1 scripts/test real $(ONE)
 ifndef ONE
 	cargo test --locked --manifest-path examples/deploy/check/Cargo.toml
 endif
 
-test-long: setup ## a million requests, a dead hour, more seeds, the test suites of all releases, and the like
+test-long: setup ## runs the slow tests: soak tests, more seeds, and the test suites of all releases
 	@scripts/test long $(ONE)
 ifndef ONE
 	@STANDIN_REAL=1 scripts/test campaigns
@@ -54,7 +54,7 @@ ifndef ONE
 	cargo test --locked --manifest-path benches/Cargo.toml --lib --bins
 endif
 
-test-released: setup ## the documented programs and examples of all releases, against the library as it is
+test-released: setup ## runs the documented programs and examples of all releases against the current library
 	@scripts/released $(RELEASES)
 
 test-upgrade: setup ## upgrades real processes from the baseline and from earlier releases (part of test-long)
@@ -66,7 +66,7 @@ golden: setup ## records the data directories of a release (RELEASE=commit); see
 	@scripts/setup zstd
 	@STANDIN_GOLDEN=$(RELEASE) scripts/test golden
 
-chaos: setup ## 15 minutes of clusters under faults, simulated and with real processes (SEEDS=A..B, SEED=N for others)
+chaos: setup ## injects faults into simulated and real clusters for 15 minutes (seeds: SEEDS=A..B, SEED=N)
 	cargo build --locked --release $(WHOLE) --bin chaos
 	$(TARGET)/release/chaos sim --wall-minutes 6 --seeds $(or $(SEEDS),0..100000)
 	$(TARGET)/release/chaos sim --wall-minutes 2 --seeds $(or $(SEEDS),0..100000) --profile combined --seconds 12
@@ -76,68 +76,68 @@ chaos: setup ## 15 minutes of clusters under faults, simulated and with real pro
 	$(TARGET)/release/chaos savepoints --seeds $(or $(SEEDS),0..200)
 	$(TARGET)/release/chaos run --minutes 6 --seed $(or $(SEED),1) --out $(TARGET)/chaos-run-$$(date +%s)
 
-measure: setup ## idle CPU use, recovery times and the cost of reliability, one at a time (ONE=name for one of them)
+measure: setup ## measures idle CPU use, recovery times and the cost of reliability (ONE=name runs one measurement)
 	@scripts/test measure --release $(ONE)
 
-scale: setup ## up to 30 processes, 100,000 actors and a state of 1 GB: the figures of docs/scale.md (6 minutes once built)
+scale: setup ## measures 30 processes, 100,000 actors and a 1 GB state for docs/scale.md (6 minutes once built)
 	@scripts/test scale --release --test it $(ONE)
 
 bench: setup ## compares with bare tokio and quinn, and with other libraries; writes benches/RESULTS.md (80 minutes)
-	@scripts/setup etcd:etcd-server || echo "bench: etcd is not compared with" >&2
+	@scripts/setup etcd:etcd-server || echo "bench: skipping the comparison with etcd" >&2
 	cd benches && cargo bench --locked --bench shapes -- all --out .
 	cd benches && cargo bench --locked --bench functions
 	$(BENCH_JOBS_TOOLS)
 	$(BENCH_JOBS) | tee -a RESULTS.md
 
-bench-quick: setup ## the same once, and smaller; shown and not written (11 minutes)
+bench-quick: setup ## runs a smaller `make bench` once, and prints the results without saving them (11 minutes)
 	cd benches && cargo bench --locked --bench shapes -- all --quick
 	$(BENCH_JOBS_TOOLS)
 	$(BENCH_JOBS) --quick
 
-bench-jobs: setup ## only whole jobs and recovery, beside Ray and Dask (20 minutes; 6 with ARGS=--quick)
+bench-jobs: setup ## benchmarks only whole jobs and recovery, against Ray and Dask (20 minutes; 6 with ARGS=--quick)
 	$(BENCH_JOBS_TOOLS)
 	$(BENCH_JOBS) $(ARGS)
 
-bench-guard: ## counts the instructions of hot paths; 5% more than benches/instructions.json fail (ARGS=--renew to agree)
+bench-guard: ## fails if a hot path exceeds benches/instructions.json by 5% (ARGS=--renew updates the file)
 	@scripts/setup valgrind
 	cd benches && cargo run --locked --release --quiet --bin guard -- $(ARGS)
 
-check: check-format check-scripts check-licences check-lints check-docs check-api ## all check-... targets but check-fresh and check-platforms
+check: check-format check-scripts check-licences check-lints check-docs check-api ## runs all check-... targets except check-fresh and check-platforms
 
-check-format: ## the Rust code is formatted
+check-format: ## checks that the Rust code is formatted
 	cargo fmt --all -- --check
 	for package in $(OTHERS); do cargo fmt --manifest-path $$package/Cargo.toml -- --check; done
 
-check-scripts: ## shellcheck, ruff and mypy have no findings in the shell and Python scripts
+check-scripts: ## runs shellcheck, ruff and mypy on the shell and Python scripts
 	@scripts/check scripts
 
-check-licences: ## all dependencies have permissive licences and come from allowed sources
+check-licences: ## checks that all dependencies have permissive licences and come from allowed sources
 	@scripts/check licences
 
-check-lints: setup ## clippy has no warnings, tests included
+check-lints: setup ## checks that clippy has no warnings, including in tests
 	cargo clippy --locked $(WHOLE) --all-targets -- -D warnings
 	for package in $(OTHERS); do cargo clippy --locked --manifest-path $$package/Cargo.toml --all-targets -- -D warnings; done
 
-check-docs: setup ## rustdoc has no warnings
+check-docs: setup ## checks that rustdoc has no warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked $(WHOLE) --no-deps
 
-check-api: setup ## the public API is what docs/api.txt lists, and has everything that the last release had
+check-api: setup ## checks that the public API matches docs/api.txt and is compatible with the last release
 	@scripts/api check $(lastword $(RELEASES))
 
-check-fresh: setup ## the library compiles with the newest versions of its dependencies, as in a new project
+check-fresh: setup ## checks that the library compiles with the newest versions of its dependencies, as in a new project
 	@scripts/check fresh
 
 check-platforms: ## type-checks the library and command for macOS, and the client for Windows (TARGETS=... for others)
 	@scripts/setup
 	@scripts/check-platforms $(TARGETS)
 
-audit: ## no dependency has a security advisory (downloads the advisory database)
+audit: ## checks that no dependency has a security advisory (downloads the advisory database)
 	@scripts/check advisories
 
 api: setup ## writes docs/api.txt, after a deliberate change of the public API
 	@scripts/api write
 
-fix: setup ## formats, and applies what clippy can
+fix: setup ## formats the code, and applies clippy's automatic fixes
 	cargo clippy --locked $(WHOLE) --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
 	for package in $(OTHERS); do cargo fmt --manifest-path $$package/Cargo.toml; done

@@ -16,7 +16,7 @@ use crate::Finding;
 use crate::screen::Screen;
 use crate::{status, token};
 
-/// Which cluster, as whom, and for whom the answer is.
+/// The options that select the cluster, the credentials and the output format.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Access")]
 pub struct Access {

@@ -67,7 +67,7 @@ pub enum Cert {
 /// The CA that signs a new certificate.
 #[derive(Args)]
 pub struct Signer {
-    /// The directory that holds ca.pem and ca.key. Without it, the cluster's token signs.
+    /// The directory that holds ca.pem and ca.key. Without it, the CA is derived from the cluster's token.
     #[arg(long)]
     ca: Option<PathBuf>,
     /// The cluster's name, if the CA is from another tool.

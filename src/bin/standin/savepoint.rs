@@ -37,11 +37,11 @@ pub enum SavepointCommand {
         #[command(flatten)]
         store: LocationArguments,
     },
-    /// End the current cluster, and make the next one start from a savepoint. Later changes are rolled back.
+    /// Replace the current cluster with one that starts from a savepoint. Later changes are rolled back.
     Restore {
         /// A name from `standin savepoint list`, or `latest`.
         name: String,
-        /// Leave the cluster alone, and copy the savepoint to this unused location for a second cluster.
+        /// Leave the cluster unchanged, and copy the savepoint to this unused location for a second cluster.
         #[arg(long, value_name = "LOCATION")]
         to: Option<String>,
         /// Confirm that no peer is running. Required if the cluster has no automatic recovery.
