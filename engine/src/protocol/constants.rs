@@ -26,24 +26,24 @@ pub const MAX_CLIENT_SESSIONS: usize = 16_384;
 /// A snapshot of the directory is at most 50% larger, so it still fits into [one value](MAX_STORED_VALUE_BYTES) of the
 /// store.
 pub const MAX_DIRECTORY_BYTES: usize = 640 << 20;
-/// Of so many of the actors that were stopped last, at least, the creation is not carried out again.
+/// The minimum number of most recently stopped actors for which a repeated creation request is ignored.
 pub const SPENT_NONCES: usize = 16_384;
 
 // What a peer refuses of another.
 
-/// Largest frame before a peer is known (its hello), in bytes.
+/// The maximum size of the hello frame, which is read before the remote peer is known, in bytes.
 pub const MAX_HELLO_BYTES: usize = 4 << 10;
-/// Largest frame that is read or written on any stream, in bytes.
+/// The maximum size of a frame on any stream, in bytes.
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
-/// Largest header of a bulk stream, in bytes.
+/// The maximum size of a bulk stream's header, in bytes.
 pub const MAX_STREAM_HEADER_BYTES: usize = 64 << 10;
 /// The maximum number of labels of one peer. A label's name and value can each be up to 64 bytes long.
 pub const MAX_LABELS: usize = 32;
-/// Items (checkpoints, creations) in one committed batch.
+/// The maximum number of checkpoints or creations in one committed batch.
 pub const MAX_BATCH_ITEMS: usize = 4096;
-/// Copies that one peer is asked at once to make again.
+/// The maximum number of copies in one repair request to a peer.
 pub const MAX_REPAIRS_PER_ORDER: usize = 256;
-/// Reliable messages that go to one receiver at once.
+/// The maximum number of reliable messages in one batch to one receiver.
 pub const MAX_PARCELS: usize = 1024;
 
 // What it refuses of a checkpoint or its copy.
@@ -51,15 +51,15 @@ pub const MAX_PARCELS: usize = 1024;
 /// The maximum size of one actor's encoded state, in bytes. A larger state cannot be checkpointed, and callers that
 /// wait for the checkpoint get an error.
 pub const MAX_CHECKPOINT_BYTES: usize = 2 << 30;
-/// Largest part of a checkpoint besides the state, in bytes: a full outbox, the session table and what was put aside.
+/// The maximum size of a checkpoint apart from the state, in bytes: its outbox, session table and dead letters.
 pub const MAX_SESSIONS_BYTES: usize = 128 << 20;
-/// Longest manifest of a copy, in bytes. It fits in one frame, and names all chunks of the largest checkpoint.
+/// The maximum size of a copy's manifest, in bytes. It fits in a frame, and lists all chunks of the largest state.
 pub const MAX_MANIFEST_BYTES: usize = 12 << 20;
-/// Checkpoints of at most so many bytes are fetched with one request; others have a stream of their own.
+/// The maximum size of a checkpoint that is fetched with one request, in bytes. Larger ones use a separate stream.
 pub const MAX_SHORT_COPY_BYTES: usize = 4 << 10;
-/// What one batch of checkpoints may hold before it is written, in bytes (one larger comes alone).
+/// The maximum size of one batch of checkpoints, in bytes. A larger checkpoint is written alone.
 pub const SAVE_BATCH_BYTES: usize = 32 << 20;
-/// Largest value that the store keeps under one name (a log entry, a snapshot, a copy), in bytes.
+/// The maximum size of one value in the store (a log entry, a snapshot or a copy), in bytes.
 pub const MAX_STORED_VALUE_BYTES: usize = 1 << 30;
 /// Longest chunk of a large checkpoint, in bytes.
 pub const MAX_CHUNK_BYTES: usize = 64 << 10;
