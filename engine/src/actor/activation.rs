@@ -18,7 +18,7 @@ use crate::clock::Mono;
 use crate::id::{ActorId, Epoch};
 use crate::lock::lock;
 
-/// Sees every poll of a handler. For test harnesses that check who executes when (invariant 3).
+/// Observes every poll of a handler. Test harnesses use it to check which host executes an actor (invariant 3).
 pub trait Observer: Send + Sync + 'static {
     /// A handler is about to be polled.
     fn on_poll_begin(&self, actor: &ActorId, epoch: Epoch);

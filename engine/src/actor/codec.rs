@@ -41,29 +41,29 @@ pub enum MigrateError {
     Codec(#[from] CodecError),
 }
 
-/// State that could not be turned into an actor.
+/// The reason why a stored state could not be restored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
-    /// The bytes do not decode.
+    /// The state cannot be decoded.
     #[error("the state cannot be decoded: {0}")]
     Codec(#[from] CodecError),
-    /// The bytes are of an older version that does not migrate.
+    /// The state has an older version, and its migration failed.
     #[error("the state cannot be migrated: {0}")]
     Migrate(#[from] MigrateError),
-    /// The bytes were written by a newer program than this one.
+    /// The state was written by a newer program.
     #[error("the state has version {found}, which is newer than this program's version {current}")]
     Newer {
-        /// The version of the bytes.
+        /// The version of the stored state.
         found: u32,
         /// The version of the running program.
         current: u32,
     },
 }
 
-/// Writes an actor's state.
+/// Encodes an actor's state.
 ///
 /// # Errors
-/// [`CodecError`] if its codec fails or panics, or the bytes pass [`MAX_CHECKPOINT_BYTES`].
+/// Returns [`CodecError`] if the codec fails or panics, or if the result exceeds [`MAX_CHECKPOINT_BYTES`].
 pub fn encode_state<A: Actor>(actor: &A) -> Result<Vec<u8>, CodecError> {
     guarded(|| actor.encode()).and_then(|bytes| within(bytes, MAX_CHECKPOINT_BYTES, "checkpoint"))
 }
@@ -117,18 +117,18 @@ pub fn decode_state<A: Actor>(version: u32, bytes: &[u8]) -> Result<A, StateErro
     Ok(guarded(|| Ok(A::migrate(version, bytes)))??)
 }
 
-/// Writes a message for another peer.
+/// Encodes a message for another peer.
 ///
 /// # Errors
-/// Not executed: [`Reason::Codec`].
+/// Fails with [`Reason::Codec`]. The message was not executed.
 pub fn encode_message<M: Message>(message: &M) -> Result<Vec<u8>, CallError> {
     append_message(room(), message)
 }
 
-/// Writes a message for another peer behind what a frame holds already.
+/// Encodes a message for another peer, and appends it to `frame`.
 ///
 /// # Errors
-/// As [`encode_message`].
+/// Fails for the same reasons as [`encode_message`].
 pub fn append_message<M: Message>(frame: Vec<u8>, message: &M) -> Result<Vec<u8>, CallError> {
     append::<_, MAX_MESSAGE_BYTES>(frame, message, "message", Some(reads::<M>))
         .map_err(|e| CallError::not_executed(Reason::Codec(e.0)))
@@ -142,19 +142,19 @@ pub(super) fn why_not_encoded(error: CallError) -> String {
     }
 }
 
-/// Reads a message from another peer.
+/// Decodes a message from another peer.
 ///
 /// # Errors
-/// Not executed: [`Reason::Codec`].
+/// Fails with [`Reason::Codec`]. The message was not executed.
 pub fn decode_message<M: Message>(payload: &[u8]) -> Result<M, CallError> {
     guarded(|| msgpack::from_slice(payload))
         .map_err(|e| CallError::not_executed(Reason::Codec(format!("message {}: {e}", M::NAME))))
 }
 
-/// Writes a reply for another peer.
+/// Encodes a reply for another peer.
 ///
 /// # Errors
-/// Executed: [`Reason::Codec`].
+/// Fails with [`Reason::Codec`]. The message was executed.
 pub fn encode_reply<R: Serialize>(reply: &R) -> Result<Vec<u8>, CallError> {
     append::<_, MAX_MESSAGE_BYTES>(room(), reply, "reply", None)
         .map_err(|e| CallError::executed(Reason::Codec(e.0)))
@@ -166,10 +166,10 @@ pub(super) fn encode_own_reply<R: Serialize + DeserializeOwned>(reply: &R) -> Re
         .map_err(|e| CallError::executed(Reason::Codec(e.0)))
 }
 
-/// Reads the reply to a message from another peer.
+/// Decodes a reply from another peer.
 ///
 /// # Errors
-/// Executed: [`Reason::Codec`].
+/// Fails with [`Reason::Codec`]. The message was executed.
 pub fn decode_reply<M: Message>(payload: &[u8]) -> Result<M::Reply, CallError> {
     guarded(|| msgpack::from_slice(payload))
         .map_err(|e| CallError::executed(Reason::Codec(format!("reply to {}: {e}", M::NAME))))

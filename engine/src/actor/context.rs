@@ -24,10 +24,10 @@ use crate::rope::Rope;
 pub(crate) const TOPIC_KIND: &str = "standin.topic";
 pub(crate) const SUBSCRIPTION_MESSAGE: &str = "change";
 
-/// What lies around one activation: a handle on the peer that runs it.
+/// A type-erased handle to the peer that runs an activation.
 pub type Outside = Arc<dyn Any + Send + Sync>;
 
-/// Makes such a handle. The host itself must not hold one: the peer owns the host.
+/// Creates an [`Outside`] handle. The host must not store such a handle itself, because the peer owns the host.
 pub type OutsideDoor = Box<dyn Fn() -> Outside + Send + Sync>;
 
 /// Gives a handler access to the actor runtime: reliable messages, timers, watches, checkpoints and the peer.

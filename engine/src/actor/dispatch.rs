@@ -16,12 +16,12 @@ use crate::error::{CallError, Reason};
 use crate::id::ActorName;
 use crate::protocol::reliable::{Receipt, ReliableBatch};
 
-/// A reply that is on its way. It always comes, as a reply or as an error; with one that says that nobody looked at
-/// the message, that may come back too.
+/// A pending reply. It always resolves, to a reply or to an error. If the message was never handled, the error may
+/// return the message too.
 pub struct Pending<M: Message>(oneshot::Receiver<Result<M::Reply, Box<Unanswered>>>);
 
 impl<M: Message> Pending<M> {
-    /// Whether nothing has come yet.
+    /// Returns whether neither a reply nor an error has arrived yet.
     pub fn is_pending(&self) -> bool {
         self.0.is_empty()
     }
@@ -76,11 +76,11 @@ fn put<A: Handler<M>, M: Message>(
 }
 
 impl Host {
-    /// Sends a message to an actor that runs here, as the value it is, if its mailbox has room. One that panicked does
-    /// not run. The reference remembers where it is.
+    /// Sends a message by value to an actor on this peer, if its mailbox has space. An actor that has panicked does not
+    /// count as running. The reference caches the actor's location.
     ///
     /// # Errors
-    /// The message, so that it can be sent again or elsewhere, and why it was not taken.
+    /// Returns the message, so that it can be retried or sent elsewhere, and the reason why it was rejected.
     pub fn ask_local<A, M>(
         &self,
         to: &ActorRef<A>,
@@ -95,10 +95,10 @@ impl Host {
         self.send_local(to, message, Some(caller), durable).map(|()| Pending(pending))
     }
 
-    /// Sends a message to an actor that runs here, as the value it is, if its mailbox has room. Nobody gets a reply.
+    /// Sends a message by value to an actor on this peer, if its mailbox has space. The reply is discarded.
     ///
     /// # Errors
-    /// The message, so that it can be sent again or elsewhere, and why it was not taken.
+    /// Returns the message, so that it can be retried or sent elsewhere, and the reason why it was rejected.
     pub fn tell_local<A, M>(&self, to: &ActorRef<A>, message: M) -> Result<(), (M, Refused)>
     where
         A: Handler<M>,
@@ -128,12 +128,10 @@ impl Host {
         sent
     }
 
-    /// [`Host::ask_local`] that waits for room, behind those who wait already. Never
-    /// [`Refused::Full`].
+    /// Like [`Host::ask_local`], but waits in order for mailbox space, so it never fails with [`Refused::Full`].
     ///
     /// # Errors
-    /// The message, so that it can be sent elsewhere, and why it was not taken: at once, or when
-    /// the activation ends.
+    /// Returns the message and the reason why it was rejected, either immediately or when the activation ends.
     pub async fn ask_local_waiting<A, M>(
         &self,
         to: &ActorRef<A>,
@@ -148,12 +146,10 @@ impl Host {
         self.send_waiting(to, message, Some(caller), durable).await.map(|()| Pending(pending))
     }
 
-    /// [`Host::tell_local`] that waits for room, behind those who wait already. Never
-    /// [`Refused::Full`].
+    /// Like [`Host::tell_local`], but waits in order for mailbox space, so it never fails with [`Refused::Full`].
     ///
     /// # Errors
-    /// The message, so that it can be sent elsewhere, and why it was not taken: at once, or when
-    /// the activation ends.
+    /// Returns the message and the reason why it was rejected, either immediately or when the activation ends.
     pub async fn tell_local_waiting<A, M>(&self, to: &ActorRef<A>, message: M) -> Result<(), (M, Refused)>
     where
         A: Handler<M>,
@@ -180,11 +176,11 @@ impl Host {
         }
     }
 
-    /// Takes a message from another peer. `reply` is called once: with the encoded reply, with an
-    /// error, or, for a [`Mode::Tell`], with nothing in it as soon as the message is in the mailbox.
+    /// Delivers a message from another peer. `reply` is called once, with the encoded reply or an error. For a
+    /// [`Mode::Tell`], it is called with an empty reply as soon as the message is in the mailbox.
     ///
     /// # Errors
-    /// Not here or no room: `reply` is handed back, uncalled, for the router to decide.
+    /// Returns `reply` without calling it if the actor does not run on this peer or its mailbox is full.
     pub fn deliver(
         &self,
         id: ActorName<'_>,
@@ -238,10 +234,10 @@ impl Host {
         }
     }
 
-    /// Takes reliable messages for an actor here. `receipt` is called once, when what became of them is known.
+    /// Delivers reliable messages to an actor on this peer. `receipt` is called once, when their outcome is known.
     ///
     /// # Errors
-    /// Not here or no room: `receipt` is handed back, uncalled, for the router to decide.
+    /// Returns `receipt` without calling it if the actor does not run on this peer or its mailbox is full.
     pub fn deliver_parcels(
         &self,
         batch: ReliableBatch,

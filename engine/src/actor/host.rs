@@ -39,59 +39,59 @@ use crate::protocol::reliable::MessageSource;
 use crate::report::KindCounts;
 use crate::task::Spawner;
 
-/// What a host is made of.
+/// The dependencies of a [`Host`].
 pub struct HostEnvironment {
-    /// What it can host.
+    /// The kinds that the host can run.
     pub kinds: Arc<Kinds>,
-    /// Whether its actors may act.
+    /// The gate that lets actors run only while the peer holds its lease.
     pub gate: Arc<Gate>,
-    /// Where checkpoints go, and who is told of panics.
+    /// Stores checkpoints, and is notified of panics.
     pub saver: Arc<dyn Saver>,
-    /// How reliable messages travel.
+    /// Delivers reliable messages.
     pub post: Arc<dyn ReliableLink>,
-    /// What handlers see through their context.
+    /// Gives handlers access to the peer through their context.
     pub outside: OutsideDoor,
-    /// Where actors run; not where heartbeats do, so that busy actors cannot starve those.
+    /// The runtime for actors. It is separate from that for heartbeats, so that busy actors cannot starve them.
     pub runtime: Spawner,
-    /// Sees every poll of a handler.
+    /// An observer that is notified of every poll of a handler.
     pub observer: Option<Arc<dyn Observer>>,
 }
 
-/// An activation that was not begun.
+/// The reason why an activation could not start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ActivationError {
-    /// This peer does not know the kind.
+    /// This peer has not registered the kind.
     #[error("the kind {0} is not registered on this peer")]
     UnknownKind(String),
     /// The state cannot be read.
     #[error(transparent)]
     State(#[from] StateError),
-    /// This or a later epoch was started here already. An epoch is never started twice: two
-    /// histories would share its checkpoint numbers.
+    /// This epoch or a later one has already been started on this peer. An epoch is never started twice, because two
+    /// histories would then share its checkpoint numbers.
     #[error("epoch {0} has already been started on this peer")]
     Stale(Epoch),
     /// This peer was retired.
     #[error("this peer was retired")]
     Retired,
-    /// The activation was given up while its state was read.
+    /// The activation was cancelled while its state was being decoded.
     #[error("epoch {0} is no longer assigned to this peer")]
     Unwanted(Epoch),
 }
 
-/// An activation to begin.
+/// The parameters of a new activation.
 #[derive(Debug, Clone, Copy)]
 pub struct Start<'a> {
-    /// The number of the checkpoint that is restored. The next one taken has the number after it.
+    /// The sequence number of the restored checkpoint. The next checkpoint gets the following number.
     pub seq: u64,
-    /// The `VERSION` that wrote it.
+    /// The `VERSION` of the kind that wrote the checkpoint.
     pub kind_version: u32,
-    /// Its bytes.
+    /// The encoded state.
     pub state: &'a [u8],
-    /// What it holds of the actor's reliable messages.
+    /// The checkpoint's encoded record of the actor's reliable messages.
     pub sessions: &'a [u8],
-    /// Which of its lives the actor is in: the log index of its creation.
+    /// The log index of the actor's creation, which distinguishes it from earlier actors with the same name.
     pub life: u64,
-    /// What it is told, unless it is new. How many messages are sent again is filled in.
+    /// The description of the restore, or `None` for a new actor. The host fills in the number of resent messages.
     pub restored: Option<Restored>,
 }
 
@@ -137,10 +137,10 @@ impl HostShard {
     }
 }
 
-/// The actors of one peer, as many as the directory gives it.
+/// Runs the actors that the actor directory assigns to one peer.
 ///
-/// An activation that ended by itself keeps its place, so that its epoch is not started again, until
-/// [`Host::stop`] or a start under a newer epoch takes it.
+/// An activation that has ended on its own keeps its entry, so that its epoch is not started again. The entry is
+/// removed by [`Host::stop`], or replaced by a start under a newer epoch.
 pub struct Host {
     environment: HostEnvironment,
     hasher: DefaultHashBuilder,
@@ -148,7 +148,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// A host without actors.
+    /// Creates a host without actors.
     pub fn new(environment: HostEnvironment) -> Self {
         let shards = (0..HOST_SHARDS).map(|_| HostShard::default()).collect();
         Self { environment, hasher: DefaultHashBuilder::default(), shards }
@@ -159,11 +159,11 @@ impl Host {
     /// An older activation here is aborted first, and has ended before the new one handles a
     /// message. Messages that wait for an actor that panicked are handled by the new activation.
     ///
-    /// Only the directory knows whether `epoch` is still the actor's: `wanted` looks there, at a moment
-    /// when no [`Host::stop`] of the actor can come between that and the start.
+    /// Only the actor directory knows whether `epoch` is still current. `wanted` checks that, and no [`Host::stop`] of
+    /// the actor can run between the check and the start.
     ///
     /// # Errors
-    /// [`ActivationError`]; nothing has changed then.
+    /// Returns an [`ActivationError`], in which case nothing has changed.
     pub fn start(
         &self,
         id: ActorId,
@@ -259,8 +259,8 @@ impl Host {
         }
     }
 
-    /// Ends an activation older than `below`, in the middle of a message if need be. The caller of
-    /// that message hears "unknown", those of waiting messages "not executed".
+    /// Stops an activation older than `below`, even in the middle of a message. The outcome of that message is reported
+    /// as unknown, and queued messages are reported as not executed.
     pub fn stop(&self, id: &ActorId, below: Epoch) {
         let mut shard = self.write(id);
         if shard.get(id).is_none_or(|slot| slot.activation.epoch >= below) {
@@ -298,8 +298,8 @@ impl Host {
         DetachedOutbox::read(sender, Arc::clone(&self.environment.post), sessions)
     }
 
-    /// Ends an activation older than `below`, like [`Host::stop`], for one that is to follow it here: that takes over
-    /// the count of panics. Messages that wait are answered: their callers know how long they want to try again.
+    /// Like [`Host::stop`], but for an activation whose successor will run on this peer and inherit its panic count.
+    /// Queued messages fail, so that their callers decide how long to retry.
     pub fn supersede(&self, id: &ActorId, below: Epoch) {
         self.supersede_in(id, below, None);
     }
@@ -312,7 +312,7 @@ impl Host {
         }
     }
 
-    /// Ends every activation, like [`Host::stop`].
+    /// Stops every activation, like [`Host::stop`].
     pub fn stop_all(&self) {
         let mut all: Vec<_> =
             self.shards.iter().flat_map(|shard| std::mem::take(&mut *shard.write())).collect();
@@ -321,22 +321,22 @@ impl Host {
         all.into_iter().for_each(|(_, slot)| slot.halt(Some(slot.life)));
     }
 
-    /// The epoch under which the actor runs here, if it does. One that panicked does not.
+    /// Returns the epoch under which the actor runs on this peer. Returns `None` if it does not run or has panicked.
     pub fn running(&self, id: &ActorId) -> Option<Epoch> {
         self.read(id.name()).get(id).filter(|slot| slot.runs()).map(|slot| slot.activation.epoch)
     }
 
-    /// Whether that activation, or a later one, was begun here; it may be over.
+    /// Returns whether that activation or a later one was started on this peer, even if it has ended since.
     pub fn has_begun(&self, id: &ActorId, epoch: Epoch) -> bool {
         self.read(id.name()).get(id).is_some_and(|slot| slot.activation.epoch >= epoch)
     }
 
-    /// How many have a place here: those that run, and some that have ended by themselves. Quick, however many.
+    /// Returns the number of entries: the running actors, and some that have ended on their own. This is cheap.
     pub fn places(&self) -> usize {
         self.shards.iter().map(|shard| shard.read().len()).sum()
     }
 
-    /// How many run here.
+    /// Returns the number of actors that run on this peer.
     pub fn count(&self) -> usize {
         let of = |shard: &HostShard| shard.read().values().filter(|slot| slot.runs()).count();
         self.shards.iter().map(of).sum()
@@ -377,7 +377,7 @@ impl Host {
         self.read(id.name()).get(id).filter(|slot| slot.runs()).map(|slot| slot.door.load())
     }
 
-    /// All that run here, in order of their names.
+    /// Returns the actors that run on this peer, sorted by name.
     pub fn list(&self) -> Vec<(ActorId, Epoch)> {
         self.list_those(|_| true)
     }
@@ -393,18 +393,19 @@ impl Host {
         all
     }
 
-    /// Takes no more messages for an actor, lets it handle the message at hand and those that wait (for
-    /// [`FINISH_DEADLINE`](crate::limits::FINISH_DEADLINE)) and write a last checkpoint, and then ends its activation
-    /// for good. Resolves to the number of its newest durable checkpoint, or to an error if the activation ended
-    /// otherwise, or goes on because its state cannot be written. None if `epoch` does not run here, or was asked
-    /// before.
+    /// Stops an actor gracefully. The actor accepts no more messages, handles the current and the queued ones for up to
+    /// [`FINISH_DEADLINE`](crate::limits::FINISH_DEADLINE), and writes a final checkpoint.
     ///
-    /// It tries for as long as it takes: give the wait a deadline, and [`Host::stop`] it then.
+    /// The receiver yields the number of the newest durable checkpoint. It yields an error if the activation ended in
+    /// another way, or keeps running because its state cannot be encoded. Returns `None` if `epoch` does not run on
+    /// this peer or is already finishing.
+    ///
+    /// There is no time limit, so wait with a deadline and call [`Host::stop`] when it passes.
     pub fn finish(&self, id: &ActorId, epoch: Epoch) -> Option<oneshot::Receiver<u64>> {
         self.read(id.name()).get(id).filter(|slot| slot.activation.epoch == epoch)?.activation.ask_to_end()
     }
 
-    /// Why an actor that was to [finish](Host::finish) goes on here. Told once: it may be asked again then.
+    /// Returns, once, why an actor that was asked to [finish](Host::finish) still runs. It can then be asked again.
     pub fn why_it_stayed(&self, id: &ActorId) -> Option<String> {
         self.read(id.name()).get(id)?.activation.why_it_stayed().map(String::from)
     }
@@ -443,8 +444,8 @@ impl Host {
         self.list().into_iter().filter_map(|(id, _)| why(&id).map(|why| (id, why))).collect()
     }
 
-    /// [`Host::finish`] for every actor here: who finished under which epoch, with which checkpoint.
-    /// Those that come meanwhile are not among them.
+    /// Calls [`Host::finish`] for every actor on this peer, and returns the epoch and checkpoint of each one that
+    /// finished. Actors that start in the meantime are not included.
     pub async fn final_checkpoints(&self) -> Vec<(ActorId, Epoch, Option<u64>)> {
         let asked = self.list().into_iter().map(|(id, epoch)| {
             let wait = self.finish(&id, epoch);

@@ -343,7 +343,7 @@ impl<A: Actor> StateReader for TypedReader<A> {
     }
 }
 
-/// Every kind that a peer can host.
+/// The registry of the kinds that a peer can host.
 #[derive(Clone, Default)]
 pub struct Kinds {
     by_name: VecMap<&'static str, Kind>,
@@ -365,8 +365,7 @@ impl Kinds {
     /// Registers a kind.
     ///
     /// # Errors
-    /// [`KindError`] if a name is taken or breaks its rules, or a bound is passed. Nothing is
-    /// registered then.
+    /// Returns [`KindError`], and registers nothing, if a name is taken or invalid, or a limit is exceeded.
     pub fn add(&mut self, kind: impl Into<Kind>) -> Result<(), KindError> {
         let kind = kind.into();
         if let Some(fault) = kind.fault {
@@ -384,7 +383,7 @@ impl Kinds {
         Ok(())
     }
 
-    /// The kind of that name.
+    /// Returns the kind with this name.
     pub fn get(&self, name: &str) -> Option<&Kind> {
         self.by_name.get(name)
     }
@@ -394,7 +393,7 @@ impl Kinds {
         self.by_name.values()
     }
 
-    /// Every name, in order.
+    /// Returns the names of all kinds, in sorted order.
     pub fn names(&self) -> impl Iterator<Item = &'static str> + '_ {
         self.by_name.keys().copied()
     }

@@ -9,19 +9,19 @@ use tokio::sync::{Notify, watch};
 use crate::canary::{Mistake, made};
 use crate::clock::{Clock, Mono};
 
-/// The gate is shut for ever: another process took over this peer's node id.
+/// The gate is closed permanently, because another process took over this peer's node id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this peer was retired")]
 pub struct Retired;
 
-/// Whether actors may act.
+/// Whether actors may run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GateState {
-    /// A lease is held.
+    /// The peer holds a lease.
     Open,
-    /// None is held now.
+    /// The peer currently holds no lease.
     Shut,
-    /// None will be held again.
+    /// The peer will never hold a lease again.
     Retired,
 }
 
@@ -38,10 +38,10 @@ fn is_before(now: Mono, until: u64) -> bool {
 /// The wait for a lease.
 pub(crate) type LeaseWait<'a> = BoxFuture<'a, Result<(), Retired>>;
 
-/// The lease cell: one atomic that every poll of a handler compares with the clock.
+/// The expiry time of the lease, in one atomic value that every poll of a handler compares with the clock.
 ///
-/// A lapse wakes nobody: whoever is polled next finds it. Opening wakes every waiter; there is at
-/// most one for each actor, and those that [`Gate::wait_open`] directly.
+/// An expiry wakes no task: the next poll detects it. Opening the gate wakes every waiter. There is at most one waiter
+/// per actor, in addition to direct callers of [`Gate::wait_open`].
 pub struct Gate {
     clock: Arc<dyn Clock>,
     until: AtomicU64,
@@ -50,19 +50,19 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// A gate that is shut until it is first extended.
+    /// Creates a gate that is closed until it is first extended.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let seen = watch::Sender::new(GateState::Shut);
         Self { clock, until: AtomicU64::new(CLOSED), changed: Notify::new(), seen }
     }
 
-    /// The time on the clock that leases are measured with.
+    /// Returns the time on the clock that measures leases.
     #[inline]
     pub fn now(&self) -> Mono {
         self.clock.now()
     }
 
-    /// Opens until `until`, or for longer if it was open for longer. Without effect once retired.
+    /// Keeps the gate open at least until `until`. This has no effect once the gate is retired.
     pub fn extend(&self, until: Mono) {
         self.note();
         let forward = |old: u64| (old != RETIRED && until.0 > old).then_some(until.0);
@@ -72,21 +72,21 @@ impl Gate {
         self.note();
     }
 
-    /// Shuts now. A later [`Gate::extend`] opens again.
+    /// Closes the gate immediately. A later [`Gate::extend`] opens it again.
     pub fn close(&self) {
         let unless_retired = |old: u64| (old != RETIRED).then_some(CLOSED);
         let _ = self.until.fetch_update(Ordering::AcqRel, Ordering::Acquire, unless_retired);
         self.note();
     }
 
-    /// Shuts for ever, and wakes whoever waits, to be told so.
+    /// Closes the gate permanently, and wakes all waiters with an error.
     pub fn retire(&self) {
         self.until.store(RETIRED, Ordering::Release);
         self.changed.notify_waiters();
         self.note();
     }
 
-    /// Whether a lease is held at this moment.
+    /// Returns whether the peer currently holds a lease.
     pub fn is_open(&self) -> bool {
         self.is_open_at(self.clock.now())
     }
@@ -97,7 +97,7 @@ impl Gate {
         is_before(now, self.until.load(Ordering::Acquire))
     }
 
-    /// What holds at this moment.
+    /// Returns the current state.
     pub fn state(&self) -> GateState {
         match self.until.load(Ordering::Acquire) {
             RETIRED => GateState::Retired,
@@ -106,13 +106,13 @@ impl Gate {
         }
     }
 
-    /// Every change that was noticed. A lapse is noticed when an actor runs into it and by
-    /// [`Gate::note`], so call that now and then to see one on a peer that is idle.
+    /// Subscribes to changes of the state. An expiry is detected only when an actor is polled or [`Gate::note`] is
+    /// called, so call that periodically on an idle peer.
     pub fn watch(&self) -> watch::Receiver<GateState> {
         self.seen.subscribe()
     }
 
-    /// Tells the watchers what holds at this moment.
+    /// Publishes the current state to the subscribers.
     pub fn note(&self) {
         self.seen.send_if_modified(|seen| {
             // Read under the watch's lock, so that two that note at once cannot swap their order.
@@ -144,10 +144,10 @@ impl Gate {
         }
     }
 
-    /// Waits until a lease is held. It may lapse again before the caller acts: check again there.
+    /// Waits until the peer holds a lease. The lease may expire again before the caller acts, so check it again then.
     ///
     /// # Errors
-    /// [`Retired`] once none will be held again.
+    /// Returns [`Retired`] if the peer will never hold a lease again.
     pub async fn wait_open(&self) -> Result<(), Retired> {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());

@@ -26,18 +26,18 @@ use crate::error::{CallError, Reason};
 use crate::limits::{MAX_MAILBOX, MAX_SPARE_LETTER_BYTES};
 use crate::protocol::reliable::{BatchExtension, ReliableBatch, ReliableMessage};
 
-/// What a caller waits for.
+/// The event that a caller waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
     /// The reply.
     Ask,
     /// The reply, once a checkpoint that holds the message's effect is durable.
     AskDurable,
-    /// Room in the mailbox.
+    /// The message's entry into the mailbox.
     Tell,
 }
 
-/// Why a mailbox took no message. It was not executed.
+/// The reason why a mailbox rejected a message. The message was not executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
     /// No such actor runs on this peer.

@@ -11,7 +11,7 @@ use crate::actor::codec::encode_own_reply;
 use crate::actor::later::{CallId, LateCall};
 use crate::error::{CallError, Reason};
 
-/// Takes the encoded reply to another peer. Must not block or panic.
+/// A callback that sends the encoded reply to another peer. It must not block or panic.
 pub type WireReply = Box<dyn FnOnce(Result<Vec<u8>, CallError>) + Send>;
 
 /// Why a caller on this peer has no reply; and its message, if that was never looked at.

@@ -6,62 +6,61 @@ use crate::id::{ActorId, Epoch};
 use crate::limits::MAX_CHECKPOINT_BYTES;
 use crate::rope::Rope;
 
-/// State that is to become a checkpoint.
+/// An encoded state that is ready to be stored as a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewCheckpoint {
-    /// Whose state it is.
+    /// The actor that owns the state.
     pub actor: ActorId,
-    /// Under which activation it was taken; only while this is the current one may it commit.
+    /// The epoch of the activation that took the checkpoint. It can commit only while this epoch is current.
     pub epoch: Epoch,
-    /// Rises within the epoch, from the one that was restored. Never given out twice, also not
-    /// after a failure: the failed one may still commit.
+    /// The sequence number, which increases within the epoch from that of the restored checkpoint. It is never reused,
+    /// not even after a failure, because the failed checkpoint may still commit.
     pub seq: u64,
     /// The kind's `VERSION`.
     pub kind_version: u32,
     /// The encoded state.
     pub bytes: Vec<u8>,
-    /// Its reliable messages: those taken, and those not arrived yet.
+    /// The actor's record of the reliable messages that it has accepted, and of those that it has not delivered yet.
     pub sessions: Rope,
-    /// How many other peers shall keep it.
+    /// The number of other peers that must store a copy.
     pub copies: u8,
-    /// Whether it is wanted at once. Others may wait for company.
+    /// Whether the checkpoint is needed immediately. Other checkpoints may be delayed for batching.
     pub is_urgent: bool,
 }
 
-/// Why a checkpoint did not become durable.
+/// The reason why a checkpoint did not become durable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SaveError {
-    /// A newer epoch of the actor exists: this activation is over.
+    /// A newer epoch of the actor exists, so this activation has ended.
     #[error("a newer epoch of the actor exists")]
     Fenced,
-    /// The state cannot be written. It was not taken.
+    /// The state cannot be encoded, so no checkpoint was taken.
     #[error("{0}")]
     Codec(String),
-    /// It may commit yet, or not. A later one is taken after a while; the actor goes on.
+    /// The checkpoint may or may not still commit. The actor keeps running, and takes another one after a delay.
     #[error("{0}")]
     Failed(String),
 }
 
-/// The peer, as its host sees it. No method may block.
+/// The interface through which a host uses its peer. No method may block.
 pub trait Saver: Send + Sync + 'static {
-    /// Makes a checkpoint durable. The answer comes when it is committed, or is known not to be
-    /// for now; dropping the sender counts as [`SaveError::Failed`]. At most one for each
-    /// activation is on its way.
+    /// Makes a checkpoint durable. The result arrives when the checkpoint has committed or the attempt has failed.
+    /// Dropping the sender counts as [`SaveError::Failed`]. Each activation has at most one checkpoint in flight.
     fn save(&self, checkpoint: NewCheckpoint) -> oneshot::Receiver<Result<(), SaveError>>;
 
-    /// The longest state that it takes, in bytes.
+    /// Returns the maximum size of a state, in bytes.
     fn longest_state(&self) -> usize {
         MAX_CHECKPOINT_BYTES
     }
 
-    /// A handler panicked, its state is dropped, and the back-off has passed: ask the log for a new
-    /// epoch, and call [`Host::start`](super::Host::start) with what is restored under that.
+    /// Called after a handler has panicked and the backoff has passed. The implementation must obtain a new epoch from
+    /// the log, and call [`Host::start`](super::Host::start) with the restored state.
     fn restart(&self, actor: &ActorId, epoch: Epoch, panic: String);
 
-    /// Handlers panicked as often as the kind's policy allows: tell the log that the actor has failed.
+    /// Called when handlers have panicked more often than the policy allows, to record the failure in the log.
     fn fail(&self, actor: &ActorId, epoch: Epoch, panic: String);
 
-    /// A handler called [`Context::stop`](super::Context::stop); its loop has ended. Ask the log to
-    /// end the actor.
+    /// Called after a handler has called [`Context::stop`](super::Context::stop) and its run loop has ended, to record
+    /// the stop in the log.
     fn stop(&self, actor: &ActorId, epoch: Epoch);
 }

@@ -315,7 +315,7 @@ impl Builder {
         self
     }
 
-    /// Sees every poll of a handler.
+    /// Sets an observer that is notified of every poll of a handler.
     #[doc(hidden)]
     #[must_use]
     pub fn observer(mut self, observer: Arc<dyn Observer>) -> Self {

@@ -11,7 +11,7 @@ use crate::error::CallError;
 use crate::lock::lock;
 use crate::protocol::reliable::{MessageSource, Receipt, ReliableMessage, Replied};
 
-/// Takes the receipt. Must not block or panic.
+/// A callback that receives the receipt. It must not block or panic.
 pub type WireReceipt = Box<dyn FnOnce(Receipt) + Send>;
 
 /// The way back to the sender. Dropped, it has the messages sent again.

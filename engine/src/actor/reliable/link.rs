@@ -41,48 +41,48 @@ pub struct Undelivered {
     pub messages: u64,
 }
 
-/// What became of the question which life a target is in.
+/// The result of looking up a receiver's life: the log index of its creation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resolved {
-    /// This one.
+    /// The actor exists, and was created at this log index.
     Life(u64),
-    /// There is no such actor, as the leader sees it.
+    /// The leader has confirmed that the actor does not exist.
     NoSuchActor,
-    /// It could not be found out for now.
+    /// The lookup failed, and should be retried later.
     Later,
 }
 
-/// The peer, as its actors' reliable messages see it. No method may block.
+/// The interface through which actors' reliable messages use the peer. No method may block.
 pub trait ReliableLink: Send + Sync + 'static {
-    /// The life that an actor is in, as far as this peer knows.
+    /// Returns the log index of an actor's creation, as far as this peer knows.
     fn life_of(&self, actor: &ActorId) -> Option<u64>;
 
-    /// Whether a sender's messages may be taken.
+    /// Returns whether a sender's messages may be accepted.
     fn standing(&self, sender: &MessageSource) -> SenderStanding;
 
-    /// The life that an actor is in, as the leader sees it.
+    /// Looks up the log index of an actor's creation through the leader.
     fn resolve(&self, actor: ActorId) -> BoxFuture<'static, Resolved>;
 
-    /// The same for one that messages are meant for: it may come into being because of them.
+    /// Like `resolve`, but for a receiver of messages, which may be created on demand.
     fn resolve_receiver(&self, actor: ActorId) -> BoxFuture<'static, Resolved> {
         self.resolve(actor)
     }
 
-    /// What the directory shows of an actor.
+    /// Returns the actor's state in the actor directory.
     fn look(&self, actor: &ActorId) -> Option<ObservedActor>;
 
-    /// Rings when that may have changed, for as long as somebody listens.
+    /// Notifies `subscriber` whenever the actor's entry may have changed, until the subscriber is dropped.
     fn watch(&self, actor: &ActorId, subscriber: mpsc::Sender<()>);
 
-    /// Brings messages to their receiver, and says what became of them, in bounded time.
+    /// Delivers messages to their receiver, and returns the outcome within a bounded time.
     fn deliver(&self, batch: ReliableBatch) -> BoxFuture<'static, Receipt>;
 
-    /// Brings messages as [`ReliableLink::deliver`] does, but does not wait for a receiver that is away.
+    /// Like [`ReliableLink::deliver`], but does not wait for an unavailable receiver.
     fn deliver_at_once(&self, batch: ReliableBatch) -> BoxFuture<'static, Receipt> {
         self.deliver(batch)
     }
 
-    /// Tells the users of this peer what became of an actor's messages or checkpoints.
+    /// Emits an event about an actor's messages or checkpoints to this peer's subscribers.
     fn emit(&self, event: Event);
 
     /// Whether a newer program than this peer's may have written messages or timers, as far as this peer knows.
