@@ -46,10 +46,12 @@ impl Verdict {
 
     pub fn advice(self) -> &'static str {
         match self {
-            Self::Same => "All as it was, within 5%.",
-            Self::Better => "Some are better by more than 5%: make bench-guard ARGS=--renew keeps that.",
+            Self::Same => "All counts are within 5% of the baseline.",
+            Self::Better => {
+                "Some counts fell by more than 5%. Record them with `make bench-guard ARGS=--renew`."
+            }
             Self::Worse => {
-                "Some are worse by more than 5%. If that is what it costs: make bench-guard ARGS=--renew, and say why."
+                "Some counts rose by more than 5%. If that is intended, run `make bench-guard ARGS=--renew`."
             }
         }
     }

@@ -23,13 +23,13 @@ const LOOKS: usize = 4;
 #[derive(Parser)]
 #[command(about = "Counts the instructions of hot paths, and compares them with benches/instructions.json.")]
 struct Cli {
-    /// Only pieces with this in their name.
+    /// Measures only operations whose name contains this text.
     #[arg(default_value = "")]
     only: String,
-    /// Writes what was counted into the baseline.
+    /// Writes the counts into the baseline.
     #[arg(long)]
     renew: bool,
-    /// Keeps what callgrind has found out in this directory, for callgrind_annotate.
+    /// Keeps the profiles in this directory, for callgrind_annotate.
     #[arg(long)]
     keep: Option<PathBuf>,
     /// Runs one piece.
