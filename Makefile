@@ -21,6 +21,9 @@ OTHERS := benches examples/deploy/check scripts/list-api
 BENCH_JOBS_TOOLS := @scripts/setup unshare:util-linux ip:iproute2; \
 	scripts/ray-and-dask || echo "bench: skipping the comparison with Ray and Dask" >&2
 BENCH_JOBS := cd benches && cargo run --locked --release --bin jobs --
+BENCH_SHAPES := cd benches && cargo bench --locked --bench shapes --
+# Where `make bench` saves its raw samples: an absolute path outside the repository.
+SAMPLES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/standin/bench-samples
 
 help: ## lists the commands
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):[^#]*## (.*)/make \1\t\2/'
@@ -82,19 +85,18 @@ measure: setup ## measures idle CPU use, recovery times and the cost of reliabil
 scale: setup ## measures 30 processes, 100,000 actors and a 1 GB state for docs/scale.md (6 minutes once built)
 	@scripts/test scale --release --test it $(ONE)
 
-bench: setup ## compares with bare tokio and quinn, and with other libraries; writes benches/RESULTS.md (80 minutes)
+bench: setup ## runs all benchmarks and writes benches/RESULTS.md (about 20 minutes; SAMPLES=dir for the raw samples)
 	@scripts/setup etcd:etcd-server || echo "bench: skipping the comparison with etcd" >&2
-	cd benches && cargo bench --locked --bench shapes -- all --out .
-	cd benches && cargo bench --locked --bench functions
 	$(BENCH_JOBS_TOOLS)
-	$(BENCH_JOBS) | tee -a RESULTS.md
+	$(BENCH_JOBS) --save "$(SAMPLES)"
+	$(BENCH_SHAPES) all --save "$(SAMPLES)" --out .
 
-bench-quick: setup ## runs a smaller `make bench` once, and prints the results without saving them (11 minutes)
-	cd benches && cargo bench --locked --bench shapes -- all --quick
+bench-quick: setup ## runs one smaller round of all benchmarks, and only prints the results (about 7 minutes)
+	$(BENCH_SHAPES) all --quick
 	$(BENCH_JOBS_TOOLS)
 	$(BENCH_JOBS) --quick
 
-bench-jobs: setup ## benchmarks only whole jobs and recovery, against Ray and Dask (20 minutes; 6 with ARGS=--quick)
+bench-jobs: setup ## benchmarks only whole jobs and recovery, beside Ray and Dask (about 10 minutes; 5 with ARGS=--quick)
 	$(BENCH_JOBS_TOOLS)
 	$(BENCH_JOBS) $(ARGS)
 

@@ -39,8 +39,7 @@ impl fmt::Display for Contender {
 
 /// The virtual environment that `scripts/ray-and-dask` creates.
 fn python_environment() -> Option<PathBuf> {
-    let cache = env::var_os("XDG_CACHE_HOME").filter(|cache| !cache.is_empty()).map(PathBuf::from);
-    Some(cache.or_else(|| Some(env::home_dir()?.join(".cache")))?.join("standin/tools/ray-and-dask"))
+    Some(benches::cache_directory()?.join("tools/ray-and-dask"))
 }
 
 impl Contender {

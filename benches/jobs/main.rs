@@ -3,28 +3,26 @@
 mod contender;
 mod driver;
 mod peer;
-mod table;
+mod results;
 mod work;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use benches::{Parameter, Part, Samples, details};
 use clap::{Parser, Subcommand, ValueEnum};
 use standin::job::Settings;
 
 use contender::{Contender, require_isolation};
-use table::{Column, table};
-use work::{Step, Work};
+use work::{PARTS, Step, Work};
 
 type Fallible<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 #[derive(Parser)]
-#[command(
-    about = "Runs the same jobs on standin, Ray and Dask, kills machines, and prints a Markdown table."
-)]
+#[command(about = "Runs the same jobs on standin, Ray and Dask, kills machines, and prints a table.")]
 struct Cli {
-    /// Runs smaller jobs, and only as many turns as fit into five and a half minutes.
+    /// Runs smaller jobs, and each only once.
     #[arg(long)]
     quick: bool,
     /// Runs everything once and tiny, to check that it works. The times are meaningless.
@@ -33,6 +31,9 @@ struct Cli {
     /// Runs only these systems.
     #[arg(long, value_delimiter = ',')]
     contender: Vec<Contender>,
+    /// Saves the raw samples as DIR/jobs.json, for the results page. Use a directory outside the repository.
+    #[arg(long, value_name = "DIR")]
+    save: Option<PathBuf>,
     #[command(subcommand)]
     role: Option<Role>,
 }
@@ -48,8 +49,6 @@ enum Role {
 
 struct Sizes {
     turns: usize,
-    /// A further turn starts only if the whole run is expected to end within this time.
-    budget: Duration,
     /// The time after which one run of one contender fails.
     timeout: Duration,
     tiny_tasks: u64,
@@ -63,29 +62,18 @@ struct Sizes {
 
 impl Sizes {
     const FULL: Self = Self {
-        turns: 5,
-        budget: Duration::MAX,
-        timeout: Duration::from_secs(600),
-        tiny_tasks: 10_000,
-        rounds: 500,
-        block_words: 1 << 20,
-        slow_tasks: 180,
-        our_kills: 20,
-        their_kills: 5,
-    };
-    const QUICK: Self = Self {
         turns: 3,
-        budget: Duration::from_secs(330),
-        timeout: Duration::from_secs(180),
-        tiny_tasks: 2000,
+        timeout: Duration::from_secs(600),
+        tiny_tasks: 5000,
         rounds: 100,
         block_words: 1 << 19,
         slow_tasks: 120,
-        their_kills: 2,
-        ..Self::FULL
+        our_kills: 20,
+        their_kills: 3,
     };
+    const QUICK: Self = Self { turns: 1, tiny_tasks: 2000, their_kills: 2, ..Self::FULL };
     const SMOKE: Self = Self {
-        turns: 1,
+        timeout: Duration::from_secs(180),
         tiny_tasks: 50,
         rounds: 5,
         block_words: 1 << 12,
@@ -94,6 +82,15 @@ impl Sizes {
         their_kills: 1,
         ..Self::QUICK
     };
+
+    fn parameters(&self) -> [(Parameter, u64); 4] {
+        [
+            (Parameter::TinyTasks, self.tiny_tasks),
+            (Parameter::JobRounds, self.rounds),
+            (Parameter::ShuffleMib, (self.block_words * 8 * PARTS * PARTS) >> 20),
+            (Parameter::SlowTasks, self.slow_tasks),
+        ]
+    }
 
     /// The shuffle warms up at its full size, so that the measured one does not pay for the first use of the memory.
     fn jobs(&self) -> Vec<Planned> {
@@ -140,22 +137,21 @@ fn counted(work: Work, size: u64) -> Planned {
     Planned { step: Step { work, size }, is_counted: true }
 }
 
-/// Adds one run to the column, and returns whether it has succeeded. A failure does not stop the other runs.
-async fn measure(column: &mut Column, mut plan: Vec<Planned>, timeout: Duration) -> bool {
-    plan.retain(|planned| column.contender == Contender::Standin || !planned.step.work.kills_leader());
+/// Adds one run to the samples. A failure is counted, and does not stop the other runs.
+async fn measure(samples: &mut Samples, contender: Contender, mut plan: Vec<Planned>, timeout: Duration) {
+    plan.retain(|planned| contender == Contender::Standin || !planned.step.work.kills_leader());
     let steps: Vec<Step> = plan.iter().map(|planned| planned.step).collect();
     let started = Instant::now();
-    match column.contender.run(&steps, timeout).await {
+    match contender.run(&steps, timeout).await {
         Ok(records) => {
-            eprintln!("  {} took {:.0?}", column.contender, started.elapsed());
+            eprintln!("  {contender} took {:.0?}", started.elapsed());
             let records = plan.iter().zip(records).filter(|(planned, _)| planned.is_counted);
-            column.records.extend(records.map(|(planned, record)| (planned.step.work, record)));
-            true
+            let records = records.map(|(planned, record)| (planned.step.work, record));
+            results::add(samples, &contender.to_string(), records);
         }
         Err(error) => {
-            eprintln!("  {} failed: {error}", column.contender);
-            column.otherwise = "failed";
-            false
+            eprintln!("  {contender} failed: {error}");
+            *samples.parameters.entry(Parameter::FailedRuns).or_default() += 1;
         }
     }
 }
@@ -166,36 +162,39 @@ async fn compare(cli: &Cli) -> Fallible<()> {
         (_, true) => Sizes::SMOKE,
         _ => Sizes::FULL,
     };
+    let mut samples = Samples::new(Part::Jobs, sizes.turns, &sizes.parameters());
+    let mut contenders = Vec::new();
     let is_wanted = |contender: &&Contender| cli.contender.is_empty() || cli.contender.contains(contender);
-    let wanted = Contender::value_variants().iter().filter(is_wanted);
-    let mut columns = Vec::from_iter(wanted.map(|&contender| Column {
-        contender,
-        title: contender.installed().unwrap_or_else(|| contender.to_string()),
-        otherwise: "not installed",
-        records: Vec::new(),
-    }));
-    let mut installed = Vec::from_iter(columns.iter_mut().filter(|it| it.contender.installed().is_some()));
+    for &contender in Contender::value_variants().iter().filter(is_wanted) {
+        let Some(version) = contender.installed() else {
+            eprintln!("{contender} is skipped because it is not installed; run scripts/ray-and-dask");
+            continue;
+        };
+        samples.versions.extend((contender != Contender::Standin).then_some(version));
+        contenders.push(contender);
+    }
 
-    let (started, mut succeeded) = (Instant::now(), true);
     eprintln!("recovery");
-    for column in &mut installed {
-        succeeded &= measure(column, sizes.recoveries(column.contender), sizes.timeout).await;
+    for &contender in &contenders {
+        measure(&mut samples, contender, sizes.recoveries(contender), sizes.timeout).await;
     }
     for turn in 1..=sizes.turns {
         eprintln!("jobs, turn {turn}");
-        let turn_started = Instant::now();
         for plan in [Sizes::jobs, Sizes::losses] {
-            for column in &mut installed {
-                succeeded &= measure(column, plan(&sizes), sizes.timeout).await;
+            for &contender in &contenders {
+                measure(&mut samples, contender, plan(&sizes), sizes.timeout).await;
             }
-        }
-        if started.elapsed() + turn_started.elapsed() > sizes.budget {
-            break;
         }
     }
 
-    println!("\n## Whole jobs and recovery\n\n{}\n{}", table(&columns, &sizes), benches::conditions());
-    if succeeded { Ok(()) } else { Err("some runs have failed, so the table is incomplete".into()) }
+    println!("{}\nThe tasks of Ray and Dask are Python.", details(&samples));
+    if let Some(directory) = &cli.save {
+        samples.save(directory)?;
+    }
+    if samples.parameters.contains_key(&Parameter::FailedRuns) {
+        return Err("some runs have failed, so the samples are incomplete".into());
+    }
+    Ok(())
 }
 
 async fn run(mut cli: Cli) -> Fallible<()> {

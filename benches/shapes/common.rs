@@ -1,12 +1,11 @@
 //! What all shapes need.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::future::Future;
 use std::io;
 use std::process::Command;
 
-use benches::turns;
+use benches::{Samples, turns};
 use clap::ValueEnum;
 
 /// Two workers, as the machines have cores.
@@ -26,29 +25,25 @@ pub fn name(value: impl ValueEnum) -> String {
     value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
-/// By contender and measure.
-pub type Figures = BTreeMap<(String, String), benches::Figures>;
-
-/// Runs this program once more for each contender, in turn: with these arguments, and its name as the last.
-///
-/// # Errors
-/// If one fails.
-pub fn in_turn(who: &[String], rounds: usize, how: &[&str]) -> io::Result<Figures> {
-    let who: Vec<&str> = who.iter().map(String::as_str).collect();
-    let myself = std::env::current_exe()?;
-    turns(&who, rounds, |contender| {
-        eprintln!("{} {contender}", how.join(" "));
-        let mut command = Command::new(&myself);
-        command.args(how).arg(contender);
+/// Runs this program for each contender in turn, with these arguments followed by the contender's name.
+pub fn in_turn(samples: &mut Samples, contenders: &[String], args: &[&str]) -> io::Result<()> {
+    let program = std::env::current_exe()?;
+    turns(samples, contenders, |contender| {
+        eprintln!("{} {contender}", args.join(" "));
+        let mut command = Command::new(&program);
+        command.args(args).arg(contender);
         command
     })
 }
 
-/// The same, of those that the command line knows.
-///
-/// # Errors
-/// If one fails.
-pub fn compare<T: ValueEnum>(contenders: &[T], rounds: usize, how: &[&str]) -> io::Result<Figures> {
-    let who: Vec<String> = contenders.iter().map(|who| name(who.clone())).collect();
-    in_turn(&who, rounds, how)
+/// [`in_turn`] for contenders that are values of a command-line argument.
+pub fn compare<T: ValueEnum>(samples: &mut Samples, contenders: &[T], args: &[&str]) -> io::Result<()> {
+    in_turn(samples, &Vec::from_iter(contenders.iter().cloned().map(name)), args)
+}
+
+/// Reads a memory figure of this process from a file in `/proc/self`.
+pub fn memory_bytes(file: &str, field: &str) -> f64 {
+    let text = std::fs::read_to_string(format!("/proc/self/{file}")).unwrap_or_else(fail);
+    let kibibytes = text.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());
+    kibibytes.expect("the kernel reports the field").parse::<f64>().unwrap_or_else(fail) * 1024.0
 }

@@ -1,15 +1,15 @@
 //! Peers of this library, each in a process of its own, that share a directory.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use standin::id::NodeId;
 use standin::identity::DevAuthority;
-use standin::{Builder, Peer};
+use standin::{Builder, Peer, Status};
 
 use crate::common::fail;
-use crate::remote::stand_by;
+use crate::remote::{Server, stand_by};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const CERTIFICATE: &str = "ca.pem";
@@ -44,4 +44,33 @@ pub async fn peer(
 pub async fn serve(peer: Peer) {
     stand_by(peer.status().addr.expect("it listens")).await;
     peer.shutdown().await;
+}
+
+/// Waits until the cluster has this many members, and all of them vote.
+pub async fn wait_for_voters(peer: &Peer, voters: usize) {
+    let all_vote = |status: &Status| {
+        !status.joint && status.members.len() == voters && status.members.values().all(|m| m.votes)
+    };
+    peer.wait_until(all_vote, PATIENCE).await.unwrap_or_else(fail);
+}
+
+/// The arguments of a child process that runs one peer.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Member {
+    dir: PathBuf,
+    name: String,
+    contact: Option<SocketAddr>,
+}
+
+impl Member {
+    /// Starts the child process with a subcommand that calls [`Member::serve`].
+    pub fn start(subcommand: &str, dir: &Path, number: usize, contact: Option<SocketAddr>) -> Server {
+        let args = [subcommand.into(), dir.into(), format!("other-{number}").into()];
+        Server::start(args.into_iter().chain(contact.map(|contact| contact.to_string().into())))
+    }
+
+    /// Runs the peer until standard input is closed.
+    pub async fn serve(self, setup: impl FnOnce(Builder) -> Builder) {
+        serve(peer(&self.dir, &self.name, self.contact, setup).await).await;
+    }
 }

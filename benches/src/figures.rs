@@ -1,7 +1,7 @@
-//! What several rounds came to.
+//! Statistics over the rounds of a benchmark.
 
-/// One contender's figures, in the order of the rounds.
-#[derive(Debug, Clone, Default)]
+/// One contender's values, in the order of the rounds.
+#[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct Figures(pub Vec<f64>);
 
 impl Figures {
@@ -15,10 +15,15 @@ impl Figures {
         self.0.iter().fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), x| (low.min(*x), high.max(*x)))
     }
 
-    /// The median of what this is of another, round by round: what slows a whole round down cancels out.
-    pub fn ratio(&self, of: &Figures) -> f64 {
-        let ratios: Vec<f64> = self.0.iter().zip(&of.0).map(|(mine, theirs)| mine / theirs).collect();
-        median(&ratios)
+    /// The median of the rounds' ratios, in which a slowdown of a whole round cancels out.
+    ///
+    /// If the rounds cannot be paired, or a value is not positive, this is the ratio of the medians. It is `None` if a
+    /// median is not positive, as can happen with the difference between two times.
+    pub fn ratio(&self, of: &Figures) -> Option<f64> {
+        if self.0.len() == of.0.len() && self.spread().0 > 0.0 && of.spread().0 > 0.0 {
+            return Some(median(&Vec::from_iter(self.0.iter().zip(&of.0).map(|(own, other)| own / other))));
+        }
+        (self.median() > 0.0 && of.median() > 0.0).then(|| self.median() / of.median())
     }
 }
 
@@ -47,7 +52,13 @@ mod tests {
     #[test]
     fn a_slow_round_does_not_change_a_ratio() {
         let (slow, fast) = (Figures(vec![1.0, 0.1, 1.0]), Figures(vec![2.0, 0.2, 2.0]));
-        assert_eq!(slow.ratio(&fast), 0.5);
+        assert_eq!(slow.ratio(&fast), Some(0.5));
         assert_eq!(slow.spread(), (0.1, 1.0));
+    }
+
+    #[test]
+    fn unpaired_values_use_their_medians_and_a_negative_time_has_no_ratio() {
+        assert_eq!(Figures(vec![1.0, 4.0, 9.0]).ratio(&Figures(vec![2.0])), Some(2.0));
+        assert_eq!(Figures(vec![1.0]).ratio(&Figures(vec![-0.1])), None);
     }
 }

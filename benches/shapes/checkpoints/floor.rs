@@ -7,7 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use benches::Sample;
+use benches::measures::checkpoints::{DISK, QUIC, RESTORED, SAVED};
+use benches::{Sample, sample};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quinn::crypto::rustls::QuicClientConfig;
@@ -15,7 +16,7 @@ use quinn::rustls::RootCertStore;
 use quinn::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use quinn::{ClientConfig, Endpoint, ServerConfig};
 
-use super::{BACK, BOTH, DISK, FULL, QUINN, THOUSAND, noise, rate};
+use super::{noise, rate};
 use crate::common::fail;
 use crate::quic::Packets;
 
@@ -30,16 +31,7 @@ pub async fn run(bytes: usize, packets: Packets) -> Sample {
     let dir = tempfile::tempdir().unwrap_or_else(fail);
     let disk = rate(bytes, tokio::task::block_in_place(|| onto_disk(dir.path(), &state)));
     let (to_two, to_one) = (rate(bytes, to_two), rate(bytes, to_one));
-    let both = 1.0 / (1.0 / to_two + 1.0 / disk);
-    let figures = [
-        (FULL, disk.min(to_two)),
-        (BACK, to_one),
-        (THOUSAND, to_one),
-        (QUINN, to_two),
-        (DISK, disk),
-        (BOTH, both),
-    ];
-    figures.map(|(name, value)| (name.to_owned(), value)).into()
+    sample([(SAVED, disk.min(to_two)), (RESTORED, to_one), (QUIC, to_two), (DISK, disk)])
 }
 
 /// How long it takes to send it to two at once, and to one.

@@ -1,56 +1,49 @@
-//! One actor with much state: its checkpoint on two other peers, once in full and once with little changed, and back
-//! from there.
+//! One actor with a large state: a full checkpoint, an incremental one, a restore, and the memory of its host.
 
 mod floor;
+mod memory;
 mod standin;
-mod thousand;
 
+use std::io;
 use std::time::Duration;
 
 use ::standin::testing::Prng;
-use benches::Sample;
+use benches::{Parameter, Part, Sample, Samples};
 use clap::ValueEnum;
 
-use crate::common::on_tokio;
+pub use self::standin::with_blobs;
+use crate::common::{compare, name, on_tokio};
 use crate::quic::Packets;
 
-/// Who keeps the state.
+/// A way to store the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Keeper {
-    /// The slower of bare quinn, to two receivers at once, and of the bare disk, three files.
+    /// The slower of bare quinn to two receivers, and of writing three files.
     Floor,
-    /// The same with [packets](Packets) as large as this library's.
+    /// The floor with standin's packet size.
     FloorLargePackets,
-    /// Three peers in one process.
+    /// Three peers in one process, for the times.
     Standin,
+    /// Three peers in separate processes, for the memory of the host.
+    StandinHost,
 }
 
-pub const FULL: &str = "in full, MB a second";
-pub const BACK: &str = "restored, MB a second";
-pub const THOUSAND: &str = "a thousand restored, MB a second";
-pub const MOVED: &str = "sent of it when 1% changed, %";
-pub const CHANGED: &str = "when 1% changed, s";
-pub const QUINN: &str = "over bare quinn, MB a second";
-pub const DISK: &str = "onto the bare disk, MB a second";
-pub const BOTH: &str = "over bare quinn, then onto the bare disk, MB a second";
-pub const MEMORY: &str = "most memory, of the state";
+pub fn part(rounds: usize, mib: usize) -> io::Result<Samples> {
+    let mut samples = Samples::new(Part::Checkpoints, rounds, &[(Parameter::StateMib, mib as u64)]);
+    compare(&mut samples, Keeper::value_variants(), &["one-checkpoint", &mib.to_string()])?;
+    samples.attribute_to_standin(&name(Keeper::StandinHost));
+    Ok(samples)
+}
 
-/// Measures one of them with so many MiB.
+/// Runs one contender once.
 pub fn run(keeper: Keeper, mib: usize) -> Sample {
+    let bytes = mib << 20;
     match keeper {
-        Keeper::Floor => on_tokio(floor::run(mib << 20, Packets::Usual)),
-        Keeper::FloorLargePackets => on_tokio(floor::run(mib << 20, Packets::Large)),
-        Keeper::Standin => on_tokio(async move {
-            let mut sample = standin::run(mib << 20).await;
-            sample.insert(THOUSAND.to_owned(), thousand::run(mib << 20).await);
-            sample
-        }),
+        Keeper::Floor => on_tokio(floor::run(bytes, Packets::Usual)),
+        Keeper::FloorLargePackets => on_tokio(floor::run(bytes, Packets::Large)),
+        Keeper::Standin => on_tokio(standin::run(bytes)),
+        Keeper::StandinHost => on_tokio(memory::run(bytes)),
     }
-}
-
-/// This library alone, with one actor.
-pub fn standin_alone(bytes: usize) -> Sample {
-    on_tokio(standin::run(bytes))
 }
 
 fn rate(bytes: usize, took: Duration) -> f64 {

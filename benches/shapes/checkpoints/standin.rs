@@ -2,17 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-use benches::Sample;
+use benches::measures::checkpoints::{CHANGED, RESTORED, SAVED, SENT};
+use benches::{Sample, sample};
 use pagerank::run::cost::loopback_bytes;
 use serde::{Deserialize, Serialize};
-use standin::Placement;
 use standin::actor::{Actor, CheckpointPolicy, Context, Handler, Kind, Message, Policy};
 use standin::testing::Cluster;
+use standin::{Builder, Placement};
 
-use super::{BACK, CHANGED, FULL, MEMORY, MOVED, noise, rate};
+use super::{noise, rate};
 use crate::common::fail;
 
-const PATIENCE: Duration = Duration::from_secs(600);
+pub(super) const PATIENCE: Duration = Duration::from_secs(600);
 /// In so many places a hundredth of the state is changed.
 const PLACES: usize = 64;
 const HOST: usize = 2;
@@ -29,7 +30,7 @@ impl Actor for Blob {
 
 /// Makes the state so long; it is all new.
 #[derive(Serialize, Deserialize)]
-struct Fill(usize);
+pub(super) struct Fill(pub(super) usize);
 impl Message for Fill {
     const NAME: &'static str = "fill";
     type Reply = ();
@@ -42,7 +43,7 @@ impl Handler<Fill> for Blob {
 
 /// Changes a hundredth of it.
 #[derive(Serialize, Deserialize)]
-struct Change;
+pub(super) struct Change;
 impl Message for Change {
     const NAME: &'static str = "change";
     type Reply = ();
@@ -58,7 +59,7 @@ impl Handler<Change> for Blob {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Length;
+pub(super) struct Length;
 impl Message for Length {
     const NAME: &'static str = "length";
     type Reply = usize;
@@ -69,18 +70,20 @@ impl Handler<Length> for Blob {
     }
 }
 
+/// Registers the actor's kind.
+pub fn with_blobs(peer: Builder) -> Builder {
+    peer.kind(Kind::of::<Blob>().handles::<Fill>().handles::<Change>().handles::<Length>())
+}
+
 pub async fn run(bytes: usize) -> Sample {
-    let kind = || Kind::of::<Blob>().handles::<Fill>().handles::<Change>().handles::<Length>();
-    let mut cluster = Cluster::start(3, move |peer| peer.kind(kind())).await.unwrap_or_else(fail);
+    let mut cluster = Cluster::start(3, with_blobs).await.unwrap_or_else(fail);
     cluster.everything_lives_again().await.unwrap_or_else(fail);
-    let before = status("VmRSS");
     let (peer, home) = (cluster.peer(0).clone(), Placement::On(cluster.node(HOST)));
     let blob = peer.create("blob", Blob(vec![]), home).await.unwrap_or_else(fail);
     peer.ask_within(&blob, Fill(bytes), PATIENCE).await.unwrap_or_else(fail);
     let begin = Instant::now();
     peer.ask_durable(&blob, Length, PATIENCE).await.unwrap_or_else(fail);
     let full = begin.elapsed();
-    let most = status("VmHWM") - before;
     peer.ask_within(&blob, Change, PATIENCE).await.unwrap_or_else(fail);
     let (begin, sent) = (Instant::now(), loopback_bytes());
     peer.ask_durable(&blob, Length, PATIENCE).await.unwrap_or_else(fail);
@@ -92,20 +95,10 @@ pub async fn run(bytes: usize) -> Sample {
     let back = begin.elapsed();
     cluster.shutdown().await;
     let copies = 2.0;
-    let figures = [
-        (FULL, rate(bytes, full)),
-        (BACK, rate(bytes, back)),
+    sample([
+        (SAVED, rate(bytes, full)),
+        (RESTORED, rate(bytes, back)),
         (CHANGED, changed.as_secs_f64()),
-        (MOVED, 100.0 * sent / copies / bytes as f64),
-        (MEMORY, most / bytes as f64),
-    ];
-    figures.map(|(name, value)| (name.to_owned(), value)).into()
-}
-
-/// A figure of this process, in bytes.
-fn status(name: &str) -> f64 {
-    let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<f64>().ok());
-    kib.unwrap_or(0.0) * 1024.0
+        (SENT, 100.0 * sent / copies / bytes as f64),
+    ])
 }

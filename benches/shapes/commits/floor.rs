@@ -3,11 +3,12 @@
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use benches::{Sample, percentiles};
+use benches::measures::commits::IN_FLIGHT_1;
+use benches::{Sample, sample};
 
-use super::{ALONE, FLIGHT_1, ROUND_TRIPS, SYNCS, TIME, WARM_UP};
+use super::{TIME, WARM_UP};
 use crate::common::fail;
 use crate::remote::BareLink;
 
@@ -17,29 +18,16 @@ const BLOCK: usize = 512;
 pub async fn run(dir: &Path) -> Sample {
     let link = BareLink::connect(dir).await;
     let mut file = File::create(dir.join("log")).unwrap_or_else(fail);
-    let (mut syncs, mut trips, mut both) = (Vec::new(), Vec::new(), Vec::new());
-    let begin = Instant::now();
-    while begin.elapsed() < WARM_UP + TIME {
-        let start = Instant::now();
-        file.write_all(&[7; BLOCK]).unwrap_or_else(fail);
-        file.sync_data().unwrap_or_else(fail);
-        let synced = start.elapsed();
-        link.ask().await;
-        let all = start.elapsed();
-        if begin.elapsed() > WARM_UP {
-            syncs.push(micros(synced));
-            trips.push(micros(all - synced));
-            both.push(micros(all));
+    let mut rate = async |time| {
+        let (begin, mut commits) = (Instant::now(), 0);
+        while begin.elapsed() < time {
+            file.write_all(&[7; BLOCK]).unwrap_or_else(fail);
+            file.sync_data().unwrap_or_else(fail);
+            link.ask().await;
+            commits += 1;
         }
-    }
-    let mean = |all: &[f64]| all.iter().sum::<f64>() / all.len() as f64;
-    let rates = [(FLIGHT_1, &both), (SYNCS, &syncs), (ROUND_TRIPS, &trips)];
-    let rates = rates.map(|(name, all)| (name.to_owned(), 1e6 / mean(all)));
-    let mut sample = percentiles(ALONE, both);
-    sample.extend(rates);
-    sample
-}
-
-fn micros(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e6
+        f64::from(commits) / begin.elapsed().as_secs_f64()
+    };
+    rate(WARM_UP).await;
+    sample([(IN_FLIGHT_1, rate(TIME).await)])
 }

@@ -37,7 +37,7 @@ impl super::Counter for Counter {
     }
 }
 
-pub fn run(shape: Shape) -> (&'static str, f64) {
+pub fn run(shape: Shape) -> f64 {
     System::new()
         .block_on(async move { one(shape, || async { Counter(Sum(0).start()) }, skynet::actix).await })
 }

@@ -8,33 +8,47 @@ mod skynet;
 mod standin;
 
 use std::future::Future;
+use std::io;
 use std::time::{Duration, Instant};
 
-use benches::Sample;
+use benches::measures::local::{ASK_1, ASK_16, FAN_IN, SKYNET, TELL_1};
+use benches::{Measure, Part, Sample, Samples, sample};
 use clap::ValueEnum;
 
-use crate::common::{fail, on_tokio};
+use crate::common::{compare, fail, name, on_tokio};
 
 /// What a mailbox holds.
 const MAILBOX: usize = 1024;
 /// Pairs of a caller and an actor that talk at once.
 const PAIRS: u64 = 16;
-/// Those that send to one actor at once.
-const FAN_IN: u64 = 4;
+/// The number of concurrent senders to one actor.
+const SENDERS: u64 = 4;
 
 /// What is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Shape {
-    /// One caller asks one actor, one message after the other; a second.
+    /// One caller asks one actor sequentially.
     Ask1,
-    /// Sixteen such pairs at once; asks a second.
+    /// Sixteen callers concurrently ask one actor each.
     Ask16,
-    /// One caller tells one actor; tells a second, until the last is handled.
+    /// One sender tells one actor.
     Tell1,
-    /// Four callers tell one actor.
+    /// Four senders tell one actor.
     FanIn,
-    /// 111,111 actors: each makes ten and asks them; milliseconds.
+    /// Each actor creates ten actors and asks them, until there are 111,111.
     Skynet,
+}
+
+impl Shape {
+    fn measure(self) -> Measure {
+        match self {
+            Self::Ask1 => ASK_1,
+            Self::Ask16 => ASK_16,
+            Self::Tell1 => TELL_1,
+            Self::FanIn => FAN_IN,
+            Self::Skynet => SKYNET,
+        }
+    }
 }
 
 /// Who does it.
@@ -55,9 +69,17 @@ trait Counter: Clone + Send + Sync + 'static {
     fn tell(&self, n: u64) -> impl Future<Output = ()> + Send;
 }
 
+pub fn part(rounds: usize, shapes: &[Shape], contenders: &[Contender]) -> io::Result<Samples> {
+    let mut samples = Samples::new(Part::Local, rounds, &[]);
+    for shape in shapes {
+        compare(&mut samples, contenders, &["one-local", &name(*shape)])?;
+    }
+    Ok(samples)
+}
+
 /// Runs one shape with one contender, on a runtime of its own.
 pub fn run(shape: Shape, contender: Contender) -> Sample {
-    let (name, value) = match contender {
+    let value = match contender {
         Contender::Actix => actix::run(shape),
         Contender::Floor => {
             on_tokio(async move { one(shape, || async { floor::counter() }, skynet::floor).await })
@@ -68,10 +90,10 @@ pub fn run(shape: Shape, contender: Contender) -> Sample {
             on_tokio(async move { one(shape, || async { kameo::counter() }, skynet::kameo).await })
         }
     };
-    [(name.to_owned(), value)].into()
+    sample([(shape.measure(), value)])
 }
 
-async fn one<C, M, F, S>(shape: Shape, make: M, skynet: impl FnOnce() -> S) -> (&'static str, f64)
+async fn one<C, M, F, S>(shape: Shape, make: M, skynet: impl FnOnce() -> S) -> f64
 where
     C: Counter,
     M: Fn() -> F,
@@ -79,20 +101,20 @@ where
     S: Future<Output = u64> + Send + 'static,
 {
     match shape {
-        Shape::Ask1 => ("per second", asks(vec![make().await], 300_000).await),
+        Shape::Ask1 => asks(vec![make().await], 300_000).await,
         Shape::Ask16 => {
             let mut counters = Vec::new();
             for _ in 0..PAIRS {
                 counters.push(make().await);
             }
-            ("per second", asks(counters, 50_000).await)
+            asks(counters, 50_000).await
         }
-        Shape::Tell1 => ("per second", tells(make().await, 1, 1_000_000).await),
-        Shape::FanIn => ("per second", tells(make().await, FAN_IN, 250_000).await),
+        Shape::Tell1 => tells(make().await, 1, 1_000_000).await,
+        Shape::FanIn => tells(make().await, SENDERS, 250_000).await,
         Shape::Skynet => {
             let (sum, took) = timed(skynet()).await;
             assert_eq!(sum, 4_999_950_000, "the sum of all numbers below 100,000");
-            ("ms", took.as_secs_f64() * 1e3)
+            took.as_secs_f64() * 1e3
         }
     }
 }

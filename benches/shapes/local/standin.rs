@@ -23,7 +23,7 @@ impl super::Counter for Counter {
     }
 }
 
-pub async fn run(shape: Shape) -> (&'static str, f64) {
+pub async fn run(shape: Shape) -> f64 {
     let dir = tempfile::tempdir().unwrap_or_else(fail);
     let node = NodeId::new("bench").unwrap_or_else(fail);
     let identity = Identity::development("bench", &node).unwrap_or_else(fail);

@@ -4,9 +4,11 @@ mod peers;
 mod small;
 
 use std::collections::VecDeque;
+use std::io;
 use std::time::{Duration, Instant};
 
-use benches::Sample;
+use benches::measures::many::{CORES, CREATED, LAG, RESTORED, SAVED};
+use benches::{Parameter, Part, Sample, Samples, sample};
 use clap::ValueEnum;
 use futures_util::StreamExt;
 use pagerank::run::cost::cpu_s;
@@ -16,22 +18,16 @@ use standin::{Peer, Placement};
 
 use self::peers::Peers;
 use self::small::{Change, Save, Small};
-use crate::common::{fail, on_tokio};
+use crate::common::{compare, fail, name, on_tokio};
 
 const PEERS: usize = 5;
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Of each peer, calls at once.
 const AT_ONCE: usize = 2048;
 /// How long what goes on is watched, and how often.
-const STEADY: Duration = Duration::from_secs(10);
-const FLAT_OUT: Duration = Duration::from_secs(8);
+const STEADY: Duration = Duration::from_secs(5);
+const FLAT_OUT: Duration = Duration::from_secs(4);
 const TICK: Duration = Duration::from_millis(20);
-
-pub const CREATED: &str = "created, a second";
-pub const LAG: &str = "lag at most, s";
-pub const CORES: &str = "cores";
-pub const FLAT: &str = "flat out, checkpoints a second";
-pub const BACK: &str = "all back, s";
 
 /// What is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -44,15 +40,21 @@ pub enum Work {
 
 type Actors = Vec<ActorRef<Small>>;
 
-pub fn run(work: Work, actors: usize) -> Sample {
-    let figures = match work {
-        Work::Change => on_tokio(change(actors)),
-        Work::Restore => on_tokio(restore(actors)),
-    };
-    figures.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+pub fn part(rounds: usize, actors: usize) -> io::Result<Samples> {
+    let mut samples = Samples::new(Part::Many, rounds, &[(Parameter::Actors, actors as u64)]);
+    compare(&mut samples, Work::value_variants(), &["one-many", &actors.to_string()])?;
+    Work::value_variants().iter().for_each(|work| samples.attribute_to_standin(&name(*work)));
+    Ok(samples)
 }
 
-async fn change(actors: usize) -> Vec<(&'static str, f64)> {
+pub fn run(work: Work, actors: usize) -> Sample {
+    match work {
+        Work::Change => on_tokio(change(actors)),
+        Work::Restore => on_tokio(restore(actors)),
+    }
+}
+
+async fn change(actors: usize) -> Sample {
     let cluster = Peers::start(PEERS).await;
     let begin = Instant::now();
     let made = cluster.peers.iter().enumerate().map(|(at, peer)| create(peer, at, actors / PEERS));
@@ -61,7 +63,7 @@ async fn change(actors: usize) -> Vec<(&'static str, f64)> {
     let (lag, cores) = steady(&cluster.peers, &all).await;
     let flat = flat_out(&cluster.peers, all).await;
     cluster.shutdown().await;
-    vec![(CREATED, created), (LAG, lag), (CORES, cores), (FLAT, flat)]
+    sample([(CREATED, created), (LAG, lag), (CORES, cores), (SAVED, flat)])
 }
 
 async fn create(peer: &Peer, at: usize, actors: usize) -> Actors {
@@ -143,7 +145,7 @@ async fn flat_out(peers: &[Peer], all: Vec<Actors>) -> f64 {
     saved as f64 / begin.elapsed().as_secs_f64()
 }
 
-async fn restore(actors: usize) -> Vec<(&'static str, f64)> {
+async fn restore(actors: usize) -> Sample {
     let mut cluster = Peers::start(PEERS).await;
     create(&cluster.peers[PEERS - 1], PEERS - 1, actors).await;
     cluster.replace_last().await;
@@ -152,5 +154,5 @@ async fn restore(actors: usize) -> Vec<(&'static str, f64)> {
     back.wait_until(|status| status.actors_here == actors, PATIENCE).await.unwrap_or_else(fail);
     let took = begin.elapsed().as_secs_f64();
     cluster.shutdown().await;
-    vec![(BACK, took)]
+    sample([(RESTORED, took)])
 }

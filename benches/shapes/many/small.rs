@@ -25,7 +25,6 @@ impl Small {
     }
 }
 
-/// Half the lag that is allowed.
 impl Actor for Small {
     const KIND: &'static str = "small";
     fn policy() -> Policy {

@@ -8,42 +8,42 @@ pub mod tells;
 
 use std::ffi::OsString;
 use std::future::Future;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
-use benches::{Sample, median, percentiles};
+use benches::measures::remote::{LARGE, LATENCY, SMALL, TAIL_LATENCY};
+use benches::{Part, Sample, Samples, median, sample};
 use clap::ValueEnum;
 use tokio::runtime::{self, Handle};
 
-use crate::common::{fail, on_tokio};
+use crate::common::{compare, fail, on_tokio};
 use crate::quic::Packets;
 
-const WARM_UP: u64 = 2_000;
-const SEQUENTIAL: u64 = 20_000;
-const SERIES: usize = 5;
-/// Callers that ask in a loop, at once.
+const WARM_UP: usize = 1_000;
+const SEQUENTIAL: usize = 8_000;
+/// A throughput is the median of this many series.
+const SERIES: usize = 3;
+/// A series has a fixed duration, because the contenders' rates differ by a factor of 25.
+const SERIES_TIME: Duration = Duration::from_millis(500);
+/// The number of concurrent callers.
 const CALLERS: u64 = 256;
-const AT_ONCE: u64 = 200_000;
 const KIB: usize = 1024;
 
-pub const IN_TURN: &str = "in turn";
-
-/// Who carries them.
+/// A transport for the asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Carrier {
     /// Bare quinn with mutual TLS: one stream, frames, one writer.
     Floor,
-    /// The same with [packets](crate::quic::Packets) as large as this library's.
-    FloorLargePackets,
-    /// That, with a thread of its own for the connection at each end, which runs nothing else, as this library's.
+    /// The floor with standin's packet size and, like standin, a dedicated connection thread at each end.
     FloorApart,
     Standin,
     /// TCP without encryption.
     RactorCluster,
-    /// QUIC by libp2p, 1024 streams.
+    /// QUIC through libp2p, with 1,024 streams.
     Kameo,
 }
 
@@ -51,7 +51,7 @@ impl Carrier {
     /// How large the floor's packets may get.
     fn packets(self) -> Packets {
         match self {
-            Self::FloorLargePackets | Self::FloorApart => Packets::Large,
+            Self::FloorApart => Packets::Large,
             _ => Packets::Usual,
         }
     }
@@ -80,20 +80,24 @@ trait Remote: Clone + Send + Sync + 'static {
 /// Serves until its standard input ends. What it prints first tells the other process where it is.
 pub fn serve(carrier: Carrier, dir: &Path) {
     match carrier {
-        Carrier::Floor | Carrier::FloorLargePackets | Carrier::FloorApart => {
-            on_tokio(floor::serve(dir, carrier));
-        }
+        Carrier::Floor | Carrier::FloorApart => on_tokio(floor::serve(dir, carrier)),
         Carrier::Standin => on_tokio(standin::serve(dir)),
         Carrier::RactorCluster => on_tokio(ractor::serve()),
         Carrier::Kameo => on_tokio(kameo::serve()),
     }
 }
 
+pub fn part(rounds: usize, contenders: &[Carrier]) -> io::Result<Samples> {
+    let mut samples = Samples::new(Part::Remote, rounds, &[]);
+    compare(&mut samples, contenders, &["one-remote"])?;
+    Ok(samples)
+}
+
 /// Measures one carrier, with a second process of this program.
 pub fn run(carrier: Carrier) -> Sample {
     let dir = tempfile::tempdir().unwrap_or_else(fail);
     match carrier {
-        Carrier::Floor | Carrier::FloorLargePackets | Carrier::FloorApart => {
+        Carrier::Floor | Carrier::FloorApart => {
             on_tokio(async { measure(floor::connect(dir.path(), carrier).await).await })
         }
         Carrier::Standin => on_tokio(standin::run(dir.path())),
@@ -103,71 +107,58 @@ pub fn run(carrier: Carrier) -> Sample {
 }
 
 async fn measure<R: Remote>(remote: R) -> Sample {
-    let mut sum = 0;
-    for _ in 0..WARM_UP {
-        sum += 1;
-        assert_eq!(remote.ask(1).await, sum);
-    }
-    let (mut rates, mut micros) = (Vec::new(), Vec::new());
-    for _ in 0..SERIES {
+    let mut micros = Vec::new();
+    for sum in 1..=WARM_UP + SEQUENTIAL {
         let begin = Instant::now();
-        for _ in 0..SEQUENTIAL {
-            sum += 1;
-            let begin = Instant::now();
-            assert_eq!(remote.ask(1).await, sum);
-            micros.push(begin.elapsed().as_secs_f64() * 1e6);
-        }
-        rates.push(SEQUENTIAL as f64 / begin.elapsed().as_secs_f64());
+        assert_eq!(remote.ask(1).await, sum as u64);
+        micros.push(begin.elapsed().as_secs_f64() * 1e6);
     }
-    let short = at_once(&remote, |remote, _| async move { assert!(remote.ask(1).await > 0) }).await;
-    let long = at_once(&remote, |remote, bytes: Arc<Vec<u8>>| async move {
-        assert_eq!(remote.ask_long(bytes.to_vec()).await, KIB as u64);
+    let micros = &mut micros[WARM_UP..];
+    micros.sort_by(f64::total_cmp);
+    let small = throughput(&remote, |remote| async move { assert!(remote.ask(1).await > 0) }).await;
+    let large = throughput(&remote, |remote| async move {
+        assert_eq!(remote.ask_long(vec![7; KIB]).await, KIB as u64);
     });
-    let long = long.await;
-    let mut sample = percentiles(IN_TURN, micros);
-    sample.extend(
-        [
-            ("in turn, a second", median(&rates)),
-            ("256 at once, a second", short),
-            ("256 at once of 1 KiB, a second", long),
-        ]
-        .map(|(name, value)| (name.to_owned(), value)),
-    );
-    sample
+    let (p50, p99) = (micros[SEQUENTIAL / 2], micros[SEQUENTIAL * 99 / 100]);
+    sample([(LATENCY, p50), (TAIL_LATENCY, p99), (SMALL, small), (LARGE, large.await)])
 }
 
-async fn at_once<R: Remote, F: Future<Output = ()> + Send>(
+/// Returns the asks per second of concurrent callers.
+async fn throughput<R: Remote, F: Future<Output = ()> + Send>(
     remote: &R,
-    one: impl Fn(R, Arc<Vec<u8>>) -> F + Clone + Send + 'static,
+    ask: impl Fn(R) -> F + Copy + Send + 'static,
 ) -> f64 {
-    let bytes = Arc::new(vec![7; KIB]);
     let mut rates = Vec::new();
-    for _ in 0..3 {
-        let begin = Instant::now();
-        let done = by_callers(AT_ONCE, |share| {
-            let (remote, bytes, one) = (remote.clone(), bytes.clone(), one.clone());
+    for _ in 0..SERIES {
+        let (begin, stop) = (Instant::now(), Arc::new(AtomicBool::new(false)));
+        let callers = by_callers(|| {
+            let (remote, stop) = (remote.clone(), stop.clone());
             async move {
-                for _ in 0..share {
-                    one(remote.clone(), bytes.clone()).await;
+                let mut asks = 0;
+                while !stop.load(Ordering::Relaxed) {
+                    ask(remote.clone()).await;
+                    asks += 1;
                 }
+                asks
             }
         });
-        rates.push(done.await as f64 / begin.elapsed().as_secs_f64());
+        let timer = async {
+            tokio::time::sleep(SERIES_TIME).await;
+            stop.store(true, Ordering::Relaxed);
+        };
+        let (asks, ()) = tokio::join!(callers, timer);
+        rates.push(asks as f64 / begin.elapsed().as_secs_f64());
     }
     median(&rates)
 }
 
-/// Lets callers do their shares of so many at once; how many that are in all.
-async fn by_callers<F>(all: u64, caller: impl Fn(u64) -> F) -> u64
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    let share = all / CALLERS;
-    let callers: Vec<_> = (0..CALLERS).map(|_| tokio::spawn(caller(share))).collect();
-    for caller in callers {
-        caller.await.unwrap_or_else(fail);
+/// Runs the callers concurrently, and returns the sum of their message counts.
+async fn by_callers<F: Future<Output = u64> + Send + 'static>(caller: impl Fn() -> F) -> u64 {
+    let mut messages = 0;
+    for caller in (0..CALLERS).map(|_| tokio::spawn(caller())).collect::<Vec<_>>() {
+        messages += caller.await.unwrap_or_else(fail);
     }
-    share * CALLERS
+    messages
 }
 
 /// The other process. It ends with this one, which holds its standard input.

@@ -1,5 +1,6 @@
 //! Messages without a reply from one process to another: plain ones, and reliable ones.
 
+use std::io;
 use std::path::Path;
 use std::time::Instant;
 
@@ -7,16 +8,16 @@ use ::standin::actor::{Actor, ActorRef, Context, Handler, Kind, Message, Outbox,
 use ::standin::id::NodeId;
 use ::standin::{Builder, Peer, Placement};
 use benches::counter::Add;
-use benches::{Sample, median};
+use benches::measures::tells::{PLAIN, RELIABLE};
+use benches::{Part, Sample, Samples, median, sample};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use super::{SERIES, Server, by_callers, fail};
-use crate::common::on_tokio;
+use super::{CALLERS, SERIES, Server, by_callers, fail};
+use crate::common::{compare, name, on_tokio};
 use crate::ours::{self, make_authority};
 
-pub const RATE: &str = "told, a second";
-const TELLS: u64 = 200_000;
+const TELLS: u64 = 100_000;
 /// Reliable messages that one message makes the sender send.
 const BURST: u64 = 256;
 
@@ -93,6 +94,13 @@ pub fn serve(dir: &Path) {
     on_tokio(async { ours::serve(ours::peer(dir, "server", None, kinds).await).await });
 }
 
+pub fn part(rounds: usize) -> io::Result<Samples> {
+    let mut samples = Samples::new(Part::Tells, rounds, &[]);
+    compare(&mut samples, Tell::value_variants(), &["one-tell"])?;
+    samples.attribute_to_standin(&name(Tell::Plain));
+    Ok(samples)
+}
+
 /// Measures one way, with a second process of this program.
 pub fn run(how: Tell) -> Sample {
     let dir = tempfile::tempdir().unwrap_or_else(fail);
@@ -121,16 +129,17 @@ async fn measure(how: Tell, dir: &Path) -> Sample {
         rates.push(told as f64 / begin.elapsed().as_secs_f64());
     }
     peer.shutdown().await;
-    [(RATE.to_owned(), median(&rates[1..]))].into()
+    sample([(if how == Tell::Plain { PLAIN } else { RELIABLE }, median(&rates[1..]))])
 }
 
 async fn tell(peer: &Peer, tally: &ActorRef<Tally>) -> u64 {
-    let tellers = by_callers(TELLS, |share| {
+    let tellers = by_callers(|| {
         let (peer, tally) = (peer.clone(), tally.clone());
         async move {
-            for _ in 0..share {
+            for _ in 0..TELLS / CALLERS {
                 peer.tell(&tally, Add(1)).await.unwrap_or_else(fail);
             }
+            TELLS / CALLERS
         }
     });
     tellers.await

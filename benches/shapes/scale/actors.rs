@@ -1,32 +1,14 @@
 //! A directory of many actors, as one peer keeps it: no cluster, no network, a disk of memory.
 
-use benches::Sample;
+use benches::measures::scale::{CREATE, INSTALL, MEMORY, SNAPSHOT, SNAPSHOT_BYTES};
+use benches::{Sample, sample};
 use standin::testing::Directory;
 
 use super::worked;
-use crate::common::fail;
-
-pub const MEMORY: &str = "memory of one peer for each actor";
-const SNAPSHOT_BYTES: &str = "snapshot, for each actor";
-const SNAPSHOT: &str = "snapshot taken";
-const INSTALL: &str = "snapshot taken over by a new learner";
-const CREATE: &str = "one more actor, its entries applied";
-
-pub const MEASURES: [(&str, &str); 5] =
-    [(MEMORY, "bytes"), (SNAPSHOT_BYTES, "bytes"), (SNAPSHOT, "ms"), (INSTALL, "ms"), (CREATE, "us")];
-
-pub const ABOUT: &str = "\
-     What each actor costs every peer: the directory, of actors with a name of 15 bytes and a committed \
-     checkpoint on three disks, at home on 31 members in turn. Memory is the growth of the process's \
-     resident set. A snapshot is taken as openraft has it taken: the state is copied, encoded, and written \
-     to a disk of memory. A new learner decodes it, writes it, and replaces what it had; the way over the \
-     network is not in it. One more actor is two entries, its creation and its first checkpoint. Times are \
-     processor time of one thread.";
+use crate::common::{fail, memory_bytes};
 
 const MEMBERS: u64 = 31;
 const BATCH: u64 = 500;
-/// Of small directories there are several, or their memory would drown in pages.
-const AT_LEAST: u64 = 100_000;
 const MORE: u64 = 2_000;
 
 pub fn run(actors: u64) -> Sample {
@@ -35,42 +17,30 @@ pub fn run(actors: u64) -> Sample {
 }
 
 async fn measure(actors: u64) -> Sample {
-    let times = (AT_LEAST / actors).max(1);
     // What the first one needs once only is there then.
     drop(directory(BATCH).await);
+    let resident = || memory_bytes("smaps_rollup", "Rss:");
     let before = resident();
-    let mut all = Vec::new();
-    for _ in 0..times {
-        all.push(directory(actors).await);
-    }
-    let memory = (resident() - before) / (times * actors) as f64;
-    let mut one = all.swap_remove(0);
-    drop(all);
-    let create = one_more(&mut one, actors).await;
+    let mut full = directory(actors).await;
+    let memory = (resident() - before) / actors as f64;
+    let create = one_more(&mut full, actors).await;
     let begin = worked();
-    let mut taken = Vec::new();
-    for _ in 0..times {
-        taken.push(one.snapshot().await.unwrap_or_else(fail));
-    }
-    let snapshot = (worked() - begin) / times as f64;
-    let bytes = taken[0].bytes() as f64 / (actors + MORE) as f64;
+    let snapshot = full.snapshot().await.unwrap_or_else(fail);
+    let write = worked() - begin;
+    let bytes = snapshot.bytes() as f64 / (actors + MORE) as f64;
     let mut new = Directory::new(MEMBERS).await.unwrap_or_else(fail);
     let begin = worked();
-    for snapshot in taken {
-        new.install(snapshot).await.unwrap_or_else(fail);
-    }
-    let install = (worked() - begin) / times as f64;
+    new.install(snapshot).await.unwrap_or_else(fail);
+    let install = worked() - begin;
     let all = usize::try_from(actors + MORE).unwrap_or_else(fail);
     assert_eq!(new.actors(), (all, all));
-    [
+    sample([
         (MEMORY, memory),
         (SNAPSHOT_BYTES, bytes),
-        (SNAPSHOT, snapshot * 1e3),
+        (SNAPSHOT, write * 1e3),
         (INSTALL, install * 1e3),
         (CREATE, create * 1e6),
-    ]
-    .map(|(name, value)| (name.to_owned(), value))
-    .into()
+    ])
 }
 
 async fn directory(actors: u64) -> Directory {
@@ -98,12 +68,4 @@ async fn one_more(directory: &mut Directory, actors: u64) -> f64 {
     let count = usize::try_from(actors + MORE).unwrap_or_else(fail);
     assert_eq!(directory.actors(), (count, count), "an actor has no checkpoint");
     all
-}
-
-/// What this process holds in memory, in bytes, exactly.
-fn resident() -> f64 {
-    let text = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("Rss:"));
-    let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<f64>().ok());
-    kib.unwrap_or(f64::NAN) * 1024.0
 }
