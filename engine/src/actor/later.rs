@@ -497,7 +497,8 @@ impl<A: Actor> Context<A> {
     /// # Errors
     /// Returns `value` if the caller is no longer waiting, because its deadline has passed or it has already been
     /// answered. A caller that disappeared without notice is not detected. After a restart of the whole cluster, no
-    /// peer knows how much time has passed, so a caller counts as waiting only once it has retried.
+    /// peer knows whether a deadline has passed, so a caller is considered to be waiting only after it has retried its
+    /// call.
     pub fn reply<R: Serialize + DeserializeOwned>(&mut self, to: &ReplyTo<R>, value: R) -> Result<(), R> {
         match self.late().filter(|callers| callers.waits(to.caller.id)) {
             Some(callers) => {

@@ -84,13 +84,14 @@ pub struct Policy {
     /// When checkpoints are taken. The default is one second after a change.
     pub checkpoint: CheckpointPolicy,
     /// The number of other peers that store a copy of each checkpoint. The default is 2. A cluster with too few peers
-    /// stores fewer copies. If it is left at 2, [`Builder::default_copies`](crate::Builder::default_copies) applies.
-    /// [`KindOf::copies`](super::KindOf::copies) overrides both, and can ask for half of the voters.
+    /// stores fewer copies. If this field is 2, [`Builder::default_copies`](crate::Builder::default_copies) overrides
+    /// it. [`KindOf::copies`](super::KindOf::copies) overrides both settings, and also accepts
+    /// [`Copies::Majority`](super::Copies::Majority).
     pub copies: u8,
     /// When reliable messages are sent. By default they wait for a durable checkpoint.
     pub outbox: Outbox,
     /// What happens to an actor while its home node is unavailable. By default it waits. The
-    /// [creation options](crate::CreateOptions) can override this for an individual actor. If it is left at
+    /// [creation options](crate::CreateOptions) can override this for an individual actor. If this field is
     /// [`FailoverPolicy::Wait`], [`Builder::default_failover`](crate::Builder::default_failover) applies.
     pub down: FailoverPolicy,
     /// The maximum number of times that the actor is restarted after consecutive panics. The default, `None`, restarts

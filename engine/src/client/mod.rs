@@ -259,7 +259,7 @@ impl Client {
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let identity = lock(&self.identity);
-        write!(f, "Client({} {})", identity.role(), identity.node_id())
+        write!(f, "Client({} {})", identity.role().label(), identity.node_id())
     }
 }
 

@@ -166,7 +166,7 @@ impl Client {
         self.look(&Question::Forget { node: node.clone() }, DEFAULT_CALL_DEADLINE).await
     }
 
-    /// Makes an upgrade permanent, so that members can no longer go back to their old version. This requires the
+    /// Makes an upgrade permanent, so that members can no longer roll back to their old version. This requires the
     /// operator role. See [`Peer::finalize_upgrade`](crate::Peer::finalize_upgrade).
     ///
     /// # Errors

@@ -18,7 +18,7 @@ use crate::limits::MAX_PEM_BYTES;
 /// Before what is signed, so that no signature for anything else is one of a list.
 const PURPOSE: &str = "standin revocations";
 const BEGIN: &str =
-    "# Whose certificates count no more, from when and but for which. Copy this beside each node.pem.\n";
+    "# Revoked certificates: holder, cutoff time, exceptions. Copy this file next to each node.pem.\n";
 const SIGNED: &str = "signed ";
 
 /// Whose certificates are refused. Empty if nobody's are.

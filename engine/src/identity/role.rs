@@ -11,7 +11,7 @@ use crate::identity::IdentityError;
 #[non_exhaustive]
 pub enum Role {
     /// The viewer role, which can inspect the cluster but cannot change anything. It suits a dashboard, for example.
-    /// It parses from `viewer` or `looker`, and certificates and messages show it as `looker`.
+    /// It parses from `viewer` or `looker`. Certificates, [`Role::as_str`] and `Display` use `looker`.
     Looker,
     /// Can also call, create and stop actors, except those of [private](crate::actor::KindOf::private) kinds.
     Client,
@@ -37,6 +37,11 @@ impl Role {
             Role::Operator => "operator",
             Role::Peer => "peer",
         }
+    }
+
+    /// The role's name in messages. `Display` cannot change, because certificates and sessions store its output.
+    pub(crate) fn label(self) -> &'static str {
+        if self == Role::Looker { "viewer" } else { self.as_str() }
     }
 }
 

@@ -29,7 +29,7 @@ impl Peer {
     }
 
     /// Makes an upgrade permanent. The cluster starts to use the formats of the release that its members run, and from
-    /// then on refuses older releases and older programs. Until then, members can go back to their old version.
+    /// then on refuses older releases and older programs. Until then, members can roll back to their old version.
     ///
     /// This method does nothing if there is no upgrade to finalize.
     ///

@@ -74,7 +74,8 @@ impl Location {
     }
 
     /// Copies a savepoint to an unused location, and verifies the copy. Empty machines that start with that location
-    /// continue from it as a separate cluster, which has no address of the original one and is refused by it.
+    /// continue from it as a separate cluster, which does not know the original cluster's addresses. The two clusters
+    /// reject each other's connections.
     ///
     /// # Errors
     /// Fails as [`Location::verify`] does. Returns [`SavepointError::Refused`] if a cluster has used `to`.

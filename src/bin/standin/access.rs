@@ -177,8 +177,8 @@ fn unreached(error: &ConnectError, peers: &[String]) -> String {
     match error {
         ConnectError::NoPeer(_) => format!(
             "{error}\nTried {}. Use --peer HOST:PORT to try other peers. A peer answers only if it has a \
-             client port: see the job setting `clients`, or Builder::clients. A machine that has no name yet does \
-             not answer: read its log.",
+             client port: see the job setting `clients`, or Builder::clients. A machine that is still waiting \
+             for a node id does not answer: check its log.",
             peers.join(", ")
         ),
         _ => error.to_string(),

@@ -150,7 +150,11 @@ fn describe(identity: &Identity) -> String {
 }
 
 fn called(role: Role, name: &NodeId) -> String {
-    if role == Role::Peer { name.to_string() } else { format!("{role} {name}") }
+    match role {
+        Role::Peer => name.to_string(),
+        Role::Looker => format!("viewer {name}"),
+        _ => format!("{role} {name}"),
+    }
 }
 
 fn show(file: &Path) -> Result<String, String> {

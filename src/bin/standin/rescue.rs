@@ -110,8 +110,8 @@ fn describe(plan: &RescuePlan, most: usize) -> String {
     text += &format!("{} will be recovered.\n", count(plan.recovered, "actor", "actors"));
     if !plan.rolled_back.is_empty() {
         text += &format!(
-            "\n{} will be ROLLED BACK to one earlier moment, because a newer checkpoint has no copy left. This may \
-             undo acknowledged changes.\n{}",
+            "\n{} will be ROLLED BACK to the same point in time, because all copies of a newer checkpoint are lost. \
+             This may undo acknowledged changes.\n{}",
             actors(plan.rolled_back.len()),
             listing(&plan.rolled_back, most)
         );

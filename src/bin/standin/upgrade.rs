@@ -172,12 +172,12 @@ fn advice(report: &Report) -> Vec<String> {
             lines.extend(upgrade.blockers.iter().map(|(node, why)| format!("{node} {why}.")));
             lines.push(
                 "Restart one member at a time, the leader last, each when `standin what-if --restart NODE_ID` allows \
-                 it. To go back instead, restart the upgraded members with the old version."
+                 it. To roll back instead, restart the upgraded members with the old version."
                     .to_owned(),
             );
         }
         (UpgradeStep::Ready, _) => lines.push(
-            "Run `standin upgrade finalize` when you no longer need to go back. After that, older versions cannot join."
+            "Run `standin upgrade finalize` when you no longer need to roll back. Older versions then cannot join."
                 .to_owned(),
         ),
         (UpgradeStep::RolledBack, _) => {}

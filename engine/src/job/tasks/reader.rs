@@ -139,7 +139,7 @@ fn conflict(stage: &ActiveStage, header: &StageHeader) -> JobError {
     match name.map {
         _ if is_from_earlier_run(&stage.peer, header) => differs_from_earlier_run(stage),
         Some(_) if header.overlaps || name.overlaps() => JobError::Stage(format!(
-            "{} is a different map in another process: concurrent maps were started in different orders; use \
+            "{} does not match between processes, because they started concurrent maps in different orders; use \
              `Job::run` and give each its own name",
             name.title
         )),

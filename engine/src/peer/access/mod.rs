@@ -208,7 +208,8 @@ fn allow(from: &Asker, least: Role, what: &str) -> Result<(), CallError> {
     }
     let why = format!(
         "{what} requires a certificate with the role {least}, but the certificate of {} has the role {}",
-        from.name, from.role
+        from.name,
+        from.role.label()
     );
     Err(CallError::not_executed(Reason::NotAllowed(why)))
 }

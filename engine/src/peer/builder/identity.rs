@@ -18,7 +18,7 @@ impl Builder {
         self
     }
 
-    /// Authenticates this node with the cluster's [`Token`] instead of a certificate of its own.
+    /// Authenticates this node with the cluster's [`Token`] instead of a per-node certificate.
     ///
     /// The peer issues a short-lived certificate in memory when it starts, and renews it while it runs. This replaces
     /// an earlier [`Builder::identity`] or [`Builder::identity_dir`].
@@ -52,7 +52,7 @@ impl Builder {
                 "the certificate of {} has the role {}, which cannot join a cluster: issue one for {} with \
                  `standin cert issue`",
                 identity.node_id(),
-                identity.role(),
+                identity.role().label(),
                 self.node
             ));
         }

@@ -20,8 +20,8 @@ impl Builder {
         self
     }
 
-    /// Sets the interval between [savepoints](Builder::savepoints). The default is 2 minutes. The interval is at least
-    /// twice as long as the last savepoint took.
+    /// Sets the interval between [savepoints](Builder::savepoints). The default is 2 minutes. If savepoints are slow,
+    /// the interval grows to twice the duration of the last one.
     #[must_use]
     pub fn savepoint_every(mut self, interval: Duration) -> Self {
         self.savepoints.every = Some(interval);
@@ -29,13 +29,13 @@ impl Builder {
     }
 
     /// Enables automatic recovery from the newest [savepoint](Builder::savepoints). By default, only an operator starts
-    /// a recovery. All peers must have the same value, which is at least four lease durations.
+    /// a recovery. All peers must have the same `time`, which must be at least four lease durations.
     ///
-    /// A recovery starts when a new machine has seen no leader for this time, or when all copies of an actor's state
-    /// have been lost for this time. Surviving peers then fail, and must be started again.
+    /// A recovery starts when a new machine has seen no leader for the duration `time`, or when all copies of an
+    /// actor's state have been lost for that long. Surviving peers then fail, and must be started again.
     ///
-    /// **A recovery rolls back work that was acknowledged after the savepoint.** In addition, a peer runs no actors
-    /// once it has been unable to read the location for this time, or for a minute if that is shorter.
+    /// **A recovery rolls back work that was acknowledged after the savepoint.** In addition, a peer pauses its actors
+    /// once it has been unable to read the savepoint location for `time` or one minute, whichever is shorter.
     #[must_use]
     pub fn recover_after(mut self, time: Duration) -> Self {
         self.savepoints.recover_after = Some(time);

@@ -23,8 +23,8 @@ impl Peer {
     /// 2. The id of a member that is down or has left. The peer then takes over that member's actors.
     /// 3. A new id, such as `node-4`.
     ///
-    /// For such a peer, [`Builder::start`] returns only when the peer is a member, which may take indefinitely long.
-    /// Drop the future to give up.
+    /// For such a peer, [`Builder::start`] returns only when the peer is a member, and it waits without a timeout. Drop
+    /// the future to cancel it.
     ///
     /// ```no_run
     /// # use standin_engine as standin;

@@ -85,7 +85,7 @@ impl Location {
     /// Exports the log and the valid checkpoint copies of a stopped peer for [`Location::plan_rescue`].
     ///
     /// The data directory is only read, so the release that wrote it can still start on it. Exports of several machines
-    /// can be written to one location, or be copied together. Repeating an export replaces it.
+    /// can be written to one location, or be copied into one afterwards. Repeating an export replaces it.
     ///
     /// # Errors
     /// Returns [`SavepointError::Refused`] if the directory is in use, cannot be opened or has never belonged to a

@@ -74,7 +74,7 @@ fn needs_sshd_a_new_program_is_rolled_through_a_running_job_one_host_at_a_time()
 fn soak_needs_sshd_a_program_that_does_not_work_stops_the_roll_at_the_first_host() {
     let (job, attached) = Versions::start();
     let before = pids(&attached);
-    let restored = "Program 0 runs there again, and the job continues";
+    let restored = "Program 0 is running on that host again, and the job continues";
     let crashes = job.run("bad", "echo 'no GPU' >&2; exit 3", &["--roll"]);
     crashes.exits(1, &["] no GPU\n", "program 1 exited with status 3", restored]);
     assert_eq!(before.into_iter().filter(|pid| is_alive(*pid)).count(), 2);

@@ -231,7 +231,7 @@ impl RunArguments {
                 console.notify(if stop {
                     "interrupted; the job may still be running"
                 } else if roll {
-                    "interrupted; run the command again to continue the roll, or with the old program to go back"
+                    "interrupted; run the command again to continue the roll, or with the old program to roll back"
                 } else {
                     "detached; the job's processes continue, but are not restarted if they crash. Run the command \
                      again to reattach, or add --stop before the program to stop the job"

@@ -90,7 +90,7 @@ pub fn check_admitted(program: u64, report: &Report) -> Result<(), String> {
             Err(format!("the job uses standin {}, which does not support rolling upgrades", report.release))
         }
         Some(upgrade) if program < upgrade.finalized_program => Err(format!(
-            "this file is program {program}, and the job cannot go back to it, because the upgrade to program {} has \
+            "this file is program {program}, and the job cannot roll back to it, because the upgrade to program {} has \
              been finalized",
             upgrade.finalized_program
         )),
@@ -214,7 +214,7 @@ impl ProgramTrial {
         if health.unreadable > self.before.unreadable {
             TrialVerdict::Failed(format!("cannot restore {}", count(health.unreadable, "actor", "actors")))
         } else if !member.votes && health.voters < voters {
-            TrialVerdict::Undecided(format!("its process does not vote after {within}"))
+            TrialVerdict::Undecided(format!("its process is still not a voter after {within}"))
         } else if health.short_of_copies > self.before.short_of_copies {
             let actors = count(health.short_of_copies, "actor has", "actors have");
             TrialVerdict::Undecided(format!("{actors} too few copies after {within}"))

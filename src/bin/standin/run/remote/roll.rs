@@ -27,7 +27,7 @@ use crate::run::survey::{HostSurvey, InstalledJob, check_addresses};
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// After this time without an answer, the command connects to the cluster again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-const CONTINUE: &str = "Run the command again to continue, or with the old program to go back";
+const CONTINUE: &str = "Run the command again to continue, or with the old program to roll back";
 
 impl Fleet {
     /// Takes one of a host's locks, until the session is dropped.
@@ -147,7 +147,7 @@ impl ProgramRoll {
             pending.retain(|host| !hosts.contains(host));
         }
         fleet.console.notify(&format!(
-            "every host has program {number}. Until you run `standin upgrade finalize`, you can go back with --roll \
+            "every host has program {number}. Until you run `standin upgrade finalize`, you can roll back with --roll \
              and the other program. Run the command without --roll to attach, which also shows how to reach the job"
         ));
         Ok(())
@@ -269,10 +269,10 @@ impl ProgramRoll {
         self.notify(host, "restoring the previous program");
         let old = self.restart(host, &["revert"]).await?.program;
         Ok(match self.watch_trial(host, old, before, cluster).await {
-            TrialVerdict::Failed(why) => format!("Program {old} is restored there, but it {why}"),
-            TrialVerdict::Undecided(why) => format!("Program {old} is restored there, but {why}"),
+            TrialVerdict::Failed(why) => format!("Program {old} was restored on that host, but it {why}"),
+            TrialVerdict::Undecided(why) => format!("Program {old} was restored on that host, but {why}"),
             TrialVerdict::Passed | TrialVerdict::Waits => {
-                format!("Program {old} runs there again, and the job continues")
+                format!("Program {old} is running on that host again, and the job continues")
             }
         })
     }
