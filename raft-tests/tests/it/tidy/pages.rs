@@ -1,8 +1,22 @@
 //! The pages that people read: that they name what there is, and that their programs are compiled.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use super::{Fault, Source, expect_none, log_lines, numbered, root, sources};
+
+/// The sections that the generated `benches/RESULTS.md` gets when the benchmarks are next run.
+const RESULT_ANCHORS: [&str; 9] = [
+    "whole-jobs",
+    "recovery",
+    "pagerank",
+    "large-states",
+    "many-small-actors",
+    "messages",
+    "durable-commits",
+    "growth",
+    "method",
+];
 
 /// All pages; paths are from the root.
 fn pages() -> Vec<Source> {
@@ -32,10 +46,53 @@ fn prose(page: &Source) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-/// Files that a line links to.
-fn links(line: &str) -> impl Iterator<Item = &str> {
-    let targets = line.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-    targets.filter(|target| !target.is_empty() && !target.contains("://"))
+/// The relative links of a line, each with its file and its anchor. The file is empty for a link within the page.
+fn links(line: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+    let targets = line.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    let relative = targets.filter(|target| !target.contains("://"));
+    relative
+        .map(|target| target.split_once('#').map_or((target, None), |(file, anchor)| (file, Some(anchor))))
+}
+
+/// The text of a line that is a heading.
+fn heading(line: &str) -> Option<&str> {
+    line.strip_prefix('#')?.trim_start_matches('#').strip_prefix(' ').map(str::trim)
+}
+
+/// GitHub's anchor for a heading: its visible text in lower case, without punctuation, and with hyphens for spaces.
+fn slug(heading: &str) -> String {
+    let mut parts = heading.split("](");
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    text.extend(parts.filter_map(|rest| rest.split_once(')')).map(|(_, after)| after));
+    text.retain(|c| c.is_alphanumeric() || " -_".contains(c));
+    text.to_lowercase().replace(' ', "-")
+}
+
+/// The anchors of a page's headings. A repeated one gets the suffix `-1`, `-2` and so on.
+fn anchors(page: &Source) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for first in prose(page).filter_map(|(_, line)| heading(line)).map(slug) {
+        let (mut anchor, mut repeats) = (first.clone(), 0);
+        while !found.insert(anchor) {
+            repeats += 1;
+            anchor = format!("{first}-{repeats}");
+        }
+    }
+    found
+}
+
+/// What is wrong with a link on this page, if anything.
+fn link_fault(page: &Source, file: &str, anchor: Option<&str>) -> Option<String> {
+    let own = root().join(&page.path);
+    let target = if file.is_empty() { own } else { own.with_file_name(file) };
+    if !target.exists() {
+        return Some(format!("there is no {file}"));
+    }
+    let anchor = anchor?;
+    let text = fs::read_to_string(&target).unwrap_or_default();
+    let is_heading = anchors(&Source::new(file.to_owned(), text)).contains(anchor);
+    let is_result = target.ends_with("benches/RESULTS.md") && RESULT_ANCHORS.contains(&anchor);
+    (!is_heading && !is_result).then(|| format!("there is no heading for {file}#{anchor}"))
 }
 
 /// Files and folders of the project that a line names as code: `src/protocol/lease`, or `protocol/lease` for short.
@@ -57,10 +114,9 @@ fn exists(path: &str) -> bool {
 fn pages_lead_to_what_there_is() {
     let mut faults: Vec<Fault> = Vec::new();
     for page in pages() {
-        let folder = page.path.rsplit_once('/').map_or("", |(folder, _)| folder);
         for (n, line) in prose(&page) {
-            let gone = links(line).filter(|target| !root().join(folder).join(target).exists());
-            faults.extend(gone.map(|target| page.fault(n, format!("there is no {target}"))));
+            let broken = links(line).filter_map(|(file, anchor)| link_fault(&page, file, anchor));
+            faults.extend(broken.map(|why| page.fault(n, why)));
             let gone = paths(line).filter(|path| !exists(path));
             faults
                 .extend(gone.map(|path| page.fault(n, format!("there is no {path}, nor engine/src/{path}"))));
@@ -100,8 +156,17 @@ fn each_warning_is_explained_to_operators() {
 #[test]
 fn what_a_line_leads_to_is_found() {
     let line = "See [this](a/b.md#there), [that](https://c.d/e), `protocol/x`, `ca/ca.key`, `src / x` and `src/x.rs`.";
-    assert_eq!(links(line).collect::<Vec<_>>(), ["a/b.md"]);
+    assert_eq!(links(line).collect::<Vec<_>>(), [("a/b.md", Some("there"))]);
+    assert_eq!(links("[a](#here), [b](c.md)").collect::<Vec<_>>(), [("", Some("here")), ("c.md", None)]);
     assert_eq!(paths(line).collect::<Vec<_>>(), ["protocol/x", "src/x.rs"]);
     let page = Source::new("a.md".to_owned(), "one\n```rust\ntwo\n```\nthree".to_owned());
     assert_eq!(prose(&page).map(|(n, _)| n).collect::<Vec<_>>(), [1, 5]);
+}
+
+#[test]
+fn headings_have_the_anchors_of_github() {
+    let text =
+        "# 1. A job's `kill -9`\n## `Outbox::Eager`\n```\n# code\n```\n#no\n## [B](c.md) d_e\n## B d_e";
+    let found = anchors(&Source::new("a.md".to_owned(), text.to_owned()));
+    assert_eq!(Vec::from_iter(found), ["1-a-jobs-kill--9", "b-d_e", "b-d_e-1", "outboxeager"]);
 }
