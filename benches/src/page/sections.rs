@@ -48,7 +48,8 @@ pub fn jobs(samples: &Samples) -> io::Result<String> {
         "## Whole jobs\n\n\
          Each system has three workers. **The tasks of Ray and Dask are Python**{versions}.\n\
          Only standin replicates results to disk. The jobs have {} tiny tasks, {} rounds of six tasks, a shuffle\n\
-         of {} MiB, and {} tasks that sleep for 100 ms. The last job is repeated while a machine is lost.\n\n\
+         of {} MiB, and {} tasks that sleep for 100 ms. The last job is repeated while a machine is lost.\n\
+         standin batches tiny tasks automatically. Ray and Dask leave that to the user, and run them unbatched.\n\n\
          {table}{failures}",
         parameter(samples, Parameter::TinyTasks)?,
         parameter(samples, Parameter::JobRounds)?,
@@ -79,7 +80,8 @@ pub fn recovery(samples: &Samples) -> io::Result<String> {
     Ok(format!(
         "## Recovery\n\n\
          The median time from SIGKILL of an actor's machine to the actor's next answer. The replacement has an\n\
-         empty disk. The coordinators of Ray and Dask are never killed, and their actors do not save state.\n\n{}",
+         empty disk. The coordinators of Ray and Dask are never killed, and their actors do not save state.\n\
+         All systems use their default failure detection, which accounts for most of Ray's time.\n\n{}",
         table(&SYSTEMS_HEADER, &rows)
     ))
 }
@@ -117,7 +119,8 @@ pub fn large_states(samples: &Samples) -> io::Result<String> {
     Ok(format!(
         "## Large states\n\n\
          One actor has {} MiB of incompressible state, which is saved on three peers. The floor is bare QUIC and\n\
-         disk with default settings. With standin's larger packets, it saves {} MB/s and restores {} MB/s.\n\n{}",
+         disk with default settings. With standin's larger packets, it saves {} MB/s and restores {} MB/s.\n\
+         The ratios use the default packets, which favors standin.\n\n{}",
         parameter(samples, Parameter::StateMib)?,
         median(samples, SAVED, "floor-large-packets")?,
         median(samples, RESTORED, "floor-large-packets")?,
@@ -146,7 +149,9 @@ pub fn messages(asks: &Samples, one_way: &Samples, in_process: &Samples) -> io::
         "## Messages\n\n\
          The local floor is a bare channel, and the remote floor is bare QUIC with default settings. With standin's\n\
          packet size and threads, bare QUIC reaches {} small asks per second with 256 in flight.\n\
-         ractor-cluster does not encrypt, and the mailboxes of actix and ractor are unbounded.\n\n{table}",
+         ractor-cluster does not encrypt, and the tells of actix and ractor have no backpressure. actix uses one\n\
+         thread, and the others two. standin can beat the local floor by running a handler in the caller's task.\n\n\
+         {table}",
         median(asks, remote::SMALL, "floor-apart")?
     ))
 }
@@ -156,7 +161,8 @@ pub fn commits(samples: &Samples) -> io::Result<String> {
     Ok(format!(
         "## Durable commits\n\n\
          {} voters commit entries of 256 bytes. The floor is one synced write and one round trip. standin's writers\n\
-         run in the leader, while etcd's are clients. From a follower, standin's three rates are {}, {} and {}.\n\n{}",
+         run in the leader, while etcd's are clients. From a follower, standin's three rates are {}, {} and {}.\n\
+         etcd also stores each value under a key, whereas standin's entries change no state.\n\n{}",
         parameter(samples, Parameter::Voters)?,
         follower(commits::IN_FLIGHT_1)?,
         follower(commits::IN_FLIGHT_64)?,
