@@ -77,7 +77,7 @@ impl Scrape {
         let Report { members, actors, .. } = &self.report;
         out.gauge(
             "spare_machines",
-            "Number of arbitrary machines that can fail simultaneously without loss",
+            "Number of machines, in any combination, that can fail without losing an actor or quorum",
             self.report.spare_machines.map_or(0, u64::from),
         )?;
         let states = [

@@ -357,7 +357,7 @@ pub const SAVES_PER_LOOK: usize = 512;
 pub const PARALLEL_FLUSHES: usize = 4;
 /// The maximum time that a busy peer delays a checkpoint in order to batch it with others.
 pub const GATHER_SAVES: Duration = Duration::from_millis(10);
-/// The maximum extra delay of a periodic checkpoint with an interval of 500 ms or more, which allows batching.
+/// The maximum time that a periodic checkpoint waits to be batched with others, if its interval is 500 ms or more.
 pub const GATHER_ROUTINE_SAVES: Duration = Duration::from_millis(100);
 /// How long a checkpoint may take to commit, not counting its transfer. After that it fails and is retried later.
 pub const SAVE_DEADLINE: Duration = Duration::from_secs(15);

@@ -56,7 +56,7 @@ pub struct Report {
     #[serde(default)]
     pub process: ProcessCounts,
     /// The progress of the cluster's job, in reports for clients and over HTTP. `None` if there is no job, or if
-    /// [`Report::job_is_stale`] and the reporting peer has never seen its progress.
+    /// [`Report::job_is_stale`] is true and the reporting peer has never seen its progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobReport>,
     /// Whether the job's current progress is unknown, because its scheduler did not answer within a second or the
