@@ -66,8 +66,8 @@ impl SignedCrl {
                     .is_some_and(|(message, signature)| has_signed(authority, message, signature))
         };
         let by = authorities.iter().find(is_issuer).ok_or(
-            "neither a trusted CA nor an intermediate CA of this certificate has signed it: add its CA to the trusted \
-             ones, or remove it",
+            "neither a trusted CA nor an intermediate CA of this certificate signed the revocation list: trust the \
+             list's CA, or remove the list",
         )?;
         Ok(Self { list, by: by.clone() })
     }

@@ -361,7 +361,7 @@ mod tests {
         let saved =
             |generation, recover_after_ms| SavepointReport { generation, recover_after_ms, ..<_>::default() };
         for (savepoints, without_majority, with_lost_actors) in [
-            (saved(Some(1), Some(60_000)), "start empty machines: after 60 s", "returns to it after 60 s"),
+            (saved(Some(1), Some(60_000)), "start empty machines: after 60 s", "rolls back to it after 60 s"),
             (
                 saved(Some(1), None),
                 "run `standin savepoint restore latest",

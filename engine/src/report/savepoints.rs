@@ -70,7 +70,7 @@ impl RecoveryPath {
         match self {
             Self::Automatic { after_s } => {
                 format!(
-                    "If the newest savepoint has the lost state, the cluster returns to it after {after_s} s; \
+                    "If the newest savepoint contains the lost state, the cluster rolls back to it after {after_s} s; \
                      otherwise stop and recreate lost actors."
                 )
             }

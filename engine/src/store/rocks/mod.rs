@@ -108,7 +108,7 @@ impl RocksStore {
     ///
     /// # Errors
     /// Returns [`StoreError`] if the directory is in use, is corrupt or has lost acknowledged writes, or if the
-    /// operating system returns an error. A corrupt directory is left unchanged.
+    /// operating system returns an error. A corrupt directory is not repaired.
     ///
     /// Returns [`StoreError::Io`] if the directory is not a store yet but contains a file named `mark`, or files in
     /// `db`, `packs` or `snapshots`. The store reserves these names.

@@ -215,7 +215,7 @@ fn needs_openssl_a_crl_revokes_a_certificate_behind_an_intermediate_or_the_inter
         let foreign = openssl.crl("mid", "w33").into_bytes();
         openssl.run("crl -in crl -outform der -out crl.der");
         let unusable = [
-            (foreign, "has signed it"),
+            (foreign, "signed the revocation list"),
             (crls.as_bytes()[..crls.len() - 40].to_vec(), "copy it again"),
             (vec![], "it is empty"),
             (fs::read(openssl.path("crl.der")).unwrap(), "openssl crl -inform der"),
