@@ -191,12 +191,12 @@ impl<A: Actor> Context<A> {
     /// and its message takes effect on the state exactly once.
     ///
     /// A checkpoint stores the remaining time. The timer is therefore delayed by the actor's downtime, and by the time
-    /// between the restored checkpoint and the failure. A move loses none of the time that had elapsed.
+    /// between the restored checkpoint and the failure. A move preserves the time that has already elapsed.
     ///
     /// To limit that delay, the actor takes occasional checkpoints even if nothing else has changed. A failure then
-    /// loses at most 10% of the time that remained, with a lower bound of one second and an upper bound of one hour.
-    /// These extra checkpoints are skipped if the state has unsaved changes and is saved only
-    /// [on request](super::CheckpointPolicy::OnRequest).
+    /// loses at most one interval between them: 10% of the time left on the earliest durable timer, clamped to between
+    /// one second and one hour. These extra checkpoints are skipped if the state has unsaved changes and the kind takes
+    /// checkpoints only [on request](super::CheckpointPolicy::OnRequest).
     ///
     /// Any timer, durable or not, is cancelled if its handler panics
     /// [`MAX_PANICS_PER_MESSAGE`](crate::limits::MAX_PANICS_PER_MESSAGE) times in a row, or if the running program
@@ -291,8 +291,8 @@ impl<A: Actor> Context<A> {
     /// Watches are stored in checkpoints, and a restored actor is notified of the changes since its checkpoint. For a
     /// kind without checkpoints, the watch is lost when this activation ends.
     ///
-    /// If this peer has not yet learned of the other actor's creation, the watch starts when it does. That starting
-    /// point is saved only by a later checkpoint.
+    /// If this peer has not yet learned of the other actor's creation, the watch starts once it has. The watch then
+    /// reports changes relative to that point, which is not durable until a later checkpoint.
     ///
     /// # Errors
     /// Returns [`WatchError::Full`] if this actor already watches the maximum number of actors.
@@ -309,8 +309,8 @@ impl<A: Actor> Context<A> {
 
     /// Returns the actor's dead letters: reliable messages that are no longer retried, because their handler panicked
     /// too often or they could not be decoded. Only the newest [`MAX_DEAD_LETTERS`](crate::limits::MAX_DEAD_LETTERS)
-    /// are kept. Timers and the notifications [`Actor::on_change`] and [`Actor::on_undelivered`] are treated in the
-    /// same way.
+    /// are kept. Timer messages and the notifications for [`Actor::on_change`] and [`Actor::on_undelivered`] can become
+    /// dead letters too.
     pub fn dead_letters(&self) -> impl Iterator<Item = &DeadLetter> {
         self.reliable.dead_letters()
     }

@@ -10,8 +10,9 @@ pub enum Placement {
     Here,
     /// On the given node.
     On(NodeId),
-    /// On a live node that hosts its kind, chosen by a hash of the actor's name, regardless of load. Many actors spread
-    /// roughly evenly, but a few may share one node. Use [`Placement::On`] to put exactly one actor on each node.
+    /// On a live node that hosts its kind, chosen by a hash of the actor's name, regardless of load. A large number of
+    /// actors is spread roughly evenly, but a small number may not be. Use [`Placement::On`] to put exactly one actor
+    /// on each node.
     Spread,
 }
 

@@ -72,8 +72,8 @@ impl<A: Actor> KindOf<A> {
     /// and returns the initial state. Concurrent callers all reach the same actor, which is placed as with
     /// [`Placement::Spread`](crate::Placement::Spread).
     ///
-    /// Every call of a message that the kind handles creates the actor, including a read. A call of any other message
-    /// creates nothing. A reliable message always creates its receiver, which keeps an unhandled one as a dead letter.
+    /// Any call with a message that the kind handles creates the actor, even a read. A call with any other message does
+    /// not. A reliable message always creates its receiver, and becomes a dead letter if the kind does not handle it.
     /// The actor then exists until it is stopped.
     ///
     /// A call does not recreate an actor that was [stopped](crate::Peer::stop). It fails with

@@ -491,8 +491,8 @@ fn length(given: &Given) -> usize {
 
 impl<A: Actor> Context<A> {
     /// Sends a deferred reply to the caller of the current message or of an earlier one. The reply is sent after this
-    /// handler returns. It waits for a checkpoint if this handler's own reply would, or if the caller requested
-    /// durability.
+    /// handler returns. It is held until a checkpoint is durable if the caller requested durability, or if a regular
+    /// reply from this handler would be held.
     ///
     /// # Errors
     /// Returns `value` if the caller is no longer waiting, because its deadline has passed or it has already been

@@ -14,8 +14,8 @@ pub enum CheckpointPolicy {
     /// Takes a checkpoint after this many messages, and on request. A value of 0 is treated as 1.
     ///
     /// A panic rolls back fewer than this many earlier messages, so `EveryMessages(1)` rolls back only the message that
-    /// panicked. To ensure that, the state is encoded on schedule even while the previous checkpoint is in flight. This
-    /// applies to checkpoints of up to 64 KiB, unless saving them fails or takes more than two seconds.
+    /// panicked. To ensure that, the state is encoded on schedule even while the previous checkpoint is in flight. The
+    /// guarantee holds for checkpoints of up to 64 KiB, unless saving them fails or takes more than two seconds.
     EveryMessages(u64),
     /// Takes a checkpoint this long after the first message that the last checkpoint does not include, and on request.
     ///
@@ -84,8 +84,8 @@ pub struct Policy {
     /// When checkpoints are taken. The default is one second after a change.
     pub checkpoint: CheckpointPolicy,
     /// The number of other peers that store a copy of each checkpoint. The default is 2. A cluster with too few peers
-    /// stores fewer copies. If this field is 2, [`Builder::default_copies`](crate::Builder::default_copies) overrides
-    /// it. [`KindOf::copies`](super::KindOf::copies) overrides both settings, and also accepts
+    /// stores fewer copies. If this field is left at 2, [`Builder::default_copies`](crate::Builder::default_copies)
+    /// overrides it. [`KindOf::copies`](super::KindOf::copies) overrides both settings, and also accepts
     /// [`Copies::Majority`](super::Copies::Majority).
     pub copies: u8,
     /// When reliable messages are sent. By default they wait for a durable checkpoint.

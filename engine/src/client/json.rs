@@ -53,8 +53,8 @@ impl Client {
         }
     }
 
-    /// Sends a message that is given as JSON, and returns the reply as JSON. The actor's peer converts both with
-    /// knowledge of their types. `standin ask` uses this method.
+    /// Sends a message that is given as JSON, and returns the reply as JSON. The actor's host converts both according
+    /// to their Rust types. `standin ask` uses this method.
     ///
     /// - A struct is an object. It can also be `null` if no field is required, or the bare value of its only field
     ///   unless that value is an object.
@@ -62,7 +62,7 @@ impl Client {
     /// - Addresses, map keys, and integers that exceed 64 bits are strings. A map with tuples or structs as keys can be
     ///   returned but not sent.
     ///
-    /// Peers of earlier releases handle the call as for [`Client::ask_raw`].
+    /// If the actor's host runs an earlier release, this method behaves like [`Client::ask_raw`].
     ///
     /// # Errors
     /// Returns a [`CallError`], which states whether the handler ran.

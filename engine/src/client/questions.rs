@@ -100,8 +100,8 @@ impl Client {
     /// Returns the events that follow the event with the number `after`, oldest first. Pass 0 to get all events that
     /// the peer still has. If there are none yet, this method waits up to `wait` for one.
     ///
-    /// Each peer numbers events independently. If the client fails over to another peer, it returns the events since
-    /// the last one that it received, with the new peer's numbers. Always continue from the number of the last event
+    /// Each peer numbers events independently. After a failover to another peer, this method returns the events that
+    /// the client has not received yet, with the new peer's numbers. Always continue from the number of the last event
     /// returned.
     ///
     /// # Errors

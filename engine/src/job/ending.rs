@@ -245,12 +245,12 @@ impl Job {
     }
 
     /// Finishes the job with `result`, and returns the job's final result. If several processes submit a result, the
-    /// first one wins. While a process with a higher [program number](crate::Builder::program) takes part, this one
+    /// first one wins. While a process with a higher [program number](crate::Builder::program) takes part, this method
     /// waits for that program's result instead.
     ///
-    /// This method returns when every process has either received the result or been down for [`JOB_LINGER`] (30 s).
-    /// There is no time limit for a process that is up. By then this process has left the cluster, so `main` should
-    /// return.
+    /// This method returns when every process has either received the result or been down for [`JOB_LINGER`] (30 s). It
+    /// waits indefinitely for a process that is up. When it returns, this process has left the cluster, so `main`
+    /// should return.
     ///
     /// # Errors
     /// - [`JobError::Failed`] if the job failed first.

@@ -25,8 +25,8 @@ impl Job {
     /// gracefully, and its pending job calls return [`JobError::Failed`] with `why`. Starting the job again on its data
     /// directories clears the failure.
     ///
-    /// The first outcome of a job is final: if the job already has a result, only this process fails. You do not need
-    /// this method to pass on the failure of a task with `?`. While a process with a higher program number takes part,
+    /// The first outcome of a job is final: if the job already has a result, only this process fails. To propagate a
+    /// task's failure, use `?`; you do not need this method. While a process with a higher program number takes part,
     /// this method waits for that program to finish or fail the job.
     ///
     /// ```

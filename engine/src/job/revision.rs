@@ -16,8 +16,9 @@ pub(super) struct ProgramVersion {
 }
 
 impl Job {
-    /// Makes all stages and loops that the program starts after this call run from scratch. They share no results or
-    /// saved progress with a program that lacks the call or passes another number. Earlier stages are reused.
+    /// Invalidates the stages and loops that the program starts after this call, so that they run from scratch. They
+    /// share no results or saved progress with a program that lacks the call or passes another number. Earlier stages
+    /// are reused.
     ///
     /// Add a call before the first stage whose stored results a change has made invalid, and raise the number after
     /// each further change. Keep the call in later versions. The number 0 has no effect. Call this method from the

@@ -40,8 +40,8 @@ const ENTRY_BYTES: usize = 64;
 /// the topic accepts no further publications: they wait at their senders. Running subscribers still receive what was
 /// accepted. To unblock a topic whose subscriber will not return, [stop](Peer::stop) that subscriber.
 ///
-/// A full topic still accepts subscriptions. If the subscriber published messages before it subscribed, the topic
-/// stores those in a reserve of 64 MiB, and forwards them as the backlog allows.
+/// A full topic still accepts subscriptions. If the subscriber's own publications are queued ahead of its subscription,
+/// the topic stores them in a reserve of 64 MiB, and forwards them as the backlog allows.
 ///
 /// A subscription belongs to an actor's name. It ends with [`Topic::unsubscribe`], or when a message cannot be
 /// delivered and no actor has that name. An actor that is recreated should subscribe again. Clients cannot use topics.
@@ -134,11 +134,11 @@ impl<M: Message> Topic<M> {
     /// Subscribes the actor whose handler calls this.
     ///
     /// The actor's replies and reliable messages are held until the topic has recorded the subscription. The actor
-    /// therefore receives every message that is published in response to them. Replies to [reads](Message::READS) and
-    /// plain calls that the handler makes do not wait, and give no such guarantee.
+    /// therefore receives every message that is published in response to them. This guarantee does not cover the
+    /// handler's own plain calls or replies to [reads](Message::READS), because neither is held.
     ///
-    /// The subscription takes effect after the actor's earlier publications to this topic. A panic during the wait
-    /// fails the waiting calls.
+    /// The subscription takes effect after the actor's earlier publications to this topic. If the actor panics before
+    /// then, the calls whose replies are held fail.
     ///
     /// If this is called in [`Actor::on_created`], [`Peer::create`] waits too, for up to 10 s and as long as the actor
     /// stays on its peer. After that, `create` succeeds anyway, because the actor exists.

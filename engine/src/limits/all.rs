@@ -73,7 +73,7 @@ pub const CLIENT_ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 pub const SESSION_KEPT: Duration = Duration::from_secs(120);
 /// How long a peer may be silent before its client asks other peers whether it is dead or only busy.
 pub const CLIENT_SILENCE: Duration = Duration::from_secs(3);
-/// How long a client tolerates a silent peer if no other peer knows its state.
+/// The idle timeout of a client connection. It detects a dead peer if no other peer can report that peer's state.
 pub const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout for resolving a host name in a client.
 pub const CLIENT_NAME_DEADLINE: Duration = Duration::from_secs(2);
@@ -83,7 +83,8 @@ pub const CLIENT_NEXT_PEER: Duration = Duration::from_millis(200);
 pub const CLIENT_CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// The minimum and maximum delay before a client retries a call that was not executed.
 pub const CLIENT_RETRY: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
-/// A client retries only if the remaining time is at least this, or twice the duration of the last attempt.
+/// A client retries a call only if the time left after the retry delay exceeds this value or twice the duration of the
+/// last attempt, whichever is less.
 pub const CLIENT_LAST_ATTEMPT: Duration = Duration::from_millis(200);
 /// The maximum number of additional streams (bulk transfers and Raft appends) that one connection has open.
 pub const MAX_STREAMS: u32 = 256;
@@ -105,7 +106,7 @@ pub const KEPT_QUEUE_PLACES: usize = 256;
 pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
 /// The time without progress after which a bulk stream is abandoned.
 pub const STREAM_IDLE_DEADLINE: Duration = Duration::from_secs(10);
-/// The timeout for the reply to a Raft append. It may take up to twice as long to expire.
+/// The timeout for the reply to a Raft append. Detecting the timeout can take up to twice as long.
 pub const APPEND_REPLY_PATIENCE: Duration = Duration::from_secs(2);
 /// The maximum size of a Raft log entry, in bytes. The entry must fit into a frame together with its headers.
 pub const MAX_PROPOSAL_BYTES: usize = MAX_FRAME_BYTES - (64 << 10);
@@ -113,7 +114,7 @@ pub const MAX_PROPOSAL_BYTES: usize = MAX_FRAME_BYTES - (64 << 10);
 pub const MAX_KINDS: usize = 1024;
 /// The default capacity of an actor's mailbox, in messages.
 pub const DEFAULT_MAILBOX: usize = 1024;
-/// A call within one peer that has at least this deadline can time out up to two [ticks](PATIENCE_TICK) late.
+/// The deadline from which a call within one peer uses a coarse timer, which can fire two [ticks](PATIENCE_TICK) late.
 pub const FAR_DEADLINE: Duration = Duration::from_secs(10);
 /// The interval at which a peer checks the [long deadlines](FAR_DEADLINE) of calls to its own actors.
 pub const PATIENCE_TICK: Duration = Duration::from_millis(100);
@@ -131,7 +132,7 @@ pub const MAX_PARALLEL_RESTORES: usize = 64;
 pub const SHORT_RESTORES: usize = 4;
 /// The number of events by which a slow subscriber can fall behind before it misses events.
 pub const EVENT_BACKLOG: usize = 4096;
-/// A report is cached for this many times as long as it took to build.
+/// How long a report is cached, as a multiple of the time that it took to build.
 pub const REPORT_SHARE: u32 = 10;
 /// The maximum time for which a report is cached.
 pub const REPORT_KEPT: Duration = Duration::from_secs(1);
@@ -151,9 +152,9 @@ pub const MAX_RECENT_ENTRIES: usize = 1024;
 pub const MAX_RECENT_BYTES: usize = 4 << 20;
 /// The number of Raft log entries that are kept before a snapshot, for followers that lag only slightly.
 pub const LOG_KEPT_BEHIND_SNAPSHOT: u64 = 2_000;
-/// The number of actor directory entries that are processed for or after a snapshot before the task yields.
+/// The number of actor directory entries that a task processes between yields, during or after a snapshot.
 pub const LINES_PER_TURN: usize = 2_000;
-/// The maximum average number of actor directory entries in one group.
+/// The average number of entries per hash bucket above which the actor directory doubles its number of buckets.
 pub const LINES_PER_GROUP: usize = 8;
 /// The number of actor directory entries that are looked up in one batch, chosen to fit into the CPU's L1 cache.
 pub const LINES_AT_ONCE: usize = 64;
@@ -164,7 +165,7 @@ pub const ENTRIES_PER_SNAPSHOT: u64 = 20_000;
 pub const LARGE_SNAPSHOT_BYTES: usize = 1 << 20;
 /// The next large snapshot is taken when the log has grown by the actor directory's size divided by this number.
 pub const LARGE_SNAPSHOT_LOG_SHARE: u64 = 4;
-/// The maximum number of concurrent requests of one peer to stop actors. They share a path with heartbeats.
+/// The maximum number of requests to stop actors that one peer has in flight. They share a path with heartbeats.
 pub const STOPS_AT_ONCE: usize = 1024;
 /// The maximum number of consecutive snapshots that a peer skips while it sends one to another peer.
 pub const MAX_SNAPSHOTS_HELD_BACK: u32 = 5;
@@ -217,7 +218,8 @@ pub const HOST_SHARDS: usize = 32;
 pub const MAX_HEARTBEATS_OUTSTANDING: usize = 64;
 /// The maximum number of lease grants that wait for the peer's state to catch up. The oldest is dropped first.
 pub const MAX_GRANTS_PENDING: usize = 64;
-/// How many lease durations a peer may lag behind the log and keep its lease. It may take twice as long to lose it.
+/// How far a peer may lag behind the log, in lease durations, before it loses its lease. Detection can take up to twice
+/// as long.
 pub const MAX_APPLY_LAG: u32 = 5;
 /// The maximum number of probe rounds that wait for a quorum. A further round replaces the newest one.
 pub const MAX_PROBE_ROUNDS: usize = 64;
@@ -264,7 +266,7 @@ pub const IDENTITY_LOOK: Duration = Duration::from_secs(5);
 pub const CERTIFICATE_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The maximum number of links to other peers that one transport keeps.
 pub const MAX_LINKS: usize = 2048;
-/// The idle time after which a link is closed. It may take up to twice as long.
+/// The idle time after which a link is closed. An idle link can stay open for up to twice this time.
 pub const LINK_IDLE: Duration = Duration::from_secs(5);
 /// The minimum delay before redialing a link whose remote end was an older incarnation than expected.
 pub const STALE_REDIAL: Duration = Duration::from_millis(100);
@@ -304,7 +306,8 @@ pub const TASKS_PER_PAGE: (usize, usize) = (128, 4096);
 pub const MAX_MAP_PAGES: usize = 4096;
 /// The default number of attempts of a task.
 pub const TASK_ATTEMPTS: u32 = 3;
-/// The maximum number of times that a task's process can die while the task saves no progress.
+/// The upper bound on the number of process deaths, without saved progress in between, after which a task fails. The
+/// limit starts at 3, and rises by one for each other machine that dies in the meantime.
 pub const MAX_TASK_LOSSES: u32 = 10;
 /// Unused. It remains because release 2a3b924 exported it.
 pub const MAX_TASK_RESULT_BYTES: usize = 8 << 20;
@@ -336,7 +339,7 @@ pub const CONTACT_LOOK_UP: Duration = Duration::from_secs(1);
 pub const GREET_EVERY: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent join requests that a peer sends while earlier ones are unanswered.
 pub const MAX_ASKED_AT_ONCE: usize = 16;
-/// The number of live and of unavailable members that get a join request in one round, in addition to the contacts.
+/// How many members get a join request per round, besides the contacts: live (first value) and unavailable (second).
 pub const MEMBERS_ASKED: (usize, usize) = (32, 4);
 /// The maximum number of members' addresses that are sent in one reply to a peer that knows no leader.
 pub const MAX_PLACES_TOLD: usize = 128;
@@ -346,8 +349,8 @@ pub const FOUNDING_DEADLINE: Duration = Duration::from_secs(30);
 pub const MAX_ASKED: usize = 16;
 /// The maximum number of checkpoints that wait to be written on one peer.
 pub const MAX_QUEUED_SAVES: usize = 65_536;
-/// The maximum number of checkpoints committed since the last garbage collection, and of copies that no log entry has
-/// confirmed yet, that a peer tracks. Beyond that, garbage collection scans the whole disk.
+/// The maximum length of two lists that a peer keeps for garbage collection: checkpoints committed since the last
+/// collection, and copies that no log entry has confirmed yet. If either overflows, the whole disk is scanned.
 pub const MAX_SAVES_NOTED: usize = 262_144;
 /// The maximum number of one actor's checkpoints tracked for garbage collection. Beyond that, the disk is scanned.
 pub const MAX_VERSIONS_NOTED: usize = 1024;
@@ -386,7 +389,7 @@ pub const UNLOGGED_CHUNK_BYTES: usize = 1 << 20;
 pub const PACK_GAP_BYTES: u64 = 32 << 10;
 /// The maximum number of pending chunk writes for one copy.
 pub const MAX_CHUNK_WRITES: usize = 4;
-/// The size in bytes from which a copy is stored individually, separately from its key.
+/// The size in bytes from which a copy is not bundled with others, and its value is stored separately from its key.
 pub const COPY_APART_BYTES: usize = 4 << 10;
 /// The target size of a bundle of small copies, in bytes. The last copy may exceed it.
 pub const BUNDLE_BYTES: usize = 4 << 10;
@@ -396,7 +399,7 @@ pub const BUNDLE_WASTE: u32 = 4;
 pub const BUNDLE_WASTE_BYTES: u64 = 4 << 20;
 /// The number of bundles that are compacted in one step.
 pub const BUNDLES_PER_MOVE: usize = 64;
-/// How many bundle numbers are skipped if some bundles are unreadable, because those may use the next numbers.
+/// How many bundle numbers the store skips after it finds unreadable bundles, so that it does not reuse their numbers.
 pub const TORN_BUNDLE_NUMBERS: u64 = 1 << 32;
 /// The size of the parts of a large state that are chunked independently, in bytes. An insertion changes a few chunks
 /// at each later boundary between parts.
@@ -424,7 +427,7 @@ pub const SLOWEST_COPY_BYTES_PER_SECOND: u64 = 8 << 20;
 pub const REPAIR_DEADLINE: Duration = Duration::from_secs(30);
 /// The maximum number of concurrent repair requests per disk.
 pub const REPAIR_ROUNDS: usize = 4;
-/// After a scan that finds no copy to repair, a leader waits this many times as long as the scan took.
+/// How long a leader pauses after a scan that finds no copy to repair, as a multiple of the scan's duration.
 pub const REPAIR_REST: u32 = 9;
 /// The maximum number of actor directory entries that a leader scans for missing copies in one step.
 pub const MAX_LINES_PER_LOOK: usize = 10_000;
@@ -432,12 +435,12 @@ pub const MAX_LINES_PER_LOOK: usize = 10_000;
 pub const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of actors that are handed over concurrently.
 pub const MAX_HAND_OVERS: usize = 256;
-/// How long further handovers wait for actors that are busy with a long message or are not restored yet.
+/// How long the next batch of handovers waits for earlier actors that are still in a handler or not yet restored.
 pub const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
 /// The minimum interval between a leader's scans of the actor directory for actors that should fail over. A leader
 /// scans only after something has changed.
 pub const TAKE_OVER_LOOK: Duration = Duration::from_secs(1);
-/// Between two scans for failovers, a leader waits this many times as long as the last scan took.
+/// How long a leader pauses between two scans for failovers, as a multiple of the last scan's duration.
 pub const TAKE_OVER_LOOK_SHARE: u32 = 20;
 /// The minimum and maximum delay before a restore is retried.
 pub const RESTORE_RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -455,7 +458,7 @@ pub const HUNG_DISK: Duration = Duration::from_secs(5);
 pub const CONDITION_POLL: Duration = Duration::from_millis(10);
 /// The interval at which a leaving peer checks for newly arrived actors.
 pub const NEWCOMERS_POLL: Duration = Duration::from_millis(100);
-/// Between two polls of a condition, a peer waits at least this many times as long as the last poll took.
+/// The minimum pause between two polls of a condition, as a multiple of the last poll's duration.
 pub const CONDITION_REST: u32 = 5;
 /// The maximum number of group commits after which the store also syncs its marker of the last acknowledged write.
 pub const SYNCS_PER_SETTLE: u32 = 32;
@@ -469,8 +472,8 @@ pub const MAX_OUTBOX_BYTES: usize = 32 << 20;
 pub const PARCELS_BYTES: usize = 1 << 20;
 /// The maximum number of unacknowledged batches of reliable messages in flight to one receiver.
 pub const MAX_BATCHES_UNDER_WAY: usize = 16;
-/// The maximum number of batches that one sender has in flight to all its receivers. Above half of this number, no
-/// batch waits for an unavailable receiver, so that other batches can be sent.
+/// The maximum number of batches that one sender has in flight to all its receivers. Above half of this number, new
+/// batches do not wait for an unavailable receiver, so that they cannot block other batches.
 pub const MAX_DELIVERIES: usize = 2048;
 /// The maximum number of log timestamps that a peer keeps in order to estimate the age of a checkpoint.
 pub const MAX_MOMENTS: usize = 1024;
@@ -496,12 +499,12 @@ pub const MESSAGES_KEPT_PER_SENDER: usize = 16;
 pub const MAX_MESSAGES_KEPT: usize = 1024;
 /// The maximum total size of the stored replies to one session's acknowledged messages, in bytes.
 pub const REPLIES_KEPT_BYTES: usize = 4 << 10;
-/// The total size of its last replies, in bytes, from which a closing session acknowledges them explicitly.
+/// A closing session explicitly acknowledges a receiver's last replies if they total at least this many bytes.
 pub const FAREWELL_BYTES: usize = 4 << 10;
 /// The maximum number of receivers to which a closing session sends a final acknowledgement.
 pub const MAX_FAREWELLS: usize = 1024;
-/// How long a session stays open without being resumed, after its process is gone or after it was dropped by a program
-/// that has read its id.
+/// How long an abandoned session stays open so that it can be resumed. A session is abandoned when its process is gone,
+/// or when a program drops it after reading its id.
 pub const SESSION_EXPIRY: Duration = Duration::from_secs(3600);
 /// The number of open sessions above which the oldest abandoned sessions are closed early.
 pub const SESSIONS_CROWDED: usize = MAX_CLIENT_SESSIONS / 8 * 7;
@@ -522,13 +525,13 @@ pub const EAGER_CHECKPOINT_DELAY: Duration = Duration::from_millis(20);
 pub const STOP_DRAIN_DEADLINE: Duration = Duration::from_secs(10);
 /// The size in bytes below which an actor verifies its encoded state inline, which takes less than 0.1 ms.
 pub const READ_AT_ONCE_BYTES: usize = 16 << 10;
-/// The time that decoding a state may take for the actor to keep verifying it inline.
+/// If verifying an encoded state takes longer than this, the actor stops verifying it inline.
 pub const QUICK_READ: Duration = Duration::from_millis(1);
-/// The maximum number of consecutive checkpoints of a large state that are not verified because no structure is new.
+/// How many consecutive checkpoints of a large state can skip verification because they contain no new structure.
 pub const UNREAD_CHECKPOINTS: u32 = 72;
 /// The maximum number of distinct structures that are tracked in a large state.
 pub const MAX_SHAPES: usize = 4096;
-/// A failed encoding of a state is retried after at least this many times as long as the attempt took.
+/// The minimum delay before a failed encoding of a state is retried, as a multiple of the failed attempt's duration.
 pub const FAILING_CHECKPOINTS_SHARE: u32 = 20;
 /// The interval at which a state that cannot be encoded is reported.
 pub const FAILING_CHECKPOINTS_TOLD: Duration = Duration::from_secs(60);
@@ -550,7 +553,7 @@ pub const LATE_REPLIES_BYTES: usize = 1 << 20;
 pub const LATE_REPLIES_KEPT: Duration = Duration::from_secs(2);
 /// The minimum and maximum delay of a checkpoint that is taken only to record the progress of durable timers.
 pub const AGED_TIMERS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
-/// How long an activation that is stopping keeps handling queued messages. The senders of the rest retry.
+/// How long an activation that is stopping keeps handling queued messages. The callers of the remaining ones retry.
 pub const FINISH_DEADLINE: Duration = Duration::from_secs(1);
 /// The number of times that a handler can panic on one reliable message before the message becomes a dead letter.
 pub const MAX_PANICS_PER_MESSAGE: u32 = 5;

@@ -102,8 +102,8 @@ impl Stage {
             end => format!("up to {} s for a replacement", end.since(step.now).as_secs() + 1),
         };
         Some(format!(
-            "task {task} was running when {} died, and the cluster cannot lose another machine; in case the task was \
-             the cause, it waits {until}",
+            "task {task} was running when {} died, and the cluster cannot lose another machine; the task may have \
+             been the cause, so it waits {until}",
             suspicion.machines()
         ))
     }

@@ -260,7 +260,8 @@ impl MergedSettings {
             }
             let port = if listen.port() == 0 { Some(0) } else { listen.port().checked_add(1) };
             let mut addr = listen;
-            addr.set_port(port.ok_or("setting `listen`: no port follows 65535, so set `clients` as well")?);
+            let why = "setting `listen`: the default client port would exceed 65535; set `clients` as well";
+            addr.set_port(port.ok_or(why)?);
             return Ok(Some(addr));
         };
         let addr = network.local("clients", &clients, listen.is_ipv6()).await?;

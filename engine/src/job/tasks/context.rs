@@ -199,14 +199,14 @@ impl<T> Task<T> {
         let mut data = lock(&self.attempt.data);
         let (offset, len) = (data.stored.len() as u64, bytes.len() as u64);
         if offset + len > MAX_CHECKPOINT_BYTES as u64 {
-            let why = format!("a task can store {MAX_CHECKPOINT_BYTES} bytes; split it into several tasks");
+            let why = format!("a task can store at most {MAX_CHECKPOINT_BYTES} bytes; split the task");
             return Err(ContextError::permanent(why));
         }
         data.stored.extend_from_slice(&bytes);
         Ok(Stored { location: ValueRef { key: self.attempt.key("stored"), offset, len }, value: PhantomData })
     }
 
-    /// Reads the value of a handle in this task's input. It was fetched before the task started.
+    /// Reads the value of a handle in this task's input. The value was fetched before the task started.
     ///
     /// # Errors
     /// Fails if the handle is not part of the input.

@@ -101,8 +101,7 @@ impl<T: Serialize + Send + Sync> AnyInputs for StageInputs<T> {
     }
 
     fn add(&self, encoded: &[ByteBuf]) -> Result<(), JobError> {
-        let other_kind =
-            || JobError::Stage("another process runs this stage with tasks that add tasks".into());
+        let other_kind = || JobError::Stage("this stage uses `Task::spawn` only in another process".into());
         let decode = self.decode.ok_or_else(other_kind)?;
         let mut added = lock(&self.added);
         if added.seen.is_empty() {

@@ -39,8 +39,8 @@ impl Job {
     /// returns [`ControlFlow::Continue`] with the next state, or [`ControlFlow::Break`] with the loop's result.
     ///
     /// Every process runs the loop, and all continue with the same state: the first one that any of them produces. A
-    /// replacement joins at the current round, and a slow process skips ahead, in which case its step is dropped. So do
-    /// not rely on `step` running for every round in one process.
+    /// replacement joins at the current round, and a slow process skips ahead, which drops the future of its current
+    /// step. Do not assume that a process runs `step` for every round.
     ///
     /// Stages that `step` starts belong to the round. Their results and stored values are deleted after the following
     /// round, so memory and disk use do not grow. Start them in the step's own future, not in a task from

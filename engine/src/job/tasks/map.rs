@@ -49,9 +49,9 @@ impl Job {
     /// Runs a stage: calls `task` once for each input, on whichever machine is free. Each input gets exactly one
     /// result, and every process receives all results.
     ///
-    /// Every process must call this with the same name and the same inputs. A name that is used again denotes a new
-    /// stage each time; stages that run concurrently need different names. A replacement process runs the program from
-    /// its start, and receives the existing results without running their tasks.
+    /// Every process must call this with the same name and the same inputs. Reusing a name starts a new stage each
+    /// time; stages that run concurrently need different names. A replacement process runs the program from its start,
+    /// and receives the existing results without running their tasks.
     ///
     /// Each task runs on its own thread, so it may compute or block for hours. If it [saves](Task::save) its progress,
     /// it continues from there after its machine dies. If it returns an error or panics, it is retried on another

@@ -119,8 +119,8 @@ fn announce_programs(stage: &ActiveStage, programs: &ProgramSet) {
 fn differs_from_earlier_run(stage: &ActiveStage) -> JobError {
     JobError::Stage(format!(
         "stage {:?} has different inputs than in the earlier run whose data is in the data directories; to \
-         keep its results, restore the inputs and let the task skip a bad one; otherwise call `Job::revise` before \
-         the stage, or empty the data directories (with savepoints, also use a new location)",
+         keep its results, restore the inputs and make the task skip any bad input; otherwise call `Job::revise` \
+         before the stage, or empty the data directories (with savepoints, also use a new location)",
         stage.plan.name.title
     ))
 }
