@@ -212,8 +212,8 @@ impl Builder {
 
     /// Sets whether this peer may create a new cluster if none of its contacts belongs to one. The default is `false`.
     ///
-    /// If several peers may bootstrap and list each other as contacts, exactly one of them creates the cluster.
-    /// If all of a peer's contacts are replaced with empty machines, they can create a second one.
+    /// If several peers may bootstrap and list each other as contacts, exactly one of them creates the cluster. If all
+    /// of a peer's contacts are replaced by machines with empty disks, those machines can create a second cluster.
     /// [`Builder::bootstrap_expect`] prevents that.
     #[must_use]
     pub fn bootstrap(mut self, yes: bool) -> Self {
@@ -428,8 +428,8 @@ impl Builder {
 
     /// Starts the peer: opens the data directory, binds the ports and starts joining the cluster.
     ///
-    /// This method returns before the peer is a member. Use [`Peer::joined`] to wait for that. Only an
-    /// [unnamed](Peer::unnamed) peer is a member when this method returns.
+    /// This method returns before the peer is a member. Use [`Peer::joined`] to wait for that. The exception is an
+    /// [unnamed](Peer::unnamed) peer, for which this method waits until the peer has joined.
     ///
     /// Actors run on the calling tokio runtime. Raft, leases and disk I/O run on a separate runtime, which has one
     /// worker thread for every two CPU cores, with a minimum of one and a maximum of four.

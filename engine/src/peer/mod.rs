@@ -164,7 +164,7 @@ impl<A: Actor> Context<A> {
     ///
     /// Do not wait for an actor that may itself be waiting for this one. An actor handles one message at a time, so the
     /// two would deadlock until a call times out. The peer logs a warning if an actor times out asking itself. At the
-    /// `debug` level, it logs every actor whose call timed out, and the actor that it was waiting for.
+    /// `debug` level, it logs the caller and the target of every call between actors that times out.
     pub fn peer(&self) -> &Peer {
         match self.outside().downcast_ref() {
             Some(peer) => peer,

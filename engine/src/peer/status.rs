@@ -66,7 +66,7 @@ pub struct Status {
     pub actors_lost: usize,
     /// The number of actors whose host is up.
     pub actors_hosted: usize,
-    /// The number of checkpoints that have fewer copies on other live peers than they should.
+    /// The number of under-replicated checkpoints, which have too few copies on other live peers.
     pub short_of_copies: usize,
     /// The number of calls that wait on this peer, either for an unavailable actor or behind other calls in flight to a
     /// busy actor.
@@ -164,10 +164,13 @@ impl Status {
             self.members.iter().filter(|(_, member)| member.votes).map(|(node, _)| node.as_str()).collect();
         match &self.phase {
             PhaseStatus::Joining => {
-                ": it has not found a leader to admit it; its log shows which peers it is waiting for".into()
+                ": this peer has not found a leader to admit it; its log shows the peers it waits for".into()
             }
             PhaseStatus::Member if !self.holds_lease => {
-                format!(": this peer has no lease; a majority of {} must answer", voters.join(", "))
+                format!(
+                    ": this peer has no lease; a majority of the voters ({}) must answer",
+                    voters.join(", ")
+                )
             }
             phase => format!(
                 "; this peer was {phase:?}, with {} members and {} actors",

@@ -20,7 +20,7 @@ pub(super) fn check_runtime() -> Result<(), StartError> {
     Handle::try_current().map_err(|_| missing("timers"))?;
     // tokio tells it in no other way.
     let timer = catch_unwind(|| drop(tokio::time::sleep(Duration::ZERO)));
-    timer.map_err(|_| missing("timers: `enable_all`"))
+    timer.map_err(|_| missing("timers enabled (call `enable_all`)"))
 }
 
 /// Threads for Raft, heartbeats and I/O.

@@ -34,8 +34,8 @@ impl Peer {
     /// This method does nothing if there is no upgrade to finalize.
     ///
     /// # Errors
-    /// Returns a [`CallError`] that names the members which are down or still run an older version, or that says that
-    /// no leader answered. It is safe to retry.
+    /// Returns a [`CallError`] if no leader answers, or if members are down or still run an older version. The error
+    /// names those members. It is safe to retry.
     pub async fn finalize_upgrade(&self) -> Result<(), CallError> {
         let (shared, end) = (&self.shared, moment(DEFAULT_CALL_DEADLINE));
         loop {

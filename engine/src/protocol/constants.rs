@@ -26,12 +26,13 @@ pub const MAX_CLIENT_SESSIONS: usize = 16_384;
 /// A snapshot of the directory is at most 50% larger, so it still fits into [one value](MAX_STORED_VALUE_BYTES) of the
 /// store.
 pub const MAX_DIRECTORY_BYTES: usize = 640 << 20;
-/// The minimum number of most recently stopped actors for which a repeated creation request is ignored.
+/// The minimum number of recently stopped actors that the cluster remembers, so that a delayed duplicate of a creation
+/// request does not create them again.
 pub const SPENT_NONCES: usize = 16_384;
 
 // What a peer refuses of another.
 
-/// The maximum size of the hello frame, which is read before the remote peer is known, in bytes.
+/// The maximum size of the hello frame, in bytes. This frame is read before the remote peer is known.
 pub const MAX_HELLO_BYTES: usize = 4 << 10;
 /// The maximum size of a frame on any stream, in bytes.
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
@@ -51,7 +52,7 @@ pub const MAX_PARCELS: usize = 1024;
 /// The maximum size of one actor's encoded state, in bytes. A larger state cannot be checkpointed, and callers that
 /// wait for the checkpoint get an error.
 pub const MAX_CHECKPOINT_BYTES: usize = 2 << 30;
-/// The maximum size of a checkpoint apart from the state, in bytes: its outbox, session table and dead letters.
+/// The maximum combined size of a checkpoint's outbox, session table and dead letters, in bytes.
 pub const MAX_SESSIONS_BYTES: usize = 128 << 20;
 /// The maximum size of a copy's manifest, in bytes. It fits in a frame, and lists all chunks of the largest state.
 pub const MAX_MANIFEST_BYTES: usize = 12 << 20;

@@ -148,9 +148,9 @@ pub enum Event {
         /// The time until this peer's next attempt.
         retry_after_ms: u64,
     },
-    /// This peer's disk is stale, for example because it was restored from a backup: the cluster knows of a newer
-    /// incarnation on this disk than the disk records. The peer does not vote, and waits until a leader admits it as if
-    /// its disk were empty.
+    /// This peer's disk is stale, for example because it was restored from a backup: the cluster has recorded a newer
+    /// incarnation for this disk than the one stored on it. The peer does not vote, and waits until a leader admits it
+    /// as if its disk were empty.
     OldDisk {
         /// That newer incarnation, or an even later one.
         newest: Incarnation,
@@ -190,8 +190,8 @@ pub enum Event {
         /// The address that this peer advertises.
         addr: SocketAddr,
     },
-    /// The state of an actor on this peer cannot be checkpointed, because it cannot be encoded, is too large, or could
-    /// not be decoded again.
+    /// The state of an actor on this peer cannot be checkpointed, because it cannot be encoded, is too large, or cannot
+    /// be decoded after encoding.
     ///
     /// The actor keeps running, but it cannot move, and its changes are lost if this peer fails. The event is emitted
     /// on the first failure, and then once per minute while attempts keep failing.
@@ -203,9 +203,9 @@ pub enum Event {
         /// The time since the first of the consecutive failures.
         since_ms: u64,
     },
-    /// This peer postponed a reliable message or a durable timer, because its program cannot handle it and a
-    /// [newer program](crate::Builder::program) may. The peer reports each reason at most once per minute, for one of
-    /// the affected actors.
+    /// This peer postponed a reliable message or a durable timer, because its program cannot handle it but a
+    /// [newer program](crate::Builder::program) might be able to. The peer reports each reason at most once per minute,
+    /// for one of the affected actors.
     Postponed {
         /// The receiver of the message, or the owner of the timer.
         actor: ActorId,

@@ -50,8 +50,8 @@ impl fmt::Display for Event {
             Self::Undelivered { from, to, messages } => {
                 write!(
                     f,
-                    "reliable messages from {from} to {to} were not delivered, because one of the two was \
-                     stopped: {messages}"
+                    "reliable messages from {from} to {to} were not delivered, because the sender or the \
+                     receiver was stopped (count: {messages})"
                 )
             }
             Self::CopiesRepaired { count } => {

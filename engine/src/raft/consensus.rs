@@ -80,7 +80,7 @@ pub(crate) enum ProposeError {
     #[error("the command exceeds the limit of {MAX_PROPOSAL_BYTES} bytes for a log entry")]
     TooLong,
     /// Nothing was written, because members of an earlier release could not read it.
-    #[error("this needs a higher log level: run `standin upgrade finalize`")]
+    #[error("this operation needs a newer Raft log format: run `standin upgrade finalize`")]
     AboveLevel,
 }
 

@@ -309,7 +309,7 @@ impl Cluster {
     /// Makes a peer leave the cluster gracefully.
     ///
     /// # Errors
-    /// Fails if the departure is not committed within [`PATIENCE`].
+    /// Fails for the same reasons as [`Peer::leave`], with [`PATIENCE`] as the deadline.
     pub async fn leave(&mut self, at: usize) -> Result<(), WaitError> {
         match self.seats[at].peer.take() {
             Some(peer) => peer.leave(PATIENCE).await,
@@ -320,7 +320,7 @@ impl Cluster {
     /// Moves a peer's actors to other peers, and then makes it leave the cluster.
     ///
     /// # Errors
-    /// Fails if the departure is not committed within [`PATIENCE`].
+    /// Fails for the same reasons as [`Peer::leave`], with [`PATIENCE`] as the deadline.
     pub async fn drain(&mut self, at: usize) -> Result<(), WaitError> {
         match self.seats[at].peer.take() {
             Some(peer) => peer.drain(PATIENCE).await,
@@ -353,7 +353,7 @@ impl Cluster {
         self.launch(at, self.seats[at].addr).await
     }
 
-    /// Replaces a killed peer with one that has the same node id, an empty disk and a new port, and waits for it.
+    /// Replaces a killed peer, using the same node id, an empty disk and a new port, and waits until it has joined.
     ///
     /// # Errors
     /// Fails if the peer does not start, or does not join within [`PATIENCE`].
@@ -371,7 +371,7 @@ impl Cluster {
         self.launch(at, self.ground.any_address(self.seats[at].host)).await
     }
 
-    /// Replaces a killed peer with one that has the same node id and address but an empty disk, and waits for it.
+    /// Replaces a killed peer, using the same node id and address but an empty disk, and waits until it has joined.
     ///
     /// # Errors
     /// Fails if the peer does not start, or does not join within [`PATIENCE`].
@@ -520,7 +520,7 @@ impl Cluster {
         self.ghosts.iter().map(|ghost| (&ghost.peer, &ghost.machine.process))
     }
 
-    /// Returns whether any running peer knows of a newer incarnation that has permanently replaced this process.
+    /// Returns whether any running peer knows of a newer incarnation that has permanently replaced `process`.
     pub fn is_superseded(&self, process: &Peer) -> bool {
         let newest = |peer: &Peer| peer.status().members.get(process.node_id()).map(|m| m.incarnation);
         let mine = process.status().incarnation;

@@ -61,7 +61,7 @@ impl Directory {
     /// Builds two log entries that create the actors with the given numbers and commit their first checkpoints. All of
     /// these actors have the same home.
     ///
-    /// The entries are valid for the state that the directory has after `after` more such pairs have been applied.
+    /// `after` is the number of other prepared pairs that will be applied before this one.
     ///
     /// # Errors
     /// Fails if an actor name is invalid.

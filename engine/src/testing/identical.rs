@@ -60,8 +60,8 @@ impl IdenticalMachines {
         SocketAddr::new(World::host(machine), PORT)
     }
 
-    /// Starts a process on a machine, after killing the one that runs there. The process is unnamed unless `node` is
-    /// given. This does not wait for it to join.
+    /// Starts a process on a machine, and first kills any process that is running there. The process is unnamed unless
+    /// `node` is given. This does not wait for it to join.
     ///
     /// # Errors
     /// Fails if the machine's address is in use.
@@ -92,7 +92,7 @@ impl IdenticalMachines {
         Ok(())
     }
 
-    /// Kills a machine's process, if it has one. The disk keeps what a power failure would leave.
+    /// Kills a machine's process, if it has one. The disk keeps only the data that would survive a power failure.
     pub fn kill(&mut self, machine: usize) {
         if self.machines.len() <= machine {
             self.machines.resize_with(machine + 1, IdenticalMachine::default);
@@ -134,9 +134,9 @@ impl IdenticalMachines {
         self.machines.get(machine)?.process.clone()
     }
 
-    /// Returns the number of clusters that these machines have ever bootstrapped. A cluster whose first disk was
-    /// destroyed before a second one joined has left no trace, and does not count. A cluster that was restored from a
-    /// savepoint does not count either.
+    /// Returns the number of clusters that these machines have ever bootstrapped. A cluster does not count if its first
+    /// machine's disk was destroyed before a second machine joined, because it has left no trace. A cluster that was
+    /// restored from a savepoint does not count either.
     pub fn clusters(&mut self) -> usize {
         (0..self.machines.len()).for_each(|machine| self.note_cluster(machine));
         self.clusters.len()
@@ -151,7 +151,7 @@ impl IdenticalMachines {
         if let clusters @ 2.. = self.clusters() {
             return Err(Violation {
                 invariant: "one_cluster",
-                what: format!("{clusters} were bootstrapped"),
+                what: format!("{clusters} clusters were bootstrapped"),
             });
         }
         self.watch.first_violation().map_or(Ok(()), Err)

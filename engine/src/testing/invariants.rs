@@ -143,8 +143,7 @@ impl Cluster {
         self.peers().filter_map(|peer| Some(peer.shared.rpc.transport()?.counters().streams)).sum()
     }
 
-    /// Checks that every running peer has an intact copy of each checkpoint for which the actor directory lists it as a
-    /// holder.
+    /// Checks that every running peer has an intact copy of each checkpoint that the actor directory says it holds.
     pub fn checkpoints_are_on_their_holders(&self) -> Check {
         for peer in self.peers() {
             let Some(disk) = peer.status().raft_id else { continue };

@@ -39,7 +39,7 @@ pub struct RequestFate {
 }
 
 impl MemoryLocation {
-    /// Creates an empty store. Peers that share a cluster must use the same name.
+    /// Creates an empty store. All peers of a cluster must use the same name.
     pub fn new(name: &str) -> Self {
         Self { name: format!("memory://{name}"), objects: Arc::default() }
     }

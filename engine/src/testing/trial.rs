@@ -113,7 +113,7 @@ impl Trial {
         self
     }
 
-    /// Sets how often a machine fails in each run without losing its disk. The default is 1.
+    /// Sets how many times a machine fails in each run without losing its disk. The default is 1.
     ///
     /// The machine's process is either killed and restarted, paused for two seconds, or cut off from the network for
     /// two seconds.
@@ -123,15 +123,15 @@ impl Trial {
         self
     }
 
-    /// Sets how often a process shuts down gracefully in each run, as after SIGTERM or `standin drain`, and is then
-    /// started again. The default is 0. The error that the program returns in such a process is ignored.
+    /// Sets how many times a process shuts down gracefully in each run, as after SIGTERM or `standin drain`, and is
+    /// then started again. The default is 0. The error that the program returns in such a process is ignored.
     #[must_use]
     pub fn stops(mut self, stops: usize) -> Self {
         self.stops = stops;
         self
     }
 
-    /// Sets how often a majority or all of the machines die together in each run, with their disks. The default is 0.
+    /// Sets how many times a majority or all of the machines die together per run, with their disks. The default is 0.
     ///
     /// The cluster then keeps [savepoints](crate::savepoint) in memory, and new machines recover it from the newest
     /// one. The program starts again on the surviving machines too, as it does after [`Job::start`].

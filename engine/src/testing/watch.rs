@@ -301,7 +301,7 @@ impl WatchRecord {
         });
         let came_in = odd.own.admission().is_some() && !is_alone && self.odd.len() == 1;
         if !others.is_empty() || came_in {
-            let what = format!("{}, of another version, was admitted and knows {others:?}", odd.own.node);
+            let what = format!("{} runs another version but was admitted; it met {others:?}", odd.own.node);
             self.note("other_versions_stay_out", what);
         }
     }

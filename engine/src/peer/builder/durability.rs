@@ -9,9 +9,10 @@ impl Builder {
     /// spot machines. The default is `false`.
     ///
     /// While a cluster has stable members, they hold the majority of the votes, and one of them stores every checkpoint
-    /// before it is acknowledged. All other machines may then be lost at the same time.
+    /// before it is acknowledged. The cluster can then survive losing all other machines at the same time.
     ///
-    /// Use three stable machines, or at least two. A single one has the only vote, so the cluster stops without it.
+    /// Use three stable machines, or at least two. If there is only one, it is the sole voter, and the cluster stops
+    /// when it fails.
     ///
     /// This method sets the reserved [label](Builder::label) `standin.stable`.
     #[must_use]

@@ -32,7 +32,7 @@ impl Builder {
     /// a recovery. All peers must have the same `time`, which must be at least four lease durations.
     ///
     /// A recovery starts when a new machine has seen no leader for the duration `time`, or when all copies of an
-    /// actor's state have been lost for that long. Surviving peers then fail, and must be started again.
+    /// actor's state have been lost for that long. Surviving peers then stop with an error and must be restarted.
     ///
     /// **A recovery rolls back work that was acknowledged after the savepoint.** In addition, a peer pauses its actors
     /// once it has been unable to read the savepoint location for `time` or one minute, whichever is shorter.

@@ -17,7 +17,7 @@ use crate::peer::{Builder, Peer, Shared, StartError};
 
 impl Peer {
     /// Returns a [`Builder`] for a peer that gets its node id from the cluster, so that all machines can run with the
-    /// same configuration. The peer takes the first of these ids:
+    /// same configuration. The peer takes the first of these ids that is available:
     ///
     /// 1. The id in its data directory, unless another machine has taken it in the meantime.
     /// 2. The id of a member that is down or has left. The peer then takes over that member's actors.
@@ -54,7 +54,8 @@ impl Builder {
     /// each other, including this one.
     ///
     /// Unlike [`Builder::bootstrap`], this setting is safe to use on every machine, including replacements. Set `peers`
-    /// to the number of machines: as long as fewer than that are replaced, they cannot bootstrap a second cluster.
+    /// to the number of machines: as long as only some of them are replaced, the replacements cannot bootstrap a second
+    /// cluster.
     ///
     /// In addition, all contacts must have answered, and the machines must have seen no sign of an existing cluster for
     /// four lease durations. A single peer without contacts does not wait.

@@ -206,7 +206,7 @@ impl Calls {
         let is_unknown = |s: &State| s.members.values().all(|member| !member.kinds.contains(actor.kind()));
         let why = match self.own.state(is_unknown) {
             Some(true) => format!("no peer hosts the kind {}", actor.kind()),
-            _ => format!("this program does not create actors of kind {} on call", actor.kind()),
+            _ => format!("this program does not create actors of kind {} on demand", actor.kind()),
         };
         self.report_postponed(actor.clone(), why);
         true

@@ -68,10 +68,11 @@ impl Peer {
     /// The reliable messages in the actor's newest checkpoint are delivered first, for up to
     /// [`STOP_DRAIN_DEADLINE`](crate::limits::STOP_DRAIN_DEADLINE). Those that have not arrived by then are dropped and
     /// reported as [`Event::Undelivered`](crate::Event::Undelivered). They are dropped without an event if the host is
-    /// lost during that time. [`Context::stop`](crate::actor::Context::stop) has neither limit.
+    /// lost during that time. [`Context::stop`](crate::actor::Context::stop) has no such deadline, and does not drop
+    /// messages if the host is lost.
     ///
-    /// An actor cannot confirm messages while its handler waits for this call. Unconfirmed messages to the calling
-    /// actor, including the one that it is handling, are therefore reported as undelivered without a wait.
+    /// If a handler awaits this call, the calling actor cannot acknowledge messages meanwhile. Unacknowledged messages
+    /// from the stopped actor to the caller, including the one being handled, are immediately reported as undelivered.
     ///
     /// # Errors
     /// Fails with [`Reason::NoSuchActor`] if the actor does not exist. Also fails if the cluster cannot commit the
@@ -104,10 +105,10 @@ impl Peer {
     /// notice a pause.
     ///
     /// The actor's home does not change. An actor that was moved away from its home stays on the target node until it
-    /// is moved again, its home leaves and rejoins, or its host is lost. If its host is lost, it runs at its home if
-    /// that node is up. Otherwise, it waits for either node to return, or [fails over](crate::actor::FailoverPolicy).
-    /// An actor that is not running, because both its home and its host are down, starts on the target node from its
-    /// newest checkpoint.
+    /// is moved again, its home leaves and rejoins, or its host is lost. After losing its host, the actor returns to
+    /// its home. If the home is down too, the actor waits for either node to return, or
+    /// [fails over](crate::actor::FailoverPolicy). Moving an actor whose home and host are both down starts it on the
+    /// target node from its newest checkpoint.
     ///
     /// # Errors
     /// The actor is not moved if the call fails with one of these reasons:
@@ -117,8 +118,8 @@ impl Peer {
     ///   this call.
     /// - [`Reason::Codec`]: the state cannot be encoded. The actor keeps running on its current host.
     ///
-    /// If the call times out after [`DEFAULT_CALL_DEADLINE`] (30 s), the outcome is unknown. The host is then down or
-    /// the actor is busy with a long message, and the actor moves once that is resolved. It is safe to retry.
+    /// If the call times out after [`DEFAULT_CALL_DEADLINE`] (30 s), the outcome is unknown. Either the host is down or
+    /// a handler is still running, and the actor moves once that is resolved. It is safe to retry.
     pub async fn move_to<A: Actor>(&self, actor: &ActorRef<A>, to: &NodeId) -> Result<(), CallError> {
         let moved = self.shared.hosting.move_to(actor.id(), to, Instant::now() + DEFAULT_CALL_DEADLINE);
         on_own_task().await;

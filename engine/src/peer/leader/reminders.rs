@@ -81,7 +81,7 @@ async fn report_stalled_actors(consensus: Consensus, absent: BTreeSet<NodeId>) {
             actors = stalled.without_copy,
             nodes = node_list(stalled.holders.iter()),
             remedy = "restart these machines with their data directories; \
-                      replacing them with empty ones makes the actors fail as lost",
+                      if you replace them with empty machines, the actors are lost",
             "all copies of some actors are on machines that are down"
         );
     }

@@ -56,9 +56,9 @@ impl Peer {
     /// [fail over](crate::actor::FailoverPolicy) to other peers. The peer stops even if the departure fails or the
     /// future is dropped after the departure has started.
     ///
-    /// On success, every state on this peer's disk is also on a remaining peer, even with `copies: 0`. Any number of
-    /// peers may leave concurrently, and a single remaining peer continues alone. If all leave together, they keep
-    /// their votes and copies, and a majority of their disks can restart the cluster.
+    /// On success, a remaining peer has a copy of every actor state on this peer's disk, even with `copies: 0`. Any
+    /// number of peers may leave concurrently, and a single remaining peer continues alone. If all leave together, they
+    /// keep their votes and copies, and a majority of their disks can restart the cluster.
     ///
     /// With [savepoints](crate::Builder::savepoints), the peer first waits up to half of `deadline` for a new
     /// savepoint.
@@ -109,8 +109,8 @@ impl Peer {
     /// member.
     ///
     /// Members are also forgotten automatically, one hour after they leave or one day after they die. A node that is
-    /// still the home of actors is forgotten after one day if all of them run elsewhere, and never while one of them
-    /// waits for it.
+    /// still the home of actors is forgotten after one day, but only if all of those actors run elsewhere. It is never
+    /// forgotten automatically while an actor waits for it.
     ///
     /// # Errors
     /// Fails with [`Reason::Unavailable`], and changes nothing, if the node is not a member, if it is up, if its disk
@@ -198,7 +198,7 @@ impl Shared {
         }
         if tokio::time::timeout_at(end, self.until_dispensable(departure, begun)).await.is_err() {
             let why = self.why_disk_is_needed(&self.own.node).await.unwrap_or_else(|| {
-                "it has left, but the other peers could not take over its vote and its copies in time"
+                "this peer has left, but the others could not take over its vote and copies in time"
                     .to_owned()
             });
             return Err(WaitError::Undecided(why));
@@ -303,7 +303,7 @@ impl Shared {
                     }
                 }
                 Some(Some((current, ..))) if current != incarnation && !has_left => {
-                    let why = format!("{node} was restarted before it had left; drain it again");
+                    let why = format!("{node} was restarted while it was leaving; drain it again");
                     return Err(CallError::unknown(Reason::Unavailable(why)));
                 }
                 Some(Some((current, ..))) if current == incarnation => {}

@@ -108,7 +108,7 @@ pub(crate) fn unstable(lapses: usize) -> Option<String> {
     (lapses >= UNSTABLE_LAPSES).then(|| {
         format!(
             "lost its lease {lapses} times in the last {} s: the machine or the network is overloaded, or round \
-             trips are too long for the timing",
+             trips are too long for the `timing` setting",
             LAPSE_WINDOW.as_secs()
         )
     })

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// The heartbeat interval, lease duration and timeouts of a cluster.
 ///
-/// All peers of a cluster must use the same values. The lease duration of the peer that bootstraps the cluster applies
-/// permanently.
+/// All peers of a cluster must use the same values. The peer that bootstraps the cluster sets the lease duration, which
+/// cannot be changed later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
     /// The interval between heartbeats. The round-trip time between any two peers must not exceed half of it. The
@@ -17,13 +17,13 @@ pub struct Timing {
     /// The maximum time that a peer waits for a silent leader before it starts an election. It must be longer than
     /// `election_min`. The default is 600 ms.
     pub election_max: Duration,
-    /// How long a peer may run its actors after a heartbeat that the leader granted. It must be at least four times
-    /// `heartbeat`, and at most 60 s. The default is 1 s.
+    /// How long a peer may run its actors after sending a heartbeat for which the leader granted a lease. It must be at
+    /// least four times `heartbeat`, and at most 60 s. The default is 1 s.
     pub lease: Duration,
     /// The timeout of one connection attempt. The default is 600 ms.
     pub connect: Duration,
-    /// How long another peer may make no progress in receiving or storing copies before the next peer is tried. The
-    /// default is 1.5 s.
+    /// How long to wait for a peer that has stalled while receiving or storing checkpoint copies, before trying another
+    /// peer. The default is 1.5 s.
     pub store: Duration,
 }
 

@@ -31,18 +31,19 @@ use crate::protocol::reliable::{MessageSource, Replied, SenderStanding};
 /// order in which they were submitted. This holds despite the failure of any machine other than the sender's.
 ///
 /// Messages are numbered consecutively from 1. To survive its own failure too, the sender must durably store the
-/// session's [id](Session::id) and the number of messages that have completed. Its successor, on any peer, calls
-/// [`Peer::resume_session`] with the number of the first message that is not known to have completed, and submits the
-/// same messages again. Receivers recognize the messages that had already arrived, and return the original replies.
+/// session's [id](Session::id) and the number of messages that have completed. After a failure, a new sender on any
+/// peer calls [`Peer::resume_session`] with the number of the first message that is not known to have completed, and
+/// submits the same messages again. Receivers recognize the messages that had already arrived, and return the original
+/// replies.
 ///
 /// Each receiver keeps the most recent reply. It also keeps the small replies to the newest
 /// [`MESSAGES_KEPT_PER_SENDER`](crate::limits::MESSAGES_KEPT_PER_SENDER) (16) messages, as long as the replies for all
 /// its sessions fit into [`MAX_REPLIES_BYTES`](crate::limits::MAX_REPLIES_BYTES). A request for any other reply fails
 /// with [`Reason::ReplyGone`], which means that the message was executed but its reply is no longer available.
 ///
-/// A dropped session closes after all its messages have been delivered. If its id was ever read, the session can still
-/// be resumed for [`SESSION_EXPIRY`](crate::limits::SESSION_EXPIRY) (one hour), or until the cluster approaches its
-/// limit on the number of sessions.
+/// A dropped session closes after all its messages have been delivered. If [`Session::id`] was ever called, the session
+/// can still be resumed for [`SESSION_EXPIRY`](crate::limits::SESSION_EXPIRY) (one hour), or until the cluster
+/// approaches its limit on the number of sessions.
 pub struct Session {
     id: u64,
     generation: u64,
@@ -251,7 +252,7 @@ impl Session {
     /// receiver recognizes the duplicate and returns the stored reply.
     ///
     /// A [read-only](Message::READS) message does not wait for a checkpoint and is not numbered. It observes the
-    /// effects of all messages that this session has seen complete. A message with a
+    /// effects of all messages that have already completed in this session. A message with a
     /// [deferred reply](Message::REPLIES_LATER) is not numbered either, so that it does not block later messages. It is
     /// therefore not recognized as a duplicate if a resumed session repeats it.
     ///

@@ -40,7 +40,7 @@ impl Peer {
     /// result is cached for ten times as long as it took to build, up to 1 s, so that scans use only a fraction of one
     /// thread regardless of the number of callers. With few actors, the cache expires too quickly to notice.
     ///
-    /// It does not wait for other peers, so it leaves [`Report::job`] empty. See
+    /// This method does not wait for other peers, so it leaves [`Report::job`] empty. See
     /// [`Job::progress`](crate::job::Job::progress).
     pub fn report(&self) -> Report {
         let shared = &self.shared;

@@ -78,7 +78,7 @@ fn commit() -> Result<Round, Failure> {
             let all = matches!(answer, Response::Items(items) if items.iter().all(Result::is_ok));
             // The first ones are births.
             let told = changes.saved.len() + changes.actors.len();
-            assert!(all && told as u64 == COMMITS, "a checkpoint does not count");
+            assert!(all && told as u64 == COMMITS, "a checkpoint was not committed");
         });
     }))
 }
