@@ -106,7 +106,8 @@ impl Catalog {
         }
         let reasons: String = skipped.iter().take(KEPT).map(|why| format!("{why}; ")).collect();
         Err(damaged(format!(
-            "there is no usable savepoint to recover from: {reasons}run `standin savepoint list`, and restore one"
+            "there is no usable savepoint to recover from: {reasons}run `standin savepoint list`, and restore a \
+             savepoint"
         )))
     }
 

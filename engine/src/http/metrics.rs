@@ -174,7 +174,7 @@ impl Scrape {
             )?;
         }
         if let Some(ms) = savepoints.recover_after_ms {
-            let help = "Time after which a lost cluster is recovered automatically";
+            let help = "Delay before a lost cluster is recovered automatically from a savepoint";
             out.gauge("recover_after_seconds", help, ms as f64 / 1e3)?;
         }
         if let Some(ms) = savepoints.age_ms {

@@ -54,7 +54,7 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if either part is malformed, if the key does not match the certificate, or if the certificate does not
-    /// name a cluster. For such a CA from another tool, use [`Authority::load_for_cluster`].
+    /// name a cluster. If a CA from another tool names no cluster, use [`Authority::load_for_cluster`].
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, IdentityError> {
         Self::of_parts(Certificates::read(certificate, AUTHORITY)?, private_key(key)?, None)
     }
@@ -184,7 +184,7 @@ impl Authority {
     }
 
     /// Revokes all certificates issued so far for this role and name, except those in `keep`, which are given as PEM
-    /// text. Certificates issued afterwards are valid. The revocation takes effect on a peer once it has the list from
+    /// text. Certificates issued afterwards are valid. A peer enforces the revocation once it has the list from
     /// [`Authority::revocations`].
     ///
     /// # Errors

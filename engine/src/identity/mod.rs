@@ -7,7 +7,7 @@
 //! An [`Identity`] contains a peer's credentials: its certificate chain, its private key and the CAs that it trusts.
 //! Clients and operators also use an identity, with a different [`Role`].
 //!
-//! A [`Token`] is the simpler alternative: one secret for all machines, from which each process issues its own
+//! A [`Token`] is the simpler alternative: all machines share one secret, and each process uses it to issue its own
 //! certificate.
 
 mod authority;
@@ -50,7 +50,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 pub const PEER_DNS_NAME: &str = "peer.standin.internal";
 
 const NODE: &str = "node certificate";
-const AUTHORITY: &str = "authority certificate";
+const AUTHORITY: &str = "CA certificate";
 
 /// An error in creating, reading or writing an identity. Nothing was changed, unless the failed method documents
 /// otherwise.

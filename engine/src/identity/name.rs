@@ -42,7 +42,7 @@ impl CertificateName {
         match (names.next().and_then(Self::parse), names.next()) {
             (Some(name), None) => Ok(name),
             // Two names would let one certificate speak for two nodes.
-            _ => Err(IdentityError::Unnamed { what: "one standin:// identity" }),
+            _ => Err(IdentityError::Unnamed { what: "unique standin:// identity" }),
         }
     }
 

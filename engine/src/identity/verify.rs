@@ -96,7 +96,8 @@ fn explain(error: &webpki::Error, identity: &Identity, usage: &str, now: UnixTim
             format!("{subject} is not valid yet; it is valid {dates}; check this machine's clock")
         }
         E::UnknownIssuer | E::InvalidSignatureForPublicKey => {
-            "none of the trusted CAs has signed it; if an intermediate CA issued it, append that CA's certificate to it"
+            "none of the trusted CAs has signed it; if an intermediate CA issued it, append that CA's certificate to \
+             the chain"
                 .to_owned()
         }
         E::RequiredEkuNotFoundContext(_) => {

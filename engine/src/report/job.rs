@@ -52,13 +52,13 @@ pub struct StageReport {
     pub tasks_per_second: Option<f64>,
     /// The estimated time until the stage finishes at that rate, in milliseconds.
     pub remaining_ms: Option<u64>,
-    /// The task whose current attempt started first.
+    /// The running task whose current attempt has run the longest.
     pub oldest: Option<RunningTask>,
     /// The last five failed attempts, oldest first.
     pub errors: Vec<TaskFailure>,
     /// The reason why waiting tasks cannot start. `None` if they are only waiting for a busy machine.
     pub blocked: Option<String>,
-    /// The program numbers that have computed results or saved progress, listed as in [`JobReport::programs`].
+    /// The numbers of the programs that have computed results or saved progress, listed as in [`JobReport::programs`].
     pub programs: Vec<u64>,
 }
 

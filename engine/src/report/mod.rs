@@ -55,8 +55,8 @@ pub struct Report {
     /// Metrics of the reporting peer's process. They differ from peer to peer.
     #[serde(default)]
     pub process: ProcessCounts,
-    /// The progress of the cluster's job, in reports for clients and over HTTP. `None` if there is no job, or if
-    /// [`Report::job_is_stale`] is true and the reporting peer has never seen its progress.
+    /// The progress of the cluster's job. Only reports served to clients or over HTTP include it. `None` if there is no
+    /// job, or if [`Report::job_is_stale`] is true and the reporting peer has never seen the job's progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobReport>,
     /// Whether the job's current progress is unknown, because its scheduler did not answer within a second or the
@@ -99,13 +99,13 @@ pub struct MemberReport {
     /// if the reporting peer has never been connected to the member.
     #[serde(default)]
     pub certificate_left_s: Option<u64>,
-    /// Members that are up and that this member has failed to connect to for five leases or more. Its reliable messages
-    /// to them are relayed by other peers; its other calls to them fail.
+    /// Live members that this member has been unable to connect to for at least five lease periods. Its reliable
+    /// messages to them are relayed by other peers; its other calls to them fail.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cannot_reach: Vec<NodeId>,
-    /// Why this member does not work properly although it is up, as a phrase that follows its name: its actor threads
+    /// Why this member is impaired although it is up, as a phrase to print after its node id: its actor threads
     /// are blocked, it cannot restore an actor, the leader cannot reach it, or it keeps losing its lease. If many
-    /// members have a problem, only some of them show it.
+    /// members are impaired, this field is set for only some of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// The member's release and program. `None` if the reporting peer's release does not support rolling upgrades.
@@ -183,7 +183,8 @@ pub struct ActorCounts {
     pub failed: u64,
     /// Actors whose checkpoint has no remaining copy.
     pub lost: u64,
-    /// Actors that have fewer copies than their policy requires and the live machines could store.
+    /// Actors that have fewer copies than their policy requires. The requirement is capped at the number of copies that
+    /// the live machines can store.
     pub short_of_copies: u64,
     /// Waiting actors that a live peer failed to restore, because its program cannot read their stored state or has not
     /// registered their kind.
@@ -202,10 +203,10 @@ fn is_zero(count: &u64) -> bool {
 pub struct ProcessCounts {
     /// The metrics of each actor kind that the peer can host, by kind name.
     pub kinds: BTreeMap<String, KindCounts>,
-    /// The log entries that the peer proposed, and how long each took to commit.
+    /// The commit latency of the log entries that the peer proposed.
     pub commits: Durations,
-    /// The actors that the peer restored from its own disk or took over from another process, and how long each took
-    /// from its assignment to this peer until it was running.
+    /// The time from an actor's assignment to this peer until the actor was running. It covers actors that the peer
+    /// restored from its own disk or took over from another process.
     pub restores: Durations,
     /// The number of connections between peers, by outcome: `accepted`, `dialed`, or the reason for a refusal.
     pub connections: BTreeMap<String, u64>,

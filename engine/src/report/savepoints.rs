@@ -14,7 +14,7 @@ pub struct SavepointReport {
     pub location: String,
     /// The interval between savepoints, in milliseconds.
     pub every_ms: u64,
-    /// The time after which a lost cluster is recovered automatically, in milliseconds. `None` if only an operator can
+    /// The delay before a lost cluster is recovered automatically, in milliseconds. `None` if only an operator can
     /// restore it.
     pub recover_after_ms: Option<u64>,
     /// The cluster's generation, which increases with each recovery. `None` until the first savepoint is complete,
@@ -86,7 +86,7 @@ impl RecoveryPath {
     pub(crate) fn without_holders(self) -> Option<&'static str> {
         match self {
             Self::Automatic { .. } => Some(
-                "If those copies are lost, start empty replacements: the cluster then returns to a savepoint.",
+                "If those copies are lost, start empty replacements: the cluster then rolls back to a savepoint.",
             ),
             Self::Restore => {
                 Some("If those copies are lost, `standin savepoint restore` rolls the whole cluster back.")

@@ -34,6 +34,6 @@ pub struct UpgradeReport {
     /// Whether the members run different versions, or a version that has not been
     /// [finalized](crate::Peer::finalize_upgrade).
     pub is_pending: bool,
-    /// The members that prevent finalizing, each with the reason as a phrase that follows its name.
+    /// The members that prevent finalizing, each with the reason as a phrase to print after its node id.
     pub blockers: BTreeMap<NodeId, String>,
 }

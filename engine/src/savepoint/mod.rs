@@ -4,7 +4,8 @@
 //! takes a savepoint every two minutes, and can continue from the newest one even if all machines are lost. Work that
 //! was acknowledged after that savepoint is rolled back.
 //!
-//! The methods of [`Location`] do what `standin savepoint` does. They need no running cluster.
+//! The methods of [`Location`] list, verify and restore savepoints, like `standin savepoint`, without a running
+//! cluster.
 
 #[cfg(feature = "savepoints")]
 mod open;

@@ -36,7 +36,7 @@ impl Location {
     /// - `az://container/job` is in Azure Blob Storage, configured by `AZURE_STORAGE_ACCOUNT_NAME` and
     ///   `AZURE_STORAGE_ACCOUNT_KEY` or `AZURE_STORAGE_SAS_TOKEN`.
     ///
-    /// Without credentials, requests use the role of the machine, which they get from the cloud's metadata service.
+    /// Without credentials, requests use the machine's cloud role, obtained from the instance metadata service.
     /// AWS profiles are not read. `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` apply. On Linux, `SSL_CERT_FILE` names
     /// the certificate authorities to trust instead of the system's.
     ///

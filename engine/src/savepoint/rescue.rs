@@ -37,8 +37,8 @@ pub enum OutdatedDisks {
 
 /// Describes what a rescue will recover. Nothing is written until you call [`RescuePlan::finish`].
 ///
-/// Changes that only the lost machines had logged are gone in any case, and the survivors cannot tell whether there
-/// were any.
+/// Changes that only the lost machines had logged cannot be recovered, and the surviving disks do not show whether any
+/// such changes existed.
 pub struct RescuePlan {
     /// The exports that were found.
     pub exports: Vec<DiskExport>,
@@ -49,9 +49,9 @@ pub struct RescuePlan {
     /// The actors whose state has no surviving copy, in sorted order. Calls to them fail until they are stopped and
     /// created again.
     pub missing: Vec<ActorId>,
-    /// The actors that are rolled back to an earlier checkpoint than the best surviving log records, in sorted order.
-    /// If only an earlier checkpoint of one actor has survived, the rescue rolls these actors back together instead of
-    /// losing that actor.
+    /// The actors that get an older checkpoint than the one recorded in the most up-to-date surviving log, in sorted
+    /// order. If only an older checkpoint of an actor has survived, the rescue avoids losing that actor by rolling all
+    /// of these actors back to the same point in time.
     pub rolled_back: Vec<ActorId>,
     location: Location,
     cluster_id: ClusterId,
@@ -73,9 +73,9 @@ impl Location {
     ///
     /// # Errors
     /// Returns [`SavepointError::Refused`] if there is no export with a log, if the exports are from different
-    /// clusters, if one is outdated, or if the location has been used. Returns [`SavepointError::Damaged`] if an export
-    /// is incomplete, or if its log or index is corrupt. A corrupt checkpoint is not an error, and is treated as
-    /// missing.
+    /// clusters, if an export is outdated and `outdated` is [`OutdatedDisks::Refuse`], or if a cluster or a finished
+    /// rescue has used the location. Returns [`SavepointError::Damaged`] if an export is incomplete, or if its log or
+    /// index is corrupt. A corrupt checkpoint is not an error, and is treated as missing.
     pub async fn plan_rescue(&self, outdated: OutdatedDisks) -> Result<RescuePlan, SavepointError> {
         self.check_unused().await?;
         let heads = self.export_heads().await?;
@@ -240,8 +240,8 @@ impl RescuePlan {
 
     /// Writes and verifies the savepoint, and thereby accepts the losses of this plan.
     ///
-    /// Empty machines that start with this location continue from it as a new cluster, which refuses the peers and the
-    /// data directories of the old one. The exports are no longer needed then.
+    /// Peers that start with this location and empty data directories form a new cluster from the savepoint. That
+    /// cluster rejects the peers and data directories of the old one. The exports are then no longer needed.
     ///
     /// # Errors
     /// Fails if the location cannot be written, or has changed since the plan was made. The rescue can be repeated.

@@ -19,8 +19,8 @@ pub enum OldCluster {
 }
 
 impl Location {
-    /// Verifies a savepoint, and supersedes the cluster that uses this location. The next peers that start with this
-    /// location continue from that savepoint, on any number of machines.
+    /// Verifies a savepoint, and marks the cluster that uses this location as superseded. The next peers that start
+    /// with this location continue from that savepoint, on any number of machines.
     ///
     /// Peers of the old cluster stop when they read the location, and their data directories are then treated as empty.
     /// Without automatic recovery, start the new peers with empty data directories: peers that keep their old ones and
@@ -28,7 +28,7 @@ impl Location {
     ///
     /// # Errors
     /// Fails as [`Location::verify`] does. Returns [`SavepointError::Refused`] if the old cluster may be running and
-    /// has no automatic recovery, because nothing would stop a part of it that cannot reach the store.
+    /// has no automatic recovery, because old peers that cannot reach the store would then keep running.
     pub async fn restore(&self, name: &str, old: OldCluster) -> Result<Savepoint, SavepointError> {
         let log = GenerationLog::new(self.archive.clone());
         self.check_stopped(&log, old).await?;
@@ -49,7 +49,7 @@ impl Location {
             }
         }
         Err(SavepointError::Store(format!(
-            "{self}: other processes keep starting generations; stop them first"
+            "{self}: other processes keep starting new cluster generations; stop them first"
         )))
     }
 
@@ -60,8 +60,8 @@ impl Location {
         let has_no_fence = is_manual || records.count() == 0;
         if has_no_fence && old != OldCluster::IsStopped {
             return Err(SavepointError::Refused(format!(
-                "the cluster of {self} has no automatic recovery, so it could continue beside the restored one: stop \
-                 all of its processes, and pass --old-cluster-is-stopped"
+                "the cluster that uses {self} has no automatic recovery, so it could keep running alongside the \
+                 restored one: stop all of its processes, and pass --old-cluster-is-stopped"
             )));
         }
         Ok(())
@@ -73,9 +73,9 @@ impl Location {
         ))
     }
 
-    /// Copies a savepoint to an unused location, and verifies the copy. Empty machines that start with that location
-    /// continue from it as a separate cluster, which does not know the original cluster's addresses. The two clusters
-    /// reject each other's connections.
+    /// Copies a savepoint to an unused location, and verifies the copy. Peers that start with that location and empty
+    /// data directories restore the copy as a separate cluster, which does not know the original cluster's addresses.
+    /// The two clusters reject each other's connections.
     ///
     /// # Errors
     /// Fails as [`Location::verify`] does. Returns [`SavepointError::Refused`] if a cluster has used `to`.

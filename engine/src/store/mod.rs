@@ -130,7 +130,8 @@ pub trait Store: Send + Sync + 'static {
     /// Lists the stored copies of the given actors in order, or of all actors if `actors` is `None`. It does not read
     /// the contents of large copies.
     fn copies_of(&self, actors: Option<&[&ActorId]>) -> io::Result<Vec<CopyKey>>;
-    /// Removes copies without syncing. Some may reappear when the store is reopened, and are then removed again.
+    /// Removes copies without syncing. Some may reappear when the store is reopened, and the peer then removes them
+    /// again.
     fn copies_delete(&self, keys: &[CopyKey]) -> io::Result<()>;
 
     /// Stores chunks of an actor's checkpoint copies. All of them are durable when `done` is called.

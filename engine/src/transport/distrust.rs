@@ -9,7 +9,7 @@ use crate::transport::{Dest, RequestError, Transport};
 
 const FOREIGN: &str = "it uses another token or certificate authority than this process";
 const EXPIRED: &str = "a certificate has expired or is not valid yet: check the clocks of both machines";
-const REVOKED: &str = "its certificate or that of this process has been revoked";
+const REVOKED: &str = "either its certificate or this process's certificate has been revoked";
 
 /// The cause in a user's terms, whichever side ended the handshake. Returns `None` for other failures.
 pub(super) fn explain(error: &ConnectionError) -> Option<&'static str> {

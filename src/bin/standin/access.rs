@@ -23,11 +23,11 @@ pub struct Access {
     /// Directory with your node.pem, node.key and ca.pem, from `standin cert issue`
     #[arg(long, env = "STANDIN_IDENTITY", hide_env_values = true, value_name = "DIR")]
     identity: Option<PathBuf>,
-    /// File with the cluster's token. Without this or an identity, STANDIN_TOKEN or STANDIN_TOKEN_FILE is used
+    /// File with the cluster's token. Without an identity, defaults to STANDIN_TOKEN or STANDIN_TOKEN_FILE
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Client addresses of peers, of which one must answer. The port is 7401 if omitted. The default is
-    /// localhost or, with a token, the hosts in STANDIN_CONTACTS
+    /// Client addresses of the peers to try. The default port is 7401. The default host is localhost or, with a token,
+    /// the hosts in STANDIN_CONTACTS
     #[arg(
         long = "peer",
         env = "STANDIN_PEER_ADDRESSES",
@@ -186,6 +186,7 @@ fn unreached(error: &ConnectError, peers: &[String]) -> String {
 }
 
 fn how_to_issue(name: &str, role: Role) -> String {
+    let role = if role == Role::Looker { "viewer" } else { role.as_str() };
     format!(
         "To issue a certificate with the cluster's ca.key, run: standin cert issue {name} --role {role} --ca \
          DIR --out DIR"
@@ -219,7 +220,7 @@ mod tests {
         assert_eq!(warning(&identity, day(20_001)), None);
         let soon = warning(&identity, day(20_080)).unwrap();
         assert!(soon.starts_with("your certificate expires on 2025-01-12 00:00:00 UTC. "), "{soon}");
-        assert!(soon.contains("standin cert issue ann --role looker"), "{soon}");
+        assert!(soon.contains("standin cert issue ann --role viewer"), "{soon}");
         assert!(warning(&identity, day(20_101)).unwrap().starts_with("your certificate expired on"));
     }
 

@@ -26,7 +26,7 @@ pub enum Cert {
     },
     /// Issue a certificate and a key for a peer, an operator, a client or a viewer.
     Issue {
-        /// The peer's node id, such as worker-7, or a client's name. A replacement uses its predecessor's node id.
+        /// The peer's node id, such as worker-7, or a client's name. A replacement machine reuses the old node id.
         node_id: String,
         /// The role: peer, operator, client or viewer. Only a peer can join the cluster.
         #[arg(long, default_value_t = Role::Peer)]
@@ -36,7 +36,7 @@ pub enum Cert {
         days: Option<u32>,
         #[command(flatten)]
         signer: Signer,
-        /// The directory for node.pem, node.key and ca.pem: copy it to that peer's machine.
+        /// The directory for node.pem, node.key and ca.pem. Copy it to the machine that will use them.
         #[arg(long)]
         out: PathBuf,
     },

@@ -123,7 +123,7 @@ enum Subcommands {
     },
     /// Move a machine's actors to other peers and stop its peer.
     Drain {
-        /// The machine's node id. Defaults to the node id in a peer's identity or, with a token, to this machine.
+        /// The machine's node id. Defaults to the node id in your peer certificate or, with a token, to the local peer.
         node: Option<NodeId>,
         /// Deadline for the drain, such as 30s or 2m.
         #[arg(long, value_name = "TIME", default_value = "2m", value_parser = humantime::parse_duration)]
@@ -143,7 +143,7 @@ enum Subcommands {
     /// Take, list, verify and restore savepoints of the whole cluster.
     #[command(subcommand)]
     Savepoint(savepoint::SavepointCommand),
-    /// Rebuild a cluster that has lost its majority from the disks that have survived.
+    /// Use the surviving disks to rebuild a cluster that has lost its majority.
     #[command(subcommand)]
     Rescue(rescue::RescueCommand),
     /// Send one message to one actor, and print its reply.

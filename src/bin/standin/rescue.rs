@@ -18,7 +18,7 @@ pub enum RescueCommand {
         /// The directory that collects the exports of all survivors. It is created if it does not exist.
         folder: PathBuf,
     },
-    /// List the actors that will be missing, and turn the exports into a savepoint from which empty machines continue.
+    /// List the actors that will be missing, and turn the exports into a savepoint to start a new cluster from.
     Finish {
         /// The directory with the exports of all survivors.
         folder: PathBuf,
@@ -81,7 +81,7 @@ async fn finish(
     screen::write(&format!(
         "\nWrote savepoint {}. Start the peers with empty data directories and `savepoints = {:?}`.\nIf the machines \
          do not share that directory, do not copy it to several of them: start one machine with this setting and \
-         `recover-after = \"never\"`, and then the others with neither.\n",
+         `recover-after = \"never\"`, and then start the others without either setting.\n",
         savepoint.name,
         location.to_string()
     ))

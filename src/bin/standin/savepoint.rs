@@ -37,7 +37,7 @@ pub enum SavepointCommand {
         #[command(flatten)]
         store: LocationArguments,
     },
-    /// Replace the current cluster with one that starts from a savepoint. Later changes are rolled back.
+    /// Replace the current cluster with one that starts from a savepoint. All changes since then are lost.
     Restore {
         /// A name from `standin savepoint list`, or `latest`.
         name: String,
@@ -214,8 +214,8 @@ async fn restore(
              cluster."
         }
         _ => {
-            "Running peers stop when they notice, and those of a job restart automatically. Start the others with \
-             the same settings as before. They can keep their data directories, which are treated as empty."
+            "Running peers stop when they detect the restore. A job's peers restart automatically; start any others \
+             with the same settings as before. They can keep their data directories, which are treated as empty."
         }
     };
     let text = format!(

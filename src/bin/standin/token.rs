@@ -8,9 +8,9 @@ use standin::identity::{IdentityError, Token};
 
 #[derive(Subcommand)]
 pub enum TokenCommand {
-    /// Create a token and print it. Give the same one to every machine, as STANDIN_TOKEN or STANDIN_TOKEN_FILE.
+    /// Create a token and print it. Give every machine the same token, through STANDIN_TOKEN or STANDIN_TOKEN_FILE.
     New {
-        /// Write it to this new file, readable only by you, instead of printing it.
+        /// Write the token to this new file, readable only by you, instead of printing it.
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },

@@ -24,7 +24,7 @@ pub struct UpgradeArguments {
 
 #[derive(Subcommand)]
 enum UpgradeAction {
-    /// Make the members' version permanent. Older releases and programs can no longer join.
+    /// Commit to the version that the members run. Older releases and programs can then no longer join.
     Finalize {
         #[command(flatten)]
         access: Access,
@@ -171,8 +171,8 @@ fn advice(report: &Report) -> Vec<String> {
         (UpgradeStep::Blocked, Some(upgrade)) => {
             lines.extend(upgrade.blockers.iter().map(|(node, why)| format!("{node} {why}.")));
             lines.push(
-                "Restart one member at a time, the leader last, each when `standin what-if --restart NODE_ID` allows \
-                 it. To roll back instead, restart the upgraded members with the old version."
+                "Restart one member at a time, the leader last. Wait until `standin what-if --restart NODE_ID` allows \
+                 each restart. To roll back instead, restart the upgraded members with the old version."
                     .to_owned(),
             );
         }

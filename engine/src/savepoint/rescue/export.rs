@@ -38,7 +38,8 @@ pub struct DiskExport {
     pub path: String,
     /// The node to which the disk belongs.
     pub node: NodeId,
-    /// The index of the disk's last log entry, or the reason why its log is unreadable. Its copies are used either way.
+    /// The index of the disk's last log entry, or the reason why its log is unreadable. The disk's checkpoint copies
+    /// are used in both cases.
     pub last_log_index: Result<u64, String>,
     /// The number of distinct checkpoints that were exported.
     pub copies: u64,
@@ -84,8 +85,9 @@ impl ExportHead {
 impl Location {
     /// Exports the log and the valid checkpoint copies of a stopped peer for [`Location::plan_rescue`].
     ///
-    /// The data directory is only read, so the release that wrote it can still start on it. Exports of several machines
-    /// can be written to one location, or be copied into one afterwards. Repeating an export replaces it.
+    /// The data directory is only read, so the release that wrote it can still start on it. Several machines can export
+    /// to the same location, or you can copy their exports into one location afterwards. Repeating an export replaces
+    /// the earlier one.
     ///
     /// # Errors
     /// Returns [`SavepointError::Refused`] if the directory is in use, cannot be opened or has never belonged to a

@@ -22,8 +22,8 @@ pub(super) fn check(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "it has format {text:?}, but this program supports only up to {NEWEST} (standin {RELEASE}): start a later \
-         release on it"
+        "it has format {text:?}, but this program supports only up to {NEWEST} (standin {RELEASE}): open it with a \
+         later release"
     )))
 }
 

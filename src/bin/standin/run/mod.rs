@@ -46,8 +46,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 const EXIT_STATUS: &str = "\
 Exit status:
-  0         the job has finished, or --roll has reached every host
-  1         the job could not start or continue, another command stopped it, or the roll has stopped
+  0         the job has finished, or --roll has updated every host
+  1         the job could not start or continue, another command stopped it, or --roll stopped early
   2         the arguments are invalid
   70        the job has failed
   75        every process was drained
@@ -62,7 +62,7 @@ pub struct RunArguments {
     /// Run one process on each host in this file, through ssh
     #[arg(long, value_name = "FILE")]
     hosts: Option<PathBuf>,
-    /// Set a variable for the program, or pass on a secret from this environment by its name; can be repeated
+    /// Set an environment variable for the program; NAME alone forwards its value, for secrets. Can be repeated
     #[arg(long, value_name = "NAME[=VALUE]", value_parser = program::variable)]
     env: Vec<ProgramVariable>,
     /// First UDP port; each process uses two. By default any free ports, or 7400 on hosts
@@ -90,7 +90,7 @@ struct HostArguments {
     /// Stop the job on the hosts, and keep its data
     #[arg(long)]
     stop: bool,
-    /// First kill the job on the hosts, and delete its data
+    /// Kill any existing job with this name on the hosts, and delete its data first
     #[arg(long)]
     discard: bool,
     /// Configuration file for ssh, instead of ~/.ssh/config
@@ -102,7 +102,7 @@ struct HostArguments {
     /// Replace the program of the running job, one host at a time, and exit
     #[arg(long, conflicts_with_all = ["stop", "discard"])]
     roll: bool,
-    /// Time limit for each step of the roll on a host
+    /// Time limit for each step of --roll on a host
     #[arg(long, value_name = "TIME", default_value = "2m", requires = "roll", value_parser = humantime::parse_duration)]
     roll_within: Duration,
 }
@@ -135,7 +135,8 @@ fn job_token(file: Option<&Path>, existing: Option<Token>) -> Result<Token, Stri
     let token = Token::load(kept).map_err(|e| format!("--token-file: {e}"))?;
     if existing.is_some_and(|existing| existing.expose() != token.expose()) {
         return Err(format!(
-            "the job on the hosts has a different token than {}. Omit --token-file, or --discard that job",
+            "the job on the hosts has a different token than {}. Omit --token-file, or add --discard to delete that \
+             job",
             kept.display()
         ));
     }

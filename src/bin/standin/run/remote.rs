@@ -128,7 +128,7 @@ impl Fleet {
         let number = numbers.assign(&job.fingerprint, None);
         if reachable.iter().any(|(_, host)| host.job.is_some() && host.program != number) {
             self.console.notify(
-                "the hosts have different programs, and each keeps its own; add --roll to change that",
+                "the hosts have different programs, and each keeps its own; add --roll to update them",
             );
         }
         let launcher = Rc::new(HostLauncher {

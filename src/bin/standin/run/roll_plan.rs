@@ -51,7 +51,7 @@ impl ProgramNumbers {
 }
 
 pub const JOB_HAS_ENDED: &str =
-    "the job has ended. Run the command without --roll, with its program, to see the output";
+    "the job has ended. To see its output, run the command with the job's program and without --roll";
 
 /// Finds the job that a program with this fingerprint can be rolled through.
 pub fn job_to_roll(hosts: &[(String, &HostSurvey)], fingerprint: &str) -> Result<InstalledJob, String> {
@@ -67,7 +67,7 @@ pub fn job_to_roll(hosts: &[(String, &HostSurvey)], fingerprint: &str) -> Result
     }
     if fingerprint_parts(&job.fingerprint).1 != fingerprint_parts(fingerprint).1 {
         return Err(
-            "the job has other arguments, variables or ports, and a roll changes only the program file"
+            "the job was started with other arguments, variables or ports; --roll changes only the program"
                 .into(),
         );
     }
@@ -204,7 +204,7 @@ impl ProgramTrial {
         let declared = member.software.as_ref().map_or(0, |software| software.program);
         if declared != self.program {
             return TrialVerdict::Failed(format!(
-                "declares the number {declared} (does it set its own, instead of using STANDIN_PROGRAM?)"
+                "reports program number {declared} (does it set the number instead of using STANDIN_PROGRAM?)"
             ));
         }
         let (joined, health) = (*self.joined.get_or_insert(now), ClusterHealth::of(report));

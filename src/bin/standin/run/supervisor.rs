@@ -60,7 +60,7 @@ impl fmt::Display for ProcessExit {
             }
             Self::Status { code: code @ 129..=192, .. } => write!(f, "was killed by signal {}", code - 128),
             Self::Status { code, .. } => write!(f, "exited with status {code}"),
-            Self::Vanished => f.write_str("lost its process without an exit status"),
+            Self::Vanished => f.write_str("disappeared without an exit status"),
             Self::Stopped => f.write_str("was stopped"),
             Self::Unstartable(why) => write!(f, "could not be started: {why}"),
         }

@@ -112,7 +112,7 @@ pub fn existing_job(
     let Some((.., job)) = holders().find(|(.., job)| job.fingerprint == fingerprint) else {
         return Err(format!(
             "{first} holds a job with this name, but with another program, or other arguments, variables or ports. \
-             Repeat the original command to continue it. To replace only the program file of the running job, add \
+             Repeat the original command to resume that job. To replace only the program file of the running job, add \
              --roll. {remedy}"
         ));
     };

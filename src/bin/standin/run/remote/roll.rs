@@ -109,7 +109,7 @@ impl ClusterLink {
 
     /// Applies the rule of `standin what-if --restart`. Returns the member at this address, if it is live.
     async fn allows_restart(&mut self, addr: SocketAddr) -> Result<(Option<NodeId>, ClusterHealth), String> {
-        let silent = || "no peer with a lease answers at the client ports".to_owned();
+        let silent = || "no peer that holds a lease answers on its client port".to_owned();
         let report = self.report().await.ok_or_else(silent)?;
         let node = member_at(&report, addr).map(|(node, _)| node.clone());
         if let (Some(node), Some(client)) = (&node, &self.client) {
@@ -148,7 +148,7 @@ impl ProgramRoll {
         }
         fleet.console.notify(&format!(
             "every host has program {number}. Until you run `standin upgrade finalize`, you can roll back with --roll \
-             and the other program. Run the command without --roll to attach, which also shows how to reach the job"
+             and the previous program. Run the command without --roll to attach and to see how to reach the job"
         ));
         Ok(())
     }
