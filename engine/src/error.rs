@@ -64,9 +64,7 @@ pub enum Reason {
     #[error("the actor was stopped")]
     Stopped,
     /// The actor's mailbox, or the send queue to its peer, is full.
-    #[error(
-        "the queue is full (the default mailbox capacity is {DEFAULT_MAILBOX} messages); slow down and try again"
-    )]
+    #[error("the queue is full (most have room for {DEFAULT_MAILBOX} messages); slow down and try again")]
     Full,
     /// The handler panicked. Unless the message was read-only, the actor restarts from its last checkpoint.
     #[error("the handler panicked: {0}")]
