@@ -1,22 +1,23 @@
-//! Reads the engine's own types from MessagePack, as rmp-serde writes them.
-//!
-//! rmp-serde could read them, too. But there every type is ready for all that MessagePack knows, and for several
-//! hundred types that was a fifth of what the compiler had to translate. Here a type hears only of what it asks for.
-//! Users' types are still read by rmp-serde: see `actor::msgpack`.
+//! Reads the engine's own types with rmp-serde, and has the tokenizer for users' values (`actor::msgpack`) and task
+//! inputs (`job::codec`).
 
-mod reader;
+mod access;
 #[cfg(test)]
 mod tests;
 mod token;
 
+use rmp_serde::Deserializer;
 use serde::Deserialize;
 use std::fmt::Display;
 
-pub(crate) use self::reader::{Elements, Reader, Variant};
+pub(crate) use self::access::{Elements, Variant};
 pub(crate) use self::token::{Input, MsgpackToken};
 
 /// How deep lists and maps may lie within each other.
 pub(crate) const MAX_DEPTH: usize = 1024;
+/// The same limit for the engine's own types. rmp-serde recurses even to skip an unknown field, and untrusted input must
+/// not overflow the stack of an unoptimized build.
+const MAX_ENGINE_DEPTH: usize = 64;
 
 /// Why bytes are not what they should be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,10 +44,14 @@ impl serde::de::Error for DecodeError {
 
 /// Reads one value. What follows it is left alone.
 pub(crate) fn from_slice<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, DecodeError> {
-    T::deserialize(&mut Reader::new(bytes))
+    let mut reader = Deserializer::from_read_ref(bytes);
+    reader.set_max_depth(MAX_ENGINE_DEPTH);
+    T::deserialize(&mut reader).map_err(|e| DecodeError::new(&e))
 }
 
 /// Reads one value in whose types dates, addresses and the like are written as people write them.
 pub(crate) fn from_readable_slice<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, DecodeError> {
-    T::deserialize(&mut Reader::new(bytes).for_people())
+    let mut reader = Deserializer::from_read_ref(bytes).with_human_readable();
+    reader.set_max_depth(MAX_ENGINE_DEPTH);
+    T::deserialize(&mut reader).map_err(|e| DecodeError::new(&e))
 }

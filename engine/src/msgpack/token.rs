@@ -31,7 +31,7 @@ impl<'de> Input<'de> {
         Ok(bytes)
     }
 
-    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let (bytes, rest) = self.0.split_first_chunk().ok_or_else(DecodeError::cut_short)?;
         self.0 = rest;
         Ok(*bytes)
@@ -116,20 +116,6 @@ impl<'de> Input<'de> {
             _ => 1 << (first - 0xd4),
         };
         Ok(Some((i8::from_be_bytes(self.array()?), self.bytes(length)?)))
-    }
-
-    /// Passes over one value, however deep it is.
-    pub(crate) fn skip(&mut self) -> Result<(), DecodeError> {
-        let mut left = 1_usize;
-        while left > 0 {
-            let inside = match self.token()? {
-                MsgpackToken::List(count) => count,
-                MsgpackToken::Map(count) => count.saturating_mul(2),
-                _ => 0,
-            };
-            left = (left - 1).saturating_add(inside);
-        }
-        Ok(())
     }
 
     pub(crate) fn begins_map(&self) -> bool {
