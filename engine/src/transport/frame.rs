@@ -13,6 +13,8 @@ use crate::limits::{
 const LENGTH_BYTES: usize = 4;
 /// So much at least is read at once.
 const READ_BYTES: usize = 16 << 10;
+/// The buffer of a long frame grows by at most this multiple of what has arrived.
+const MAX_GROWTH: usize = 7;
 
 /// Why no further frame can be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -78,8 +80,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some(frame) = self.take_frame()? {
                 return Ok(Some(frame));
             }
-            // The buffer grows with what has arrived, not with what a length claims will.
-            self.buffer.reserve(self.missing().clamp(READ_BYTES, READ_AHEAD_BYTES));
+            self.make_room();
             let length = self.missing();
             let read = match &mut self.shared {
                 Some(shared) if length > READ_BYTES || shared.taken.is_some() => {
@@ -96,6 +97,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 0 => return Err(FrameError::Truncated),
                 _ => {}
             }
+        }
+    }
+
+    /// The buffer grows with what has arrived, not with what a length claims will. Each step copies it, so a long frame
+    /// takes few steps.
+    fn make_room(&mut self) {
+        let (missing, arrived) = (self.missing(), self.buffer.len());
+        if arrived < READ_AHEAD_BYTES {
+            self.buffer.reserve(missing.clamp(READ_BYTES, READ_AHEAD_BYTES));
+        } else if arrived == self.buffer.capacity() {
+            self.buffer.reserve(missing.min(arrived.saturating_mul(MAX_GROWTH)));
         }
     }
 
