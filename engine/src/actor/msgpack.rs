@@ -63,6 +63,8 @@ pub(super) struct Notes {
     pub(super) form: Form,
     /// How long it may become, in bytes: room that is there at once need not grow.
     pub(super) room: usize,
+    /// An empty buffer to write into. [`to_vec`] takes it.
+    pub(super) buffer: Option<Vec<u8>>,
     /// The longest that may be written, in bytes; none for what is looked at afterwards.
     pub(super) limit: Option<usize>,
     /// What kinds of things were written where, if anybody wants to know.
@@ -98,7 +100,9 @@ pub(super) fn reading<T>(notes: &Notes, work: impl FnOnce() -> T) -> T {
 /// Writes a value.
 pub(crate) fn to_vec<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError> {
     let Some(mut notes) = NOTES.take() else { return append(Vec::new(), value, &mut Notes::default()) };
-    let written = append(Vec::with_capacity(notes.room), value, &mut notes);
+    let mut buffer = notes.buffer.take().unwrap_or_default();
+    buffer.reserve_exact(notes.room);
+    let written = append(buffer, value, &mut notes);
     NOTES.set(Some(notes));
     written
 }

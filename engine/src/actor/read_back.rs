@@ -33,6 +33,29 @@ struct Long {
     shapes: Option<Shapes>,
     /// How many were not, since the last one.
     unread: u32,
+    /// Of the last snapshot.
+    space: Space,
+}
+
+/// What the last encoding says about the buffer for the next one.
+#[derive(Default, Clone, Copy)]
+struct Space {
+    /// Its length and a little more, in bytes.
+    room: usize,
+    /// Whether the kind has its own codec, which allocates for itself.
+    ignores_buffer: bool,
+}
+
+impl Space {
+    /// Also frees a spare buffer that a state left unused because it grew unexpectedly. Otherwise that buffer would add
+    /// to the peak memory while the state is read back.
+    fn after(bytes: &[u8], notes: &mut Notes, spare: impl Fn(usize) -> Vec<u8>) -> Self {
+        drop(spare(bytes.len()));
+        Self {
+            room: bytes.len().saturating_add(bytes.len() / 16),
+            ignores_buffer: notes.buffer.take().is_some(),
+        }
+    }
 }
 
 impl Long {
@@ -49,8 +72,7 @@ pub(super) struct Proof {
     form: Form,
     /// A short one takes long to read.
     is_slow: bool,
-    /// How long the last one was, and a little more.
-    room: usize,
+    space: Space,
     /// The exact length of the last one, in bytes.
     last_bytes: usize,
     long: Option<Arc<Mutex<Long>>>,
@@ -63,11 +85,12 @@ impl Proof {
         actor: &A,
         limit: usize,
         now: impl Fn() -> Mono,
+        spare: impl Fn(usize) -> Vec<u8>,
     ) -> Result<WrittenState, CodecError> {
         loop {
-            let (bytes, notes) = write_state(|| actor.encode(), self.notes(limit))?;
+            let (bytes, mut notes) = write_state(|| actor.encode(), self.notes(limit, &spare))?;
             self.last_bytes = bytes.len();
-            self.room = bytes.len().saturating_add(bytes.len() / 16);
+            self.space = Space::after(&bytes, &mut notes, &spare);
             if bytes.len() >= READ_AT_ONCE_BYTES || self.is_slow {
                 let long = self.long();
                 let is_to_be_read = lock(&long).is_to_be_read(notes.shapes.as_deref());
@@ -88,10 +111,18 @@ impl Proof {
     }
 
     /// The same of a snapshot, all of it later.
-    pub(super) fn write_later<A: Actor>(&mut self, snapshot: Snapshot, limit: usize) -> EncodeWork {
-        let (notes, long) = (self.notes(limit), self.long());
+    pub(super) fn write_later<A: Actor>(
+        &mut self,
+        snapshot: Snapshot,
+        limit: usize,
+        spare: impl Fn(usize) -> Vec<u8> + Send + 'static,
+    ) -> EncodeWork {
+        self.space = self.long.as_ref().map_or_else(Space::default, |long| lock(long).space);
+        let (notes, long) = (self.notes(limit, &spare), self.long());
         Box::new(move || {
-            let (bytes, notes) = write_state(snapshot, notes)?;
+            let (bytes, mut notes) = write_state(snapshot, notes)?;
+            let space = Space::after(&bytes, &mut notes, spare);
+            lock(&long).space = space;
             let is_short = bytes.len() < READ_AT_ONCE_BYTES;
             let is_to_be_read = lock(&long).is_to_be_read(notes.shapes.as_deref()) || is_short;
             match is_to_be_read {
@@ -116,9 +147,12 @@ impl Proof {
         is_new
     }
 
-    fn notes(&self, limit: usize) -> Notes {
+    fn notes(&self, limit: usize, spare: impl Fn(usize) -> Vec<u8>) -> Notes {
+        let Space { room, ignores_buffer } = self.space;
+        // A buffer that the codec would not use is freed now, or it would add to the peak memory.
+        let buffer = Some(Some(spare(room)).filter(|_| !ignores_buffer).unwrap_or_default());
         let shapes = self.long.is_some().then(Box::default);
-        Notes { form: self.form, room: self.room, limit: Some(limit), shapes, ..Notes::default() }
+        Notes { form: self.form, room, buffer, limit: Some(limit), shapes, ..Notes::default() }
     }
 
     fn long(&mut self) -> Arc<Mutex<Long>> {
@@ -151,7 +185,7 @@ fn prove<A: Actor>(long: &Mutex<Long>, bytes: Vec<u8>, notes: Notes) -> Result<V
 pub(crate) async fn encode_new<A: Actor>(actor: A, limit: usize) -> Result<Vec<u8>, CodecError> {
     let mut proof = Proof::default();
     loop {
-        let work = match proof.write(&actor, limit, Mono::default)? {
+        let work = match proof.write(&actor, limit, Mono::default, |_| Vec::new())? {
             WrittenState::Now(bytes) => return Ok(bytes),
             WrittenState::Later(work) => work,
         };
@@ -202,6 +236,46 @@ mod tests {
         Accounts { all: (0..n).map(|n| (format!("account-{n:06}"), account(n))).collect() }
     }
 
+    #[test]
+    fn the_spare_buffer_is_used_unless_the_kind_has_its_own_codec() {
+        #[derive(Serialize, Deserialize)]
+        struct Custom;
+        impl Actor for Custom {
+            const KIND: &'static str = "custom";
+            fn encode(&self) -> Result<Vec<u8>, CodecError> {
+                Ok(vec![])
+            }
+            fn decode(_: &[u8]) -> Result<Self, CodecError> {
+                Ok(Self)
+            }
+        }
+        let spare = |_| Vec::with_capacity(1 << 20);
+        let mut proof = Proof::default();
+        let Ok(WrittenState::Now(bytes)) = proof.write(&accounts(3), usize::MAX, Mono::default, spare) else {
+            panic!("a small state is verified immediately")
+        };
+        assert_eq!((bytes.capacity(), bytes), (1 << 20, encode_state(&accounts(3)).unwrap()));
+
+        let snapshot = proof.write_later::<Accounts>(Box::new(|| accounts(3).encode()), usize::MAX, spare);
+        assert_eq!(snapshot().unwrap().capacity(), 1 << 20);
+
+        let mut proof = Proof::default();
+        assert!(proof.write(&Custom, usize::MAX, Mono::default, spare).is_ok());
+        assert_eq!(proof.notes(usize::MAX, spare).buffer.map(|buffer| buffer.capacity()), Some(0));
+    }
+
+    #[test]
+    fn a_state_that_outgrows_its_estimate_frees_the_spare_buffer_before_it_is_read_back() {
+        let largest = std::cell::Cell::new(0);
+        let spare = |expected: usize| {
+            largest.set(largest.get().max(expected));
+            Vec::new()
+        };
+        let mut proof = Proof::default();
+        assert!(proof.write(&accounts(300), usize::MAX, Mono::default, spare).is_ok());
+        assert_eq!(largest.get(), proof.last_bytes());
+    }
+
     /// What a checkpoint takes with and without it, in turns. Bytes are hashed in both cases; that they are sent and
     /// written to several disks comes on top, and is not counted.
     #[test]
@@ -217,7 +291,7 @@ mod tests {
                 let written = if with == 0 {
                     encode_state(&state).unwrap()
                 } else {
-                    match proof.write(&state, usize::MAX, Mono::default).unwrap() {
+                    match proof.write(&state, usize::MAX, Mono::default, |_| Vec::new()).unwrap() {
                         WrittenState::Now(bytes) => bytes,
                         WrittenState::Later(work) => {
                             let begin = Instant::now();

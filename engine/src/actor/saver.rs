@@ -53,6 +53,11 @@ pub trait Saver: Send + Sync + 'static {
         MAX_CHECKPOINT_BYTES
     }
 
+    /// Returns an empty buffer for a state of about `expected` bytes, which may reuse the memory of an earlier one.
+    fn spare_buffer(&self, _expected: usize) -> Vec<u8> {
+        Vec::new()
+    }
+
     /// Called after a handler has panicked and the backoff has passed. The implementation must obtain a new epoch from
     /// the log, and call [`Host::start`](super::Host::start) with the restored state.
     fn restart(&self, actor: &ActorId, epoch: Epoch, panic: String);

@@ -1,13 +1,14 @@
 //! A checkpoint that is ready to be stored and sent: its manifest, and the chunks of a large one.
 
 use bytes::Bytes;
-use fastcdc::v2020::FastCDC;
 use futures_util::{StreamExt, stream};
-use std::collections::{BTreeSet, HashMap};
+use hashbrown::{HashMap, HashSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
+use crate::checkpoint::boundaries::{self, Successors};
 use crate::checkpoint::chunk::{Chunk, pack};
 use crate::checkpoint::content::Content;
 use crate::checkpoint::manifest::{self, Manifest};
@@ -107,15 +108,16 @@ impl EncodedCheckpoint {
         content: &Content,
         cutting: Cutting,
         here: BTreeSet<ChunkDigest>,
+        successors: Successors,
     ) -> io::Result<Self> {
-        let (here, mut seen, mut pieces) = (Arc::new(here), BTreeSet::new(), vec![]);
+        let (known, mut seen, mut pieces) = (Arc::new((here, successors)), HashSet::new(), vec![]);
         let [mut state, mut sessions] = [vec![], vec![]];
         let segments = [Segment::Written(content.state.clone())];
         for (segments, chunks) in [(&segments[..], &mut state), (content.sessions.segments(), &mut sessions)]
         {
             let cut = |part: Segment| {
-                let here = here.clone();
-                run_blocking(move || cut_part(&part, cutting, &here))
+                let known = known.clone();
+                run_blocking(move || cut_part(&part, cutting, &known.0, &known.1))
             };
             let parts: Vec<_> = segments.iter().flat_map(|segment| parts(segment, cutting.part)).collect();
             let mut parts = pin!(stream::iter(parts).map(cut).buffered(PARALLEL_CUTS));
@@ -140,20 +142,20 @@ fn parts(segment: &Segment, length: usize) -> Vec<Segment> {
 }
 
 /// All chunks of a part, in their order. What occurs twice is packed once.
-fn cut_part(part: &Segment, cutting: Cutting, here: &BTreeSet<ChunkDigest>) -> Vec<EncodedChunk> {
+fn cut_part(
+    part: &Segment,
+    cutting: Cutting,
+    here: &BTreeSet<ChunkDigest>,
+    successors: &Successors,
+) -> Vec<EncodedChunk> {
     let mut packed = HashMap::<ChunkDigest, Bytes>::new();
-    let mut encode = |(chunk, bytes): (Chunk, Bytes)| {
+    let encode = |(chunk, bytes): (Chunk, Bytes)| {
         let is_here = here.contains(&chunk.digest);
         let stored = packed.entry(chunk.digest).or_insert_with(|| if is_here { bytes } else { pack(bytes) });
         EncodedChunk { chunk, stored: stored.clone(), is_here }
     };
     match part {
-        Segment::Written(bytes) => {
-            let (shortest, usual, longest) = cutting.chunk;
-            let cuts = FastCDC::new(bytes, shortest, usual, longest);
-            let chunks = cuts.map(|cut| bytes.slice(cut.offset..cut.offset + cut.length));
-            chunks.map(|bytes| encode((Chunk::of(&bytes), bytes))).collect()
-        }
+        Segment::Written(bytes) => boundaries::chunks(bytes, cutting.chunk, successors).map(encode).collect(),
         Segment::Shared(blob) => {
             let pieces = blob.pieces().map(|(digest, bytes)| (Chunk::named(digest, &bytes), bytes));
             pieces.map(encode).collect()
@@ -181,7 +183,7 @@ mod tests {
         Cutting { from: 0, chunk: CHUNK_BYTES, part: 2 << 20, longest: MAX_CHECKPOINT_BYTES };
 
     async fn cut(content: &Content, here: &BTreeSet<ChunkDigest>) -> EncodedCheckpoint {
-        EncodedCheckpoint::cut(content, CUTTING, here.clone()).await.unwrap()
+        EncodedCheckpoint::cut(content, CUTTING, here.clone(), Successors::default()).await.unwrap()
     }
 
     #[tokio::test]

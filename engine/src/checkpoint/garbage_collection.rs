@@ -59,6 +59,9 @@ impl Checkpoints {
         tell(self.collect_all_dead().await);
         self.sweep(actors).await;
         while self.cluster.pause(COLLECT_INTERVAL).await {
+            if let Some(buffer) = self.spare_buffer.take_expired() {
+                drop(run_blocking(move || drop(buffer)).await);
+            }
             let is_sure = self.collect_replaced().await;
             let mut touched = std::mem::take(&mut *lock(&self.collectable));
             touched.extend(lock(&self.superseded).take_crowded());

@@ -4,8 +4,8 @@
 //! matches can tell each chunk of it from a spoiled one. (A hash list, as in Merkle's trees.)
 
 use bytes::Bytes;
+use hashbrown::HashSet;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 
 use crate::canary::{Mistake, made};
 use crate::checkpoint::chunk::Chunk;
@@ -110,7 +110,7 @@ impl Manifest {
     /// Its chunks, each once, in the order in which they first occur. By their places here the two ends of a
     /// stream name them.
     pub(super) fn distinct(&self) -> Vec<Chunk> {
-        let mut seen = BTreeSet::new();
+        let mut seen = HashSet::new();
         self.chunks().filter(|chunk| seen.insert(chunk.digest)).copied().collect()
     }
 }

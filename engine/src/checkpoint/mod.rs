@@ -14,6 +14,7 @@
 //! All that is asked of other peers, and of the log, goes through the trait [`ClusterView`].
 
 mod archive;
+mod boundaries;
 mod chunk;
 mod chunk_negotiation;
 mod chunk_pins;
@@ -33,6 +34,7 @@ mod replicate;
 mod salvage;
 mod save;
 mod scrub;
+mod spare_buffer;
 mod superseded;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
@@ -65,6 +67,7 @@ use crate::transfer_time::transfer_time;
 use archive::ArchivedCopies;
 use chunk_pins::ChunkPins;
 pub(crate) use save::SaveOrder;
+use spare_buffer::SpareBuffer;
 use superseded::SupersededCopies;
 
 /// The checkpoints of one peer's actors, and the copies that its disk holds for others.
@@ -92,6 +95,7 @@ pub(crate) struct Checkpoints {
     /// Actors of which older copies, or chunks that no copy names, may be on this disk.
     collectable: Mutex<BTreeSet<ActorId>>,
     archived: ArchivedCopies,
+    pub(crate) spare_buffer: SpareBuffer,
 }
 
 /// What stays the same for as long as a peer runs.
@@ -129,6 +133,7 @@ impl Checkpoints {
             superseded: Mutex::default(),
             collectable: Mutex::default(),
             archived: ArchivedCopies::default(),
+            spare_buffer: SpareBuffer::default(),
         })
     }
 

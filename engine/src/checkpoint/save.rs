@@ -7,9 +7,12 @@ use tokio::time::timeout;
 
 use crate::actor::SaveError;
 use crate::batch_window::BatchWindow;
+use crate::checkpoint::boundaries::Successors;
 use crate::checkpoint::chunk_pins::InUse;
 use crate::checkpoint::content::Content;
 use crate::checkpoint::encoded::EncodedCheckpoint;
+use crate::checkpoint::local_copies::read_copy;
+use crate::checkpoint::manifest::Manifest;
 use crate::checkpoint::{Checkpoints, save_deadline};
 use crate::id::{ActorId, Epoch};
 use crate::limits::{
@@ -19,6 +22,7 @@ use crate::protocol::command::{Checkpoint, Command, CommandRefused, Commit, Resp
 use crate::protocol::copy_rules;
 use crate::protocol::disk_set::Disks;
 use crate::store::CopyKey;
+use crate::task::run_blocking;
 
 /// An encoded checkpoint on its way, and who waits for it.
 pub(crate) struct SaveOrder {
@@ -119,9 +123,11 @@ impl Checkpoints {
     ) {
         let Ok(turn) = self.large_saves.acquire().await else { return };
         let in_use = self.hold_chunks(&place.0).await;
+        let (here, successors) =
+            tokio::join!(self.own_chunk_names(&place.0), self.successors(&place.0, &content));
         // A disk that cannot tell will say so when it is written to.
-        let here = self.own_chunk_names(&place.0).await.unwrap_or_default();
-        let encoded = match EncodedCheckpoint::cut(&content, self.settings.cutting, here).await {
+        let (here, successors) = (here.unwrap_or_default(), successors.unwrap_or_default());
+        let encoded = match EncodedCheckpoint::cut(&content, self.settings.cutting, here, successors).await {
             Ok(encoded) => encoded,
             Err(e) => return drop(done.send(Err(SaveError::Failed(e.to_string())))),
         };
@@ -134,6 +140,21 @@ impl Checkpoints {
             // Nobody else is to wait for so much.
             self.clone().flush(vec![order]).await;
         }
+    }
+
+    /// The order of the chunks in an actor's newest checkpoint, if this disk has it and the state is large enough to
+    /// repay reading it.
+    async fn successors(&self, actor: &ActorId, content: &Content) -> Option<Successors> {
+        if content.state.len() <= self.settings.cutting.part {
+            return None;
+        }
+        let (epoch, Checkpoint { seq, digest, .. }) = self.state(|s| s.actors.get(actor)?.checkpoint)??;
+        let (store, key) = (self.store.clone(), CopyKey { actor: actor.clone(), epoch, seq, digest });
+        let read = move || {
+            let manifest = Manifest::read(&read_copy(&*store, &key).ok()??).ok()?;
+            Some(Successors::of(manifest.state.chunks()))
+        };
+        run_blocking(read).await.ok()?
     }
 
     /// Queues a checkpoint; a full queue answers at once.
@@ -185,6 +206,8 @@ impl Checkpoints {
                     if answer.is_ok() {
                         self.cluster.note_saved(&order.key.actor, order.encoded.length);
                     }
+                    // First, so that the actor's next checkpoint can reuse the buffer.
+                    drop(order.encoded);
                     drop(order.done.send(answer));
                 }
             }

@@ -115,9 +115,13 @@ impl<A: Actor> RunningActor<A> {
             Some(bytes) => WrittenState::Now(bytes.into()),
             None => {
                 let (limit, gate) = (self.saver.longest_state(), &self.activation.gate);
+                let saver = self.saver.clone();
+                let spare = move |expected| saver.spare_buffer(expected);
                 match snapshot_of(&self.actor)? {
-                    Some(snapshot) => WrittenState::Later(self.proof.write_later::<A>(snapshot, limit)),
-                    None => self.proof.write(&self.actor, limit, || gate.now())?,
+                    Some(snapshot) => {
+                        WrittenState::Later(self.proof.write_later::<A>(snapshot, limit, spare))
+                    }
+                    None => self.proof.write(&self.actor, limit, || gate.now(), spare)?,
                 }
             }
         };

@@ -16,12 +16,17 @@ pub(crate) struct PeerSaver(pub(crate) Weak<Hosting>);
 impl Saver for PeerSaver {
     fn save(&self, c: NewCheckpoint) -> oneshot::Receiver<Result<(), SaveError>> {
         let Some(hosting) = self.0.upgrade() else { return oneshot::channel().1 };
-        let content = Content { kind_version: c.kind_version, state: c.bytes.into(), sessions: c.sessions };
+        let state = hosting.checkpoints.spare_buffer.share(c.bytes);
+        let content = Content { kind_version: c.kind_version, state, sessions: c.sessions };
         hosting.checkpoints.save((c.actor, c.epoch, c.seq), c.copies, content, c.is_urgent)
     }
 
     fn longest_state(&self) -> usize {
         self.0.upgrade().map_or(MAX_CHECKPOINT_BYTES, |hosting| hosting.checkpoints.longest_state())
+    }
+
+    fn spare_buffer(&self, expected: usize) -> Vec<u8> {
+        self.0.upgrade().map_or_else(Vec::new, |hosting| hosting.checkpoints.spare_buffer.take(expected))
     }
 
     fn restart(&self, actor: &ActorId, epoch: Epoch, panic: String) {
