@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, ready};
 use futures_util::stream::FuturesUnordered;
 use std::collections::{BTreeSet, HashSet};
 use std::io;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use crate::checkpoint::encoded::EncodedCheckpoint;
+use crate::checkpoint::fetch::is_away;
 use crate::checkpoint::save::SaveOrder;
 use crate::checkpoint::{Checkpoints, chunk_negotiation, other, write_deadline};
 use crate::collections::VecMap;
@@ -30,8 +31,11 @@ use crate::wire::{Answer, CopiesStored, RepairOrder, Request, StreamHeader, deco
 /// Which checkpoints of a batch, by their places in it, go to which disk.
 type Targets = VecMap<RaftId, Vec<usize>>;
 
-/// Transfers in flight. Each yields its disk, its checkpoints' places in the batch, and its result.
-type CopyTransfers<'a> = FuturesUnordered<BoxFuture<'a, (RaftId, &'a [usize], io::Result<()>)>>;
+/// The disk of a transfer, its checkpoints' places in the batch, and its result.
+type TransferOutcome<'a> = (RaftId, &'a [usize], io::Result<()>);
+
+/// Transfers in flight.
+type CopyTransfers<'a> = FuturesUnordered<BoxFuture<'a, TransferOutcome<'a>>>;
 
 /// What the name of a copy takes in a frame, about.
 const NAME_BYTES: usize = 100;
@@ -98,6 +102,15 @@ impl Destinations {
         }
     }
 
+    pub(super) fn includes(&self, disk: RaftId) -> bool {
+        self.others.iter().any(|candidate| candidate.raft_id == disk)
+    }
+
+    /// Whether one of the earlier destinations is not available any more.
+    pub(super) fn lacks_any_of(&self, earlier: &Self) -> bool {
+        earlier.others.iter().any(|candidate| !self.includes(candidate.raft_id))
+    }
+
     /// How many copies a checkpoint lacks on particular disks, if these other disks have one.
     pub(super) fn shortfall(&self, order: &SaveOrder, has: &Disks) -> usize {
         self.rules.shortfall(order.copies, has.iter().chain(self.own))
@@ -119,7 +132,7 @@ struct Replication<'a> {
 }
 
 impl Replication<'_> {
-    fn record(&mut self, (disk, items, stored): (RaftId, &[usize], io::Result<()>)) {
+    fn record(&mut self, (disk, items, stored): TransferOutcome<'_>) {
         match stored {
             Ok(()) => items.iter().for_each(|at| {
                 self.holders[*at].insert(disk);
@@ -211,8 +224,7 @@ impl Checkpoints {
         let mut slow: Vec<RaftId> = targets.keys().copied().collect();
         let mut transfers = self.send_to_all(batch, targets);
         let in_time = async {
-            while let Some(result) = transfers.next().await {
-                slow.retain(|disk| *disk != result.0);
+            while let Some(result) = self.next_outcome(&mut transfers, targets, &mut slow).await {
                 done.record(result);
             }
         };
@@ -231,7 +243,7 @@ impl Checkpoints {
         while !done.is_complete(batch, &zones) {
             tokio::select! {
                 biased;
-                Some(result) = transfers.next() => done.record(result),
+                Some(result) = self.next_outcome(&mut transfers, targets, &mut slow) => done.record(result),
                 Some(result) = hedges.next() => done.record(result),
                 () = &mut hedges_end, if !hedges.is_empty() => hedges.clear(),
                 else => break,
@@ -296,6 +308,48 @@ impl Checkpoints {
                 .push(async move { (*disk, items.as_slice(), self.send_to(*disk, &copies).await) }.boxed());
         }
         transfers
+    }
+
+    /// Waits for the next transfer to end, and removes its disk from `pending`.
+    ///
+    /// The transfers fail as soon as none of their disks is up. Until then, a disk that is only briefly down keeps its
+    /// progress, and delays nothing.
+    async fn next_outcome<'a>(
+        &self,
+        transfers: &mut CopyTransfers<'a>,
+        targets: &'a Targets,
+        pending: &mut Vec<RaftId>,
+    ) -> Option<TransferOutcome<'a>> {
+        let outcome = tokio::select! {
+            biased;
+            outcome = transfers.next() => outcome,
+            () = self.until_none_is_up(pending) => {
+                let failure = |disk: &RaftId| {
+                    let items = targets.get(disk)?.as_slice();
+                    Some(ready((*disk, items, Err(other("it is no longer up")))).boxed())
+                };
+                *transfers = pending.iter().filter_map(failure).collect();
+                transfers.next().await
+            }
+        }?;
+        pending.retain(|disk| *disk != outcome.0);
+        Some(outcome)
+    }
+
+    /// Completes when the log says that the members of all these disks are down, have left or have been replaced.
+    async fn until_none_is_up(&self, disks: &[RaftId]) {
+        if let Some(applied) = self.cluster.applied() {
+            let mut places = applied.watch_places();
+            loop {
+                if applied.read(|s| disks.iter().all(|disk| is_away(s, *disk))) {
+                    return;
+                }
+                if places.changed().await.is_err() {
+                    break;
+                }
+            }
+        }
+        std::future::pending().await
     }
 
     /// Where only the link to a peer is cut, has it fetch copies from those that have them already.

@@ -226,6 +226,14 @@ impl Checkpoints {
         let own = batch.iter().map(|order| (&order.key, &order.encoded));
         let replicated = self.replicate(batch, &to, vec![Disks::new(); batch.len()]);
         let (stored, (mut holders, mut failure)) = tokio::join!(self.store_here(own), replicated);
+        if failure.is_some()
+            && let Some(now) = self.destinations(place.raft_id).filter(|now| now.lacks_any_of(&to))
+        {
+            // A holder has died. Continue as a new attempt would, without a refused commit and a backoff in between.
+            to = now;
+            holders.iter_mut().for_each(|has| has.retain(|disk| to.includes(disk)));
+            (holders, failure) = self.replicate(batch, &to, holders).await;
+        }
         if stored.as_ref().is_err_and(|e| e.kind() == ErrorKind::StorageFull) {
             // Another voter or stable member must take this disk's place.
             to.exclude_own();

@@ -9,9 +9,13 @@ use tokio::time::Instant;
 use crate::actor::KnownActor;
 use crate::error::{CallError, Reason, unavailable};
 use crate::id::{ActorId, Incarnation};
+use crate::limits::MAX_HELD_CALLS;
 use crate::peer::calls::Calls;
 use crate::peer::calls::route::Route;
 use crate::protocol::state::State;
+
+/// Each held call adds this much to the interval between attempts at an actor that is being restored.
+const RETRY_SPACING: Duration = Duration::from_micros(100);
 
 /// A message of any kind that is on its way.
 pub(crate) trait Attempt: Send {
@@ -42,11 +46,17 @@ impl Calls {
         mut is_known: bool,
     ) -> BoxFuture<'a, Result<Option<Bytes>, CallError>> {
         async move {
-            let start = Instant::now();
+            // The activation that was last tried, and since when.
+            let (mut tried, mut start) = (None, Instant::now());
             loop {
                 let name = message.name();
                 let route = self.next_route(to, name, end).await.map_err(|e| ended(e, is_known))?;
                 is_known = true;
+                if let Route::There(far) = &route
+                    && tried.replace(far.epoch) != Some(far.epoch)
+                {
+                    start = Instant::now();
+                }
                 let why = match route {
                     Route::Here => match message.here(end).await {
                         Ok(()) => return Ok(None),
@@ -118,7 +128,10 @@ impl Calls {
                 Reason::Full => heartbeat / 20,
                 // No log entry announces that a new host has restored the actor, and the entry that moved the actor
                 // may have been applied during the attempt. The interval grows, so that slow restores are not flooded.
-                Reason::NotHere => (waited / 3).max(heartbeat / 20),
+                Reason::NotHere => {
+                    let held = MAX_HELD_CALLS.saturating_sub(self.held.available_permits());
+                    (waited / 3).max(heartbeat / 20).max(RETRY_SPACING.mul_f64(held as f64))
+                }
                 _ => left,
             };
             self.own.wait_for_change(pace.min(left)).await;

@@ -51,7 +51,13 @@ impl Shared {
             return no_leader(); // the asker is this process: it asks the leader by itself
         }
         let request = Join { forwarded: true, ..join }.into_request(unnamed);
-        match self.rpc.ask_disk(leader, request, JOIN_DEADLINE / 2).await {
+        let answer = tokio::select! {
+            biased;
+            answer = self.rpc.ask_disk(leader, request, JOIN_DEADLINE / 2) => answer,
+            // The replacement of a dead leader must not wait for that leader's timeout.
+            () = self.own.another_leader(Some(leader)) => return no_leader(),
+        };
+        match answer {
             // Where the leader was there may be a new process now, the asker itself even, that knows nothing.
             Ok(Answer::Join(JoinAnswer::NoLeader { founded: false, .. })) => no_leader(),
             Ok(Answer::Join(answer)) => answer,
@@ -165,7 +171,10 @@ impl Shared {
         self.leader.leadership.end_flight(node, Flight::Admit, term, &outcome);
         let cluster_id = consensus.applied().read(|s| s.cluster.as_ref().map(|(id, _)| *id))?;
         match outcome.ok()?.1 {
-            Response::Admitted(admission) => Some(JoinAnswer::admitted(admission, cluster_id)),
+            Response::Admitted(admission) => {
+                self.leader.newcomer.notify_one();
+                Some(JoinAnswer::admitted(admission, cluster_id))
+            }
             Response::Refused(why) => {
                 tracing::info!(node = %join.node, %why, "an admission failed; the joining peer will retry");
                 Some(JoinAnswer::Wait { retry_after_ms: millis(self.own.timing.heartbeat) })

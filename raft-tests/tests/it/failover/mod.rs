@@ -1,6 +1,7 @@
 //! Actors that run on another peer while their home is down.
 
 mod hand_backs;
+mod kill_pause;
 mod mixed_programs;
 mod reminders;
 mod roll_pause;

@@ -6,7 +6,7 @@ use serde_bytes::ByteBuf;
 use standin::actor::{Actor, ActorRef, Context, Handler, Kind, Message};
 use standin::testing::{Cluster, Weather, World};
 use standin::transport::SimNetwork;
-use standin::{Builder, Placement};
+use standin::{Builder, Placement, Standing};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -153,6 +153,31 @@ fn a_holder_that_dies_during_a_transfer_is_given_up_quickly() {
         let killed = Instant::now();
         saved.await.unwrap().unwrap();
         took_at_most(Duration::from_secs(3), killed, "the checkpoint");
+    });
+}
+
+#[test]
+fn a_holder_that_is_briefly_down_keeps_its_progress() {
+    on_simulated_ground(async {
+        let (cluster, net) = start(3).await;
+        let leader = cluster.leader().await.unwrap();
+        let host = other_than(&cluster, &[leader]);
+        let (actor, holder) = (create(&cluster, host, "a", 0).await, other_than(&cluster, &[leader, host]));
+        throttle(&cluster, &net, host, 1_000_000);
+        let outage = async {
+            sleep(Duration::from_secs(4)).await;
+            cluster.isolate(holder);
+            sleep(Duration::from_millis(1600)).await;
+            assert_eq!(cluster.peer(host).status().members[&cluster.node(holder)].standing, Standing::Down);
+            cluster.heal_all();
+            throttle(&cluster, &net, host, 1_000_000);
+        };
+        let begin = Instant::now();
+        let (saved, ()) =
+            tokio::join!(cluster.peer(host).ask_durable(&actor, Grow(10_000_000), LONG), outage);
+        saved.unwrap();
+        // One transfer takes 10 s.
+        took_at_most(Duration::from_secs(16), begin, "the checkpoint");
     });
 }
 
