@@ -40,6 +40,11 @@ impl Stage {
         self.jobs.newest.insert(at, (process, main));
     }
 
+    /// Records that all processes have been killed, so that the next ones restart the job.
+    pub(super) fn note_job_restart(&self) {
+        lock(&self.jobs.world).record.run += 1;
+    }
+
     /// Keeps tasks from killing processes while the cluster is healed and checked.
     pub(super) fn pause_aborts(&mut self) {
         if self.plan.jobs.is_some() {

@@ -140,6 +140,7 @@ impl Stage {
                 self.bad_link(from, to, Weather { delay, loss, ..Weather::fair() }, for_ms);
             }
             Fault::PowerCut { away_ms } => {
+                self.note_job_restart();
                 for at in self.up() {
                     self.kill(at);
                     let more_ms = self.random.below(500);

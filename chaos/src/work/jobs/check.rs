@@ -33,11 +33,14 @@ fn results(record: &JobRecord) -> Result<(), String> {
             return Err(format!("{task:?} has the result of attempt {attempt}, which did not complete it"));
         }
     }
+    let mut in_run = BTreeMap::new();
     for process in &record.processes {
         let (node, mut received) = (&process.node, BTreeSet::new());
         for (task, outcome) in &process.outcomes {
-            if outcome != agreed[task] {
-                return Err(format!("{task:?} has {outcome:?} on {node}, and {:?} elsewhere", agreed[task]));
+            let first = *in_run.entry((process.run, task)).or_insert(outcome);
+            let lasting = record.is_final(process, *task, outcome).then(|| agreed[task]);
+            if let Some(other) = lasting.into_iter().chain([first]).find(|other| *other != outcome) {
+                return Err(format!("{task:?} has {outcome:?} on {node}, and {other:?} elsewhere"));
             }
             if !received.insert(*task) {
                 return Err(format!("{node} received the outcome of {task:?} twice"));

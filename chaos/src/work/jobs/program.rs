@@ -78,8 +78,9 @@ impl Program {
         on_abort: Box<dyn Fn() + Send + Sync>,
     ) -> Arc<Self> {
         let process = {
-            let processes = &mut lock(&world).record.processes;
-            processes.push(ProcessRecord { node: format!("peer-{}", at + 1), ..ProcessRecord::default() });
+            let JobRecord { processes, run, .. } = &mut lock(&world).record;
+            let node = format!("peer-{}", at + 1);
+            processes.push(ProcessRecord { node, run: *run, ..ProcessRecord::default() });
             processes.len() - 1
         };
         let is_broken = plan.jobs.is_some_and(|jobs| jobs.broken == Some(at));

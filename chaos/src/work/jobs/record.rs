@@ -46,6 +46,8 @@ pub struct AttemptRecord {
 #[derive(Debug, Clone, Default)]
 pub struct ProcessRecord {
     pub node: String,
+    /// The number of power cuts before it started.
+    pub run: u32,
     pub outcomes: Vec<(TaskId, TaskOutcome)>,
     /// The stages of which it has received all outcomes, and their numbers of tasks.
     pub completed: Vec<(StageId, usize)>,
@@ -63,13 +65,26 @@ pub struct JobRecord {
     pub processes: Vec<ProcessRecord>,
     /// The processes that were running when the job was due to end.
     pub survivors: Vec<usize>,
+    /// The number of power cuts so far. Each one restarts the job, which retries failed tasks.
+    pub run: u32,
 }
 
 impl JobRecord {
-    /// The first outcome that any process has received for each task.
+    /// The first final outcome that any process has received for each task.
     pub fn outcomes(&self) -> BTreeMap<TaskId, &TaskOutcome> {
-        let all = self.processes.iter().flat_map(|process| &process.outcomes);
+        let all = self.processes.iter().flat_map(|process| {
+            process.outcomes.iter().filter(|(task, outcome)| self.is_final(process, *task, outcome))
+        });
         all.rev().map(|(task, outcome)| (*task, outcome)).collect()
+    }
+
+    /// A restart of the job retries a failed task, unless a later round has begun after the failure.
+    pub fn is_final(&self, process: &ProcessRecord, (stage, _): TaskId, outcome: &TaskOutcome) -> bool {
+        let has_continued = match stage {
+            StageId::Round(failed) => process.states.iter().any(|(round, _)| *round > failed),
+            StageId::Long => false,
+        };
+        outcome.is_ok() || process.run == self.run || has_continued
     }
 
     /// How often each thing happened that the workload is meant to exercise.

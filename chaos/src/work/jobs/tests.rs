@@ -11,6 +11,7 @@ fn attempt(task: usize, restored: Option<(usize, u64)>, conduct: Option<Conduct>
 fn correct() -> JobRecord {
     let process = ProcessRecord {
         node: "peer".into(),
+        run: 0,
         outcomes: vec![((StageId::Long, 0), Ok(2)), ((StageId::Long, 1), Err("an error".into()))],
         completed: vec![(StageId::Long, 2)],
         states: vec![(0, 1), (2, 0)],
@@ -24,7 +25,7 @@ fn correct() -> JobRecord {
     ];
     attempts.resize(6, attempt(1, None, Some(Conduct::Erred)));
     let processes = vec![process.clone(), process, ProcessRecord::default()];
-    JobRecord { attempts, processes, survivors: vec![0, 1] }
+    JobRecord { attempts, processes, survivors: vec![0, 1], run: 0 }
 }
 
 #[track_caller]
@@ -49,6 +50,33 @@ fn differing_repeated_missing_and_invented_results_are_rejected() {
     assert_breaks(name, |record| record.processes[1].outcomes.push(((StageId::Long, 0), Ok(2))));
     assert_breaks(name, |record| record.processes[1].outcomes.truncate(1));
     assert_breaks(name, |record| record.attempts[2].conduct = None);
+}
+
+#[test]
+fn only_a_failure_that_nothing_depends_on_may_change_after_a_restart() {
+    let restart = |record: &mut JobRecord| {
+        (record.run, record.processes[1].run) = (1, 1);
+        record.processes[1].outcomes[1].1 = Err("another error".into());
+    };
+    let mut record = correct();
+    restart(&mut record);
+    assert_eq!(judge(&record), Ok(()));
+
+    let name = "tasks_have_one_result";
+    assert_breaks(name, |record| {
+        restart(record);
+        record.processes[1].run = 0;
+    });
+    assert_breaks(name, |record| {
+        restart(record);
+        record.processes[1].outcomes[0].1 = Err("an error".into());
+    });
+    assert_breaks(name, |record| {
+        restart(record);
+        for process in &mut record.processes[..2] {
+            process.outcomes.push(((StageId::Round(0), 0), Err(format!("an error in run {}", process.run))));
+        }
+    });
 }
 
 #[test]
