@@ -187,7 +187,7 @@ async fn compare(cli: &Cli) -> Fallible<()> {
         }
     }
 
-    println!("{}\nThe tasks of Ray and Dask are Python.", details(&samples));
+    println!("{}\nThe Ray and Dask tasks are written in Python.", details(&samples));
     if let Some(directory) = &cli.save {
         samples.save(directory)?;
     }

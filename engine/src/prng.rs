@@ -5,12 +5,12 @@
 pub struct Prng(u64);
 
 impl Prng {
-    /// A generator; each seed has a sequence of its own.
+    /// Creates a generator. The seed determines its sequence.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// Any number.
+    /// Returns the next pseudorandom number.
     pub fn any(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

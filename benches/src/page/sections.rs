@@ -46,7 +46,7 @@ pub fn jobs(samples: &Samples) -> io::Result<String> {
     };
     Ok(format!(
         "## Whole jobs\n\n\
-         Each system has three workers. **The tasks of Ray and Dask are Python**{versions}.\n\
+         Each system has three workers. **The Ray and Dask tasks are written in Python**{versions}.\n\
          Only standin replicates results to disk. The jobs have {} tiny tasks, {} rounds of six tasks, a shuffle\n\
          of {} MiB, and {} tasks that sleep for 100 ms. The last job is repeated while a machine is lost.\n\
          standin batches tiny tasks automatically. Ray and Dask leave that to the user, and run them unbatched.\n\n\

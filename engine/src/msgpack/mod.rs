@@ -15,8 +15,8 @@ pub(crate) use self::token::{Input, MsgpackToken};
 
 /// How deep lists and maps may lie within each other.
 pub(crate) const MAX_DEPTH: usize = 1024;
-/// The same limit for the engine's own types. rmp-serde recurses even to skip an unknown field, and untrusted input must
-/// not overflow the stack of an unoptimized build.
+/// The same limit for the engine's own types. rmp-serde recurses even to skip an unknown field, and untrusted input
+/// must not overflow the stack of an unoptimized build.
 const MAX_ENGINE_DEPTH: usize = 64;
 
 /// Why bytes are not what they should be.

@@ -60,7 +60,7 @@ pub enum Refusal {
     #[error("the node id in the certificate does not match the hello message")]
     WrongNode,
     /// Another version of the wire.
-    #[error("this peer uses another protocol version (this program has standin {})", crate::RELEASE)]
+    #[error("the two sides use different protocol versions (this one has standin {})", crate::RELEASE)]
     Version,
     /// Too many connections or requests. Try again later.
     #[error("overloaded; try again later")]

@@ -90,7 +90,7 @@ fn parse(text: &str, default_port: u16) -> Result<HostPort, String> {
             return Err("is not a valid address; write an IPv6 address with a port as [fd00::7]:7400".into());
         }
         Some((host, port)) => {
-            (host, port.parse().map_err(|_| "has an invalid port; a port is a number of at most 65535")?)
+            (host, port.parse().map_err(|_| "has an invalid port; use a number from 1 to 65535")?)
         }
         None => (text, default_port),
     };

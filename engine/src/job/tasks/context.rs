@@ -160,7 +160,7 @@ impl<T> Task<T> {
     /// Saves the task's progress, so that a later attempt can [restore](Task::restore) it.
     ///
     /// This is cheap enough for an inner loop. It does not wait for the network: the newest progress is replicated in
-    /// the background about twice a second, and when the attempt fails or its process shuts down. If encoding would take
+    /// the background twice a second, and when the attempt fails or its process shuts down. If encoding would take
     /// more than 2% of the task's time, some calls are skipped.
     ///
     /// # Errors

@@ -144,7 +144,7 @@ fn concurrent_maps_that_start_in_different_orders_are_refused() {
         for outcome in outcomes {
             match outcome {
                 Ok(results) => assert_eq!(results, ((1..9).collect(), (1000..1008).collect())),
-                Err(error) => assert!(error.to_string().contains("started in different orders"), "{error}"),
+                Err(error) => assert!(error.to_string().contains("maps in different orders"), "{error}"),
             }
         }
     });

@@ -240,7 +240,7 @@ hold() {
 hold_roll() { hold rolling; }
 hold_trial() { hold trial; }
 
-lock_job() { if ! lock || ! is_ours; then fail "the host no longer holds the job"; fi; }
+lock_job() { if ! lock || ! is_ours; then fail "cannot lock the job, or it was removed or replaced"; fi; }
 
 # stage FINGERPRINT NUMBER NUMBERS SETTINGS NAME SIZE: like `install`, but only adds a program to the existing job.
 stage() {
