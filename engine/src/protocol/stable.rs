@@ -29,6 +29,7 @@ impl State {
 
     /// Whether the members that are up have the votes that the leader is going to give them. Members that have died
     /// since they became voters count.
+    #[cfg(any(feature = "job", feature = "testing"))]
     pub(crate) fn has_expected_voters(&self, voters: &BTreeSet<RaftId>) -> bool {
         let most = self.cluster.as_ref().map_or(1, |(_, settings)| settings.max_voters);
         let voting = || self.members.values().filter(|m| voters.contains(&m.raft_id));
