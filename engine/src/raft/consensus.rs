@@ -139,7 +139,7 @@ fn openraft_config(c: &ConsensusConfig) -> Result<Arc<Config>, ConsensusError> {
         replication_lag_threshold: c.snapshots.every + c.snapshots.kept,
         purge_batch_size: 256,
         max_payload_entries: 1024,
-        backoff: "10ms 20ms 50ms 100ms 200ms ..500ms".into(),
+        backoff: "50ms 100ms 200ms ..500ms".into(),
         ..Config::default()
     };
     Ok(Arc::new(config.validate().map_err(|e| ConsensusError::Timing(e.to_string()))?))

@@ -79,7 +79,6 @@ impl PeerParts {
             disks,
             checkpoints: Checkpoints::new(settings, store, cluster, saves),
             succession: Notify::new(),
-            newcomer: Notify::new(),
         });
         let reads = Arc::new(LinearizableReads::new(leader.clone()));
         let (gate, program) = (actors.gate.clone(), actors.program);

@@ -27,8 +27,6 @@ pub(crate) struct Leader {
     pub(crate) checkpoints: Arc<Checkpoints>,
     /// There is a new leader, which has granted nothing yet.
     pub(crate) succession: Notify,
-    /// This leader has admitted a process, which may need the log.
-    pub(crate) newcomer: Notify,
 }
 
 /// Leadership could not be confirmed in time.

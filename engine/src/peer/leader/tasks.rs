@@ -74,16 +74,6 @@ impl LeaderTasks {
         self.reminders.due(leader, consensus, view);
     }
 
-    /// Starts replication to new members without waiting for the next tick. Their actors need the log.
-    pub(crate) fn add_learners(&mut self, leader: &Arc<Leader>, consensus: &Consensus) {
-        let view = consensus.view();
-        let is_missing = |m: &Member| m.standing == Standing::Up && !view.configuration.has(m.raft_id);
-        let is_due = view.leads() && view.term == self.term;
-        if is_due && consensus.applied().read(|s| s.members.values().any(is_missing)) {
-            self.voters(leader, consensus, &view);
-        }
-    }
-
     /// Whether the machines of a restored cluster are still arriving. The first one must not get all actors and copies.
     fn awaits_members(&mut self, leader: &Leader, consensus: &Consensus) -> bool {
         let missing = consensus

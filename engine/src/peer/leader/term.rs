@@ -23,10 +23,6 @@ impl Leader {
         loop {
             let tick = tokio::select! {
                 _ = ticks.tick(), if leads => true,
-                () = self.newcomer.notified(), if leads => {
-                    tasks.add_learners(&self, &consensus);
-                    continue;
-                }
                 alive = views.changed() => { if !alive { return Ok(()) } false }
                 alive = applied.changed() => {
                     if alive.is_err() { return Ok(()) }

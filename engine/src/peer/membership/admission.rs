@@ -171,10 +171,7 @@ impl Shared {
         self.leader.leadership.end_flight(node, Flight::Admit, term, &outcome);
         let cluster_id = consensus.applied().read(|s| s.cluster.as_ref().map(|(id, _)| *id))?;
         match outcome.ok()?.1 {
-            Response::Admitted(admission) => {
-                self.leader.newcomer.notify_one();
-                Some(JoinAnswer::admitted(admission, cluster_id))
-            }
+            Response::Admitted(admission) => Some(JoinAnswer::admitted(admission, cluster_id)),
             Response::Refused(why) => {
                 tracing::info!(node = %join.node, %why, "an admission failed; the joining peer will retry");
                 Some(JoinAnswer::Wait { retry_after_ms: millis(self.own.timing.heartbeat) })
