@@ -156,6 +156,6 @@ part! { scale:
     MEMORY = cost("memory", "Memory per actor on every peer (bytes)");
     SNAPSHOT_BYTES = cost("snapshot-bytes", "Snapshot size per actor (bytes)");
     SNAPSHOT = cost("snapshot", "CPU time to write a snapshot (ms)");
-    INSTALL = cost("install", "CPU time to load a snapshot (ms)");
+    INSTALL = cost("install", "Time to load a snapshot (ms)");
     CREATE = cost("create", "CPU time to apply a creation and a checkpoint (µs)");
 }

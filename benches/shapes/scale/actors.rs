@@ -3,6 +3,7 @@
 use benches::measures::scale::{CREATE, INSTALL, MEMORY, SNAPSHOT, SNAPSHOT_BYTES};
 use benches::{Sample, sample};
 use standin::testing::Directory;
+use std::time::Instant;
 
 use super::worked;
 use crate::common::{fail, memory_bytes};
@@ -29,9 +30,10 @@ async fn measure(actors: u64) -> Sample {
     let write = worked() - begin;
     let bytes = snapshot.bytes() as f64 / (actors + MORE) as f64;
     let mut new = Directory::new(MEMBERS).await.unwrap_or_else(fail);
-    let begin = worked();
+    // Another thread decodes the snapshot, so this thread's CPU time would miss the work.
+    let begin = Instant::now();
     new.install(snapshot).await.unwrap_or_else(fail);
-    let install = worked() - begin;
+    let install = begin.elapsed().as_secs_f64();
     let all = usize::try_from(actors + MORE).unwrap_or_else(fail);
     assert_eq!(new.actors(), (all, all));
     sample([
