@@ -5,19 +5,6 @@ use std::fs;
 
 use super::{Fault, Source, expect_none, log_lines, numbered, root, sources};
 
-/// The sections that the generated `benches/RESULTS.md` gets when the benchmarks are next run.
-const RESULT_ANCHORS: [&str; 9] = [
-    "whole-jobs",
-    "recovery",
-    "pagerank",
-    "large-states",
-    "many-small-actors",
-    "messages",
-    "durable-commits",
-    "growth",
-    "method",
-];
-
 /// All pages; paths are from the root.
 fn pages() -> Vec<Source> {
     let mut found = Vec::new();
@@ -91,8 +78,7 @@ fn link_fault(page: &Source, file: &str, anchor: Option<&str>) -> Option<String>
     let anchor = anchor?;
     let text = fs::read_to_string(&target).unwrap_or_default();
     let is_heading = anchors(&Source::new(file.to_owned(), text)).contains(anchor);
-    let is_result = target.ends_with("benches/RESULTS.md") && RESULT_ANCHORS.contains(&anchor);
-    (!is_heading && !is_result).then(|| format!("there is no heading for {file}#{anchor}"))
+    (!is_heading).then(|| format!("there is no heading for {file}#{anchor}"))
 }
 
 /// Files and folders of the project that a line names as code: `src/protocol/lease`, or `protocol/lease` for short.
