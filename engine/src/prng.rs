@@ -1,5 +1,7 @@
 //! A tiny generator for tests and simulations: the same seed gives the same run on every machine.
 
+use std::time::Duration;
+
 /// SplitMix64 (Steele, Lea and Flood).
 #[derive(Debug, Clone)]
 pub struct Prng(u64);
@@ -32,5 +34,21 @@ impl Prng {
     /// One of several; there must be one.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         &from[self.below(from.len() as u64) as usize]
+    }
+
+    /// Draws the length of a fault, from 10 ms to 15 minutes, with the same probability for each order of magnitude.
+    /// Faults therefore end before and after every timeout. It uses only integers, so all platforms agree.
+    pub fn fault_length(&mut self) -> Duration {
+        const SHORTEST_MS: u64 = 10;
+        const LONGEST_MS: u64 = 15 * 60 * 1000;
+        const OCTAVES: u32 = (LONGEST_MS / SHORTEST_MS).ilog2() + 1;
+        loop {
+            // Rejection sampling: within an octave, a length is accepted with a probability proportional to 1 / length.
+            let octave = SHORTEST_MS << self.below(OCTAVES.into());
+            let length = octave + self.below(octave);
+            if length <= LONGEST_MS && self.below(length) < octave {
+                return Duration::from_millis(length);
+            }
+        }
     }
 }
