@@ -13,7 +13,7 @@ SHELL := /bin/bash
 WHOLE := --workspace --all-features
 TARGET = $(shell bash -c 'source scripts/tools.sh; target_directory')
 # Released commits, oldest first: programs written for any of them go on compiling and working.
-RELEASES := c205d37 2a3b924
+RELEASES := c205d37 2a3b924 ca39c9c
 # The oldest commit that can share a cluster with this one.
 BASELINE := 771f62a
 # Packages outside the workspace.

@@ -11,7 +11,7 @@ use crate::client::protocol::{
     encode, question,
 };
 use crate::error::{CallError, Reason};
-use crate::golden::{LEVEL_3, R_2A3B924, Samples, actor, node};
+use crate::golden::{LEVEL_3, R_2A3B924, R_CA39C9C, Samples, actor, node};
 use crate::id::Incarnation;
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::report::{
@@ -114,7 +114,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.note(&asked);
     let reads = |frame: &[u8]| matches!(Asked::read(frame), Ok(Asked::Question(read)) if read == asked);
     to.bytes("question of a client that finalizes an upgrade", question(&asked), reads);
-    to.without_level("a client handles a peer that cannot decode this question");
+    to.since(R_CA39C9C);
     let asked = Question::Savepoint { within_ms: 70_000 };
     to.note(&asked);
     let reads = |frame: &[u8]| matches!(Asked::read(frame), Ok(Asked::Question(read)) if read == asked);
@@ -218,7 +218,7 @@ fn reports(to: &mut Samples) {
         blockers: [(node("worker-2"), "is still leaving".to_owned())].into(),
     });
     by_name(to, "report of an upgrade", &Report { upgrade, ..report.clone() });
-    to.without_level("a field of a report");
+    to.since(R_CA39C9C);
     let savepoints = Some(SavepointReport {
         location: "s3://bucket/job".to_owned(),
         every_ms: 120_000,

@@ -10,7 +10,7 @@ use super::*;
 use crate::actor::{LateCall, Mode};
 use crate::call_head::CallHead;
 use crate::error::{Outcome, Reason};
-use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, Samples, actor, node};
+use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_CA39C9C, Samples, actor, node};
 use crate::id::ActorName;
 use crate::protocol::command::{Command, CommandRefused};
 use crate::protocol::golden::checkpoint;
@@ -98,7 +98,7 @@ fn savepoints(to: &mut Samples) {
     let done = PartProgress::Done(crate::archive::golden::part());
     let progress = [PartProgress::Pending, done, PartProgress::Failed("a text".to_owned())];
     to.frames("answer about a part of a savepoint", progress.map(Answer::SavepointPart));
-    to.without_level("an extension field that is harmless to lose");
+    to.since(R_CA39C9C);
     let extension = HeartbeatAnswerExtension { reaches_store: true, ..Default::default() };
     let answer = HeartbeatAnswer { lease: Err(GrantRefusal::NotReady), probe: None, extension };
     to.frames("answer of a leader that reaches the store", [Answer::Heartbeat(answer)]);

@@ -62,13 +62,18 @@ async fn expect_refusal(cluster: &mut MixedCluster, at: usize, old: &Path) -> St
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-long"]
 async fn soak_needs_history_five_peers_roll_from_the_baseline_partly_back_and_forward_again() {
-    let (old, new) = old_and_new("baseline");
+    roll_partly_back_and_forward_again("baseline", 3).await;
+}
+
+/// Upgrades a cluster of a release that supports levels up to `level`.
+async fn roll_partly_back_and_forward_again(release: &str, level: u64) {
+    let (old, new) = old_and_new(release);
     let mut cluster = MixedCluster::start(PEERS, &old).await;
     cluster.advance(0, ENTRIES_UNTIL_PURGE).await;
 
     replace_by_other_binary(&mut cluster, 4, &new).await;
     // The members declare different levels, so the binaries differ in more than their bytes.
-    expect_blocker(&cluster, "peer-0 supports level 3, not").await;
+    expect_blocker(&cluster, &format!("peer-0 supports level {level}, not")).await;
     cluster.roll(0, &new).await;
     cluster.restart(1, &old).await;
     cluster.restart(0, &new).await;
@@ -77,7 +82,7 @@ async fn soak_needs_history_five_peers_roll_from_the_baseline_partly_back_and_fo
     }
 
     replace_by_other_binary(&mut cluster, 3, &old).await;
-    expect_blocker(&cluster, "peer-3 supports level 3, not").await;
+    expect_blocker(&cluster, &format!("peer-3 supports level {level}, not")).await;
     cluster.roll(0, &old).await;
     cluster.restart(4, &old).await;
 

@@ -22,7 +22,9 @@ use crate::support::{PATIENCE, logs};
 async fn the_half_finished_job_of_every_release_resumes_without_repeating_a_finished_task() {
     logs();
     let releases = JOB.releases();
-    assert!(releases.contains(&"2a3b924".to_owned()), "{releases:?}");
+    for release in ["2a3b924", "ca39c9c"] {
+        assert!(releases.contains(&release.to_owned()), "{releases:?}");
+    }
     for release in releases {
         let dir = tempfile::tempdir().unwrap();
         JOB.unpack(&release, dir.path());
