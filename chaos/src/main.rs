@@ -12,6 +12,7 @@ mod operator;
 mod plan;
 mod plan_file;
 mod profile;
+mod programs;
 mod renew;
 mod replay;
 mod report;
@@ -76,6 +77,8 @@ enum What {
     Upgrade(Seeds),
     /// Simulates the loss of 3 to 11 of 11 machines that have savepoints. With a single seed, prints its trace.
     Savepoints(Seeds),
+    /// Simulates random programs under faults of every length. With a single seed, prints its trace.
+    Programs(Seeds),
     /// Injects each known bug in turn, and runs seeds until a check detects it.
     Canary {
         /// Inject only these bugs.
@@ -234,6 +237,9 @@ fn main() -> ExitCode {
         }
         What::Savepoints(Seeds { seeds, jobs, mistake }) => {
             savepoints::SCENARIO.campaign(seeds, jobs, mistake.as_deref())
+        }
+        What::Programs(Seeds { seeds, jobs, mistake }) => {
+            programs::SCENARIO.campaign(seeds, jobs, mistake.as_deref())
         }
         What::Canary { only, seeds, minutes, jobs, profile } => {
             let terms = Terms { seconds: minutes * 60, profile, ..Terms::default() };

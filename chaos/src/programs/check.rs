@@ -1,0 +1,62 @@
+//! Compares the record with a sequential evaluation. Exceptions follow from the injected faults, never from messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::evaluate::{Evaluation, Place, evaluate};
+use super::generate::Statement;
+use super::record::{ProgramProcess, ProgramRecord};
+use crate::scenario::Checked;
+
+/// The cluster needs up to this long to notice a fault, and to recover from one.
+const AFTERMATH: Duration = Duration::from_secs(10);
+
+impl ProgramRecord {
+    pub fn check_values(&self, program: &[Statement]) -> Checked {
+        let mut evaluations = BTreeMap::<BTreeSet<Place>, Evaluation>::new();
+        let agreed = self.processes.iter().find_map(|process| process.result.as_ref());
+        for process in &self.processes {
+            let node = format!("peer-{}", process.machine + 1);
+            for (place, flow) in &process.stages {
+                // A process that a restart has ended may have seen failures that were retried since.
+                let failed = process.result.as_ref().map_or(&flow.failed, |result| &result.failed);
+                let expected = evaluations.entry(failed.clone()).or_insert_with(|| evaluate(program, failed));
+                if expected.values.get(place) != Some(&flow.value) {
+                    return Err(format!("stages_have_the_right_results: {node} is wrong in {place:x}").into());
+                }
+            }
+            let Some(result) = &process.result else { continue };
+            let expected = evaluate(program, &result.failed);
+            if result.value != expected.result || Some(result) != agreed {
+                return Err(format!("jobs_have_the_right_result: {node} has {result:?}").into());
+            }
+            if process.writes.as_ref() != Some(&expected.writes) {
+                return Err(format!("effects_of_tasks_are_durable: {node} misses writes to the actor").into());
+            }
+        }
+        Ok(())
+    }
+
+    /// A task that the program does not make fail may fail only after several of its processes seemed to die.
+    pub fn check_other_failure(&self, place: Place, why: &str) -> Checked {
+        let since = self.started[&place].checked_sub(AFTERMATH).unwrap_or(self.started[&place]);
+        match self.impairments_since(since).filter(|impairment| impairment.looks_dead).count() {
+            losses @ 0..2 => Err(format!("task_failures_have_causes: after {losses} losses: {why}").into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a process was unreachable after it had received a failure, while the job was started again.
+    pub fn has_missed_a_restart(&self, process: &ProgramProcess) -> bool {
+        process.saw_failure_at.is_some_and(|at| {
+            self.last_start > Some(at)
+                && self.impairments_since(at).any(|impairment| impairment.machine == process.machine)
+        })
+    }
+
+    /// A job ends without the machines that are unreachable at its end, which may cost the others their majority.
+    pub fn has_faults_at_the_end(&self) -> bool {
+        let since = self.finished_at.map(|at| at.checked_sub(AFTERMATH).unwrap_or(at));
+        since.is_some_and(|since| self.impairments_since(since).next().is_some())
+    }
+}

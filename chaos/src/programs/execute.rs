@@ -1,0 +1,359 @@
+//! Runs a generated program in one process.
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, try_join_all};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use standin::actor::{Actor, Context, Copies, FailoverPolicy, Handler, Kind, Message, Policy};
+use standin::job::{self, Job, JobError, Map, Stored, Task, TaskError};
+use standin::testing::{PATIENCE, Process};
+use standin::{Builder, Peer, Placement};
+use std::collections::BTreeSet;
+use std::ops::ControlFlow::{Break, Continue};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+use super::episodes::ProgramEvent;
+use super::evaluate::{Flow, HANDLES, Place, combine, mix, task_result};
+use super::generate::{SHARED_NAME, StageShape, Statement, TaskBehavior};
+use super::record::ProgramRecord;
+use crate::work::lock;
+
+/// The time between two saves of a task.
+const STEP: Duration = Duration::from_millis(300);
+/// A value of this size does not fit into the scheduler's state, and is stored separately.
+const LARGE_BYTES: usize = 20_000;
+
+/// The actor that tasks write to.
+#[derive(Default, Serialize, Deserialize)]
+struct NumberSet(BTreeSet<u64>);
+
+impl Actor for NumberSet {
+    const KIND: &'static str = "numbers";
+
+    fn policy() -> Policy {
+        Policy { down: FailoverPolicy::StandIn { after: Duration::ZERO }, ..Policy::default() }
+    }
+}
+
+/// Adds a number, if there is one. The reply has all numbers.
+#[derive(Serialize, Deserialize)]
+struct InsertNumber(Option<u64>);
+
+impl Message for InsertNumber {
+    const NAME: &'static str = "insert";
+    type Reply = BTreeSet<u64>;
+}
+
+impl Handler<InsertNumber> for NumberSet {
+    async fn handle(&mut self, InsertNumber(number): InsertNumber, _: &mut Context<Self>) -> BTreeSet<u64> {
+        self.0.extend(number);
+        self.0.clone()
+    }
+}
+
+pub fn register(peer: Builder) -> Builder {
+    job::kinds(peer).kind(Kind::of::<NumberSet>().copies(Copies::Majority).handles::<InsertNumber>())
+}
+
+#[derive(Serialize, Deserialize)]
+struct TaskProduct {
+    input: u64,
+    result: u64,
+    padding: ByteBuf,
+}
+
+impl TaskProduct {
+    fn new(place: Place, before: u64, input: u64, is_large: bool) -> Self {
+        let padding = ByteBuf::from(vec![7; if is_large { LARGE_BYTES } else { 0 }]);
+        Self { input, result: task_result(place, before, input), padding }
+    }
+}
+
+#[derive(Clone)]
+pub struct Execution {
+    job: Job,
+    record: Arc<Mutex<ProgramRecord>>,
+    /// This process's number in the record.
+    process: usize,
+    /// Whether loops still start stages in spawned tasks, or the program has been corrected.
+    breaks_rules: bool,
+    /// The round of the enclosing loops.
+    round: Place,
+    /// Guards [`SHARED_NAME`] in that round.
+    shared_name: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// What `main` does.
+pub async fn main(
+    peer: Peer,
+    program: Arc<[Statement]>,
+    record: Arc<Mutex<ProgramRecord>>,
+    process: usize,
+    breaks_rules: bool,
+) -> Result<Flow, JobError> {
+    let job = Job::on(peer).await?;
+    let main = Execution { job, record, process, breaks_rules, round: 0, shared_name: Arc::default() };
+    let (body, last) = program.split_at(program.len() - 1);
+    let flow = main.block(body, Flow::default()).await?;
+    main.note_event(ProgramEvent::LastStageStarts);
+    let flow = main.block(last, flow).await?;
+    let (job, peer) = (&main.job, main.job.peer());
+    let numbers = job.retry(|| peer.create_if_absent("all", NumberSet::default(), Placement::Spread)).await?;
+    let writes = job.retry(|| peer.ask_durable(&numbers, InsertNumber(None), PATIENCE)).await?;
+    main.record().processes[process].writes = Some(writes);
+    main.record().finished_at.get_or_insert_with(Instant::now);
+    main.note_event(ProgramEvent::JobEnds);
+    job.finish(flow).await
+}
+
+impl Execution {
+    fn record(&self) -> MutexGuard<'_, ProgramRecord> {
+        lock(&self.record)
+    }
+
+    fn note_event(&self, event: ProgramEvent) {
+        let mut record = self.record();
+        let machine = record.processes[self.process].machine;
+        record.note_event(event, machine);
+    }
+
+    fn covers(&self, situation: &'static str) {
+        self.record().covered.insert(situation);
+    }
+
+    fn block<'a>(&'a self, block: &'a [Statement], mut flow: Flow) -> BoxFuture<'a, Result<Flow, JobError>> {
+        async move {
+            for statement in block {
+                flow = match statement {
+                    Statement::Stage(shape) => self.stage(shape, flow).await?,
+                    Statement::Once { id, is_large } => self.once(*id, *is_large, flow).await?,
+                    Statement::Handles { id } => self.handles(*id, flow).await?,
+                    Statement::Pause { millis } => sleep(Duration::from_millis(*millis)).map(|()| flow).await,
+                    Statement::Join { branches, is_spawned } => {
+                        self.join(branches, *is_spawned, flow).await?
+                    }
+                    Statement::Loop { id, rounds, body, spawns_body } => {
+                        self.repeat(*id, *rounds, body, *spawns_body && self.breaks_rules, flow).await?
+                    }
+                };
+            }
+            Ok(flow)
+        }
+        .boxed()
+    }
+
+    /// Runs a block, in a new tokio task if it `is_spawned`.
+    async fn branch(&self, block: &[Statement], is_spawned: bool, flow: Flow) -> Result<Flow, JobError> {
+        let Some(process) = Process::current().filter(|_| is_spawned) else {
+            return self.block(block, flow).await;
+        };
+        let (execution, block) = (self.clone(), block.to_vec());
+        let ended = process.spawn(async move { execution.block(&block, flow).await }).await;
+        ended.unwrap_or_else(|error| Err(JobError::Stage(error.to_string())))
+    }
+
+    async fn join(
+        &self,
+        branches: &[Vec<Statement>],
+        is_spawned: bool,
+        flow: Flow,
+    ) -> Result<Flow, JobError> {
+        self.covers(if is_spawned { "spawned branches" } else { "joined branches" });
+        let branches = Vec::from_iter(branches.iter().map(|it| self.branch(it, is_spawned, flow.clone())));
+        let flows = try_join_all(branches).await?;
+        let value = combine(flow.value, flows.iter().map(|flow| flow.value));
+        Ok(Flow { value, failed: flows.into_iter().flat_map(|flow| flow.failed).collect() })
+    }
+
+    async fn repeat(
+        &self,
+        id: u64,
+        rounds: u64,
+        body: &[Statement],
+        spawns_body: bool,
+        flow: Flow,
+    ) -> Result<Flow, JobError> {
+        let mut next = 0;
+        let step = |number, flow| {
+            if std::mem::replace(&mut next, number + 1) != number {
+                self.covers("rounds skipped");
+                self.record().processes[self.process].skipped_spawned_stages |= spawns_body;
+            }
+            let round = mix(mix(self.round, id), number);
+            let execution = Self { round, shared_name: Arc::default(), ..self.clone() };
+            async move {
+                let flow = execution.branch(body, spawns_body, flow).await?;
+                execution.note_event(ProgramEvent::RoundEnds);
+                Ok(if number + 1 < rounds { Continue(flow) } else { Break(flow) })
+            }
+        };
+        self.job.iterate(&format!("loop {id}"), flow, step).await
+    }
+
+    fn start_stage(&self, id: u64) -> Place {
+        let place = mix(self.round, id);
+        tracing::debug!(process = self.process, id, place = format!("{place:x}"), "a stage starts");
+        self.record().started.entry(place).or_insert_with(Instant::now);
+        self.note_event(ProgramEvent::StageStarts);
+        place
+    }
+
+    fn end_stage(&self, place: Place, mut flow: Flow, results: impl IntoIterator<Item = u64>) -> Flow {
+        tracing::debug!(process = self.process, place = format!("{place:x}"), "a stage ends");
+        flow.value = combine(flow.value, results);
+        self.record().processes[self.process].stages.push((place, flow.clone()));
+        flow
+    }
+
+    /// Records a task's failure that the program has not caused. The program ends with it.
+    fn unexpected(&self, place: Place, error: JobError) -> JobError {
+        if let JobError::Task { why, .. } = &error {
+            self.record().other_failure.get_or_insert_with(|| (place, why.clone()));
+        }
+        error
+    }
+
+    /// Handles the deliberate failure of task 0, and returns any other error.
+    fn handle(&self, place: Place, error: JobError, flow: &mut Flow) -> Result<(), JobError> {
+        let is_deliberate = self.record().deliberate_failures.contains(&place);
+        if !matches!(error, JobError::Task { index: 0, .. }) || !is_deliberate {
+            return Err(self.unexpected(place, error));
+        }
+        flow.failed.insert(place);
+        self.record().processes[self.process].saw_failure_at.get_or_insert_with(Instant::now);
+        self.covers("failures handled");
+        self.note_event(ProgramEvent::FailureArrives);
+        Ok(())
+    }
+
+    async fn once(&self, id: u64, is_large: bool, flow: Flow) -> Result<Flow, JobError> {
+        let (place, before, name) = (self.start_stage(id), flow.value, format!("once {id}"));
+        let compute = move || Ok(TaskProduct::new(place, before, 0, is_large));
+        let result = match is_large {
+            true => self.job.share(&name, compute).await.map(|product| product.result),
+            false => self.job.once(&name, compute).await.map(|product| product.result),
+        };
+        Ok(self.end_stage(place, flow, [result.map_err(|error| self.unexpected(place, error))?]))
+    }
+
+    async fn handles(&self, id: u64, flow: Flow) -> Result<Flow, JobError> {
+        let (place, before, name) = (self.start_stage(id), flow.value, format!("handles {id}"));
+        let unexpected = |error| self.unexpected(place, error);
+        let store = move |input: &u64, task: &Task<u64>| {
+            Ok(task.store(&TaskProduct::new(place, before, *input, true))?)
+        };
+        let handles: Vec<Stored<TaskProduct>> =
+            self.job.run(&name, 0..HANDLES, store).await.map_err(unexpected)?;
+        let results = self.job.run(&name, handles, |handle, task| Ok(task.read(handle)?.result));
+        let results = results.await.map_err(unexpected)?;
+        self.covers("handles read");
+        Ok(self.end_stage(place, flow, results))
+    }
+
+    async fn stage(&self, shape: &StageShape, mut flow: Flow) -> Result<Flow, JobError> {
+        let _turn = match shape.name.as_deref() {
+            Some(SHARED_NAME) => Some(self.shared_name.lock().await),
+            _ => None,
+        };
+        let place = self.start_stage(shape.id);
+        let (stage, mut products) = (self.define(shape, place, flow.value), vec![]);
+        if shape.is_streamed {
+            let mut results = stage.results();
+            while let Some(result) = results.next().await {
+                match result {
+                    Ok((index, product)) => products.push((index, product)),
+                    Err(error) => self.handle(place, error, &mut flow)?,
+                }
+            }
+        } else {
+            match stage.await {
+                Ok(all) => products.extend(all.into_iter().enumerate()),
+                Err(error) => self.handle(place, error, &mut flow)?,
+            }
+        }
+        // Only the added tasks have no fixed index.
+        products.sort_by_key(|(index, product)| ((*index).min(shape.tasks as usize), product.input));
+        Ok(self.end_stage(place, flow, products.into_iter().map(|(_, product)| product.result)))
+    }
+
+    /// A stage has one attempt per task, so that an interruption which counts as an error fails the task.
+    fn define(&self, shape: &StageShape, place: Place, before: u64) -> Map<TaskProduct> {
+        let (execution, is_large) = (self.clone(), shape.has_large_results);
+        let product = move |input| TaskProduct::new(place, before, input, is_large);
+        let stage = match &shape.name {
+            None => self.job.map(0..shape.tasks, move |input| {
+                execution.record().attempts += 1;
+                execution.note_event(ProgramEvent::TaskEnds);
+                product(*input)
+            }),
+            Some(name) => {
+                let shape = shape.clone();
+                self.job.run_async(name, 0..shape.tasks, move |input, task| {
+                    execution
+                        .clone()
+                        .attempt(shape.clone(), place, input, task)
+                        .map(move |ended| ended.map(|()| product(input)))
+                })
+            }
+        };
+        stage.concurrency(2).attempts(1)
+    }
+
+    async fn attempt(
+        self,
+        shape: StageShape,
+        place: Place,
+        input: u64,
+        task: Task<u64>,
+    ) -> Result<(), TaskError> {
+        self.work(shape.steps * (input % 4) / 3, &task).await?;
+        match shape.behavior {
+            TaskBehavior::Spawns if input + 2 < shape.all_tasks() => {
+                self.covers("tasks added");
+                task.spawn(input + 2)?;
+            }
+            TaskBehavior::CallsActor => {
+                self.covers("actors called");
+                self.note_event(ProgramEvent::ActorIsCalled);
+                let (job, peer) = (&self.job, self.job.peer());
+                let create = || peer.create_if_absent("all", NumberSet::default(), Placement::Spread);
+                let written = async {
+                    let numbers = job.retry(create).await?;
+                    job.retry(|| peer.ask(&numbers, InsertNumber(Some(mix(place, input))))).await
+                };
+                written.await?;
+            }
+            TaskBehavior::AlwaysFails | TaskBehavior::FailsOnce if input == 0 => {
+                let is_first = self.record().deliberate_failures.insert(place);
+                if is_first || shape.behavior == TaskBehavior::AlwaysFails {
+                    return Err(TaskError::permanent("a deliberate failure"));
+                }
+            }
+            _ => {}
+        }
+        self.note_event(ProgramEvent::TaskEnds);
+        Ok(())
+    }
+
+    /// An attempt fails as soon as a later one has taken over its progress. The scheduler must ignore that failure.
+    async fn work(&self, steps: u64, task: &Task<u64>) -> Result<(), TaskError> {
+        let restored = task.restore::<(u64, u64)>()?;
+        let attempt = {
+            let mut record = self.record();
+            record.superseded.extend(restored.map(|(earlier, _)| earlier));
+            record.attempts += 1;
+            record.attempts
+        };
+        for step in restored.map_or(0, |(_, step)| step) + 1..=steps {
+            sleep(STEP).await;
+            if self.record().superseded.contains(&attempt) {
+                self.covers("superseded attempts failed");
+                return Err(TaskError::permanent("the failure of a superseded attempt"));
+            }
+            task.save(&(attempt, step))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,166 @@
+//! Draws a program. Each statement turns the value before it into the value after it.
+
+use standin::testing::Prng;
+
+/// The name that any branch may use. A lock keeps its stages from overlapping.
+pub const SHARED_NAME: &str = "shared";
+/// The maximum nesting of loops and concurrent branches.
+const MAX_DEPTH: u32 = 2;
+
+#[derive(Debug, Clone)]
+pub enum Statement {
+    Stage(StageShape),
+    /// `Job::once`, or `Job::share`.
+    Once {
+        id: u64,
+        is_large: bool,
+    },
+    /// One stage stores values, and another one reads their handles.
+    Handles {
+        id: u64,
+    },
+    Pause {
+        millis: u64,
+    },
+    Join {
+        branches: Vec<Vec<Statement>>,
+        is_spawned: bool,
+    },
+    /// If `spawns_body` is set, the step breaks a rule: it starts its stages in another tokio task.
+    Loop {
+        id: u64,
+        rounds: u64,
+        body: Vec<Statement>,
+        spawns_body: bool,
+    },
+}
+
+/// Stages have similar inputs and differ in what they capture, so that the library cannot tell them apart by inputs.
+#[derive(Debug, Clone)]
+pub struct StageShape {
+    pub id: u64,
+    /// A stage without a name is a `Job::map`.
+    pub name: Option<String>,
+    pub tasks: u64,
+    /// Each task works for up to this many steps, and saves its progress after each one.
+    pub steps: u64,
+    pub has_large_results: bool,
+    pub is_streamed: bool,
+    pub behavior: TaskBehavior,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskBehavior {
+    Plain,
+    /// Each task adds the task for its input plus 2, up to twice the number of initial tasks.
+    Spawns,
+    /// Each task writes to an actor.
+    CallsActor,
+    /// Task 0 fails, and the program handles that.
+    AlwaysFails,
+    /// Task 0 fails when it is first executed. A restart of the job may retry it.
+    FailsOnce,
+}
+
+/// What a branch may do without making the order of its stages depend on timing.
+#[derive(Clone, Copy)]
+struct Branch {
+    depth: u32,
+    /// The number in the name that only this branch uses.
+    own_name: u64,
+    /// Whether it may start maps and use [`SHARED_NAME`].
+    shares_names: bool,
+    /// Whether it may wait for anything other than stages.
+    may_pause: bool,
+}
+
+struct Generator<'a> {
+    random: &'a mut Prng,
+    last_id: u64,
+}
+
+pub fn generate(random: &mut Prng) -> Vec<Statement> {
+    let main = Branch { depth: 0, own_name: 0, shares_names: true, may_pause: true };
+    let mut generator = Generator { random, last_id: 0 };
+    let mut program = generator.block(main);
+    // Faults in the last stage make new processes replay all the others.
+    program.push(Statement::Stage(StageShape { steps: 12, ..generator.named_stage("last".into()) }));
+    program
+}
+
+impl Generator<'_> {
+    fn id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn block(&mut self, branch: Branch) -> Vec<Statement> {
+        (0..=self.random.below(3)).map(|_| self.statement(branch)).collect()
+    }
+
+    fn statement(&mut self, branch: Branch) -> Statement {
+        let compound_percent = if branch.depth < MAX_DEPTH { 55 >> (2 * branch.depth) } else { 0 };
+        if self.random.chance(compound_percent) {
+            let inner = Branch { depth: branch.depth + 1, ..branch };
+            return if self.random.chance(60) { self.join(inner) } else { self.repeat(inner) };
+        }
+        match self.random.below(12) {
+            0 => Statement::Once { id: self.id(), is_large: self.random.chance(50) },
+            1 => Statement::Handles { id: self.id() },
+            2 | 3 if branch.may_pause => Statement::Pause { millis: self.random.below(3000) },
+            4 | 5 if branch.shares_names => {
+                let shape = self.named_stage(String::new());
+                Statement::Stage(StageShape { name: None, behavior: TaskBehavior::Plain, ..shape })
+            }
+            6..=8 if branch.shares_names => Statement::Stage(self.named_stage(SHARED_NAME.into())),
+            _ => Statement::Stage(self.named_stage(format!("own {}", branch.own_name))),
+        }
+    }
+
+    fn named_stage(&mut self, name: String) -> StageShape {
+        use TaskBehavior::{AlwaysFails, CallsActor, FailsOnce, Plain, Spawns};
+        StageShape {
+            id: self.id(),
+            name: Some(name),
+            tasks: *self.random.pick(&[4, 4, 4, 12]),
+            steps: *self.random.pick(&[0, 0, 1, 4, 12]),
+            has_large_results: self.random.chance(40),
+            is_streamed: self.random.chance(40),
+            behavior: *self.random.pick(&[
+                Plain,
+                Plain,
+                Spawns,
+                CallsActor,
+                AlwaysFails,
+                FailsOnce,
+                FailsOnce,
+            ]),
+        }
+    }
+
+    /// Concurrent branches either share names and await only stages, or have their own names and do anything.
+    fn join(&mut self, outer: Branch) -> Statement {
+        let may_pause = outer.may_pause && (!outer.shares_names || self.random.chance(35));
+        let shares_names = outer.shares_names && !may_pause;
+        let branches = (0..2 + self.random.below(2)).map(|_| {
+            let own_name = self.id();
+            self.block(Branch { own_name, shares_names, may_pause, ..outer })
+        });
+        let branches = branches.collect();
+        // A spawned task is not part of a loop's round.
+        Statement::Join { branches, is_spawned: may_pause && outer.depth == 1 && self.random.chance(50) }
+    }
+
+    fn repeat(&mut self, outer: Branch) -> Statement {
+        let (id, rounds) = (self.id(), 2 + self.random.below(3));
+        let spawns_body = outer.depth == 1 && self.random.chance(15);
+        let body = match spawns_body {
+            true => vec![Statement::Stage(StageShape {
+                behavior: TaskBehavior::Plain,
+                ..self.named_stage(format!("spawned {id}"))
+            })],
+            false => self.block(Branch { shares_names: true, ..outer }),
+        };
+        Statement::Loop { id, rounds, body, spawns_body }
+    }
+}

@@ -1,0 +1,76 @@
+//! What the processes did and saw, and what was done to them. The record is outside the cluster, so it survives them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::episodes::ProgramEvent;
+use super::evaluate::{Flow, Place};
+
+/// A period in which a fault was injected into a machine.
+pub struct Impairment {
+    pub machine: usize,
+    pub until: Instant,
+    /// Whether the other machines may have taken its process for dead. A graceful shutdown does not count.
+    pub looks_dead: bool,
+}
+
+#[derive(Default)]
+pub struct ProgramProcess {
+    pub machine: usize,
+    /// What it had after each stage.
+    pub stages: Vec<(Place, Flow)>,
+    /// When it first received a task's failure.
+    pub saw_failure_at: Option<Instant>,
+    /// Whether it has skipped a round of a loop whose step starts stages in a spawned task.
+    pub skipped_spawned_stages: bool,
+    /// What the actor held after the last stage.
+    pub writes: Option<BTreeSet<u64>>,
+    pub result: Option<Flow>,
+}
+
+/// The fault that waits for an event in the program.
+pub struct Trigger {
+    pub event: ProgramEvent,
+    /// How many of these events pass first.
+    pub skipped: u64,
+    /// Receives the machine on which the event happens.
+    pub fire: oneshot::Sender<usize>,
+}
+
+#[derive(Default)]
+pub struct ProgramRecord {
+    /// In the order in which they started.
+    pub processes: Vec<ProgramProcess>,
+    pub last_start: Option<Instant>,
+    pub impairments: Vec<Impairment>,
+    /// The number of attempts of all tasks so far.
+    pub attempts: u64,
+    /// The attempts whose saved progress a later attempt has restored.
+    pub superseded: BTreeSet<u64>,
+    /// When any process first started each stage.
+    pub started: BTreeMap<Place, Instant>,
+    /// The stages in which task 0 has deliberately failed.
+    pub deliberate_failures: BTreeSet<Place>,
+    /// The first failure that a process has received although the program did not cause it.
+    pub other_failure: Option<(Place, String)>,
+    /// When any process first proposed the job's result.
+    pub finished_at: Option<Instant>,
+    pub trigger: Option<Trigger>,
+    pub covered: BTreeSet<&'static str>,
+}
+
+impl ProgramRecord {
+    pub fn note_event(&mut self, event: ProgramEvent, machine: usize) {
+        let Some(trigger) = self.trigger.as_mut().filter(|trigger| trigger.event == event) else { return };
+        if trigger.skipped > 0 {
+            trigger.skipped -= 1;
+        } else if let Some(trigger) = self.trigger.take() {
+            trigger.fire.send(machine).unwrap_or(());
+        }
+    }
+
+    pub fn impairments_since(&self, since: Instant) -> impl Iterator<Item = &Impairment> {
+        self.impairments.iter().filter(move |impairment| impairment.until >= since)
+    }
+}

@@ -1,0 +1,320 @@
+//! One run: starts the program on every machine, injects the episodes, and restarts processes as a supervisor would.
+
+use standin::job::JobError;
+use standin::testing::{Cluster, PATIENCE, Prng, World};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::episodes::{Episode, MachineFault, ProgramEvent, draw_episodes};
+use super::evaluate::Flow;
+use super::execute;
+use super::generate::{Statement, generate};
+use super::record::{Impairment, ProgramProcess, ProgramRecord, Trigger};
+use crate::scenario::{COVERED, Checked};
+use crate::trace::Trace;
+use crate::work::lock;
+
+const POLL: Duration = Duration::from_millis(20);
+/// How long a program may take in a healthy cluster.
+const DEADLINE: Duration = Duration::from_secs(600);
+/// How long the other processes may take once one has returned the result.
+const END_DEADLINE: Duration = Duration::from_secs(90);
+
+struct ActiveFault {
+    fault: MachineFault,
+    until: Instant,
+    departure: Option<JoinHandle<()>>,
+}
+
+struct ProgramRun {
+    cluster: Cluster,
+    world: World,
+    trace: Trace,
+    machines: usize,
+    program: Arc<[Statement]>,
+    record: Arc<Mutex<ProgramRecord>>,
+    /// The program on each machine on which it runs, with its process's number in the record.
+    mains: BTreeMap<usize, (usize, JoinHandle<Result<Flow, JobError>>)>,
+    faults: BTreeMap<usize, ActiveFault>,
+    breaks_rules: bool,
+}
+
+pub async fn play(seed: u64, trace: Trace) -> Checked {
+    let mut random = Prng::new(seed);
+    let machines = *random.pick(&[3, 3, 3, 4, 5]);
+    let (program, episodes) = (generate(&mut random), draw_episodes(&mut random, machines));
+    trace.say(format_args!("{machines} machines run {program:?}"));
+    let world = World::new(seed);
+    let cluster = Cluster::simulated(world.clone(), machines, execute::register).await?;
+    cluster.everything_lives_again().await?;
+    let (program, record, mains, faults) = (program.into(), Arc::default(), BTreeMap::new(), BTreeMap::new());
+    let mut run =
+        ProgramRun { cluster, world, trace, machines, program, record, mains, faults, breaks_rules: true };
+    let ended = run.scenes(episodes, random.chance(30)).await;
+    let record = run.record();
+    record.covered.iter().for_each(|situation| run.trace.say(format_args!("{COVERED}{situation}")));
+    record.check_values(&run.program)?;
+    run.cluster.nothing_was_violated()?;
+    ended
+}
+
+impl ProgramRun {
+    fn record(&self) -> MutexGuard<'_, ProgramRecord> {
+        lock(&self.record)
+    }
+
+    fn covers(&self, situation: &'static str) {
+        self.record().covered.insert(situation);
+    }
+
+    fn has_result(&self) -> bool {
+        self.record().processes.iter().any(|process| process.result.is_some())
+    }
+
+    /// After a task has failed for its deaths, the program has no result to compare.
+    fn is_over(&self) -> bool {
+        self.has_result() || self.record().other_failure.is_some()
+    }
+
+    async fn scenes(&mut self, episodes: Vec<Episode>, runs_again: bool) -> Checked {
+        (0..self.machines).for_each(|at| self.start_program(at));
+        for episode in episodes {
+            self.play_episode(episode).await?;
+        }
+        self.await_end().await?;
+        let is_complete = self.mains.is_empty() && self.record().other_failure.is_none();
+        let can_replay =
+            !self.program.iter().any(|it| matches!(it, Statement::Loop { spawns_body: true, .. }));
+        if runs_again && is_complete && can_replay { self.run_finished_job().await } else { Ok(()) }
+    }
+
+    fn start_program(&mut self, at: usize) {
+        let process = {
+            let mut record = self.record();
+            record.last_start = Some(Instant::now());
+            record.processes.push(ProgramProcess { machine: at, ..ProgramProcess::default() });
+            record.processes.len() - 1
+        };
+        let (peer, program) = (self.cluster.peer(at).clone(), self.program.clone());
+        let main = execute::main(peer, program, self.record.clone(), process, self.breaks_rules);
+        self.mains.insert(at, (process, self.cluster.process(at).spawn(main)));
+    }
+
+    fn kill(&mut self, at: usize) {
+        self.mains.remove(&at);
+        self.cluster.kill(at);
+    }
+
+    async fn restart(&mut self, at: usize) -> Checked {
+        self.kill(at);
+        self.cluster.restart_unjoined(at).await?;
+        self.start_program(at);
+        Ok(())
+    }
+
+    /// Waits for the episode's event. Returns the machine on which it happened, or nothing if the job ends first.
+    async fn await_event(&mut self, episode: &Episode) -> Checked<Option<usize>> {
+        if episode.event == ProgramEvent::JobBegins {
+            return Ok(Some(0));
+        }
+        let (fire, mut fired) = oneshot::channel();
+        self.record().trigger = Some(Trigger { event: episode.event, skipped: episode.skipped, fire });
+        let end = Instant::now() + DEADLINE;
+        while !self.is_over() && Instant::now() < end {
+            if let Ok(machine) = timeout(POLL, &mut fired).await {
+                return Ok(machine.ok());
+            }
+            self.supervise().await?;
+            // The event will not come any more, so the faults strike while the job ends.
+            if self.record().finished_at.is_some() && episode.event != ProgramEvent::JobEnds {
+                return Ok(Some(0));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn play_episode(&mut self, episode: Episode) -> Checked {
+        let Some(first) = self.await_event(&episode).await? else { return Ok(()) };
+        self.record().trigger = None;
+        sleep(episode.delay).await;
+        self.trace.say(format_args!("at peer-{}: {episode:?}", first + 1));
+        let can_lose_disk = self.cluster.is_well() && self.record().finished_at.is_none();
+        for ((fault, length), at) in episode.faults.into_iter().zip(first..) {
+            let is_too_risky = fault == MachineFault::Replaced && !can_lose_disk;
+            self.inject(at % self.machines, if is_too_risky { MachineFault::Killed } else { fault }, length);
+        }
+        while !self.faults.is_empty() {
+            let next = self.faults.values().map(|active| active.until).min().unwrap_or_else(Instant::now);
+            sleep(next.duration_since(Instant::now()).clamp(POLL / 20, POLL * 10)).await;
+            self.end_due_faults().await?;
+            self.supervise().await?;
+        }
+        let end = Instant::now() + DEADLINE;
+        while !self.cluster.is_well() && !self.is_over() && Instant::now() < end {
+            sleep(POLL).await;
+            self.supervise().await?;
+        }
+        Ok(())
+    }
+
+    fn inject(&mut self, at: usize, fault: MachineFault, length: Duration) {
+        if self.mains.get(&at).is_none_or(|(_, main)| main.is_finished()) {
+            return;
+        }
+        let mut departure = None;
+        match fault {
+            MachineFault::Isolated | MachineFault::CannotSend | MachineFault::CannotReceive => {}
+            MachineFault::Frozen => self.cluster.process(at).freeze(),
+            MachineFault::Killed | MachineFault::Replaced => self.kill(at),
+            MachineFault::Stopped => {
+                let peer = self.cluster.peer(at).clone();
+                departure =
+                    Some(self.cluster.process(at).spawn(async move { drop(peer.leave(PATIENCE).await) }));
+            }
+        }
+        if length > Duration::from_secs(60) {
+            self.covers("faults longer than a minute");
+        }
+        let until = Instant::now() + length;
+        self.record().impairments.push(Impairment { machine: at, until, looks_dead: departure.is_none() });
+        self.faults.insert(at, ActiveFault { fault, until, departure });
+        self.cut_links();
+    }
+
+    fn cut_links(&self) {
+        let network = self.world.network();
+        network.heal_all();
+        for (at, active) in &self.faults {
+            for other in (0..self.machines).filter(|other| other != at) {
+                let (own, other) = (self.cluster.host(*at), self.cluster.host(other));
+                if matches!(active.fault, MachineFault::Isolated | MachineFault::CannotSend) {
+                    network.cut(own, other);
+                }
+                if matches!(active.fault, MachineFault::Isolated | MachineFault::CannotReceive) {
+                    network.cut(other, own);
+                }
+            }
+        }
+    }
+
+    async fn end_due_faults(&mut self) -> Checked {
+        let is_due = |_: &usize, active: &mut ActiveFault| {
+            active.until <= Instant::now() && active.departure.as_ref().is_none_or(JoinHandle::is_finished)
+        };
+        for (at, active) in Vec::from_iter(self.faults.extract_if(.., is_due)) {
+            self.trace.say(format_args!("peer-{} is no longer {:?}", at + 1, active.fault));
+            self.cut_links();
+            match active.fault {
+                MachineFault::Isolated | MachineFault::CannotSend | MachineFault::CannotReceive => {}
+                MachineFault::Frozen => self.cluster.process(at).thaw(),
+                MachineFault::Killed => self.restart(at).await?,
+                MachineFault::Stopped => {
+                    let until = Instant::now();
+                    self.record().impairments.push(Impairment { machine: at, until, looks_dead: false });
+                    self.restart(at).await?;
+                }
+                MachineFault::Replaced => {
+                    self.covers("machines replaced");
+                    self.cluster.replace_unjoined(at).await?;
+                    self.start_program(at);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the programs that have ended, and restarts those whose error has a reason.
+    async fn supervise(&mut self) -> Checked {
+        let other_failure = self.record().other_failure.clone();
+        if let Some((place, why)) = other_failure {
+            self.record().check_other_failure(place, &why)?;
+            self.covers("tasks failed for deaths");
+            self.faults.clear();
+            (0..self.machines).for_each(|at| self.kill(at));
+        }
+        for (at, (process, main)) in
+            Vec::from_iter(self.mains.extract_if(.., |_, (_, main)| main.is_finished()))
+        {
+            let is_stopped = self.faults.get(&at).is_some_and(|active| active.departure.is_some());
+            match main.await.map_err(|error| format!("no_panic: {error}"))? {
+                _ if is_stopped => {}
+                Ok(result) => {
+                    self.trace.say(format_args!("peer-{} has the result", at + 1));
+                    self.record().processes[process].result = Some(result);
+                    self.cluster.kill(at);
+                }
+                Err(error) => self.restart_after_error(at, process, &error).await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn restart_after_error(&mut self, at: usize, process: usize, error: &JobError) -> Checked {
+        self.trace.say(format_args!("peer-{} ends with: {error}", at + 1));
+        let (has_skipped, has_missed_restart) = {
+            let record = self.record();
+            let process = &record.processes[process];
+            (process.skipped_spawned_stages, record.has_missed_a_restart(process))
+        };
+        match error {
+            JobError::Stage(_) if has_skipped => {
+                self.covers("programs corrected");
+                self.breaks_rules = false;
+            }
+            JobError::Stage(_) if has_missed_restart => self.covers("outdated processes restarted"),
+            _ => return Err(format!("programs_do_not_fail: peer-{}: {error}", at + 1).into()),
+        }
+        self.record().impairments.push(Impairment { machine: at, until: Instant::now(), looks_dead: true });
+        self.restart(at).await
+    }
+
+    async fn await_end(&mut self) -> Checked {
+        let mut end = Instant::now() + DEADLINE;
+        while !self.mains.is_empty() && Instant::now() < end {
+            sleep(POLL).await;
+            self.supervise().await?;
+            if self.has_result() {
+                end = end.min(Instant::now() + END_DEADLINE);
+            }
+        }
+        if let Some(at) = self.mains.keys().next() {
+            if !(self.has_result() && self.record().has_faults_at_the_end()) {
+                let status = self.cluster.peer(*at).status();
+                return Err(
+                    format!("a_job_ends_everywhere: peer-{} has no result: {status:?}", at + 1).into()
+                );
+            }
+            self.covers("jobs that ended without a machine");
+        }
+        Ok(())
+    }
+
+    /// A finished job that is started again on its disks returns its result, and runs no task.
+    async fn run_finished_job(&mut self) -> Checked {
+        self.trace.say("the finished job is started again");
+        self.covers("finished jobs started again");
+        let (attempts, first) = {
+            let record = self.record();
+            (record.attempts, record.processes.len())
+        };
+        for at in 0..self.machines {
+            self.restart(at).await?;
+        }
+        let end = Instant::now() + DEADLINE;
+        while self.record().processes[first..].iter().all(|process| process.result.is_none()) {
+            if Instant::now() >= end {
+                return Err("a_job_ends_everywhere: a finished job does not return its result".into());
+            }
+            sleep(POLL).await;
+            self.supervise().await?;
+        }
+        if self.record().attempts > attempts {
+            return Err("finished_jobs_run_no_task: a task has run again".into());
+        }
+        Ok(())
+    }
+}
