@@ -59,6 +59,13 @@ variants! {
         SurvivorContinues,
         ClaimByCurrentDisk,
         BootstrapWithoutStore,
+        CreatedActorCancelled,
+        LostAssignmentKept,
+        SecondResultLogged,
+        StaleErrorCounted,
+        ReleaseCountsAsError,
+        OutdatedFailureAccepted,
+        ConcurrentStagesUnordered,
     }
 
     /// All of them.

@@ -50,6 +50,8 @@ pub(super) type Finished = oneshot::Sender<u64>;
 pub(super) enum End {
     Panicked(String),
     Stopped,
+    /// The actor has failed before its first checkpoint.
+    NotCreated,
     Finished(Finished, u64),
     /// It was to finish, and what came last can be in no checkpoint.
     Unwritable(String),

@@ -68,4 +68,9 @@ pub trait Saver: Send + Sync + 'static {
     /// Called after a handler has called [`Context::stop`](super::Context::stop) and its run loop has ended, to record
     /// the stop in the log.
     fn stop(&self, actor: &ActorId, epoch: Epoch);
+
+    /// Called if an actor has failed before its first checkpoint, to free its name.
+    fn cancel_creation(&self, actor: &ActorId, epoch: Epoch) {
+        self.stop(actor, epoch);
+    }
 }

@@ -162,6 +162,10 @@ fn conclude<A: Actor>(
             dropping(true, || refuse(running, Reason::Stopped));
             saver.stop(&activation.id, activation.epoch);
         }
+        End::NotCreated => {
+            dropping(true, || refuse(running, Reason::Stopped));
+            saver.cancel_creation(&activation.id, activation.epoch);
+        }
         End::Finished(finished, seq) => {
             refuse(running, Reason::HostGone);
             // Nobody listens any more if the peer gave up on a graceful leave.

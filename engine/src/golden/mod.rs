@@ -28,7 +28,8 @@ use crate::id::{ActorId, NodeId};
 use crate::protocol::level::Level;
 
 /// The folders, oldest first. The last one is for the release to come.
-pub(crate) const RELEASES: &[&str] = &["c205d37", R_2A3B924, LEVEL_3, LEVEL_4, LEVEL_5, R_CA39C9C, NEXT];
+pub(crate) const RELEASES: &[&str] =
+    &["c205d37", R_2A3B924, LEVEL_3, LEVEL_4, LEVEL_5, R_CA39C9C, LEVEL_6, NEXT];
 
 /// The second release.
 pub(crate) const R_2A3B924: &str = "2a3b924";
@@ -44,6 +45,9 @@ pub(crate) const LEVEL_5: &str = "level-5";
 
 /// The third release.
 pub(crate) const R_CA39C9C: &str = "ca39c9c";
+
+/// Stops with preconditions.
+pub(crate) const LEVEL_6: &str = "level-6";
 
 /// What has been added without a level since the last release.
 pub(crate) const NEXT: &str = "next";

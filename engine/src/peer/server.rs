@@ -238,7 +238,7 @@ impl Shared {
             }
             Command::HandOver { by, items } => own(*by) && items.len() <= MAX_BATCH_ITEMS,
             Command::Stop { by, .. } => by.is_none_or(own),
-            Command::OpenSession { by, .. } => own(*by),
+            Command::OpenSession { by, .. } | Command::StopActivation { by, .. } => own(*by),
             Command::CloseSessions { sessions } => {
                 let are_own = self.own.state(|s| {
                     sessions.iter().filter_map(|number| s.sessions.get(number)).all(|session| own(session.by))
@@ -255,7 +255,7 @@ impl Shared {
                 });
                 are_own == Some(true) && sessions.len() <= MAX_BATCH_ITEMS
             }
-            Command::DropHolders { .. } | Command::Revive { .. } => true,
+            Command::DropHolders { .. } | Command::Revive { .. } | Command::CancelCreation { .. } => true,
             Command::Found { .. }
             | Command::Admit(_)
             | Command::MarkDown { .. }

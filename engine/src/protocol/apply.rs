@@ -103,6 +103,8 @@ impl State {
             Command::FinalizeProgram { program } => Ok(self.finalize_program(*program, changes)),
             Command::BeginSavepoint { settings, is_fenced } => self.begin_savepoint(settings, *is_fenced),
             Command::EndSavepoint { term, outcome } => self.end_savepoint(at, *term, outcome, changes),
+            Command::CancelCreation { actor, life } => self.cancel_creation(actor, *life, changes),
+            Command::StopActivation { by, actor, epoch } => self.stop_activation(*by, actor, *epoch, changes),
         };
         result.unwrap_or_else(Response::Refused)
     }
@@ -411,6 +413,34 @@ impl State {
         }
         changes.actors.insert(id.clone());
         Ok(Response::Done)
+    }
+
+    fn cancel_creation(
+        &mut self,
+        id: &ActorId,
+        life: u64,
+        changes: &mut Changes,
+    ) -> Result<Response, CommandRefused> {
+        let actor = self.actors.get(id).filter(|a| a.life == life).ok_or(CommandRefused::NoSuchActor)?;
+        if !actor.is_unborn() && !made(Mistake::CreatedActorCancelled) {
+            return Err(CommandRefused::AlreadyExists);
+        }
+        self.remove_actors(vec![id.clone()], changes);
+        Ok(Response::Done)
+    }
+
+    fn stop_activation(
+        &mut self,
+        by: Incarnation,
+        id: &ActorId,
+        epoch: Epoch,
+        changes: &mut Changes,
+    ) -> Result<Response, CommandRefused> {
+        let actor = self.actors.get(id).ok_or(CommandRefused::NoSuchActor)?;
+        if actor.host != Some(by) || actor.epoch != epoch {
+            return Err(CommandRefused::StaleEpoch);
+        }
+        self.stop(id, actor.life, Some(by), changes)
     }
 
     fn add_holders(

@@ -32,7 +32,8 @@ type Log = Vec<(u64, ByteBuf)>;
 /// The log of a release. One that is missing is made of what today's entries are.
 fn kept(release: &str) -> Log {
     let packed = golden::read(release, "entries.lz4").unwrap_or_else(|| {
-        let highest = golden::level_of(release).map_or(Level::NEWEST, |level| level.try_into().unwrap());
+        let so_far = RELEASES.iter().rev().skip_while(|folder| **folder != release);
+        let highest: Level = so_far.copied().find_map(golden::level_of).unwrap().try_into().unwrap();
         let entries = log(7, ENTRIES, MANY).into_iter().map(|(at, command)| match command {
             Command::Raise { to } => (at, Command::Raise { to: to.min(highest) }),
             _ if command.level() > Some(highest) => (at, Command::Raise { to: highest }),

@@ -184,6 +184,16 @@ impl Author {
         Command::EndSavepoint { term: self.near(Some(term), at), outcome }
     }
 
+    fn checked_stop(&mut self, state: &State, at: u64) -> Command {
+        let actor = self.actor();
+        let line = state.actors.get(&actor);
+        if self.rng.chance(50) {
+            return Command::CancelCreation { life: self.near(line.map(|a| a.life), at), actor };
+        }
+        let epoch = Epoch(self.near(line.map(|a| a.epoch.0), at));
+        Command::StopActivation { by: self.by(state, &actor, at), actor, epoch }
+    }
+
     fn command(&mut self, state: &State, term: u64, at: u64) -> Command {
         let level = state.extension.level;
         if let Some(to) = level.next().filter(|to| Some(*to) <= self.cast.first_level) {
@@ -191,6 +201,9 @@ impl Author {
         }
         if level >= Level::SAVEPOINTS && self.rng.chance(5) {
             return self.savepoint(term, at);
+        }
+        if level >= Level::PRECONDITIONS && self.rng.chance(3) {
+            return self.checked_stop(state, at);
         }
         let drops_copies = if self.has_many() { 94..96 } else { 88..96 };
         match self.rng.below(100) {

@@ -74,6 +74,10 @@ pub enum Command {
     /// The leader's attempt to take a savepoint has succeeded, or has failed for this reason. The leader also repeats
     /// the newest success as incomplete, if it has found that no savepoint is usable.
     EndSavepoint { term: u64, outcome: Result<TakenSavepoint, String> },
+    /// Frees the name of an actor whose creation has failed. It is refused if the actor has a checkpoint by now.
+    CancelCreation { actor: ActorId, life: u64 },
+    /// An actor has stopped itself on `by`. It is refused if a later activation has taken over from an earlier state.
+    StopActivation { by: Incarnation, actor: ActorId, epoch: Epoch },
 }
 
 impl fmt::Display for Command {
@@ -105,6 +109,8 @@ impl fmt::Display for Command {
             Command::FinalizeProgram { program } => write!(f, "finalize program {program}"),
             Command::BeginSavepoint { .. } => f.write_str("begin a savepoint"),
             Command::EndSavepoint { .. } => f.write_str("end a savepoint"),
+            Command::CancelCreation { actor, .. } => write!(f, "cancel the creation of {actor}"),
+            Command::StopActivation { actor, .. } => write!(f, "{actor} stops itself"),
         }
     }
 }
@@ -117,7 +123,7 @@ impl Command {
             C::Create { .. } | C::Commit { .. } | C::Restart { .. } | C::Revive { .. } => false,
             C::Stop { .. } | C::OpenSession { .. } | C::CloseSessions { .. } | C::Raise { .. } => false,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,
-            C::BeginSavepoint { .. } => false,
+            C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
             C::Found { .. } | C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
             C::TakeOver { .. } | C::HandOver { .. } | C::AddHolders { .. } | C::DropHolders { .. } => true,
@@ -138,7 +144,7 @@ impl Command {
             C::ResumeSession { .. } | C::EndSessions { .. } | C::HandOver { .. } => false,
             C::AddHolders { .. } | C::DropHolders { .. } | C::Drain { .. } => false,
             C::Decline { .. } | C::Assign { .. } | C::FinalizeProgram { .. } => false,
-            C::BeginSavepoint { .. } => false,
+            C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
         }
     }
@@ -154,7 +160,7 @@ impl Command {
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
             C::Found { .. } | C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
             C::TakeOver { .. } | C::HandOver { .. } | C::Create { .. } | C::Restart { .. } => true,
-            C::Revive { .. } | C::Stop { .. } => true,
+            C::Revive { .. } | C::Stop { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => true,
             C::Forget { .. } | C::Drain { .. } | C::Decline { .. } | C::Assign { .. } => true,
         }
     }

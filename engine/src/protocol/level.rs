@@ -14,6 +14,8 @@
 //!   become 255.
 //! - Level 4: a program number can be finalized, after which older programs are refused.
 //! - Level 5: savepoints. With automatic recovery, a process that does not declare the cluster's settings is refused.
+//! - Level 6: a failed creation is cancelled only while its actor has no checkpoint, and only the current activation can
+//!   stop its own actor.
 
 use serde::{Deserialize, Serialize};
 
@@ -38,8 +40,10 @@ impl Level {
     pub const PROGRAMS: Self = Self(4);
     /// The first one with savepoints.
     pub const SAVEPOINTS: Self = Self(5);
+    /// The first one at which the state machine checks the preconditions of all stops.
+    pub const PRECONDITIONS: Self = Self(6);
     /// The highest that this program knows.
-    pub const NEWEST: Self = Self::SAVEPOINTS;
+    pub const NEWEST: Self = Self::PRECONDITIONS;
 
     pub fn number(self) -> u64 {
         self.0
@@ -73,9 +77,9 @@ mod tests {
     #[test]
     fn a_level_that_this_program_does_not_know_is_not_read() {
         let read = |level: u64| crate::msgpack::from_slice::<Level>(&rmp_serde::to_vec(&level).unwrap());
-        assert_eq!(read(5).unwrap(), Level::NEWEST);
-        let why = read(6).unwrap_err().to_string();
-        assert!(why.contains("uses level 6, but this program supports only up to 5"), "{why}");
+        assert_eq!(read(6).unwrap(), Level::NEWEST);
+        let why = read(7).unwrap_err().to_string();
+        assert!(why.contains("uses level 7, but this program supports only up to 6"), "{why}");
         assert!(why.contains(&format!("(standin {RELEASE})")), "{why}");
         assert_eq!(Level::default().next(), Some(Level::DEPARTURES));
         assert_eq!(Level::NEWEST.next(), None);

@@ -93,6 +93,7 @@ impl Command {
             C::Decline { .. } | C::Assign { .. } => None,
             C::FinalizeProgram { .. } => Some(Level::PROGRAMS),
             C::BeginSavepoint { .. } | C::EndSavepoint { .. } => Some(Level::SAVEPOINTS),
+            C::CancelCreation { .. } | C::StopActivation { .. } => Some(Level::PRECONDITIONS),
         }
     }
 }
@@ -107,6 +108,11 @@ pub(crate) struct Finalization {
 }
 
 impl State {
+    /// Whether the cluster has reached the level of this command.
+    pub(crate) fn permits(&self, command: &Command) -> bool {
+        command.level() <= Some(self.extension.level)
+    }
+
     /// The lowest and the highest program number among the members that have not left.
     pub(crate) fn programs(&self) -> Option<RangeInclusive<u64>> {
         let staying = self.members.values().filter(|member| member.standing != Standing::Left);

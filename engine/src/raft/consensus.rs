@@ -285,7 +285,14 @@ impl Consensus {
         {
             return Err(ProposeError::AboveLevel);
         }
-        if matches!(*command, Command::Commit { .. } | Command::Create { .. } | Command::Stop { .. }) {
+        if matches!(
+            *command,
+            Command::Commit { .. }
+                | Command::Create { .. }
+                | Command::Stop { .. }
+                | Command::StopActivation { .. }
+                | Command::CancelCreation { .. }
+        ) {
             return self.0.batcher.write(command).await;
         }
         match self.0.raft.client_write(command).await {

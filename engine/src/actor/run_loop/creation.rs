@@ -78,7 +78,7 @@ impl<A: Actor> RunningActor<A> {
         };
         // Its name is free again.
         drop(created.send(Err(CallError::not_executed(why))));
-        Err(End::Stopped)
+        Err(End::NotCreated)
     }
 
     /// Why it cannot be.

@@ -246,18 +246,19 @@ impl Shared {
         let left = |s: &State| {
             let left = names.iter().filter_map(|(actor, nonce)| {
                 let line = s.actors.get(actor)?;
-                (is_same(line.nonce, *nonce) && line.checkpoint.is_none()).then(|| (actor.clone(), line.life))
+                (is_same(line.nonce, *nonce) && line.checkpoint.is_none())
+                    .then(|| Command::CancelCreation { actor: actor.clone(), life: line.life })
             });
-            left.collect::<Vec<_>>()
+            // This peer's view may be stale, so only the log can tell whether the actor exists by now.
+            left.filter(|cancel| s.permits(cancel)).collect::<Vec<_>>()
         };
         loop {
             let some = self.own.state(left).unwrap_or_default();
             if some.is_empty() && Instant::now() >= end {
                 return;
             }
-            for (actor, life) in some {
-                // For a moment only, and then another look: one that has come into being stays.
-                drop(self.rpc.propose(Command::Stop { actor, life, by: None }, self.own.timing.lease).await);
+            for cancel in some {
+                drop(self.rpc.propose(cancel, self.own.timing.lease).await);
             }
             if !self.own.pause(self.own.timing.heartbeat).await {
                 return;
@@ -397,7 +398,7 @@ impl Shared {
             begun.map_err(|e| CallError::unknown(Reason::Unavailable(e.to_string())))?
         };
         if let Err(why @ (ActivationError::UnknownKind(_) | ActivationError::State(_))) = begun {
-            self.hosting.confirm_stop(&order.actor, epoch.0);
+            self.hosting.cancel_creation(&order.actor, epoch.0);
             return Err(CallError::not_executed(Reason::Codec(why.to_string())));
         }
         match timeout_at(end, answer).await {

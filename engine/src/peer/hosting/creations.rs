@@ -10,6 +10,7 @@ use crate::id::{ActorId, Epoch};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
 use crate::peer::hosting::Hosting;
+use crate::protocol::command::Command;
 use crate::protocol::state::State;
 
 /// The actors that calls are creating on this peer, each with the number of those calls.
@@ -47,6 +48,11 @@ impl Hosting {
         has_call || self.host.running(actor) == Some(epoch)
     }
 
+    /// Frees a name that was reserved for a creation here, unless another attempt completes that creation first.
+    pub(crate) fn cancel_creation(self: &Arc<Self>, actor: &ActorId, life: u64) {
+        self.propose_checked_stop(Command::CancelCreation { actor: actor.clone(), life }, actor, life);
+    }
+
     /// The directory has reserved a name for a creation here. Frees it later, unless a call creates the actor.
     pub(super) fn watch_creation(self: &Arc<Self>, actor: &ActorId, epoch: Epoch, life: u64) {
         if self.is_being_created(actor, epoch) {
@@ -59,7 +65,7 @@ impl Hosting {
             let is_unborn =
                 |s: &State| s.actors.line(&actor).is_some_and(|a| a.life == life && a.is_unborn());
             if !hosting.is_being_created(&actor, epoch) && hosting.own.state(is_unborn) == Some(true) {
-                hosting.free_name(actor, life).await;
+                hosting.cancel_creation(&actor, life);
             }
         });
     }

@@ -44,9 +44,19 @@ impl Saver for PeerSaver {
     fn stop(&self, actor: &ActorId, epoch: Epoch) {
         let Some(hosting) = self.0.upgrade() else { return };
         let line = hosting.own.state(|s| s.actors.line(actor).filter(|a| a.epoch == epoch).map(|a| a.life));
-        if let Some(life) = line.flatten() {
-            let command = Command::Stop { actor: actor.clone(), life, by: hosting.own.incarnation() };
-            hosting.clone().own.spawn(async move { hosting.rpc.propose_until_moot(command).await });
+        if let Some((life, by)) = line.flatten().zip(hosting.own.incarnation()) {
+            hosting.propose_checked_stop(
+                Command::StopActivation { by, actor: actor.clone(), epoch },
+                actor,
+                life,
+            );
+        }
+    }
+
+    fn cancel_creation(&self, actor: &ActorId, epoch: Epoch) {
+        if let Some(hosting) = self.0.upgrade() {
+            // A life is numbered by its first epoch.
+            hosting.cancel_creation(actor, epoch.0);
         }
     }
 }

@@ -111,10 +111,17 @@ impl Hosting {
         }
     }
 
-    /// Frees the name of an actor that is to end, and does not run here any more.
-    pub(crate) fn confirm_stop(self: &Arc<Self>, id: &ActorId, life: u64) {
-        let (hosting, actor) = (self.clone(), id.clone());
-        self.own.spawn(async move { hosting.free_name(actor, life).await });
+    /// Proposes a stop whose precondition the log checks, in the background. A cluster below that command's level gets
+    /// the unconditional stop of this life.
+    pub(super) fn propose_checked_stop(self: &Arc<Self>, checked: Command, actor: &ActorId, life: u64) {
+        let (hosting, actor) = (self.clone(), actor.clone());
+        self.own.spawn(async move {
+            if hosting.own.state(|s| s.permits(&checked)) != Some(true) {
+                return hosting.free_name(actor, life).await;
+            }
+            let _turn = hosting.stops.acquire().await;
+            hosting.rpc.propose_until_moot(checked).await;
+        });
     }
 
     pub(super) async fn free_name(&self, actor: ActorId, life: u64) {

@@ -12,7 +12,7 @@ pub(crate) use told::{seen, watching};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::golden::{LEVEL_3, LEVEL_4, R_2A3B924, Samples, WIDTHS, actor, node};
+use crate::golden::{LEVEL_3, LEVEL_4, LEVEL_6, R_2A3B924, Samples, WIDTHS, actor, node};
 use crate::id::{ClusterId, Epoch, Incarnation, RaftId};
 use crate::protocol::command::{
     Activation, Admission, Checkpoint, ClusterSettings, Command, CommandRefused, Response,
@@ -78,6 +78,11 @@ pub(crate) fn samples(to: &mut Samples) {
     };
     to.value("state with programs", State { extension, ..State::default() });
     savepoints::samples(to);
+
+    to.since(LEVEL_6);
+    to.value("cancel creation", Command::CancelCreation { actor: actor("1"), life: 300 });
+    let (by, epoch) = (Incarnation(7), Epoch(300));
+    to.value("stop activation", Command::StopActivation { by, actor: actor("1"), epoch });
 }
 
 /// With all that it can have in release 2a3b924.

@@ -115,6 +115,13 @@ impl ApplyScenario {
                 let by = options.get("by").map(Incarnation);
                 Command::Stop { actor: id(actor), life: options.need("life"), by }
             }
+            ["cancel-creation", actor, options @ ..] => {
+                Command::CancelCreation { actor: id(actor), life: Options::of(options).need("life") }
+            }
+            ["stop-activation", by, actor, options @ ..] => {
+                let (by, epoch) = (Incarnation(number(by)), Epoch(Options::of(options).need("epoch")));
+                Command::StopActivation { by, actor: id(actor), epoch }
+            }
             ["open", by, nonce, options @ ..] => {
                 let resume = Options::of(options).get("resume");
                 Command::OpenSession { by: Incarnation(number(by)), nonce: number(nonce).into(), resume }

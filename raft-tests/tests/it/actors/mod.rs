@@ -6,6 +6,7 @@ mod deferred_replies;
 mod deferred_retries;
 mod directory;
 mod handles;
+mod late_stops;
 mod local;
 mod macros;
 mod on_call;

@@ -12,7 +12,7 @@ use crate::support::{PAST_LEASES, add, counter, counters, lose, on_either_ground
 type Version = (u64, u64);
 
 const OLD: Version = (3, 0);
-const NEW: Version = (5, 0);
+const NEW: Version = (6, 0);
 
 struct Roll {
     cluster: Cluster,
@@ -68,11 +68,11 @@ fn an_old_release_may_return_until_the_upgrade_is_finalized_and_then_loses_nothi
         sleep(PAST_LEASES).await;
         roll.restart(2, OLD).await.unwrap();
         let why = roll.refusal().await;
-        assert!(why.contains("peer-3 supports level 3, not 5") || why.contains("peer-3 is down"), "{why}");
+        assert!(why.contains("peer-3 supports level 3, not 6") || why.contains("peer-3 is down"), "{why}");
         roll.restart(2, NEW).await.unwrap();
         roll.finalize().await;
         let Err(WaitError::Failed(why)) = roll.restart(2, OLD).await else { panic!("it was admitted") };
-        assert!(why.contains("uses level 5, but this program supports only up to 3"), "{why}");
+        assert!(why.contains("uses level 6, but this program supports only up to 3"), "{why}");
         roll.restart(2, NEW).await.unwrap();
         assert_eq!(add(&roll.cluster, 0, &actor, 0).await, 7);
         roll.cluster.check_invariants().await.unwrap();

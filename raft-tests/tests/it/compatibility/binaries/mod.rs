@@ -65,6 +65,12 @@ async fn soak_needs_history_five_peers_roll_from_the_baseline_partly_back_and_fo
     roll_partly_back_and_forward_again("baseline", 3).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn soak_needs_history_five_peers_roll_from_ca39c9c_partly_back_and_forward_again() {
+    roll_partly_back_and_forward_again("ca39c9c", 5).await;
+}
+
 /// Upgrades a cluster of a release that supports levels up to `level`.
 async fn roll_partly_back_and_forward_again(release: &str, level: u64) {
     let (old, new) = old_and_new(release);
