@@ -8,7 +8,8 @@ use tokio::time::{Instant, sleep};
 
 use super::Violation;
 use super::stage::{RETRY, Stage};
-use crate::plan::Back;
+use crate::plan::{Back, Fault};
+use crate::trace::now_ms;
 use crate::work::jobs::{JobPhase, JobWorld, Program, judge};
 use crate::work::{History, lock};
 
@@ -16,6 +17,9 @@ use crate::work::{History, lock};
 const RESTART_MS: u64 = 1500;
 /// How long the job may take in a healthy cluster, in addition to its longest task.
 const DEADLINE: Duration = Duration::from_secs(240);
+
+/// How long it may take until the job notices a lost process, or that process is up again, in milliseconds.
+const AFTERMATH_MS: u64 = 10_000;
 
 /// The job's processes.
 #[derive(Default)]
@@ -43,6 +47,26 @@ impl Stage {
     /// Records that all processes have been killed, so that the next ones restart the job.
     pub(super) fn note_job_restart(&self) {
         lock(&self.jobs.world).record.run += 1;
+    }
+
+    /// Records that a process has ended, or is unreachable for a while, so that the job may take it for dead.
+    pub(super) fn note_job_loss(&self, for_ms: u64) {
+        let now = now_ms();
+        lock(&self.jobs.world).record.losses.push(now..=now + for_ms + AFTERMATH_MS);
+    }
+
+    /// Records the processes that a fault makes unreachable. Those that it ends are recorded when they end.
+    pub(super) fn note_job_fault(&self, fault: &Fault) {
+        let (processes, for_ms) = match *fault {
+            Fault::Freeze { for_ms, .. }
+            | Fault::Isolate { for_ms, .. }
+            | Fault::Usurp { for_ms, .. }
+            | Fault::Stall { for_ms, .. }
+            | Fault::Suspend { for_ms, .. } => (1, for_ms),
+            Fault::Split { for_ms, .. } | Fault::Storm { for_ms, .. } => (self.plan.peers, for_ms),
+            _ => (0, 0),
+        };
+        (0..processes).for_each(|_| self.note_job_loss(for_ms));
     }
 
     /// Keeps tasks from killing processes while the cluster is healed and checked.

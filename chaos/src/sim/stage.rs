@@ -366,6 +366,7 @@ impl Stage {
     pub(super) fn conceal(&mut self, at: usize) {
         if self.running[at] {
             self.note_end();
+            self.note_job_loss(0);
             self.known[at] = self.knows(at);
             let own = self.cluster.peer(at).status().incarnation;
             if let Some(backup) = self.backups.get_mut(&at) {

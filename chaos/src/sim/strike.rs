@@ -95,6 +95,7 @@ impl Stage {
 
     pub(super) async fn begin(&mut self, fault: Fault) {
         self.struck += 1;
+        self.note_job_fault(&fault);
         self.notes.struck(self.struck, &fault);
         self.trace.say(format_args!("{fault:?}"));
         self.strike(fault).await;

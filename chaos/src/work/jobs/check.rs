@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::record::{ATTEMPTS, AttemptRecord, Conduct, JobRecord, StageId, blames_deaths};
+use super::record::{AttemptRecord, Conduct, JobRecord};
 
 type JobChecker = fn(&JobRecord) -> Result<(), String>;
 
@@ -17,6 +17,8 @@ pub const JOB_CHECKS: [(&str, &str, JobChecker); 5] = [
 
 /// A task that kills its process must fail after at most this many deaths.
 const MAX_DEATHS: usize = 10;
+/// No task may fail for fewer deaths than this.
+const MIN_DEATHS: usize = 2;
 
 /// Returns the first broken guarantee, and how it was broken.
 pub fn judge(record: &JobRecord) -> Result<(), (&'static str, String)> {
@@ -102,21 +104,14 @@ fn failures(record: &JobRecord) -> Result<(), String> {
     if calm_deaths > MAX_DEATHS {
         return Err(format!("a task killed {calm_deaths} processes of a healthy cluster"));
     }
-    for (task, outcome) in record.outcomes() {
-        let Err(why) = outcome else { continue };
-        let attempts = record.attempts.iter().filter(|attempt| attempt.task == task);
-        let conducts: Vec<Option<Conduct>> = attempts.map(|attempt| attempt.conduct).collect();
-        let may_count = |conduct: &&Option<Conduct>| match conduct {
-            Some(Conduct::Erred | Conduct::Panicked | Conduct::MetBrokenMachine) => true,
-            // Any attempt can time out while its process is paused.
-            _ => task.0 != StageId::Long,
-        };
-        // Deaths also count against tasks that were assigned and had not started, so the record cannot refute them.
-        let has_cause = blames_deaths(why)
-            || conducts.contains(&Some(Conduct::FailedPermanently))
-            || conducts.iter().filter(may_count).count() >= ATTEMPTS as usize;
-        if !has_cause {
-            return Err(format!("{task:?} failed after the attempts {conducts:?}: {why}"));
+    for ((task, why), failed_ms) in &record.failed_ms {
+        // Deaths also count against tasks that were assigned and had not started, so any lost process may be a cause.
+        let started_ms = record.started_ms.get(&task.0).unwrap_or(failed_ms);
+        let losses =
+            record.losses.iter().filter(|loss| loss.start() <= failed_ms && loss.end() >= started_ms).count();
+        if losses < MIN_DEATHS && !record.has_exhausted_attempts(*task) {
+            let attempts = Vec::from_iter(record.attempts.iter().filter(|attempt| attempt.task == *task));
+            return Err(format!("{task:?} failed after {losses} lost processes and {attempts:?}: {why}"));
         }
     }
     Ok(())

@@ -11,15 +11,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::sleep;
 
-use super::record::{ATTEMPTS, AttemptRecord, Conduct, JobRecord, ProcessRecord, StageId};
+use super::record::{ATTEMPTS, AttemptRecord, Conduct, JobRecord, ProcessRecord, StageId, TIMEOUT_MS};
 use crate::plan::Plan;
+use crate::trace::now_ms;
 use crate::work::lock;
 
 const LONG_TASKS: u64 = 5;
 const TASKS_PER_ROUND: u64 = 6;
 /// The time between two saves of a long task.
 const STEP: Duration = Duration::from_millis(500);
-const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS);
 const BACKOFF: Duration = Duration::from_millis(200);
 /// A value of this size does not fit into the scheduler's state, and is stored separately.
 const LARGE_BYTES: usize = 20_000;
@@ -53,6 +54,19 @@ impl Product {
     fn new(attempt: usize, steps: u64, input: u64) -> Self {
         let bytes = if input == 1 { LARGE_BYTES } else { 0 };
         Self { attempt, steps, padding: ByteBuf::from(vec![steps as u8; bytes]) }
+    }
+}
+
+/// Records how long an attempt has run, however it ends.
+struct AttemptTimer<'a> {
+    world: &'a Mutex<JobWorld>,
+    attempt: usize,
+    started_ms: u64,
+}
+
+impl Drop for AttemptTimer<'_> {
+    fn drop(&mut self) {
+        lock(self.world).record.attempts[self.attempt].took_ms = now_ms().saturating_sub(self.started_ms);
     }
 }
 
@@ -133,6 +147,7 @@ impl Program {
 
     /// Records a stage's outcomes. A task's failure does not end the program.
     async fn receive(&self, id: StageId, stage: Map<Product>) -> Result<(), JobError> {
+        lock(&self.world).record.started_ms.entry(id).or_insert_with(now_ms);
         let mut results = stage.results();
         while let Some(result) = results.next().await {
             let (index, outcome) = match result {
@@ -140,6 +155,9 @@ impl Program {
                 Err(JobError::Task { index, why }) => (index, Err(why)),
                 Err(error) => return Err(error),
             };
+            if let Err(why) = &outcome {
+                lock(&self.world).record.failed_ms.entry(((id, index), why.clone())).or_insert_with(now_ms);
+            }
             self.note(|process| process.outcomes.push(((id, index), outcome)));
         }
         let tasks = if id == StageId::Long { LONG_TASKS } else { TASKS_PER_ROUND };
@@ -156,9 +174,16 @@ impl Program {
         let restored = task.restore::<Product>()?.map(|progress| (progress.attempt, progress.steps));
         let attempt = {
             let attempts = &mut lock(&self.world).record.attempts;
-            attempts.push(AttemptRecord { task: (id, task.index()), restored, saved: None, conduct: None });
+            attempts.push(AttemptRecord {
+                task: (id, task.index()),
+                restored,
+                saved: None,
+                conduct: None,
+                took_ms: 0,
+            });
             attempts.len() - 1
         };
+        let _timer = AttemptTimer { world: &self.world, attempt, started_ms: now_ms() };
         tracing::debug!(process = self.process, attempt, ?id, input, ?restored, "an attempt starts");
         let conduct = match id {
             _ if self.is_broken => Conduct::MetBrokenMachine,

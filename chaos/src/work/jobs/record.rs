@@ -1,9 +1,12 @@
 //! What the processes of a job did and saw. The record is outside the cluster, so it survives them.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 /// The number of attempts that may fail before their task does.
 pub const ATTEMPTS: u32 = 3;
+/// The timeout of the tasks in the loop, in milliseconds.
+pub const TIMEOUT_MS: u64 = 2000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StageId {
@@ -41,6 +44,8 @@ pub struct AttemptRecord {
     pub saved: Option<u64>,
     /// Nothing, if it was interrupted.
     pub conduct: Option<Conduct>,
+    /// How long it ran until it ended or was interrupted, in milliseconds.
+    pub took_ms: u64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -67,9 +72,24 @@ pub struct JobRecord {
     pub survivors: Vec<usize>,
     /// The number of power cuts so far. Each one restarts the job, which retries failed tasks.
     pub run: u32,
+    /// The periods in which the simulation has ended a process or made it unreachable, in milliseconds.
+    pub losses: Vec<RangeInclusive<u64>>,
+    /// When any process first started each stage, and first received each failure.
+    pub started_ms: BTreeMap<StageId, u64>,
+    pub failed_ms: BTreeMap<(TaskId, String), u64>,
 }
 
 impl JobRecord {
+    /// Whether a task's own attempts explain its failure.
+    pub fn has_exhausted_attempts(&self, task: TaskId) -> bool {
+        let counts = |attempt: &AttemptRecord| match attempt.conduct {
+            Some(Conduct::FailedPermanently) => ATTEMPTS,
+            Some(Conduct::Erred | Conduct::Panicked | Conduct::MetBrokenMachine) => 1,
+            _ => u32::from(task.0 != StageId::Long && attempt.took_ms >= TIMEOUT_MS),
+        };
+        self.attempts.iter().filter(|attempt| attempt.task == task).map(counts).sum::<u32>() >= ATTEMPTS
+    }
+
     /// The first final outcome that any process has received for each task.
     pub fn outcomes(&self) -> BTreeMap<TaskId, &TaskOutcome> {
         let all = self.processes.iter().flat_map(|process| {
@@ -100,20 +120,15 @@ impl JobRecord {
         });
         let resumed =
             self.attempts.iter().filter_map(|attempt| attempt.restored.and(Some("attempts resumed")));
-        let tasks = self.outcomes().into_values().map(|outcome| match outcome {
-            Ok(_) => "tasks done",
-            Err(why) if blames_deaths(why) => "tasks failed for deaths",
-            Err(_) => "tasks failed for errors",
+        let done = self.outcomes().into_values().filter(|outcome| outcome.is_ok()).map(|_| "tasks done");
+        let failed = self.failed_ms.keys().map(|(task, _)| match self.has_exhausted_attempts(*task) {
+            true => "tasks failed for errors",
+            false => "tasks failed for deaths",
         });
         let mut counts = BTreeMap::new();
-        for what in conducts.chain(resumed).chain(tasks) {
+        for what in conducts.chain(resumed).chain(done).chain(failed) {
             *counts.entry(what.to_owned()).or_default() += 1;
         }
         counts
     }
-}
-
-/// Whether a task failed because processes died while they ran it.
-pub fn blames_deaths(why: &str) -> bool {
-    why.contains("processes died")
 }

@@ -1,10 +1,10 @@
 //! The checkers accept a correct history, and reject each kind of incorrect one.
 
 use super::check::judge;
-use super::record::{AttemptRecord, Conduct, JobRecord, ProcessRecord, StageId};
+use super::record::{AttemptRecord, Conduct, JobRecord, ProcessRecord, StageId, TIMEOUT_MS};
 
 fn attempt(task: usize, restored: Option<(usize, u64)>, conduct: Option<Conduct>) -> AttemptRecord {
-    AttemptRecord { task: (StageId::Long, task), restored, saved: Some(9), conduct }
+    AttemptRecord { task: (StageId::Long, task), restored, saved: Some(9), conduct, took_ms: 100 }
 }
 
 /// Task 0 is interrupted twice and succeeds. Task 1 fails three times.
@@ -25,7 +25,9 @@ fn correct() -> JobRecord {
     ];
     attempts.resize(6, attempt(1, None, Some(Conduct::Erred)));
     let processes = vec![process.clone(), process, ProcessRecord::default()];
-    JobRecord { attempts, processes, survivors: vec![0, 1], run: 0 }
+    let failed_ms = [(((StageId::Long, 1), "an error".into()), 9000)].into();
+    let started_ms = [(StageId::Long, 2000)].into();
+    JobRecord { attempts, processes, survivors: vec![0, 1], run: 0, losses: vec![], started_ms, failed_ms }
 }
 
 #[track_caller]
@@ -97,6 +99,25 @@ fn a_failure_that_counts_an_interruption_and_endless_aborts_are_rejected() {
     let (name, aborted) = ("task_failures_have_causes", attempt(2, None, Some(Conduct::AbortedInCalm)));
     assert_breaks(name, |record| record.attempts[5].conduct = None);
     assert_breaks(name, |record| record.attempts.resize(17, aborted));
+}
+
+#[test]
+fn only_injected_losses_and_real_timeouts_explain_other_failures() {
+    let (name, task) = ("task_failures_have_causes", (StageId::Round(0), 0));
+    let judged = |losses: &[u64], took_ms| {
+        let mut record = correct();
+        record.attempts.resize(9, AttemptRecord { task, took_ms, ..attempt(0, None, None) });
+        record.started_ms.insert(task.0, 2000);
+        record.failed_ms.insert((task, "3 processes died while they ran it".into()), 9000);
+        record.losses.extend(losses.iter().map(|at| *at..=*at));
+        // A later restart excuses nothing.
+        record.run = 1;
+        judge(&record).map_err(|(name, _)| name)
+    };
+    assert_eq!(judged(&[], 100), Err(name));
+    assert_eq!(judged(&[1000, 3000, 9500], 100), Err(name));
+    assert_eq!(judged(&[3000, 4000], 100), Ok(()));
+    assert_eq!(judged(&[], TIMEOUT_MS), Ok(()));
 }
 
 #[test]
