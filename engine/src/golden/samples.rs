@@ -38,7 +38,6 @@ impl Samples {
     }
 
     /// What follows is new and needs no level, for a reason that CONTRIBUTING.md allows.
-    #[allow(dead_code, reason = "no sample needs it right after a release")]
     pub(crate) fn without_level(&mut self, _reason: &str) {
         self.release = NEXT;
     }

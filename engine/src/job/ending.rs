@@ -23,6 +23,7 @@ use crate::actor::{
 use crate::error::{CallError, Reason};
 use crate::id::{Incarnation, NodeId};
 use crate::job::codec::{decode, encode, encode_unchecked};
+use crate::job::stored_outcome::FindOutcome;
 use crate::job::verdict::{CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
 use crate::job::{Job, JobError, Worker};
 use crate::limits::{JOB_LEAVE_DEADLINE, JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD};
@@ -82,6 +83,7 @@ pub(super) fn kind() -> KindOf<JobEnding> {
         .handles::<Finish>()
         .handles::<Know>()
         .handles::<IsKnown>()
+        .handles::<FindOutcome>()
         .handles::<DeclareStance>()
         .handles::<CheckFailure>()
 }
@@ -98,6 +100,7 @@ impl Message for Finish {
 impl Handler<Finish> for JobEnding {
     async fn handle(&mut self, Finish(result): Finish, ctx: &mut Context<Self>) -> ByteBuf {
         ctx.request_checkpoint();
+        self.note_finish_index(ctx.peer(), true);
         self.result.get_or_insert(result).clone()
     }
 }
@@ -167,6 +170,7 @@ impl Job {
                 _ => sleep(self.peer().shared.own.timing.heartbeat).await,
             }
         }
+        self.find_stored_outcome().await?;
         self.peer().shared.own.spawn(Self::unowned(self.inner.clone()).watch_for_failure());
         Ok(())
     }
@@ -223,7 +227,7 @@ impl Job {
     }
 
     /// Asks the actor that has the result. If it is not there, nobody has created it, or who did so died over it.
-    async fn ask_ending<M: Message + Clone>(
+    pub(super) async fn ask_ending<M: Message + Clone>(
         &self,
         name: &ActorRef<JobEnding>,
         message: M,
@@ -256,9 +260,11 @@ impl Job {
     /// - [`JobError::Failed`] if the job failed first.
     /// - [`JobError::Signal`], [`JobError::Drained`] or [`JobError::Call`] if this process stopped taking part before
     ///   the job had a result.
+    /// - [`JobError::Stage`] if a restart of the job has retried a task whose failure this process has received.
     /// - [`JobError::Codec`] if the final result has a different type.
     pub async fn finish<R: Serialize + DeserializeOwned>(&self, result: R) -> Result<R, JobError> {
         let result = ByteBuf::from(encode(&result)?);
+        self.confirm_failures().await?;
         decode(&self.end_with(Some(result)).await?)
     }
 

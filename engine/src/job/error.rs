@@ -65,6 +65,16 @@ pub enum JobError {
         /// The number of the newer program.
         program: u64,
     },
+    /// The job had finished before this process started, and the program needs results that were never computed.
+    #[error(
+        "this job has already finished, so it runs no more tasks, and stage {stage:?} has no stored results for \
+         this program; to compute a new result, start a new job: use a new token or empty data directories (with \
+         savepoints, also use a new location)"
+    )]
+    Finished {
+        /// The name of the stage.
+        stage: String,
+    },
 }
 
 impl JobError {
@@ -73,13 +83,14 @@ impl JobError {
     /// | status | error | restart the process? |
     /// |---|---|---|
     /// | 70 | the job or one of its tasks has failed | no: a restart retries the job |
+    /// | 70 | a changed program was started on a finished job | no |
     /// | 75 | the process was drained or superseded | no |
     /// | 130, 143 | SIGINT, SIGTERM | to resume the job |
     /// | 1 | any other error | yes |
     pub fn exit_status(&self) -> u8 {
         match self {
             // EX_SOFTWARE and EX_TEMPFAIL of sysexits.h.
-            Self::Failed(_) | Self::Task { .. } => 70,
+            Self::Failed(_) | Self::Task { .. } | Self::Finished { .. } => 70,
             Self::Drained | Self::Superseded { .. } => 75,
             Self::Signal("SIGINT") => 128 + 2,
             Self::Signal(_) => 128 + 15,

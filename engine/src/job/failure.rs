@@ -3,6 +3,10 @@
 use std::fmt::Display;
 use tokio::time::sleep;
 
+use crate::error::Reason;
+use crate::job::scheduler::messages::ConfirmFailures;
+use crate::job::scheduler_actor::ask;
+use crate::job::tasks::OUTDATED_FAILURE;
 use crate::job::verdict::{CheckFailure, ProcessStance, RunVerdict};
 use crate::job::{Job, JobError};
 use crate::limits::JOB_POLL;
@@ -55,6 +59,23 @@ impl Job {
     /// without a result.
     pub(super) fn note_failure(&self, error: &JobError) {
         *lock(&self.inner.end.failure) = Some(truncated(error.to_string()));
+    }
+
+    /// Makes the failures final on which the program's result may depend, unless they have been retried meanwhile.
+    pub(super) async fn confirm_failures(&self) -> Result<(), JobError> {
+        let (shared, handled) =
+            (&self.peer().shared, Vec::from_iter(lock(&self.inner.stages.failed).iter().cloned()));
+        let Some(process) = shared.own.incarnation().filter(|_| !handled.is_empty()) else { return Ok(()) };
+        match ask(self.peer(), &ConfirmFailures { process, program: shared.software.program, handled }).await
+        {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(JobError::Stage(format!(
+                "this process cannot finish the job, because {OUTDATED_FAILURE}"
+            ))),
+            // The scheduler runs on an earlier release.
+            Err(error) if matches!(error.reason, Reason::NotHandled(_)) => Ok(()),
+            Err(error) => Err(self.why(error)),
+        }
     }
 
     /// Called when the program has ended. If it had received a failure, votes to fail the job and waits up to `leases`

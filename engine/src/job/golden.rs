@@ -13,6 +13,7 @@ use crate::job::scheduler::messages::ValueRef;
 use crate::job::scheduler_actor::{
     CurrentRound, FinishOrder, NextChores, ReportProgress, SchedulerActor, SchedulerTick,
 };
+use crate::job::stored_outcome::{FindOutcome, StoredOutcome};
 use crate::job::topic::{Publish, Retry, Subscribers, SubscriptionChange, Topic, WaitingMessage};
 use crate::job::values::{ReadPart, ValuePart};
 use crate::job::verdict::{CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
@@ -64,7 +65,8 @@ pub(crate) fn samples(to: &mut Samples) {
     let why = || "task 3 failed".to_owned();
     let failed = [(node("worker-1"), Incarnation(300))].into();
     let version = ProgramVersion { program: 300, revisions: 1 << 60 };
-    let runs = JobRuns { current: 2, last_failure: Some(why()), failed, finished_by: Some(version) };
+    let runs =
+        JobRuns { current: 2, last_failure: Some(why()), failed, finished_by: Some(version), finished_at: 0 };
     to.named("failed job", [JobEnding { runs, ..JobEnding::default() }]);
     let stances = [
         ProcessStance::Begins,
@@ -90,6 +92,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.named("run's failure is asked for", [CheckFailure(2)]);
 
     crate::job::scheduler::golden::samples(to, worker());
+    to.since(LEVEL_3);
     to.named("old results are listed", [ListResults]);
     to.named("value", [ValuePart(bytes())]);
     to.named("value is read", [ReadPart(7, 300)]);
@@ -104,4 +107,11 @@ pub(crate) fn samples(to: &mut Samples) {
 
     to.since(LEVEL_5);
     to.named("whether the job's outcome is known", [IsKnown]);
+
+    to.without_level(
+        "an extension field that is harmless to lose, and a message whose sender handles a refusal",
+    );
+    to.named("runs of a finished job", [JobRuns { finished_at: 300, ..JobRuns::default() }]);
+    to.named("stored outcome wanted", [FindOutcome]);
+    to.named("stored outcome", [Some(300), None].map(|program| StoredOutcome { index: 70_000, program }));
 }

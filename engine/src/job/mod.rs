@@ -28,6 +28,7 @@
 //   `failure` implements one process's part in that decision, and `exit` acts when `main` returns without a result.
 // - `tasks` runs stages of tasks in one process. `scheduler` assigns tasks to processes, `scheduler_actor` and
 //   `janitor` connect it to the cluster, `values` stores large values, and `page` reads the maps of release 2a3b924.
+// - `stored_outcome` tells a new process that the job has already finished.
 // - `restart` starts the program again after a recovery from a savepoint.
 // - `revision` handles changes of the program while the job runs.
 // - `progress` fetches the scheduler's report, and `progress_bar` shows it on a terminal or in the log.
@@ -61,6 +62,7 @@ mod settings;
 mod signals;
 #[cfg(feature = "job")]
 mod start;
+mod stored_outcome;
 mod tasks;
 mod topic;
 mod values;
@@ -231,6 +233,14 @@ impl Job {
     /// Why a call failed that only the end of this process's part can make fail.
     fn why(&self, error: CallError) -> JobError {
         self.ended_by().unwrap_or(JobError::Call(error))
+    }
+
+    /// [`Job::why`], for an error of any kind.
+    fn explain(&self, error: JobError) -> JobError {
+        match error {
+            JobError::Call(error) => self.why(error),
+            other => other,
+        }
     }
 }
 

@@ -14,7 +14,9 @@ use crate::error::CallError;
 use crate::id::{Incarnation, NodeId};
 use crate::job::ending::is_missing;
 use crate::job::retry::retrying;
-use crate::job::scheduler::messages::{AwaitTasks, ReadStage, StageNews, SyncTasks, TaskOrders, archive_key};
+use crate::job::scheduler::messages::{
+    AwaitTasks, ConfirmFailures, ReadStage, StageNews, SyncTasks, TaskOrders, archive_key,
+};
 use crate::job::scheduler::{
     ChoreReceipt, MemberViews, Notice, Presence, ProcessView, Scheduler, Step, TICK, TaskChore,
 };
@@ -66,6 +68,7 @@ pub(super) fn kind() -> KindOf<SchedulerActor> {
         .handles::<SyncTasks>()
         .handles::<AwaitTasks>()
         .handles::<ReadStage>()
+        .handles::<ConfirmFailures>()
         .handles::<SchedulerTick>()
         .handles::<NextChores>()
         .handles::<CurrentRound>()
@@ -109,8 +112,8 @@ fn cluster_view(peer: &Peer, with_risks: bool) -> MemberViews {
                 Standing::Down => Presence::Down,
                 Standing::Left => Presence::Left,
             };
-            let view =
-                ProcessView { presence, votes: configuration.votes(member.raft_id), is_expendable: false };
+            let (votes, program) = (configuration.votes(member.raft_id), member.software().program);
+            let view = ProcessView { presence, votes, program, is_expendable: false };
             (node.clone(), member.incarnation, view)
         });
         views.collect()
@@ -242,6 +245,19 @@ impl Handler<ReadStage> for SchedulerActor {
     }
 }
 
+impl Message for ConfirmFailures {
+    const NAME: &'static str = "confirm";
+    type Reply = bool;
+}
+
+impl Handler<ConfirmFailures> for SchedulerActor {
+    async fn handle(&mut self, confirm: ConfirmFailures, ctx: &mut Context<Self>) -> bool {
+        let mut is_valid = false;
+        self.step(ctx, false, &mut |scheduler, step| is_valid = scheduler.confirm_failures(&confirm, step));
+        is_valid
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SchedulerTick;
 
@@ -299,7 +315,7 @@ impl Handler<CurrentRound> for SchedulerActor {
     }
 }
 
-/// Asks how many stages had an outcome before this one. There is no answer for an undecided or archived stage.
+/// Asks how many stages had an outcome before this one. There is no answer for an unknown or archived stage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FinishOrder(pub(super) String);
 

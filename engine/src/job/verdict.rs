@@ -35,6 +35,8 @@ extension! {
         pub(super) failed: BTreeMap<NodeId, Incarnation>,
         /// The version that has proposed the result, unless an actor has.
         pub(super) finished_by: Option<ProgramVersion>,
+        /// The Raft log index when the job got its result, or 0 if an earlier release stored that.
+        pub(super) finished_at: u64,
     }
 }
 
@@ -120,6 +122,7 @@ impl Handler<DeclareStance> for JobEnding {
             self.waiting.insert(worker.clone(), version.revisions);
         }
         let (begins, defers) = (*stance == ProcessStance::Begins, self.has_newer(ctx.peer(), *version));
+        self.note_finish_index(ctx.peer(), matches!(stance, ProcessStance::Finishes(_)));
         let verdict = self.decide(message, defers, &up);
         if begins || !matches!(verdict, RunVerdict::Running(_) | RunVerdict::Deferred) {
             ctx.request_checkpoint();

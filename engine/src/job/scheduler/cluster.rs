@@ -21,6 +21,7 @@ pub(crate) enum Presence {
 pub(crate) struct ProcessView {
     pub(crate) presence: Presence,
     pub(crate) votes: bool,
+    pub(crate) program: u64,
     /// Whether the cluster keeps its majority and all its data if this machine is lost now.
     pub(crate) is_expendable: bool,
 }
@@ -50,6 +51,11 @@ impl MemberViews {
 
     pub(super) fn is_up(&self, process: Incarnation) -> bool {
         self.presence(process) == Presence::Up
+    }
+
+    /// Whether a process is up, and has this program number.
+    pub(super) fn runs(&self, process: Incarnation, program: u64) -> bool {
+        self.is_up(process) && self.processes.get(&process).is_none_or(|known| known.program == program)
     }
 
     pub(super) fn votes(&self, process: Incarnation) -> bool {

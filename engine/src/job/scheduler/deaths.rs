@@ -93,21 +93,6 @@ impl Scheduler {
         is_certain.then_some(has_one)
     }
 
-    /// Processes that overlap with one that has seen a failure belong to the same run, which does not retry it.
-    pub(super) fn extend_runs(&mut self, step: &Step<'_>) {
-        let continues = |stage: &Stage| {
-            stage.has_retryable_failures() && self.has_survivor(stage.failures_seen_at, step) == Some(true)
-        };
-        let keys = Vec::from_iter(
-            self.stages.iter().filter(|(_, stage)| continues(stage)).map(|(key, _)| key.clone()),
-        );
-        for key in keys {
-            self.stages
-                .entry(key)
-                .and_modify(|stage| stage.failures_seen_at = stage.failures_seen_at.max(step.cluster.index));
-        }
-    }
-
     /// A restart of the whole cluster is no task's fault, nor is a recovery from a savepoint. Returns nothing while it
     /// is unclear whether this is one.
     fn classify(&self, process: Incarnation, holder: &TaskHolder, step: &Step<'_>) -> Option<Loss> {

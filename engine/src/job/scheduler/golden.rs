@@ -4,12 +4,13 @@ use serde_bytes::ByteBuf;
 
 use super::log::ResultLog;
 use super::messages::{
-    Assignment, AwaitTasks, FailedAttempt, LogSegment, LogSlice, Payload, ReadStage, RetryPolicy, StageNews,
-    StageSpec, SyncTasks, TaskDemand, TaskOrders, TaskRecord, TaskResult, TaskUpdates, ValueRef,
+    Assignment, AwaitTasks, ConfirmFailures, FailedAttempt, LogSegment, LogSlice, Payload, ReadStage,
+    RetryPolicy, SpecExtension, StageHeader, StageNews, StageSpec, SyncTasks, TaskDemand, TaskOrders,
+    TaskRecord, TaskResult, TaskUpdates, ValueRef,
 };
-use super::programs::RetriedFailures;
+use super::programs::{RetriedFailures, RetryExtension};
 use super::stage::{Stage, Suspicion, TaskHistory};
-use super::{ChoreReceipt, Scheduler, TaskChore, TaskSet};
+use super::{ChoreReceipt, ConcurrentStarts, Scheduler, TaskChore, TaskSet};
 use crate::golden::{LEVEL_3, Samples};
 use crate::job::Worker;
 use crate::report::{JobReport, RunningTask, StageReport, TaskFailure};
@@ -39,6 +40,7 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
         inherited: TaskSet::from_iter([9]),
         needs: "a GPU".into(),
         program: 300,
+        extension: SpecExtension::default(),
     };
 
     let error = FailedAttempt { task: 2, why: "no".into(), is_permanent: true };
@@ -95,7 +97,9 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
     let mut scheduler =
         Scheduler { presumed_dead: [process].into(), garbage: vec![value.clone()], ..Scheduler::default() };
     scheduler.rounds.enter(&key);
-    scheduler.retried.insert(key.clone(), RetriedFailures { tasks, program: 300, index: 7 });
+    scheduler
+        .retried
+        .insert(key.clone(), RetriedFailures { tasks, program: 300, index: 7, ..Default::default() });
     scheduler.stages.insert("map1".into(), Stage { decided: Some(2), finished: Some(2), ..stage.clone() });
     scheduler.stages.insert(key.clone(), stage);
     let (rounds, stage) = (scheduler.rounds.clone(), || key.clone());
@@ -138,4 +142,16 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
             ..JobReport::default()
         }],
     );
+
+    to.without_level("extension fields that are harmless to lose");
+    let concurrent =
+        ConcurrentStarts { branches: [("fit".into(), 2)].into(), spawned: [(String::new(), 300)].into() };
+    let (own_start, during_loop, alongside) = (concurrent.clone(), concurrent.clone(), vec!["map1".into()]);
+    let extension = SpecExtension { ends_at_failure: true, own_start, alongside, during_loop };
+    to.named("header with concurrent starts", [StageHeader { concurrent, ..Stage::new(&spec, 300).header }]);
+    to.named("stage with concurrent starts", [StageSpec { extension, ..spec }]);
+    let extension = RetryExtension { ended_run: 300 };
+    to.named("failures of an ended run", [RetriedFailures { extension, ..Default::default() }]);
+    to.without_level("its sender handles a scheduler that does not know it");
+    to.named("failures are confirmed", [ConfirmFailures { process, program: 300, handled: vec![key] }]);
 }

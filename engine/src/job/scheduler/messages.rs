@@ -3,9 +3,10 @@
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use crate::extension::extension;
 use crate::id::Incarnation;
 use crate::job::Worker;
-use crate::job::scheduler::{ProgramSet, TaskSet};
+use crate::job::scheduler::{ConcurrentStarts, ProgramSet, TaskSet};
 
 /// A range of bytes in the value store.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -89,6 +90,21 @@ pub(crate) struct StageSpec {
     pub(crate) needs: String,
     /// The process's program number.
     pub(crate) program: u64,
+    #[serde(default, skip_serializing_if = "SpecExtension::is_empty")]
+    pub(crate) extension: SpecExtension,
+}
+
+extension! {
+    /// The fields that release ca39c9c does not know.
+    pub(crate) struct SpecExtension {
+        /// Whether the first failure in the log decides the stage's outcome.
+        pub(crate) ends_at_failure: bool,
+        /// This stage's use of its name, and the keys of the stages that were in progress at that time.
+        pub(crate) own_start: ConcurrentStarts,
+        pub(crate) alongside: Vec<String>,
+        /// For the outcome of a round: what the program has started outside the loop since the loop began.
+        pub(crate) during_loop: ConcurrentStarts,
+    }
 }
 
 /// What all processes must agree on.
@@ -101,6 +117,8 @@ pub(crate) struct StageHeader {
     pub(crate) overlaps: bool,
     /// The process that `site` refers to. Other builds of the program have other sites.
     pub(crate) site_of: Incarnation,
+    #[serde(default, skip_serializing_if = "ConcurrentStarts::is_empty")]
+    pub(crate) concurrent: ConcurrentStarts,
 }
 
 impl StageHeader {
@@ -195,6 +213,14 @@ pub(crate) struct AwaitTasks {
     pub(crate) process: Incarnation,
 }
 
+/// A process is about to finish the job, and has received failures of the stages with these keys since its last stage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ConfirmFailures {
+    pub(crate) process: Incarnation,
+    pub(crate) program: u64,
+    pub(crate) handled: Vec<String>,
+}
+
 /// Waits for entries of a stage's result log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReadStage {
@@ -244,7 +270,7 @@ pub(crate) enum StageNews {
     Discarded(u32),
     /// Another process has defined the stage differently.
     Conflict(StageHeader),
-    /// The process has handled a failure that a newer program has retried since.
+    /// The process has handled a failure that a newer program or a later run has retried since.
     Outdated,
 }
 

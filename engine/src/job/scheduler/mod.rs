@@ -6,6 +6,7 @@
 mod assign;
 mod chores;
 mod cluster;
+mod concurrent;
 mod deaths;
 #[cfg(test)]
 pub(crate) mod golden;
@@ -14,6 +15,7 @@ pub(crate) mod messages;
 mod programs;
 mod progress;
 mod rounds;
+mod runs;
 mod stage;
 mod task_set;
 #[cfg(test)]
@@ -26,12 +28,16 @@ use std::time::Duration;
 use self::assign::MachineHealth;
 pub(crate) use self::chores::{ChoreReceipt, TaskChore};
 pub(crate) use self::cluster::{MemberViews, Presence, ProcessView};
-use self::messages::{AwaitTasks, ReadStage, StageNews, StageSpec, SyncTasks, TaskOrders, ValueRef};
+pub(crate) use self::concurrent::{ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, note_use};
+use self::messages::{
+    AwaitTasks, FailedAttempt, ReadStage, StageNews, StageSpec, SyncTasks, TaskOrders, ValueRef,
+};
 pub(crate) use self::programs::ProgramSet;
 use self::programs::RetriedFailures;
 pub(crate) use self::rounds::LoopRounds;
 use self::stage::{Offer, Stage};
 pub(crate) use self::task_set::TaskSet;
+use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis};
 use crate::id::{Incarnation, NodeId};
 
@@ -41,6 +47,9 @@ pub(crate) const TICK: Duration = Duration::from_millis(100);
 const LONGEST_TICK: Duration = Duration::from_secs(2);
 /// A blocked stage is logged after the first interval, and then at the second.
 const BLOCKED_WARNING: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
+
+/// The [order](Scheduler::finish_order) of a stage that has no outcome yet.
+pub(crate) const UNDECIDED: u64 = u64::MAX;
 
 /// The environment and the effects of one input.
 pub(crate) struct Step<'a> {
@@ -97,6 +106,8 @@ pub(crate) struct Scheduler {
     resumed_at: Mono,
     #[serde(skip)]
     ticked_at: Mono,
+    #[serde(skip)]
+    has_logged_retry_wait: bool,
 }
 
 impl Scheduler {
@@ -124,15 +135,18 @@ impl Scheduler {
         self.rounds.current(id)
     }
 
-    /// How many stages had an outcome before this one, if it has one and is not archived.
+    /// How many stages had an outcome before this one, or [`UNDECIDED`], if it exists and is not archived.
     pub(crate) fn finish_order(&self, key: &str) -> Option<u64> {
-        self.stages.get(key)?.decided
+        Some(self.stages.get(key)?.decided.unwrap_or(UNDECIDED))
     }
 
     /// Finds or creates the stage. An error is the reply for a reader, or nothing if the request must wait.
     fn open(&mut self, spec: &StageSpec, step: &mut Step<'_>) -> Result<&mut Stage, Option<Box<StageNews>>> {
-        if self.has_outdated_failure(spec) {
+        if self.has_outdated_failure(spec) || self.is_from_ended_run(spec.worker.incarnation, &spec.handled) {
             return Err(Some(Box::new(StageNews::Outdated)));
+        }
+        for key in &spec.handled {
+            self.mark_handled(key);
         }
         if !self.stages.contains_key(&spec.key) {
             if let Some(depth) = self.rounds.discarded(&spec.key) {
@@ -143,20 +157,10 @@ impl Scheduler {
             }
             self.enter_round(&spec.key);
         }
-        for key in &spec.handled {
-            self.mark_handled(key);
-        }
-        let process = spec.worker.incarnation.0;
-        let unseen =
-            self.stages.get(&spec.key).filter(|s| s.has_retryable_failures() && process > s.failures_seen_at);
-        // If every process that has seen the failures is gone, this is a new run of the job.
-        let is_new_run = match unseen {
-            Some(stage) => !self.has_survivor(stage.failures_seen_at, step).ok_or(None)?,
-            None => false,
-        };
+        let (process, is_new_run) = (spec.worker.incarnation.0, self.starts_new_run(spec, step).ok_or(None)?);
         let stage =
             self.stages.entry(spec.key.clone()).or_insert_with(|| Stage::new(spec, step.cluster.index));
-        let is_site_current = step.cluster.is_up(stage.header.site_of);
+        let is_site_current = step.cluster.runs(stage.header.site_of, spec.program);
         if stage.header.conflicts(spec, is_site_current) {
             return Err(Some(Box::new(StageNews::Conflict(stage.header.clone()))));
         }
@@ -165,10 +169,15 @@ impl Scheduler {
         }
         stage.header.overlaps |= spec.overlaps;
         if is_new_run {
-            stage.retry_failures(spec.program);
+            self.start_new_run(spec);
         }
+        self.note_concurrent_starts(spec);
+        let stage = self.stages.get_mut(&spec.key).ok_or(None)?;
+        // No process may receive a failure before it durably belongs to that failure's run.
+        stage.has_changed |= stage.has_retryable_failures() && process > stage.failures_seen_at;
         stage.failures_seen_at = stage.failures_seen_at.max(process);
         (stage.retry, stage.fails_in_order) = (spec.retry, spec.fails_in_order);
+        stage.ends_at_failure = spec.extension.ends_at_failure;
         stage.needs.clone_from(&spec.needs);
         self.retry_on_newer_program(spec, step);
         self.stages.get_mut(&spec.key).ok_or(None)
@@ -188,7 +197,7 @@ impl Scheduler {
 
     fn finish_if_complete(&mut self, key: &str) {
         let Some(stage) = self.stages.get_mut(key).filter(|stage| stage.finished.is_none()) else { return };
-        if stage.decided.is_none() && (stage.is_complete() || stage.has_failed_in_order()) {
+        if stage.decided.is_none() && (stage.is_complete() || stage.has_deciding_failure()) {
             (stage.decided, stage.has_changed) = (Some(self.finishes), true);
             self.finishes += 1;
         }
@@ -281,14 +290,24 @@ impl Scheduler {
             self.programs.insert(program);
         }
         let mut pause = None;
-        for error in updates.errors.into_iter().filter(|error| held.remove(error.task)) {
+        let is_current = |error: &FailedAttempt| held.remove(error.task) || made(Mistake::StaleErrorCounted);
+        for error in updates.errors.into_iter().filter(is_current) {
             if !error.is_permanent && !has_succeeded {
                 let health = self.health.entry(process).or_insert_with(|| MachineHealth::new(node.clone()));
                 pause = pause.or(health.count_failure(error.task, step.now));
             }
             stage.count_error(error, &node, program, step);
         }
-        stage.release(&held.common(&updates.released.into_iter().collect()));
+        let released = held.common(&updates.released.into_iter().collect());
+        stage.release(&released);
+        for task in released.iter().filter(|_| made(Mistake::ReleaseCountsAsError)) {
+            stage.count_error(
+                FailedAttempt { task, why: "released".into(), is_permanent: false },
+                &node,
+                program,
+                step,
+            );
+        }
         if let Some(pause) = pause
             && self.stages.get(&key).is_some_and(|stage| self.is_paused(stage, process, step))
         {
@@ -314,6 +333,8 @@ impl Scheduler {
         is_impatient: bool,
         step: &mut Step<'_>,
     ) -> Option<StageNews> {
+        // The process stops listing these stages once it has a reply.
+        step.needs_checkpoint |= !read.spec.handled.is_empty();
         match self.open(&read.spec, step) {
             Ok(stage) => stage.extend(read.cursor, read.known),
             Err(refusal) => return refusal.map(|news| *news),

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
+use crate::extension::extension;
 use crate::job::scheduler::messages::StageSpec;
 use crate::job::scheduler::stage::Stage;
 use crate::job::scheduler::{Notice, Scheduler, Step, TaskSet};
@@ -30,13 +31,23 @@ impl ProgramSet {
     }
 }
 
-/// Failures that a newer program has retried, although older processes may have received them.
+/// Failures that a newer program or a later run has retried, although older processes may have received them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RetriedFailures {
     pub(super) tasks: TaskSet,
     pub(super) program: u64,
     /// The Raft log index at the retry.
     pub(super) index: u64,
+    #[serde(default, skip_serializing_if = "RetryExtension::is_empty")]
+    pub(super) extension: RetryExtension,
+}
+
+extension! {
+    /// The fields that release ca39c9c does not know.
+    pub(super) struct RetryExtension {
+        /// The processes that were admitted up to this Raft log index belong to a run whose failures were retried.
+        pub(super) ended_run: u64,
+    }
 }
 
 impl Stage {
@@ -93,8 +104,11 @@ impl Scheduler {
 
     /// The program has continued after the failures of the stage with this key.
     pub(super) fn mark_handled(&mut self, key: &str) {
-        if self.retried.get(key).is_some_and(|retried| self.has_failed_again(key, retried)) {
-            self.retried.remove(key);
+        if self.retried.get(key).is_some_and(|retried| self.has_failed_again(key, retried))
+            && let Some(RetriedFailures { extension, .. }) = self.retried.remove(key)
+            && !extension.is_empty()
+        {
+            self.retried.insert(key.to_owned(), RetriedFailures { extension, ..RetriedFailures::default() });
         }
         if let Some(stage) = self.stages.get_mut(key) {
             stage.mark_handled(&mut self.garbage);

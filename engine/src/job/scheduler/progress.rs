@@ -31,8 +31,12 @@ impl Scheduler {
                 }
             }
         }
+        let report = |stage: &Stage| {
+            let report = stage.report(step);
+            StageReport { blocked: self.retry_obstacle(stage, step).or(report.blocked), ..report }
+        };
         JobReport {
-            stages: stages.into_iter().map(|stage| stage.report(step)).collect(),
+            stages: stages.into_iter().map(report).collect(),
             earlier_stages: self.earlier_stages + omitted.len() as u64,
             earlier_tasks: self.earlier_tasks
                 + omitted.iter().map(|stage| u64::from(stage.total)).sum::<u64>(),

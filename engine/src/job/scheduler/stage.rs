@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use crate::canary::{Mistake, made};
 use crate::clock::Mono;
 use crate::id::{Incarnation, NodeId};
 use crate::job::Worker;
@@ -12,7 +13,7 @@ use crate::job::scheduler::messages::{
     Assignment, FailedAttempt, Payload, RetryPolicy, StageHeader, StageSpec, SyncTasks, TaskDemand,
     TaskRecord, TaskResult, ValueRef,
 };
-use crate::job::scheduler::{Notice, Step, TaskSet};
+use crate::job::scheduler::{ConcurrentStarts, Notice, Step, TaskSet};
 use crate::report::TaskFailure;
 
 /// The longest delay before a retry, unless the first delay is longer.
@@ -56,6 +57,9 @@ pub(crate) struct Stage {
     pub(super) errors: VecDeque<TaskFailure>,
     /// The newest program on which tasks have failed or were retried in this run.
     pub(super) tried_program: u64,
+    /// Every request repeats this.
+    #[serde(skip)]
+    pub(super) ends_at_failure: bool,
     #[serde(skip)]
     pub(super) offers: BTreeMap<Incarnation, Offer>,
     /// Whether the log may have entries that are not yet durable.
@@ -140,7 +144,14 @@ impl Stage {
         let (digest, site_of) = (spec.digest.clone(), spec.worker.incarnation);
         Self {
             name: spec.name.clone(),
-            header: StageHeader { digest, opened_at, site: spec.site, overlaps: spec.overlaps, site_of },
+            header: StageHeader {
+                digest,
+                opened_at,
+                site: spec.site,
+                overlaps: spec.overlaps,
+                site_of,
+                concurrent: ConcurrentStarts::default(),
+            },
             retry: spec.retry,
             fails_in_order: spec.fails_in_order,
             needs: spec.needs.clone(),
@@ -161,6 +172,7 @@ impl Stage {
             active_ms: 0,
             errors: VecDeque::new(),
             tried_program: 0,
+            ends_at_failure: false,
             offers: BTreeMap::new(),
             has_changed: true,
             warn_at: None,
@@ -188,9 +200,12 @@ impl Stage {
         self.requeue(&failed);
     }
 
-    /// Whether a failure is known to be the one with the lowest index.
-    pub(super) fn has_failed_in_order(&self) -> bool {
-        let Some(first) = self.failed.iter().next().filter(|_| self.fails_in_order) else { return false };
+    /// Whether a failure is the stage's outcome: the first one, or the one that is known to have the lowest index.
+    pub(super) fn has_deciding_failure(&self) -> bool {
+        let Some(first) = self.failed.iter().next() else { return false };
+        if !self.fails_in_order {
+            return self.ends_at_failure;
+        }
         let mut open = [&self.fresh, &self.again].into_iter().chain(self.holders.values().map(|h| &h.tasks));
         open.all(|tasks| tasks.lowest(1, first).is_empty())
     }
@@ -264,7 +279,9 @@ impl Stage {
         };
         let claimed = sync.held.without(&sync.held.iter().filter(is_stale).collect());
         // Assignments whose reply was lost.
-        self.release(&self.held_by(worker.incarnation).without(&claimed));
+        if !made(Mistake::LostAssignmentKept) {
+            self.release(&self.held_by(worker.incarnation).without(&claimed));
+        }
         // Assignments that were rolled back, or withdrawn while the process seemed dead, and that no other took over.
         self.grant(worker, &claimed.common(&self.fresh));
         self.grant(worker, &claimed.common(&self.again));
@@ -303,7 +320,8 @@ impl Stage {
         self.withdraw(&tasks);
         let mut seen = std::collections::BTreeSet::new();
         for record in results {
-            if !duplicates.contains(record.0) && seen.insert(record.0) {
+            if (!duplicates.contains(record.0) || made(Mistake::SecondResultLogged)) && seen.insert(record.0)
+            {
                 garbage.extend(stored(self.history.remove(&record.0).and_then(|history| history.progress)));
                 self.log.push(record);
                 self.has_changed = true;

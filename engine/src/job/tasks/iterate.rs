@@ -4,6 +4,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use tokio::time::Instant;
 
 use crate::job::scheduler_actor::{CurrentRound, ask};
 use crate::job::tasks::results::with_remedy;
@@ -44,7 +45,7 @@ impl Job {
     ///
     /// Stages that `step` starts belong to the round. Their results and stored values are deleted after the following
     /// round, so memory and disk use do not grow. Start them in the step's own future, not in a task from
-    /// `tokio::spawn`.
+    /// `tokio::spawn`: a process that has skipped rounds cannot identify such a stage, and gets an error.
     ///
     /// ```
     /// # use standin_engine as standin;
@@ -80,6 +81,7 @@ impl Job {
         F: Future<Output = Result<ControlFlow<R, S>, JobError>>,
     {
         let name = self.named(name)?;
+        name.0.mark_loop(false);
         let initial = Arc::new(codec::encode(&RoundOutcome::<S, R>::Ok(initial))?);
         // Round 0 only stores the initial state, which may differ between processes.
         let (mut round, mut outcome) = self.join_loop(&name, &initial).await?;
@@ -88,15 +90,21 @@ impl Job {
                 .map_err(|e| with_remedy(&format!("the state of loop {:?}", name.0.title), e))?
             {
                 Ok(state) => state,
-                Err(result) => return Ok(result),
+                Err(result) => {
+                    let branches = name.0.await_branches(self.peer(), Instant::now()).await;
+                    return branches.map(|()| result).map_err(|error| self.explain(error));
+                }
             };
             let next = OpenRound(name.0.round(round + 1)?);
-            let proposed = next.run(async { step(round, state).await }).await.map(|flow| match flow? {
+            name.0.mark_loop(true);
+            let flow = next.run(async { step(round, state).await }).await;
+            name.0.mark_loop(false);
+            let proposed = flow.map(|flow| match flow? {
                 ControlFlow::Continue(state) => codec::encode(&RoundOutcome::<S, R>::Ok(state)),
                 ControlFlow::Break(result) => codec::encode(&RoundOutcome::<S, R>::Err(result)),
             });
             let agreed = match proposed {
-                Some(Ok(proposed)) => self.agree(&next, Some(Arc::new(proposed))).await?,
+                Some(Ok(proposed)) => self.agree(&name, &next, Some(Arc::new(proposed))).await?,
                 // A step also fails if it fetches a value of a round that was discarded meanwhile.
                 Some(Err(error)) if !self.is_behind(&name, round + 1).await => return Err(error),
                 _ => None,
@@ -110,7 +118,8 @@ impl Job {
     }
 
     async fn current_round(&self, name: &InProgress) -> Result<u64, JobError> {
-        ask(self.peer(), &CurrentRound(name.0.key.clone())).await.map_err(|error| self.why(error))
+        let (turn, question) = (self.inner.stages.turns.enter_first(), CurrentRound(name.0.key.clone()));
+        turn.awaiting(ask(self.peer(), &question)).await.map_err(|error| self.why(error))
     }
 
     /// Whether other processes have completed this round.
@@ -123,7 +132,8 @@ impl Job {
         loop {
             let round = self.current_round(name).await?.saturating_sub(1);
             let proposal = (round == 0).then(|| initial.clone());
-            if let Some(outcome) = self.agree(&OpenRound(name.0.round(round)?), proposal).await? {
+            if let Some(outcome) = self.agree(name, &OpenRound(name.0.round(round)?), proposal).await? {
+                name.0.await_spawned_stages().await;
                 return Ok((round, outcome));
             }
         }
@@ -132,12 +142,14 @@ impl Job {
     /// Returns the outcome of a round, or nothing if it was discarded. The first proposal becomes the outcome.
     async fn agree(
         &self,
+        name: &InProgress,
         round: &OpenRound,
         proposal: Option<Arc<Vec<u8>>>,
     ) -> Result<Option<Vec<u8>>, JobError> {
         let concurrency = usize::from(proposal.is_some());
         let propose = move || Ok(proposal.as_deref().cloned().unwrap_or_default());
-        let stage = self.single(Ok(round.0.clone().outcome()), Box::new(propose)).concurrency(concurrency);
+        let stage =
+            self.single(Ok(name.0.outcome(round.0.clone())), Box::new(propose)).concurrency(concurrency);
         round.run(stage.into_only_result()).await.transpose()
     }
 }

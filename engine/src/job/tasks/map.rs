@@ -50,7 +50,7 @@ impl Job {
     /// result, and every process receives all results.
     ///
     /// Every process must call this with the same name and the same inputs. Reusing a name starts a new stage each
-    /// time; stages that run concurrently need different names. A replacement process runs the program from its start,
+    /// time; stages in concurrent branches need different names. A replacement process runs the program from its start,
     /// and receives the existing results without running their tasks.
     ///
     /// Each task runs on its own thread, so it may compute or block for hours. If it [saves](Task::save) its progress,
@@ -148,7 +148,7 @@ impl Job {
     {
         let [a, b, c, d, ..] = *blake3::hash(Location::caller().to_string().as_bytes()).as_bytes();
         let site = u32::from_le_bytes([a, b, c, d]).into();
-        let name = self.inner.scope.current().map(|scope| scope.unnamed(site));
+        let name = self.inner.scope.current().and_then(|scope| scope.unnamed(site));
         self.stage(name, inputs, None, |inputs| blocking(inputs, move |input, _| output(Ok(run(input)))))
             .with(|plan| plan.site = AtomicU64::new(site))
     }
@@ -216,7 +216,7 @@ impl Job {
                 digest: digest?,
                 count: inputs.count(),
                 site: 0.into(),
-                handled: std::mem::take(&mut *lock(&self.inner.stages.failed)).into_iter().collect(),
+                handled: lock(&self.inner.stages.failed).iter().cloned().collect(),
                 body: body(inputs.clone()),
                 inputs,
                 retry: RetryPolicy { attempts: TASK_ATTEMPTS, backoff_ms: millis(DEFAULT_BACKOFF) },

@@ -2,11 +2,17 @@
 //!
 //! - `map`, `results`, `iterate`, `context` and `stored` are the API.
 //! - `scope` names the stages, `inputs` holds their inputs, and `resources` hands out this machine's resources.
-//! - `reader` follows a stage's result log. `runner` exchanges tasks with the scheduler, `lanes` executes them, and
-//!   `attempt` is what a running task shares with both.
+//! - `turns` and `catch_up` order concurrent stages, so that their names are numbered alike in all processes.
+//! - `reader` follows a stage's result log, and `delivery` verifies it. `finished` keeps a finished job from running.
+//! - `runner` exchanges tasks with the scheduler, `lanes` executes them, and `attempt` is what a running task shares
+//!   with both.
 
 mod attempt;
+mod caller;
+mod catch_up;
 mod context;
+mod delivery;
+mod finished;
 mod inputs;
 mod iterate;
 mod lanes;
@@ -19,10 +25,12 @@ mod results;
 mod runner;
 mod scope;
 mod stored;
+mod turns;
 
 pub use context::{ContextError, Task, TaskError};
 pub use map::Map;
 pub(super) use plan::StageMemory;
+pub(super) use reader::OUTDATED_FAILURE;
 pub(super) use resources::ResourcePool;
 pub use results::Results;
 pub(super) use scope::StageScope;

@@ -4,17 +4,19 @@ use futures_util::future::BoxFuture;
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use crate::job::Worker;
-use crate::job::scheduler::messages::{RetryPolicy, StageSpec};
+use crate::job::scheduler::messages::{RetryPolicy, SpecExtension, StageSpec};
 use crate::job::scheduler::{ProgramSet, TaskSet};
+use crate::job::stored_outcome::StoredOutcome;
 use crate::job::tasks::attempt::TaskAttempt;
 use crate::job::tasks::context::TaskError;
 use crate::job::tasks::inputs::AnyInputs;
 use crate::job::tasks::resources::{ResourceNeeds, ResourcePool};
 use crate::job::tasks::scope::StageName;
+use crate::job::tasks::turns::TurnTable;
 use crate::lock::lock;
 use crate::peer::Peer;
 
@@ -37,7 +39,7 @@ pub(super) struct StagePlan {
     pub(super) count: u32,
     /// A hash of the place in the program that started an unnamed stage.
     pub(super) site: AtomicU64,
-    /// The keys of the stages whose failures the program has received since it last started a stage.
+    /// [`StageMemory::failed`] when the program started this stage.
     pub(super) handled: Vec<String>,
     pub(super) body: TaskBody,
     pub(super) retry: RetryPolicy,
@@ -58,8 +60,11 @@ impl StagePlan {
 #[derive(Default)]
 pub(crate) struct StageMemory {
     pub(super) has_announced_reuse: AtomicBool,
-    /// The keys of the stages whose failures the program has received since it last started a stage.
-    pub(super) failed: Mutex<BTreeSet<String>>,
+    /// The keys of the stages whose failures the program has received, until the scheduler has made them final.
+    pub(in crate::job) failed: Mutex<BTreeSet<String>>,
+    /// Set if the job had finished before this process started.
+    pub(in crate::job) outcome: OnceLock<StoredOutcome>,
+    pub(super) turns: Arc<TurnTable>,
     /// The programs that have contributed to the stages that this process has read.
     pub(in crate::job) programs: Mutex<ProgramSet>,
     /// The [families](StagePlan::family) whose last tasks were short.
@@ -99,6 +104,8 @@ impl ActiveStage {
         let StagePlan { name, needs, labels, .. } = &self.plan;
         let needs = needs.iter().map(|(name, count)| format!("{count} of the resource {name:?}"));
         let labels = labels.iter().map(|(name, value)| format!("the label {name:?} = {value:?}"));
+        // A finished job retries nothing.
+        let is_final = self.memory.outcome.get().map(|_| name.key.clone());
         StageSpec {
             key: name.key.clone(),
             name: name.title.clone(),
@@ -109,10 +116,14 @@ impl ActiveStage {
             overlaps: name.overlaps(),
             retry: self.plan.retry,
             fails_in_order: name.map.is_some() && !self.is_streamed,
-            handled: self.plan.handled.clone(),
+            handled: self.plan.handled.iter().cloned().chain(is_final).collect(),
             inherited: self.inherited.clone(),
             needs: needs.chain(labels).collect::<Vec<_>>().join(" and "),
             program: self.peer.shared.software.program,
+            extension: SpecExtension {
+                ends_at_failure: name.map.is_none() && !self.is_streamed,
+                ..name.origin.clone()
+            },
         }
     }
 

@@ -5,15 +5,17 @@ use futures_util::{FutureExt, StreamExt, stream};
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::error::CallError;
 use crate::job::page::{OldMap, TaskOutcome};
 use crate::job::scheduler::messages::{
     LogSlice, Payload, ReadStage, StageHeader, StageNews, TaskRecord, TaskResult, ValueRef, archive_key,
 };
-use crate::job::scheduler::{ProgramSet, TaskSet};
+use crate::job::scheduler::{ProgramSet, UNDECIDED};
 use crate::job::scheduler_actor::{FinishOrder, ask};
+use crate::job::tasks::delivery::{DeliveredOutcomes, DeliveryFault};
+use crate::job::tasks::finished::{finished_error, permit_tasks};
 use crate::job::tasks::plan::ActiveStage;
 use crate::job::tasks::runner;
 use crate::job::values::{self, ReadPart};
@@ -26,6 +28,9 @@ use crate::protocol::state::State;
 const FETCH_BYTES: u64 = 4 << 20;
 /// The number of such fetches in flight.
 const FETCHES_IN_FLIGHT: usize = 3;
+
+pub(in crate::job) const OUTDATED_FAILURE: &str = "a newer program has retried a task whose failure this process has \
+                                                   handled, or a restart of the job has; restart this process";
 
 /// A task's encoded result, or why it failed.
 pub(super) type ReadOutcome = (u32, Result<Vec<u8>, String>);
@@ -43,8 +48,12 @@ struct StageReader {
     /// Wakes the runner when there are new inputs.
     changed: Arc<Notify>,
     cursor: u64,
-    delivered: TaskSet,
+    delivered: DeliveredOutcomes,
     is_eager: bool,
+    /// Whether a newer program has contributed to the stage.
+    is_upgrade: bool,
+    /// Set while a request for more results is in flight.
+    is_waiting: watch::Sender<bool>,
 }
 
 /// Takes part in a stage, until it is finished or this future is dropped.
@@ -68,23 +77,37 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
     stage.inherited = old.tasks.clone();
     let (stage, changed, (_running, dropped)) =
         (Arc::new(stage), Arc::<Notify>::default(), oneshot::channel());
-    let runner = stage.peer.shared.actors.spawn(runner::run(stage.clone(), changed.clone(), dropped));
-    let is_eager = stage.is_streamed;
-    let mut reader = StageReader { stage, out, changed, cursor: 0, delivered: TaskSet::default(), is_eager };
+    let (outcome, (is_waiting, waits)) = (stage.memory.outcome.get().copied(), watch::channel(false));
+    let mut reader = StageReader {
+        stage: stage.clone(),
+        out,
+        changed: changed.clone(),
+        cursor: 0,
+        delivered: DeliveredOutcomes::default(),
+        is_eager: stage.is_streamed || outcome.is_some(),
+        is_upgrade: false,
+        is_waiting,
+    };
+    let run_tasks = async {
+        if let Some(outcome) = outcome {
+            permit_tasks(&stage, outcome, waits).await?;
+        }
+        stage.peer.shared.actors.spawn(runner::run(stage.clone(), changed, dropped)).await.unwrap_or(Ok(()))
+    };
     let read = async {
         while let Some(outcomes) = old.read(&reader.stage.peer).await? {
             let outcomes = outcomes.into_iter().map(|(task, outcome)| match outcome {
                 TaskOutcome::Done(result) => (task, Ok(result.into_vec())),
                 TaskOutcome::Failed(why) => (task, Err(why)),
             });
-            reader.deliver(outcomes.collect()).await;
+            reader.deliver(outcomes.collect()).await?;
         }
         reader.follow().await
     };
     tokio::select! {
         biased;
         finished = read => finished,
-        Ok(Err(error)) = runner => Err(error),
+        Err(error) = run_tasks => Err(error),
     }
 }
 
@@ -117,6 +140,9 @@ fn announce_programs(stage: &ActiveStage, programs: &ProgramSet) {
 }
 
 fn differs_from_earlier_run(stage: &ActiveStage) -> JobError {
+    if stage.memory.outcome.get().is_some() {
+        return finished_error(stage);
+    }
     JobError::Stage(format!(
         "stage {:?} has different inputs than in the earlier run whose data is in the data directories; to \
          keep its results, restore the inputs and make the task skip any bad input; otherwise call `Job::revise` \
@@ -157,12 +183,37 @@ async fn read_archive(peer: &Peer, stage: &str) -> Result<LogSlice, JobError> {
     codec::decode(&values::get_part(peer, &archive_key(stage), 0, ReadPart(0, usize::MAX)).await?)
 }
 
-/// How many stages had an outcome before this one, if it has one.
-pub(super) async fn finish_order(peer: &Peer, stage: &str) -> Result<Option<u64>, JobError> {
-    match ask(peer, &FinishOrder(stage.to_owned())).await? {
-        (None, true) => Ok(read_archive(peer, stage).await?.finished),
-        (order, _) => Ok(order),
+/// How far a stage is. A number says how many stages had an outcome before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StageStanding {
+    Absent,
+    Undecided,
+    /// The decision may not be durable yet.
+    Decided(u64),
+    Archived(u64),
+}
+
+impl StageStanding {
+    pub(super) fn position(self) -> Option<u64> {
+        match self {
+            Self::Absent | Self::Undecided => None,
+            Self::Decided(position) | Self::Archived(position) => Some(position),
+        }
     }
+}
+
+pub(super) async fn standing(peer: &Peer, stage: &str) -> Result<StageStanding, JobError> {
+    Ok(match ask(peer, &FinishOrder(stage.to_owned())).await? {
+        (Some(UNDECIDED), _) => StageStanding::Undecided,
+        (Some(position), _) => StageStanding::Decided(position),
+        (None, false) => StageStanding::Absent,
+        (None, true) => match read_archive(peer, stage).await {
+            Ok(log) => log.finished.map_or(StageStanding::Undecided, StageStanding::Archived),
+            // Its round was discarded meanwhile.
+            Err(JobError::Call(error)) if values::is_gone(&error) => StageStanding::Absent,
+            Err(error) => return Err(error),
+        },
+    })
 }
 
 impl StageReader {
@@ -170,9 +221,13 @@ impl StageReader {
         let (stage, mut missed_at) = (self.stage.clone(), None);
         loop {
             let (cursor, known, is_eager) = (self.cursor, stage.plan.inputs.count(), self.is_eager);
-            let slice = match ask(&stage.peer, &ReadStage { spec: stage.spec(), cursor, known, is_eager })
-                .await?
-            {
+            self.is_waiting.send_replace(true);
+            let news = ask(&stage.peer, &ReadStage { spec: stage.spec(), cursor, known, is_eager }).await?;
+            self.is_waiting.send_replace(false);
+            if matches!(news, StageNews::Log(_) | StageNews::Archived) {
+                lock(&stage.memory.failed).retain(|key| !stage.plan.handled.contains(key));
+            }
+            let slice = match news {
                 StageNews::Log(slice) => Ok(slice),
                 StageNews::Archived => read_archive(&stage.peer, &stage.plan.name.key).await,
                 StageNews::Conflict(header) => {
@@ -181,8 +236,7 @@ impl StageReader {
                 }
                 StageNews::Outdated => {
                     return Err(JobError::Stage(format!(
-                        "stage {:?} cannot start in this process, because a newer program has retried a task whose \
-                         failure this process has handled; restart this process",
+                        "stage {:?} cannot start in this process, because {OUTDATED_FAILURE}",
                         stage.plan.name.title
                     )));
                 }
@@ -215,9 +269,15 @@ impl StageReader {
 
     /// Delivers the entries from the cursor on. Returns [`LogSlice::finished`].
     async fn consume(&mut self, slice: LogSlice) -> Result<Option<u64>, JobError> {
+        self.delivered.check_slice(&slice, self.cursor).map_err(|fault| self.refusal(fault))?;
         let LogSlice { header, mut from, segments, records, retried_before, finished, programs } = slice;
         let stage = self.stage.clone();
-        let is_site_current = stage.peer.shared.own.state(|state| state.is_up(header.site_of)) == Some(true);
+        let own = stage.peer.shared.software.program;
+        let runs_own = |state: &State| {
+            let mut living = state.living().map(|(_, member)| member);
+            living.any(|member| member.incarnation == header.site_of && member.software().program == own)
+        };
+        let is_site_current = stage.peer.shared.own.state(runs_own) == Some(true);
         if header.conflicts(&stage.spec(), is_site_current) {
             resolve_conflict(&stage, &header).await?;
         }
@@ -226,6 +286,8 @@ impl StageReader {
             announce_reuse(&stage);
         }
         announce_programs(&stage, &programs);
+        self.is_upgrade = programs.to_vec().last().is_some_and(|newest| *newest > own);
+        stage.plan.name.learn_concurrent(&header.concurrent);
         for segment in segments {
             if from + segment.0 > self.cursor {
                 let bytes = values::get(&stage.peer, &segment.location(&stage.plan.name.key, from)).await?;
@@ -234,6 +296,9 @@ impl StageReader {
             from += segment.0;
         }
         self.consume_records(from, records, retried_before).await?;
+        if finished.is_some() {
+            self.delivered.check_end(stage.plan.inputs.count()).map_err(|fault| self.refusal(fault))?;
+        }
         Ok(finished)
     }
 
@@ -244,35 +309,50 @@ impl StageReader {
         retried_before: u64,
     ) -> Result<(), JobError> {
         let (stage, end) = (self.stage.clone(), from + records.len() as u64);
-        let is_new = |(TaskRecord(_, result), at): &(TaskRecord, u64)| {
-            *at >= self.cursor && (*at >= retried_before || !matches!(result, TaskResult::Failed(_)))
+        let is_new = |(TaskRecord(task, result), at): &(TaskRecord, u64)| {
+            let is_retried = *at < retried_before && matches!(result, TaskResult::Failed(_));
+            *at >= self.cursor && !is_retried && !stage.inherited.contains(*task)
         };
-        let mut fetches = vec![];
-        for (record, _) in records.into_iter().zip(from..).filter(is_new) {
+        let (mut fetches, mut positions) = (vec![], vec![]);
+        for (record, at) in records.into_iter().zip(from..).filter(is_new) {
             plan_fetch(&mut fetches, record);
+            positions.truncate(fetches.len() - 1);
+            positions.push(at);
         }
         let fetches = Vec::from_iter(fetches.into_iter().map(|fetch| fetch.run(&stage.peer)));
-        let mut batches = stream::iter(fetches).buffered(FETCHES_IN_FLIGHT);
-        while let Some(batch) = batches.next().await {
+        let mut batches = stream::iter(fetches).buffered(FETCHES_IN_FLIGHT).zip(stream::iter(positions));
+        while let Some((batch, last)) = batches.next().await {
             let (outcomes, added) = batch?;
             for inputs in added {
                 stage.plan.inputs.add(&codec::decode::<Vec<ByteBuf>>(&inputs)?)?;
                 self.changed.notify_one();
             }
-            self.deliver(outcomes).await;
+            self.deliver(outcomes).await?;
+            // A later fetch may fail, and the next read must not repeat these entries.
+            self.cursor = last + 1;
         }
         self.cursor = self.cursor.max(end);
         Ok(())
     }
 
-    async fn deliver(&mut self, mut outcomes: Vec<ReadOutcome>) {
-        outcomes.retain(|(task, _)| !self.delivered.contains(*task));
-        self.delivered.add_all(&outcomes.iter().map(|(task, _)| *task).collect());
-        // After a failure, a map waits only for the tasks before it.
-        self.is_eager |= outcomes.iter().any(|(_, outcome)| outcome.is_err());
-        if !outcomes.is_empty() {
-            drop(self.out.send(ReaderEvent::Outcomes(outcomes)).await);
+    async fn deliver(&mut self, outcomes: Vec<ReadOutcome>) -> Result<(), JobError> {
+        let (total, mut admitted) = (self.stage.plan.inputs.count(), Vec::with_capacity(outcomes.len()));
+        for (task, outcome) in outcomes {
+            let is_new = self.delivered.admit(task, outcome.is_ok(), total, self.is_upgrade);
+            if is_new.map_err(|fault| self.refusal(fault))? {
+                // After a failure, a map waits only for the tasks before it.
+                self.is_eager |= outcome.is_err();
+                admitted.push((task, outcome));
+            }
         }
+        if !admitted.is_empty() {
+            drop(self.out.send(ReaderEvent::Outcomes(admitted)).await);
+        }
+        Ok(())
+    }
+
+    fn refusal(&self, fault: DeliveryFault) -> JobError {
+        JobError::Stage(format!("stage {:?} cannot continue: {fault}", self.stage.plan.name.title))
     }
 }
 

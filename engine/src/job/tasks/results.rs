@@ -6,12 +6,15 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
+use crate::canary::{Mistake, made};
 use crate::job::scheduler::TaskSet;
 use crate::job::tasks::inputs::AnyInputs;
 use crate::job::tasks::plan::{ActiveStage, StagePlan};
 use crate::job::tasks::reader::{self, ReadOutcome, ReaderEvent};
 use crate::job::tasks::scope::InProgress;
+use crate::job::tasks::turns::Turn;
 use crate::job::{Job, JobError, Worker, codec};
 use crate::lock::lock;
 use crate::peer::WaitError;
@@ -42,7 +45,7 @@ impl<R: DeserializeOwned> Results<R> {
             Ok(stream) => stream,
             Err(error) => return error.take().map(Err),
         };
-        let last = match stream.next().await {
+        let last = match stream.next_in_turn().await {
             Ok(Some((task, Ok(bytes)))) => {
                 let value = codec::decode(&bytes).map_err(|error| unreadable(&stream.name, task, error));
                 return Some(value.map(|value| (task as usize, value)));
@@ -79,12 +82,26 @@ pub(super) struct OutcomeStream {
     reader: Option<(mpsc::Receiver<ReaderEvent>, JoinHandle<()>)>,
     ready: VecDeque<ReadOutcome>,
     finished: Option<u64>,
+    turn: Arc<Turn>,
+    /// When the stage began to wait for its turn.
+    ended_at: Option<Instant>,
 }
 
 impl OutcomeStream {
     pub(super) fn new(job: Job, name: InProgress, plan: StagePlan, is_streamed: bool) -> Self {
         let (inputs, pending) = (plan.inputs.clone(), Some((plan, is_streamed)));
-        Self { job, name, inputs, pending, reader: None, ready: VecDeque::new(), finished: None }
+        let turn = Arc::new(job.inner.stages.turns.enter(&name.0.key));
+        Self {
+            job,
+            name,
+            inputs,
+            pending,
+            reader: None,
+            ready: VecDeque::new(),
+            finished: None,
+            turn,
+            ended_at: None,
+        }
     }
 
     fn start(&mut self) -> Result<(), JobError> {
@@ -94,6 +111,7 @@ impl OutcomeStream {
         let (resources, inherited) = (job.inner.resources.clone(), TaskSet::default());
         let memory = job.inner.stages.clone();
         let stage = ActiveStage { plan, peer, resources, memory, worker, is_streamed, inherited };
+        self.name.0.mark_running();
         let (out, events) = mpsc::channel(1);
         let reader = reader::run(stage, out);
         self.reader = Some((events, job.peer().shared.actors.spawn(reader)));
@@ -107,18 +125,42 @@ impl OutcomeStream {
             match events.recv().await {
                 Some(ReaderEvent::Outcomes(outcomes)) => self.ready = outcomes.into(),
                 Some(ReaderEvent::Finished(order)) => self.finished = Some(order),
-                Some(ReaderEvent::Failed(error)) => return Err(self.explain(error)),
+                Some(ReaderEvent::Failed(error)) => return Err(self.job.explain(error)),
                 None => return Err(WaitError::NotMember.into()),
             }
         }
         Ok(self.ready.pop_front())
     }
 
-    fn explain(&self, error: JobError) -> JobError {
-        match error {
-            JobError::Call(error) => self.job.why(error),
-            other => other,
+    /// Like [`Self::next`], but the end of the stage waits for its turn.
+    async fn next_in_turn(&mut self) -> Result<Option<ReadOutcome>, JobError> {
+        if let Some(outcome) = self.ready.pop_front() {
+            return Ok(Some(outcome));
         }
+        let turn = self.turn.clone();
+        let in_turn = async {
+            match self.next().await? {
+                None => self.wait_for_turn().await.map(|()| None),
+                outcome => Ok(outcome),
+            }
+        };
+        turn.awaiting(in_turn).await
+    }
+
+    /// Holds back the stage's end, so that concurrent branches of the program continue alike in all processes.
+    async fn wait_for_turn(&mut self) -> Result<(), JobError> {
+        if made(Mistake::ConcurrentStagesUnordered) {
+            return Ok(());
+        }
+        let since = *self.ended_at.get_or_insert_with(Instant::now);
+        let (job, name, turn, position) = (&self.job, &self.name.0, &self.turn, self.finished);
+        let waited = async {
+            if !name.is_outcome() {
+                name.await_branches(job.peer(), since).await?;
+            }
+            turn.wait(job.peer(), position).await
+        };
+        waited.await.map_err(|error| job.explain(error))
     }
 
     fn failure(&self, task: u32, why: &str) -> JobError {
@@ -135,22 +177,13 @@ impl OutcomeStream {
         mut self,
         take: &mut (dyn FnMut(usize, Vec<u8>) -> Result<(), JobError> + Send),
     ) -> Result<(), JobError> {
-        let failure = match self.name.0.awaited() {
-            None => self.take_until_failure(TaskSet::default(), take).await?,
-            Some(awaited) => {
-                let mut all = TaskSet::default();
-                all.add_range(0..self.inputs.count());
-                let in_turn = async {
-                    let failure = self.take_until_failure(all, take).await?;
-                    awaited
-                        .wait_for_turn(self.job.peer(), self.finished)
-                        .await
-                        .map_err(|e| self.explain(e))?;
-                    Ok::<_, JobError>(failure)
-                };
-                awaited.while_polled(in_turn).await?
-            }
+        let (turn, mut open) = (self.turn.clone(), TaskSet::default());
+        open.add_range(0..self.name.0.map.map_or(0, |_| self.inputs.count()));
+        let in_turn = async {
+            let failure = self.take_until_failure(open, take).await?;
+            self.wait_for_turn().await.map(|()| failure)
         };
+        let failure = turn.awaiting(in_turn).await?;
         failure.map_or(Ok(()), |(task, why)| Err(self.failure(task, &why)))
     }
 

@@ -1,24 +1,22 @@
 //! How stages get the same keys in all processes. A scope is the whole program, or one round of a loop.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
 
 use crate::canary::{Mistake, made};
 use crate::job::JobError;
-use crate::job::tasks::reader::finish_order;
+use crate::job::scheduler::messages::SpecExtension;
+use crate::job::scheduler::{ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, note_use};
+use crate::job::tasks::caller::SpawnMark;
 use crate::lock::lock;
-use crate::peer::Peer;
 
 /// The maximum length of the name of a stage or loop, in bytes.
 const MAX_NAME_BYTES: usize = 128;
 /// The maximum number of loops around a stage.
 const MAX_LOOP_DEPTH: u32 = 4;
-/// An awaited map shows at this interval that the program still polls it. It may miss so many times.
-const HEARTBEAT: (Duration, u32) = (Duration::from_secs(1), 5);
 /// How long a process waits to see whether it also starts a map at the place where another process started this one.
 const SITE_WAIT: Duration = Duration::from_secs(30);
 
@@ -46,8 +44,8 @@ pub(crate) struct StageScope {
     parent: Option<Arc<StageScope>>,
     depth: u32,
     names: Mutex<UsedNames>,
-    /// The keys of the unnamed stages that the program is awaiting, each with its number of heartbeats.
-    awaited: watch::Sender<BTreeMap<String, u64>>,
+    /// Signals each use of a name.
+    pub(super) started: Notify,
     /// The places in the program that have started unnamed stages in this process.
     sites: watch::Sender<BTreeSet<u64>>,
     pub(super) phase: watch::Sender<RoundPhase>,
@@ -55,9 +53,14 @@ pub(crate) struct StageScope {
 
 #[derive(Default)]
 struct UsedNames {
-    maps: u64,
-    /// How often each name was used.
-    uses: BTreeMap<String, u64>,
+    uses: NameUses,
+    /// The keys of the stages that the program has started to await.
+    running: BTreeSet<String>,
+    /// The loops in progress, by their keys.
+    loops: BTreeMap<String, RunningLoop>,
+    /// The names whose numbers this process cannot know, each with the title of the loop that has used them.
+    refused: BTreeMap<String, String>,
+    has_warned_of_spawn: bool,
     /// The stages and loops that are in progress.
     active: BTreeSet<String>,
     active_maps: usize,
@@ -68,7 +71,63 @@ struct UsedNames {
     revision: Option<(u64, u64)>,
 }
 
+struct RunningLoop {
+    title: String,
+    /// Set while its step runs.
+    step: Option<SpawnMark>,
+    concurrent: Arc<Mutex<ConcurrentStarts>>,
+}
+
+pub(super) fn describe_name(name: &str) -> String {
+    if name.is_empty() { "maps".into() } else { format!("stages named {name:?}") }
+}
+
 impl UsedNames {
+    /// Returns how often the name has been used now.
+    fn count_use(&mut self, name: &str) -> Result<u64, JobError> {
+        if let Some(title) = self.refused.get(name) {
+            return Err(JobError::Stage(format!(
+                "this process cannot identify {}, because it has skipped rounds of loop {title:?} in which a spawned \
+                 task started some; start a round's stages in the step's own future, and run the job again",
+                describe_name(name)
+            )));
+        }
+        if name.is_empty() {
+            self.overlaps |= self.active_maps > 0;
+            self.active_maps += 1;
+        } else if !self.active.insert(name.to_owned()) {
+            return Err(JobError::Stage(format!(
+                "two stages or loops named {name:?} are in progress at the same time; give each its own name"
+            )));
+        }
+        Ok(*self.uses.entry(name.to_owned()).and_modify(|uses| *uses += 1).or_insert(1))
+    }
+
+    /// Tells the loops in progress of a new stage, and returns what the scheduler must tell the stages in progress.
+    fn note_start(&mut self, name: &str, count: u64) -> SpecExtension {
+        let mut is_part_of_step = false;
+        for running in self.loops.values() {
+            let is_spawned = running.step.is_some_and(SpawnMark::precedes_caller);
+            let ConcurrentStarts { branches, spawned } = &mut *lock(&running.concurrent);
+            note_use(if is_spawned { spawned } else { branches }, name, count);
+            is_part_of_step |= is_spawned;
+            if is_spawned && !std::mem::replace(&mut self.has_warned_of_spawn, true) {
+                tracing::warn!(
+                    stages = describe_name(name),
+                    in_loop = running.title,
+                    "a task that was spawned during a loop's step starts stages; a replacement may be unable to join"
+                );
+            }
+        }
+        if is_part_of_step || self.running.is_empty() {
+            return SpecExtension::default();
+        }
+        let own_start =
+            ConcurrentStarts { branches: [(name.to_owned(), count)].into(), spawned: NameUses::new() };
+        let alongside = self.running.iter().take(MAX_CONCURRENT_NAMES).cloned().collect();
+        SpecExtension { own_start, alongside, ..SpecExtension::default() }
+    }
+
     /// What follows the key and the displayed name of a stage that starts now.
     fn suffixes(&self) -> (String, String) {
         let revision = self.revision.filter(|_| !made(Mistake::RevisionsShareResults));
@@ -87,6 +146,9 @@ pub(super) struct StageName {
     pub(super) map: Option<u64>,
     /// Whether the program has called `revise` in this scope before.
     pub(super) is_revised: bool,
+    /// How its start relates to other stages.
+    pub(super) origin: SpecExtension,
+    concurrent: Arc<Mutex<ConcurrentStarts>>,
 }
 
 impl StageScope {
@@ -114,7 +176,7 @@ impl StageScope {
             ));
         }
         let mut names = lock(&self.names);
-        let (earlier, position) = (names.revision, names.maps + names.uses.values().sum::<u64>());
+        let (earlier, position) = (names.revision, names.uses.values().sum::<u64>());
         if number > 0 {
             let parts = [earlier.map_or(0, |(_, digest)| digest), position, number].map(u64::to_le_bytes);
             let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(parts.as_flattened()).as_bytes();
@@ -128,22 +190,22 @@ impl StageScope {
         lock(&self.names).revision.map_or(0, |(_, digest)| digest)
     }
 
-    fn key(&self, name: &str) -> String {
-        let digest = blake3::hash(name.as_bytes()).to_hex();
+    /// The key that the stage or loop gets which uses a name for the `count`th time. Maps have the empty name.
+    pub(super) fn key_of(&self, name: &str, count: u64) -> String {
+        self.key_with(name, count, &lock(&self.names).suffixes().0)
+    }
+
+    fn key_with(&self, name: &str, count: u64, revision: &str) -> String {
+        if name.is_empty() {
+            return format!("{}map{}{revision}", self.prefix, count.saturating_sub(1));
+        }
+        let digest = blake3::hash(format!("{count}{revision} {name}").as_bytes()).to_hex();
         format!("{}{}", self.prefix, digest.split_at(20).0)
     }
 
-    pub(super) fn unnamed(self: Arc<Self>, site: u64) -> InProgress {
+    pub(super) fn unnamed(self: Arc<Self>, site: u64) -> Result<InProgress, JobError> {
         self.sites.send_if_modified(|sites| sites.insert(site));
-        let mut names = lock(&self.names);
-        let map = names.maps;
-        names.overlaps |= names.active_maps > 0;
-        (names.maps, names.active_maps) = (map + 1, names.active_maps + 1);
-        let (revision, label) = names.suffixes();
-        drop(names);
-        let key = format!("{}map{map}{revision}", self.prefix);
-        let (title, is_revised) = (format!("{}map {}{label}", self.title, map + 1), !revision.is_empty());
-        InProgress(Arc::new(StageName { scope: self, key, title, name: None, map: Some(map), is_revised }))
+        self.start("")
     }
 
     /// A name that is used again denotes a new stage each time.
@@ -153,32 +215,44 @@ impl StageScope {
                 "the name of a stage or loop must have 1 to {MAX_NAME_BYTES} bytes and no control characters"
             )));
         }
+        self.start(name)
+    }
+
+    fn start(self: Arc<Self>, name: &str) -> Result<InProgress, JobError> {
         let mut names = lock(&self.names);
-        if !names.active.insert(name.to_owned()) {
-            return Err(JobError::Stage(format!(
-                "two stages or loops named {name:?} are in progress at the same time; give each its own name"
-            )));
-        }
-        let uses = *names.uses.entry(name.to_owned()).and_modify(|uses| *uses += 1).or_insert(1);
+        let count = names.count_use(name)?;
+        let origin = names.note_start(name, count);
         let (revision, label) = names.suffixes();
         drop(names);
-        let title = if uses == 1 { name.to_owned() } else { format!("{name} ({uses})") };
-        let (key, title) =
-            (self.key(&format!("{uses}{revision} {name}")), format!("{}{title}{label}", self.title));
+        self.started.notify_waiters();
+        let title = match (name, count) {
+            ("", _) => format!("map {count}"),
+            (_, 1) => name.to_owned(),
+            _ => format!("{name} ({count})"),
+        };
         Ok(InProgress(Arc::new(StageName {
-            scope: self,
-            key,
-            title,
-            name: Some(name.to_owned()),
-            map: None,
+            key: self.key_with(name, count, &revision),
+            title: format!("{}{title}{label}", self.title),
+            name: (!name.is_empty()).then(|| name.to_owned()),
+            map: name.is_empty().then(|| count - 1),
             is_revised: !revision.is_empty(),
+            origin,
+            concurrent: Arc::default(),
+            scope: self,
         })))
     }
 
-    /// The stage whose only result is the outcome of this round.
-    pub(super) fn outcome(self: Arc<Self>) -> InProgress {
-        let (key, title) = (format!("{}state", self.prefix), format!("{}state", self.title));
-        InProgress(Arc::new(StageName { scope: self, key, title, name: None, map: None, is_revised: false }))
+    /// Those of these uses of names that this process has not made yet.
+    pub(super) fn missing(&self, uses: &NameUses) -> NameUses {
+        let names = lock(&self.names);
+        let is_missing =
+            |(name, count): &(&String, &u64)| names.uses.get(*name).is_none_or(|own| own < *count);
+        uses.iter().filter(is_missing).map(|(name, count)| (name.clone(), *count)).collect()
+    }
+
+    /// Makes later uses of these names fail, because this process has skipped uses in the loop with this title.
+    pub(super) fn refuse_names(&self, names: impl Iterator<Item = String>, title: &str) {
+        lock(&self.names).refused.extend(names.map(|name| (name, title.to_owned())));
     }
 
     /// Another process has started one of this process's maps from another place. That is deliberate if this process
@@ -212,6 +286,32 @@ impl StageName {
         self.map.is_some() && lock(&self.scope.names).overlaps
     }
 
+    /// Records that this is a loop, and whether its step is running now.
+    pub(super) fn mark_loop(&self, is_in_step: bool) {
+        let (title, concurrent) = (self.title.clone(), self.concurrent.clone());
+        let running = RunningLoop { title, step: is_in_step.then(SpawnMark::now), concurrent };
+        lock(&self.scope.names).loops.insert(self.key.clone(), running);
+    }
+
+    /// The stage whose only result is the outcome of one of this loop's rounds.
+    pub(super) fn outcome(&self, round: Arc<StageScope>) -> InProgress {
+        InProgress(Arc::new(StageName {
+            key: format!("{}state", round.prefix),
+            title: format!("{}state", round.title),
+            scope: round,
+            name: None,
+            map: None,
+            is_revised: false,
+            origin: SpecExtension { during_loop: self.concurrent(), ..self.origin.clone() },
+            concurrent: self.concurrent.clone(),
+        }))
+    }
+
+    /// Whether this is the [outcome](Self::outcome) of a round. Its record of concurrent starts is that of its loop.
+    pub(super) fn is_outcome(&self) -> bool {
+        self.name.is_none() && self.map.is_none()
+    }
+
     /// The scope of one round of the loop with this name. Round 0 only stores the initial state.
     pub(super) fn round(&self, round: u64) -> Result<Arc<StageScope>, JobError> {
         if self.scope.depth >= MAX_LOOP_DEPTH {
@@ -229,13 +329,19 @@ impl StageName {
         }))
     }
 
-    /// Registers an unnamed stage as awaited, until the returned value is dropped.
-    pub(super) fn awaited(&self) -> Option<AwaitedMap> {
-        self.map?;
-        self.scope.awaited.send_modify(|keys| {
-            keys.insert(self.key.clone(), 0);
-        });
-        Some(AwaitedMap { scope: self.scope.clone(), key: self.key.clone() })
+    /// What other parts of the program have started before this stage or loop ended, as far as this process knows.
+    pub(super) fn concurrent(&self) -> ConcurrentStarts {
+        let is_ordered = !made(Mistake::ConcurrentStagesUnordered);
+        if is_ordered { lock(&self.concurrent).clone() } else { ConcurrentStarts::default() }
+    }
+
+    pub(super) fn learn_concurrent(&self, starts: &ConcurrentStarts) {
+        lock(&self.concurrent).merge(starts);
+    }
+
+    /// The program has started to await this stage.
+    pub(super) fn mark_running(&self) {
+        lock(&self.scope.names).running.insert(self.key.clone());
     }
 }
 
@@ -246,75 +352,10 @@ impl Drop for InProgress {
     fn drop(&mut self) {
         let mut names = lock(&self.0.scope.names);
         names.active_maps -= usize::from(self.0.map.is_some());
+        names.running.remove(&self.0.key);
+        names.loops.remove(&self.0.key);
         if let Some(name) = &self.0.name {
             names.active.remove(name);
         }
-    }
-}
-
-pub(super) struct AwaitedMap {
-    scope: Arc<StageScope>,
-    key: String,
-}
-
-impl AwaitedMap {
-    /// Runs `work`, and lets other maps see that the program is polling it.
-    pub(super) async fn while_polled<T>(&self, work: impl Future<Output = T>) -> T {
-        let mut work = pin!(work);
-        loop {
-            if let Ok(outcome) = timeout(HEARTBEAT.0, &mut work).await {
-                return outcome;
-            }
-            self.scope.awaited.send_if_modified(|keys| {
-                *keys.entry(self.key.clone()).or_default() += 1;
-                false
-            });
-        }
-    }
-
-    /// Waits until the program has the outcomes of all awaited maps that were decided before this one. `order` is this
-    /// one's number in that order, if it is known already.
-    ///
-    /// Concurrent branches of the program then continue in the same order in every process, including one that replays
-    /// the program, and so the maps that they start next get the same numbers.
-    pub(super) async fn wait_for_turn(&self, peer: &Peer, mut order: Option<u64>) -> Result<(), JobError> {
-        let mut checked = BTreeSet::from([self.key.clone()]);
-        loop {
-            let other = self.scope.awaited.borrow().keys().find(|key| !checked.contains(*key)).cloned();
-            let Some(other) = other else { return Ok(()) };
-            if order.is_none() {
-                order = finish_order(peer, &self.key).await?;
-            }
-            if finish_order(peer, &other).await?.zip(order).is_some_and(|(other, own)| other < own) {
-                self.wait_for(&other).await;
-            }
-            checked.insert(other);
-        }
-    }
-
-    /// Waits until another map has returned, or the program has stopped polling it.
-    async fn wait_for(&self, other: &str) {
-        let mut awaited = self.scope.awaited.subscribe();
-        loop {
-            let before = awaited.borrow().get(other).copied();
-            if timeout(HEARTBEAT.0 * HEARTBEAT.1, awaited.wait_for(|keys| !keys.contains_key(other)))
-                .await
-                .is_ok()
-            {
-                return;
-            }
-            // After a pause of the whole process, its heartbeat may be due at this very moment.
-            sleep(HEARTBEAT.0).await;
-            let has_stopped = |keys: &mut BTreeMap<String, u64>| {
-                keys.get(other).copied() == before && keys.remove(other).is_some()
-            };
-            self.scope.awaited.send_if_modified(has_stopped);
-        }
-    }
-}
-
-impl Drop for AwaitedMap {
-    fn drop(&mut self) {
-        self.scope.awaited.send_if_modified(|keys| keys.remove(&self.key).is_some());
     }
 }

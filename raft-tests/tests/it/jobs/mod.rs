@@ -3,10 +3,12 @@
 mod crew;
 mod failures;
 mod finishing;
+mod identity;
 mod lifecycle;
 mod long_tasks;
 mod losses;
 mod progress;
+mod restarts;
 mod revisions;
 mod scheduling;
 mod task_failures;

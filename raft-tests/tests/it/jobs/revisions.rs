@@ -1,12 +1,13 @@
 //! A job whose program is rolled forward and back while it runs.
 
-use standin::job::{Job, JobError, TaskError};
+use futures_util::future::try_join_all;
+use standin::job::{Job, JobError, Map, TaskError};
 use std::future::pending;
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::crew::{Crew, STEP, TaskDiary};
 use crate::operations::logs::Log;
@@ -327,6 +328,32 @@ fn errors_about_a_changed_stage_mention_revise() {
         rollout.roll(0, 2).await;
         for error in rollout.crew.result().await {
             assert!(error.contains("`Job::revise`"), "{error}");
+        }
+    });
+}
+
+/// Starts a map from the given one of three places in the program.
+fn map_at(place: u64, job: &Job, input: u64) -> Map<u64> {
+    match place {
+        1 => job.map([input], |n| *n),
+        2 => job.map([input], |n| n * 2 - n),
+        _ => job.map([input], |n| n * 3 - n * 2),
+    }
+}
+
+#[test]
+fn a_newer_program_may_start_concurrent_maps_from_other_lines() {
+    on_simulated_ground(async {
+        let mut rollout = Rollout::start(|job, _, program| async move {
+            let started = Instant::now();
+            let maps = [map_at(program, &job, 1), map_at(program + 1, &job, 2)];
+            let results = try_join_all(maps.map(IntoFuture::into_future)).await?;
+            Ok((results, started.elapsed() < seconds(5)))
+        })
+        .await;
+        for at in 0..MACHINES {
+            assert_eq!(rollout.crew.result().await, (vec![vec![1], vec![2]], true));
+            rollout.roll(at, 2).await;
         }
     });
 }

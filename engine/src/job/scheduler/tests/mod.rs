@@ -48,7 +48,7 @@ impl SchedulerBench {
 
     fn admit(&mut self) -> u64 {
         self.cluster.index += 1;
-        let view = ProcessView { presence: Presence::Up, votes: true, is_expendable: true };
+        let view = ProcessView { presence: Presence::Up, votes: true, program: 0, is_expendable: true };
         self.cluster.processes.insert(Incarnation(self.cluster.index), view);
         self.cluster.index
     }
@@ -75,6 +75,7 @@ impl SchedulerBench {
             inherited: TaskSet::default(),
             needs: String::new(),
             program: 0,
+            extension: Default::default(),
         }
     }
 

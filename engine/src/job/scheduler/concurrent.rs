@@ -1,0 +1,55 @@
+//! Which stages a program has started while another stage was in progress.
+//!
+//! Stages of one name are numbered in the order of their starts. A process that replays the program receives results
+//! sooner than the others did, so it needs this record to start concurrent stages in the same order.
+
+use std::collections::BTreeMap;
+
+use crate::extension::extension;
+use crate::job::scheduler::Scheduler;
+use crate::job::scheduler::messages::StageSpec;
+
+/// The maximum number of names in a record, and of the stages in progress that a new stage lists.
+pub(crate) const MAX_CONCURRENT_NAMES: usize = 32;
+
+/// How often each name has been used. Unnamed stages count under the empty name.
+pub(crate) type NameUses = BTreeMap<String, u64>;
+
+extension! {
+    /// The uses of names that preceded the end of a stage or of a loop's round.
+    pub(crate) struct ConcurrentStarts {
+        /// By other branches of the program.
+        pub(crate) branches: NameUses,
+        /// By tokio tasks that were spawned during a loop's step. A process that skips the round never makes them.
+        pub(crate) spawned: NameUses,
+    }
+}
+
+/// Records that a name has been used `count` times.
+pub(crate) fn note_use(uses: &mut NameUses, name: &str, count: u64) {
+    if let Some(known) = uses.get_mut(name) {
+        *known = count.max(*known);
+    } else if uses.len() < MAX_CONCURRENT_NAMES {
+        uses.insert(name.to_owned(), count);
+    }
+}
+
+impl ConcurrentStarts {
+    pub(crate) fn merge(&mut self, other: &Self) {
+        other.branches.iter().for_each(|(name, count)| note_use(&mut self.branches, name, *count));
+        other.spawned.iter().for_each(|(name, count)| note_use(&mut self.spawned, name, *count));
+    }
+}
+
+impl Scheduler {
+    /// Updates the records of the undecided stages. Those of decided stages are final.
+    pub(super) fn note_concurrent_starts(&mut self, spec: &StageSpec) {
+        let own = (&spec.key, &spec.extension.during_loop);
+        let others = spec.extension.alongside.iter().map(|key| (key, &spec.extension.own_start));
+        for (key, starts) in others.chain([own]) {
+            if let Some(stage) = self.stages.get_mut(key).filter(|stage| stage.decided.is_none()) {
+                stage.header.concurrent.merge(starts);
+            }
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! When a job counts as started again, so that its failed tasks are retried.
+
+use std::time::Duration;
+
+use crate::canary::{Mistake, made};
+use crate::id::Incarnation;
+use crate::job::scheduler::cluster::Presence;
+use crate::job::scheduler::messages::{ConfirmFailures, StageSpec};
+use crate::job::scheduler::stage::Stage;
+use crate::job::scheduler::{Notice, Scheduler, Step};
+
+/// How long a retry waits for a process that may have received the failure, and is unreachable but not replaced.
+const UNREACHABLE_WAIT: Duration = Duration::from_secs(30);
+
+impl Scheduler {
+    /// Whether this process opens a stage with failures whose run has ended. Returns nothing while that is unclear.
+    pub(super) fn starts_new_run(&mut self, spec: &StageSpec, step: &mut Step<'_>) -> Option<bool> {
+        let is_unseen = |stage: &&Stage| {
+            stage.has_retryable_failures() && spec.worker.incarnation.0 > stage.failures_seen_at
+        };
+        let Some(stage) = self.stages.get(&spec.key).filter(is_unseen) else { return Some(false) };
+        let Some(why) = self.retry_obstacle(stage, step) else {
+            return self.has_survivor(stage.failures_seen_at, step).map(|has_survivor| !has_survivor);
+        };
+        if !std::mem::replace(&mut self.has_logged_retry_wait, true) {
+            step.notices.push(Notice::Blocked { stage: stage.name.clone(), why });
+        }
+        None
+    }
+
+    /// Why a stage's failed tasks are not retried yet, although no process of their run is up.
+    pub(super) fn retry_obstacle(&self, stage: &Stage, step: &Step<'_>) -> Option<String> {
+        let (cluster, run_end) = (step.cluster, stage.failures_seen_at);
+        // A process from before a recovery cannot return.
+        let may_return = |process: &Incarnation| {
+            process.0 <= run_end
+                && process.0 > cluster.restored_at
+                && cluster.presence(*process) == Presence::Down
+        };
+        let left = UNREACHABLE_WAIT.checked_sub(step.now.since(self.resumed_at))?;
+        let waits = stage.has_retryable_failures()
+            && cluster.processes.keys().any(may_return)
+            && self.has_survivor(run_end, step) == Some(false);
+        (waits && !made(Mistake::OutdatedFailureAccepted)).then(|| {
+            format!(
+                "failed tasks are retried when all machines have restarted, or in {} s: a process that is down may \
+                 only be unreachable, and may have handled the failures",
+                left.as_secs() + 1
+            )
+        })
+    }
+
+    /// Retries a stage's failed tasks. The processes of the run that has ended may no longer rely on those failures.
+    pub(super) fn start_new_run(&mut self, spec: &StageSpec) {
+        let Some(stage) = self.stages.get_mut(&spec.key) else { return };
+        self.retried.entry(spec.key.clone()).or_default().extension.ended_run = stage.failures_seen_at;
+        stage.retry_failures(spec.program);
+    }
+
+    /// Whether a later run has retried one of the stages whose failures this process has received.
+    pub(super) fn is_from_ended_run(&self, process: Incarnation, handled: &[String]) -> bool {
+        let mut retried = handled.iter().filter_map(|key| self.retried.get(key));
+        retried.any(|retried| process.0 <= retried.extension.ended_run)
+            && !made(Mistake::OutdatedFailureAccepted)
+    }
+
+    /// Returns whether a process may finish the job after the failures that it has received.
+    pub(crate) fn confirm_failures(&mut self, confirm: &ConfirmFailures, step: &mut Step<'_>) -> bool {
+        let is_valid = !self.is_from_ended_run(confirm.process, &confirm.handled);
+        // A newer program may still retry them, and then decides the job's outcome.
+        let is_newest = step.cluster.processes.values().all(|other| other.program <= confirm.program);
+        if is_valid && is_newest {
+            confirm.handled.iter().for_each(|key| self.mark_handled(key));
+        }
+        step.needs_checkpoint = true;
+        is_valid
+    }
+
+    /// Processes that overlap with one that has seen a failure belong to the same run, which does not retry it.
+    pub(super) fn extend_runs(&mut self, step: &Step<'_>) {
+        let continues = |stage: &Stage| {
+            stage.has_retryable_failures() && self.has_survivor(stage.failures_seen_at, step) == Some(true)
+        };
+        let keys = Vec::from_iter(
+            self.stages.iter().filter(|(_, stage)| continues(stage)).map(|(key, _)| key.clone()),
+        );
+        for key in keys {
+            self.stages
+                .entry(key)
+                .and_modify(|stage| stage.failures_seen_at = stage.failures_seen_at.max(step.cluster.index));
+        }
+    }
+}

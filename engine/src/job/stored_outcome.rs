@@ -1,0 +1,65 @@
+//! How a new process learns that the job has already finished.
+
+use serde::{Deserialize, Serialize};
+
+use crate::actor::{Context, Handler, Message};
+use crate::error::Reason;
+use crate::job::ending::JobEnding;
+use crate::job::{Job, JobError};
+use crate::peer::Peer;
+
+/// When and by which program a job was finished.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredOutcome {
+    /// The Raft log index at that time.
+    pub(super) index: u64,
+    /// Unknown if an actor has finished the job.
+    pub(super) program: Option<u64>,
+}
+
+/// Asks whether the job has finished. The reply is durable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FindOutcome;
+
+impl Message for FindOutcome {
+    const NAME: &'static str = "find-outcome";
+    type Reply = Option<StoredOutcome>;
+}
+
+impl Handler<FindOutcome> for JobEnding {
+    async fn handle(&mut self, FindOutcome: FindOutcome, ctx: &mut Context<Self>) -> Option<StoredOutcome> {
+        self.result.as_ref()?;
+        ctx.request_checkpoint();
+        Some(StoredOutcome {
+            index: self.runs.finished_at,
+            program: self.runs.finished_by.map(|by| by.program),
+        })
+    }
+}
+
+impl JobEnding {
+    /// Called before a message that may propose a result is handled.
+    pub(super) fn note_finish_index(&mut self, peer: &Peer, is_proposal: bool) {
+        if is_proposal && self.result.is_none() {
+            self.runs.finished_at = peer.status().applied;
+        }
+    }
+}
+
+impl Job {
+    /// If the job has finished, makes this process's stages return only stored results.
+    pub(super) async fn find_stored_outcome(&self) -> Result<(), JobError> {
+        let outcome = match self.ask_ending(&self.ending()?, FindOutcome).await {
+            // The actor runs on an earlier release.
+            Err(JobError::Call(error)) if matches!(error.reason, Reason::NotHandled(_)) => None,
+            outcome => outcome?,
+        };
+        if outcome.is_some_and(|outcome| self.inner.stages.outcome.set(outcome).is_ok()) {
+            tracing::warn!(
+                node = %self.peer().node_id(),
+                "this job has already finished; the program receives its stored results"
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,71 @@
+//! A process that is behind starts concurrent stages in the order in which the other processes did.
+//!
+//! `turns` orders the branches that await stages. A branch that sleeps or reads a file is not visible there, but the
+//! scheduler has recorded which stages it started before a stage was decided.
+
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+use crate::job::JobError;
+use crate::job::scheduler::NameUses;
+use crate::job::scheduler_actor::{CurrentRound, ask};
+use crate::job::tasks::reader::{StageStanding, standing};
+use crate::job::tasks::scope::{StageName, StageScope, describe_name};
+use crate::peer::Peer;
+
+/// How long a process waits for another branch to start a stage whose name is not used again.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
+/// The interval between warnings during a longer wait.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+impl StageScope {
+    /// Waits until this process has made all these uses of names. Returns those that are missing at the deadline.
+    async fn missing_at(&self, uses: &NameUses, deadline: Instant) -> NameUses {
+        loop {
+            let started = self.started.notified();
+            let missing = self.missing(uses);
+            if missing.is_empty() || timeout_at(deadline, started).await.is_err() {
+                return self.missing(&missing);
+            }
+        }
+    }
+
+    /// One of these names that any process has used more often than that.
+    async fn find_reused(&self, peer: &Peer, uses: NameUses) -> Result<Option<String>, JobError> {
+        for (name, count) in uses {
+            let key = self.key_of(&name, count.saturating_add(1));
+            if standing(peer, &key).await? != StageStanding::Absent
+                || ask(peer, &CurrentRound(key)).await? > 0
+            {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl StageName {
+    /// Holds back this stage's end, which arrived at `since`, until other branches have started the stages that
+    /// preceded it. The code after this stage could otherwise take the number of one of them.
+    pub(super) async fn await_branches(&self, peer: &Peer, since: Instant) -> Result<(), JobError> {
+        let (uses, mut deadline) = (self.concurrent().branches, since + CATCH_UP_WAIT);
+        loop {
+            let missing = self.scope.missing_at(&uses, deadline).await;
+            let Some(name) = self.scope.find_reused(peer, missing).await? else { return Ok(()) };
+            tracing::warn!(
+                node = %peer.node_id(),
+                stage = self.title,
+                awaited = describe_name(&name),
+                "a stage waits until a concurrent branch has started the same stages as in other processes"
+            );
+            deadline = Instant::now() + WARNING_INTERVAL;
+        }
+    }
+
+    /// Called when this loop has skipped rounds. If the program does not start the stages of tasks that were spawned
+    /// during those rounds by itself, they belonged to the steps, and their names can no longer be numbered.
+    pub(super) async fn await_spawned_stages(&self) {
+        let missing = self.scope.missing_at(&self.concurrent().spawned, Instant::now() + CATCH_UP_WAIT).await;
+        self.scope.refuse_names(missing.into_keys(), &self.title);
+    }
+}

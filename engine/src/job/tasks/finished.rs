@@ -1,0 +1,45 @@
+//! Stages of a job that had already finished when this process started. They return stored results, and run no task.
+
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::job::JobError;
+use crate::job::stored_outcome::StoredOutcome;
+use crate::job::tasks::plan::ActiveStage;
+use crate::job::tasks::reader::standing;
+use crate::protocol::state::State;
+
+/// After a restart of the cluster, dead processes count as up for fewer leases than this.
+const CERTAIN_AFTER_LEASES: u32 = 3;
+
+pub(super) fn finished_error(stage: &ActiveStage) -> JobError {
+    JobError::Finished { stage: stage.plan.name.title.clone() }
+}
+
+/// Waits until the reader has all stored results and needs more. Returns an error then, unless this process is a
+/// replacement in the run that is just ending. That run waits for it, and may need its tasks.
+pub(super) async fn permit_tasks(
+    stage: &ActiveStage,
+    outcome: StoredOutcome,
+    mut is_waiting: watch::Receiver<bool>,
+) -> Result<(), JobError> {
+    let shared = &stage.peer.shared;
+    let interval = shared.own.timing.lease * CERTAIN_AFTER_LEASES;
+    loop {
+        if stays_idle(&mut is_waiting, interval).await {
+            // During an outage, the reader waits for results that exist. An answer shows that there is none.
+            standing(&stage.peer, &stage.plan.name.key).await?;
+            if stays_idle(&mut is_waiting, interval).await {
+                break;
+            }
+        }
+    }
+    let has_witness = |state: &State| state.living().any(|(_, member)| member.incarnation.0 <= outcome.index);
+    let is_newer = outcome.program.is_some_and(|program| program < shared.software.program);
+    if shared.own.state(has_witness) == Some(true) && !is_newer { Ok(()) } else { Err(finished_error(stage)) }
+}
+
+async fn stays_idle(is_waiting: &mut watch::Receiver<bool>, interval: Duration) -> bool {
+    timeout(interval, is_waiting.changed()).await.is_err() && *is_waiting.borrow()
+}

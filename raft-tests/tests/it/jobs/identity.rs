@@ -1,0 +1,160 @@
+//! A process never receives another stage's results, even if it replays concurrent branches or skips rounds.
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use standin::job::{Job, JobError};
+use standin::testing::Process;
+use std::ops::ControlFlow::{Break, Continue};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+use super::crew::Crew;
+use crate::operations::logs::Log;
+use crate::support::*;
+
+/// All calls have the same name and inputs.
+async fn scale(job: &Job, factor: u64) -> Result<u64, JobError> {
+    Ok(job.run("scale", 0..4_u64, move |n, _| Ok(n * factor)).await?.iter().sum())
+}
+
+async fn work(job: &Job, name: &str, millis: u64) -> Result<u64, JobError> {
+    let task = move |(), _| async move {
+        sleep(Duration::from_millis(millis)).await;
+        Ok(millis)
+    };
+    Ok(job.run_async(name, [()], task).await?[0])
+}
+
+/// Runs a program, and then again in a replacement.
+async fn assert_replays<F>(expected: Vec<u64>, program: fn(Job) -> F)
+where
+    F: Future<Output = Result<Vec<u64>, JobError>> + Send + 'static,
+{
+    let mut crew = Crew::start(3, move |job, _| program(job)).await;
+    assert_eq!(crew.result().await, expected);
+    crew.kill(1);
+    crew.replace(1).await;
+    assert_eq!(crew.result().await, expected);
+}
+
+#[test]
+fn branches_that_await_stages_may_share_a_name() {
+    on_simulated_ground(assert_replays(vec![6, 6000], |job| async move {
+        let slow = async {
+            work(&job, "slow", 3000).await?;
+            scale(&job, 1).await
+        };
+        let quick = async {
+            for _ in 0..5 {
+                work(&job, "quick", 100).await?;
+            }
+            scale(&job, 1000).await
+        };
+        tokio::try_join!(biased; slow, quick).map(|(one, other)| vec![one, other])
+    }));
+}
+
+#[test]
+fn a_branch_that_sleeps_keeps_its_place_before_a_stage_of_another_branch() {
+    on_simulated_ground(assert_replays(vec![6, 6000], |job| async move {
+        let slow = async {
+            work(&job, "slow", 20_000).await?;
+            scale(&job, 1).await
+        };
+        let sleepy = async {
+            sleep(Duration::from_secs(10)).await;
+            scale(&job, 1000).await
+        };
+        tokio::try_join!(biased; slow, sleepy).map(|(one, other)| vec![one, other])
+    }));
+}
+
+#[test]
+fn a_branch_that_sleeps_keeps_its_place_before_a_loop_of_another_branch() {
+    on_simulated_ground(assert_replays(vec![6, 6000], |job| async move {
+        let job = &job;
+        let rounds = async {
+            let step = |round, ()| async move {
+                work(job, "step", 1000).await?;
+                Ok(if round < 9 { Continue(()) } else { Break(()) })
+            };
+            job.iterate("rounds", (), step).await?;
+            scale(job, 1).await
+        };
+        let sleepy = async {
+            sleep(Duration::from_secs(3)).await;
+            scale(job, 1000).await
+        };
+        tokio::try_join!(biased; rounds, sleepy).map(|(one, other)| vec![one, other])
+    }));
+}
+
+#[test]
+fn stages_that_finish_while_the_program_is_busy_return_in_one_order_and_without_delay() {
+    on_simulated_ground(assert_replays(vec![600, 1200, 1800, 2400], |job| async move {
+        let (job, names, started) = (&job, ["d", "c", "b", "a"], Instant::now());
+        let stages =
+            names.into_iter().zip([400, 300, 200, 100]).map(|(name, millis)| work(job, name, millis));
+        let (mut stages, mut sums) = (FuturesUnordered::from_iter(stages), vec![]);
+        while let Some(millis) = stages.next().await {
+            work(job, "busy", 500).await?;
+            sums.push(scale(job, millis?).await?);
+        }
+        assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
+        Ok(sums)
+    }));
+}
+
+#[test]
+fn a_spawned_branch_beside_a_loop_is_replayed() {
+    on_simulated_ground(assert_replays(vec![6, 12, 18], |job| async move {
+        let job = &job;
+        let step = |round, ()| async move {
+            work(job, "step", 500).await?;
+            Ok(if round < 5 { Continue(()) } else { Break(()) })
+        };
+        let branch = async {
+            let mut sums = vec![];
+            for factor in 1..=3 {
+                work(job, "before", 300).await?;
+                let job = job.clone();
+                sums.push(
+                    Process::current()
+                        .unwrap()
+                        .spawn(async move { scale(&job, factor).await })
+                        .await
+                        .unwrap()?,
+                );
+            }
+            Ok(sums)
+        };
+        Ok(tokio::try_join!(biased; job.iterate("rounds", (), step), branch)?.1)
+    }));
+}
+
+#[test]
+fn a_step_that_starts_stages_in_a_spawned_task_works_with_a_warning_and_fails_in_a_replacement() {
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("warn");
+        let mut crew = Crew::start(3, |job, diary| async move {
+            let (job, diary) = (&job, &diary);
+            let step = |round, total: u64| async move {
+                diary.note(0, round);
+                sleep(Duration::from_secs(1)).await;
+                let job = job.clone();
+                let sum = Process::current().unwrap().spawn(async move { scale(&job, round).await });
+                let total = total + sum.await.unwrap()?;
+                Ok(if round < 19 { Continue(total) } else { Break(total) })
+            };
+            job.iterate("rounds", 0, step).await
+        })
+        .await;
+        until("round 5 starts", || crew.diary().iter().any(|entry| entry.step == 5)).await;
+        crew.kill(2);
+        crew.replace(2).await;
+        let outcomes = crew.outcomes().await;
+        assert!(outcomes[..2].iter().all(|total| matches!(total, Ok(1140))), "{outcomes:?}");
+        assert!(outcomes[2].as_ref().unwrap_err().to_string().contains("in the step's own future"));
+        assert!(log.take().iter().any(|line| line.contains("spawned during a loop's step")));
+    });
+}

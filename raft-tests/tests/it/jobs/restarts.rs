@@ -1,0 +1,138 @@
+//! Jobs whose processes are all unreachable or started again: no result is lost, and no task gets a second outcome.
+
+use serde_bytes::ByteBuf;
+use standin::job::{Job, JobError, TaskError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::sleep;
+
+use super::crew::{Crew, TaskDiary};
+use crate::operations::logs::Log;
+use crate::support::*;
+
+#[test]
+fn an_outage_of_all_links_that_outlasts_every_deadline_loses_no_result() {
+    on_simulated_ground(async {
+        for offset in 0..4 {
+            let mut crew = Crew::start(3, |job, _| async move {
+                let task = |n: u8, _| async move {
+                    sleep(Duration::from_millis(5 + u64::from(n % 7))).await;
+                    Ok(ByteBuf::from(vec![n; 20_000]))
+                };
+                let results = job.run_async("work", 0..150, task).concurrency(2).await?;
+                Ok(Vec::from_iter(results.iter().map(|result| result[0])))
+            })
+            .await;
+            sleep(Duration::from_micros(150_000 + offset * 1371)).await;
+            (0..3).for_each(|at| crew.cluster.isolate(at));
+            sleep(Duration::from_secs(40)).await;
+            crew.cluster.heal_all();
+            assert_eq!(crew.result().await, Vec::from_iter(0..150));
+        }
+    });
+}
+
+/// Task 0 fails at first, and task 1 takes `steps`. Then machine 0 is isolated while the others are started again. Each
+/// process returns the number of failures that it has seen, and the numbers that the next stage has captured.
+async fn restart_during_isolation(steps: u64, isolation: Duration) -> Vec<Result<(u64, Vec<u64>), JobError>> {
+    let is_broken = Arc::new(AtomicBool::new(true));
+    let mut crew = Crew::start(3, {
+        let is_broken = is_broken.clone();
+        move |job, diary| {
+            let is_broken = is_broken.load(Ordering::Relaxed);
+            async move {
+                let task = move |n: u64, task| {
+                    let counted = diary.clone().count_to(n * steps, 0, task);
+                    async move {
+                        if n == 0 && is_broken { Err(TaskError::permanent("no")) } else { counted.await }
+                    }
+                };
+                let (mut results, mut failures) = (job.run_async("load", 0..2, task).results(), 0);
+                while let Some(result) = results.next().await {
+                    match result {
+                        Err(JobError::Task { .. }) => failures += 1,
+                        other => drop(other?),
+                    }
+                }
+                sleep(Duration::from_secs(3)).await;
+                Ok((failures, job.run("use", 0..6, move |_: &u8, _| Ok(failures)).await?))
+            }
+        }
+    })
+    .await;
+    sleep(Duration::from_secs(2)).await;
+    is_broken.store(false, Ordering::Relaxed);
+    crew.cluster.isolate(0);
+    (1..3).for_each(|at| crew.kill(at));
+    for at in 1..3 {
+        crew.restart(at).await;
+    }
+    sleep(isolation).await;
+    crew.cluster.heal_all();
+    crew.outcomes().await
+}
+
+#[test]
+fn a_failure_is_not_retried_while_a_process_that_has_received_it_may_return() {
+    on_simulated_ground(async {
+        for outcome in restart_during_isolation(150, Duration::from_secs(10)).await {
+            assert_eq!(outcome.unwrap(), (1, vec![1; 6]));
+        }
+    });
+}
+
+#[test]
+fn a_process_that_returns_after_its_failure_was_retried_gets_an_error() {
+    on_simulated_ground(async {
+        // It is either still reading the stage, or about to start the next one.
+        for steps in [150, 0] {
+            let outcomes = restart_during_isolation(steps, Duration::from_secs(45)).await;
+            assert!(outcomes[0].as_ref().unwrap_err().to_string().ends_with("restart this process"));
+            for outcome in &outcomes[1..] {
+                assert_eq!(outcome.as_ref().unwrap(), &(0, vec![0; 6]));
+            }
+        }
+    });
+}
+
+/// Task 2 fails in the first run. Returns the tasks that have failed.
+async fn pay(job: Job, diary: TaskDiary, is_first: bool, revises: bool) -> Result<Vec<usize>, JobError> {
+    job.revise(u64::from(revises && !is_first))?;
+    let task = move |n: &usize, _: &_| {
+        diary.note(*n, 0);
+        if is_first && *n == 2 { Err(TaskError::permanent("declined")) } else { Ok(()) }
+    };
+    let (mut results, mut unpaid) = (job.run("pay", 0..4, task).results(), vec![]);
+    while let Some(result) = results.next().await {
+        match result {
+            Err(JobError::Task { index, .. }) => unpaid.push(index),
+            other => drop(other?),
+        }
+    }
+    job.finish(unpaid).await
+}
+
+#[test]
+fn a_finished_job_that_is_started_again_runs_no_task_and_says_so() {
+    on_simulated_ground(async {
+        for revises in [false, true] {
+            let is_first = Arc::new(AtomicBool::new(true));
+            let mut crew = Crew::start(3, {
+                let is_first = is_first.clone();
+                move |job, diary| pay(job, diary, is_first.load(Ordering::Relaxed), revises)
+            })
+            .await;
+            assert_eq!(crew.result().await, [2]);
+            is_first.store(false, Ordering::Relaxed);
+            let (log, _guard) = Log::begin_at("warn");
+            crew.restart_all(3).await;
+            match revises {
+                true => assert!(crew.error().await.starts_with("this job has already finished")),
+                false => assert_eq!(crew.result().await, [2]),
+            }
+            assert_eq!(crew.diary().len(), 4);
+            assert!(log.take().iter().any(|line| line.contains("this job has already finished")));
+        }
+    });
+}
