@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use crate::fleet::{Summary, Terms, run_all};
 use crate::scenario::Scenario;
-use crate::{savepoints, upgrade};
+use crate::{programs, savepoints, upgrade};
 
 /// Two hosts of one actor, or two processes of one node, for the blink of an eye, which a simulation hits once in
 /// very many runs: the model sees every state, and notices these.
@@ -21,6 +21,9 @@ const SEEN_BY_THE_MODEL: [Mistake; 4] = [
 fn own_scenario(mistake: Mistake, seeds: u64) -> Option<(Scenario, &'static str, Vec<u64>)> {
     if let Some(invariant) = upgrade::detector_of(mistake) {
         return Some((upgrade::SCENARIO, invariant, (0..seeds).collect()));
+    }
+    if let Some(invariant) = programs::detector_of(mistake) {
+        return Some((programs::SCENARIO, invariant, (0..seeds).collect()));
     }
     let (invariant, candidates) = savepoints::detector_of(mistake)?;
     Some((savepoints::SCENARIO, invariant, candidates.take(seeds as usize).collect()))

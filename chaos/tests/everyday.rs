@@ -97,6 +97,12 @@ fn assert_campaign_covers(profile: &str, seconds: &str, seeds: &str, features: &
 }
 
 #[test]
+fn random_programs_have_the_results_of_a_sequential_evaluation() {
+    let situations = ["joined branches", "failures handled", "actors called", "faults longer than a minute"];
+    assert_covers(&["programs", "--seeds", if is_thorough() { "0..300" } else { "0..10" }], &situations);
+}
+
+#[test]
 fn unnamed_machines_replace_each_other_in_one_cluster() {
     let situations = ["bootstraps disturbed", "machines drained", "machines renamed", "replacements cut off"];
     assert_covers(&["autoscale", "--seeds", if is_thorough() { "0..300" } else { "0..30" }], &situations);

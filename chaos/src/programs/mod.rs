@@ -11,7 +11,22 @@ mod generate;
 mod record;
 mod run;
 
+use standin::canary::Mistake;
+
 use crate::scenario::Scenario;
 
 pub const SCENARIO: Scenario =
     Scenario { command: "programs", play: |seed, trace| Box::pin(run::play(seed, trace)) };
+
+/// The invariant that detects an injected bug, if this campaign is the one to look for it.
+pub fn detector_of(mistake: Mistake) -> Option<&'static str> {
+    Some(match mistake {
+        Mistake::CreatedActorCancelled | Mistake::SecondResultLogged => "programs_do_not_fail",
+        Mistake::LostAssignmentKept => "a_job_ends_everywhere",
+        Mistake::StaleErrorCounted | Mistake::ReleaseCountsAsError => "task_failures_have_causes",
+        Mistake::OutdatedFailureAccepted | Mistake::ConcurrentStagesUnordered => {
+            "stages_have_the_right_results"
+        }
+        _ => return None,
+    })
+}
