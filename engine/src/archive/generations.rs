@@ -10,10 +10,9 @@ use crate::archive::{Archive, SavepointName, damaged, is_damage, no_conditional_
 use crate::canary::{Mistake, made};
 use crate::id::ClusterId;
 use crate::lock::lock;
+use crate::protocol::constants::INDEXES_PER_GENERATION;
 use crate::protocol::fence::fence_lease;
 
-/// Each generation has this many log indexes, so that epochs and session numbers never repeat.
-const INDEXES_PER_GENERATION: u64 = 1 << 40;
 /// Bases stay far below the end of the range of indexes.
 const MAX_BASE: u64 = 1 << 60;
 

@@ -11,6 +11,7 @@ use crate::actor::{Message, Mode, append_message};
 use crate::backoff::backoff;
 use crate::client::peers::{Peers, PortConnection};
 use crate::client::protocol::{ClientAnswer, Question, begin_call, decode, question, set_attempt};
+use crate::client::session::SessionCheck;
 use crate::error::{CallError, Outcome, Reason};
 use crate::id::ActorId;
 use crate::limits::{CLIENT_LAST_ATTEMPT, CLIENT_REQUESTS, CLIENT_RETRY};
@@ -34,6 +35,8 @@ pub(super) struct Outgoing<'a> {
     pub(super) is_repeatable: bool,
     /// Whether the reply may come after the handler has returned.
     pub(super) is_deferred: bool,
+    /// The session that must still be open before each retry.
+    pub(super) session: Option<&'a SessionCheck>,
 }
 
 impl<'a> Outgoing<'a> {
@@ -48,6 +51,7 @@ impl<'a> Outgoing<'a> {
             frame: append_message(head, message)?,
             is_repeatable,
             is_deferred: late.is_some(),
+            session: None,
         })
     }
 }
@@ -80,7 +84,13 @@ impl ClientCore {
         asked: &Question,
         end: Instant,
     ) -> Result<T, CallError> {
-        let what = Outgoing { actor, frame: question(asked), is_repeatable: true, is_deferred: false };
+        let what = Outgoing {
+            actor,
+            frame: question(asked),
+            is_repeatable: true,
+            is_deferred: false,
+            session: None,
+        };
         let answer = self.ask(what, end).await?;
         decode(&answer).map_err(|e| CallError::executed(Reason::Codec(e.to_string())))
     }
@@ -89,6 +99,10 @@ impl ClientCore {
     pub(super) async fn ask(&self, mut what: Outgoing<'_>, end: Instant) -> Result<Bytes, CallError> {
         let (mut may_have_run, mut failures) = (false, 0);
         loop {
+            if let Some(session) = what.session.filter(|_| failures > 0) {
+                let failed = if may_have_run { CallError::unknown } else { CallError::not_executed };
+                session.confirm(end).await.map_err(failed)?;
+            }
             let begin = Instant::now();
             set_attempt(&mut what.frame, end.saturating_duration_since(begin), may_have_run);
             let why = match self.ask_once(&what, end).await {

@@ -102,7 +102,8 @@ impl Client {
         if frame.len() > MAX_MESSAGE_BYTES {
             return Err(unusable(format!("the message is longer than {MAX_MESSAGE_BYTES} bytes")));
         }
-        let call = Outgoing { actor: Some(actor), frame, is_repeatable: false, is_deferred: true };
+        let call =
+            Outgoing { actor: Some(actor), frame, is_repeatable: false, is_deferred: true, session: None };
         let reply = self.caller.ask(call, end).await?;
         let Json(reply) =
             from_slice(&reply).map_err(|e| CallError::executed(Reason::Codec(e.to_string())))?;

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::actor::{
@@ -15,7 +15,7 @@ use crate::actor::{
     SessionTask, decode_reply, encode_message, while_owned,
 };
 use crate::client::Client;
-use crate::client::call::{ClientCore, random};
+use crate::client::call::{ClientCore, Outgoing, random};
 use crate::client::protocol::{Delivered, Question};
 use crate::clock::moment;
 use crate::collections::CollectMap;
@@ -27,20 +27,57 @@ use crate::protocol::event::Event;
 use crate::protocol::reliable::{MessageSource, Receipt, ReliableBatch, Replied, SenderStanding};
 use crate::transfer_time::transfer_time;
 
+/// The number of calls that one check of a session can serve. Further calls wait for the next check.
+const CALLS_PER_CHECK: usize = 1024;
+
 /// A session through which a client sends reliable messages. Each message takes effect on its receiver's state exactly
 /// once, even if peers fail. Messages to the same receiver take effect in the order in which they were submitted.
 ///
 /// It behaves like a peer's [`Session`](crate::Session), whose documentation has the details. Only a member of the
 /// cluster, or a client whose certificate has the same role and name, can [resume](Client::resume_session) it.
+///
+/// A recovery from a savepoint can roll back acknowledged messages. It therefore ends the session, and all further
+/// calls fail with [`Reason::NoSuchSession`].
 pub struct Session {
     id: u64,
     /// Whether anybody may know the id, and so come back.
     is_known: Arc<AtomicBool>,
     client: Client,
     messages: SessionQueue,
+    check: SessionCheck,
+}
+
+/// Asks the cluster whether a session still exists and belongs to this client. Receivers check that only for numbered
+/// messages, so every other call of the session needs this check.
+#[derive(Clone)]
+pub(super) struct SessionCheck {
+    /// Each request is answered after a check that started later.
+    requests: mpsc::Sender<oneshot::Sender<()>>,
+    /// The outcome of the last check.
     generation: watch::Receiver<Result<u64, Reason>>,
-    /// Asks the cluster whose session it is. The answer updates `generation`.
-    doubts: Arc<Notify>,
+}
+
+impl SessionCheck {
+    /// Succeeds if the session belonged to this client at some time during this call.
+    pub(super) async fn confirm(&self, end: Instant) -> Result<(), Reason> {
+        let (request, answer) = oneshot::channel();
+        let check = async { self.requests.send(request).await.is_ok() && answer.await.is_ok() };
+        match timeout_at(end, check).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(self.generation.borrow().clone().err().unwrap_or(Reason::Shutdown)),
+            Err(_) => Err(Reason::Deadline),
+        }
+    }
+
+    /// Starts a check without waiting for it.
+    fn request(&self) {
+        // If the queue is full, a check is due anyway.
+        drop(self.requests.try_send(oneshot::channel().0));
+    }
+
+    fn ownership(&self) -> Owned {
+        Owned(self.generation.clone())
+    }
 }
 
 impl Client {
@@ -73,13 +110,14 @@ impl Client {
 impl Session {
     fn begin(client: &Client, (id, generation): (u64, u64), next: u64, is_known: bool) -> Self {
         let (owner, generation) = watch::channel(Ok(generation));
-        let doubts = Arc::new(Notify::new());
-        let link = ClientDelivery { caller: client.caller.clone(), doubts: doubts.clone() };
+        let (requests, requested) = mpsc::channel(CALLS_PER_CHECK);
+        let check = SessionCheck { requests, generation };
+        let link = ClientDelivery { caller: client.caller.clone(), check: check.clone() };
         let (messages, task) = SessionTask::new(id, Arc::new(link), next);
         let (is_known, runtime) = (Arc::new(AtomicBool::new(is_known)), &client.caller.peers.runtime);
-        runtime.spawn(keep(client.caller.clone(), id, owner, doubts.clone()));
-        runtime.spawn(run(client.clone(), id, task, Owned(generation.clone()), is_known.clone()));
-        Self { id, is_known, client: client.clone(), messages, generation, doubts }
+        runtime.spawn(keep(client.caller.clone(), id, owner, requested));
+        runtime.spawn(run(client.clone(), id, task, check.ownership(), is_known.clone()));
+        Self { id, is_known, client: client.clone(), messages, check }
     }
 
     /// Returns the session's id, which is the same on every peer and never changes.
@@ -121,7 +159,8 @@ impl Session {
     /// Sends a message and returns the reply once the message's effect is durable. Waits up to `deadline`.
     ///
     /// The message is resent after any failure, but it never takes effect twice, because the receiver stores the reply.
-    /// A read-only message is sent as a plain call instead, and does not wait for a checkpoint.
+    /// A read-only message is sent as a plain call instead, and does not wait for a checkpoint. Its reply, like a
+    /// deferred reply, is returned only after the leader has confirmed that the session is still open.
     ///
     /// # Errors
     /// Returns the same errors as a peer's [`Session::ask_within`](crate::Session::ask_within).
@@ -132,7 +171,9 @@ impl Session {
         deadline: Duration,
     ) -> Result<M::Reply, CallError> {
         if M::READS {
-            return self.client.send(to.id(), &message, Mode::Ask, deadline)?.reply::<M>().await;
+            let end = moment(deadline);
+            let reply = self.client.send(to.id(), &message, Mode::Ask, deadline)?.reply::<M>().await;
+            return self.confirmed(reply, end).await;
         }
         if M::REPLIES_LATER {
             return Box::pin(self.ask_deferred(to.id(), message, moment(deadline))).await;
@@ -144,12 +185,15 @@ impl Session {
     /// that are still in flight may or may not be delivered.
     ///
     /// # Errors
-    /// Fails with [`Reason::SessionTaken`] if another client has resumed the session, which then stays open. Also fails
-    /// if the cluster could not commit the request in time, in which case the session expires later.
+    /// Fails with [`Reason::SessionTaken`] if another client has resumed the session, which then stays open, and with
+    /// [`Reason::NoSuchSession`] if the session had already ended. Also fails if the cluster could not commit the
+    /// request in time, in which case the session expires later.
     pub async fn close(self) -> Result<(), CallError> {
         // Dropped, it leaves the rest to this.
         self.is_known.store(true, Ordering::Release);
-        let generation = self.generation.borrow().clone();
+        // `end` cannot tell a session that a recovery has ended from one that its own earlier attempt has ended.
+        self.check.confirm(moment(DEFAULT_CALL_DEADLINE)).await.map_err(CallError::not_executed)?;
+        let generation = self.check.ownership().generation();
         end(&self.client, self.id, generation.map_err(CallError::not_executed)?).await
     }
 
@@ -159,19 +203,19 @@ impl Session {
         message: M,
         end: Instant,
     ) -> Result<M::Reply, CallError> {
-        let mut ownership = Owned(self.generation.clone());
-        // The receiver does not check the session, which another client may have resumed.
-        if self.is_known.load(Ordering::Acquire) && ownership.0.borrow_and_update().is_ok() {
-            self.doubts.notify_one();
-            let checked = timeout_at(end, ownership.changed()).await;
-            checked.map_err(|_| CallError::not_executed(Reason::Deadline))?;
+        self.check.confirm(end).await.map_err(CallError::not_executed)?;
+        let call = Outgoing { session: Some(&self.check), ..Outgoing::call(to, &message, Mode::AskDurable)? };
+        let reply = while_owned(self.check.ownership(), self.client.caller.ask(call, end)).await;
+        self.confirmed(reply.and_then(|reply| decode_reply::<M>(&reply)), end).await
+    }
+
+    /// Returns the outcome of a call only if it does not come from a cluster that has ended this session.
+    async fn confirmed<T>(&self, outcome: Result<T, CallError>, end: Instant) -> Result<T, CallError> {
+        match (self.check.confirm(end).await, outcome) {
+            (Ok(()), outcome) | (Err(Reason::Deadline), outcome @ Err(_)) => outcome,
+            (Err(why), Ok(_)) => Err(CallError::unknown(why)),
+            (Err(reason), Err(error)) => Err(CallError { reason, ..error }),
         }
-        let left = end.saturating_duration_since(Instant::now());
-        let call = async move {
-            let sent = self.client.send(to, &message, Mode::AskDurable, left)?;
-            sent.reply::<M>().await
-        };
-        while_owned(ownership, call).await
     }
 
     async fn exchange<M: Message>(
@@ -183,7 +227,12 @@ impl Session {
     ) -> Replied {
         let message =
             SessionMessage { to: to.clone(), name: M::NAME, payload: encode_message(message)?, is_ask };
-        self.messages.send(message, moment(deadline)).await
+        let end = moment(deadline);
+        match self.messages.send(message, end).await {
+            // The message was not delivered, and a recovery may have undone the receiver's creation.
+            Err(error) if error.reason == Reason::NoSuchActor => self.confirmed(Err(error), end).await,
+            replied => replied,
+        }
     }
 }
 
@@ -214,18 +263,18 @@ async fn run(client: Client, id: u64, mut task: SessionTask, mut owned: Owned, i
     }
 }
 
-/// Says again and again that a session is in use, for as long as it is. Where there are doubts, it finds out whose it
-/// is.
+/// Renews a session periodically and on request, for as long as it is in use. Each renewal is also a check.
 async fn keep(
     caller: Arc<ClientCore>,
     session: u64,
     owner: watch::Sender<Result<u64, Reason>>,
-    doubts: Arc<Notify>,
+    mut requests: mpsc::Receiver<oneshot::Sender<()>>,
 ) {
+    let mut waiting = vec![];
     loop {
         tokio::select! {
             () = owner.closed() => return,
-            () = doubts.notified() => {}
+            1.. = requests.recv_many(&mut waiting, CALLS_PER_CHECK) => {}
             () = sleep(SESSION_KEPT) => {}
         }
         let generation = owner.borrow().clone().ok();
@@ -236,6 +285,7 @@ async fn keep(
             match caller.look(None, &asked, moment(DEFAULT_CALL_DEADLINE)).await {
                 Ok(generation) => {
                     drop(owner.send_replace(Ok(generation)));
+                    waiting.drain(..).for_each(|call| _ = call.send(()));
                     break;
                 }
                 Err(CallError { reason, .. })
@@ -271,7 +321,7 @@ impl Ownership for Owned {
 struct ClientDelivery {
     caller: Arc<ClientCore>,
     /// Where a peer says that the session is not this client's, that may be old news.
-    doubts: Arc<Notify>,
+    check: SessionCheck,
 }
 
 impl ReliableLink for ClientDelivery {
@@ -306,7 +356,7 @@ impl ReliableLink for ClientDelivery {
     fn watch(&self, _: &ActorId, _: mpsc::Sender<()>) {}
 
     fn deliver(&self, batch: ReliableBatch) -> BoxFuture<'static, Receipt> {
-        let (caller, doubts) = (self.caller.clone(), self.doubts.clone());
+        let (caller, check) = (self.caller.clone(), self.check.clone());
         async move {
             let to = batch.to.clone();
             let numbers: Vec<u64> = batch.items.iter().map(|message| message.seq).collect();
@@ -325,7 +375,7 @@ impl ReliableLink for ClientDelivery {
                 }
                 Err(CallError { reason, .. }) => {
                     if matches!(reason, Reason::SessionTaken | Reason::NoSuchSession) {
-                        doubts.notify_one();
+                        check.request();
                     }
                     Receipt::Later
                 }

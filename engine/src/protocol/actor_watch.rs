@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::clock::Mono;
 use crate::id::{ActorId, Epoch, Incarnation, NodeId};
+use crate::protocol::constants::INDEXES_PER_GENERATION;
 use crate::protocol::state::State;
 
 /// A change in the lifecycle of a watched actor.
@@ -121,7 +122,7 @@ impl Watching {
             self.seen = look;
             return None;
         };
-        let Some(after) = look.filter(|after| after.life == before.life) else {
+        let Some(mut after) = look.filter(|after| after.life == before.life) else {
             return Some(ActorChange::Stopped);
         };
         let change = match (&before.how, &after.how) {
@@ -136,16 +137,22 @@ impl Watching {
                 let (node, epoch) = (node.clone(), after.epoch);
                 let away = self.since.map_or(Duration::ZERO, |since| now.since(since));
                 let away = away + Duration::from_millis(*silent_ms);
+                // A recovery from a savepoint rolls the actor back, whatever has happened to it since.
+                let is_restored = before.epoch.0 / INDEXES_PER_GENERATION != epoch.0 / INDEXES_PER_GENERATION;
                 match how {
                     How::Runs { .. } if before.epoch == epoch => None,
                     _ if before.epoch == epoch => Some(ActorChange::Resumed { away }),
-                    _ if after.whole => Some(ActorChange::Moved { node, epoch }),
+                    _ if after.whole && !is_restored => Some(ActorChange::Moved { node, epoch }),
                     _ => Some(ActorChange::Recovered { node, epoch, from_seq: after.from_seq, away }),
                 }
             }
         };
         if !matches!(after.how, How::Away) {
             self.since = None;
+        }
+        if !after.is_running() {
+            // A new activation is reported only once it runs, so it must still count as new then.
+            after.epoch = before.epoch;
         }
         self.seen = Some(after);
         change
@@ -209,5 +216,21 @@ mod tests {
         );
         let other_life = seen(9, true, runs("a")).map(|seen| ObservedActor { life: 9, ..seen });
         assert_eq!(told(&[seen(5, true, runs("a")), other_life]), [ActorChange::Stopped]);
+    }
+
+    #[test]
+    fn a_rollback_is_reported_even_if_the_watcher_has_missed_the_activation_that_followed_it() {
+        let recovered = |epoch, seconds| ActorChange::Recovered {
+            node: NodeId::new("b").unwrap(),
+            epoch: Epoch(epoch),
+            from_seq: 3,
+            away: Duration::from_secs(seconds),
+        };
+        let (first, restored) = (|| seen(5, true, runs("a")), INDEXES_PER_GENERATION + 9);
+        assert_eq!(told(&[first(), seen(restored, true, runs("b"))]), [recovered(restored, 0)]);
+        assert_eq!(
+            told(&[first(), seen(9, false, How::Away), seen(9, false, runs("b"))]),
+            [ActorChange::Recovering, recovered(9, 1)]
+        );
     }
 }

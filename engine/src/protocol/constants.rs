@@ -16,6 +16,11 @@ pub const MAX_KIND_BYTES: usize = 64;
 /// The maximum length of an actor's key, in bytes.
 pub const MAX_ACTOR_KEY_BYTES: usize = 256;
 
+// What separates generations.
+
+/// Each generation has this many log indexes, so that epochs and session numbers never repeat.
+pub(crate) const INDEXES_PER_GENERATION: u64 = 1 << 40;
+
 // What decides when an entry is applied.
 
 /// The maximum number of members in a cluster, including dead nodes that have not been forgotten.

@@ -5,6 +5,7 @@ mod operators;
 mod recovery;
 mod rescue;
 mod restart;
+mod sessions;
 mod site;
 mod stores;
 mod taking;
