@@ -33,6 +33,11 @@ pub(crate) trait Attempt: Send {
     fn is_deferred(&self) -> bool {
         false
     }
+
+    /// Whether the message may create its actor on call.
+    fn may_create(&self) -> bool {
+        true
+    }
 }
 
 impl Calls {
@@ -49,7 +54,7 @@ impl Calls {
             // The activation that was last tried, and since when.
             let (mut tried, mut start) = (None, Instant::now());
             loop {
-                let name = message.name();
+                let name = message.may_create().then(|| message.name());
                 let route = self.next_route(to, name, end).await.map_err(|e| ended(e, is_known))?;
                 is_known = true;
                 if let Route::There(far) = &route

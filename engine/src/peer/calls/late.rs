@@ -72,6 +72,11 @@ impl Attempt for LateAttempt<'_> {
         true
     }
 
+    /// A new actor would reject a retry, which is meant for its stopped predecessor.
+    fn may_create(&self) -> bool {
+        !self.again
+    }
+
     fn here(&mut self, end: Instant) -> BoxFuture<'_, Result<(), CallError>> {
         async move {
             match self.ask_here(end).await {

@@ -118,11 +118,11 @@ impl Calls {
         self.own.places() == Some(far.places) && self.own.incarnation() != Some(far.process)
     }
 
-    /// Where to try next; an error if there is no use in trying.
+    /// Where to try next; an error if there is no use in trying. Only a call with a `message` creates its actor.
     pub(crate) async fn next_route(
         &self,
         to: &KnownActor,
-        message: &str,
+        message: Option<&str>,
         end: Instant,
     ) -> Result<Route, CallError> {
         self.own.check_usable()?;
@@ -136,6 +136,7 @@ impl Calls {
                 if !matches!(route, Route::Unknown) {
                     return Ok(route);
                 }
+                let message = message.ok_or(CallError::not_executed(Reason::NoSuchActor))?;
                 self.on_call.create(to.id(), Some(message), end).await?;
                 // This peer may be the last to hear of it.
                 Ok(match self.route(to) {

@@ -330,6 +330,23 @@ fn a_new_actor_does_not_handle_the_retry_of_a_call_to_its_predecessor() {
 }
 
 #[test]
+fn the_retry_of_a_call_does_not_recreate_its_stopped_actor() {
+    on_simulated_ground(async {
+        let (mut cluster, shelf) = shelf(Shelf::default()).await;
+        let call = take(&cluster, &shelf, 60 * SECOND);
+        sleep(SECOND).await;
+        cluster.isolate(2);
+        cluster.peer(0).stop(&shelf).await.unwrap();
+        sleep(15 * SECOND).await;
+        cluster.heal_all();
+        assert_eq!(call.await.unwrap(), Err(CallError::unknown(Reason::Stopped)));
+        sleep(SECOND).await;
+        assert!(cluster.peer(0).actors().is_empty());
+        cluster.shutdown().await;
+    });
+}
+
+#[test]
 fn a_call_that_created_its_actor_is_handled_again_after_a_rollback() {
     on_simulated_ground(async {
         let (mut cluster, _) = shelf(Shelf::default()).await;
