@@ -17,6 +17,7 @@ use crate::actor::timers::{ScheduleError, TimerId, Timers};
 use crate::actor::watches::{WatchError, WatchList};
 use crate::clock::Mono;
 use crate::id::{ActorId, Epoch};
+use crate::protocol::reliable::MessageSource;
 use crate::rope::Rope;
 
 /// The kind of the actor behind a topic, and the message that subscribes to it. They identify the subscriptions in a
@@ -139,17 +140,18 @@ impl<A: Actor> Context<A> {
             return Err(SendError::NoCheckpoints);
         }
         let payload = encode_message(&message).map_err(|e| SendError::Codec(why_not_encoded(e)))?;
-        self.reliable.push(to.id(), M::NAME, payload)
+        self.reliable.push(to.id(), None, M::NAME, payload)
     }
 
-    /// [`Context::send`] of a message that is encoded already.
+    /// [`Context::send`] of a message that is encoded already. With a `life`, no other actor of that name gets it.
     pub(crate) fn send_encoded(
         &mut self,
         to: &ActorId,
+        life: Option<u64>,
         name: &str,
         payload: Vec<u8>,
     ) -> Result<(), SendError> {
-        self.reliable.push(to, name, payload)
+        self.reliable.push(to, life, name, payload)
     }
 
     /// Like [`Context::send`], but later replies and reliable messages of this actor wait until `to` has the message.
@@ -161,6 +163,14 @@ impl<A: Actor> Context<A> {
         self.send(to, message)?;
         self.reliable.outbox_mut().add_barrier(to.id());
         Ok(())
+    }
+
+    /// The log index of this actor's creation.
+    pub(crate) fn life(&self) -> Option<u64> {
+        match self.reliable.me() {
+            MessageSource::Actor { life, .. } => Some(*life),
+            MessageSource::Client(_) => None,
+        }
     }
 
     /// Whether the outbox is at least half full.

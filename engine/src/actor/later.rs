@@ -36,7 +36,7 @@ use crate::limits::{
     DEFAULT_CALL_DEADLINE, LATE_REPLIES_BYTES, LATE_REPLIES_KEPT, MAX_LATE_CALLERS, MAX_LATE_REPLIES,
 };
 use crate::lock::lock;
-use crate::protocol::reliable::{MessageSource, Replied};
+use crate::protocol::reliable::Replied;
 
 /// The number of a call: the same, however often it has to be made. The second half is random. Peers put their log
 /// index into the first half, so that an actor can tell recent calls from those whose replies it has evicted, and from
@@ -540,10 +540,7 @@ pub(super) async fn handle_later<A: Handler<M>, M: Message>(
         reply.fail(CallError::not_executed(keeps_none::<A>()));
         return After::Read(None);
     }
-    let life = match ctx.reliable().me() {
-        MessageSource::Actor { life, .. } => *life,
-        MessageSource::Client(_) => 0,
-    };
+    let life = ctx.life().unwrap_or(0);
     let caller = match reply.into_late(decode_reply::<M>) {
         None => Arc::new(LateCaller { id: LateCall::once().id, callers: Weak::new() }),
         Some((call, back)) => match ctx.late_or_new().admit(call, back, durable, life) {

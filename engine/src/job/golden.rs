@@ -49,13 +49,14 @@ pub(crate) fn samples(to: &mut Samples) {
     to.named("results wanted", [ReadResults { from: 300, inputs: bytes() }]);
     to.named("results", [ResultsPage { some: outcomes().into(), is_all: true }]);
 
-    let waiting = WaitingMessage { message: "line".into(), payload: bytes(), to: vec![actor("1")] };
+    let waiting =
+        |lives| WaitingMessage { message: "line".into(), payload: bytes(), to: vec![actor("1")], lives };
     let all = [actor("1"), actor("2")].into();
     to.named(
         "subscribers",
-        [Subscribers { all, waiting: [waiting].into(), will_retry: true, ..Subscribers::default() }],
+        [Subscribers { all, waiting: [waiting(vec![])].into(), will_retry: true, ..Subscribers::default() }],
     );
-    to.named("subscription", [SubscriptionChange { subscriber: actor("1"), joins: true }]);
+    to.named("subscription", [SubscriptionChange { subscriber: actor("1"), joins: true, life: None }]);
     to.named("message to a topic", [Publish { message: "line".into(), payload: bytes() }]);
     to.named("topic tries again", [Retry]);
     let name = ActorRef::<Subscribers>::new("line/news").unwrap();
@@ -114,4 +115,13 @@ pub(crate) fn samples(to: &mut Samples) {
     to.named("runs of a finished job", [JobRuns { finished_at: 300, ..JobRuns::default() }]);
     to.named("stored outcome wanted", [FindOutcome]);
     to.named("stored outcome", [Some(300), None].map(|program| StoredOutcome { index: 70_000, program }));
+
+    to.without_level("fields that are harmless to lose");
+    let (all, lives) = ([actor("1")].into(), [(actor("1"), 300)].into());
+    let waiting = [waiting(vec![Some(300)])].into();
+    to.named("subscribers with lives", [Subscribers { all, lives, waiting, ..Subscribers::default() }]);
+    to.named(
+        "subscription of a life",
+        [SubscriptionChange { subscriber: actor("1"), joins: true, life: Some(300) }],
+    );
 }

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -20,6 +20,7 @@ use crate::error::CallError;
 use crate::id::ActorId;
 use crate::limits::{MAX_OUTBOX_BYTES, MAX_OUTBOX_MESSAGES, TOPIC_RETRY};
 use crate::peer::{Peer, Session};
+use crate::protocol::reliable::{MessageSource, SenderStanding};
 
 /// The longest interval between attempts to move waiting messages into a full outbox. Each attempt costs a checkpoint.
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -43,8 +44,8 @@ const ENTRY_BYTES: usize = 64;
 /// A full topic still accepts subscriptions. If the subscriber's own publications are queued ahead of its subscription,
 /// the topic stores them in a reserve of 64 MiB, and forwards them as the backlog allows.
 ///
-/// A subscription belongs to an actor's name. It ends with [`Topic::unsubscribe`], or when a message cannot be
-/// delivered and no actor has that name. An actor that is recreated should subscribe again. Clients cannot use topics.
+/// A subscription ends with [`Topic::unsubscribe`], or when its actor stops. A publication never recreates a stopped
+/// subscriber, and a later actor of the same name must subscribe again. Clients cannot use topics.
 ///
 /// ```
 /// # use standin_engine as standin;
@@ -146,8 +147,8 @@ impl<M: Message> Topic<M> {
     /// # Errors
     /// Fails for the same reasons as [`Context::send`].
     pub fn subscribe<A: Handler<M>>(&self, ctx: &mut Context<A>) -> Result<(), SendError> {
-        let subscriber = ctx.me().id().clone();
-        ctx.send_subscription(&self.name, SubscriptionChange { subscriber, joins: true })
+        let (subscriber, life) = (ctx.me().id().clone(), ctx.life());
+        ctx.send_subscription(&self.name, SubscriptionChange { subscriber, joins: true, life })
     }
 
     /// Unsubscribes the actor whose handler calls this.
@@ -155,8 +156,8 @@ impl<M: Message> Topic<M> {
     /// # Errors
     /// Fails for the same reasons as [`Context::send`].
     pub fn unsubscribe<A: Handler<M>>(&self, ctx: &mut Context<A>) -> Result<(), SendError> {
-        let subscriber = ctx.me().id().clone();
-        ctx.send(&self.name, SubscriptionChange { subscriber, joins: false })
+        let (subscriber, life) = (ctx.me().id().clone(), ctx.life());
+        ctx.send(&self.name, SubscriptionChange { subscriber, joins: false, life })
     }
 
     /// Publishes a message to all subscribers from within a handler.
@@ -168,7 +169,8 @@ impl<M: Message> Topic<M> {
         ctx.send(&self.name, Publish { message: M::NAME.to_owned(), payload: payload.into() })
     }
 
-    /// Subscribes the given actor from outside a handler.
+    /// Subscribes the given actor from outside a handler. If the actor does not exist and its kind is created on call,
+    /// this method creates it. Any other actor must exist by the next publication.
     ///
     /// # Errors
     /// Fails for the same reasons as [`Session::send`].
@@ -177,9 +179,10 @@ impl<M: Message> Topic<M> {
         session: &Session,
         subscriber: &ActorRef<A>,
     ) -> Result<(), CallError> {
-        session
-            .send(&self.name, SubscriptionChange { subscriber: subscriber.id().clone(), joins: true })
-            .await
+        let subscriber = subscriber.id().clone();
+        session.create_on_call(&subscriber).await;
+        // The topic looks up the life, because a resumed session must repeat exactly the same message.
+        session.send(&self.name, SubscriptionChange { subscriber, joins: true, life: None }).await
     }
 
     /// Publishes a message to all subscribers from outside a handler. When this method succeeds, the topic has stored
@@ -197,6 +200,10 @@ impl<M: Message> Topic<M> {
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Subscribers {
     pub(super) all: BTreeSet<ActorId>,
+    /// The life to which each subscription belongs. An entry is missing if the actor did not exist yet, or if a release
+    /// without this field has hosted the topic. The next publication that finds the actor adds it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) lives: BTreeMap<ActorId, u64>,
     /// What did not fit into the outbox.
     pub(super) waiting: VecDeque<WaitingMessage>,
     pub(super) will_retry: bool,
@@ -216,6 +223,9 @@ pub(super) struct WaitingMessage {
     pub(super) message: String,
     pub(super) payload: ByteBuf,
     pub(super) to: Vec<ActorId>,
+    /// The life of each receiver in `to`, if it was known when the message was published.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) lives: Vec<Option<u64>>,
 }
 
 impl WaitingMessage {
@@ -238,8 +248,15 @@ impl Actor for Subscribers {
     async fn on_undelivered(&mut self, what: Undelivered, ctx: &mut Context<Self>) {
         self.refresh_directory(ctx).await;
         // The messages may have been for a stopped actor whose successor has subscribed since.
-        if ctx.directory().life_of(&what.to).is_none() {
-            self.all.remove(&what.to);
+        let has_ended = match self.lives.get(&what.to) {
+            Some(&life) => {
+                ctx.directory().standing(&MessageSource::Actor { id: what.to.clone(), life })
+                    == SenderStanding::Over
+            }
+            None => ctx.directory().life_of(&what.to).is_none(),
+        };
+        if has_ended {
+            self.remove(&what.to);
         }
     }
 }
@@ -280,14 +297,30 @@ impl Subscribers {
         }
     }
 
+    fn remove(&mut self, subscriber: &ActorId) {
+        self.all.remove(subscriber);
+        self.lives.remove(subscriber);
+    }
+
+    /// The life to which a subscription belongs. One that has none yet is bound to the actor that has the name now.
+    fn bind(&mut self, subscriber: &ActorId, ctx: &Context<Self>) -> Option<u64> {
+        self.lives.get(subscriber).copied().or_else(|| {
+            let life = ctx.directory().life_of(subscriber)?;
+            self.lives.insert(subscriber.clone(), life);
+            Some(life)
+        })
+    }
+
     /// Sends what waits, as far as there is room.
     fn pass_on(&mut self, ctx: &mut Context<Self>) {
         while let Some(first) = self.waiting.front_mut() {
             while let Some(to) = first.to.last() {
-                if ctx.send_encoded(to, &first.message, first.payload.to_vec()).is_err() {
+                let life = first.lives.last().copied().flatten();
+                if ctx.send_encoded(to, life, &first.message, first.payload.to_vec()).is_err() {
                     return self.retry_later(ctx);
                 }
                 first.to.pop();
+                first.lives.pop();
                 self.failed_attempts = 0;
             }
             self.waiting.pop_front();
@@ -308,6 +341,9 @@ impl Subscribers {
 pub(super) struct SubscriptionChange {
     pub(super) subscriber: ActorId,
     pub(super) joins: bool,
+    /// The subscriber's life. Without it, the change is for the actor that has the name when the topic gets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) life: Option<u64>,
 }
 
 impl Message for SubscriptionChange {
@@ -318,15 +354,25 @@ impl Message for SubscriptionChange {
 impl Handler<SubscriptionChange> for Subscribers {
     async fn handle(
         &mut self,
-        SubscriptionChange { subscriber, joins }: SubscriptionChange,
-        _: &mut Context<Self>,
+        SubscriptionChange { subscriber, joins, life }: SubscriptionChange,
+        ctx: &mut Context<Self>,
     ) {
-        if joins {
-            self.all.insert(subscriber);
-            self.may_be_stale = true;
-        } else {
-            self.all.remove(&subscriber);
+        // A stopped actor's last messages can arrive after those of its successor.
+        if life.zip(self.lives.get(&subscriber)).is_some_and(|(life, subscribed)| life < *subscribed) {
+            return;
         }
+        self.remove(&subscriber);
+        if !joins {
+            return;
+        }
+        self.may_be_stale = true;
+        if let Some(life) = life {
+            self.lives.insert(subscriber.clone(), life);
+        } else {
+            self.refresh_directory(ctx).await;
+            self.bind(&subscriber, ctx);
+        }
+        self.all.insert(subscriber);
     }
 }
 
@@ -353,7 +399,8 @@ impl Handler<Publish> for Subscribers {
             let (running, down): (Vec<_>, Vec<_>) = to.into_iter().partition(is_running);
             to = [down, running].concat();
         }
-        let (waiting, is_full) = (WaitingMessage { message, payload, to }, self.is_full(ctx));
+        let lives = to.iter().map(|subscriber| self.bind(subscriber, ctx)).collect();
+        let (waiting, is_full) = (WaitingMessage { message, payload, to, lives }, self.is_full(ctx));
         self.reserve_used = self.reserve_used.saturating_add(waiting.size());
         self.waiting.push_back(waiting);
         // An actor pauses whenever its heavy outbox grows, so a full topic passes its messages on in bulk.

@@ -85,6 +85,17 @@ impl ReliableSender {
         )
     }
 
+    /// Adds a message that only one life of its receiver may get. It never creates the receiver on call.
+    pub(crate) fn push_to_life(
+        &mut self,
+        to: &ActorId,
+        life: u64,
+        message: OutgoingMessage<'_>,
+        stamp: u64,
+    ) -> Option<u64> {
+        self.outbox.push_to_current_life(to, || Some(life), |other| other != life, message, stamp)
+    }
+
     /// Emits an event if messages will never arrive.
     pub(crate) fn report(&self, follow: &Follow) {
         if let Follow::Over { to, messages, .. } = follow {

@@ -222,9 +222,20 @@ impl ReliableState {
         self.mode
     }
 
-    pub(crate) fn push(&mut self, to: &ActorId, name: &str, payload: Vec<u8>) -> Result<(), SendError> {
+    /// Queues a message for this life of its receiver, or else for the current one.
+    pub(crate) fn push(
+        &mut self,
+        to: &ActorId,
+        life: Option<u64>,
+        name: &str,
+        payload: Vec<u8>,
+    ) -> Result<(), SendError> {
         let content = OutgoingMessage { name, payload, is_ask: false };
-        if self.sender.push(to, content, self.stamp).is_none() {
+        let number = match life {
+            Some(life) => self.sender.push_to_life(to, life, content, self.stamp),
+            None => self.sender.push(to, content, self.stamp),
+        };
+        if number.is_none() {
             if let MessageSource::Actor { id, .. } = &self.sender.me {
                 self.tell(Event::Stalled { actor: id.clone() });
             }

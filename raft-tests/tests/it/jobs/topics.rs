@@ -90,7 +90,7 @@ impl<const EAGER: bool> Reader<EAGER> {
 
 fn readers(peer: Builder) -> Builder {
     job::kinds(peer)
-        .kind(Kind::of::<Reader<false>>().methods().handles::<Line>())
+        .kind(Kind::of::<Reader<false>>().methods().handles::<Line>().created_on_call(|_| Reader::default()))
         .kind(Kind::of::<Reader<true>>().methods().handles::<Line>())
 }
 
@@ -254,6 +254,72 @@ fn a_recreated_subscriber_stays_subscribed_when_its_predecessors_messages_are_dr
         sleep(Duration::from_secs(10)).await;
         setup.topic.send(&setup.session, &line(3)).await.unwrap();
         expect_lines(&ann, &[3]).await;
+    });
+}
+
+#[test]
+fn a_publication_neither_recreates_a_stopped_subscriber_nor_reaches_its_successor() {
+    on_simulated_ground(async {
+        let setup = Setup::new().await;
+        let Setup { topic, session, publisher, .. } = &setup;
+        let witness = setup.reader::<false>("witness", Some(topic)).await;
+        let mut published = vec![];
+        for (key, is_added, is_recreated) in
+            [("a", false, false), ("b", true, false), ("c", false, true), ("d", true, true)]
+        {
+            let stopped = setup.reader::<false>(key, Some(topic).filter(|_| !is_added)).await;
+            if is_added {
+                topic.add(session, &stopped).await.unwrap();
+            }
+            publisher.stop(&stopped).await.unwrap();
+            if is_recreated {
+                stopped.touch().await.unwrap();
+            }
+            // The first message shows the topic that the subscriber is gone.
+            for number in [1, 2] {
+                sleep(Duration::from_secs(5)).await;
+                topic.send(session, &line(number)).await.unwrap();
+                published.push(number);
+            }
+            expect_lines(&witness, &published).await;
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(publisher.actors().iter().any(|actor| actor.id.key() == key), is_recreated, "{key}");
+            expect_lines(&stopped, &[]).await;
+        }
+    });
+}
+
+#[test]
+fn an_actor_that_is_created_on_call_can_be_added_before_it_exists_and_stays_stopped() {
+    on_simulated_ground(async {
+        let Setup { topic, session, publisher, cluster: _cluster, .. } = Setup::new().await;
+        let ann = publisher.bind(&ActorRef::<HeldReader>::new("ann").unwrap());
+        topic.add(&session, &ann).await.unwrap();
+        topic.send(&session, &line(1)).await.unwrap();
+        expect_lines(&ann, &[1]).await;
+        publisher.stop(&ann).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        topic.send(&session, &line(2)).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        expect_lines(&ann, &[]).await;
+    });
+}
+
+#[test]
+fn a_message_that_waits_in_a_full_topic_does_not_reach_a_later_subscriber_of_the_same_name() {
+    on_simulated_ground(async {
+        let mut setup = Setup::new().await;
+        let (down, ann) = setup.fill().await;
+        ann.join(setup.topic.clone(), None).await.unwrap();
+        ann.announce(setup.topic.clone(), vec![0]).await.unwrap();
+        setup.publisher.stop(&ann).await.unwrap();
+        setup.publisher.create("m", HeldReader::default(), Placement::Here).await.unwrap();
+        ann.join(setup.topic.clone(), None).await.unwrap();
+
+        setup.cluster.restart(setup.reader_at).await.unwrap();
+        setup.topic.send(&setup.session, &line(9001)).await.unwrap();
+        expect_lines(&down, &[9000, 0, 9001]).await;
+        expect_lines(&ann, &[9001]).await;
     });
 }
 
