@@ -1,7 +1,8 @@
 //! A cluster without settings, for experiments: processes of one program that one user runs on one machine.
 //!
 //! They share a temporary directory with their CA, their ports and one slot for each process. A new process takes the
-//! first free slot. If all slots are free, it creates a new cluster.
+//! first free slot of the running cluster that has its executable and its arguments. If there is no such cluster, it
+//! creates one.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -11,10 +12,13 @@ use std::path::{Path, PathBuf};
 
 use crate::id::NodeId;
 use crate::identity::Authority;
+use crate::job::arguments::ProcessArguments;
+use crate::job::start::print_without_logger;
 use crate::limits::MAX_DEVELOPMENT_PEERS;
 use crate::peer::{Builder, Peer};
 
 const PORTS: &str = "ports";
+const OWNER: &str = "owner";
 
 /// A process's slot in a development cluster. Dropping it frees the slot.
 pub(super) struct DevelopmentSlot {
@@ -30,41 +34,139 @@ impl DevelopmentSlot {
     }
 }
 
+/// What the processes of one cluster have in common.
+///
+/// The contents of the executable are not part of it, so a rebuilt program can replace a process. Nor is the working
+/// directory, because each process may have its own.
+struct ClusterOwner {
+    executable: String,
+    /// The digest of the program's own arguments, in hexadecimal.
+    arguments: String,
+    /// The working directory of the first process.
+    directory: String,
+}
+
+impl ClusterOwner {
+    fn this_process(arguments: ProcessArguments) -> Self {
+        let text = |path: io::Result<PathBuf>| path.unwrap_or_default().to_string_lossy().into_owned();
+        Self {
+            // Linux adds this suffix once the file has been replaced.
+            executable: text(std::env::current_exe()).trim_end_matches(" (deleted)").to_owned(),
+            arguments: format!("{:x}", arguments.digest),
+            directory: text(std::env::current_dir()),
+        }
+    }
+
+    /// Returns `None` for a cluster of a release that records no owner. Such a cluster accepts every process.
+    fn read(dir: &Path) -> Option<Self> {
+        let record = fs::read_to_string(dir.join(OWNER)).ok()?;
+        let fields = Vec::from_iter(record.split('\0').map(str::to_owned));
+        let [executable, arguments, directory, ports] = <[String; 4]>::try_from(fields).ok()?;
+        // Earlier releases reuse the directory for a cluster with other ports, and leave the record in place.
+        (ports == fs::read_to_string(dir.join(PORTS)).ok()?).then_some(Self {
+            executable,
+            arguments,
+            directory,
+        })
+    }
+
+    fn write(&self, dir: &Path) -> io::Result<()> {
+        let (Self { executable, arguments, directory }, ports) = (self, fs::read_to_string(dir.join(PORTS))?);
+        fs::write(dir.join(OWNER), format!("{executable}\0{arguments}\0{directory}\0{ports}"))
+    }
+}
+
 /// Configures the next process of a cluster of `peers`. Clusters of one process are independent of each other.
-pub(super) fn describe(peers: usize) -> Result<(Builder, DevelopmentSlot), String> {
+pub(super) fn describe(
+    peers: usize,
+    arguments: ProcessArguments,
+) -> Result<(Builder, DevelopmentSlot), String> {
     if !(1..=MAX_DEVELOPMENT_PEERS).contains(&peers) {
         return Err(format!(
             "setting `peers`: a development cluster has 1 to {MAX_DEVELOPMENT_PEERS} processes; for several \
              machines, set STANDIN_TOKEN and `contacts`"
         ));
     }
-    for cluster in 0..if peers == 1 { usize::MAX } else { 1 } {
-        let dir = meeting_place(peers, cluster);
-        let joined = join(&dir, peers)
-            .map_err(|e| format!("cannot set up a development cluster in {}: {e}", dir.display()))?;
-        if let Some((builder, slot)) = joined {
-            return Ok((builder, DevelopmentSlot { index: slot.index + cluster, ..slot }));
-        }
-    }
-    Err(format!(
-        "the development cluster of this program already has its {peers} processes. For a larger cluster, restart \
-         all of them with a higher --peers or STANDIN_PEERS. For a second, independent cluster, use `standin run`"
-    ))
+    let own = ClusterOwner::this_process(arguments);
+    let base = clusters_of(own.executable.as_ref());
+    let joined = join(&base, peers, &own, arguments.is_ignored)
+        .map_err(|e| format!("cannot set up a development cluster in {}: {e}", base.display()))?;
+    joined.ok_or_else(|| {
+        format!(
+            "the development cluster of this program already has its {peers} processes. For a larger cluster, \
+             restart all of them with a higher --peers or STANDIN_PEERS. For a second, independent cluster, use \
+             `standin run`"
+        )
+    })
 }
 
-/// Takes a slot of the cluster in `dir`, unless all are taken.
-fn join(dir: &Path, peers: usize) -> io::Result<Option<(Builder, DevelopmentSlot)>> {
-    own_dir(dir)?;
-    let all = File::create(dir.join("lock"))?;
+/// Takes a slot of this program's running cluster, unless all are taken, or creates a cluster in `base`.
+fn join(
+    base: &Path,
+    peers: usize,
+    own: &ClusterOwner,
+    ignores_arguments: bool,
+) -> io::Result<Option<(Builder, DevelopmentSlot)>> {
+    let first = meeting_place(base, peers, 0);
+    own_dir(&first)?;
+    let all = File::create(first.join("lock"))?;
     all.lock()?;
-    let slots: Vec<Option<File>> =
-        (1..=peers).map(|number| take_slot(dir, number)).collect::<io::Result<_>>()?;
-    if slots.iter().all(Option::is_some) {
-        create_cluster(dir, peers)?;
+    let (mut running, mut other) = (vec![], None);
+    for cluster in existing_clusters(base, peers)? {
+        let dir = meeting_place(base, peers, cluster);
+        if free_slots(&dir, peers)?.len() == peers {
+            continue;
+        }
+        running.push(cluster);
+        match ClusterOwner::read(&dir) {
+            _ if peers == 1 => {}
+            Some(owner) if owner.executable != own.executable => other = Some(owner),
+            Some(owner) if owner.arguments != own.arguments && !ignores_arguments => other = Some(owner),
+            owner => {
+                let joined = enter(&dir, peers, cluster)?;
+                if let Some(owner) =
+                    owner.filter(|owner| joined.is_some() && owner.directory != own.directory)
+                {
+                    warn_of_other_directory(&owner.directory);
+                }
+                return Ok(joined);
+            }
+        }
     }
-    let Some((index, lock)) = slots.into_iter().enumerate().find_map(|(at, lock)| Some((at, lock?))) else {
-        return Ok(None);
-    };
+    if let Some(other) = other {
+        warn_of_other_cluster(&other.executable);
+    }
+    // Reusing the directory of a cluster that has ended discards its data.
+    let cluster = (0..running.len()).find(|cluster| !running.contains(cluster)).unwrap_or(running.len());
+    let dir = meeting_place(base, peers, cluster);
+    own_dir(&dir)?;
+    create_cluster(&dir, peers)?;
+    own.write(&dir)?;
+    enter(&dir, peers, cluster)
+}
+
+fn warn_of_other_directory(directory: &str) {
+    tracing::warn!(directory, "joining a development cluster that was started in another working directory");
+    print_without_logger(&format!(
+        "joining the development cluster that was started in {directory}; its processes must have the same input \
+         files as this one"
+    ));
+}
+
+fn warn_of_other_cluster(executable: &str) {
+    tracing::warn!(
+        executable,
+        "not joining a development cluster with another executable or other arguments"
+    );
+    print_without_logger(&format!(
+        "starting a separate development cluster, because the running one ({executable}) has another executable or \
+         other arguments; to join one with other arguments, set STANDIN_IGNORE_ARGUMENTS=true"
+    ));
+}
+
+/// Takes the first free slot of the cluster in `dir`, if there is one.
+fn enter(dir: &Path, peers: usize, cluster: usize) -> io::Result<Option<(Builder, DevelopmentSlot)>> {
+    let Some((index, lock)) = free_slots(dir, peers)?.into_iter().next() else { return Ok(None) };
     let authority = Authority::load(dir).map_err(io::Error::other)?;
     let node = NodeId::new(format!("peer-{}", index + 1)).map_err(io::Error::other)?;
     let identity = authority.issue(&node).map_err(io::Error::other)?;
@@ -77,16 +179,32 @@ fn join(dir: &Path, peers: usize) -> io::Result<Option<(Builder, DevelopmentSlot
         "no settings: this process joins a development cluster on this machine, whose data does not persist"
     );
     let builder = Peer::builder(node).identity(identity).data_dir(data).listen(own);
-    Ok(Some((builder.contacts(addrs).bootstrap(true), DevelopmentSlot { _lock: lock, index })))
+    let slot = DevelopmentSlot { _lock: lock, index: cluster * peers + index };
+    Ok(Some((builder.contacts(addrs).bootstrap(true), slot)))
+}
+
+/// The directory with the clusters of all programs that have this executable's name.
+fn clusters_of(executable: &Path) -> PathBuf {
+    let user = rustix::process::getuid().as_raw();
+    let name = executable.file_name().unwrap_or("program".as_ref());
+    std::env::temp_dir().join(format!("standin-{user}")).join(name)
 }
 
 /// The directory that all processes of one cluster share.
-fn meeting_place(peers: usize, cluster: usize) -> PathBuf {
-    let program = std::env::current_exe().ok();
-    let program = program.as_deref().and_then(Path::file_name).unwrap_or("program".as_ref());
-    let user = rustix::process::getuid().as_raw();
-    let name = if cluster == 0 { peers.to_string() } else { format!("{peers}-{cluster}") };
-    std::env::temp_dir().join(format!("standin-{user}")).join(program).join(name)
+fn meeting_place(base: &Path, peers: usize, cluster: usize) -> PathBuf {
+    base.join(if cluster == 0 { peers.to_string() } else { format!("{peers}-{cluster}") })
+}
+
+/// The numbers of the clusters that have a directory, in ascending order.
+fn existing_clusters(base: &Path, peers: usize) -> io::Result<Vec<usize>> {
+    let (prefix, mut clusters) = (format!("{peers}-"), vec![0]);
+    for entry in fs::read_dir(base)? {
+        let name = entry?.file_name();
+        let number = name.to_str().and_then(|name| name.strip_prefix(&prefix)?.parse::<u16>().ok());
+        clusters.extend(number.map(usize::from));
+    }
+    clusters.sort_unstable();
+    Ok(clusters)
 }
 
 /// Creates a directory, and checks that no other user can write to it or to the two directories above it.
@@ -103,14 +221,18 @@ pub(super) fn own_dir(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The lock of a slot, if it is free.
-fn take_slot(dir: &Path, number: usize) -> io::Result<Option<File>> {
-    let lock = File::create(dir.join(format!("slot-{number}")))?;
-    match lock.try_lock() {
-        Ok(()) => Ok(Some(lock)),
-        Err(TryLockError::WouldBlock) => Ok(None),
-        Err(TryLockError::Error(e)) => Err(e),
+/// Locks the slots that are free, and returns each one's position and lock.
+fn free_slots(dir: &Path, peers: usize) -> io::Result<Vec<(usize, File)>> {
+    let mut free = vec![];
+    for index in 0..peers {
+        let lock = File::create(dir.join(format!("slot-{}", index + 1)))?;
+        match lock.try_lock() {
+            Ok(()) => free.push((index, lock)),
+            Err(TryLockError::WouldBlock) => {}
+            Err(TryLockError::Error(e)) => return Err(e),
+        }
     }
+    Ok(free)
 }
 
 /// Creates a new CA, and finds free ports.
@@ -154,11 +276,12 @@ mod tests {
 
     #[test]
     fn each_process_has_a_seat_and_a_new_one_takes_that_of_one_that_ended() {
+        let describe = |peers| describe(peers, ProcessArguments { digest: 0, is_ignored: false });
         let first = describe(2).unwrap();
         let second = describe(2).unwrap();
         let Err(full) = describe(2) else { panic!("there is no slot left") };
         assert!(full.contains("STANDIN_PEERS"), "{full}");
-        let dir = meeting_place(2, 0);
+        let dir = meeting_place(&clusters_of(&std::env::current_exe().unwrap()), 2, 0);
         let before = read_ports(&dir).unwrap();
         drop(first);
         let again = describe(2).unwrap();
@@ -167,6 +290,28 @@ mod tests {
         drop(describe(2).unwrap());
         assert_ne!(read_ports(&dir).unwrap(), before, "it began anew");
         assert!(describe(0).is_err() && describe(1 << 20).is_err());
+    }
+
+    #[test]
+    fn each_executable_and_each_list_of_arguments_has_its_own_cluster() {
+        let root = tempfile::tempdir().unwrap();
+        let base = root.path().join("user/job");
+        let start = |executable: &str, digest, is_ignored| {
+            let own = ClusterOwner::this_process(ProcessArguments { digest, is_ignored });
+            let own = ClusterOwner { executable: executable.into(), ..own };
+            join(&base, 3, &own, is_ignored).unwrap().unwrap().1
+        };
+        let first = [start("/a/job", 1, false), start("/b/job", 1, true), start("/a/job", 2, false)];
+        assert_eq!(first.each_ref().map(|slot| slot.index), [0, 3, 6]);
+        assert_eq!([start("/b/job", 1, false).index, start("/a/job", 3, true).index], [4, 1]);
+        let [ended, _second, _third] = first;
+        drop(ended);
+        assert_eq!(start("/a/job", 2, false).index, 7, "a running cluster is preferred to a free directory");
+        let reused = start("/c/job", 1, false);
+        assert_eq!(reused.index, 0);
+        // An earlier release creates its cluster without an owner.
+        create_cluster(&meeting_place(&base, 3, 0), 3).unwrap();
+        assert_eq!(start("/d/job", 1, false).index, 1);
     }
 
     #[test]

@@ -22,6 +22,7 @@ use crate::actor::{
 };
 use crate::error::{CallError, Reason};
 use crate::id::{Incarnation, NodeId};
+use crate::job::arguments::{DeclareArguments, JobArguments};
 use crate::job::codec::{decode, encode, encode_unchecked};
 use crate::job::stored_outcome::FindOutcome;
 use crate::job::verdict::{CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
@@ -61,6 +62,8 @@ pub(super) struct JobEnding {
     pub(super) ending: BTreeMap<NodeId, Incarnation>,
     #[serde(default, skip_serializing_if = "JobRuns::is_empty")]
     pub(super) runs: JobRuns,
+    #[serde(default, skip_serializing_if = "JobArguments::is_empty")]
+    pub(super) arguments: JobArguments,
     /// The processes that support failing the job, and when each last said so. They repeat it after a failover.
     #[serde(skip)]
     pub(super) votes: Vec<(Worker, Instant)>,
@@ -85,6 +88,7 @@ pub(super) fn kind() -> KindOf<JobEnding> {
         .handles::<IsKnown>()
         .handles::<FindOutcome>()
         .handles::<DeclareStance>()
+        .handles::<DeclareArguments>()
         .handles::<CheckFailure>()
 }
 
@@ -288,6 +292,8 @@ impl Job {
                 RunVerdict::Finished(agreed, by) => {
                     self.save_result().await?;
                     self.announce_versions(by);
+                    #[cfg(feature = "job")]
+                    self.announce_arguments().await;
                     self.inner.end.is_finished.store(true, Ordering::Release);
                     self.leave_together(None).await;
                     return Ok(agreed);

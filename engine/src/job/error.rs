@@ -75,6 +75,14 @@ pub enum JobError {
         /// The name of the stage.
         stage: String,
     },
+    /// The data directories or the savepoints hold a job that was started with other arguments. This process has left
+    /// the cluster without running a task.
+    #[error(
+        "the stored job was started with other arguments, so its results may be wrong for this run. To start a new \
+         job, use empty data directories and a new savepoint location. To continue the stored job, pass its original \
+         arguments, or set STANDIN_IGNORE_ARGUMENTS=true"
+    )]
+    OtherArguments,
 }
 
 impl JobError {
@@ -85,13 +93,15 @@ impl JobError {
     /// | 70 | the job or one of its tasks has failed | no: a restart retries the job |
     /// | 70 | a changed program was started on a finished job | no |
     /// | 75 | the process was drained or superseded | no |
+    /// | 78 | the stored job was started with other arguments | no |
     /// | 130, 143 | SIGINT, SIGTERM | to resume the job |
     /// | 1 | any other error | yes |
     pub fn exit_status(&self) -> u8 {
         match self {
-            // EX_SOFTWARE and EX_TEMPFAIL of sysexits.h.
+            // EX_SOFTWARE, EX_TEMPFAIL and EX_CONFIG of sysexits.h.
             Self::Failed(_) | Self::Task { .. } | Self::Finished { .. } => 70,
             Self::Drained | Self::Superseded { .. } => 75,
+            Self::OtherArguments => 78,
             Self::Signal("SIGINT") => 128 + 2,
             Self::Signal(_) => 128 + 15,
             _ => 1,

@@ -6,6 +6,7 @@ use std::marker::PhantomData;
 use crate::actor::ActorRef;
 use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, Samples, actor, node};
 use crate::id::Incarnation;
+use crate::job::arguments::{ArgumentVerdict, DeclareArguments, JobArguments};
 use crate::job::ending::{Finish, IsKnown, JobEnding, Know};
 use crate::job::page::{ListResults, ReadResults, ResultsPage, TaskOutcome, TaskPage};
 use crate::job::revision::ProgramVersion;
@@ -124,4 +125,14 @@ pub(crate) fn samples(to: &mut Samples) {
         "subscription of a life",
         [SubscriptionChange { subscriber: actor("1"), joins: true, life: Some(300) }],
     );
+    let arguments = JobArguments { processes: vec![(worker(), 1 << 60)], is_mixed: true };
+    to.named("job with arguments", [JobEnding { arguments, ..JobEnding::default() }]);
+
+    to.without_level("the sender handles a peer that does not know this message");
+    to.named(
+        "process's arguments",
+        [DeclareArguments { worker: worker(), digest: 1 << 60, may_differ: true }],
+    );
+    let verdicts = [ArgumentVerdict::Same, ArgumentVerdict::Mixed, ArgumentVerdict::Unknown(vec![worker()])];
+    to.named("verdict on arguments", verdicts);
 }

@@ -30,10 +30,11 @@
 //   `janitor` connect it to the cluster, `values` stores large values, and `page` reads the maps of release 2a3b924.
 // - `stored_outcome` tells a new process that the job has already finished.
 // - `restart` starts the program again after a recovery from a savepoint.
-// - `revision` handles changes of the program while the job runs.
+// - `revision` handles changes of the program while the job runs, and `arguments` changes of its arguments.
 // - `progress` fetches the scheduler's report, and `progress_bar` shows it on a terminal or in the log.
 // - `topic` implements publish-subscribe, and `ask_all` sends one request to many actors.
 
+mod arguments;
 mod ask_all;
 mod codec;
 #[cfg(feature = "job")]
@@ -107,6 +108,9 @@ struct JobState {
     end: ending::ProcessEnd,
     /// The deadline of a departure after a signal, if a setting overrides the default.
     leave_within: Option<std::time::Duration>,
+    /// The program's arguments, if the job was started with [`Job::start`].
+    #[cfg(feature = "job")]
+    arguments: Option<arguments::ProcessArguments>,
     /// A place among the processes of a development cluster.
     #[cfg(feature = "job")]
     _slot: Option<development::DevelopmentSlot>,
@@ -122,6 +126,8 @@ impl JobState {
             is_ending: AtomicBool::new(false),
             end: ending::ProcessEnd::default(),
             leave_within: None,
+            #[cfg(feature = "job")]
+            arguments: None,
             #[cfg(feature = "job")]
             _slot: None,
         }

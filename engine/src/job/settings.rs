@@ -1,11 +1,12 @@
 //! The settings of a job's process, from the command line, the environment and a file.
 //!
-//! `values` parses single values and `sources` merges the three sources. `paths` expands paths and chooses the default
-//! data directory. `addresses` parses addresses, and `network` resolves them. `savepoints` opens the location
-//! of savepoints. `describe` configures the peer.
+//! `values` parses single values, `environment` reads the variables, and `sources` merges the three sources. `paths`
+//! expands paths and chooses the default data directory. `addresses` parses addresses, and `network` resolves them.
+//! `savepoints` opens the location of savepoints. `describe` configures the peer.
 
 mod addresses;
 mod describe;
+mod environment;
 mod network;
 mod paths;
 mod savepoints;
@@ -40,6 +41,9 @@ const ABOUT: &str = "Runs one process of a job. Start the same program on every 
 /// environment (`STANDIN_DATA_DIR`), and a TOML file (`data-dir = "DIR"`). The [token](crate::identity::Token) is a
 /// secret, so it has no field, flag or key. It is read from `STANDIN_TOKEN` or from a file when the job starts.
 ///
+/// A program can also pass `Settings::default()`, or set fields itself. The fields then take the place of the command
+/// line: the environment and the file supply those that are not set.
+///
 /// The file is the one that `--settings` or `STANDIN_SETTINGS` names, and by default `standin.toml` in the working
 /// directory. It may be encoded in UTF-8 or UTF-16, with or without a byte-order mark, and with any line endings.
 /// Relative paths in the file are resolved against the file's directory.
@@ -53,7 +57,7 @@ const ABOUT: &str = "Runs one process of a job. Start the same program on every 
 ///
 /// If there is no token, and none of `identity`, `data-dir`, `contacts`, `listen`, `advertise`, `node`, `clients` and
 /// `savepoints` is set, the process joins a development cluster. That cluster consists of `peers` processes of the same
-/// program that the same user runs on this machine.
+/// program that the same user runs on this machine with the same arguments.
 ///
 /// A program that has its own arguments can embed these settings with clap:
 ///
@@ -197,6 +201,11 @@ pub struct Settings {
     #[arg(value_name = "TIME|never", allow_hyphen_values = true, value_parser = savepoints::delay_in_flag)]
     #[serde(deserialize_with = "savepoints::delay_in_file")]
     pub recover_after: Option<Duration>,
+    /// Continue a job, and reuse its results, even if it was started with other arguments; false by default
+    #[arg(id = "job_ignore_arguments", long = "job-ignore-arguments", env = unless_blank("STANDIN_IGNORE_ARGUMENTS"))]
+    #[arg(value_name = "true|false", value_parser = or_variable::<bool>("STANDIN_IGNORE_ARGUMENTS"))]
+    #[serde(deserialize_with = "values::in_file")]
+    pub ignore_arguments: Option<bool>,
 }
 
 // The whole command line of a program that has no other arguments. (A doc comment would be shown to users.)

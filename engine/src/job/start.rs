@@ -2,6 +2,7 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -63,13 +64,16 @@ impl Job {
     /// - [`JobError::Settings`] if a setting is missing or invalid. The message names the setting, the places that were
     ///   searched, and how to set it.
     /// - [`JobError::Start`] if the peer cannot start with this configuration.
+    /// - [`JobError::OtherArguments`] if the data directories or the savepoints hold a job that was started with other
+    ///   command-line arguments. See [`Settings::ignore_arguments`].
     /// - [`JobError::Failed`] if the job has failed and some of its processes have not left yet.
     pub async fn start(setup: impl FnOnce(Builder) -> Builder) -> Result<Self, JobError> {
         Self::start_with(Settings::parse(), setup).await
     }
 
     /// Like [`Job::start`], but takes the [`Settings`] as an argument. Use this if the program has its own command-line
-    /// arguments, or obtains the settings in another way.
+    /// arguments, or obtains the settings in another way. Fields that are not set are read from the environment and the
+    /// settings file.
     ///
     /// # Errors
     /// Fails for the same reasons as [`Job::start`].
@@ -87,19 +91,22 @@ impl Job {
 
 fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Result<Job, JobError>> {
     async move {
-        let Described { builder, peers, slot, sets_exit_status, shows_progress, leave_within } = described;
+        let Described { builder, peers, slot, sets_exit_status, shows_progress, leave_within, arguments } =
+            described;
         let peer = builder.on_superseded(restart::prepare()).print_delays_without_logger().start().await?;
         #[cfg(feature = "http")]
         if let Some(addr) = peer.http_addr() {
             tracing::info!(node = %peer.node_id(), "http://{addr}/ shows the cluster");
         }
-        let job = Job::unowned(Arc::new(JobState { _slot: slot, leave_within, ..JobState::new(peer) }));
+        let state = JobState { _slot: slot, leave_within, arguments: Some(arguments), ..JobState::new(peer) };
+        let job = Job::unowned(Arc::new(state));
         signals::leave_on_signal(&job);
         let job = job.owned_by_program(thread, sets_exit_status);
         if let Err(why) = gather(&job, peers).await {
             job.peer().shutdown().await;
             return Err(job.ended_by().unwrap_or(JobError::Wait(why)));
         }
+        job.check_arguments().await?;
         job.begin_run().await?;
         let (node, run) = (job.peer().node_id(), job.run_number());
         if run > 0 {
@@ -112,6 +119,14 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         Ok(job)
     }
     .boxed()
+}
+
+/// Shows a warning that the user must not miss, if the program has no logger that would show it.
+pub(super) fn print_without_logger(warning: &str) {
+    if !tracing::dispatcher::has_been_set() {
+        progress_bar::clear();
+        drop(writeln!(std::io::stderr(), "standin: {warning}"));
+    }
 }
 
 /// Waits until this peer has joined. Unless the job has begun, also waits until `peers` machines have joined and vote.

@@ -47,7 +47,7 @@ supervise() {
         case $status in
         0) exec touch "$ENDED.finished" ;;
         70) exec touch "$ENDED.failed" ;;
-        2) exit 2 ;;
+        2 | 78) exit "$status" ;;
         esac
         # The job continues without a drained peer, but an exit would start srun's countdown.
         until [[ $is_stopping ]] || ((status != 75)); do sleep 1; done

@@ -11,6 +11,7 @@ use super::{Settings, paths, values};
 use crate::actor::FailoverPolicy;
 use crate::id::NodeId;
 use crate::identity::{Identity, Token};
+use crate::job::arguments::ProcessArguments;
 use crate::job::development::{self, DevelopmentSlot};
 use crate::job::{JobError, kinds};
 use crate::limits::MAX_CONTACT_NAMES;
@@ -24,6 +25,7 @@ pub(in crate::job) struct Described {
     pub(in crate::job) sets_exit_status: bool,
     pub(in crate::job) shows_progress: bool,
     pub(in crate::job) leave_within: Option<Duration>,
+    pub(in crate::job) arguments: ProcessArguments,
 }
 
 /// The resolved addresses of a peer.
@@ -36,7 +38,8 @@ impl Settings {
     /// Reads the remaining sources, and configures the peer.
     pub(in crate::job) async fn describe(self) -> Result<Described, JobError> {
         sources::warn_of_unknown_variables();
-        let described = async { self.merged()?.describe().await };
+        let digest = self.digest_of_arguments(std::env::args_os().skip(1));
+        let described = async { self.merged()?.describe(digest).await };
         described.await.map_err(|why| JobError::Settings(Token::redact(&why)))
     }
 
@@ -81,8 +84,10 @@ impl MergedSettings {
         self.token.is_none() && contacts.is_empty() && node.is_none() && !has_path && !has_address
     }
 
-    async fn describe(self) -> Result<Described, String> {
+    /// `digest` identifies the program's own arguments.
+    async fn describe(self, digest: u64) -> Result<Described, String> {
         let (settings, network) = (&self.settings, HostNetwork::system());
+        let arguments = ProcessArguments { digest, is_ignored: settings.ignore_arguments.unwrap_or(false) };
         let mut http = match enabled(settings.http.as_deref()) {
             Some(text) => {
                 Some(network.local("http", &HostPort::parse("http", text, PEER_PORT)?, false).await?)
@@ -101,11 +106,11 @@ impl MergedSettings {
             if self.empty_file.is_some() {
                 tracing::warn!("standin.toml contains no settings; starting a development cluster");
             }
-            let (builder, slot) = development::describe(self.peers())?;
+            let (builder, slot) = development::describe(self.peers(), arguments)?;
             http = http.map(|first| slot.own_port(first));
             (builder, Some(slot))
         };
-        let builder = settings.apply_savepoints(settings.apply_options(kinds(builder)))?;
+        let builder = settings.apply_savepoints(settings.apply_options(kinds(builder))).await?;
         Ok(Described {
             builder: with_http(builder, http)?,
             peers: self.peers(),
@@ -113,6 +118,7 @@ impl MergedSettings {
             sets_exit_status: settings.job_exit_status.unwrap_or(false),
             shows_progress: settings.job_progress.unwrap_or(true),
             leave_within: settings.leave_within,
+            arguments,
         })
     }
 
@@ -277,7 +283,7 @@ impl MergedSettings {
     }
 
     fn default_data_dir(&self, token: &Token, own: SocketAddr) -> Result<PathBuf, String> {
-        let arguments = sources::own_arguments(std::env::args_os().skip(1));
+        let arguments = sources::own_arguments(std::env::args_os().skip(1), |_| true);
         // Adding a second token to prepare a rotation does not change the directory.
         let tokens = token.expose();
         let signing = tokens.split(',').next().unwrap_or_default();

@@ -39,12 +39,16 @@ fn expand_text(text: &str, base: &Path, home: Option<&Path>) -> Result<PathBuf, 
         }
         _ => (base, text),
     };
-    let starts_variable =
-        |after: &str| after.starts_with(|c: char| c.is_ascii_alphabetic() || "_{(".contains(c));
-    if rest.split('$').skip(1).any(starts_variable) {
+    if has_variable(rest) {
         return Err("contains a variable; only a leading ~ or $HOME is expanded, so write the full path");
     }
     Ok(base.join(rest))
+}
+
+/// Whether a text contains `$NAME`, `${NAME}` or `$(NAME)`.
+pub(super) fn has_variable(text: &str) -> bool {
+    let starts_name = |after: &str| after.starts_with(|c: char| c.is_ascii_alphabetic() || "_{(".contains(c));
+    text.split('$').skip(1).any(starts_name)
 }
 
 /// The value of a variable that names a directory.

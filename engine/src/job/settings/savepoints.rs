@@ -8,13 +8,15 @@ use super::sources::or_variable;
 use super::values::{self, SettingValue};
 use super::{Settings, paths};
 use crate::peer::Builder;
+#[cfg(feature = "savepoints")]
+use crate::savepoint::Location;
 
 /// The work of a job can be repeated, so a job recovers automatically unless its settings say otherwise.
 const DEFAULT_RECOVER_AFTER: Duration = Duration::from_secs(60);
 const NEVER: Duration = Duration::MAX;
 
 /// A value of `recover-after`.
-struct RecoveryDelay(Duration);
+pub(super) struct RecoveryDelay(pub(super) Duration);
 
 impl SettingValue for RecoveryDelay {
     fn read(text: &str) -> Result<Self, String> {
@@ -44,19 +46,37 @@ pub(super) fn resolve(location: String, base: &Path, home: Option<&Path>) -> Res
     path.into_os_string().into_string().map_err(invalid)
 }
 
+/// Refuses a URL with a variable that no shell has expanded, because all jobs with that setting would share one
+/// location. As with a path, the text is used literally if it already holds the data of an earlier run.
+#[cfg(feature = "savepoints")]
+async fn refuse_variable(location: &Location) -> Result<(), String> {
+    let refusal = format!("{location} contains a variable that was not expanded; write the full URL");
+    match location.list().await {
+        Ok(savepoints) if savepoints.is_empty() => Err(refusal),
+        Ok(_) => {
+            tracing::warn!(setting = "savepoints", path = %location, "using a path literally, because it exists");
+            Ok(())
+        }
+        Err(e) => {
+            Err(format!("{refusal}. It is used literally only if it has savepoints, which is unknown: {e}"))
+        }
+    }
+}
+
 impl Settings {
     /// The time after which the job recovers automatically, if it has savepoints. `None` for `never`.
     pub(super) fn recovery_delay(&self) -> Option<Duration> {
         Some(self.recover_after.unwrap_or(DEFAULT_RECOVER_AFTER)).filter(|delay| *delay != NEVER)
     }
 
-    pub(super) fn apply_savepoints(&self, builder: Builder) -> Result<Builder, String> {
+    pub(super) async fn apply_savepoints(&self, builder: Builder) -> Result<Builder, String> {
         let dependent = [("savepoint-every", self.savepoint_every), ("recover-after", self.recover_after)];
         match (&self.savepoints, dependent.into_iter().find(|(_, time)| time.is_some())) {
             (Some(location), _) if values::is_off(location) => Ok(builder),
-            (Some(location), _) => {
-                self.with_location(builder, location).map_err(|why| format!("setting `savepoints`: {why}"))
-            }
+            (Some(location), _) => self
+                .with_location(builder, location)
+                .await
+                .map_err(|why| format!("setting `savepoints`: {why}")),
             (None, None) => Ok(builder),
             (None, Some((setting, _))) => Err(format!(
                 "setting `{setting}` has no effect without `savepoints`. Set that to a shared directory or a URL such \
@@ -67,8 +87,11 @@ impl Settings {
     }
 
     #[cfg(feature = "savepoints")]
-    fn with_location(&self, builder: Builder, location: &str) -> Result<Builder, String> {
-        let location = crate::savepoint::Location::open(location).map_err(|e| e.to_string())?;
+    async fn with_location(&self, builder: Builder, text: &str) -> Result<Builder, String> {
+        let location = Location::open(text).map_err(|e| e.to_string())?;
+        if text.contains("://") && paths::has_variable(text) {
+            refuse_variable(&location).await?;
+        }
         let mut builder = builder.savepoints(location);
         if let Some(interval) = self.savepoint_every {
             builder = builder.savepoint_every(interval);
@@ -80,7 +103,7 @@ impl Settings {
     }
 
     #[cfg(not(feature = "savepoints"))]
-    fn with_location(&self, _: Builder, _: &str) -> Result<Builder, String> {
+    async fn with_location(&self, _: Builder, _: &str) -> Result<Builder, String> {
         Err("this program was built without standin's `savepoints` feature; enable it in Cargo.toml".into())
     }
 }

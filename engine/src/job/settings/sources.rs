@@ -1,6 +1,6 @@
 //! Merges the command line, the environment and the settings file, and reads the token.
 
-use clap::Args;
+use clap::{Args, FromArgMatches};
 use std::env;
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -17,8 +17,10 @@ use crate::text;
 pub(super) const DEFAULT_FILE: &str = "standin.toml";
 
 const TOKEN_VARIABLE: &str = "STANDIN_TOKEN";
+/// A digest of the variables that `standin run` has set for the program. They count as arguments.
+const LAUNCHER_VARIABLE: &str = "STANDIN_RUN_VARIABLES";
 /// The variables that are valid although [`Settings`] has no field for them.
-const OTHER_VARIABLES: [&str; 2] = [TOKEN_VARIABLE, "STANDIN_PEER_ADDRESSES"];
+const OTHER_VARIABLES: [&str; 3] = [TOKEN_VARIABLE, LAUNCHER_VARIABLE, "STANDIN_PEER_ADDRESSES"];
 const TOKEN_PLACES: &str =
     "put the token into the variable STANDIN_TOKEN, or into a file that `token-file` names";
 
@@ -81,16 +83,24 @@ fn describes_service(name: &str, value: &str) -> bool {
     has_port_number || is_url || name.ends_with("_SERVICE_HOST") || name.contains("_SERVICE_PORT")
 }
 
-/// The arguments that belong to the program, and not to [`Settings`].
-pub(super) fn own_arguments(mut all: impl Iterator<Item = OsString>) -> Vec<OsString> {
+/// The arguments that belong to the program, and not to [`Settings`]. `is_setting` gets each flag that has the name of
+/// a setting, together with its value.
+pub(super) fn own_arguments(
+    mut all: impl Iterator<Item = OsString>,
+    is_setting: impl Fn(&[OsString]) -> bool,
+) -> Vec<OsString> {
     let (flags, mut own) = (flags(), vec![]);
     while let Some(argument) = all.next() {
         let text = argument.to_str().and_then(|text| text.strip_prefix("--")).unwrap_or_default();
         let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
         if !flags.get_arguments().any(|flag| flag.get_long() == Some(name)) {
             own.push(argument);
-        } else if value.is_none() {
-            all.next();
+            continue;
+        }
+        let separate_value = if value.is_none() { all.next() } else { None };
+        let flag = Vec::from_iter([argument].into_iter().chain(separate_value));
+        if !is_setting(&flag) {
+            own.extend(flag);
         }
     }
     own
@@ -105,15 +115,35 @@ pub(super) struct MergedSettings {
 }
 
 impl Settings {
-    /// Adds the values of the file and the token, and checks the ranges of all values.
+    /// A digest of the program's own arguments. Jobs store it, so later releases must compute the same one.
+    pub(super) fn digest_of_arguments(&self, all: impl Iterator<Item = OsString>) -> u64 {
+        let own = own_arguments(all, |flag| self.has_value_for(flag));
+        let mut hasher = blake3::Hasher::new_derive_key("standin arguments of a job 1");
+        for part in own.into_iter().chain(env::var_os(LAUNCHER_VARIABLE)) {
+            hasher.update(part.as_encoded_bytes()).update(&[0]);
+        }
+        let mut digest = [0; 8];
+        hasher.finalize_xof().fill(&mut digest);
+        u64::from_be_bytes(digest)
+    }
+
+    /// Whether the setting that a flag names is set. If it is not, the program has a flag of the same name, such as a
+    /// `--data-dir` for its inputs.
+    fn has_value_for(&self, flag: &[OsString]) -> bool {
+        let command = flags().no_binary_name(true).mut_args(|flag| flag.env(None));
+        let parsed = command.try_get_matches_from(flag).and_then(|flags| Self::from_arg_matches(&flags));
+        parsed.is_ok_and(|parsed| self.clone().or(parsed) == *self)
+    }
+
+    /// Adds the values of the environment, the file and the token, and checks the ranges of all values.
     pub(super) fn merged(self) -> Result<MergedSettings, String> {
-        // clap has merged flags and variables. A value that differs from the variable is a flag's or the program's.
+        // A field may hold its variable's value already. Any other value is a flag's or the program's.
         let overrides = |path: &Option<PathBuf>, variable: &str| {
             path.as_ref().is_some_and(|path| env::var_os(variable).is_none_or(|value| *path != value))
         };
         let chooses_identity = overrides(&self.identity, "STANDIN_IDENTITY");
         let chooses_token = overrides(&self.token_file, "STANDIN_TOKEN_FILE");
-        let given = self.cleaned(Path::new(""))?;
+        let given = self.or_environment(&|name| env::var_os(name))?.cleaned(Path::new(""))?;
         let file = read_file(given.settings.as_deref())?;
         let path = given.settings.clone().unwrap_or_else(|| DEFAULT_FILE.into());
         let empty_file = Some(path).filter(|path| file == Self::default() && path.exists());
@@ -208,6 +238,7 @@ impl Settings {
             savepoints: self.savepoints.or(file.savepoints),
             savepoint_every: self.savepoint_every.or(file.savepoint_every),
             recover_after: self.recover_after.or(file.recover_after),
+            ignore_arguments: self.ignore_arguments.or(file.ignore_arguments),
         }
     }
 

@@ -259,7 +259,34 @@ fn embedded_settings_leave_common_names_to_the_program() {
 #[test]
 fn flags_of_the_settings_are_not_the_programs_own_arguments() {
     let all = "--steps 5 --peers 3 input --job-zone=a --job-program 17 --fast".split(' ').map(Into::into);
-    assert_eq!(own_arguments(all), ["--steps", "5", "input", "--fast"]);
+    assert_eq!(own_arguments(all, |_| true), ["--steps", "5", "input", "--fast"]);
+}
+
+#[test]
+fn the_digest_covers_the_programs_own_arguments_even_if_they_are_named_like_settings() {
+    let digest =
+        |settings: &Settings, all: &str| settings.digest_of_arguments(all.split(' ').map(Into::into));
+    let (none, flags) = (Settings::default(), "--data-dir a --peers=3");
+    assert_eq!(digest(&from_flags(flags).unwrap(), &format!("input {flags}")), digest(&none, "input"));
+    let others = ["input", "in put", "--data-dir a", "--data-dir b", "--peers many", "--peers few"];
+    assert_eq!(BTreeSet::from(others.map(|all| digest(&none, all))).len(), others.len());
+    assert_eq!(digest(&none, "input"), 0, "jobs store the digest, so it must never change");
+}
+
+#[test]
+fn every_variable_means_the_same_as_its_flag_and_fills_only_a_field_that_is_not_set() {
+    for flag in CommandLine::command().get_arguments() {
+        let (name, variable) = (flag.get_long().unwrap(), flag.get_env().unwrap());
+        let parse = |text| Some((text, from_flags(&format!("--{name} {text}")).ok()?));
+        let (text, expected) =
+            ["never", "3", "3s", "on", "wan", "gpu=3"].into_iter().find_map(parse).unwrap();
+        let with = |given: Settings, text: &str| {
+            given.or_environment(&|asked| (asked == variable).then(|| text.into())).unwrap()
+        };
+        assert_eq!(with(Settings::default(), text), expected, "{name}");
+        assert_eq!(with(Settings::default(), " "), Settings::default(), "{name}");
+        assert_eq!(with(expected.clone(), "overridden"), expected, "{name}");
+    }
 }
 
 #[test]

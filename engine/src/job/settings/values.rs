@@ -21,6 +21,12 @@ impl SettingValue for String {
     }
 }
 
+impl SettingValue for Vec<String> {
+    fn read(text: &str) -> Result<Self, String> {
+        Ok(entries(&[text.to_owned()]))
+    }
+}
+
 impl SettingValue for usize {
     fn read(text: &str) -> Result<Self, String> {
         text.parse().map_err(|_| format!("expected a whole number from 1 to {MAX_MEMBERS}"))

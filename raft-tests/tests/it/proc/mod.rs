@@ -1,6 +1,7 @@
 //! Peers as processes of their own, which a signal can end or freeze at any instruction.
 
 mod actors;
+mod arguments;
 pub mod child;
 mod clients;
 mod clocks;

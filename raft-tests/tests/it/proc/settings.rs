@@ -30,12 +30,18 @@ struct Arguments {
     /// Runs a task that needs a machine in this zone.
     #[arg(long)]
     zone: Option<String>,
+    /// Passes `Settings::default()`, as a program without clap does.
+    #[arg(long)]
+    default_settings: bool,
+    #[arg(long)]
+    no_logger: bool,
     #[command(flatten)]
     settings: Settings,
 }
 
 async fn program(arguments: Arguments) -> Result<(), JobError> {
-    let job = Job::start_with(arguments.settings, |peer| peer).await?;
+    let settings = if arguments.default_settings { Settings::default() } else { arguments.settings };
+    let job = Job::start_with(settings, |peer| peer).await?;
     eprintln!("started as {}", job.peer().node_id());
     if let Some(zone) = arguments.zone {
         job.map([1u32], |n| *n).on_label("zone", &zone).await?;
@@ -53,35 +59,49 @@ async fn program(arguments: Arguments) -> Result<(), JobError> {
 #[expect(clippy::disallowed_methods, reason = "the parent checks the exit status")]
 fn child_process() {
     let arguments = std::env::var(ARGUMENTS).expect("this is not a test; other tests start it");
-    let log = tracing_subscriber::fmt().with_env_filter("info,openraft=off").with_ansi(false);
-    log.with_writer(std::io::stderr).init();
     let arguments = Arguments::parse_from(["job"].into_iter().chain(arguments.split_whitespace()));
+    if !arguments.no_logger {
+        let log = tracing_subscriber::fmt().with_env_filter("info,openraft=off").with_ansi(false);
+        log.with_writer(std::io::stderr).init();
+    }
     let ended = tokio::runtime::Runtime::new().unwrap().block_on(program(arguments));
     std::process::exit(ended.inspect_err(|e| eprintln!("Error: {e}")).is_err().into());
 }
 
 /// A user's home directory, which all machines share.
-struct Home {
-    dir: TempDir,
-    token: Token,
+pub(super) struct Home {
+    pub(super) dir: TempDir,
+    pub(super) token: Token,
 }
 
 /// A loopback address that no other test uses.
-fn host() -> Ipv4Addr {
+pub(super) fn host() -> Ipv4Addr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [.., high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, high, low, NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 impl Home {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { dir: tempfile::tempdir().unwrap(), token: Token::generate().unwrap() }
     }
 
     fn start(&self, arguments: &str, variables: &[(&str, &str)]) -> Process {
+        self.launch(Command::new(std::env::current_exe().unwrap()), arguments, variables)
+    }
+
+    /// `command` runs this test binary, by default in the home directory.
+    pub(super) fn launch(
+        &self,
+        mut command: Command,
+        arguments: &str,
+        variables: &[(&str, &str)],
+    ) -> Process {
         let (home, log) = (self.dir.path(), tempfile::NamedTempFile::new_in(&self.dir).unwrap());
         let log = log.keep().unwrap().1;
-        let mut command = Command::new(std::env::current_exe().unwrap());
+        if command.as_std().get_current_dir().is_none() {
+            command.current_dir(home);
+        }
         command.args(["proc::settings::child_process", "--exact", "--ignored", "--nocapture"]);
         let is_inherited = |name: &str| !name.starts_with("STANDIN_") && !name.contains("STATE_");
         command
@@ -93,7 +113,7 @@ impl Home {
             .env(ARGUMENTS, arguments)
             .envs(variables.iter().copied());
         let output = File::create(&log).unwrap();
-        command.current_dir(home).stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
+        command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
         Process { child: command.kill_on_drop(true).spawn().unwrap(), log, secret: self.token.expose() }
     }
 
@@ -103,8 +123,8 @@ impl Home {
     }
 }
 
-struct Process {
-    child: Child,
+pub(super) struct Process {
+    pub(super) child: Child,
     log: PathBuf,
     secret: String,
 }
@@ -116,7 +136,7 @@ impl Process {
         log
     }
 
-    async fn logs(&self, text: &str) -> String {
+    pub(super) async fn logs(&self, text: &str) -> String {
         let check = async || {
             let log = self.log();
             if log.contains(text) { Ok(log) } else { Err(format!("{text:?} is not in the log:\n{log}")) }
@@ -129,7 +149,7 @@ impl Process {
         kill_process(pid, Signal::TERM).unwrap();
     }
 
-    async fn exits(mut self, status: i32, text: &str) -> String {
+    pub(super) async fn exits(mut self, status: i32, text: &str) -> String {
         let (actual, log) = (timeout(PATIENCE * 4, self.child.wait()).await, self.log());
         assert_eq!(actual.ok().and_then(|actual| actual.unwrap().code()), Some(status), "{log}");
         assert!(log.contains(text), "{text:?} is not in the log:\n{log}");
@@ -159,6 +179,26 @@ async fn a_token_contacts_and_a_number_of_peers_are_a_complete_configuration() {
     let restarted = start(2, "--result 7").exits(0, "the result is 7").await;
     assert!(restarted.contains("using the existing directory"), "{restarted}");
     for process in [first, second] {
+        process.exits(0, "the result is 7").await;
+    }
+}
+
+#[tokio::test]
+async fn settings_that_clap_has_not_parsed_are_read_from_the_environment() {
+    let (home, hosts) = (Home::new(), [host(), host()].map(|host| format!("{host}:17500")));
+    let contacts = hosts.join(",");
+    // A named file must not override the variables either.
+    fs::write(home.dir.path().join("named.toml"), "peers = 1\nzone = 'a'").unwrap();
+    let start = |at: usize, arguments: &str| {
+        let variables = [
+            ("STANDIN_LISTEN", hosts[at].as_str()),
+            ("STANDIN_CONTACTS", &contacts),
+            ("STANDIN_PEERS", "2"),
+            ("STANDIN_SETTINGS", "named.toml"),
+        ];
+        home.start_with_token(&format!("--default-settings --zone a {arguments}"), &variables)
+    };
+    for process in [start(0, "--result 7"), start(1, "")] {
         process.exits(0, "the result is 7").await;
     }
 }

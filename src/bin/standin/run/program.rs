@@ -14,8 +14,13 @@ use std::process::{Child, Command, Stdio};
 use standin::identity::Token;
 use tempfile::TempDir;
 
+/// Passes a digest of the program's own variables to the job, which treats it as one of the program's arguments.
+const DIGEST_VARIABLE: &str = "STANDIN_RUN_VARIABLES";
+/// Lets a job continue with other arguments, so it does not identify the job itself.
+const IGNORE_VARIABLE: &str = "STANDIN_IGNORE_ARGUMENTS";
+
 /// The variables that describe a process's place in a cluster. The launcher sets or removes each of them.
-pub const OWNED_VARIABLES: [&str; 14] = [
+pub const OWNED_VARIABLES: [&str; 15] = [
     "STANDIN_SETTINGS",
     "STANDIN_IDENTITY",
     "STANDIN_NODE",
@@ -30,10 +35,11 @@ pub const OWNED_VARIABLES: [&str; 14] = [
     "STANDIN_JOB_EXIT_STATUS",
     "STANDIN_JOB_PROGRESS",
     "STANDIN_PROGRAM",
+    DIGEST_VARIABLE,
 ];
 
 /// The settings that are passed from the launcher's environment to hosts.
-const FORWARDED_VARIABLES: [&str; 11] = [
+const FORWARDED_VARIABLES: [&str; 12] = [
     "STANDIN_TIMING",
     "STANDIN_COPIES",
     "STANDIN_FAILOVER_AFTER",
@@ -45,6 +51,7 @@ const FORWARDED_VARIABLES: [&str; 11] = [
     "STANDIN_SAVEPOINTS",
     "STANDIN_SAVEPOINT_EVERY",
     "STANDIN_RECOVER_AFTER",
+    IGNORE_VARIABLE,
 ];
 
 /// The settings file of every process. Naming one keeps a standin.toml from filling in an identity or a node id.
@@ -108,6 +115,16 @@ pub fn variable(text: &str) -> Result<ProgramVariable, String> {
     let value = value.map(str::to_owned).or_else(|| std::env::var(name).ok());
     let value = value.ok_or_else(|| format!("{name} is not set: export it, or write {name}=VALUE"))?;
     Ok(ProgramVariable { name: name.into(), value, is_secret })
+}
+
+/// Identifies the values that `--env` gives to the program, apart from secrets and settings. `None` if there are none.
+fn digest_of(variables: &[ProgramVariable]) -> Option<String> {
+    let own =
+        variables.iter().filter(|variable| !variable.is_secret && !variable.name.starts_with("STANDIN_"));
+    let own: BTreeMap<_, _> = own.map(|variable| (&variable.name, &variable.value)).collect();
+    let text: String =
+        own.iter().flat_map(|(name, value)| [name.as_str(), "=", value.as_str(), "\0"]).collect();
+    (!own.is_empty()).then(|| format!("{:.32}", blake3::hash(text.as_bytes()).to_hex()))
 }
 
 /// A shell that runs `script` after the launcher has exited, even if it was killed. It leads a new process group.
@@ -182,6 +199,7 @@ impl JobProgram {
         // Color codes would be shown as escapes.
         all.insert("NO_COLOR".into(), "1".into());
         all.extend(variables.iter().map(|variable| (variable.name.clone(), variable.value.clone())));
+        all.extend(digest_of(variables).map(|digest| (DIGEST_VARIABLE.into(), digest)));
         let secrets = variables.iter().filter(|v| v.is_secret).map(|v| v.name.clone()).collect();
         Ok(Self { path, arguments: arguments.to_vec(), variables: all, secrets, dir, _cleanup: cleanup })
     }
@@ -208,7 +226,9 @@ impl JobProgram {
         read.map_err(|e| format!("cannot read {}: {e}", self.path.display()))?;
         let arguments: Vec<&[u8]> = self.arguments.iter().map(|argument| argument.as_bytes()).collect();
         let mut variables = self.variables.clone();
-        variables.retain(|name, _| !self.secrets.contains(name));
+        variables.retain(|name, _| {
+            !self.secrets.contains(name) && ![DIGEST_VARIABLE, IGNORE_VARIABLE].contains(&name.as_str())
+        });
         let rest = serde_json::to_vec(&(arguments, variables, port)).map_err(|e| e.to_string())?;
         Ok(format!("{:.32}.{:.32}", hasher.finalize().to_hex(), blake3::hash(&rest).to_hex()))
     }
@@ -255,6 +275,15 @@ mod tests {
         ] {
             assert!(variable(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn the_digest_covers_the_values_of_variables_other_than_secrets_and_settings() {
+        let digest =
+            |all: &str| digest_of(&Vec::from_iter(all.split(' ').map(|text| variable(text).unwrap())));
+        assert_eq!(digest("PATH STANDIN_TIMING=wan"), None);
+        assert_eq!(digest("A=1 B=2"), digest("B=2 PATH A=0 A=1"));
+        assert_ne!(digest("A=1 B=2"), digest("A=2 B=1"));
     }
 
     #[test]

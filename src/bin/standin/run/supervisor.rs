@@ -25,6 +25,7 @@ const SILENCE_NOTICE: Duration = Duration::from_secs(30);
 
 const FAILED: i32 = 70;
 pub const DRAINED: i32 = 75;
+const OTHER_ARGUMENTS: i32 = 78;
 /// The statuses for invalid arguments, and those of a shell that cannot execute a program.
 const UNUSABLE: [i32; 3] = [2, 126, 127];
 
@@ -274,6 +275,10 @@ impl JobSupervisor {
                     self.slots[slot].phase = SlotPhase::Drained;
                     self.notify(slot, "was drained, and is not restarted");
                     self.check_majority();
+                }
+                ProcessExit::Status { code: OTHER_ARGUMENTS, had_peer: true } => {
+                    let why = "the stored job was started with other arguments or --env values";
+                    self.end = Some(RunEnd::Aborted(why.into()));
                 }
                 _ => self.crashed(slot, exit, is_stable, now),
             },

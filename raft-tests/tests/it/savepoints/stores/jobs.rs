@@ -16,6 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::DEADLINE;
+use super::proxy::{Action, Proxy};
 use super::server::{BUCKET, SECRET_KEY, Server, options};
 
 /// Names a file with the number of steps that tasks may have done. A test raises it to let the job proceed.
@@ -225,6 +226,31 @@ impl Fleet {
             assert!(log.contains(&format!("the result is {expected:?}")), "{log}");
             assert!(!log.contains(SECRET_KEY), "{log}");
         }
+    }
+}
+
+#[tokio::test]
+async fn an_unused_location_with_a_variable_in_its_url_is_refused() {
+    let (empty_store, dir) = (Proxy::start(None).await, tempfile::tempdir().unwrap());
+    empty_store.set(|request| match request.contains("list-type") {
+        true => Action::Refuse(200, ""),
+        false => Action::Refuse(404, "NoSuchKey"),
+    });
+    for folder in ["$JOB", "jobs/${JOB}", "job-$(ID)"] {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        let test = format!("{}::child_process", module_path!().split_once("::").unwrap().1);
+        command.args([&test, "--exact", "--ignored", "--nocapture"]).current_dir(&dir).kill_on_drop(true);
+        command.env_clear().envs(options(&format!("http://{}", empty_store.address), SECRET_KEY));
+        command.envs([
+            (LIMIT_FILE, "limit"),
+            ("STANDIN_LISTEN", "127.0.0.1:0"),
+            ("STANDIN_DATA_DIR", "data"),
+        ]);
+        command.env("STANDIN_TOKEN", Token::generate().unwrap().expose());
+        command.env("STANDIN_SAVEPOINTS", format!("s3://{BUCKET}/{folder}"));
+        let output = timeout(DEADLINE, command.output()).await.unwrap().unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(log.contains("contains a variable that was not expanded; write the full URL\n"), "{log}");
     }
 }
 

@@ -1,0 +1,109 @@
+//! How one process compares its arguments with those of the job.
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep};
+
+use super::{ArgumentVerdict, DeclareArguments};
+use crate::clock::moment;
+use crate::error::Reason;
+use crate::job::ending::workers;
+use crate::job::start::print_without_logger;
+use crate::job::{Job, JobError, Worker};
+use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
+use crate::peer::Departure;
+use crate::protocol::state::Standing;
+use crate::transport::Lane;
+use crate::wire::{Answer, Request};
+
+/// The program's own arguments in this process.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::job) struct ProcessArguments {
+    pub(in crate::job) digest: u64,
+    /// The setting `ignore-arguments`.
+    pub(in crate::job) is_ignored: bool,
+}
+
+impl Job {
+    /// Records this process's arguments, or leaves the cluster if they belong to another job.
+    pub(in crate::job) async fn check_arguments(&self) -> Result<(), JobError> {
+        let ArgumentVerdict::Unknown(known) = self.declare_arguments(false).await? else { return Ok(()) };
+        if self.is_any_alive(&known).await? {
+            return self.declare_arguments(true).await.map(drop);
+        }
+        drop(self.inner.end.cause.set(JobError::OtherArguments));
+        self.leave(Departure::Leave).await;
+        Err(JobError::OtherArguments)
+    }
+
+    /// Warns if other arguments have contributed to the result. They may have joined after this process.
+    pub(in crate::job) async fn announce_arguments(&self) {
+        // It fails only if this process is stopping.
+        drop(self.declare_arguments(true).await);
+    }
+
+    async fn declare_arguments(&self, may_differ: bool) -> Result<ArgumentVerdict, JobError> {
+        let Some((own, worker)) = self.inner.arguments.zip(Worker::here(self.peer())) else {
+            return Ok(ArgumentVerdict::Same);
+        };
+        let message =
+            DeclareArguments { worker, digest: own.digest, may_differ: may_differ || own.is_ignored };
+        let verdict = match self.ask_ending(&self.ending()?, message).await {
+            // The actor runs on a release that keeps no record.
+            Err(JobError::Call(e)) if matches!(e.reason, Reason::NotHandled(_)) => ArgumentVerdict::Same,
+            verdict => verdict?,
+        };
+        if verdict == ArgumentVerdict::Mixed && !own.is_ignored {
+            let node = self.peer().node_id();
+            tracing::warn!(%node, "this job uses the results of processes with other arguments");
+            print_without_logger(
+                "this job uses the results of processes with other arguments; if that is intended, set \
+                 STANDIN_IGNORE_ARGUMENTS=true",
+            );
+        }
+        Ok(verdict)
+    }
+
+    /// Waits until one of these processes answers, or none of them is up. The member table alone is not enough: after
+    /// all processes were killed, it lists them as up until their leases have expired.
+    async fn is_any_alive(&self, processes: &[Worker]) -> Result<bool, JobError> {
+        let mut logged = Instant::now();
+        loop {
+            self.peer().shared.own.check_usable().map_err(|e| self.why(e))?;
+            let up = self.which_are_up(processes);
+            if up.is_empty() {
+                return Ok(false);
+            }
+            let answers: FuturesUnordered<_> = up.iter().map(|process| self.answers(process)).collect();
+            if answers.any(std::future::ready).await {
+                return Ok(true);
+            }
+            if logged.elapsed() >= JOB_WAIT_TOLD {
+                logged = Instant::now();
+                let nodes = Vec::from_iter(up.iter().map(|process| process.node.as_str())).join(" ");
+                tracing::info!(node = %self.peer().node_id(), nodes,
+                    "waiting for a process with the job's arguments to answer");
+            }
+            sleep(JOB_POLL.1).await;
+        }
+    }
+
+    fn which_are_up(&self, processes: &[Worker]) -> Vec<Worker> {
+        let mut up = workers(self.peer(), |_, member| member.standing == Standing::Up);
+        up.retain(|process| processes.contains(process));
+        up
+    }
+
+    async fn answers(&self, process: &Worker) -> bool {
+        let shared = &self.peer().shared;
+        let (Some(dest), lease) = (shared.rpc.dest_of(&process.node), shared.own.timing.lease) else {
+            return false;
+        };
+        // Any request without an effect would do.
+        let answer = shared.rpc.ask(&dest, &Request::ClientPort, Lane::Control, lease).await;
+        // The answer may come from a replacement that this peer does not know yet.
+        matches!(answer, Ok(Answer::ClientPort(_)))
+            && shared.reads.catch_up(moment(lease)).await.is_ok()
+            && !self.which_are_up(std::slice::from_ref(process)).is_empty()
+    }
+}

@@ -1,0 +1,138 @@
+//! Runs with other arguments or another executable must not silently get each other's results.
+
+use std::fs;
+use std::path::Path;
+use tokio::process::Command;
+
+use super::settings::{Home, Process, host};
+
+const REFUSED: &str = "the stored job was started with other arguments";
+const MIXED: &str = "this job uses the results of processes with other arguments";
+const SEPARATE: &str = "starting a separate development cluster";
+
+/// The test harness takes `argument` for the name of a test that does not exist.
+fn program(executable: &Path, argument: &str) -> Command {
+    let mut command = Command::new(executable);
+    command.arg(argument);
+    command
+}
+
+/// Machines with a token and explicit data directories.
+struct Machines {
+    home: Home,
+    addresses: Vec<String>,
+}
+
+impl Machines {
+    fn new(count: usize) -> Self {
+        Self { home: Home::new(), addresses: (0..count).map(|_| format!("{}:17600", host())).collect() }
+    }
+
+    fn start(&self, at: usize, argument: &str, options: &str) -> Process {
+        let (listen, contacts, peers) = (&self.addresses[at], self.addresses.join(","), self.addresses.len());
+        let options = format!(
+            "--listen {listen} --contacts {contacts} --peers {peers} --node w{at} --data-dir data-{at} \
+             --job-exit-status true --no-logger {options}"
+        );
+        let command = program(&std::env::current_exe().unwrap(), argument);
+        self.home.launch(command, &options, &[("STANDIN_TOKEN", &self.home.token.expose())])
+    }
+}
+
+#[tokio::test]
+async fn a_savepoint_location_answers_only_for_the_arguments_of_its_job() {
+    let machines = Machines::new(1);
+    let home = machines.home.dir.path();
+    fs::create_dir(home.join("saved")).unwrap();
+    let on_empty_disk = |argument, result: u32| {
+        drop(fs::remove_dir_all(home.join("data-0")));
+        machines.start(
+            0,
+            argument,
+            &format!("--job-savepoints saved --job-recover-after 4s --result {result}"),
+        )
+    };
+    on_empty_disk("rate=1", 1).exits(0, "the result is 1").await;
+    on_empty_disk("rate=2", 2).exits(78, REFUSED).await;
+    let log = on_empty_disk("rate=1", 3).exits(0, "the result is 1").await;
+    assert!(!log.contains(MIXED), "{log}");
+}
+
+#[tokio::test]
+async fn a_url_with_a_variable_is_used_literally_only_if_it_has_savepoints() {
+    let machines = Machines::new(1);
+    let literal = machines.home.dir.path().join("$JOB");
+    fs::create_dir(&literal).unwrap();
+    let start =
+        |location: String| machines.start(0, "rate=1", &format!("--job-savepoints {location} --result 1"));
+    let url = || format!("file://{}", literal.display());
+    start(url()).exits(1, "contains a variable that was not expanded").await;
+    start(literal.display().to_string()).exits(0, "the result is 1").await;
+    start(url()).exits(0, "the result is 1").await;
+}
+
+#[tokio::test]
+async fn a_killed_job_continues_with_other_arguments_only_on_request() {
+    let machines = Machines::new(3);
+    let mut first_run = [0, 1, 2].map(|at| machines.start(at, "rate=1", ""));
+    for process in &first_run {
+        process.logs("started as").await;
+    }
+    for process in &mut first_run {
+        process.child.kill().await.unwrap();
+    }
+    // The third member is still listed as up when these two ask.
+    let mut refused = [0, 1].map(|at| machines.start(at, "rate=2", "--result 2"));
+    for process in &mut refused {
+        process.logs(REFUSED).await;
+        process.child.wait().await.unwrap();
+    }
+    let continued =
+        [0, 1, 2].map(|at| machines.start(at, "rate=3", "--result 3 --job-ignore-arguments true"));
+    for process in continued {
+        let log = process.exits(0, "the result is 3").await;
+        assert!(!log.contains(MIXED), "{log}");
+    }
+}
+
+#[tokio::test]
+async fn the_machines_of_one_run_may_have_different_arguments_and_each_says_so() {
+    let machines = Machines::new(2);
+    for process in [machines.start(0, "rank=0", "--result 1"), machines.start(1, "rank=1", "")] {
+        let log = process.exits(0, "the result is 1").await;
+        assert!(log.contains(MIXED), "{log}");
+    }
+}
+
+#[tokio::test]
+async fn a_development_cluster_belongs_to_one_executable_and_its_arguments_but_survives_a_rebuild() {
+    let (home, built) = (Home::new(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
+    let build = |project: &str| {
+        let executable = built.path().join(project).join("job");
+        fs::create_dir_all(built.path().join(project)).unwrap();
+        drop(fs::remove_file(&executable));
+        fs::hard_link(std::env::current_exe().unwrap(), &executable).unwrap();
+        executable
+    };
+    let start =
+        |command, options: &str| home.launch(command, &format!("--peers 3 --no-logger {options}"), &[]);
+    let ours = build("ours");
+    let [first, second, mut killed] = [(); 3].map(|()| start(program(&ours, "rate=1"), ""));
+    for process in [&first, &second, &killed] {
+        process.logs("started as").await;
+    }
+    killed.child.kill().await.unwrap();
+
+    for (executable, argument) in [(&build("theirs"), "rate=1"), (&ours, "rate=2")] {
+        let mut other = start(program(executable, argument), "--result 2");
+        other.logs(SEPARATE).await;
+        other.child.kill().await.unwrap();
+    }
+    let mut rebuilt = program(&build("ours"), "rate=1");
+    rebuilt.current_dir(built.path());
+    let log = start(rebuilt, "--result 1").exits(0, "the result is 1").await;
+    assert!(log.contains("joining the development cluster that was started in"), "{log}");
+    for process in [first, second] {
+        process.exits(0, "the result is 1").await;
+    }
+}
