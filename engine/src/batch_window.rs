@@ -3,8 +3,9 @@
 use futures_util::future::join;
 use std::future::pending;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
+
+use crate::watch;
 
 /// So many in one batch are a crowd.
 pub(crate) const CROWD: usize = 16;

@@ -60,6 +60,7 @@ pub mod protocol;
 pub(crate) mod protocol;
 #[cfg(feature = "peer")]
 mod raft;
+mod random;
 pub mod report;
 mod rope;
 #[cfg(feature = "peer")]
@@ -75,6 +76,7 @@ mod transfer_time;
 pub mod transport;
 mod typed_call;
 mod variants;
+mod watch;
 #[cfg(feature = "peer")]
 mod wire;
 

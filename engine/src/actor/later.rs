@@ -13,7 +13,6 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::future::poll_fn;
-use std::hash::{BuildHasher, RandomState};
 use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -62,8 +61,8 @@ pub(crate) struct LateCall {
 impl LateCall {
     /// Of somebody who will not ask again.
     pub(crate) fn once() -> Self {
-        // States keep the number, so it must differ from those of other processes. Each `RandomState` has its own key.
-        let number = RandomState::new().hash_one(());
+        // States keep the number, so it must differ from those of other processes.
+        let number = crate::random::unique();
         Self { id: (NEVER_RETRIED, number), again: false, left: DEFAULT_CALL_DEADLINE }
     }
 }

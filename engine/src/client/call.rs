@@ -60,7 +60,7 @@ impl<'a> Outgoing<'a> {
 pub(super) fn random() -> Result<(u64, u64), CallError> {
     let unavailable =
         |e| CallError::not_executed(Reason::Unavailable(format!("cannot generate random numbers: {e}")));
-    let both = getrandom::u64().and_then(|high| Ok((high, getrandom::u64()?)));
+    let both = crate::random::u64().and_then(|high| Ok((high, crate::random::u64()?)));
     both.map_err(unavailable)
 }
 

@@ -417,6 +417,7 @@ async fn first_answer<T, Asked: Future<Output = Result<T, String>>>(
         let is_last = next.is_none();
         asked.extend(next.map(&ask));
         tokio::select! {
+            biased;
             answered = asked.next() => match answered {
                 Some(Ok(answer)) => return Ok(answer),
                 Some(Err(why)) => faults.push(why),
@@ -444,7 +445,7 @@ fn in_turns<T>(ones: Vec<T>, others: Vec<T>) -> Vec<T> {
 fn shuffle<T>(all: &mut [T]) {
     let mut draws = [0; 64];
     // Without random numbers they stay in their order.
-    if getrandom::fill(&mut draws).is_ok() {
+    if crate::random::fill(&mut draws).is_ok() {
         for (at, draw) in (1..all.len()).zip(draws.into_iter().cycle()) {
             all.swap(at, usize::from(draw) % (at + 1));
         }

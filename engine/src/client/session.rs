@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::actor::{
@@ -26,6 +26,7 @@ use crate::protocol::actor_watch::ObservedActor;
 use crate::protocol::event::Event;
 use crate::protocol::reliable::{MessageSource, Receipt, ReliableBatch, Replied, SenderStanding};
 use crate::transfer_time::transfer_time;
+use crate::watch;
 
 /// The number of calls that one check of a session can serve. Further calls wait for the next check.
 const CALLS_PER_CHECK: usize = 1024;
@@ -273,6 +274,7 @@ async fn keep(
     let mut waiting = vec![];
     loop {
         tokio::select! {
+            biased;
             () = owner.closed() => return,
             1.. = requests.recv_many(&mut waiting, CALLS_PER_CHECK) => {}
             () = sleep(SESSION_KEPT) => {}

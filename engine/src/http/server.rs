@@ -80,6 +80,7 @@ async fn accept(
     let mut stopped = pin!(stopped.wait_for(|stop| *stop));
     loop {
         let accepted = tokio::select! {
+            biased;
             _ = &mut stopped => return,
             accepted = listener.accept() => accepted,
         };

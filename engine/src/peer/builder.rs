@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use crate::actor::{Gate, Kind, KindError, Kinds, Observer, PolicyChoices, Resources};
 use crate::checkpoint::{CheckpointSettings, Cutting};
@@ -46,6 +46,7 @@ use crate::raft::SnapshotSchedule;
 use crate::store::{Closable, RocksStore, Store, StoreError};
 use crate::task::Spawner;
 use crate::transport::{Network, Transport, TransportError};
+use crate::watch;
 
 /// The error returned when a peer cannot start. The cluster is unchanged.
 #[derive(Debug, thiserror::Error)]

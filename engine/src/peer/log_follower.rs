@@ -52,8 +52,9 @@ impl Shared {
                 self.session_watchers.notify(&changes.sessions, changes.members);
             }
             another_view = tokio::select! {
-                changed = applied.changed() => { if changed.is_err() { return } false }
+                biased;
                 alive = views.changed() => { if !alive { return } true }
+                changed = applied.changed() => { if changed.is_err() { return } false }
             };
         }
     }

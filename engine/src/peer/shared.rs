@@ -8,7 +8,6 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use tokio::runtime::Runtime;
-use tokio::sync::watch;
 
 use crate::actor::{Gate, Kinds, Resources};
 use crate::archive::Generation;
@@ -48,6 +47,7 @@ use crate::raft::{Consensus, SnapshotSchedule};
 use crate::store::{Closable, Store};
 use crate::task::Spawner;
 use crate::transport::Refusal;
+use crate::watch;
 use crate::wire::Probe;
 
 pub(crate) struct Shared {

@@ -26,7 +26,7 @@ pub(super) fn check_runtime() -> Result<(), StartError> {
 /// Threads for Raft, heartbeats and I/O.
 pub(super) fn control_threads(node: &NodeId) -> std::io::Result<Runtime> {
     // Each more is woken to look for work whenever there is any, which costs most when there is little.
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let cores = crate::task::cores();
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads((cores / 2).clamp(1, MAX_CONTROL_THREADS))
         .max_blocking_threads(MAX_APART_THREADS)

@@ -241,6 +241,7 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
             exchange.await.map_err(|e| e.0)
         };
         tokio::select! {
+            biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = send => sent.map_err(StreamingError::from),
         }

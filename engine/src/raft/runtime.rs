@@ -1,10 +1,16 @@
-//! Tokio, but for where tasks begin: in a simulation they belong to a process.
+//! Tokio, adapted to simulations: tasks belong to a process, and nothing is random unless it follows from the seed.
 
+use futures_util::FutureExt;
 use openraft::AsyncRuntime;
+use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 use openraft::impls::TokioRuntime;
+use openraft::rt::deterministic_rng::DeterministicRng;
 use std::time::Duration;
 
 use crate::raft::log_filter::quietly;
+use crate::{random, watch};
+
+type Seeded = DeterministicRng<TokioRuntime>;
 
 /// What openraft runs on.
 #[derive(Debug)]
@@ -17,9 +23,9 @@ impl AsyncRuntime for Runtime {
     type Instant = <TokioRuntime as AsyncRuntime>::Instant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + Send> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
+    type ThreadLocalRng = <Seeded as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Watch = OrderedWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: Send + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
@@ -55,7 +61,9 @@ impl AsyncRuntime for Runtime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        TokioRuntime::thread_rng()
+        // Only a future can pass a seed to openraft's generator. This one is always ready at its first poll.
+        let seeded = Seeded::scope(random::unique(), async { Seeded::thread_rng() });
+        seeded.now_or_never().unwrap_or_else(Self::thread_rng)
     }
 
     fn new(threads: usize) -> Self {
@@ -67,5 +75,54 @@ impl AsyncRuntime for Runtime {
         F: Future<Output = T>,
     {
         self.0.block_on(future)
+    }
+}
+
+/// Makes openraft use [`crate::watch`].
+pub struct OrderedWatch;
+
+impl Watch for OrderedWatch {
+    type Sender<T: Send + Sync> = watch::Sender<T>;
+    type Receiver<T: Send + Sync> = watch::Receiver<T>;
+    type Ref<'a, T: Send + 'a> = watch::Ref<'a, T>;
+
+    fn channel<T: Send + Sync>(value: T) -> (watch::Sender<T>, watch::Receiver<T>) {
+        watch::channel(value)
+    }
+}
+
+impl<T: Send + Sync> WatchSender<OrderedWatch, T> for watch::Sender<T> {
+    fn send(&self, value: T) -> Result<(), SendError<T>> {
+        if self.is_closed() {
+            return Err(SendError(value));
+        }
+        self.send_replace(value);
+        Ok(())
+    }
+
+    fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
+        watch::Sender::send_if_modified(self, modify)
+    }
+
+    fn borrow_watched(&self) -> watch::Ref<'_, T> {
+        self.borrow()
+    }
+
+    fn subscribe(&self) -> watch::Receiver<T> {
+        watch::Sender::subscribe(self)
+    }
+}
+
+impl<T: Send + Sync> WatchReceiver<OrderedWatch, T> for watch::Receiver<T> {
+    async fn changed(&mut self) -> Result<(), RecvError> {
+        watch::Receiver::changed(self).await.map_err(|_| RecvError(()))
+    }
+
+    fn borrow_watched(&self) -> watch::Ref<'_, T> {
+        self.borrow()
+    }
+
+    fn borrow_and_update(&mut self) -> watch::Ref<'_, T> {
+        watch::Receiver::borrow_and_update(self)
     }
 }

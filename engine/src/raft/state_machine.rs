@@ -7,7 +7,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use tokio::sync::watch;
 
 use crate::id::{ActorId, RaftId};
 use crate::limits::{EVENT_BACKLOG, MAX_SAVES_NOTED};
@@ -29,6 +28,7 @@ use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::types::{LogId, RaftSnapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::store::Store;
 use crate::task::run_blocking;
+use crate::watch;
 
 /// The applied state, shared between consensus (which writes) and the peer (which reads).
 pub(crate) struct Applied {

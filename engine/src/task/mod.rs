@@ -5,6 +5,8 @@ mod counting_waker;
 mod inline_task;
 #[cfg(feature = "testing")]
 mod process;
+#[cfg(feature = "testing")]
+pub(crate) mod simulation;
 
 #[cfg(test)]
 pub(crate) use counting_waker::Woken;
@@ -94,6 +96,19 @@ where
     Spawner::on(Handle::current()).spawn(task)
 }
 
+/// Whether the caller runs in a simulation, where nothing may depend on other threads or on the real machine.
+pub(crate) fn is_simulated() -> bool {
+    #[cfg(feature = "testing")]
+    return simulation::is_running() || Process::current().is_some();
+    #[cfg(not(feature = "testing"))]
+    false
+}
+
+/// The number of CPU cores that this process may use. A simulated machine has two, wherever the simulation runs.
+pub(crate) fn cores() -> usize {
+    if is_simulated() { 2 } else { std::thread::available_parallelism().map_or(1, usize::from) }
+}
+
 /// Does what may take long on a thread of its own, so that nothing else waits for it. In a simulation, where only the
 /// clock says how long something takes, at once.
 ///
@@ -102,8 +117,7 @@ where
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    #[cfg(feature = "testing")]
-    if Process::current().is_some() {
+    if is_simulated() {
         return Ok(work());
     }
     // Boxed both ways, for the reason that `Spawner::spawn` gives.
@@ -120,8 +134,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 pub(crate) async fn run_detached(work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
     /// Only the part that is used takes memory.
     const STACK_BYTES: usize = 32 << 20;
-    #[cfg(feature = "testing")]
-    if Process::current().is_some() {
+    if is_simulated() {
         work();
         return Ok(());
     }

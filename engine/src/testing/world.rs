@@ -16,10 +16,17 @@ use crate::transport::SimNetwork;
 /// How long a disk takes to sync, if nothing else is said.
 const SYNC: Duration = Duration::from_micros(1500);
 
+/// Separates the peers' random numbers from those of the network and the disks.
+const NONCE_SALT: u64 = 0x6e6f_6e63_6573_0000;
+
 /// The environment of a simulation: its network, disks and source of randomness. Clones refer to the same world.
 ///
 /// The simulation runs on a single-threaded tokio runtime with a paused clock, which jumps from one event to the next.
 /// A run therefore takes only the time that is needed to compute its events.
+///
+/// The same seed on a new runtime gives the same run, in any process. The test's own code must be deterministic too:
+/// the seed does not control the wall clock, the order of a `HashMap`, a `tokio::select!` without `biased`, the order
+/// in which a `tokio::sync::watch` channel wakes its receivers, or other threads.
 #[derive(Clone)]
 pub struct World {
     network: SimNetwork,
@@ -30,7 +37,11 @@ pub struct World {
 
 impl World {
     /// Creates a world without peers from a random seed. Call this on a current-thread runtime with a paused clock.
+    ///
+    /// The seed of a runtime's first world also determines the library's nonces, ids and election timeouts on that
+    /// runtime, which makes them predictable. Do not run production peers or clients there.
     pub fn new(seed: u64) -> Self {
+        crate::task::simulation::start(seed ^ NONCE_SALT);
         Self {
             network: SimNetwork::new(seed),
             disks: Arc::default(),

@@ -129,6 +129,7 @@ async fn serve_lane(
         Ok(())
     };
     tokio::select! {
+        biased;
         read = read => read,
         error = InlineTask::new(outlet.clone().write_to(send)) => Err(FrameError::Io(error.to_string())),
     }

@@ -64,6 +64,8 @@ impl DeferredRequests {
     /// Drops all requests and their guards.
     pub(super) fn clear(&self) {
         let waiting = std::mem::take(&mut lock(&self.0).waiting);
-        drop(waiting);
+        // A guard may wake a task, so the order must not depend on the hash map.
+        let mut waiting = Vec::from_iter(waiting);
+        waiting.sort_unstable_by_key(|(id, _)| *id);
     }
 }

@@ -184,6 +184,7 @@ async fn watch(shared: Arc<EndpointState>, link: Arc<PeerLink>, session: Arc<Dia
     let (mut heard, mut heard_at) = (session.heard(), Instant::now());
     loop {
         tokio::select! {
+            biased;
             ended = session.connection.closed() => {
                 link.forget(&session);
                 if let Some(refusal) = crate::transport::dial::refusal_in(&ended) {
@@ -204,6 +205,7 @@ async fn watch(shared: Arc<EndpointState>, link: Arc<PeerLink>, session: Arc<Dia
                     continue;
                 }
                 tokio::select! {
+                    biased;
                     has_ended = shared.handler.has_ended(link.key.addr) => {
                         if has_ended || heard_at.elapsed() >= shared.idle_timeout {
                             session.close();

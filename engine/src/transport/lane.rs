@@ -185,7 +185,7 @@ pub(super) async fn run(
 ) -> (String, bool) {
     let written = InlineTask::new(write_requests(send, lane, queue.clone(), flight.clone()));
     tokio::select! {
-        error = written => (error.to_string(), false),
+        biased;
         ended = read_answers(recv, flight) => match ended {
             Some(e) => (e.to_string(), e.is_malformed()),
             None => {
@@ -195,6 +195,7 @@ pub(super) async fn run(
                 ("the remote peer closed the stream".into(), false)
             }
         },
+        error = written => (error.to_string(), false),
     }
 }
 

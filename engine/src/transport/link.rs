@@ -144,6 +144,7 @@ impl PeerLink {
         let not_before = lock(&self.inner).not_before;
         if let Some(not_before) = not_before.filter(|&t| t > Instant::now()) {
             tokio::select! {
+                biased;
                 () = sleep_until(not_before) => {}
                 () = self.wake.notified() => {}
             }

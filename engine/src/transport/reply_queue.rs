@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use quinn::SendStream;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep};
 
 #[cfg(test)]
@@ -23,6 +23,7 @@ use crate::transport::port::Port;
 use crate::transport::reply::Reply;
 use crate::transport::request::Quota;
 use crate::transport::wire::Lane;
+use crate::watch;
 
 /// Short replies are copied into one buffer at once, so that a handler's thread frees what it took. There is always
 /// room: a request keeps its slot until its reply is written.

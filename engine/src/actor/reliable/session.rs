@@ -200,13 +200,14 @@ impl SessionTask {
             }
         };
         tokio::select! {
+            biased;
+            () = ownership.changed() => SessionEvent::Changed,
             returned = poll_fn(|task| self.sender.poll_returned(task)) => {
                 // A client has no checkpoints: what it sends may leave at once.
                 SessionEvent::Returned(self.sender.returned(returned, Mono(0) + self.begin.elapsed(), 0))
             }
-            order = order => SessionEvent::Message(order),
-            () = ownership.changed() => SessionEvent::Changed,
             () = woken => SessionEvent::Woken,
+            order = order => SessionEvent::Message(order),
         }
     }
 

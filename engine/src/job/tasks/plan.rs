@@ -133,8 +133,7 @@ impl ActiveStage {
         if plan.labels.iter().any(|(name, value)| self.peer.shared.labels.get(name) != Some(value)) {
             return 0;
         }
-        let cores = || std::thread::available_parallelism().map_or(1, usize::from);
-        let default = || if plan.needs.is_empty() { cores() } else { usize::MAX };
+        let default = || if plan.needs.is_empty() { crate::task::cores() } else { usize::MAX };
         plan.concurrency.unwrap_or_else(default).min(self.resources.capacity(&plan.needs))
     }
 }

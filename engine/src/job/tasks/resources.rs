@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use tokio::sync::watch;
 
 use crate::peer::{Builder, Peer};
+use crate::watch;
 
 /// A resource is a label of the peer, so other members and `standin status` can see it.
 const LABEL_PREFIX: &str = "resource.";

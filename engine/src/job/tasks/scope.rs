@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::canary::{Mistake, made};
@@ -12,6 +12,7 @@ use crate::job::scheduler::messages::SpecExtension;
 use crate::job::scheduler::{ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, note_use};
 use crate::job::tasks::caller::SpawnMark;
 use crate::lock::lock;
+use crate::watch;
 
 /// The maximum length of the name of a stage or loop, in bytes.
 const MAX_NAME_BYTES: usize = 128;

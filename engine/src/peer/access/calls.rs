@@ -85,6 +85,7 @@ impl Shared {
         let shared = self.clone();
         port.tasks.spawn(async move {
             tokio::select! {
+                biased;
                 outcome = shared.pass(passing, end) => sink(outcome),
                 // Nobody waits for an actor that may be away for long.
                 () = caller.gone() => {}

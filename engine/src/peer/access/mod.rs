@@ -176,6 +176,7 @@ impl RequestHandler for ClientServer {
                 port.tasks.spawn(async move {
                     let host = OnceLock::new();
                     tokio::select! {
+                        biased;
                         answered = task.answer_client(from, question, &host) => {
                             reply.send(answer(answered, host.get()));
                         }

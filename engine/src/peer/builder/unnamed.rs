@@ -107,7 +107,7 @@ impl Builder {
         match rename {
             Rename::To(node, source) => (builder.node, builder.joining.name) = (node, source),
             Rename::Taken => {
-                let random = getrandom::u64().map_err(|e| StartError::Machine(e.to_string()))?;
+                let random = crate::random::u64().map_err(|e| StartError::Machine(e.to_string()))?;
                 (builder.node, builder.clients) = (NodeId::provisional(random), None);
             }
         }

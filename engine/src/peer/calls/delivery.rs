@@ -274,6 +274,7 @@ impl Calls {
         let sent = self.rpc.send(relay.as_ref().unwrap_or(dest), lane, parcels.frame(), left);
         drop(parcels);
         let reply = tokio::select! {
+            biased;
             reply = sent => reply,
             // The answer of a host that is gone can never come, or not soon.
             () = self.until_line(&to, |s, a| a.host != Some(host) || !s.is_up(host)) => return Receipt::Later,

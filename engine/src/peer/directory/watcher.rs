@@ -58,6 +58,7 @@ impl Watcher {
                 return Some(change);
             }
             tokio::select! {
+                biased;
                 rung = self.changes.recv() => self.is_over = rung.is_none(),
                 () = self.shared.own.stopped() => self.is_over = true,
             }

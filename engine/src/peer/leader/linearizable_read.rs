@@ -5,13 +5,13 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::clock::moment;
 use crate::lock::lock;
 use crate::peer::leader::{Leader, NotLeading};
 use crate::peer::own_process::OwnProcess;
+use crate::watch;
 use crate::wire::{Answer, Request};
 
 /// The index up to which a leader had applied the log when a round began that a quorum answered; none before an entry
@@ -65,7 +65,8 @@ impl LinearizableReads {
                         // Who asks from here on may mean what happens from here on.
                         drop(lock(&this.next).take());
                         tokio::select! {
-                            answer = look(reads.clone()) => drop(found.send(Some(answer))),
+                            biased;
+                            answer = look(reads.clone()) => drop(found.send_replace(Some(answer))),
                             // All have given up.
                             () = found.closed() => {}
                         }

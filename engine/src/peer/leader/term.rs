@@ -22,6 +22,7 @@ impl Leader {
         let (mut leads, mut leader) = (false, None);
         loop {
             let tick = tokio::select! {
+                biased;
                 _ = ticks.tick(), if leads => true,
                 alive = views.changed() => { if !alive { return Ok(()) } false }
                 alive = applied.changed() => {

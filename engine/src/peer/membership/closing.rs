@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::checkpoint::Walk;
@@ -20,6 +19,7 @@ use crate::lock::lock;
 use crate::peer::membership::leave::{DEPARTING, Departure, LONGEST_PAUSE};
 use crate::peer::shared::Shared;
 use crate::raft::Consensus;
+use crate::watch;
 
 /// After this many repair walks without progress, the cluster closes with the copies that it has.
 const MAX_STUCK_WALKS: u32 = 3;

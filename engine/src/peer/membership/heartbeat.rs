@@ -34,6 +34,7 @@ impl Shared {
         let (mut disk, mut told) = (DiskWatch::default(), ToldStarts::default());
         for seq in 1.. {
             tokio::select! {
+                biased;
                 _ = ticks.tick() => {}
                 // A new leader cannot grant at once, and what the old one granted runs out meanwhile.
                 () = self.leader.succession.notified() => early = EARLY_HEARTBEATS,

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
-use tokio::sync::watch;
 
 use crate::clock::Mono;
 use crate::collections::VecMap;
@@ -11,6 +10,7 @@ use crate::limits::LOG_EVERY;
 use crate::lock::lock;
 use crate::peer::own_process::OwnProcess;
 use crate::protocol::pledge::Pledger;
+use crate::watch;
 
 /// For how many lease durations an empty process listens for an existing cluster before it counts towards a new one.
 /// That is enough for the cluster to elect a leader, and for the leader to call its absent contacts.
@@ -63,7 +63,7 @@ impl JoinOptions {
             return Ok(nonce);
         }
         let mut nonce = [0; 16];
-        getrandom::fill(&mut nonce)?;
+        crate::random::fill(&mut nonce)?;
         Ok(u128::from_le_bytes(nonce))
     }
 }

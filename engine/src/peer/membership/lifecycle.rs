@@ -139,7 +139,7 @@ impl Shared {
     /// Makes this empty disk the first one of a new cluster.
     async fn become_founder(&self) -> Result<DiskRecord, Failure> {
         let mut id = [0; 16];
-        getrandom::fill(&mut id).map_err(|e| format!("cannot generate random numbers: {e}"))?;
+        crate::random::fill(&mut id).map_err(|e| format!("cannot generate random numbers: {e}"))?;
         let first_name = new_name(&[]).filter(|_| self.joining.is_provisional());
         let founder = DiskRecord {
             cluster_id: ClusterId(id),

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, broadcast, watch};
+use tokio::sync::{Notify, broadcast};
 use tokio::time::Instant;
 
 use crate::clock::{Clock, Mono};
@@ -37,6 +37,7 @@ use crate::protocol::event::Event;
 use crate::protocol::state::State;
 use crate::raft::{Applied, Consensus};
 use crate::task::Spawner;
+use crate::watch;
 
 /// Where a process is on its way through the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -220,8 +221,9 @@ impl OwnProcess {
         let own = self.clone();
         self.control.spawn_unboxed(async move {
             tokio::select! {
-                () = task => {}
+                biased;
                 () = own.stopped() => {}
+                () = task => {}
             }
         });
     }
@@ -229,8 +231,9 @@ impl OwnProcess {
     /// Sleeps a bounded while; false if the peer was told to stop meanwhile.
     pub(crate) async fn pause(&self, d: Duration) -> bool {
         tokio::select! {
-            () = tokio::time::sleep(d) => true,
+            biased;
             () = self.stopped() => false,
+            () = tokio::time::sleep(d) => true,
         }
     }
 
@@ -265,6 +268,7 @@ impl OwnProcess {
         };
         let mut applied = consensus.applied().watch();
         tokio::select! {
+            biased;
             _ = applied.changed() => {}
             () = self.changed.notified() => {}
             () = tokio::time::sleep(at_most.min(self.timing.heartbeat)) => {}
@@ -275,7 +279,7 @@ impl OwnProcess {
 /// A number that no other call draws.
 pub(crate) fn fresh_nonce() -> Result<u128, CallError> {
     let mut nonce = [0; 16];
-    getrandom::fill(&mut nonce).map_err(|e| {
+    crate::random::fill(&mut nonce).map_err(|e| {
         CallError::not_executed(Reason::Unavailable(format!("cannot generate random numbers: {e}")))
     })?;
     Ok(u128::from_le_bytes(nonce))

@@ -135,7 +135,7 @@ impl Shared {
         let (head, _) = Catalog::read(&savepoints.archive).await?.best(records).await?;
         self.check_software(&head)?;
         let mut id = [0; 16];
-        getrandom::fill(&mut id)
+        crate::random::fill(&mut id)
             .map_err(|e| io::Error::other(format!("cannot generate random numbers: {e}")))?;
         let cluster_id = {
             // An earlier attempt for the same generation may still arrive at the store.

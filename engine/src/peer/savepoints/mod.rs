@@ -19,7 +19,7 @@ pub(crate) use entry::EntryStep;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use crate::archive::{Archive, GenerationLog, LocationOwner, wall_clock_ms};
 use crate::clock::millis;
@@ -31,6 +31,7 @@ use crate::peer::shared::Shared;
 use crate::protocol::fence::poll_interval;
 use crate::protocol::savepoint::TakenSavepoint;
 use crate::report::SavepointReport;
+use crate::watch;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(120);
 

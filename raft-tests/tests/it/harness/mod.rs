@@ -1,3 +1,4 @@
 //! The library's test harness, `standin::testing`.
 
+mod seeds;
 mod simulation;

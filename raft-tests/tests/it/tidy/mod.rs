@@ -8,6 +8,7 @@ use std::process::Command;
 mod ignored;
 mod packages;
 mod pages;
+mod randomness;
 mod reference;
 mod types;
 
