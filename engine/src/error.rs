@@ -143,6 +143,13 @@ pub(crate) fn unavailable(why: impl Into<String>) -> CallError {
     CallError::not_executed(Reason::Unavailable(why.into()))
 }
 
+impl Reason {
+    /// Whether the same call may succeed once the cluster is available again.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, Self::Deadline | Self::Unavailable(_) | Self::HostGone | Self::NotHere | Self::Full)
+    }
+}
+
 impl CallError {
     /// Creates an error for a call whose handler did not run.
     pub fn not_executed(reason: Reason) -> Self {

@@ -83,7 +83,7 @@ pub use settings::Settings;
 pub use tasks::{ContextError, Map, Results, Stored, Task, TaskError};
 pub use topic::Topic;
 
-use crate::error::{CallError, Reason};
+use crate::error::CallError;
 use crate::id::{Incarnation, NodeId};
 use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
 use crate::peer::{Builder, Peer};
@@ -209,11 +209,7 @@ impl Job {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
-            let is_transient = matches!(
-                error.reason,
-                Reason::Deadline | Reason::Unavailable(_) | Reason::HostGone | Reason::NotHere | Reason::Full
-            );
-            if !is_transient || self.peer().shared.own.over().is_some() {
+            if !error.reason.is_transient() || self.peer().shared.own.over().is_some() {
                 return Err(self.why(error));
             }
             if logged.elapsed() >= JOB_WAIT_TOLD {
@@ -234,6 +230,19 @@ impl Job {
     #[cfg(feature = "testing")]
     pub(crate) fn is_ending(&self) -> bool {
         self.inner.is_ending.load(std::sync::atomic::Ordering::Acquire)
+    }
+
+    /// The number of stages that this process has started.
+    #[cfg(feature = "testing")]
+    pub(crate) fn stages_started(&self) -> u64 {
+        self.inner.stages.started.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// 1 once this process has asked for the job's result, and 2 once it has received it.
+    #[cfg(feature = "testing")]
+    pub(crate) fn end_steps(&self) -> u64 {
+        let has_asked = self.inner.end.awaits_outcome.load(std::sync::atomic::Ordering::Acquire);
+        u64::from(has_asked) + u64::from(self.is_finished())
     }
 
     /// Why a call failed that only the end of this process's part can make fail.

@@ -1,7 +1,6 @@
 //! Stages of a job that had already finished when this process started. They return stored results, and run no task.
 
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::job::JobError;
@@ -9,6 +8,7 @@ use crate::job::stored_outcome::StoredOutcome;
 use crate::job::tasks::plan::ActiveStage;
 use crate::job::tasks::reader::standing;
 use crate::protocol::state::State;
+use crate::watch;
 
 /// After a restart of the cluster, dead processes count as up for fewer leases than this.
 const CERTAIN_AFTER_LEASES: u32 = 3;

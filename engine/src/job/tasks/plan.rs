@@ -65,6 +65,8 @@ pub(crate) struct StageMemory {
     /// Set if the job had finished before this process started.
     pub(in crate::job) outcome: OnceLock<StoredOutcome>,
     pub(super) turns: Arc<TurnTable>,
+    /// The number of stages that this process has started. A trial times its faults by it.
+    pub(in crate::job) started: AtomicU64,
     /// The programs that have contributed to the stages that this process has read.
     pub(in crate::job) programs: Mutex<ProgramSet>,
     /// The [families](StagePlan::family) whose last tasks were short.

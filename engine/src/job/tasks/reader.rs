@@ -5,7 +5,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::error::CallError;
 use crate::job::page::{OldMap, TaskOutcome};
@@ -23,6 +23,7 @@ use crate::job::{JobError, codec};
 use crate::lock::lock;
 use crate::peer::Peer;
 use crate::protocol::state::State;
+use crate::watch;
 
 /// Neighbouring results are fetched together up to this size, in bytes.
 const FETCH_BYTES: u64 = 4 << 20;

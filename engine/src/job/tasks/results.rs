@@ -110,6 +110,7 @@ impl OutcomeStream {
         let worker = Worker::here(&peer).ok_or(WaitError::NotMember)?;
         let (resources, inherited) = (job.inner.resources.clone(), TaskSet::default());
         let memory = job.inner.stages.clone();
+        memory.started.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let stage = ActiveStage { plan, peer, resources, memory, worker, is_streamed, inherited };
         self.name.0.mark_running();
         let (out, events) = mpsc::channel(1);

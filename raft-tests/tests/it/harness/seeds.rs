@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{Add, PATIENCE, counter, kinds};
+use crate::support::{Add, PATIENCE, counter, counters};
 
 const MARK: &str = "trace: ";
 
@@ -41,7 +41,7 @@ impl Trace {
 /// Calls from peers and a client over lossy links, while the leader is replaced, cut off and replaced again.
 async fn cluster_with_faults(seed: u64, trace: &Trace) {
     let (world, start) = (World::new(seed), Instant::now());
-    let setup = |peer| kinds(peer).clients(([0, 0, 0, 0], 7401).into());
+    let setup = |peer| counters(peer).clients(([0, 0, 0, 0], 7401).into());
     let mut cluster = Cluster::simulated(world.clone(), 3, setup).await.unwrap();
     cluster.peers().for_each(|peer| trace.follow(start, peer));
     cluster.everything_lives_again().await.unwrap();

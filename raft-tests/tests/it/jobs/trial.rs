@@ -1,12 +1,14 @@
 //! A trial can fail a job in every way that the scheduler distinguishes.
 
+use standin::Placement;
+use standin::actor::ActorRef;
 use standin::job::{Job, JobError, TaskError};
 use standin::testing::{Process, Trial};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::support::*;
 
@@ -66,9 +68,9 @@ fn a_job_continues_from_its_saved_progress_after_each_recovery() {
             });
             async move { job.finish(stage.attempts(1).concurrency(3).await?).await }
         };
-        let trial = Trial::of(peers).runs(1).kills(0).outages(0).recoveries(4);
+        let trial = Trial::of(peers).runs(1).kills(0).outages(0).recoveries(5);
         assert_eq!(trial.run(|peer| peer, program).unwrap(), [1, 1, 1]);
-        assert!(seen.lock().unwrap().last() >= Some(&2), "{seen:?}");
+        assert!(seen.lock().unwrap().last() >= Some(&3), "{seen:?}");
     }
 }
 
@@ -145,4 +147,76 @@ fn errors_panics_timeouts_and_a_broken_machine_are_retried() {
         job.finish(results.iter().sum::<u64>()).await
     };
     assert_eq!(Trial::of(3).runs(2).stops(1).run(|peer| peer, program).unwrap(), 66);
+}
+
+/// Calls an actor that waits for its home, for 20 s. Returns the longest time that a call took.
+async fn call_steadily(job: &Job, retries: bool) -> Result<Duration, JobError> {
+    let (peer, mut longest) = (job.peer(), Duration::ZERO);
+    job.retry(|| peer.create_if_absent("steady", Counter { n: 0 }, Placement::Spread)).await?;
+    let counter = ActorRef::<Counter>::new("steady").unwrap();
+    for _ in 0..20 {
+        sleep(Duration::from_secs(1)).await;
+        let asked = Instant::now();
+        match peer.ask(&counter, Add(0)).await {
+            Err(error) if !retries && asked.elapsed() >= Duration::from_secs(30) => return Err(error.into()),
+            Err(_) => drop(job.retry(|| peer.ask(&counter, Add(0))).await?),
+            Ok(_) => {}
+        }
+        longest = longest.max(asked.elapsed());
+    }
+    Ok(longest)
+}
+
+/// The only fault of this seed cuts all links for minutes, in the middle of the run.
+fn trial_with_a_long_fault() -> Trial {
+    Trial::of(3).seed(75).runs(1).kills(0)
+}
+
+#[test]
+fn a_fault_lasts_for_minutes_and_a_program_that_retries_outlasts_it() {
+    logs();
+    let longest = Arc::new(Mutex::new(Duration::ZERO));
+    let seen = longest.clone();
+    let program = move |job: Job| {
+        let longest = longest.clone();
+        async move {
+            let own = call_steadily(&job, true).await?;
+            let before = *longest.lock().unwrap();
+            *longest.lock().unwrap() = before.max(own);
+            job.finish(()).await
+        }
+    };
+    trial_with_a_long_fault().tolerates(Duration::MAX).run(counters, program).unwrap();
+    assert!(*seen.lock().unwrap() > Duration::from_secs(120), "{seen:?}");
+}
+
+#[test]
+fn a_timeout_fails_a_trial_only_if_the_program_is_to_tolerate_the_fault() {
+    logs();
+    let program = |job: Job| async move {
+        call_steadily(&job, false).await?;
+        job.finish(()).await
+    };
+    trial_with_a_long_fault().run(counters, program).unwrap();
+    let error = trial_with_a_long_fault().tolerates(Duration::MAX).run(counters, program).unwrap_err();
+    assert!(error.to_string().contains("in a run with faults"), "{error}");
+}
+
+#[test]
+fn a_long_fault_excuses_neither_a_wrong_result_nor_a_broken_stage() {
+    logs();
+    for breaks_stage in [false, true] {
+        let program = move |job: Job| async move {
+            let has_waited = call_steadily(&job, true).await? > Duration::from_secs(60);
+            if has_waited && breaks_stage {
+                return Err(JobError::Stage("the results are lost".into()));
+            }
+            job.finish(has_waited).await
+        };
+        let error = trial_with_a_long_fault().run(counters, program).unwrap_err().to_string();
+        assert!(
+            error.contains(if breaks_stage { "the results are lost" } else { "is true, but" }),
+            "{error}"
+        );
+    }
 }
