@@ -26,7 +26,7 @@ pub struct Terms {
 impl Terms {
     /// The plan of one run.
     pub fn plan(&self, seed: u64) -> Plan {
-        Plan::draw(seed, self.nodes, self.seconds, self.profile)
+        Plan::draw(seed, self.nodes, self.seconds, self.profile).with_sustained_fault(self.profile)
     }
 
     /// The arguments that make one run.
@@ -41,6 +41,7 @@ impl Terms {
         if self.profile != Profile::Default {
             all.extend(["--profile".into(), self.profile.name()]);
         }
+        all.extend(crate::fault_length::arguments());
         all
     }
 

@@ -4,6 +4,7 @@ mod autoscale;
 mod campaign;
 mod canary;
 mod combined_plan;
+mod fault_length;
 mod fleet;
 mod heap;
 mod hung_disk;
@@ -40,6 +41,9 @@ use profile::Profile;
 struct Cli {
     #[command(subcommand)]
     what: What,
+    /// Shorten long faults to this many seconds, which saves CPU time. By default they last up to 15 minutes.
+    #[arg(long, global = true, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    longest_fault: Option<u64>,
 }
 
 #[derive(Subcommand)]
@@ -226,7 +230,9 @@ fn main() -> ExitCode {
             .with_writer(std::io::stderr)
             .try_init(),
     );
-    match Cli::parse().what {
+    let Cli { what, longest_fault } = Cli::parse();
+    longest_fault.into_iter().for_each(fault_length::limit_to);
+    match what {
         What::Sim { seeds, jobs, drawn, wall_minutes, keep_going, report } => {
             let wanted = campaign::Wanted { seeds, jobs, wall_minutes, keep_going, report };
             campaign::campaign(wanted, &drawn.terms(None))

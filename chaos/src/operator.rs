@@ -1,6 +1,6 @@
 //! What an operator does in a run, drawn from its seed: apart from the faults, which are the same without him.
 
-use crate::plan::{Draw, Drill, Ending, Errand, Farewell, Fault, Plan, Step};
+use crate::plan::{Draw, Drill, Ending, Errand, Farewell, Fault, Outage, Plan, Step};
 use crate::profile::Profile;
 
 /// What he does, by number.
@@ -105,6 +105,7 @@ impl Fault {
                 | Self::Grow { .. }
                 | Self::Churn { .. }
                 | Self::Lose { .. }
+                | Self::Sustained { outage: Outage::Lose, .. }
                 | Self::Roll { .. }
                 | Self::Relocate { .. }
                 | Self::Unmount { .. }

@@ -1,5 +1,8 @@
 //! What happens to a cluster in one run, drawn from a seed: sizes, weather, faults.
 
+pub mod family;
+mod sustained;
+
 use serde::{Deserialize, Serialize};
 use standin::actor::FailoverPolicy;
 use standin::limits::DEFAULT_MAX_VOTERS;
@@ -7,6 +10,7 @@ use standin::store::{Moment, WriteKind};
 use standin::testing::Prng;
 use std::time::Duration;
 
+pub use self::sustained::Outage;
 use crate::combined_plan::Combined;
 use crate::jobs_plan::Jobs;
 use crate::profile::Profile;
@@ -135,6 +139,8 @@ pub enum Fault {
     Isolate { who: Who, way: Way, for_ms: u64 },
     /// Two parts do not hear each other; which peers are in which is drawn from the number.
     Split { draw: u64, for_ms: u64 },
+    /// All links between the peers are cut.
+    CutAll { for_ms: u64 },
     /// Every peer hears two others only.
     Ring { for_ms: u64 },
     /// Peers are cut off one by one, and come back in another order.
@@ -193,6 +199,8 @@ pub enum Fault {
     OtherVersion { who: Who, newer: bool, for_ms: u64 },
     /// The next time that the cluster is in a situation, somebody is struck.
     When { situation: Situation, who: Who, blow: Blow },
+    /// An outage that lasts its full length, even beyond [`Plan::seconds`]. It may wait a few seconds for a situation.
+    Sustained { outage: Outage, who: Who, for_ms: u64, when: Option<Situation> },
     /// Bytes that are no packets arrive.
     Noise { who: Who, draw: u64 },
     /// So many machines leave at once, and for good.
@@ -295,6 +303,8 @@ pub enum Situation {
     Learning,
     /// A leader has proposed to mark a peer down, or to give its name away.
     Deciding,
+    /// An actor is in the directory, and its first checkpoint is not committed yet.
+    Creating,
 }
 
 /// How somebody is struck then.
@@ -325,41 +335,6 @@ pub const MAX_DRIFT_PPM: u64 = 5000;
 
 /// And where they need not hold, by up to this many.
 pub const WILD_DRIFT_PPM: u64 = 400_000;
-
-/// Families of faults, by number.
-pub mod family {
-    pub const KILL: u64 = 0;
-    pub const FREEZE: u64 = 1;
-    pub const ISOLATE: u64 = 2;
-    pub const SPLIT: u64 = 3;
-    pub const RING: u64 = 4;
-    pub const SWIZZLE: u64 = 5;
-    pub const STORM: u64 = 6;
-    pub const BAD_LINK: u64 = 7;
-    pub const POWER_CUT: u64 = 8;
-    pub const DRIFT: u64 = 9;
-    pub const ROT: u64 = 10;
-    pub const BAD_DISK: u64 = 11;
-    pub const USURP: u64 = 12;
-    pub const STALL: u64 = 13;
-    pub const CRASH_AT: u64 = 14;
-    pub const FLIP_BITS: u64 = 15;
-    pub const STOP: u64 = 16;
-    pub const HAND_OVER: u64 = 17;
-    pub const OVERTHROW: u64 = 18;
-    pub const WHEN: u64 = 19;
-    pub const NOISE: u64 = 20;
-    pub const MISLEAD: u64 = 21;
-    pub const WAKE: u64 = 22;
-    pub const LAG: u64 = 23;
-    pub const FORGET: u64 = 24;
-    pub const DRAIN: u64 = 25;
-    pub const MOVE: u64 = 26;
-    pub const RELAPSE: u64 = 27;
-    pub const DISOWN: u64 = 28;
-    pub const OTHER_VERSION: u64 = 29;
-    pub const ECHO: u64 = 30;
-}
 
 /// Where all that a seed decides is drawn from.
 pub struct Draw {

@@ -99,6 +99,7 @@ impl Scenario {
     fn arguments(&self, seed: u64, mistake: Option<&str>) -> Vec<String> {
         let mut arguments = vec![self.command.into(), "--seeds".into(), format!("{seed}..{}", seed + 1)];
         arguments.extend(mistake.into_iter().flat_map(|name| ["--mistake".into(), name.into()]));
+        arguments.extend(crate::fault_length::arguments());
         arguments
     }
 

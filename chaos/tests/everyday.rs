@@ -4,7 +4,9 @@
 use std::process::{Command, Output};
 
 fn chaos(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_chaos")).args(arguments).output().unwrap()
+    // 40 s exceed the deadline of a call. Longer faults take too long to simulate in every build.
+    let limit = if is_thorough() { &[][..] } else { &["--longest-fault", "40"] };
+    Command::new(env!("CARGO_BIN_EXE_chaos")).args(arguments).args(limit).output().unwrap()
 }
 
 fn text(output: &Output) -> String {
@@ -300,6 +302,29 @@ fn a_plan_is_shrunk_and_what_is_left_breaks_the_same_promise() {
     let again = chaos(&[&["replay", "--plan", &plan], &mistake[..]].concat());
     assert_eq!(again.status.code(), Some(1));
     assert!(text(&again).contains(&format!("VIOLATION {broken}")), "{broken} {}", text(&again));
+}
+
+#[test]
+fn a_sustained_fault_outlasts_other_faults_and_the_fault_phase() {
+    let path = file("sustained", "plan.json");
+    let mut edited: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(plan("old-copy-votes")).unwrap()).unwrap();
+    let sustained =
+        serde_json::json!({"outage": "AllLinks", "who": "Leader", "for_ms": 45_000, "when": "Creating"});
+    edited["steps"] = serde_json::json!([
+        {"at_ms": 1000, "fault": {"Sustained": sustained}},
+        {"at_ms": 6000, "fault": {"CutAll": {"for_ms": 100}}},
+    ]);
+    std::fs::write(&path, edited.to_string()).unwrap();
+    let run = chaos(&["replay", "--plan", &path]);
+    let trace = text(&run);
+    assert!(run.status.success(), "{trace}");
+    let seconds = |line: &str| line.split_whitespace().next().unwrap().parse::<f64>().unwrap();
+    let times = |mark| trace.lines().filter(move |line| line.contains(mark)).map(seconds);
+    let cut = times("CutAll").next().unwrap();
+    assert!(times("healing").all(|time| time > cut + 45.0), "{trace}");
+    assert!(times("LeaseResumed").any(|time| time > cut + 45.0), "{trace}");
+    assert!(!times("LeaseResumed").any(|time| (cut + 1.0..cut + 45.0).contains(&time)), "{trace}");
 }
 
 #[test]

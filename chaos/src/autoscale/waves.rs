@@ -5,10 +5,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::group::{Discovery, Group};
+use crate::fault_length::LongFault;
 use crate::scenario::Checked;
 use crate::trace::Trace;
 
-const WAVES: usize = 3;
+const WAVES: u64 = 3;
 /// No machine has this number or a higher one.
 const MAX_MACHINES: usize = 64;
 const LEAVE_DEADLINE: Duration = Duration::from_secs(20);
@@ -22,6 +23,10 @@ enum Action {
     Freeze(usize),
     Thaw(usize),
     Isolate(usize),
+    /// The machine can receive, but not send.
+    Mute(usize),
+    CutAll,
+    HealLinks,
     Drain(usize),
 }
 
@@ -33,6 +38,8 @@ struct Autoscaler {
     launched: usize,
     /// The actions of the next wave, with their times in milliseconds.
     actions: Vec<(u64, Action)>,
+    /// How much later than usual the machines of this wave return or are replaced, in milliseconds.
+    delay_ms: u64,
 }
 
 pub async fn play(seed: u64, trace: Trace) -> Checked {
@@ -42,7 +49,7 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
     let discovery = if random.chance(40) { Discovery::Name } else { *random.pick(&some) };
     trace.say(format_args!("{peers} machines, found by {discovery:?}"));
     let group = Group::new(seed, peers, discovery, trace)?;
-    let mut scaler = Autoscaler { group, random, launched: peers, actions: vec![] };
+    let mut scaler = Autoscaler { group, random, launched: peers, actions: vec![], delay_ms: 0 };
     if scaler.random.chance(15) {
         return scaler.disturbed_bootstrap().await;
     }
@@ -52,13 +59,23 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
     scaler.perform().await?;
     scaler.group.settle().await?;
     scaler.group.create_actors().await?;
-    for _ in 0..WAVES {
+    let mut long = LongFault::of(seed);
+    let long_wave = long.as_mut().map(|long| long.random.below(WAVES));
+    for wave in 0..WAVES {
         scaler.group.check_actors().await?;
         scaler.group.settle().await?;
+        scaler.delay_ms = 0;
+        if let Some(long) = long.take_if(|_| long_wave == Some(wave)) {
+            scaler.prolong_wave(long);
+        }
         scaler.wave().await?;
         scaler.scale_in().await?;
     }
     scaler.group.check_actors().await
+}
+
+fn mute(world: &World, machine: usize) {
+    (0..MAX_MACHINES).for_each(|other| world.network().cut(World::host(machine), World::host(other)));
 }
 
 impl Autoscaler {
@@ -114,11 +131,27 @@ impl Autoscaler {
     /// Schedules the replacement of a machine that is destroyed at the given time.
     fn replace(&mut self, machine: usize, lost_ms: u64) -> (usize, u64) {
         if self.group.is_contact(machine) || self.random.chance(30) {
-            return (machine, self.at(lost_ms, 2000, Action::Start(machine)));
+            return (machine, self.at(lost_ms + self.delay_ms, 2000, Action::Start(machine)));
         }
         // It may start before its predecessor is lost.
         let new = self.new_machine();
-        (new, self.at(lost_ms.saturating_sub(500), 2500, Action::Start(new)))
+        (new, self.at(lost_ms.saturating_sub(500) + self.delay_ms, 2500, Action::Start(new)))
+    }
+
+    /// Gives the next wave a fault of any length: it delays the machines, or cuts links while they are replaced.
+    fn prolong_wave(&mut self, LongFault { ms, mut random }: LongFault) {
+        let machine = *random.pick(&Vec::from_iter(self.group.running.iter().copied()));
+        let cut = match random.below(4) {
+            0 => Action::CutAll,
+            1 => Action::Mute(machine),
+            _ => {
+                self.delay_ms = ms;
+                return self.group.covers("machines delayed");
+            }
+        };
+        self.group.covers("links cut during a wave");
+        let from_ms = random.below(3000);
+        self.actions.extend([(from_ms, cut), (from_ms + ms, Action::HealLinks)]);
     }
 
     async fn wave(&mut self) -> Checked {
@@ -175,7 +208,7 @@ impl Autoscaler {
             };
             let (lost, extra) = (self.at(500, 1000, away), self.new_machine());
             self.at(lost, 2000, Action::Start(extra));
-            self.at(lost, 4000, back);
+            self.at(lost + self.delay_ms, 4000, back);
             return;
         }
         let notice = if kind == 4 { self.at(500, 500, Action::Drain(machine)) } else { 500 };
@@ -224,6 +257,9 @@ impl Autoscaler {
                     group.world.network().cut(other, World::host(machine));
                 }
             }
+            Action::Mute(machine) => mute(&group.world, machine),
+            Action::CutAll => (0..MAX_MACHINES).for_each(|machine| mute(&group.world, machine)),
+            Action::HealLinks => group.world.network().heal_all(),
             Action::Drain(machine) => {
                 if let (Some(peer), Some(process)) =
                     (group.machines.peer(machine), group.machines.process(machine))

@@ -179,9 +179,9 @@ async fn rounds(options: &Options, site: &Site, recorder: &Recorder) -> Result<(
         }
         let seconds = left.clamp(SHORTEST_ROUND_S, ROUND_S);
         // The last seconds of a schedule are cut off; what comes before is the same however long a run is.
-        ended = stage
-            .play(number, Round::draw(options.seed, number, seconds).with_operator(options.seed % 3 + number))
-            .await;
+        let round = Round::draw(options.seed, number, seconds).with_operator(options.seed % 3 + number);
+        // A long fault would leave too little of a shortened round.
+        ended = stage.play(number, if seconds < ROUND_S { round } else { round.with_long_fault() }).await;
     }
     if let (Err(Violation { invariant, what }), None) = (ended, recorder.violation()) {
         recorder.violated(&invariant, what);

@@ -21,6 +21,7 @@ impl Stage {
                 let one = (0..size).filter(|at| side(*at)).collect();
                 ("split", one, for_ms, self.links_where(|from, to| side(from) != side(to)))
             }
+            Fault::CutAll { for_ms } => ("all links cut", vec![], for_ms, self.links_where(|_, _| true)),
             Fault::Ring { for_ms } => {
                 let apart = |from: usize, to: usize| (from + 1) % size != to && (to + 1) % size != from;
                 ("ring", vec![], for_ms, self.links_where(apart))

@@ -3,8 +3,10 @@
 use standin::limits::CERTIFICATE_BACKDATE;
 use standin::testing::Prng;
 
+use crate::fault_length::LongFault;
 use crate::operator::{CHORES, OPERATOR_SALT};
-use crate::plan::{Back, Draw, Errand, Farewell, Fault, Who, family};
+use crate::plan::{Back, Draw, Errand, Farewell, Fault, Outage, Who, family};
+use crate::profile::Profile;
 
 /// One round: faults, then healing, then the judgement.
 #[derive(Debug, Clone, PartialEq)]
@@ -194,6 +196,23 @@ impl Round {
             self.steps.extend(cards.pop().map(|chore| (at_ms, Strike::Fault(chore))));
             at_ms += draw.between(500, most_gap);
         }
+        self.steps.sort_by_key(|(at_ms, _)| *at_ms);
+        self
+    }
+
+    /// Adds the round's long fault, if it has one, in place of the faults that could end it early. It must fit into the
+    /// round, so only the simulation has faults of more than two minutes.
+    pub fn with_long_fault(mut self) -> Self {
+        /// The longest of the other outages, in milliseconds.
+        const SHORT_MS: u64 = 6000;
+        let Some(mut long) = LongFault::of(self.draw) else { return self };
+        let (mut draw, round_ms) = (Draw::new(long.random.any()), self.seconds * 1000);
+        let for_ms = long.ms.min(round_ms.saturating_sub(SHORT_MS));
+        let at_ms = draw.random.below(round_ms - for_ms);
+        let fault = Outage::draw(&mut draw, Profile::Default).against(draw.who(), for_ms);
+        self.steps
+            .retain(|(other_ms, _)| !(at_ms.saturating_sub(SHORT_MS)..at_ms + for_ms).contains(other_ms));
+        self.steps.push((at_ms, Strike::Fault(fault)));
         self.steps.sort_by_key(|(at_ms, _)| *at_ms);
         self
     }

@@ -95,7 +95,11 @@ impl Stage {
                 self.tell(at, Want::Move { actor, to: self.fleet.seats[at].node.clone() });
             }
             Fault::Noise { who, draw } => self.noise(id, who, draw, detail),
-            Fault::Isolate { .. } | Fault::Split { .. } | Fault::Ring { .. } | Fault::Swizzle { .. } => {
+            Fault::Isolate { .. }
+            | Fault::Split { .. }
+            | Fault::CutAll { .. }
+            | Fault::Ring { .. }
+            | Fault::Swizzle { .. } => {
                 self.partition(id, fault, detail);
             }
             Fault::Storm { .. } | Fault::BadLink { .. } => self.weather(id, fault, detail),
@@ -121,6 +125,7 @@ impl Stage {
             | Fault::Lag { .. }
             | Fault::Forget { .. }
             | Fault::When { .. }
+            | Fault::Sustained { .. }
             | Fault::Relapse { .. }
             | Fault::Disown { .. }
             | Fault::OtherVersion { .. }

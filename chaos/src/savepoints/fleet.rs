@@ -24,7 +24,7 @@ const SAVEPOINT_EVERY: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(100);
 /// How long the cluster may take to reach a state that a run waits for.
 const RECOVERY: Duration = Duration::from_secs(120);
-const CALL_DEADLINE: Duration = Duration::from_secs(20);
+pub const CALL_DEADLINE: Duration = Duration::from_secs(20);
 /// Machines find the others through so many contacts, or through the store.
 const CONTACTS: usize = 2;
 /// The high bits of a log index, and so of an incarnation, count the earlier generations.
@@ -213,7 +213,9 @@ impl Fleet {
                 self.record.check_result(&outcome)
             }
             // A real process is replaced before `main` sees an error.
-            (_, PhaseStatus::Failed(why)) if why.contains("restored from a savepoint") => {
+            (_, PhaseStatus::Failed(why))
+                if self.is_superseded(slot) && why.contains("restored from a savepoint") =>
+            {
                 self.record.covers("survivors restarted");
                 self.start(slot).await
             }
@@ -226,6 +228,11 @@ impl Fleet {
         }
     }
 
+    /// Whether the store has the record of a later generation than that of a machine's process.
+    fn is_superseded(&self, slot: usize) -> bool {
+        self.store.records() as u64 > self.slots[slot].generation.unwrap_or(1)
+    }
+
     fn tend_member(&mut self, slot: usize, status: &Status) -> Checked {
         let (machine, Some(incarnation)) = (self.machine(slot), status.incarnation) else { return Ok(()) };
         let generation = (incarnation.0 >> GENERATION_SHIFT) + 1;
@@ -236,8 +243,9 @@ impl Fleet {
             self.record.covers("recoveries");
             drop(process.spawn(resume_sessions(peer.clone(), generation, self.record.clone())));
         }
-        let is_outdated =
-            generation < self.generation && self.store.conditions().access(machine) == Access::Open;
+        let is_outdated = generation < self.generation
+            && self.store.conditions().access(machine) == Access::Open
+            && !process.is_frozen();
         let own = &mut self.slots[slot];
         own.generation = Some(generation);
         own.outdated_since = is_outdated.then(|| own.outdated_since.unwrap_or_else(Instant::now));

@@ -4,14 +4,15 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use standin::actor::{Actor, ActorRef, Context, FailoverPolicy, Handler, Kind, Message};
 use standin::job::{self, Job, JobError};
-use standin::{ActorStatus, Builder, CallError, Peer, Placement};
+use standin::{Builder, CallError, Peer, Placement};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 use tokio::time::sleep;
 
+use super::fleet::CALL_DEADLINE;
 use super::record::Record;
-use crate::upgrade::actors::{self, AUDITOR, Auditor, Second, Trader};
+use crate::upgrade::actors::{self, AUDITOR, Auditor, Meet, Second, Trader};
 use crate::upgrade::program::close_books;
 
 pub const LEDGER: &str = "all";
@@ -105,16 +106,10 @@ impl Main {
         job.finish(Outcome { entries, generation: self.generation, proposer: self.machine }).await
     }
 
-    /// Half of the actors wait for their home.
+    /// Half of the actors wait for their home. The traders meet only once all exist, because a savepoint may contain
+    /// just some of them, and a message to a missing one would rightly not be delivered.
     async fn create_actors(&self, job: &Job) -> Result<(), JobError> {
         let peer = job.peer();
-        let is_trader =
-            |actor: &ActorStatus| actor.id.kind() == Trader::<Second>::KIND && actor.checkpoint.is_some();
-        let traders = Vec::from_iter(peer.actors().into_iter().filter(is_trader));
-        if self.generation > 1 && traders.len() < TRADERS && !traders.is_empty() {
-            self.record.covers("savepoints with only some traders");
-            self.record.notes().lacks_traders = true;
-        }
         let stand_in = || Placement::Spread.down(FailoverPolicy::StandIn { after: Duration::ZERO });
         let ledger = || Ledger::new(self.ballast.clone());
         job.retry(|| peer.create_if_absent(LEDGER, ledger(), stand_in())).await?;
@@ -122,10 +117,14 @@ impl Main {
         let creations = (0..TRADERS).map(|number| {
             job.retry(move || {
                 let place = if number % 2 == 0 { stand_in() } else { Placement::Spread.into() };
-                peer.create_if_absent(number.to_string(), Trader::<Second>::new(number, TRADERS), place)
+                peer.create_if_absent(number.to_string(), Trader::<Second>::new(number, 0), place)
             })
         });
-        futures_util::future::try_join_all(creations).await.map(drop)
+        let traders = futures_util::future::try_join_all(creations).await?;
+        let meetings = traders.iter().map(|trader| {
+            job.retry(|| peer.ask_durable(trader, Meet((0..TRADERS).collect()), CALL_DEADLINE))
+        });
+        futures_util::future::try_join_all(meetings).await.map(drop)
     }
 
     /// The first stage has a different result in each generation. Later results must derive from the stored one.
@@ -176,15 +175,18 @@ impl Main {
     async fn audit(&self, job: &Job) -> Result<BTreeSet<u64>, JobError> {
         let (record, peer) = (self.record.clone(), job.peer().clone());
         let books = job.run_async("audit", [()], move |(), _| {
-            let peer = peer.clone();
-            async move { Ok(close_books(&peer, PROGRAM, TRADERS).await.err().map(|why| why.to_string())) }
-        });
-        for violation in books.concurrency(1).await?.into_iter().flatten() {
-            // A restored trader sends before `main` creates the missing ones, which correctly makes a dead letter.
-            if !(violation.starts_with("no_dead_letters") && record.notes().lacks_traders) {
-                record.violate(violation);
+            let (peer, record) = (peer.clone(), record.clone());
+            async move {
+                let closed = close_books(&peer, PROGRAM, TRADERS, || record.notes().faults_end).await;
+                Ok(closed.err().map(|why| why.to_string()))
             }
-        }
+        });
+        books
+            .concurrency(1)
+            .await?
+            .into_iter()
+            .flatten()
+            .for_each(|violation| self.record.violate(violation));
         let ledger = ActorRef::<Ledger>::new(LEDGER).map_err(CallError::from)?;
         job.retry(|| job.peer().ask(&ledger, Seal)).await
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use super::program::Outcome;
 use crate::scenario::{COVERED, Checked};
@@ -18,8 +19,8 @@ pub struct Notes {
     pub sessions: Vec<(u64, u64)>,
     /// The machines whose current process has proposed a result.
     pub finishing: BTreeSet<usize>,
-    /// Whether a recovery has used a savepoint that was taken while the traders were being created.
-    pub lacks_traders: bool,
+    /// When the last of the faults that are scheduled so far ends.
+    pub faults_end: Option<Instant>,
     /// The first result that a process has received.
     pub result: Option<Outcome>,
     violation: Option<String>,

@@ -11,6 +11,7 @@ use super::fleet::{Fleet, RECOVER_AFTER};
 use super::program::{LEDGER, Ledger};
 use super::record::Record;
 use super::store::Access;
+use crate::fault_length::LongFault;
 use crate::scenario::Checked;
 use crate::trace::Trace;
 
@@ -75,12 +76,16 @@ enum Action {
     /// Cuts all links between the machines of two slots.
     Cut(usize, usize),
     HealLinks,
+    Freeze(usize),
+    Thaw(usize),
 }
 
 struct Director {
     fleet: Fleet,
     /// The actions that are to come, with their times in milliseconds.
     actions: Vec<(u64, Action)>,
+    /// The fault of any length, until it is scheduled.
+    long: Option<LongFault>,
 }
 
 pub async fn play(seed: u64, trace: Trace) -> Checked {
@@ -88,10 +93,14 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
     if story == Story::LargeUpload {
         return large_upload(Fleet::new(seed, 1, record)?).await;
     }
-    let mut director = Director { fleet: Fleet::new(seed, MACHINES, record)?, actions: vec![] };
+    let mut director =
+        Director { fleet: Fleet::new(seed, MACHINES, record)?, actions: vec![], long: LongFault::of(seed) };
     director.begin(story).await?;
     match story {
-        Story::Wave | Story::LargeUpload => director.wave(FEWEST_LOST),
+        Story::Wave | Story::LargeUpload => {
+            director.interrupt();
+            director.wave(FEWEST_LOST);
+        }
         Story::CutOff => director.cut_off(),
         Story::PowerCut => director.power_cut(),
         Story::LossDuringOutage => director.loss_during_outage(),
@@ -192,14 +201,39 @@ impl Director {
         victims
     }
 
-    fn replace(&mut self, slot: usize, from_ms: u64, within_ms: u64) {
+    /// The length of the next fault in milliseconds: that of the run's long fault, or else the usual one.
+    fn length(&mut self, usual_ms: u64) -> u64 {
+        let Some(long) = self.long.take() else { return usual_ms };
+        self.fleet.record.covers("long faults");
+        long.ms
+    }
+
+    fn replace(&mut self, slot: usize, from_ms: u64, within_ms: u64, delay_ms: u64) {
         let lost = self.at(from_ms, within_ms, Action::Destroy(slot));
-        self.at(lost, 1000, Action::Start(slot));
+        self.at(lost + delay_ms, 1000, Action::Start(slot));
+    }
+
+    /// In some runs, the long fault cuts all links or freezes machines, instead of delaying the replacements.
+    fn interrupt(&mut self) {
+        let Some(LongFault { ms, mut random }) = self.long.take_if(|long| long.random.chance(60)) else {
+            return;
+        };
+        self.fleet.record.covers("long faults");
+        let (from_ms, freezes) = (random.below(3000), random.chance(40));
+        for slot in 0..MACHINES {
+            if !freezes {
+                self.actions.extend((0..slot).map(|other| (from_ms, Action::Cut(slot, other))));
+            } else if random.chance(50) {
+                self.actions.extend([(from_ms, Action::Freeze(slot)), (from_ms + ms, Action::Thaw(slot))]);
+            }
+        }
+        self.actions.push((from_ms + ms, Action::HealLinks));
     }
 
     fn wave(&mut self, fewest: usize) {
         let within_ms = *self.fleet.random.pick(&[0, 100, 1500]);
-        self.victims(fewest).into_iter().for_each(|slot| self.replace(slot, 0, within_ms));
+        let delay_ms = self.length(0);
+        self.victims(fewest).into_iter().for_each(|slot| self.replace(slot, 0, within_ms, delay_ms));
     }
 
     fn cut_off(&mut self) {
@@ -213,19 +247,21 @@ impl Director {
         // If writes fail long before reads do, the old cluster has the longest lease when the claim is made.
         let unreadable_ms = if self.fleet.random.chance(70) { RECOVER_MS - 500 } else { 0 };
         let access = *self.fleet.random.pick(&[Access::Refused, Access::Silent]);
+        let length_ms = self.length(2 * RECOVER_MS + 1500);
         for slot in old {
             self.at(0, 0, Action::SetAccess(slot, Access::ReadOnly));
-            self.at(unreadable_ms, 500, Action::SetAccess(slot, access));
-            self.at(2 * RECOVER_MS + 1500, 1500, Action::SetAccess(slot, Access::Open));
+            let unreadable = self.at(unreadable_ms.min(length_ms), 500, Action::SetAccess(slot, access));
+            self.at(length_ms.max(unreadable), 1500, Action::SetAccess(slot, Access::Open));
         }
-        self.at(2 * RECOVER_MS + 1500, 1500, Action::HealLinks);
+        self.at(length_ms, 1500, Action::HealLinks);
     }
 
     fn outage(&mut self) {
         self.fleet.record.covers("outages of the store");
         let access = *self.fleet.random.pick(&[Access::Refused, Access::Refused, Access::Silent]);
         self.at(0, 0, Action::SetAllAccess(access));
-        self.at(RECOVER_MS + 1500, 1500, Action::SetAllAccess(Access::Open));
+        let length_ms = self.length(RECOVER_MS + 1500);
+        self.at(length_ms, 1500, Action::SetAllAccess(Access::Open));
     }
 
     fn power_cut(&mut self) {
@@ -235,9 +271,10 @@ impl Director {
         self.fleet.record.covers("power cuts");
         // A minority has no leader for longer than an empty machine would wait.
         let (early, _) = self.split(1, MAJORITY - 1);
+        let length_ms = self.length(RECOVER_MS + 1000);
         for slot in 0..MACHINES {
             self.at(0, 0, Action::Kill(slot));
-            self.at(if early.contains(&slot) { 0 } else { RECOVER_MS + 1000 }, 500, Action::Start(slot));
+            self.at(if early.contains(&slot) { 0 } else { length_ms }, 500, Action::Start(slot));
         }
     }
 
@@ -245,7 +282,7 @@ impl Director {
         self.outage();
         // Only if all machines are new could they bootstrap an empty cluster.
         let fewest = *self.fleet.random.pick(&[FEWEST_LOST, MACHINES]);
-        self.victims(fewest).into_iter().for_each(|slot| self.replace(slot, 0, 100));
+        self.victims(fewest).into_iter().for_each(|slot| self.replace(slot, 0, 100, 0));
     }
 
     async fn wave_during_claim(&mut self) -> Checked {
@@ -278,9 +315,10 @@ impl Director {
             self.fleet.record.notes().saved.append(&mut entries);
         }
         let notice_ms = 1500 + self.fleet.random.below(2000);
+        let delay_ms = self.length(0);
         for slot in self.victims(FEWEST_LOST) {
             let told = self.at(0, 300, Action::Notice(slot, notice_ms));
-            self.replace(slot, told + notice_ms, 0);
+            self.replace(slot, told + notice_ms, 0, delay_ms);
         }
     }
 
@@ -309,6 +347,8 @@ impl Director {
     async fn perform(&mut self) -> Checked {
         let begin = Instant::now();
         self.actions.sort_by_key(|(time, _)| *time);
+        let end = self.actions.last().map(|(time, _)| begin + Duration::from_millis(*time));
+        self.fleet.record.notes().faults_end = end;
         for (time, action) in std::mem::take(&mut self.actions) {
             self.fleet.supervise(begin + Duration::from_millis(time)).await?;
             self.act(action).await?;
@@ -334,6 +374,8 @@ impl Director {
                 fleet.world.network().cut(other, one);
             }
             Action::HealLinks => fleet.world.network().heal_all(),
+            Action::Freeze(slot) => fleet.process(slot).iter().for_each(|(_, process)| process.freeze()),
+            Action::Thaw(slot) => fleet.process(slot).iter().for_each(|(_, process)| process.thaw()),
         }
         Ok(())
     }

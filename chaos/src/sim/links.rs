@@ -8,6 +8,11 @@ use crate::plan::Way;
 
 impl Stage {
     pub(super) fn one_way(&self, from: usize, to: usize, cut: bool) {
+        if cut {
+            self.newly_cut.borrow_mut().insert((from, to));
+        } else if self.held.links.contains(&(from, to)) {
+            return;
+        }
         let (from, to) = (self.cluster.host(from), self.cluster.host(to));
         let network = self.world.network();
         if cut { network.cut(from, to) } else { network.heal(from, to) }

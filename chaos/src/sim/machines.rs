@@ -228,7 +228,7 @@ impl Stage {
 
     /// Starts a process in a dead one's place.
     pub(super) async fn bring_back(&mut self, at: usize, back: Back) {
-        if self.running[at] || self.operator.keeps_away(at) {
+        if self.running[at] || self.operator.keeps_away(at) || self.held.dead.contains(&at) {
             return;
         }
         let back = self.as_allowed(at, back);
@@ -308,6 +308,29 @@ impl Stage {
         // One that has just started has applied nothing yet.
         let process = |other| members.get(&self.cluster.node(other)).map(|m| m.incarnation);
         (0..self.running.len()).map(|other| process(other).or(self.known[at][other])).collect()
+    }
+
+    /// The disk (as a Raft id) of each machine, as the running peer says that has applied most; none, if it is lost.
+    pub(super) fn disks(&self) -> Vec<Option<u64>> {
+        (0..self.running.len()).map(|at| self.disk(at).filter(|_| !self.wiped[at])).collect()
+    }
+
+    /// The disk that a peer has by the newest directory.
+    pub(super) fn disk(&self, at: usize) -> Option<u64> {
+        let newest = self.cluster.peers().map(standin::Peer::status).max_by_key(|status| status.applied)?;
+        let disk = newest.members.get(&self.cluster.node(at)).map(|member| member.raft_id.0);
+        // Peers that have just started have not applied all that they knew.
+        disk.max(self.operator.disks.get(&at).copied())
+    }
+
+    /// Whether the newest directory says that a peer's disk holds the newest checkpoint of an actor.
+    pub(super) fn holds(&self, at: usize, key: &str) -> bool {
+        let Some(newest) = self.cluster.peers().max_by_key(|peer| peer.status().applied) else {
+            return false;
+        };
+        let disk = newest.status().members.get(&self.cluster.node(at)).map(|member| member.raft_id);
+        let line = newest.actors().into_iter().find(|actor| actor.id.key() == key);
+        line.zip(disk).is_some_and(|(line, disk)| line.holders.contains(&disk))
     }
 
     /// Whether a peer says that only an operator can help.

@@ -19,6 +19,7 @@ pub mod promises;
 mod relapse;
 mod stage;
 mod strike;
+mod sustained;
 mod upgrade;
 mod versions;
 

@@ -35,6 +35,8 @@ pub(super) enum Sign {
 #[derive(Clone)]
 pub(super) enum Then {
     Strike(Fault),
+    /// The fault strikes even if the moment does not come.
+    StrikeAnyway(Fault),
     /// Another machine takes this one's name; it may be cut off before.
     Usurp(usize, Option<Way>, u64),
     /// A machine goes on, and is cut off soon after; where, and who it is.
@@ -61,11 +63,13 @@ impl Stage {
         self.wait_for(Sign::Is(situation), Then::Strike(fault));
     }
 
-    pub(super) fn wait_for(&mut self, sign: Sign, then: Then) {
+    /// Returns the time at which the wait ends at the latest.
+    pub(super) fn wait_for(&mut self, sign: Sign, then: Then) -> Instant {
         let leader = self.leader();
         let patience = if self.plan.wide { PATIENCE * 5 } else { PATIENCE };
-        let ambush = Ambush { sign, leader, then, until: Instant::now() + patience };
-        self.later(GLANCE_MS, Act::Watch(ambush));
+        let until = Instant::now() + patience;
+        self.later(GLANCE_MS, Act::Watch(Ambush { sign, leader, then, until }));
+        until
     }
 
     pub(super) async fn watch(&mut self, ambush: Ambush) {
@@ -73,13 +77,12 @@ impl Stage {
             Sign::Is(situation) => self.is_in(situation, ambush.leader),
             Sign::Outdated(at) => self.leader().is_some() && self.is_backup_outdated(at),
         };
-        if !has_come {
-            if Instant::now() < ambush.until {
-                self.later(GLANCE_MS, Act::Watch(ambush));
-            }
-            return;
+        if !has_come && Instant::now() < ambush.until {
+            return self.later(GLANCE_MS, Act::Watch(ambush));
         }
         match ambush.then {
+            Then::StrikeAnyway(fault) => self.begin(fault).await,
+            _ if !has_come => {}
             Then::Strike(fault) => self.begin(fault).await,
             Then::Usurp(at, way, for_ms) => self.usurp(at, way, for_ms).await,
             Then::Wake(host, process) => {
@@ -104,6 +107,9 @@ impl Stage {
             }
             Situation::Leaderless => self.leader().is_none(),
             Situation::NewLeader => self.leader_but(before).is_some(),
+            Situation::Creating => self.leader().is_some_and(|at| {
+                self.cluster.peer(at).actors().iter().any(|actor| actor.checkpoint.is_none() && !actor.lost)
+            }),
             Situation::Deciding => running.any(|at| self.cluster.decides(at)),
             Situation::Learning => running.any(|at| {
                 let peer = self.cluster.peer(at);

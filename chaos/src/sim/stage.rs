@@ -3,6 +3,7 @@
 use standin::id::{ActorId, Incarnation};
 use standin::testing::{Cluster, Prng, Process, World};
 use standin::{PhaseStatus, Placement, Standing, Timing, WaitError};
+use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use super::moments::Ambush;
 use super::notes::Notes;
 use super::operator::{Departure, Operator, Task};
 use super::relapse::Relapse;
+use super::sustained::Held;
 use super::upgrade::Upgrade;
 use super::{Violation, combined, outsiders, promises};
 use crate::plan::{Back, Fault, Plan};
@@ -56,6 +58,8 @@ pub(super) enum Act {
     SameVersion(usize, u64),
     /// A leader and one peer say nothing more to the others.
     Silence(usize, usize, u64),
+    /// A sustained fault is about to end.
+    Release,
     /// Clients find peers again.
     Open,
     /// A handler of a part of a graph panics.
@@ -122,6 +126,9 @@ pub(super) struct Stage {
     pub(super) stable_starts: super::durability::StableStarts,
     departures: mpsc::Receiver<Departure>,
     pub(super) jobs: JobProcesses,
+    pub(super) held: Held,
+    /// The links that were cut since this was last emptied.
+    pub(super) newly_cut: RefCell<BTreeSet<(usize, usize)>>,
 }
 
 /// Plays a plan to its end.
@@ -191,6 +198,8 @@ pub(super) async fn play(
         stable_starts,
         departures,
         jobs: JobProcesses::default(),
+        held: Held::default(),
+        newly_cut: RefCell::default(),
     };
     let mut history = History::default();
     let violation = stage.scenes(&mut history).await.err();
@@ -227,6 +236,7 @@ impl Stage {
         let visitors = visits::start(self.plan.seed, self.plan.visitors, &self.desk);
         let sleepers = alarms::start(self.plan.seed, self.plan.alarms.into(), self.plan.seconds, &self.desk);
         let faults = self.faults().await;
+        self.release();
         self.pause_aborts();
         let progress = match faults {
             Ok(()) => self.heal_a_majority().await,
@@ -397,9 +407,15 @@ impl Stage {
         for step in self.plan.steps.clone() {
             self.later(step.at_ms, Act::Begin(step.fault));
         }
-        let end = Instant::now() + Duration::from_secs(self.plan.seconds);
+        let planned_end = Instant::now() + Duration::from_secs(self.plan.seconds);
         loop {
-            let due = self.agenda.peek().map_or(end, |Reverse((due, _))| end.min(*due));
+            let end = self.held.until.map_or(planned_end, |until| until.max(planned_end));
+            if Instant::now() >= planned_end {
+                // Only a sustained fault is left. Minutes of further calls would make the histories too long to check.
+                self.desk.close(true);
+            }
+            let phase_end = if Instant::now() < planned_end { planned_end } else { end };
+            let due = self.agenda.peek().map_or(phase_end, |Reverse((due, _))| phase_end.min(*due));
             tokio::select! {
                 biased;
                 Some(who) = self.trapped.recv() => self.trapped(who),
@@ -407,6 +423,9 @@ impl Stage {
                 () = tokio::time::sleep_until(due) => {
                     if due >= end {
                         return self.cluster.nothing_was_violated().map_err(Violation::from);
+                    }
+                    if due >= phase_end {
+                        continue;
                     }
                     let number = self.agenda.pop().map(|Reverse((_, number))| number).unwrap_or_default();
                     if let Some(act) = self.acts.remove(&number) {
@@ -519,29 +538,6 @@ impl Stage {
         }
         self.cluster.end_ghosts();
         known
-    }
-
-    /// The disk (as a Raft id) of each machine, as the running peer says that has applied most; none, if it is lost.
-    fn disks(&self) -> Vec<Option<u64>> {
-        (0..self.running.len()).map(|at| self.disk(at).filter(|_| !self.wiped[at])).collect()
-    }
-
-    /// The disk that a peer has by the newest directory.
-    pub(super) fn disk(&self, at: usize) -> Option<u64> {
-        let newest = self.cluster.peers().map(standin::Peer::status).max_by_key(|status| status.applied)?;
-        let disk = newest.members.get(&self.cluster.node(at)).map(|member| member.raft_id.0);
-        // Peers that have just started have not applied all that they knew.
-        disk.max(self.operator.disks.get(&at).copied())
-    }
-
-    /// Whether the newest directory says that a peer's disk holds the newest checkpoint of an actor.
-    fn holds(&self, at: usize, key: &str) -> bool {
-        let Some(newest) = self.cluster.peers().max_by_key(|peer| peer.status().applied) else {
-            return false;
-        };
-        let disk = newest.status().members.get(&self.cluster.node(at)).map(|member| member.raft_id);
-        let line = newest.actors().into_iter().find(|actor| actor.id.key() == key);
-        line.zip(disk).is_some_and(|(line, disk)| line.holders.contains(&disk))
     }
 
     async fn heal_everybody(&mut self) {

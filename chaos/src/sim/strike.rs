@@ -14,7 +14,7 @@ impl Stage {
             Act::Begin(fault) => self.begin(fault).await,
             Act::Return(at, back) => self.bring_back(at, back).await,
             Act::Thaw(at) => {
-                if self.running[at] {
+                if self.running[at] && self.held.frozen != Some(at) {
                     self.trace.say(format_args!("peer-{} goes on", at + 1));
                     self.notes.thawed(at);
                     self.cluster.process(at).thaw();
@@ -42,6 +42,7 @@ impl Stage {
             }
             Act::Relapse(relapse) => self.turn_back(relapse),
             Act::SameVersion(at, life) => self.same_version(at, life).await,
+            Act::Release => self.release(),
             Act::Open => self.desk.close(false),
             Act::Trip => self.trip(),
             Act::Operate(task) => self.operate(task).await,
@@ -121,6 +122,7 @@ impl Stage {
                 let side = |at: usize| Prng::new(draw ^ at as u64).chance(50);
                 self.cut_where(for_ms, |from, to| side(from) != side(to));
             }
+            Fault::CutAll { for_ms } => self.cut_where(for_ms, |_, _| true),
             Fault::Ring { for_ms } => {
                 let all = self.machines();
                 let next = |at: usize| all.iter().cycle().skip_while(|other| **other != at).nth(1).copied();
@@ -219,6 +221,7 @@ impl Stage {
                 (0..u64::from(starts)).for_each(|start| self.later(start * up_ms, Act::Restart(at)));
             }
             Fault::When { situation, who, blow } => self.lie_in_wait(situation, blow.against(who)),
+            Fault::Sustained { outage, who, for_ms, when } => self.sustain(outage, who, for_ms, when).await,
             Fault::Noise { who, draw } => {
                 let at = self.find(who)?;
                 self.noisy = true;

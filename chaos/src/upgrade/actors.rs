@@ -191,9 +191,9 @@ struct Tick;
 #[derive(Serialize, Deserialize)]
 struct Reminder(u64);
 
-/// Tells a trader that the auditor exists.
+/// Tells a trader that these other actors exist, so that it starts sending to them.
 #[derive(Serialize, Deserialize)]
-pub struct Audit;
+pub struct Meet(pub Vec<usize>);
 
 /// Ends a trader's rounds, and returns an actor's books.
 #[derive(Serialize, Deserialize)]
@@ -214,7 +214,7 @@ messages! {
     Memo: "memo" -> (),
     Tick: "tick" -> (),
     Reminder: "reminder" -> (),
-    Audit: "audit" -> (),
+    Meet: "meet" -> (),
     Close: "close" -> Books,
 }
 
@@ -251,9 +251,11 @@ impl<P: Program> Handler<Reminder> for Trader<P> {
     }
 }
 
-impl<P: Program> Handler<Audit> for Trader<P> {
-    async fn handle(&mut self, _: Audit, _: &mut Context<Self>) {
-        self.1.sent.entry(AUDITOR).or_insert(0);
+impl<P: Program> Handler<Meet> for Trader<P> {
+    async fn handle(&mut self, Meet(others): Meet, _: &mut Context<Self>) {
+        for other in others.into_iter().filter(|other| *other != self.1.own) {
+            self.1.sent.entry(other).or_insert(0);
+        }
     }
 }
 
@@ -280,7 +282,7 @@ impl Handler<Close> for Auditor {
 pub fn register(peer: Builder, program: u64) -> Builder {
     fn newer<P: Program>(peer: Builder) -> Builder {
         let trader = Kind::of::<Trader<P>>().handles::<Tick>().handles::<Close>().handles::<Order>();
-        peer.kind(trader.handles::<Memo>().handles::<Reminder>().handles::<Audit>())
+        peer.kind(trader.handles::<Memo>().handles::<Reminder>().handles::<Meet>())
             .kind(Kind::of::<Auditor>().handles::<Memo>().handles::<Close>())
     }
     match program {

@@ -11,6 +11,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep};
 
 use super::actors::{First, Trader, register};
+use super::interruptions::Interruptions;
 use super::program::{self, Findings};
 use crate::scenario::{COVERED, Checked};
 use crate::trace::Trace;
@@ -39,6 +40,9 @@ pub struct Machines {
     next: Arc<Mutex<Version>>,
     /// The findings of every process so far, with its machine.
     findings: Vec<(usize, Arc<Findings>)>,
+    interruptions: Interruptions,
+    /// The newest version that the operator may have finalized.
+    finalized: Version,
 }
 
 impl Machines {
@@ -50,8 +54,16 @@ impl Machines {
             register(standin::job::kinds(peer), program).newest_level(level).program(program)
         };
         let cluster = Cluster::simulated(world.clone(), count, setup).await?;
-        let mut machines =
-            Self { cluster, world, trace, versions: vec![ORIGINAL; count], next, findings: vec![] };
+        let mut machines = Self {
+            cluster,
+            world,
+            trace,
+            versions: vec![ORIGINAL; count],
+            next,
+            findings: vec![],
+            interruptions: Interruptions::default(),
+            finalized: ORIGINAL,
+        };
         for at in 0..count {
             let stand_in = FailoverPolicy::StandIn { after: Duration::from_millis(random.below(300)) };
             let place = Placement::Here.down(if random.chance(70) { stand_in } else { FailoverPolicy::Wait });
@@ -78,7 +90,37 @@ impl Machines {
 
     pub fn kill(&mut self, at: usize) {
         self.trace.say(format_args!("peer-{} is killed", at + 1));
+        self.interruptions.strike(at);
         self.cluster.kill(at);
+    }
+
+    pub fn isolate(&self, at: usize) {
+        self.trace.say(format_args!("peer-{} is isolated", at + 1));
+        self.interruptions.strike(at);
+        self.cluster.isolate(at);
+    }
+
+    /// Cuts the links from a machine, but not those to it.
+    pub fn mute(&self, at: usize) {
+        self.interruptions.strike(at);
+        for other in (0..self.versions.len()).filter(|other| *other != at) {
+            self.world.network().cut(World::host(at), World::host(other));
+        }
+    }
+
+    pub fn freeze(&self, at: usize) {
+        self.interruptions.strike(at);
+        self.cluster.process(at).freeze();
+    }
+
+    /// Records an attempt to finalize. It cannot raise the cluster above the oldest version that is installed.
+    pub fn note_finalizing(&mut self) {
+        let oldest = self.versions.iter().copied().min_by_key(|version| (version.level, version.program));
+        self.finalized = oldest.unwrap_or(ORIGINAL);
+    }
+
+    fn may_be_outdated(&self, at: usize) -> bool {
+        self.versions[at].level < self.finalized.level || self.versions[at].program < self.finalized.program
     }
 
     /// Drains a machine, and kills its process if that takes too long.
@@ -88,6 +130,9 @@ impl Machines {
         let drained = self.cluster.process(at).spawn(async move { peer.drain(RECOVERY).await });
         let is_complete = matches!(tokio::time::timeout(within, drained).await, Ok(Ok(Ok(()))));
         self.covers(if is_complete { "drains completed" } else { "drains interrupted" });
+        if !is_complete {
+            self.interruptions.strike(at);
+        }
         self.cluster.kill(at);
     }
 
@@ -113,7 +158,8 @@ impl Machines {
         let findings = Arc::<Findings>::default();
         drop(process.spawn(listen(peer.events(), findings.clone(), self.trace.clone())));
         self.findings.push((at, findings.clone()));
-        drop(process.spawn(program::main(peer, at, self.versions[at].program, findings)));
+        let own = self.interruptions.new_process(at);
+        drop(process.spawn(program::main(peer, at, self.versions[at].program, findings, own)));
     }
 
     /// Waits until a process holds a lease, or has failed because its version is outdated. Returns whether it is in.
@@ -122,7 +168,12 @@ impl Machines {
         self.check()?;
         match joined {
             Ok(()) => Ok(true),
-            Err(WaitError::Failed(why)) if why.contains("on the same data directory") => Ok(false),
+            // The refusal must also tell the operator that the disk is still usable.
+            Err(WaitError::Failed(why))
+                if self.may_be_outdated(at) && why.contains("on the same data directory") =>
+            {
+                Ok(false)
+            }
             Err(e) => Err(format!("every_machine_joins: peer-{}: {e}", at + 1).into()),
         }
     }
@@ -145,7 +196,8 @@ impl Machines {
     /// Checks the outcome, after every machine has been upgraded.
     pub async fn check_all(&self) -> Checked {
         self.cluster.heal_all();
-        program::close_books(self.cluster.peer(0), self.versions[0].program, self.versions.len()).await?;
+        let (peer, program) = (self.cluster.peer(0), self.versions[0].program);
+        program::close_books(peer, program, self.versions.len(), || None).await?;
         // The scheduler delays tasks whose processes were killed.
         let end = Instant::now() + RECOVERY * 4;
         let newest: BTreeMap<_, _> = self.findings.iter().cloned().collect();

@@ -4,6 +4,7 @@
 //! that finalizing succeeds only when it is safe, and that a job never mixes the results of two revisions.
 
 pub mod actors;
+mod interruptions;
 mod machines;
 pub mod program;
 mod rollout;

@@ -8,7 +8,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use super::actors::{AUDITOR, Audit, Auditor, Books, Close, Second, Third, Trader};
+use super::actors::{AUDITOR, Auditor, Books, Close, Meet, Second, Third, Trader};
+use super::interruptions::ProcessActivity;
 use super::machines::RECOVERY;
 use crate::scenario::Checked;
 
@@ -25,11 +26,17 @@ pub struct Findings {
     pub job: OnceLock<Result<(), JobError>>,
 }
 
-pub async fn main(peer: Peer, machine: usize, program: u64, findings: Arc<Findings>) {
+pub async fn main(
+    peer: Peer,
+    machine: usize,
+    program: u64,
+    findings: Arc<Findings>,
+    activity: ProcessActivity,
+) {
     let job = async {
         let job = Job::on(peer.clone()).await;
         let outcome = match job {
-            Ok(ref job) => stages(job, program, &findings).await,
+            Ok(ref job) => stages(job, program, &findings, &activity).await,
             Err(e) => return drop(findings.job.set(Err(e))),
         };
         drop(findings.job.set(outcome));
@@ -45,7 +52,12 @@ pub async fn main(peer: Peer, machine: usize, program: u64, findings: Arc<Findin
 }
 
 /// Program 2 revises the second stage, and program 3 is compatible with it.
-async fn stages(job: &Job, program: u64, findings: &Findings) -> Result<(), JobError> {
+async fn stages(
+    job: &Job,
+    program: u64,
+    findings: &Findings,
+    activity: &ProcessActivity,
+) -> Result<(), JobError> {
     let violate = |what: String| drop(findings.violation.set(what));
     let first = job.once("unchanged", move || Ok(program)).await?;
     if first != 1 {
@@ -53,13 +65,18 @@ async fn stages(job: &Job, program: u64, findings: &Findings) -> Result<(), JobE
     }
     let revision = u64::from(program > 1);
     job.revise(revision)?;
-    let stage = job.run_async("revised", 0..TASKS, move |_, task| async move {
-        let (begun_by, done) = task.restore()?.unwrap_or((revision, 0));
-        for step in done..STEPS {
-            sleep(STEP).await;
-            task.save(&(begun_by, step + 1))?;
+    activity.starts(revision, None);
+    let own = activity.clone();
+    let stage = job.run_async("revised", 0..TASKS, move |index, task| {
+        own.starts(revision, Some(index));
+        async move {
+            let (begun_by, done) = task.restore()?.unwrap_or((revision, 0));
+            for step in done..STEPS {
+                sleep(STEP).await;
+                task.save(&(begun_by, step + 1))?;
+            }
+            Ok([begun_by, revision])
         }
-        Ok([begun_by, revision])
     });
     let mut results = stage.concurrency(1).results();
     while let Some(result) = results.next().await {
@@ -68,8 +85,13 @@ async fn stages(job: &Job, program: u64, findings: &Findings) -> Result<(), JobE
                 violate(format!("revisions_are_not_mixed: revision {revision} got task {index} of {by:?}"));
             }
             Ok(_) => {}
-            // Repeated kills look like a task that kills its process.
-            Err(JobError::Task { why, .. }) if why.contains("processes died") => {}
+            Err(JobError::Task { index, why }) => {
+                if !activity.may_fail(revision, index as u32) {
+                    violate(format!(
+                        "only_interrupted_tasks_fail: task {index} of revision {revision}: {why}"
+                    ));
+                }
+            }
             Err(e) => return Err(e),
         }
     }
@@ -79,7 +101,7 @@ async fn stages(job: &Job, program: u64, findings: &Findings) -> Result<(), JobE
 async fn start_audit(peer: &Peer, machine: usize, program: u64) -> Checked {
     let place = Placement::Here.down(FailoverPolicy::StandIn { after: Duration::ZERO });
     peer.create_if_absent(AUDITOR.to_string(), Auditor::new(), place).await?;
-    ask_trader(peer, program, machine, Audit).await
+    ask_trader(peer, program, machine, Meet(vec![AUDITOR])).await
 }
 
 /// A local call needs the type that the caller's program has registered.
@@ -95,9 +117,16 @@ where
     })
 }
 
-/// Stops the traders, and waits until all their messages have arrived and all their timers have fired.
-pub async fn close_books(peer: &Peer, program: u64, traders: usize) -> Checked {
-    let end = Instant::now() + RECOVERY;
+/// Stops the traders, and waits until all their messages have arrived and all their timers have fired. The deadline
+/// runs from now, or from the end of the injected faults if that is later.
+pub async fn close_books(
+    peer: &Peer,
+    program: u64,
+    traders: usize,
+    faults_end: impl Fn() -> Option<Instant>,
+) -> Checked {
+    let start = Instant::now();
+    let is_late = || Instant::now() >= faults_end().map_or(start, |end| end.max(start)) + RECOVERY;
     loop {
         let shortfall = match read_books(peer, program, traders).await {
             Ok(all) => match all.values().filter_map(|books| books.violation.clone()).max() {
@@ -108,7 +137,7 @@ pub async fn close_books(peer: &Peer, program: u64, traders: usize) -> Checked {
         };
         match shortfall {
             None => return Ok(()),
-            Some(shortfall) if Instant::now() >= end => return Err(shortfall.into()),
+            Some(shortfall) if is_late() => return Err(shortfall.into()),
             Some(_) => sleep(RETRY).await,
         }
     }

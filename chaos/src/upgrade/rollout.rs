@@ -7,6 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::machines::{Machines, ORIGINAL, RECOVERY, Version};
+use crate::fault_length::LongFault;
 use crate::scenario::Checked;
 use crate::trace::Trace;
 
@@ -17,11 +18,25 @@ const NEW_LEVEL: u64 = 4;
 const ROUTES: [&[(u64, u64)]; 5] =
     [&[(4, 1), (4, 2)], &[(5, 1), (5, 2)], &[(4, 2), (5, 3)], &[(3, 2), (5, 3)], &[(4, 1), (5, 2), (5, 3)]];
 
+#[derive(Debug, Clone, Copy)]
+enum Outage {
+    AllLinks,
+    Isolation,
+    OneWayCut,
+    Freeze,
+    Crash,
+}
+
+const OUTAGES: [Outage; 5] =
+    [Outage::AllLinks, Outage::Isolation, Outage::OneWayCut, Outage::Freeze, Outage::Crash];
+
 struct Rollout {
     machines: Machines,
     random: Prng,
     old: Version,
     new: Version,
+    /// The run's fault of any length, until it has struck.
+    long: Option<LongFault>,
 }
 
 pub async fn play(seed: u64, trace: Trace) -> Checked {
@@ -29,7 +44,7 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
     let (count, route) = (*random.pick(&[3, 4]), *random.pick(&ROUTES));
     trace.say(format_args!("{count} machines; levels and programs: {route:?}"));
     let machines = Machines::new(seed, count, &mut random, trace).await?;
-    let mut rollout = Rollout { machines, random, old: ORIGINAL, new: ORIGINAL };
+    let mut rollout = Rollout { machines, random, old: ORIGINAL, new: ORIGINAL, long: LongFault::of(seed) };
     if rollout.random.chance(30) {
         // There is nothing to finalize, and the old release must be able to read whatever this writes.
         rollout.finalize().await?;
@@ -124,6 +139,10 @@ impl Rollout {
             self.delay_log();
         }
         self.machines.start(at, version).await?;
+        if let Some(long) = self.long.take_if(|long| fault >= 2 && long.random.chance(25)) {
+            self.long_fault(long).await?;
+            return self.machines.expect_admitted(at).await;
+        }
         match fault {
             0 | 1 => {
                 sleep(Duration::from_millis(600)).await;
@@ -141,6 +160,29 @@ impl Rollout {
             }
             5 => self.isolate(other).await,
             _ => {}
+        }
+        self.machines.expect_admitted(at).await
+    }
+
+    /// Strikes while a machine is being admitted.
+    async fn long_fault(&mut self, LongFault { ms, mut random }: LongFault) -> Checked {
+        sleep(Duration::from_millis(random.below(100))).await;
+        let all = self.machines.running();
+        let (at, kind) = (*random.pick(&all), *random.pick(&OUTAGES));
+        self.machines.covers("long faults");
+        self.machines.trace.say(format_args!("{kind:?} for {ms} ms, at peer-{}", at + 1));
+        match kind {
+            Outage::AllLinks => all.iter().for_each(|at| self.machines.isolate(*at)),
+            Outage::Isolation => self.machines.isolate(at),
+            Outage::OneWayCut => self.machines.mute(at),
+            Outage::Freeze => self.machines.freeze(at),
+            Outage::Crash => self.machines.kill(at),
+        }
+        sleep(Duration::from_millis(ms)).await;
+        self.machines.cluster.heal_all();
+        self.machines.cluster.process(at).thaw();
+        if !self.machines.running().contains(&at) {
+            self.machines.start(at, self.machines.versions[at]).await?;
         }
         self.machines.expect_admitted(at).await
     }
@@ -167,8 +209,7 @@ impl Rollout {
 
     async fn isolate(&mut self, at: usize) {
         self.machines.covers("partitions");
-        self.machines.trace.say(format_args!("peer-{} is isolated", at + 1));
-        self.machines.cluster.isolate(at);
+        self.machines.isolate(at);
         sleep(Duration::from_millis(300) + self.millis(1500)).await;
         self.machines.cluster.heal_all();
     }
@@ -193,6 +234,7 @@ impl Rollout {
     /// Asks a random peer to finalize. The task is cancelled if that process is killed.
     fn attempt(&mut self, after: Duration) -> JoinHandle<Result<(), CallError>> {
         let at = self.any_machine();
+        self.machines.note_finalizing();
         let (peer, trace) = (self.machines.cluster.peer(at).clone(), self.machines.trace.clone());
         self.machines.cluster.process(at).spawn(async move {
             sleep(after).await;

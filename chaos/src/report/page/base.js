@@ -62,7 +62,7 @@ function bars(rows, what) {
 }
 
 const GROUPS = {
-  network: ["Isolate", "Split", "Ring", "Swizzle", "Storm", "BadLink"],
+  network: ["Isolate", "Split", "CutAll", "Ring", "Swizzle", "Storm", "BadLink"],
   crash: ["Kill", "PowerCut", "Usurp"],
   disk: ["Rot", "BadDisk"],
   clock: ["Freeze", "Drift"],
