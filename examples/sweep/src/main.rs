@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use standin::job::{Job, JobError, Task, TaskError};
 
+/// The environment variable `EPOCHS` overrides this.
 const EPOCHS: u32 = 20_000;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -62,7 +63,8 @@ async fn search(job: Job, epochs: u32) -> Result<Option<(Parameters, f64)>, JobE
 #[tokio::main]
 async fn main() -> Result<(), JobError> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
-    println!("{:?}", search(Job::start(|peer| peer).await?, EPOCHS).await?);
+    let epochs = std::env::var("EPOCHS").ok().and_then(|text| text.parse().ok()).unwrap_or(EPOCHS);
+    println!("{:?}", search(Job::start(|peer| peer).await?, epochs).await?);
     Ok(())
 }
 

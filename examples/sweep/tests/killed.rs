@@ -15,13 +15,18 @@ fn a_killed_process_comes_back_on_an_empty_disk_and_all_find_the_same() {
 
 #[test]
 fn a_process_leaves_gracefully_on_sigterm_and_the_others_finish() {
-    let sweep = Program::new(env!("CARGO_BIN_EXE_sweep"));
-    let mut all: Vec<_> = (0..3).map(|n| sweep.start(3, &n.to_string())).collect();
-    let log = processes::take_first_to_log(&mut all, "training").terminate();
-    // The others may finish this short job while the process is still leaving. It then has the result too.
-    let has_ended = log.contains("Error: stopped by SIGTERM") || log.contains("Some((Parameters");
-    assert!(log.contains("leaving the cluster") && has_ended, "{log}");
-    assert!(!log.contains("could not leave"), "{log}");
-    let ends: Vec<String> = all.into_iter().map(Process::end).collect();
-    assert!(ends[0].starts_with("Some((Parameters") && ends[0] == ends[1], "{ends:?}");
+    // If the others finish the job while the process is still leaving, it has the result too. That does not test the
+    // signal, so the job is then repeated with longer tasks.
+    for epochs in ["40000", "160000", "640000"] {
+        let sweep = Program::new(env!("CARGO_BIN_EXE_sweep")).with_variable("EPOCHS", epochs);
+        let mut all: Vec<_> = (0..3).map(|n| sweep.start(3, &n.to_string())).collect();
+        let log = processes::take_first_to_log(&mut all, "training").terminate();
+        assert!(log.contains("leaving the cluster") && !log.contains("could not leave"), "{log}");
+        let ends: Vec<String> = all.into_iter().map(Process::end).collect();
+        assert!(ends[0].starts_with("Some((Parameters") && ends[0] == ends[1], "{ends:?}");
+        if !log.contains(&ends[0]) {
+            return assert!(log.contains("Error: stopped by SIGTERM"), "{log}");
+        }
+    }
+    panic!("SIGTERM never stopped the process before the job had finished");
 }

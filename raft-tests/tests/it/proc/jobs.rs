@@ -23,6 +23,8 @@ const PROGRAM: &str = "STANDIN_TEST_PROGRAM";
 /// A departure alone may take half of [`PATIENCE`] on a loaded machine.
 const DEADLINE: Duration = PATIENCE.saturating_mul(4);
 pub(super) const JOB_EXIT_STATUS: &str = "job-exit-status = true";
+/// The suffix of a program's name that marks its machine as stable.
+pub(super) const ON_STABLE_MACHINE: &str = " on a stable machine";
 
 type AnyError = Box<dyn std::error::Error>;
 
@@ -32,7 +34,9 @@ async fn broken_map(job: &Job) -> Result<Vec<u32>, JobError> {
 
 /// The body of `main`.
 async fn program(name: &str) -> Result<(), AnyError> {
-    let job = Job::start_with(Settings::default(), |peer| peer).await?;
+    let (name, is_stable) = name.strip_suffix(ON_STABLE_MACHINE).map_or((name, false), |name| (name, true));
+    let job =
+        Job::start_with(Settings::default(), |peer| if is_stable { peer.stable(true) } else { peer }).await?;
     eprintln!("started as process {}", std::process::id());
     match name {
         "propagates" | "propagates on one thread" => drop(broken_map(&job).await?),

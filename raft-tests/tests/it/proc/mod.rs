@@ -18,6 +18,7 @@ mod process;
 mod reliable;
 mod scale;
 mod settings;
+mod stable;
 mod stand_in;
 mod store;
 mod tasks;
