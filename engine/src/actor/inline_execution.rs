@@ -163,6 +163,8 @@ impl InlineExecution {
 
 thread_local! {
     static DEPTH: Cell<u8> = const { Cell::new(0) };
+    /// Whether this thread is polling an actor's own task.
+    static IN_OWN_TASK: Cell<bool> = const { Cell::new(false) };
     /// The task that asked last on this thread, and its runtime.
     static LAST: Cell<(Option<task::Id>, Option<runtime::Id>)> = const { Cell::new((None, None)) };
 }
@@ -191,6 +193,26 @@ pub(crate) async fn on_own_task() {
         }
     })
     .await;
+}
+
+/// Whether the caller is part of an actor's loop, whichever task polls that.
+pub(crate) fn is_in_actor() -> bool {
+    DEPTH.get() > 0 || IN_OWN_TASK.get()
+}
+
+/// Sets [`IN_OWN_TASK`] for one poll.
+struct OwnPoll(bool);
+
+impl OwnPoll {
+    fn begin() -> Self {
+        Self(IN_OWN_TASK.replace(true))
+    }
+}
+
+impl Drop for OwnPoll {
+    fn drop(&mut self) {
+        IN_OWN_TASK.set(self.0);
+    }
 }
 
 /// An inline run on this thread. One handler may call another actor within its own: each takes room on the stack.
@@ -234,6 +256,7 @@ impl Future for OwnTask {
         if !held.task.will_wake(task.waker()) {
             held.task = task.waker().clone();
         }
+        let _poll = OwnPoll::begin();
         let polled = held.poll();
         self.0.inline.leave(held, polled.is_pending());
         polled

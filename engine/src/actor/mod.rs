@@ -59,7 +59,7 @@ pub use context::Context;
 pub(crate) use context::{SUBSCRIPTION_MESSAGE, TOPIC_KIND};
 pub(crate) use copies::PolicyChoices;
 pub use copies::{Copies, ParseCopiesError};
-pub(crate) use inline_execution::on_own_task;
+pub(crate) use inline_execution::{is_in_actor, on_own_task};
 pub(crate) use kind::OnCall;
 pub use kind::{Kind, KindError, KindOf, Methods};
 pub(crate) use later::LateCall;

@@ -118,6 +118,7 @@ struct JobState {
 
 impl JobState {
     fn new(peer: Peer) -> Self {
+        peer.shared.calls.scopes.note_main_flow();
         Self {
             scope: Arc::default(),
             resources: tasks::ResourcePool::of(&peer),

@@ -17,6 +17,9 @@ impl Peer {
     ///
     /// If the actor is unavailable, for example because its home is down, the message waits on this peer.
     ///
+    /// A failure of the actor's host can roll the message's effect back. If a job's task makes the call, the task's
+    /// result is committed only after that effect is durable, and otherwise the task runs again.
+    ///
     /// # Errors
     /// Returns a [`CallError`], which indicates whether the handler ran.
     pub fn ask<A: Handler<M>, M: Message>(
@@ -91,7 +94,6 @@ impl Peer {
     /// Fails with [`Reason::Full`] if the mailbox is full, or with [`Reason::NotHere`] if the actor does not run on
     /// this peer. In both cases the message is not executed.
     pub fn try_tell<A: Handler<M>, M: Message>(&self, to: &ActorRef<A>, message: M) -> Result<(), CallError> {
-        let host = &self.shared.calls.host;
-        host.tell_local(to, message).map_err(|(_, why)| refused(why, to.id(), M::NAME))
+        self.shared.calls.try_tell(to, message).map_err(|why| refused(why, to.id(), M::NAME))
     }
 }

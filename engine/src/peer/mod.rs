@@ -57,6 +57,7 @@ mod threads;
 mod upgrade;
 
 pub use builder::{Builder, StartError};
+pub(crate) use calls::scope::{CallScope, LostCalls};
 pub use directory::watcher::Watcher;
 pub use handle::Handle;
 pub use local::{LocalActor, LocalContext, LocalHandler, LocalRef, SpawnError};

@@ -15,6 +15,7 @@ mod entry_cache;
 #[cfg(test)]
 pub(crate) mod golden;
 mod group_view;
+mod hand_overs;
 mod link;
 mod log;
 mod log_filter;

@@ -23,6 +23,7 @@ use crate::protocol::state::State;
 #[cfg(feature = "testing")]
 use crate::raft::apply_trace::{AppliedEntry, NextEntry};
 use crate::raft::codec::decode;
+use crate::raft::hand_overs::RecentHandOvers;
 use crate::raft::snapshot::{EncodedState, SnapshotSlot, StateView};
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::types::{LogId, RaftSnapshot, SnapshotMeta, StoredMembership, TypeConfig};
@@ -82,6 +83,8 @@ struct AppliedState {
     state: State,
     last: Option<LogId>,
     membership: StoredMembership,
+    /// Not part of a snapshot.
+    hand_overs: RecentHandOvers,
 }
 
 impl AppliedState {
@@ -92,6 +95,7 @@ impl AppliedState {
         if let Command::Commit { items, .. } = command {
             changes.thinned |= misses_voters(&self.state, items, || self.voters());
         }
+        self.hand_overs.note(command, &response);
         (response, changes)
     }
 
@@ -157,6 +161,12 @@ impl Applied {
     pub(crate) fn read_with_voters<T>(&self, look: impl FnOnce(&State, &Voters) -> T) -> T {
         let inner = self.inner();
         look(&inner.state, &inner.voters())
+    }
+
+    /// The state together with the hand-overs that have led to it.
+    pub(crate) fn read_with_hand_overs<T>(&self, look: impl FnOnce(&State, &RecentHandOvers) -> T) -> T {
+        let inner = self.inner();
+        look(&inner.state, &inner.hand_overs)
     }
 
     /// The state together with the log position (index, term) that it reflects.
@@ -350,7 +360,8 @@ impl RaftMachine {
 }
 
 fn restore(meta: &SnapshotMeta, state: State) -> AppliedState {
-    AppliedState { state, last: meta.last_log_id, membership: meta.last_membership.clone() }
+    let membership = meta.last_membership.clone();
+    AppliedState { state, last: meta.last_log_id, membership, hand_overs: RecentHandOvers::default() }
 }
 
 impl RaftStateMachine<TypeConfig> for RaftMachine {

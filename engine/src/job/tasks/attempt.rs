@@ -10,7 +10,7 @@ use serde_bytes::ByteBuf;
 
 use crate::clock::Mono;
 use crate::job::scheduler::messages::{Assignment, ValueRef};
-use crate::peer::Peer;
+use crate::peer::{CallScope, Peer};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cancellation {
@@ -19,6 +19,8 @@ pub(super) enum Cancellation {
     TimedOut,
     /// This process is leaving the stage or the job.
     Closing,
+    /// The effects of its calls may have been rolled back.
+    CallsLost,
 }
 
 pub(super) struct TaskAttempt {
@@ -34,6 +36,8 @@ pub(super) struct TaskAttempt {
     pub(super) on_cancel: Notify,
     /// Whether the function has learned of the cancellation. Whatever it then returns may be incomplete.
     pub(super) has_seen_cancellation: AtomicBool,
+    /// The plain calls whose effects must be durable before its progress or result is.
+    pub(super) calls: Arc<CallScope>,
     pub(super) data: Mutex<AttemptData>,
 }
 

@@ -126,8 +126,9 @@ impl<T> Task<T> {
         self.attempt.slots.get(resource).map_or(&[], Vec::as_slice)
     }
 
-    /// Checks whether the task should stop: it has timed out, its process is shutting down, or its result is no longer
-    /// needed from this process. [`Task::save`] makes the same check.
+    /// Checks whether the task should stop: it has timed out, its process is shutting down, its result is no longer
+    /// needed from this process, or the effects of its calls to actors may have been rolled back. [`Task::save`] makes
+    /// the same check.
     ///
     /// # Errors
     /// Fails if the task should stop. Propagate the error with `?`. Any value that the task returns afterwards is
@@ -136,7 +137,7 @@ impl<T> Task<T> {
         match self.attempt.observe_cancellation() {
             None => Ok(()),
             Some(Cancellation::TimedOut) => Err(ContextError::cancelled("the attempt has timed out")),
-            Some(Cancellation::Revoked | Cancellation::Closing) => {
+            Some(Cancellation::Revoked | Cancellation::Closing | Cancellation::CallsLost) => {
                 Err(ContextError::cancelled("the attempt was cancelled"))
             }
         }

@@ -10,6 +10,8 @@ use crate::job::scheduler_actor::{CurrentRound, ask};
 use crate::job::tasks::results::with_remedy;
 use crate::job::tasks::scope::{InProgress, ROUND, RoundPhase, StageScope};
 use crate::job::{Job, JobError, codec};
+use crate::limits::TASK_ATTEMPTS;
+use crate::peer::{CallScope, LostCalls};
 
 /// The outcome of a round, as it is stored: the state for the next round, or the loop's result.
 type RoundOutcome<S, R> = Result<S, R>;
@@ -46,6 +48,10 @@ impl Job {
     /// Stages that `step` starts belong to the round. Their results and stored values are deleted after the following
     /// round, so memory and disk use do not grow. Start them in the step's own future, not in a task from
     /// `tokio::spawn`: a process that has skipped rounds cannot identify such a stage, and gets an error.
+    ///
+    /// If `step` calls actors, its later stages start, and its state is committed, only after the effects of those
+    /// calls are durable. If a failure may have rolled them back, the step's future is dropped and `step` is called
+    /// again for the same round.
     ///
     /// ```
     /// # use standin_engine as standin;
@@ -85,8 +91,9 @@ impl Job {
         let initial = Arc::new(codec::encode(&RoundOutcome::<S, R>::Ok(initial))?);
         // Round 0 only stores the initial state, which may differ between processes.
         let (mut round, mut outcome) = self.join_loop(&name, &initial).await?;
+        let mut panics = 0;
         loop {
-            let state = match codec::decode::<RoundOutcome<S, R>>(&std::mem::take(&mut outcome))
+            let state = match codec::decode::<RoundOutcome<S, R>>(&outcome)
                 .map_err(|e| with_remedy(&format!("the state of loop {:?}", name.0.title), e))?
             {
                 Ok(state) => state,
@@ -96,9 +103,26 @@ impl Job {
                 }
             };
             let next = OpenRound(name.0.round(round + 1)?);
+            let stepped = self.with_durable_calls(Box::pin(async { step(round, state).await }));
             name.0.mark_loop(true);
-            let flow = next.run(async { step(round, state).await }).await;
+            let flow = next.run(stepped).await;
             name.0.mark_loop(false);
+            let flow = match flow.transpose() {
+                Ok(flow) => flow,
+                Err(lost) => {
+                    self.peer().shared.own.check_usable().map_err(|error| self.why(error))?;
+                    panics += u32::from(lost.has_panicked);
+                    let name = &name.0.title;
+                    if panics >= TASK_ATTEMPTS {
+                        let why = format!("round {round} of loop {name:?} failed {panics} times: {lost}");
+                        return Err(JobError::Stage(why));
+                    }
+                    tracing::warn!(name, round, why = %lost,
+                        "a loop's step runs again because its calls may have been rolled back");
+                    continue;
+                }
+            };
+            panics = 0;
             let proposed = flow.map(|flow| match flow? {
                 ControlFlow::Continue(state) => codec::encode(&RoundOutcome::<S, R>::Ok(state)),
                 ControlFlow::Break(result) => codec::encode(&RoundOutcome::<S, R>::Err(result)),
@@ -115,6 +139,23 @@ impl Job {
                 None => self.join_loop(&name, &initial).await?,
             };
         }
+    }
+
+    /// Runs a step, and waits until the effects of its plain calls are durable.
+    async fn with_durable_calls<T>(
+        &self,
+        step: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<Result<T, JobError>, LostCalls> {
+        let calls = CallScope::open(&self.peer().shared.calls);
+        let flow = tokio::select! {
+            biased;
+            lost = calls.until_loss() => return Err(lost),
+            flow = calls.run(step) => flow,
+        };
+        if flow.is_ok() {
+            calls.confirm().await?;
+        }
+        Ok(flow)
     }
 
     async fn current_round(&self, name: &InProgress) -> Result<u64, JobError> {

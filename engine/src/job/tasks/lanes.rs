@@ -21,6 +21,7 @@ use crate::job::tasks::scope::IN_TASK;
 use crate::job::tasks::stored::GONE;
 use crate::job::values;
 use crate::lock::lock;
+use crate::peer::CallScope;
 use crate::task::run_detached;
 
 /// How long a function may take to return after a timeout or shutdown, before its thread is abandoned.
@@ -166,6 +167,7 @@ impl TaskLanes {
             cancelled: Default::default(),
             on_cancel: Notify::new(),
             has_seen_cancellation: false.into(),
+            calls: CallScope::open(&self.stage.peer.shared.calls),
             data: Mutex::default(),
         }));
         lane.current.clone()
@@ -216,12 +218,13 @@ impl TaskLanes {
                 (None, _) => self.end_and_continue(id, None),
                 (Some(Err(error)), _) => self.end_and_continue(id, Some(Err(error))),
                 (Some(Ok(())), TaskBody::Async(body)) => {
-                    let output = match begin_caught(|| body(&attempt)) {
+                    let output = match attempt.calls.run_blocking(|| begin_caught(|| body(&attempt))) {
                         Ok(future) => {
                             let mut future = pin!(Some(future));
+                            let function = attempt.calls.run(poll_fn(|cx| poll_caught(future.as_mut(), cx)));
                             tokio::select! {
                                 biased;
-                                output = poll_fn(|cx| poll_caught(future.as_mut(), cx)) => Some(output),
+                                output = function => Some(output),
                                 () = attempt.on_cancel.notified() => None,
                             }
                         }
@@ -253,7 +256,7 @@ impl TaskLanes {
     fn run_blocking(&self, id: u64, mut attempt: Arc<TaskAttempt>) {
         let TaskBody::Blocking(body) = &self.stage.plan.body else { return };
         loop {
-            let output = unwound(begin_caught(|| body(&attempt)));
+            let output = unwound(attempt.calls.run_blocking(|| begin_caught(|| body(&attempt))));
             let is_ready = |next: &Arc<TaskAttempt>| {
                 next.assignment.progress.is_none() && !self.stage.plan.inputs.has_handles()
             };
@@ -302,6 +305,8 @@ impl TaskLanes {
                 attempt.cancel(Cancellation::TimedOut, now);
             } else if is_closing {
                 attempt.cancel(Cancellation::Closing, now);
+            } else if attempt.calls.loss().is_some() {
+                attempt.cancel(Cancellation::CallsLost, now);
             }
             let deadline = match attempt.cancelled.get() {
                 // Its result may still be the first, and its thread uses a CPU anyway.

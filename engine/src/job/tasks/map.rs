@@ -22,6 +22,7 @@ use crate::job::tasks::scope::InProgress;
 use crate::job::{Job, JobError, codec};
 use crate::limits::TASK_ATTEMPTS;
 use crate::lock::lock;
+use crate::peer::CallScope;
 
 /// The delay before a task's first retry, unless the stage sets another.
 const DEFAULT_BACKOFF: Duration = Duration::from_secs(2);
@@ -56,6 +57,9 @@ impl Job {
     /// Each task runs on its own thread, so it may compute or block for hours. If it [saves](Task::save) its progress,
     /// it continues from there after its machine dies. If it returns an error or panics, it is retried on another
     /// machine. A task can run more than once, so its side effects must be idempotent.
+    ///
+    /// If a task calls actors, its result and its saved progress are committed only after the effects of those calls
+    /// are durable. If a failure may have rolled them back, the task runs again.
     ///
     /// ```
     /// # use standin_engine as standin;
@@ -217,6 +221,7 @@ impl Job {
                 count: inputs.count(),
                 site: 0.into(),
                 handled: lock(&self.inner.stages.failed).iter().cloned().collect(),
+                step_calls: CallScope::current(),
                 body: body(inputs.clone()),
                 inputs,
                 retry: RetryPolicy { attempts: TASK_ATTEMPTS, backoff_ms: millis(DEFAULT_BACKOFF) },

@@ -18,7 +18,7 @@ use crate::job::tasks::resources::{ResourceNeeds, ResourcePool};
 use crate::job::tasks::scope::StageName;
 use crate::job::tasks::turns::TurnTable;
 use crate::lock::lock;
-use crate::peer::Peer;
+use crate::peer::{CallScope, Peer};
 
 /// A task's encoded result.
 pub(super) type TaskOutput = Result<Vec<u8>, TaskError>;
@@ -41,6 +41,8 @@ pub(super) struct StagePlan {
     pub(super) site: AtomicU64,
     /// [`StageMemory::failed`] when the program started this stage.
     pub(super) handled: Vec<String>,
+    /// The calls of the loop's step that has started this stage.
+    pub(super) step_calls: Option<Arc<CallScope>>,
     pub(super) body: TaskBody,
     pub(super) retry: RetryPolicy,
     pub(super) timeout: Option<Duration>,

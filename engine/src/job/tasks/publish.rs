@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::clock::Mono;
 use crate::job::scheduler::messages::{FailedAttempt, Payload, TaskRecord, TaskResult, ValueRef};
-use crate::job::tasks::attempt::TaskAttempt;
+use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::lanes::{AttemptEnd, EndedAttempt};
 use crate::job::tasks::plan::ActiveStage;
 use crate::job::{JobError, codec, values};
@@ -49,11 +49,16 @@ pub(super) fn is_sending_progress(attempt: &TaskAttempt) -> bool {
     lock(&attempt.data).next_send == Mono(u64::MAX)
 }
 
+/// Stores progress, unless it records calls whose effects may have been rolled back: a later attempt would skip them.
 pub(super) async fn progress(
     attempt: Arc<TaskAttempt>,
     (bytes, saved_at): (Arc<Vec<u8>>, Mono),
 ) -> Result<AttemptUpdates, JobError> {
     let begun = attempt.now();
+    if attempt.calls.confirm().await.is_err() {
+        lock(&attempt.data).next_send = begun;
+        return Ok(vec![]);
+    }
     let payload = if bytes.len() <= INLINE_PROGRESS_BYTES {
         Payload::Inline(ByteBuf::from(bytes.as_slice()))
     } else {
@@ -66,6 +71,30 @@ pub(super) async fn progress(
     (data.next_send, data.sent) = (begun + interval, Some(saved_at));
     drop(data);
     Ok(vec![(attempt, AttemptUpdate::Saved(payload))])
+}
+
+/// Whether an attempt's outcome or last progress depends on plain calls.
+pub(super) fn depends_on_calls(EndedAttempt { attempt, end, .. }: &EndedAttempt) -> bool {
+    !attempt.calls.is_empty()
+        && (matches!(end, AttemptEnd::Done(_))
+            || attempt.cancellation() == Some(Cancellation::CallsLost)
+            || lock(&attempt.data).unsent.is_some())
+}
+
+/// Waits until the effects of an attempt's calls are durable. If they may be lost, the task must run again.
+pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttempt) -> EndedAttempt {
+    let Err(lost) = ended.attempt.calls.confirm().await else { return ended };
+    ended.end = match ended.end {
+        failed @ AttemptEnd::Failed(_) => failed,
+        // The task's own message may have caused the panic, and must not be repeated forever.
+        _ if lost.has_panicked => AttemptEnd::Failed(lost.to_string().into()),
+        _ => {
+            let (stage, task) = (&stage.plan.name.title, ended.attempt.task());
+            tracing::warn!(stage, task, why = %lost, "a task runs again because its calls may have been rolled back");
+            AttemptEnd::Stopped
+        }
+    };
+    ended
 }
 
 /// Values to store, each with its key.

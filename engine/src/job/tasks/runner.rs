@@ -47,6 +47,8 @@ enum RunnerEvent {
     /// The scheduler has tasks for this process.
     Called,
     Saved(AttemptUpdates),
+    /// An attempt no longer waits for the effects of its calls.
+    Confirmed(EndedAttempt),
     /// The updates, and the number of bytes that they no longer hold back.
     Published(AttemptUpdates, usize),
 }
@@ -110,12 +112,22 @@ pub(super) async fn run(
         recheck_at: None,
         events: FuturesUnordered::new(),
     };
+    let work = async {
+        // Tasks must not see an actor without the effects of the calls that their loop's step has made before.
+        if let Some(calls) = &stage.plan.step_calls
+            && calls.confirm().await.is_err()
+        {
+            // The step is about to be dropped and repeated.
+            std::future::pending::<()>().await;
+        }
+        runner.work().await
+    };
     let outcome = tokio::select! {
         biased;
         _ = dropped => Ok(()),
         () = is_leaving.wait_for(|is_leaving| *is_leaving).map(drop) => Ok(()),
         () = stage.peer.shared.own.stopped() => Ok(()),
-        outcome = runner.work() => outcome,
+        outcome = work => outcome,
     };
     runner.is_closing = true;
     // After an error, the only thing left to do is to cancel the running attempts.
@@ -215,7 +227,12 @@ impl StageRunner {
             // A failure counts as a long task: a broken machine must not fail a whole queue.
             let took = if matches!(ended.end, AttemptEnd::Done(_)) { ended.took } else { Duration::MAX };
             self.recent = (self.recent.0 + 1, self.recent.1.saturating_add(took));
-            self.ended.push(ended);
+            if publish::depends_on_calls(&ended) {
+                let confirmed = publish::confirm_calls(self.stage.clone(), ended);
+                self.events.push(confirmed.map(|ended| Ok(RunnerEvent::Confirmed(ended))).boxed());
+            } else {
+                self.ended.push(ended);
+            }
         }
         drop(table);
         // Outcomes are reported together anyway, and larger batches need fewer values.
@@ -339,6 +356,7 @@ impl StageRunner {
     fn handle(&mut self, event: RunnerEvent) {
         match event {
             RunnerEvent::Called => (self.is_awaiting, self.reported) = (false, None),
+            RunnerEvent::Confirmed(ended) => self.ended.push(ended),
             RunnerEvent::Saved(updates) => self.queue_updates(updates),
             RunnerEvent::Published(updates, bytes) => {
                 self.lanes.table().pending_bytes -= bytes;

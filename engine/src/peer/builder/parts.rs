@@ -9,9 +9,11 @@ use crate::limits::MAX_HELD_CALLS;
 use crate::peer::Peer;
 use crate::peer::calls::Calls;
 use crate::peer::calls::coarse_timer::CoarseTimer;
+use crate::peer::calls::confirmation::Confirmations;
 use crate::peer::calls::delivery::ReliableDelivery;
 use crate::peer::calls::flow_control::FlowControl;
 use crate::peer::calls::postponed::PostponedReports;
+use crate::peer::calls::scope::CallScopes;
 use crate::peer::checkpoint_cluster::CheckpointCluster;
 use crate::peer::directory::on_call::PeerDirectory;
 use crate::peer::hosting::Hosting;
@@ -98,6 +100,8 @@ impl PeerParts {
                 held: Semaphore::new(MAX_HELD_CALLS),
                 program,
                 postponed: PostponedReports::default(),
+                scopes: CallScopes::default(),
+                confirmations: Confirmations::new(calls.clone()),
             }
         });
         Self { leader, calls }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::actor::KnownActor;
 use crate::error::{CallError, Reason, unavailable};
-use crate::id::{ActorId, Incarnation};
+use crate::id::{ActorId, Epoch, Incarnation};
 use crate::limits::MAX_HELD_CALLS;
 use crate::peer::calls::Calls;
 use crate::peer::calls::route::Route;
@@ -38,6 +38,9 @@ pub(crate) trait Attempt: Send {
     fn may_create(&self) -> bool {
         true
     }
+
+    /// The next attempt goes to the activation with this epoch, or to a later one on the same peer.
+    fn note_epoch(&mut self, _: Epoch) {}
 }
 
 impl Calls {
@@ -63,11 +66,15 @@ impl Calls {
                     start = Instant::now();
                 }
                 let why = match route {
-                    Route::Here => match message.here(end).await {
-                        Ok(()) => return Ok(None),
-                        Err(why) => why,
-                    },
+                    Route::Here(epoch) => {
+                        message.note_epoch(epoch);
+                        match message.here(end).await {
+                            Ok(()) => return Ok(None),
+                            Err(why) => why,
+                        }
+                    }
                     Route::There(far) => {
+                        message.note_epoch(far.epoch);
                         let frame = message.frame(far.process, end)?;
                         let is_deferred = message.is_deferred();
                         match self.call_there(&far, to.id(), frame, is_deferred, start.elapsed(), end).await?

@@ -3,6 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -10,11 +11,12 @@ use tokio::time::Instant;
 use crate::actor::{ActorRef, Handler, Host, Message, Mode, Pending, Refused, decode_reply};
 use crate::clock::moment;
 use crate::error::{CallError, Reason};
-use crate::id::{ActorId, Incarnation};
+use crate::id::{ActorId, Epoch, Incarnation};
 use crate::limits::FAR_DEADLINE;
 use crate::peer::calls::Calls;
 use crate::peer::calls::attempts::Attempt;
 use crate::peer::calls::remote_call::{encode_call, retried};
+use crate::peer::calls::scope::CallLog;
 
 impl Calls {
     /// Sends a message in the way that it [asks for](Message), and waits for its reply.
@@ -42,6 +44,13 @@ impl Calls {
         mode: Mode,
         deadline: Duration,
     ) -> Result<M::Reply, CallError> {
+        if !M::READS
+            && mode == Mode::Ask
+            && let Some(log) = self.scopes.log_for::<A>()
+        {
+            let asked = TypedAttempt::ask(self, to, message, mode).recorded_in(log);
+            return self.own.in_own_time(Box::pin(asked.go_on(moment(deadline), false))).await;
+        }
         if let Some(far) = self.known_far(to.known()) {
             let end = moment(deadline);
             self.own.check_usable()?;
@@ -101,6 +110,10 @@ impl Calls {
     ) -> Result<(), CallError> {
         // As tokio's own channels do, so that who tells on and on lets others have the thread.
         tokio::task::coop::consume_budget().await;
+        if let Some(log) = self.scopes.log_for::<A>() {
+            let told = TypedAttempt::tell(self, to, message).recorded_in(log);
+            return self.own.in_own_time(Box::pin(told.go_on(moment(deadline), false))).await;
+        }
         if let Some(far) = self.known_far(to.known()) {
             let end = moment(deadline);
             self.own.check_usable()?;
@@ -120,6 +133,18 @@ impl Calls {
         };
         let told = TypedAttempt::tell(self, to, message);
         self.own.in_own_time(Box::pin(told.go_on(moment(deadline), false))).await
+    }
+
+    /// Puts a message into the mailbox of an actor of this peer, without waiting.
+    pub(crate) fn try_tell<A: Handler<M>, M: Message>(
+        &self,
+        to: &ActorRef<A>,
+        message: M,
+    ) -> Result<(), Refused> {
+        let tell = || self.host.tell_local(to, message).map_err(|(_, why)| why);
+        let Some(log) = self.scopes.log_for::<A>() else { return tell() };
+        let epoch = self.host.running(to.id()).ok_or(Refused::NotHere)?;
+        tell().map(|()| self.confirmations.record(&log, to.id(), epoch, Mode::Tell))
     }
 
     /// A call in memory: typed, never serialized.
@@ -211,13 +236,27 @@ struct TypedAttempt<'a, A, M, T> {
     read: fn(&[u8]) -> Result<T, CallError>,
     /// What came of it here.
     outcome: Result<T, CallError>,
+    /// The log that records the call if it succeeds.
+    log: Option<Arc<CallLog>>,
+    /// The activation that the last attempt went to.
+    epoch: Epoch,
 }
 
 impl<'a, A: Handler<M>, M: Message> TypedAttempt<'a, A, M, M::Reply> {
     fn ask(calls: &'a Calls, to: &'a ActorRef<A>, message: M, mode: Mode) -> Self {
         let outcome = Err(CallError::not_executed(Reason::Deadline));
         let give = |calls: &'a Calls, to, message, mode, end| calls.ask_here(to, message, mode, end).boxed();
-        Self { calls, to, message: Some(message), mode, give, read: decode_reply::<M>, outcome }
+        Self {
+            calls,
+            to,
+            message: Some(message),
+            mode,
+            give,
+            read: decode_reply::<M>,
+            outcome,
+            log: None,
+            epoch: Epoch(0),
+        }
     }
 }
 
@@ -225,23 +264,45 @@ impl<'a, A: Handler<M>, M: Message> TypedAttempt<'a, A, M, ()> {
     fn tell(calls: &'a Calls, to: &'a ActorRef<A>, message: M) -> Self {
         let outcome = Err(CallError::not_executed(Reason::Deadline));
         let give = |calls: &'a Calls, to, message, _, end| calls.tell_here(to, message, end).boxed();
-        Self { calls, to, message: Some(message), mode: Mode::Tell, give, read: |_| Ok(()), outcome }
+        Self {
+            calls,
+            to,
+            message: Some(message),
+            mode: Mode::Tell,
+            give,
+            read: |_| Ok(()),
+            outcome,
+            log: None,
+            epoch: Epoch(0),
+        }
     }
 }
 
 impl<A: Handler<M>, M: Message, T: Send> TypedAttempt<'_, A, M, T> {
+    fn recorded_in(self, log: Arc<CallLog>) -> Self {
+        Self { log: Some(log), ..self }
+    }
+
     /// `is_known` says whether the actor was found before.
     async fn go_on(mut self, end: Instant, is_known: bool) -> Result<T, CallError> {
-        match self.calls.until_taken(self.to.known(), &mut self, end, is_known).await? {
+        let reply = match self.calls.until_taken(self.to.known(), &mut self, end, is_known).await? {
             Some(reply) => (self.read)(&reply),
             None => self.outcome,
+        }?;
+        if let Some(log) = &self.log {
+            self.calls.confirmations.record(log, self.to.id(), self.epoch, self.mode);
         }
+        Ok(reply)
     }
 }
 
 impl<A: Handler<M>, M: Message, T: Send> Attempt for TypedAttempt<'_, A, M, T> {
     fn name(&self) -> &str {
         M::NAME
+    }
+
+    fn note_epoch(&mut self, epoch: Epoch) {
+        self.epoch = epoch;
     }
 
     fn here(&mut self, end: Instant) -> BoxFuture<'_, Result<(), CallError>> {

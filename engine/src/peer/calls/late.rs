@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -13,12 +14,13 @@ use crate::actor::{
 };
 use crate::clock::moment;
 use crate::error::{CallError, Outcome, Reason};
-use crate::id::{ActorId, Incarnation};
+use crate::id::{ActorId, Epoch, Incarnation};
 use crate::peer::calls::Calls;
 use crate::peer::calls::attempts::Attempt;
 use crate::peer::calls::call::refused;
 use crate::peer::calls::read::is_host_gone;
 use crate::peer::calls::remote_call::retried;
+use crate::peer::calls::scope::CallLog;
 use crate::peer::own_process::fresh_nonce;
 use crate::transport::Reply;
 use crate::wire::{LateMessage, Rare, answer};
@@ -35,6 +37,8 @@ struct LateAttempt<'a> {
     again: bool,
     /// What came of it here.
     outcome: Result<Bytes, CallError>,
+    /// The activation that the last attempt went to.
+    epoch: Epoch,
 }
 
 impl LateAttempt<'_> {
@@ -77,6 +81,10 @@ impl Attempt for LateAttempt<'_> {
         !self.again
     }
 
+    fn note_epoch(&mut self, epoch: Epoch) {
+        self.epoch = epoch;
+    }
+
     fn here(&mut self, end: Instant) -> BoxFuture<'_, Result<(), CallError>> {
         async move {
             match self.ask_here(end).await {
@@ -106,7 +114,8 @@ impl Calls {
     ) -> BoxFuture<'a, Result<M::Reply, CallError>> {
         let payload = encode_message(&message);
         drop(message);
-        let asked = self.ask_late_encoded(to.known(), (M::NAME, payload), mode, deadline);
+        let log = if mode == Mode::Ask { self.scopes.log_for::<A>() } else { None };
+        let asked = self.ask_late_encoded(to.known(), (M::NAME, payload), mode, deadline, log);
         async move { decode_reply::<M>(&asked.await?) }.boxed()
     }
 
@@ -116,6 +125,7 @@ impl Calls {
         (message, payload): (&'static str, Result<Vec<u8>, CallError>),
         mode: Mode,
         deadline: Duration,
+        log: Option<Arc<CallLog>>,
     ) -> Result<Bytes, CallError> {
         let (end, nonce) = (moment(deadline), fresh_nonce()?);
         let mut asked = LateAttempt {
@@ -127,6 +137,7 @@ impl Calls {
             id: (0, nonce as u64),
             again: false,
             outcome: Err(CallError::not_executed(Reason::Deadline)),
+            epoch: Epoch(0),
         };
         loop {
             let is_known = asked.again;
@@ -135,7 +146,11 @@ impl Calls {
             let why = match answer {
                 Err(why) if is_host_gone(&why) => why,
                 Err(why) if asked.again => return Err(CallError::unknown(why.reason)),
-                answer => return answer,
+                Err(why) => return Err(why),
+                Ok(reply) => {
+                    log.inspect(|log| self.confirmations.record(log, to.id(), asked.epoch, mode));
+                    return Ok(reply);
+                }
             };
             // An earlier attempt may have run, whatever became of the last one.
             let may_have_run = asked.again || why.outcome != Outcome::NotExecuted;

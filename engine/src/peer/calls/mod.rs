@@ -6,10 +6,12 @@
 //! - `coarse_timer`: deadlines of those who wait for an actor of this peer
 //! - `delivery`: reliable messages, a batch at a time; `postponed`: those that need a newer program
 //! - `read`, `late`: messages that may run twice, and those whose reply may come late
+//! - `scope`: the plain calls that a task depends on; `confirmation`: whether their effects are durable
 
 pub(crate) mod attempts;
 pub(crate) mod call;
 pub(crate) mod coarse_timer;
+pub(crate) mod confirmation;
 pub(crate) mod delivery;
 pub(crate) mod flow_control;
 mod late;
@@ -17,6 +19,7 @@ pub(crate) mod postponed;
 mod read;
 pub(crate) mod remote_call;
 pub(crate) mod route;
+pub(crate) mod scope;
 
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
@@ -28,8 +31,10 @@ use crate::error::CallError;
 use crate::id::ActorId;
 use crate::limits::MAX_HELD_CALLS;
 use crate::peer::calls::coarse_timer::CoarseTimer;
+use crate::peer::calls::confirmation::Confirmations;
 use crate::peer::calls::flow_control::FlowControl;
 use crate::peer::calls::postponed::PostponedReports;
+use crate::peer::calls::scope::CallScopes;
 use crate::peer::hosting::Hosting;
 use crate::peer::leader::linearizable_read::LinearizableReads;
 use crate::peer::own_process::OwnProcess;
@@ -64,6 +69,8 @@ pub(crate) struct Calls {
     /// The number of this peer's program.
     pub(crate) program: u64,
     pub(crate) postponed: PostponedReports,
+    pub(crate) scopes: CallScopes,
+    pub(crate) confirmations: Confirmations,
 }
 
 impl Calls {

@@ -15,7 +15,7 @@ use crate::transport::{Dest, Way};
 
 /// Where an actor can be called now.
 pub(crate) enum Route {
-    Here,
+    Here(Epoch),
     There(Arc<RemoteRoute>),
     /// Its home is away, or it is being restored: worth waiting for.
     Away,
@@ -71,8 +71,8 @@ fn host_elsewhere(state: &State, line: &PackedEntry<'_>, me: Option<Incarnation>
 
 impl Calls {
     fn route(&self, to: &KnownActor) -> Route {
-        if self.host.running(to.id()).is_some() {
-            return Route::Here;
+        if let Some(epoch) = self.host.running(to.id()) {
+            return Route::Here(epoch);
         }
         match self.find_far(to.id()) {
             Ok(far) => {

@@ -1,5 +1,6 @@
 //! Jobs: tasks, topics and the shared result.
 
+mod actor_calls;
 mod crew;
 mod failures;
 mod finishing;

@@ -1,0 +1,274 @@
+//! Finds out whether the effects of plain calls have become durable. `scope` decides for which calls that is needed.
+//!
+//! The calls that one activation has received are confirmed in groups. A *barrier* follows them through the mailbox,
+//! and is acknowledged when a checkpoint includes everything before it. If the actor's epoch is still the same after
+//! that, the activation that acknowledged the barrier is the one that received the calls.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::time::{Instant, sleep};
+
+use crate::actor::Mode;
+use crate::backoff::backoff;
+use crate::blob::Blob;
+use crate::id::{ActorId, Epoch, Incarnation};
+use crate::limits::{DEFAULT_CALL_DEADLINE, DEFAULT_CHECKPOINT_INTERVAL};
+use crate::lock::lock;
+use crate::peer::calls::Calls;
+use crate::peer::calls::scope::{CallLog, LostCalls};
+use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
+use crate::protocol::state::State;
+
+/// Calls that no scope waits for yet are confirmed too, because a failure puts all unconfirmed calls in doubt. The
+/// delay is at least [`DEFAULT_CHECKPOINT_INTERVAL`], and this multiple of the previous confirmation's duration.
+const DELAY_FACTOR: u32 = 4;
+/// The upper limit of that delay.
+const LONGEST_DELAY: Duration = Duration::from_secs(30);
+/// Calls count as lost when their actor has had no live host for this long.
+const HOST_TIMEOUT: Duration = DEFAULT_CALL_DEADLINE;
+/// A wait is logged after this time, and one peer logs at most one per interval.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+const BARRIERS_IN_FLIGHT: usize = 1024;
+
+/// Calls to one activation that one barrier confirms.
+pub(super) struct CallGroup {
+    pub(super) id: u64,
+    actor: ActorId,
+    epoch: Epoch,
+    /// Whether a message of the group may still be in the mailbox.
+    has_tell: AtomicBool,
+    logs: Mutex<Vec<Weak<CallLog>>>,
+    is_wanted: Notify,
+    outcome: watch::Sender<Option<Result<(), LostCalls>>>,
+}
+
+impl CallGroup {
+    /// Starts the confirmation as soon as possible.
+    pub(super) fn expedite(&self) {
+        self.is_wanted.notify_one();
+    }
+
+    pub(super) async fn outcome(&self) -> Result<(), LostCalls> {
+        let mut outcomes = self.outcome.subscribe();
+        let outcome = outcomes.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
+        outcome.unwrap_or_else(|| Err(self.lost(false)))
+    }
+
+    pub(super) fn lost(&self, has_panicked: bool) -> LostCalls {
+        LostCalls { actor: self.actor.clone(), has_panicked }
+    }
+
+    fn resolve(&self, outcome: Result<(), LostCalls>) {
+        let logs = std::mem::take(&mut *lock(&self.logs));
+        logs.iter().filter_map(Weak::upgrade).for_each(|log| log.resolve(self, &outcome));
+        self.outcome.send_replace(Some(outcome));
+    }
+}
+
+/// The activations that this peer is confirming calls to. Each has one task, and the group that new calls join.
+type OpenGroups = BTreeMap<(ActorId, Epoch), Option<Arc<CallGroup>>>;
+
+/// The confirmations of one peer.
+pub(crate) struct Confirmations {
+    calls: Weak<Calls>,
+    open: Mutex<OpenGroups>,
+    next_id: AtomicU64,
+    barriers: Semaphore,
+    warned_at: Mutex<Option<Instant>>,
+}
+
+impl Confirmations {
+    pub(crate) fn new(calls: Weak<Calls>) -> Self {
+        let (open, next_id, warned_at) = Default::default();
+        Self { calls, open, next_id, barriers: Semaphore::new(BARRIERS_IN_FLIGHT), warned_at }
+    }
+
+    /// Records a call that has succeeded. `epoch` must have been read before the call was sent.
+    pub(crate) fn record(&self, log: &Arc<CallLog>, actor: &ActorId, epoch: Epoch, mode: Mode) {
+        let mut open = lock(&self.open);
+        let mut has_task = true;
+        let slot = open.entry((actor.clone(), epoch)).or_insert_with(|| {
+            has_task = false;
+            None
+        });
+        let group = slot.get_or_insert_with(|| {
+            Arc::new(CallGroup {
+                id: self.next_id.fetch_add(1, Ordering::Relaxed),
+                actor: actor.clone(),
+                epoch,
+                has_tell: AtomicBool::new(false),
+                logs: Mutex::default(),
+                is_wanted: Notify::new(),
+                outcome: watch::Sender::new(None),
+            })
+        });
+        group.has_tell.fetch_or(mode == Mode::Tell, Ordering::Relaxed);
+        if log.add(group) {
+            lock(&group.logs).push(Arc::downgrade(log));
+        }
+        drop(open);
+        if !has_task && let Some(calls) = self.calls.upgrade() {
+            calls.own.spawn(calls.clone().confirm_groups((actor.clone(), epoch)));
+        }
+    }
+
+    /// The open group of an activation. Without one, the activation's task must end.
+    fn next_group(&self, activation: &(ActorId, Epoch)) -> Option<Arc<CallGroup>> {
+        let mut open = lock(&self.open);
+        let group = open.get(activation)?.clone();
+        if group.is_none() {
+            open.remove(activation);
+        }
+        group
+    }
+
+    /// Makes later calls join a new group.
+    fn close_group(&self, activation: &(ActorId, Epoch)) {
+        lock(&self.open).get_mut(activation).and_then(Option::take);
+    }
+
+    fn warn_of_wait(&self, actor: &ActorId, waited: Duration) {
+        let mut warned_at = lock(&self.warned_at);
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(%actor, ?waited, "tasks are waiting for a checkpoint of an actor that they called");
+        }
+    }
+}
+
+/// What has become of the state that a group's calls changed.
+enum StateFate {
+    /// The activation that received them has it, or a successor to which it was handed over.
+    Kept {
+        life: u64,
+        epoch: Epoch,
+        has_live_host: bool,
+    },
+    /// The actor was stopped, so there is no state left that a failure could roll back.
+    Stopped,
+    Lost(LostCalls),
+}
+
+/// A batch that changes nothing. Message 0 precedes every sender's first one, so the receiver treats it as a duplicate,
+/// and acknowledges it when its current state is durable.
+fn barrier(actor: &ActorId, life: u64) -> ReliableBatch {
+    let duplicate = ReliableMessage {
+        seq: 0,
+        after: 0,
+        message: String::new(),
+        payload: Blob::from(vec![]),
+        is_ask: false,
+    };
+    ReliableBatch {
+        from: MessageSource::Actor { id: actor.clone(), life },
+        to: actor.clone(),
+        life,
+        answered: 0,
+        items: vec![duplicate],
+        extension: BatchExtension::default(),
+    }
+}
+
+impl Calls {
+    /// Confirms the groups of one activation, one at a time.
+    async fn confirm_groups(self: Arc<Self>, activation: (ActorId, Epoch)) {
+        let mut changes = self.hosting.actor_watchers.listen(&activation.0);
+        let host = self.own.state(|s| s.actors.line(&activation.0)?.host).flatten();
+        let mut delay = DEFAULT_CHECKPOINT_INTERVAL;
+        while let Some(group) = self.confirmations.next_group(&activation) {
+            tokio::select! {
+                biased;
+                () = group.is_wanted.notified() => {}
+                // A rollback must be noticed before a stop of the actor can hide it.
+                _ = changes.recv() => {}
+                () = sleep(delay) => {}
+            }
+            self.confirmations.close_group(&activation);
+            let started = Instant::now();
+            let warn = async {
+                loop {
+                    sleep(WARNING_INTERVAL).await;
+                    self.confirmations.warn_of_wait(&group.actor, started.elapsed());
+                }
+            };
+            let outcome = tokio::select! {
+                biased;
+                outcome = self.confirm_group(&group, host, &mut changes) => outcome,
+                outcome = warn => outcome,
+            };
+            group.resolve(outcome);
+            delay = (started.elapsed() * DELAY_FACTOR).clamp(DEFAULT_CHECKPOINT_INTERVAL, LONGEST_DELAY);
+        }
+    }
+
+    /// `host` is the process that received the calls.
+    async fn confirm_group(
+        &self,
+        group: &CallGroup,
+        host: Option<Incarnation>,
+        changes: &mut mpsc::Receiver<()>,
+    ) -> Result<(), LostCalls> {
+        let (mut acknowledged, mut away_since, mut failures) = (None, None, 0_u32);
+        // Whether this peer has just caught up with the leader.
+        let mut is_current = false;
+        loop {
+            let (life, epoch, has_live_host) = match self.fate(group, host) {
+                StateFate::Kept { life, epoch, has_live_host } => (life, epoch, has_live_host),
+                StateFate::Stopped => return Ok(()),
+                StateFate::Lost(lost) => return Err(lost),
+            };
+            away_since = (!has_live_host).then(|| away_since.unwrap_or_else(Instant::now));
+            let is_overdue = away_since.is_some_and(|since| since.elapsed() >= HOST_TIMEOUT);
+            if acknowledged == Some(epoch) || is_overdue {
+                if is_current {
+                    return if acknowledged == Some(epoch) { Ok(()) } else { Err(group.lost(false)) };
+                }
+                is_current = self.reads.catch_up(Instant::now() + DEFAULT_CALL_DEADLINE).await.is_ok();
+                if !is_current {
+                    sleep(self.own.timing.heartbeat).await;
+                }
+                continue;
+            }
+            is_current = false;
+            let exchange = async {
+                let turn = self.confirmations.barriers.acquire().await;
+                let receipt = self.deliver(barrier(&group.actor, life), false).await;
+                drop(turn);
+                let is_durable = matches!(receipt, Receipt::Durable(_));
+                if !is_durable {
+                    sleep(backoff((self.own.timing.heartbeat / 8, self.own.timing.lease), failures)).await;
+                }
+                is_durable
+            };
+            let is_durable = tokio::select! {
+                biased;
+                is_durable = exchange => is_durable,
+                _ = changes.recv() => false,
+            };
+            acknowledged = is_durable.then_some(epoch);
+            failures = failures.saturating_add(1);
+        }
+    }
+
+    fn fate(&self, group: &CallGroup, host: Option<Incarnation>) -> StateFate {
+        let Some(applied) = self.own.applied() else { return StateFate::Lost(group.lost(false)) };
+        applied.read_with_hand_overs(|state: &State, hand_overs| {
+            let line = state.actors.line(&group.actor);
+            let Some(line) = line.filter(|line| line.life <= group.epoch.0 && !line.stopping()) else {
+                return StateFate::Stopped;
+            };
+            // A hand-over keeps the effects of all handled messages, but may drop those that are still queued.
+            let may_follow = !group.has_tell.load(Ordering::Relaxed);
+            if line.epoch == group.epoch
+                || (may_follow && hand_overs.follow(&group.actor, group.epoch) == line.epoch)
+            {
+                let has_live_host = line.host.is_some_and(|host| state.is_up(host));
+                return StateFate::Kept { life: line.life, epoch: line.epoch, has_live_host };
+            }
+            StateFate::Lost(group.lost(line.host == host && !line.actor().whole))
+        })
+    }
+}
