@@ -10,6 +10,8 @@ use serde_bytes::ByteBuf;
 
 use crate::clock::Mono;
 use crate::job::scheduler::messages::{Assignment, ValueRef};
+use crate::job::tasks::grace::SaveActivity;
+use crate::lock::lock;
 use crate::peer::{CallScope, Peer};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +53,10 @@ pub(super) struct AttemptData {
     pub(super) sent: Option<Mono>,
     /// The total time spent encoding progress.
     pub(super) encoding: Duration,
+    /// The number of saves that are being encoded.
+    pub(super) encoders: u32,
+    /// Whether the last save was skipped, so that `progress` is older than what the task has offered.
+    pub(super) has_skipped: bool,
     /// Until when no progress is sent. Infinite while large progress is being stored.
     pub(super) next_send: Mono,
     /// The values of the handles in the task's input.
@@ -83,6 +89,25 @@ impl TaskAttempt {
 
     pub(super) fn cancellation(&self) -> Option<Cancellation> {
         self.cancelled.get().map(|(why, _)| *why)
+    }
+
+    pub(super) fn save_activity(&self) -> SaveActivity {
+        let data = lock(&self.data);
+        match self.cancellation() {
+            Some(Cancellation::Revoked | Cancellation::CallsLost) => SaveActivity::None,
+            _ if data.encoders > 0 => SaveActivity::Encoding,
+            _ if data.progress.is_some() => SaveActivity::Recurring,
+            _ => SaveActivity::None,
+        }
+    }
+
+    /// Whether the task has offered progress that a later attempt could use, and that has not been encoded.
+    pub(super) fn has_unencoded_progress(&self) -> bool {
+        match self.save_activity() {
+            SaveActivity::None => false,
+            SaveActivity::Recurring => lock(&self.data).has_skipped,
+            SaveActivity::Encoding => true,
+        }
     }
 
     /// [`TaskAttempt::cancellation`], for the user's function.

@@ -162,17 +162,41 @@ impl<T> Task<T> {
     ///
     /// This is cheap enough for an inner loop. It does not wait for the network: the newest progress is replicated in
     /// the background twice a second, and when the attempt fails or its process shuts down. If encoding would take
-    /// more than 2% of the task's time, some calls are skipped.
+    /// more than 2% of the task's time, some calls are skipped: after a call that took 0.2 seconds, those of the next
+    /// 10 seconds. No call is skipped once the task should stop. [`Task::force_save`] never skips.
     ///
     /// # Errors
     /// Fails if the task should stop, as [`Task::check`] does; the progress is saved first. Also fails if `progress`
     /// cannot be encoded, or contains a handle from this attempt's [`Task::store`].
     pub fn save<S: Serialize + DeserializeOwned>(&self, progress: &S) -> Result<(), ContextError> {
-        let (attempt, begun) = (&self.attempt, self.attempt.now());
-        let budget = ENCODING_BUDGET.0 + begun.since(attempt.started) / ENCODING_BUDGET.1;
-        if attempt.cancellation().is_none() && lock(&attempt.data).encoding > budget {
+        let attempt = &self.attempt;
+        let budget = ENCODING_BUDGET.0 + attempt.now().since(attempt.started) / ENCODING_BUDGET.1;
+        let mut data = lock(&attempt.data);
+        if attempt.cancellation().is_none() && data.encoding > budget {
+            data.has_skipped = true;
             return Ok(());
         }
+        drop(data);
+        self.force_save(progress)
+    }
+
+    /// Like [`Task::save`], but never skips the call, however long encoding takes. Use it for progress that is expensive
+    /// to repeat, such as the end of an epoch. It does not wait for the network either.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`Task::save`].
+    pub fn force_save<S: Serialize + DeserializeOwned>(&self, progress: &S) -> Result<(), ContextError> {
+        lock(&self.attempt.data).encoders += 1;
+        let encoded = self.encode_progress(progress);
+        let mut data = lock(&self.attempt.data);
+        // An attempt that has ended has been reset.
+        data.encoders = data.encoders.saturating_sub(1);
+        drop(data);
+        encoded.and_then(|()| self.check())
+    }
+
+    fn encode_progress<S: Serialize + DeserializeOwned>(&self, progress: &S) -> Result<(), ContextError> {
+        let (attempt, begun) = (&self.attempt, self.attempt.now());
         let (bytes, handles) = collect_handles(|| codec::encode(progress));
         if handles.iter().any(|handle| handle.key == attempt.key("stored")) {
             return Err(ContextError::permanent(
@@ -186,8 +210,8 @@ impl<T> Task<T> {
             (data.progress, data.unsent) = (Some(Arc::new(bytes)), Some(begun));
         }
         data.encoding += attempt.now().since(begun);
-        drop(data);
-        self.check()
+        data.has_skipped = false;
+        Ok(())
     }
 
     /// Stores a large value in the cluster and returns a handle, for use in the task's result. The value is stored

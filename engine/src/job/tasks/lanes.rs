@@ -24,8 +24,6 @@ use crate::lock::lock;
 use crate::peer::CallScope;
 use crate::task::run_detached;
 
-/// How long a function may take to return after a timeout or shutdown, before its thread is abandoned.
-const CANCELLATION_GRACE: Duration = Duration::from_secs(1);
 /// The outcome of a task that ran for at least the first duration is held back for at most the second.
 const SETTLING: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(50));
 /// No task starts while this many bytes of results are not yet durable.
@@ -225,7 +223,7 @@ impl TaskLanes {
                             tokio::select! {
                                 biased;
                                 output = function => Some(output),
-                                () = attempt.on_cancel.notified() => None,
+                                () = self.until_dropped(&attempt) => None,
                             }
                         }
                         Err(panic) => Some(Err(panic)),
@@ -249,6 +247,16 @@ impl TaskLanes {
                     }
                 }
             };
+        }
+    }
+
+    /// Completes when an async attempt is cancelled, unless it gets a grace period. [`TaskLanes::enforce_deadlines`]
+    /// ends that.
+    async fn until_dropped(&self, attempt: &TaskAttempt) {
+        attempt.on_cancel.notified().await;
+        let may_save = matches!(attempt.cancellation(), Some(Cancellation::TimedOut | Cancellation::Closing));
+        if may_save && (self.stage.plan.grace.is_some() || attempt.has_unencoded_progress()) {
+            std::future::pending::<()>().await;
         }
     }
 
@@ -308,14 +316,24 @@ impl TaskLanes {
             } else if attempt.calls.loss().is_some() {
                 attempt.cancel(Cancellation::CallsLost, now);
             }
+            let grace = || self.stage.grace().period(attempt.save_activity());
             let deadline = match attempt.cancelled.get() {
                 // Its result may still be the first, and its thread uses a CPU anyway.
-                Some((Cancellation::Revoked, _)) if !is_closing => expiry.map(|at| at + CANCELLATION_GRACE),
-                Some((_, since)) => Some(*since + CANCELLATION_GRACE),
+                Some((Cancellation::Revoked, _)) if !is_closing => expiry.map(|at| at + grace()),
+                Some((_, since)) => Some(*since + grace()),
                 None => expiry,
             };
             match deadline {
                 Some(deadline) if now >= deadline => {
+                    if attempt.has_unencoded_progress() {
+                        let (stage, task, grace) = (&self.stage.plan.name.title, attempt.task(), grace());
+                        tracing::warn!(
+                            stage,
+                            task,
+                            ?grace,
+                            "a task was abandoned before it saved its latest progress"
+                        );
+                    }
                     self.end(&mut table, id, None);
                     if let Some(TaskLane { task, resources, .. }) = table.lanes.remove(&id) {
                         task.iter().for_each(AbortHandle::abort);

@@ -96,8 +96,8 @@ impl Job {
     }
 
     /// Like [`Job::run`], for tasks that mostly wait, such as network requests. They run on the program's tokio
-    /// runtime and must not block it. A cancelled task's future is dropped. Raise [`Map::concurrency`] to run more of
-    /// them than there are CPU cores.
+    /// runtime and must not block it. A cancelled task's future is dropped, immediately unless it has a
+    /// [grace period](Map::grace_period). Raise [`Map::concurrency`] to run more of them than there are CPU cores.
     pub fn run_async<T, R, F>(
         &self,
         name: &str,
@@ -226,6 +226,7 @@ impl Job {
                 inputs,
                 retry: RetryPolicy { attempts: TASK_ATTEMPTS, backoff_ms: millis(DEFAULT_BACKOFF) },
                 timeout: None,
+                grace: None,
                 concurrency: None,
                 needs: BTreeMap::new(),
                 labels: BTreeMap::new(),
@@ -295,11 +296,23 @@ impl<R: DeserializeOwned> Map<R> {
 
     /// Limits the duration of each attempt. There is no limit by default.
     ///
-    /// After the timeout, [`Task::save`] and [`Task::check`] return an error. A function that has not returned a
-    /// second later is abandoned: its thread keeps running, but its result is discarded and another task takes its
-    /// place. It keeps its resources until it returns.
+    /// After the timeout, [`Task::save`] and [`Task::check`] return an error. A function that has not returned by
+    /// the end of its [grace period](Map::grace_period) is abandoned: its thread keeps running, but its result is
+    /// discarded and another task takes its place. It keeps its resources until it returns.
     pub fn timeout(self, timeout: Duration) -> Self {
         self.with(|plan| plan.timeout = Some(timeout))
+    }
+
+    /// Sets how long a task may continue after a timeout or the start of a shutdown, so that it can reach its next
+    /// [`Task::save`] and return. A task that takes longer is abandoned, but a save that has started may complete.
+    ///
+    /// The default is one second. During a graceful shutdown, a task that has saved or restored progress gets a third
+    /// of the shutdown's deadline instead, which is 5 seconds with the default `leave-within`. A shutdown limits any
+    /// grace period to 45% of its deadline.
+    ///
+    /// An async task gets a grace period only if this option is set, or if its last save was skipped.
+    pub fn grace_period(self, period: Duration) -> Self {
+        self.with(|plan| plan.grace = Some(period))
     }
 
     /// Reserves `count` units of a resource for each task, so tasks run only on machines that declare it: with the

@@ -5,7 +5,7 @@
 //! - `turns` and `catch_up` order concurrent stages, so that their names are numbered alike in all processes.
 //! - `reader` follows a stage's result log, and `delivery` verifies it. `finished` keeps a finished job from running.
 //! - `runner` exchanges tasks with the scheduler, `lanes` executes them, and `attempt` is what a running task shares
-//!   with both.
+//!   with both. `grace` says how long a cancelled task may continue.
 
 mod attempt;
 mod caller;
@@ -13,6 +13,7 @@ mod catch_up;
 mod context;
 mod delivery;
 mod finished;
+mod grace;
 mod inputs;
 mod iterate;
 mod lanes;

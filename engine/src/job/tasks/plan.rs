@@ -13,6 +13,7 @@ use crate::job::scheduler::{ProgramSet, TaskSet};
 use crate::job::stored_outcome::StoredOutcome;
 use crate::job::tasks::attempt::TaskAttempt;
 use crate::job::tasks::context::TaskError;
+use crate::job::tasks::grace::GraceRules;
 use crate::job::tasks::inputs::AnyInputs;
 use crate::job::tasks::resources::{ResourceNeeds, ResourcePool};
 use crate::job::tasks::scope::StageName;
@@ -46,6 +47,7 @@ pub(super) struct StagePlan {
     pub(super) body: TaskBody,
     pub(super) retry: RetryPolicy,
     pub(super) timeout: Option<Duration>,
+    pub(super) grace: Option<Duration>,
     pub(super) concurrency: Option<usize>,
     pub(super) needs: ResourceNeeds,
     pub(super) labels: BTreeMap<String, String>,
@@ -129,6 +131,10 @@ impl ActiveStage {
                 ..name.origin.clone()
             },
         }
+    }
+
+    pub(super) fn grace(&self) -> GraceRules {
+        GraceRules { configured: self.plan.grace, departure: self.peer.shared.leavers.time_for_tasks() }
     }
 
     /// How many tasks this process runs concurrently.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::clock::{Mono, millis};
 use crate::job::scheduler::TICK;
@@ -36,7 +36,8 @@ const INITIAL_QUEUE: u32 = 16;
 const PUBLICATIONS_IN_FLIGHT: usize = 3;
 /// A process takes no more tasks of a stage while this many of its threads ignore their timeouts.
 const MAX_ABANDONED: usize = 256;
-/// How long a process tries to flush progress and return its tasks when it leaves a stage.
+/// How long a process tries to flush progress and return its tasks when it leaves a stage, in addition to a long
+/// grace period.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(15);
 
 enum RunnerEvent {
@@ -132,7 +133,16 @@ pub(super) async fn run(
     runner.is_closing = true;
     // After an error, the only thing left to do is to cancel the running attempts.
     runner.is_over |= outcome.is_err() || stage.peer.shared.own.is_stopped();
-    drop(timeout(CLOSE_DEADLINE, runner.work()).await);
+    let expired = async {
+        sleep(CLOSE_DEADLINE).await;
+        // Read only now, because a signal reaches the runner before the departure has started.
+        sleep(stage.grace().extension()).await;
+    };
+    tokio::select! {
+        biased;
+        _ = runner.work() => {}
+        () = expired => {}
+    }
     outcome
 }
 

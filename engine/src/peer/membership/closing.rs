@@ -37,6 +37,8 @@ pub(crate) struct Leavers {
     unsaved: watch::Sender<Option<Option<String>>>,
     /// Why this process leaves, once it has begun to.
     own_departure: OnceLock<Departure>,
+    /// How long this process's departure waits for its tasks.
+    time_for_tasks: OnceLock<Duration>,
     /// Whether a job makes this peer leave when the runtime of its actors ends.
     leaves_after_runtime: AtomicBool,
     has_runtime_ended: watch::Sender<bool>,
@@ -66,6 +68,15 @@ impl Leavers {
     /// Whether this process has begun to leave.
     pub(crate) fn has_begun(&self) -> bool {
         self.own_departure.get().is_some()
+    }
+
+    pub(super) fn note_time_for_tasks(&self, time: Duration) {
+        self.time_for_tasks.get_or_init(|| time);
+    }
+
+    /// How long this process's departure waits for its tasks, once it has started.
+    pub(crate) fn time_for_tasks(&self) -> Option<Duration> {
+        self.time_for_tasks.get().copied()
     }
 
     /// Whether this process's departure began as a drain.

@@ -160,8 +160,11 @@ impl Shared {
         let (end, begun) = (moment(deadline), self.own.now());
         // Each step gets half of the time that is left: one long message must not keep this peer from leaving.
         let half = || Instant::now() + end.saturating_duration_since(Instant::now()) / 2;
+        self.leavers.note_time_for_tasks(deadline / 2);
         self.is_leaving.send_replace(true);
-        drop(tokio::time::timeout_at(half(), self.is_leaving.closed()).await);
+        if tokio::time::timeout_at(half(), self.is_leaving.closed()).await.is_err() {
+            tracing::warn!(node = %self.own.node, "leaving before the progress of all tasks is durable");
+        }
         if departure != Departure::End {
             drop(tokio::time::timeout_at(half(), self.savepoint_before_leaving()).await);
         }

@@ -5,6 +5,7 @@ mod crew;
 mod failures;
 mod finishing;
 mod identity;
+mod last_saves;
 mod lifecycle;
 mod long_tasks;
 mod losses;

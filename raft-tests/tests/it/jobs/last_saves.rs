@@ -1,0 +1,165 @@
+//! The last progress that a task saves when its process shuts down, and saves that are skipped.
+//!
+//! Encoding takes no simulated time, so the tests that need a slow encoding run in real time.
+
+use serde::{Deserialize, Serialize, Serializer};
+use standin::job::{self, Job, JobError, Map, Task, TaskError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::jobs::crew::Crew;
+use crate::support::*;
+
+/// Longer than the grace period of a task without progress.
+const LONG: Duration = Duration::from_millis(1500);
+
+/// Progress whose encoding takes the given time.
+#[derive(Serialize, Deserialize)]
+struct SlowProgress(u32, #[serde(serialize_with = "slowly")] Duration);
+
+fn slowly<S: Serializer>(time: &Duration, to: S) -> Result<S::Ok, S::Error> {
+    std::thread::sleep(*time);
+    time.serialize(to)
+}
+
+/// Saves step 1, which exhausts the encoding budget, and then step 2, which is skipped.
+fn save_and_skip(task: &Task<()>) -> Result<(), TaskError> {
+    task.save(&SlowProgress(1, Duration::from_millis(300)))?;
+    Ok(task.save(&SlowProgress(2, Duration::ZERO))?)
+}
+
+fn restored_step(task: &Task<()>) -> Result<u32, TaskError> {
+    Ok(task.restore::<SlowProgress>()?.map_or(0, |progress| progress.0))
+}
+
+/// Shuts a single peer down once its task has set the counter. Returns the step from which the task then resumes.
+async fn resumed_step(stage: impl FnOnce(&Job, Arc<AtomicU32>) -> Map<u32>) -> u32 {
+    let mut cluster = start(1, job::kinds).await;
+    let (job, ready) = (Job::on(cluster.peer(0).clone()).await.unwrap(), Arc::<AtomicU32>::default());
+    let first_run = tokio::spawn(stage(&job, ready.clone()).into_future());
+    until("the task is ready", || ready.load(Ordering::SeqCst) > 0).await;
+    cluster.leave(0).await.unwrap();
+    first_run.await.unwrap().unwrap_err();
+    drop(job);
+    cluster.restart(0).await.unwrap();
+    let job = Job::on(cluster.peer(0).clone()).await.unwrap();
+    let second_run = job.run("train", [()], |(), task| restored_step(task));
+    let steps = timeout(PATIENCE, second_run).await.unwrap().unwrap();
+    cluster.shutdown().await;
+    steps[0]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_waits_for_the_end_of_a_long_step() {
+    let step = resumed_step(|job, ready| {
+        job.run("train", [()], move |(), task| {
+            save_and_skip(task)?;
+            ready.store(1, Ordering::SeqCst);
+            std::thread::sleep(LONG);
+            task.save(&SlowProgress(3, Duration::ZERO))?;
+            Ok(0)
+        })
+    });
+    assert_eq!(step.await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_waits_for_a_save_beyond_the_grace_period() {
+    let step = resumed_step(|job, ready| {
+        let train = move |(): &(), task: &Task<()>| {
+            ready.store(1, Ordering::SeqCst);
+            task.save(&SlowProgress(1, LONG))?;
+            Ok(0)
+        };
+        job.run("train", [()], train).grace_period(LONG / 2)
+    });
+    assert_eq!(step.await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_async_task_whose_last_save_was_skipped_may_save_again() {
+    let step = resumed_step(|job, ready| {
+        job.run_async("train", [()], move |(), task| {
+            let ready = ready.clone();
+            async move {
+                save_and_skip(&task)?;
+                ready.store(1, Ordering::SeqCst);
+                while task.check().is_ok() {
+                    sleep(Duration::from_millis(100)).await;
+                }
+                task.save(&SlowProgress(3, Duration::ZERO))?;
+                Ok(0)
+            }
+        })
+    });
+    assert_eq!(step.await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_save_is_never_skipped() -> Result<(), JobError> {
+    let mut cluster = start(1, job::kinds).await;
+    let job = Job::on(cluster.peer(0).clone()).await?;
+    let steps = job.run("train", [()], |(), task| {
+        save_and_skip(task)?;
+        let before = restored_step(task)?;
+        task.force_save(&SlowProgress(3, Duration::ZERO))?;
+        Ok([before, restored_step(task)?])
+    });
+    assert_eq!(steps.await?, [[1, 3]]);
+    cluster.shutdown().await;
+    Ok(())
+}
+
+/// One task with four steps of four seconds and large progress.
+async fn long_steps(grace: Duration) -> Crew<Vec<()>> {
+    Crew::start(3, move |job, diary| async move {
+        let train = move |(), task: Task<()>| {
+            let diary = diary.clone();
+            async move {
+                let (first, weights) = task.restore()?.unwrap_or((0, "x".repeat(100_000)));
+                for step in first..4 {
+                    diary.note(0, step);
+                    sleep(Duration::from_secs(4)).await;
+                    task.save(&(step + 1, weights.clone()))?;
+                }
+                Ok(())
+            }
+        };
+        job.run_async("train", [()], train).grace_period(grace).await
+    })
+    .await
+}
+
+#[test]
+fn a_grace_period_saves_the_current_step_even_if_all_processes_leave_together() {
+    on_simulated_ground(async {
+        let mut crew = long_steps(Duration::from_secs(5)).await;
+        crew.machine_of(0).await;
+        crew.machine_of(0).await;
+        let leave = |at| {
+            let peer = crew.cluster.peer(at).clone();
+            crew.cluster.process(at).spawn(async move { peer.leave(Duration::from_secs(15)).await })
+        };
+        for departure in [0, 1, 2].map(leave) {
+            departure.await.unwrap().unwrap();
+        }
+        crew.restart_all(3).await;
+        assert_eq!(crew.result().await, [()]);
+        assert_eq!(Vec::from_iter(crew.diary().iter().map(|entry| entry.step)), [0, 1, 2, 3]);
+    });
+}
+
+#[test]
+fn a_task_is_abandoned_at_the_end_of_its_grace_period() {
+    on_simulated_ground(async {
+        let mut crew = long_steps(Duration::from_secs(1)).await;
+        let (host, started) = (crew.machine_of(0).await, Instant::now());
+        crew.leave(host).await;
+        until("the task runs elsewhere", || crew.diary().len() == 2).await;
+        let resumed = &crew.diary()[1];
+        assert_eq!(resumed.step, 0);
+        assert!((1..3).contains(&(resumed.at - started).as_secs()), "{:?}", resumed.at - started);
+    });
+}
