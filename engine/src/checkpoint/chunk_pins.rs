@@ -22,9 +22,12 @@ pub(crate) struct ChunkPins(Mutex<HashMap<ActorId, Arc<RwLock<()>>>>);
 pub(super) type InUse = Arc<OwnedRwLockReadGuard<()>>;
 
 impl ChunkPins {
-    /// Remembers that the disk holds chunks of an actor.
+    /// Remembers that the disk holds chunks of an actor. An existing lock must stay, because a transfer may hold it.
     pub(super) fn found(&self, actors: impl Iterator<Item = ActorId>) {
-        lock(&self.0).extend(actors.map(|actor| (actor, Arc::default())));
+        let mut pins = lock(&self.0);
+        for actor in actors {
+            pins.entry(actor).or_default();
+        }
     }
 
     pub(super) async fn hold(&self, actor: &ActorId) -> InUse {

@@ -232,6 +232,22 @@ async fn what_newer_checkpoints_replace_is_removed_from_every_disk() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_collection_keeps_the_chunks_of_a_transfer_that_has_already_started() {
+    let lab = Lab::new(1);
+    let ((actor, _), holder) = (lab.actor("a"), &lab.peers[0]);
+    let mut writer = holder.checkpoints.chunk_writer(&actor).await;
+    writer.put([7; 32], noise(LARGE).into()).await.unwrap();
+    // The manifest that refers to the chunk has yet to be stored.
+    let transfer = writer.finish().await.unwrap();
+    tokio::spawn(holder.checkpoints.clone().collect_copies());
+    tokio::time::sleep(3 * COLLECT_INTERVAL).await;
+    let chunks = || holder.store.chunks_of(&actor).unwrap().len();
+    assert_eq!(chunks(), 1);
+    drop(transfer);
+    until("the chunk of the abandoned transfer is deleted", || chunks() == 0).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_disk_offers_the_copies_that_the_log_does_not_know_to_be_there() {
     let lab = Lab::new(3);
     let actors = ["a", "b"].map(|key| lab.actor(key).clone());
