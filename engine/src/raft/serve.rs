@@ -106,14 +106,22 @@ async fn install(
 ) -> io::Result<SnapshotResponse<TypeConfig>> {
     let snapshot = EncodedState::received(snapshot).await?;
     let prev_log_id = meta.last_log_id;
-    let response =
-        raft.install_full_snapshot(vote, RaftSnapshot { meta, snapshot }).await.map_err(refused)?;
-    // The leader takes the response to mean that all this is durable here, and never sends it again. But openraft
-    // responds at once if it has those entries, synced or not. An empty append waits for the disk.
-    let barrier = AppendEntriesRequest { vote, prev_log_id, entries: vec![], leader_commit: None };
-    match raft.append_entries(barrier).await.map_err(refused)? {
-        AppendEntriesResponse::HigherVote(vote) => Ok(SnapshotResponse::new(vote)),
-        AppendEntriesResponse::Conflict => Err(refused("there is a gap between the snapshot and the log")),
-        _ => Ok(response),
+    // An empty append succeeds once the log is durable up to the snapshot's last entry.
+    let check = async || {
+        let empty = AppendEntriesRequest { vote, prev_log_id, entries: vec![], leader_commit: None };
+        io::Result::Ok(match raft.append_entries(empty).await.map_err(refused)? {
+            AppendEntriesResponse::HigherVote(vote) => Some(SnapshotResponse::new(vote)),
+            AppendEntriesResponse::Conflict => None,
+            _ => Some(SnapshotResponse::new(vote)),
+        })
+    };
+    // A log that has that entry needs no snapshot. openraft 0.10.0-alpha.37 would install it anyway, possibly after it
+    // has applied later entries (fixed in 0.10.2).
+    if let Some(response) = check().await? {
+        return Ok(response);
     }
+    raft.install_full_snapshot(vote, RaftSnapshot { meta, snapshot }).await.map_err(refused)?;
+    // The leader takes the response to mean that all this is durable here, and never sends it again. But openraft
+    // responds at once if it has those entries, synced or not.
+    check().await?.ok_or_else(|| refused("there is a gap between the snapshot and the log"))
 }

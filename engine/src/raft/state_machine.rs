@@ -24,6 +24,7 @@ use crate::protocol::state::State;
 use crate::raft::apply_trace::{AppliedEntry, NextEntry};
 use crate::raft::codec::decode;
 use crate::raft::hand_overs::RecentHandOvers;
+use crate::raft::log::index_after;
 use crate::raft::snapshot::{EncodedState, SnapshotSlot, StateView};
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::types::{LogId, RaftSnapshot, SnapshotMeta, StoredMembership, TypeConfig};
@@ -136,6 +137,11 @@ impl Applied {
 
     fn inner(&self) -> RwLockReadGuard<'_, AppliedState> {
         self.inner.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the log has been applied up to this entry.
+    fn includes(&self, entry: Option<LogId>) -> bool {
+        index_after(entry) <= index_after(self.inner().last)
     }
 
     /// Applies what may change hundreds of thousands of lines, to a clone and apart from the threads that answer
@@ -380,6 +386,10 @@ impl RaftStateMachine<TypeConfig> for RaftMachine {
         let (mut newest, mut placed) = (None, false);
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            // After a snapshot that was overtaken, openraft repeats the entries that follow it.
+            if self.applied.includes(Some(entry.log_id)) {
+                continue;
+            }
             #[cfg(feature = "testing")]
             let next =
                 self.applied.keeps_trail().then(|| NextEntry::new(&entry, &self.applied.inner().state));
@@ -444,6 +454,11 @@ impl RaftStateMachine<TypeConfig> for RaftMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: EncodedState) -> io::Result<()> {
+        // openraft 0.10.0-alpha.37 can apply entries before an earlier snapshot that waits in its command queue (fixed in
+        // 0.10.2). The applied state must never go back, but the log is about to be purged up to the snapshot.
+        if self.applied.includes(meta.last_log_id) {
+            return self.snapshots.write(meta, snapshot.bytes).await;
+        }
         let theirs = meta.clone();
         let (restored, mut actors, bytes) = run_blocking(move || {
             let (state, bytes) = snapshot.read()?;

@@ -1,5 +1,6 @@
 //! Snapshots that are built while others are installed.
 
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, entry::RaftEntry};
 use std::sync::Arc;
@@ -10,10 +11,12 @@ use crate::limits::LINES_PER_TURN;
 use crate::protocol::apply::{At, Changes};
 use crate::protocol::command::{Admit, ClusterSettings, Command, Create};
 use crate::protocol::state::State;
-use crate::raft::codec::{encode, encode_state};
+use crate::raft::codec::{decode, encode, encode_state};
+use crate::raft::network::StreamKind;
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::state_machine::RaftMachine;
-use crate::raft::types::{LogEntry, LogId, TypeConfig};
+use crate::raft::tests::net::{Net, until};
+use crate::raft::types::{LogEntry, LogId, RaftSnapshot, TypeConfig, Vote};
 use crate::store::{MemoryStore, Store};
 
 fn log_id(index: u64) -> LogId {
@@ -47,6 +50,66 @@ async fn a_snapshot_built_slowly_does_not_replace_a_newer_one_that_was_installed
     assert_eq!(kept.meta.last_log_id, Some(log_id(9)), "the log up to 9 may be purged by now");
     let mut reopened = RaftMachine::open(store, SnapshotPace::default()).unwrap();
     assert_eq!(reopened.applied_state().await.unwrap().0, Some(log_id(9)));
+}
+
+async fn snapshot_up_to(last: u64) -> RaftSnapshot {
+    let mut leader =
+        RaftMachine::open(Arc::new(MemoryStore::new(Duration::ZERO)), SnapshotPace::default()).unwrap();
+    apply(&mut leader, 0..=last).await;
+    leader.get_snapshot_builder().await.build_snapshot().await.unwrap()
+}
+
+#[tokio::test]
+async fn a_snapshot_that_later_entries_have_overtaken_does_not_take_the_state_back() {
+    let store: Arc<dyn Store> = Arc::new(MemoryStore::new(Duration::ZERO));
+    let mut follower = RaftMachine::open(store.clone(), SnapshotPace::default()).unwrap();
+    apply(&mut follower, 0..=9).await;
+    let late = snapshot_up_to(5).await;
+    follower.install_snapshot(&late.meta, late.snapshot).await.unwrap();
+    assert_eq!(follower.applied_state().await.unwrap().0, Some(log_id(9)));
+    apply(&mut follower, 6..=7).await;
+    assert_eq!(follower.applied_state().await.unwrap().0, Some(log_id(9)));
+    apply(&mut follower, 8..=10).await;
+    assert_eq!(follower.applied_state().await.unwrap().0, Some(log_id(10)));
+    let mut reopened = RaftMachine::open(store, SnapshotPace::default()).unwrap();
+    assert_eq!(reopened.applied_state().await.unwrap().0, Some(log_id(5)), "the log up to 5 may be purged");
+}
+
+/// Sends a follower the entries up to `logged` without committing them, and then a snapshot up to entry 5. Returns
+/// whether the follower has installed it.
+async fn is_installed_after(logged: u64) -> bool {
+    let (net, id, leader, disk) = (Net::default(), RaftId(0), RaftId(1), MemoryStore::new(Duration::ZERO));
+    net.start(leader, &MemoryStore::new(Duration::ZERO)).await;
+    let (follower, link) = (net.start(id, &disk).await, net.link(leader));
+    let vote = Vote { leader_id: openraft::vote::RaftLeaderId::new(1, leader.0), committed: true };
+    let append = async |last: u64, leader_commit| {
+        let entries = (0..=last).map(blank).collect();
+        let request = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit };
+        assert!(follower.raft().append_entries(request).await.unwrap().is_success());
+    };
+    append(logged, None).await;
+
+    let RaftSnapshot { meta, snapshot } = snapshot_up_to(5).await;
+    let header = encode(&StreamKind::Snapshot { vote, meta, length: snapshot.bytes.len() as u64 }).unwrap();
+    let (mut sink, mut source) = link.open(id, header, false, Duration::from_secs(5)).await.unwrap();
+    sink.send(snapshot.bytes).await.unwrap();
+    sink.finish().await.unwrap();
+    let response: SnapshotResponse<TypeConfig> = decode(&source.recv().await.unwrap().unwrap()).unwrap();
+    assert_eq!(response.vote, vote);
+
+    append(10, Some(log_id(10))).await;
+    let is_applied = async || follower.applied().read_at(|_, index, _| (index == 10).then_some(()));
+    until("the follower applies all entries", is_applied).await;
+    net.kill(id).await;
+    net.kill(leader).await;
+    disk.snapshot().unwrap().is_some()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_installs_a_snapshot_only_if_its_log_lacks_the_last_entry() {
+    assert!(is_installed_after(4).await);
+    assert!(!is_installed_after(9).await);
+    assert!(!is_installed_after(5).await);
 }
 
 #[tokio::test]
