@@ -57,7 +57,7 @@ mod threads;
 mod upgrade;
 
 pub use builder::{Builder, StartError};
-pub(crate) use calls::scope::{CallScope, LostCalls};
+pub(crate) use calls::scope::{CallScope, LostCalls, ProgramTask};
 pub use directory::watcher::Watcher;
 pub use handle::Handle;
 pub use local::{LocalActor, LocalContext, LocalHandler, LocalRef, SpawnError};

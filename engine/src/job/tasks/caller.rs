@@ -1,20 +1,6 @@
 //! Identifies the part of the program that calls the library.
 
-use std::thread::{self, ThreadId};
 use tokio::task;
-
-/// A tokio task, or a thread that blocks on a future.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ProgramTask {
-    Spawned(task::Id),
-    Blocking(ThreadId),
-}
-
-impl ProgramTask {
-    pub(super) fn current() -> Self {
-        task::try_id().map_or_else(|| Self::Blocking(thread::current().id()), Self::Spawned)
-    }
-}
 
 /// A point in time, in the order in which tokio tasks are spawned.
 #[derive(Debug, Clone, Copy)]

@@ -16,10 +16,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::job::JobError;
-use crate::job::tasks::caller::ProgramTask;
 use crate::job::tasks::reader::{StageStanding, standing};
 use crate::lock::lock;
-use crate::peer::Peer;
+use crate::peer::{Peer, ProgramTask};
 
 /// The interval at which a waiting stage checks that the program still polls the earlier ones.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

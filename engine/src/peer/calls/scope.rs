@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, ThreadId};
 use tokio::sync::Notify;
+use tokio::task;
 
 use crate::actor::{Actor, CheckpointPolicy, is_in_actor};
 use crate::id::ActorId;
@@ -108,16 +109,16 @@ impl CallRange {
     }
 }
 
-/// A tokio task, or a thread outside of any.
-#[derive(PartialEq, Eq)]
-enum CallerId {
-    Task(tokio::task::Id),
-    Thread(ThreadId),
+/// A tokio task, or a thread that blocks on a future.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProgramTask {
+    Spawned(task::Id),
+    Blocking(ThreadId),
 }
 
-impl CallerId {
-    fn current() -> Self {
-        tokio::task::try_id().map_or_else(|| Self::Thread(thread::current().id()), Self::Task)
+impl ProgramTask {
+    pub(crate) fn current() -> Self {
+        task::try_id().map_or_else(|| Self::Blocking(thread::current().id()), Self::Spawned)
     }
 }
 
@@ -125,14 +126,14 @@ impl CallerId {
 #[derive(Default)]
 pub(crate) struct CallScopes {
     open: AtomicUsize,
-    main_flow: OnceLock<CallerId>,
+    main_flow: OnceLock<ProgramTask>,
     unattributed: Arc<CallLog>,
 }
 
 impl CallScopes {
     /// Declares that the caller is the program's main flow, and therefore not part of any task.
     pub(crate) fn note_main_flow(&self) {
-        self.main_flow.get_or_init(CallerId::current);
+        self.main_flow.get_or_init(ProgramTask::current);
     }
 
     /// The log that must record the caller's plain call to an actor of kind `A`, if any.
@@ -150,7 +151,7 @@ impl CallScopes {
         if is_in_actor() {
             return None;
         }
-        let is_unattributed = || self.main_flow.get() != Some(&CallerId::current());
+        let is_unattributed = || self.main_flow.get() != Some(&ProgramTask::current());
         let own = SCOPE.try_with(|scope| scope.own.log.clone()).ok();
         own.or_else(|| is_unattributed().then(|| self.unattributed.clone()))
     }

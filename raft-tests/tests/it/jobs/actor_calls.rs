@@ -445,7 +445,7 @@ fn many_calls_of_one_task_share_their_checkpoints() {
         outcome(main).await.unwrap();
         took_at_most(Duration::from_secs(1), started, "the stage");
         assert_eq!(
-            subject.peer.report().kinds["seen"].checkpoints,
+            subject.peer.report().process.kinds["seen"].checkpoints,
             2,
             "one for the creation, and one for the calls"
         );
