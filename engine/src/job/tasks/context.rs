@@ -180,8 +180,8 @@ impl<T> Task<T> {
         self.force_save(progress)
     }
 
-    /// Like [`Task::save`], but never skips the call, however long encoding takes. Use it for progress that is expensive
-    /// to repeat, such as the end of an epoch. It does not wait for the network either.
+    /// Like [`Task::save`], but never skips the call, however long encoding takes. Use it for progress that is
+    /// expensive to repeat, such as the end of an epoch. It does not wait for the network either.
     ///
     /// # Errors
     /// Fails for the same reasons as [`Task::save`].
