@@ -108,6 +108,9 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         }
         job.check_arguments().await?;
         job.begin_run().await?;
+        if job.inner.stages.outcome.get().is_some() {
+            print_without_logger("this job has already finished; the program receives its stored results");
+        }
         let (node, run) = (job.peer().node_id(), job.run_number());
         if run > 0 {
             tracing::info!(%node, failed_runs = run, "an earlier run of this job failed");

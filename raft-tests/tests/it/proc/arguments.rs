@@ -55,7 +55,7 @@ async fn a_savepoint_location_answers_only_for_the_arguments_of_its_job() {
     on_empty_disk("rate=1", 1).exits(0, "the result is 1").await;
     on_empty_disk("rate=2", 2).exits(78, REFUSED).await;
     let log = on_empty_disk("rate=1", 3).exits(0, "the result is 1").await;
-    assert!(!log.contains(MIXED), "{log}");
+    assert!(log.contains("this job has already finished") && !log.contains(MIXED), "{log}");
 }
 
 #[tokio::test]
