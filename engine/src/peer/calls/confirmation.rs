@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
 use crate::actor::Mode;
@@ -21,6 +21,7 @@ use crate::peer::calls::Calls;
 use crate::peer::calls::scope::{CallLog, LostCalls};
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::protocol::state::State;
+use crate::watch;
 
 /// Calls that no scope waits for yet are confirmed too, because a failure puts all unconfirmed calls in doubt. The
 /// delay is at least [`DEFAULT_CHECKPOINT_INTERVAL`], and this multiple of the previous confirmation's duration.

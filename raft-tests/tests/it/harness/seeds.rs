@@ -41,7 +41,7 @@ impl Trace {
 /// Calls from peers and a client over lossy links, while the leader is replaced, cut off and replaced again.
 async fn cluster_with_faults(seed: u64, trace: &Trace) {
     let (world, start) = (World::new(seed), Instant::now());
-    let setup = |peer| counters(peer).clients(([0, 0, 0, 0], 7401).into());
+    let setup = |peer| counters(peer).clients(([0, 0, 0, 0], 0).into());
     let mut cluster = Cluster::simulated(world.clone(), 3, setup).await.unwrap();
     cluster.peers().for_each(|peer| trace.follow(start, peer));
     cluster.everything_lives_again().await.unwrap();

@@ -36,7 +36,8 @@ fn graceful_stops_count_against_no_task() {
             job.finish(attempts.inspect_err(|error| errors.lock().unwrap().push(error.clone()))?).await
         }
     };
-    let trial = Trial::of(3).runs(4).kills(0).outages(0).stops(2);
+    // This seed draws both signals and drains while the tasks are running.
+    let trial = Trial::of(3).seed(645).runs(4).kills(0).outages(0).stops(2);
     assert_eq!(trial.run(|peer| peer, program).unwrap(), [1, 1, 1]);
     let seen = seen.lock().unwrap();
     assert!(seen.iter().any(|error| matches!(error, JobError::Drained)), "{seen:?}");
