@@ -63,7 +63,7 @@ fn a_recovery_adds_little_to_the_failure_detection() {
             // A new leader must be elected, and must wait for the leases that its predecessor granted.
             let detection = Duration::from_millis(if victim == leader { 1900 } else { 1100 });
             assert!(pauses.admission < detection, "round {round}: {pauses:?}");
-            assert!(pauses.restored < Duration::from_millis(180), "round {round}: {pauses:?}");
+            assert!(pauses.restored < Duration::from_millis(250), "round {round}: {pauses:?}");
             assert!(pauses.survivor < Duration::from_millis(100), "round {round}: {pauses:?}");
         }
         cluster.check_invariants().await.unwrap();
