@@ -111,7 +111,7 @@ impl Job {
                 Ok(flow) => flow,
                 Err(lost) => {
                     self.peer().shared.own.check_usable().map_err(|error| self.why(error))?;
-                    panics += u32::from(lost.has_panicked);
+                    panics += u32::from(lost.is_suspect);
                     let name = &name.0.title;
                     if panics >= TASK_ATTEMPTS {
                         let why = format!("round {round} of loop {name:?} failed {panics} times: {lost}");

@@ -87,7 +87,7 @@ pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttem
     ended.end = match ended.end {
         failed @ AttemptEnd::Failed(_) => failed,
         // The task's own message may have caused the panic, and must not be repeated forever.
-        _ if lost.has_panicked => AttemptEnd::Failed(lost.to_string().into()),
+        _ if lost.is_suspect => AttemptEnd::Failed(lost.to_string().into()),
         _ => {
             let (stage, task) = (&stage.plan.name.title, ended.attempt.task());
             tracing::warn!(stage, task, why = %lost, "a task runs again because its calls may have been rolled back");

@@ -285,14 +285,17 @@ impl<A: Handler<M>, M: Message, T: Send> TypedAttempt<'_, A, M, T> {
 
     /// `is_known` says whether the actor was found before.
     async fn go_on(mut self, end: Instant, is_known: bool) -> Result<T, CallError> {
-        let reply = match self.calls.until_taken(self.to.known(), &mut self, end, is_known).await? {
-            Some(reply) => (self.read)(&reply),
-            None => self.outcome,
-        }?;
-        if let Some(log) = &self.log {
-            self.calls.confirmations.record(log, self.to.id(), self.epoch, self.mode);
+        let outcome = match self.calls.until_taken(self.to.known(), &mut self, end, is_known).await {
+            Ok(Some(reply)) => (self.read)(&reply),
+            Ok(None) => self.outcome,
+            Err(error) => Err(error),
+        };
+        match (&self.log, &outcome) {
+            (Some(log), Ok(_)) => self.calls.confirmations.record(log, self.to.id(), self.epoch, self.mode),
+            (Some(log), Err(error)) => log.note_error(error),
+            (None, _) => {}
         }
-        Ok(reply)
+        outcome
     }
 }
 

@@ -59,7 +59,7 @@ impl CallGroup {
     }
 
     pub(super) fn lost(&self, has_panicked: bool) -> LostCalls {
-        LostCalls { actor: self.actor.clone(), has_panicked }
+        LostCalls { actor: self.actor.clone(), has_panicked, is_suspect: false }
     }
 
     fn resolve(&self, outcome: Result<(), LostCalls>) {
@@ -107,7 +107,7 @@ impl Confirmations {
             })
         });
         group.has_tell.fetch_or(mode == Mode::Tell, Ordering::Relaxed);
-        if log.add(group) {
+        if log.add(group, mode == Mode::Tell) {
             lock(&group.logs).push(Arc::downgrade(log));
         }
         drop(open);

@@ -146,7 +146,10 @@ impl Calls {
             let why = match answer {
                 Err(why) if is_host_gone(&why) => why,
                 Err(why) if asked.again => return Err(CallError::unknown(why.reason)),
-                Err(why) => return Err(why),
+                Err(why) => {
+                    log.inspect(|log| log.note_error(&why));
+                    return Err(why);
+                }
                 Ok(reply) => {
                     log.inspect(|log| self.confirmations.record(log, to.id(), asked.epoch, mode));
                     return Ok(reply);

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::task;
 
 use crate::actor::{Actor, CheckpointPolicy, is_in_actor};
+use crate::error::{CallError, Outcome, Reason};
 use crate::id::ActorId;
 use crate::lock::lock;
 use crate::peer::calls::Calls;
@@ -27,8 +28,10 @@ tokio::task_local! {
 #[derive(Debug, Clone)]
 pub(crate) struct LostCalls {
     pub(crate) actor: ActorId,
-    /// Whether a handler's panic is the cause. Repeating the calls may then repeat the panic.
-    pub(crate) has_panicked: bool,
+    /// Whether a handler's panic is the cause.
+    pub(super) has_panicked: bool,
+    /// Whether a message of the scope itself may have caused that panic, so that repeating the calls would repeat it.
+    pub(crate) is_suspect: bool,
 }
 
 impl fmt::Display for LostCalls {
@@ -48,26 +51,46 @@ pub(crate) struct CallLog {
 
 #[derive(Default)]
 struct CallLogState {
-    /// The unconfirmed groups by their ids, each with the number of this log's last call in it.
-    pending: BTreeMap<u64, (Arc<CallGroup>, u64)>,
+    /// The unconfirmed groups, by their ids.
+    pending: BTreeMap<u64, PendingCalls>,
+    /// Whether a call has returned its handler's panic.
+    has_seen_panic: bool,
     /// The last call that is lost.
     lost: Option<(u64, LostCalls)>,
 }
 
+/// One log's calls in a group.
+struct PendingCalls {
+    group: Arc<CallGroup>,
+    /// The number of the last one.
+    last: u64,
+    /// Whether there is one whose handler could have panicked without the caller's knowledge.
+    has_tell: bool,
+}
+
 impl CallLog {
     /// Records a call. Returns whether it is this log's first one in the group.
-    pub(super) fn add(&self, group: &Arc<CallGroup>) -> bool {
+    pub(super) fn add(&self, group: &Arc<CallGroup>, is_tell: bool) -> bool {
         let mut state = lock(&self.state);
-        let number = self.count.fetch_add(1, Ordering::AcqRel) + 1;
-        state.pending.insert(group.id, (group.clone(), number)).is_none()
+        let last = self.count.fetch_add(1, Ordering::AcqRel) + 1;
+        let has_tell = is_tell || state.pending.get(&group.id).is_some_and(|calls| calls.has_tell);
+        state.pending.insert(group.id, PendingCalls { group: group.clone(), last, has_tell }).is_none()
+    }
+
+    /// Records that a call has failed.
+    pub(super) fn note_error(&self, error: &CallError) {
+        if error.outcome == Outcome::Executed && matches!(error.reason, Reason::Panicked(_)) {
+            lock(&self.state).has_seen_panic = true;
+        }
     }
 
     pub(super) fn resolve(&self, group: &CallGroup, outcome: &Result<(), LostCalls>) {
         let mut state = lock(&self.state);
-        if let (Some((_, number)), Err(lost)) = (state.pending.remove(&group.id), outcome)
-            && state.lost.as_ref().is_none_or(|(before, _)| *before < number)
+        if let (Some(calls), Err(lost)) = (state.pending.remove(&group.id), outcome)
+            && state.lost.as_ref().is_none_or(|(before, _)| *before < calls.last)
         {
-            state.lost = Some((number, lost.clone()));
+            let is_suspect = lost.has_panicked && (calls.has_tell || state.has_seen_panic);
+            state.lost = Some((calls.last, LostCalls { is_suspect, ..lost.clone() }));
             self.on_loss.notify_waiters();
         }
     }
@@ -99,8 +122,8 @@ impl CallRange {
 
     fn groups(&self) -> Result<Vec<Arc<CallGroup>>, LostCalls> {
         self.pending(|state| {
-            let own = state.pending.values().filter(|(_, number)| *number > self.after);
-            own.map(|(group, _)| group.clone()).collect()
+            let own = state.pending.values().filter(|calls| calls.last > self.after);
+            own.map(|calls| calls.group.clone()).collect()
         })
     }
 
@@ -200,7 +223,9 @@ impl CallScope {
 
     /// The calls that are known to be lost, if any. A loss is permanent.
     pub(crate) fn loss(&self) -> Option<LostCalls> {
-        self.own.loss().or_else(|| self.unattributed.loss())
+        // An unattributed call may be anyone's, and must not make healthy tasks fail.
+        let unattributed = || Some(LostCalls { is_suspect: false, ..self.unattributed.loss()? });
+        self.own.loss().or_else(unattributed)
     }
 
     pub(crate) async fn until_loss(&self) -> LostCalls {
@@ -219,6 +244,10 @@ impl CallScope {
         if self.is_empty() {
             return Ok(());
         }
+        self.confirm_groups().await.map_err(|lost| self.loss().unwrap_or(lost))
+    }
+
+    async fn confirm_groups(&self) -> Result<(), LostCalls> {
         let groups = [self.own.groups()?, self.unattributed.groups()?].concat();
         groups.iter().for_each(|group| group.expedite());
         for group in groups {

@@ -344,6 +344,36 @@ fn a_message_that_always_panics_fails_its_task_or_loop() {
 }
 
 #[test]
+fn a_panic_counts_only_against_the_task_that_caused_it() {
+    on_simulated_ground(async {
+        let (cluster, subject) = prepare(HOST).await;
+        let main = launch(&cluster, &subject, |job, subject| async move {
+            let task = move |n: u32, _| {
+                let subject = subject.clone();
+                async move {
+                    subject.insert(n).await?;
+                    sleep(Duration::from_millis(100)).await;
+                    if n == 0 {
+                        // Ignoring the error must not make the task run forever.
+                        drop(subject.peer.ask(&subject.seen, Boom).await);
+                    }
+                    sleep(Duration::from_millis(400)).await;
+                    Ok(())
+                }
+            };
+            let mut results = job.run_async("insert", 0..3_u32, task).concurrency(3).attempts(1).results();
+            let mut finished = BTreeSet::new();
+            while let Some(result) = results.next().await {
+                finished.extend(result.ok().map(|(index, ())| index));
+            }
+            Ok(finished)
+        });
+        assert_eq!(outcome(main).await.unwrap(), BTreeSet::from([1, 2]));
+        assert_eq!(subject.count().await, 2);
+    });
+}
+
+#[test]
 fn no_task_runs_again_after_a_move_a_pause_a_stop_or_a_late_death() {
     on_simulated_ground(async {
         for event in ["move", "pause", "stop", "late death"] {
