@@ -189,7 +189,10 @@ impl Host {
         mode: Mode,
         reply: WireReply,
     ) -> Result<(), (Refused, WireReply)> {
-        match self.door(id) {
+        // The mailbox of an actor that has panicked may be dropped at its restart. The sender of a tell would never
+        // learn of that, and may already attribute the message to the next activation.
+        let door = if mode == Mode::Tell { self.running_door(id) } else { self.door(id) };
+        match door {
             Some(door) => door.deliver(message_name, payload, mode, reply),
             None => Err((Refused::NotHere, reply)),
         }

@@ -496,6 +496,11 @@ impl Host {
         self.read(id).get(&id).map(|slot| Arc::clone(&slot.door))
     }
 
+    /// Like [`Host::door`], but not the mailbox that an activation has left behind.
+    pub(super) fn running_door(&self, id: ActorName<'_>) -> Option<Arc<dyn Door>> {
+        self.read(id).get(&id).filter(|slot| slot.runs()).map(|slot| Arc::clone(&slot.door))
+    }
+
     fn read(&self, id: ActorName<'_>) -> RwLockReadGuard<'_, HashMap<ActorId, ActivationSlot>> {
         self.shard(id).read()
     }
