@@ -13,10 +13,10 @@ use crate::job::tasks::reader::{StageStanding, standing};
 use crate::job::tasks::scope::{StageName, StageScope, describe_name};
 use crate::peer::Peer;
 
-/// How long a process waits for another branch to start a stage whose name is not used again.
+/// How long a process waits for another branch to start a stage.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
-/// The interval between warnings during a longer wait.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The same if that stage's name is used again later. The branch may be periodic, and hours behind after a restart.
+const REUSED_WAIT: Duration = Duration::from_secs(30);
 
 impl StageScope {
     /// Waits until this process has made all these uses of names. Returns those that are missing at the deadline.
@@ -30,17 +30,17 @@ impl StageScope {
         }
     }
 
-    /// One of these names that any process has used more often than that.
-    async fn find_reused(&self, peer: &Peer, uses: NameUses) -> Result<Option<String>, JobError> {
+    /// Whether any process has used one of these names more often than that.
+    async fn is_any_reused(&self, peer: &Peer, uses: &NameUses) -> Result<bool, JobError> {
         for (name, count) in uses {
-            let key = self.key_of(&name, count.saturating_add(1));
+            let key = self.key_of(name, count.saturating_add(1));
             if standing(peer, &key).await? != StageStanding::Absent
                 || ask(peer, &CurrentRound(key)).await? > 0
             {
-                return Ok(Some(name));
+                return Ok(true);
             }
         }
-        Ok(None)
+        Ok(false)
     }
 }
 
@@ -48,18 +48,26 @@ impl StageName {
     /// Holds back this stage's end, which arrived at `since`, until other branches have started the stages that
     /// preceded it. The code after this stage could otherwise take the number of one of them.
     pub(super) async fn await_branches(&self, peer: &Peer, since: Instant) -> Result<(), JobError> {
-        let (uses, mut deadline) = (self.concurrent().branches, since + CATCH_UP_WAIT);
-        loop {
-            let missing = self.scope.missing_at(&uses, deadline).await;
-            let Some(name) = self.scope.find_reused(peer, missing).await? else { return Ok(()) };
+        let missing = self
+            .scope
+            .missing_at(&self.scope.awaitable(self.concurrent().branches), since + CATCH_UP_WAIT)
+            .await;
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let is_reused = self.scope.is_any_reused(peer, &missing).await?;
+        let deadline = if is_reused { since + REUSED_WAIT } else { since };
+        let missing = self.scope.missing_at(&missing, deadline).await;
+        if let Some(name) = missing.keys().next().filter(|_| is_reused) {
             tracing::warn!(
                 node = %peer.node_id(),
                 stage = self.title,
-                awaited = describe_name(&name),
-                "a stage waits until a concurrent branch has started the same stages as in other processes"
+                behind = describe_name(name),
+                "a concurrent branch is far behind the other processes; no other branch may use its stage names"
             );
-            deadline = Instant::now() + WARNING_INTERVAL;
         }
+        self.scope.give_up_on(missing, is_reused);
+        Ok(())
     }
 
     /// Called when this loop has skipped rounds. If the program does not start the stages of tasks that were spawned

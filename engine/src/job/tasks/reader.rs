@@ -53,7 +53,7 @@ struct StageReader {
     is_eager: bool,
     /// Whether a newer program has contributed to the stage.
     is_upgrade: bool,
-    /// Set while a request for more results is in flight.
+    /// Set while it has all results that the scheduler has sent, and asks for more.
     is_waiting: watch::Sender<bool>,
 }
 
@@ -222,9 +222,12 @@ impl StageReader {
         let (stage, mut missed_at) = (self.stage.clone(), None);
         loop {
             let (cursor, known, is_eager) = (self.cursor, stage.plan.inputs.count(), self.is_eager);
-            self.is_waiting.send_replace(true);
+            self.is_waiting.send_if_modified(|is_waiting| !std::mem::replace(is_waiting, true));
             let news = ask(&stage.peer, &ReadStage { spec: stage.spec(), cursor, known, is_eager }).await?;
-            self.is_waiting.send_replace(false);
+            if !matches!(&news, StageNews::Log(slice) if slice.segments.is_empty() && slice.records.is_empty())
+            {
+                self.is_waiting.send_replace(false);
+            }
             if matches!(news, StageNews::Log(_) | StageNews::Archived) {
                 lock(&stage.memory.failed).retain(|key| !stage.plan.handled.contains(key));
             }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::canary::{Mistake, made};
 use crate::job::JobError;
@@ -20,6 +20,8 @@ const MAX_NAME_BYTES: usize = 128;
 const MAX_LOOP_DEPTH: u32 = 4;
 /// How long a process waits to see whether it also starts a map at the place where another process started this one.
 const SITE_WAIT: Duration = Duration::from_secs(30);
+/// A stage that starts this soon after another one has returned is started by the code that awaited it.
+const CONTINUATION: Duration = Duration::from_millis(10);
 
 tokio::task_local! {
     /// The round whose step this tokio task is executing.
@@ -62,6 +64,10 @@ struct UsedNames {
     /// The names whose numbers this process cannot know, each with the title of the loop that has used them.
     refused: BTreeMap<String, String>,
     has_warned_of_spawn: bool,
+    /// The uses for which a stage has waited in vain. No stage waits for such a name until it has caught up.
+    overdue: NameUses,
+    /// When a stage has last returned without waiting any longer for names that are used again, and those names.
+    overtaken: Option<(Instant, NameUses)>,
     /// The stages and loops that are in progress.
     active: BTreeSet<String>,
     active_maps: usize,
@@ -89,7 +95,19 @@ impl UsedNames {
         if let Some(title) = self.refused.get(name) {
             return Err(JobError::Stage(format!(
                 "this process cannot identify {}, because it has skipped rounds of loop {title:?} in which a spawned \
-                 task started some; start a round's stages in the step's own future, and run the job again",
+                 task started some; start a round's stages in the step's own future, or spawn an independent branch \
+                 before the loop starts, and run the job again",
+                describe_name(name)
+            )));
+        }
+        if self
+            .overtaken
+            .as_ref()
+            .is_some_and(|(at, uses)| at.elapsed() < CONTINUATION && uses.contains_key(name))
+        {
+            return Err(JobError::Stage(format!(
+                "this process cannot identify {}, because concurrent branches start them in an order that depends on \
+                 timing; use `Job::run`, and give each branch its own names",
                 describe_name(name)
             )));
         }
@@ -249,6 +267,20 @@ impl StageScope {
         let is_missing =
             |(name, count): &(&String, &u64)| names.uses.get(*name).is_none_or(|own| own < *count);
         uses.iter().filter(is_missing).map(|(name, count)| (name.clone(), *count)).collect()
+    }
+
+    /// Those of these uses that are worth waiting for.
+    pub(super) fn awaitable(&self, mut uses: NameUses) -> NameUses {
+        let names = lock(&self.names);
+        uses.retain(|name, _| names.overdue.get(name) <= names.uses.get(name));
+        uses
+    }
+
+    /// A stage returns although these uses have not been made.
+    pub(super) fn give_up_on(&self, uses: NameUses, is_reused: bool) {
+        let mut names = lock(&self.names);
+        names.overdue.extend(uses.clone());
+        names.overtaken = is_reused.then(|| (Instant::now(), uses));
     }
 
     /// Makes later uses of these names fail, because this process has skipped uses in the loop with this title.

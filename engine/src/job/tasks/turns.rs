@@ -54,6 +54,8 @@ struct TurnEntry {
 
 struct TurnState {
     position: TurnPosition,
+    /// Whether the stage itself has set the position. Otherwise a retry of its failed tasks may have changed it.
+    is_settled: bool,
     /// The request that all waiting stages share.
     query: Option<PositionQuery>,
     /// The number of futures through which the program awaits the stage.
@@ -81,7 +83,15 @@ impl TurnTable {
     }
 
     fn insert(self: &Arc<Self>, key: &str, position: TurnPosition) -> Turn {
-        let state = Mutex::new(TurnState { position, query: None, awaits: 0, poller: None, probed_at: None });
+        let is_settled = matches!(position, TurnPosition::Exactly(_));
+        let state = Mutex::new(TurnState {
+            position,
+            is_settled,
+            query: None,
+            awaits: 0,
+            poller: None,
+            probed_at: None,
+        });
         let entry = Arc::new(TurnEntry { key: key.to_owned(), state, changed: Notify::new() });
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         lock(&self.stages).insert(id, entry.clone());
@@ -144,6 +154,20 @@ impl TurnEntry {
         (state.awaits > 0 && position < own).then_some(state.position)
     }
 
+    fn settle(&self, position: u64) {
+        let mut state = lock(&self.state);
+        state.position = TurnPosition::Exactly(position);
+        state.is_settled = true;
+        self.changed.notify_waiters();
+    }
+
+    fn forget_position(&self) {
+        let mut state = lock(&self.state);
+        if !state.is_settled {
+            state.position = TurnPosition::AtLeast(0);
+        }
+    }
+
     /// Wakes the stage, to see whether the program still polls it.
     fn probe(&self) {
         let mut state = lock(&self.state);
@@ -190,8 +214,7 @@ impl Turn {
         }
         let Some(own) = position else { return Ok(()) };
         self.table.decided.fetch_max(own.saturating_add(1), Ordering::AcqRel);
-        lock(&self.entry.state).position = TurnPosition::Exactly(own);
-        self.entry.changed.notify_waiters();
+        self.entry.settle(own);
         loop {
             let others = self.others_before(own);
             if others.is_empty() {
@@ -218,8 +241,9 @@ impl Turn {
                 Some((TurnPosition::AtLeast(_), _)) => {}
                 Some((TurnPosition::Exactly(_), entry)) => {
                     let changed = entry.changed.notified();
-                    if entry.position_before(own).is_some() {
-                        drop(timeout(PROBE_INTERVAL, changed).await);
+                    if entry.position_before(own).is_some() && timeout(PROBE_INTERVAL, changed).await.is_err()
+                    {
+                        entry.forget_position();
                     }
                 }
             }

@@ -106,6 +106,55 @@ fn stages_that_finish_while_the_program_is_busy_return_in_one_order_and_without_
 }
 
 #[test]
+fn a_branch_that_is_far_behind_makes_a_shared_name_fail() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let slow = async {
+                work(&job, "slow", 50_000).await?;
+                scale(&job, 1).await
+            };
+            let sleepy = async {
+                sleep(Duration::from_secs(45)).await;
+                scale(&job, 1000).await
+            };
+            tokio::try_join!(biased; slow, sleepy)
+        })
+        .await;
+        assert_eq!(crew.result().await, (6, 6000));
+        crew.kill(1);
+        crew.replace(1).await;
+        assert!(crew.error().await.contains("give each branch its own names"));
+    });
+}
+
+#[test]
+fn a_periodic_branch_delays_a_replay_only_once() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let started = Instant::now();
+            let periodic = async {
+                loop {
+                    sleep(Duration::from_secs(40)).await;
+                    scale(&job, 1).await?;
+                }
+            };
+            let main = async {
+                for _ in 0..3 {
+                    work(&job, "main", 45_000).await?;
+                }
+                Ok(started.elapsed() < Duration::from_secs(35))
+            };
+            tokio::select! { biased; is_quick = main => is_quick, failed = periodic => failed }
+        })
+        .await;
+        assert!(!crew.result().await);
+        crew.kill(1);
+        crew.replace(1).await;
+        assert!(crew.result().await);
+    });
+}
+
+#[test]
 fn a_spawned_branch_beside_a_loop_is_replayed() {
     on_simulated_ground(assert_replays(vec![6, 12, 18], |job| async move {
         let job = &job;
