@@ -20,8 +20,8 @@ use crate::job::Worker;
 use crate::job::ending::{JobEnding, workers};
 
 extension! {
-    /// The arguments with which a job has run. A release without this record drops it, and the next process to start
-    /// begins a new one.
+    /// The arguments with which a job has run. An earlier release drops this record, so processes declare their
+    /// arguments again at the end of a rolling upgrade.
     pub(super) struct JobArguments {
         /// The newest process of each node that joined before the job finished, and the digest of its arguments.
         pub(super) processes: Vec<(Worker, u64)>,

@@ -12,6 +12,7 @@ use crate::job::start::print_without_logger;
 use crate::job::{Job, JobError, Worker};
 use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
 use crate::peer::Departure;
+use crate::protocol::level::Level;
 use crate::protocol::state::Standing;
 use crate::transport::Lane;
 use crate::wire::{Answer, Request};
@@ -27,13 +28,48 @@ pub(in crate::job) struct ProcessArguments {
 impl Job {
     /// Records this process's arguments, or leaves the cluster if they belong to another job.
     pub(in crate::job) async fn check_arguments(&self) -> Result<(), JobError> {
-        let ArgumentVerdict::Unknown(known) = self.declare_arguments(false).await? else { return Ok(()) };
-        if self.is_any_alive(&known).await? {
-            return self.declare_arguments(true).await.map(drop);
+        let is_upgrading = !self.of_earlier_releases().is_empty();
+        if !self.is_admitted().await? {
+            drop(self.inner.end.cause.set(JobError::OtherArguments));
+            self.leave(Departure::Leave).await;
+            return Err(JobError::OtherArguments);
         }
-        drop(self.inner.end.cause.set(JobError::OtherArguments));
-        self.leave(Departure::Leave).await;
-        Err(JobError::OtherArguments)
+        if is_upgrading {
+            self.peer().shared.own.spawn(Self::unowned(self.inner.clone()).declare_after_upgrade());
+        }
+        Ok(())
+    }
+
+    async fn is_admitted(&self) -> Result<bool, JobError> {
+        let mut dead = vec![];
+        // The record may gain a process while this one waits for the others to answer.
+        while let ArgumentVerdict::Unknown(known) = self.declare_arguments(false).await? {
+            if known == dead {
+                return Ok(false);
+            }
+            if self.is_any_alive(&[known.clone(), self.of_earlier_releases()].concat()).await? {
+                self.declare_arguments(true).await?;
+                break;
+            }
+            dead = known;
+        }
+        Ok(true)
+    }
+
+    /// The processes that are up and may belong to the job without being recorded.
+    fn of_earlier_releases(&self) -> Vec<Worker> {
+        workers(self.peer(), |_, member| {
+            member.standing == Standing::Up && member.software().level < Level::PRECONDITIONS.number()
+        })
+    }
+
+    /// An earlier release that hosts the actor refuses declarations and drops the record, so this repeats it.
+    async fn declare_after_upgrade(self) {
+        while self.peer().shared.own.pause(JOB_POLL.1).await {
+            if self.of_earlier_releases().is_empty() {
+                return self.announce_arguments().await;
+            }
+        }
     }
 
     /// Warns if other arguments have contributed to the result. They may have joined after this process.
