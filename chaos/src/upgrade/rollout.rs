@@ -53,6 +53,9 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
         (rollout.old, rollout.new) = (rollout.new, Version { level, program });
         rollout.upgrade().await?;
     }
+    if let Some(long) = rollout.long.take() {
+        rollout.long_fault(long).await?;
+    }
     rollout.machines.check_all().await
 }
 
@@ -164,7 +167,7 @@ impl Rollout {
         self.machines.expect_admitted(at).await
     }
 
-    /// Strikes while a machine is being admitted.
+    /// Strikes while a machine is being admitted, or else after the last upgrade.
     async fn long_fault(&mut self, LongFault { ms, mut random }: LongFault) -> Checked {
         sleep(Duration::from_millis(random.below(100))).await;
         let all = self.machines.running();
