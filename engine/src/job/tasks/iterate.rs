@@ -97,10 +97,7 @@ impl Job {
                 .map_err(|e| with_remedy(&format!("the state of loop {:?}", name.0.title), e))?
             {
                 Ok(state) => state,
-                Err(result) => {
-                    let branches = name.0.await_branches(self.peer(), Instant::now()).await;
-                    return branches.map(|()| result).map_err(|error| self.explain(error));
-                }
+                Err(result) => return self.end_loop(&name, round).await.map(|()| result),
             };
             let next = OpenRound(name.0.round(round + 1)?);
             let stepped = self.with_durable_calls(Box::pin(async { step(round, state).await }));
@@ -156,6 +153,16 @@ impl Job {
             calls.confirm().await?;
         }
         Ok(flow)
+    }
+
+    /// Holds back a loop's end like that of a stage, so that concurrent branches continue alike in all processes.
+    async fn end_loop(&self, name: &InProgress, last_round: u64) -> Result<(), JobError> {
+        let turn = self.inner.stages.turns.enter(&name.0.outcome(name.0.round(last_round)?).0.key);
+        let in_turn = async {
+            name.0.await_branches(self.peer(), Instant::now()).await?;
+            turn.wait(self.peer(), None).await
+        };
+        turn.awaiting(in_turn).await.map_err(|error| self.explain(error))
     }
 
     async fn current_round(&self, name: &InProgress) -> Result<u64, JobError> {
