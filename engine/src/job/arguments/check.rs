@@ -17,6 +17,9 @@ use crate::protocol::state::Standing;
 use crate::transport::Lane;
 use crate::wire::{Answer, Request};
 
+/// For how many leases a process stays in the cluster after it was refused.
+const REFUSAL_LEASES: u32 = 5;
+
 /// The program's own arguments in this process.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::job) struct ProcessArguments {
@@ -31,6 +34,10 @@ impl Job {
         let is_upgrading = !self.of_earlier_releases().is_empty();
         if !self.is_admitted().await? {
             drop(self.inner.end.cause.set(JobError::OtherArguments));
+            // Processes that started with this one may need its vote to get the same answer.
+            if workers(self.peer(), |_, member| member.standing == Standing::Up).len() > 1 {
+                sleep(self.peer().shared.own.timing.lease * REFUSAL_LEASES).await;
+            }
             self.leave(Departure::Leave).await;
             return Err(JobError::OtherArguments);
         }
