@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::record::{AttemptRecord, Conduct, JobRecord};
+use super::record::{AttemptRecord, Conduct, JobRecord, StageId};
 
 type JobChecker = fn(&JobRecord) -> Result<(), String>;
 
@@ -44,7 +44,8 @@ fn results(record: &JobRecord) -> Result<(), String> {
             if let Some(other) = lasting.into_iter().chain([first]).find(|other| *other != outcome) {
                 return Err(format!("{task:?} has {outcome:?} on {node}, and {other:?} elsewhere"));
             }
-            if !received.insert(*task) {
+            let is_repeated = matches!(task.0, StageId::Round(round) if process.repeated.contains(&round));
+            if !received.insert(*task) && !is_repeated {
                 return Err(format!("{node} received the outcome of {task:?} twice"));
             }
         }
@@ -59,7 +60,7 @@ fn results(record: &JobRecord) -> Result<(), String> {
 fn states(record: &JobRecord) -> Result<(), String> {
     let mut agreed = BTreeMap::new();
     for process in &record.processes {
-        if !process.states.is_sorted_by(|a, b| a.0 < b.0) {
+        if !process.states.is_sorted_by(|a, b| a.0 < b.0 || (a.0 == b.0 && process.repeated.contains(&a.0))) {
             return Err(format!("{} went back to a round: {:?}", process.node, process.states));
         }
         for (round, state) in &process.states {

@@ -126,7 +126,12 @@ impl Program {
         let job = &Job::on(peer).await?;
         let long = self.receive(StageId::Long, self.stage(job, StageId::Long, LONG_TASKS));
         let rounds = job.iterate("rounds", self.process, |round, state| async move {
-            self.note(|process| process.states.push((round, state)));
+            let follows_loss = lock(&self.world).record.losses.iter().any(|loss| loss.contains(&now_ms()));
+            self.note(|process| {
+                let is_repeated = process.states.last().is_some_and(|(last, _)| *last == round);
+                process.repeated.extend((is_repeated && follows_loss).then_some(round));
+                process.states.push((round, state));
+            });
             if self.phase() == JobPhase::Ending {
                 return Ok(Break(()));
             }

@@ -58,6 +58,8 @@ pub struct ProcessRecord {
     pub completed: Vec<(StageId, usize)>,
     /// The state with which it began each round.
     pub states: Vec<(u64, usize)>,
+    /// The rounds whose step ran again while an injected loss could have rolled back the process's calls to actors.
+    pub repeated: Vec<u64>,
     pub result: Option<usize>,
     /// The program's error, unless that only says that the process is shutting down.
     pub error: Option<String>,

@@ -15,6 +15,7 @@ fn correct() -> JobRecord {
         outcomes: vec![((StageId::Long, 0), Ok(2)), ((StageId::Long, 1), Err("an error".into()))],
         completed: vec![(StageId::Long, 2)],
         states: vec![(0, 1), (2, 0)],
+        repeated: vec![],
         result: Some(1),
         error: None,
     };
@@ -85,6 +86,18 @@ fn only_a_failure_that_nothing_depends_on_may_change_after_a_restart() {
 fn differing_states_and_repeated_rounds_are_rejected() {
     assert_breaks("loops_have_one_state", |record| record.processes[1].states[1].1 = 1);
     assert_breaks("loops_have_one_state", |record| record.processes[1].states.push((2, 0)));
+}
+
+#[test]
+fn a_step_that_a_loss_repeats_must_see_the_same_state() {
+    let repeat = |record: &mut JobRecord, state| {
+        record.processes[1].repeated.push(2);
+        record.processes[1].states.push((2, state));
+    };
+    let mut record = correct();
+    repeat(&mut record, 0);
+    assert_eq!(judge(&record), Ok(()));
+    assert_breaks("loops_have_one_state", |record| repeat(record, 1));
 }
 
 #[test]
