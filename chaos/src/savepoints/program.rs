@@ -99,7 +99,12 @@ pub struct Main {
 impl Main {
     pub async fn run(self, peer: Peer) -> Result<Outcome, JobError> {
         let job = Job::on(peer).await?;
-        self.create_actors(&job).await?;
+        // A replacement that joins as the job ends cannot reach the actors that wait for a home which has left.
+        tokio::select! {
+            biased;
+            created = self.create_actors(&job) => created?,
+            result = async { sleep(CALL_DEADLINE).await; job.result().await } => return result,
+        }
         self.compute(&job).await?;
         let entries = self.audit(&job).await?;
         self.record.notes().finishing.insert(self.machine);
