@@ -2,6 +2,7 @@
 
 use standin::testing::Prng;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 /// The percentage of runs that have a fault of any length. It would mask the dense, short faults in too many otherwise.
 const RUNS_PERCENT: u64 = 50;
@@ -13,6 +14,10 @@ static LIMIT_S: OnceLock<u64> = OnceLock::new();
 /// Shortens all longer faults of this process and its children to so many seconds.
 pub fn limit_to(seconds: u64) {
     LIMIT_S.get_or_init(|| seconds);
+}
+
+pub fn limited(length: Duration) -> Duration {
+    LIMIT_S.get().map_or(length, |seconds| length.min(Duration::from_secs(*seconds)))
 }
 
 /// The arguments that pass the limit on to another process.
@@ -31,8 +36,7 @@ impl LongFault {
     /// The fault of a seed, if it has one.
     pub fn of(seed: u64) -> Option<Self> {
         let mut random = Prng::new(seed ^ SALT);
-        let limit_ms = LIMIT_S.get().map_or(u64::MAX, |seconds| seconds.saturating_mul(1000));
-        let ms = limit_ms.min(random.fault_length().as_millis() as u64);
+        let ms = limited(random.fault_length()).as_millis() as u64;
         random.chance(RUNS_PERCENT).then_some(Self { ms, random })
     }
 }

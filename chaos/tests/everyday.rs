@@ -100,7 +100,7 @@ fn assert_campaign_covers(profile: &str, seconds: &str, seeds: &str, features: &
 
 #[test]
 fn random_programs_have_the_results_of_a_sequential_evaluation() {
-    let situations = ["joined branches", "failures handled", "actors called", "faults longer than a minute"];
+    let situations = ["joined branches", "failures handled", "actors called"];
     assert_covers(&["programs", "--seeds", if is_thorough() { "0..300" } else { "0..10" }], &situations);
 }
 

@@ -14,6 +14,7 @@ use super::evaluate::Flow;
 use super::execute;
 use super::generate::{Statement, generate};
 use super::record::{Impairment, ProgramProcess, ProgramRecord, Trigger};
+use crate::fault_length::limited;
 use crate::scenario::{COVERED, Checked};
 use crate::trace::Trace;
 use crate::work::lock;
@@ -145,7 +146,11 @@ impl ProgramRun {
         let can_lose_disk = self.cluster.is_well() && self.record().finished_at.is_none();
         for ((fault, length), at) in episode.faults.into_iter().zip(first..) {
             let is_too_risky = fault == MachineFault::Replaced && !can_lose_disk;
-            self.inject(at % self.machines, if is_too_risky { MachineFault::Killed } else { fault }, length);
+            self.inject(
+                at % self.machines,
+                if is_too_risky { MachineFault::Killed } else { fault },
+                limited(length),
+            );
         }
         while !self.faults.is_empty() {
             let next = self.faults.values().map(|active| active.until).min().unwrap_or_else(Instant::now);
@@ -176,8 +181,8 @@ impl ProgramRun {
                     Some(self.cluster.process(at).spawn(async move { drop(peer.leave(PATIENCE).await) }));
             }
         }
-        if length > Duration::from_secs(60) {
-            self.covers("faults longer than a minute");
+        if length > Duration::from_secs(30) {
+            self.covers("faults longer than the deadline of a call");
         }
         let until = Instant::now() + length;
         self.record().impairments.push(Impairment { machine: at, until, looks_dead: departure.is_none() });
