@@ -4,7 +4,6 @@
 
 mod record;
 mod restore;
-mod stages;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
