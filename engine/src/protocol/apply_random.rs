@@ -472,7 +472,7 @@ fn random_logs_lead_every_peer_to_the_same_state_also_from_a_snapshot() {
         assert_eq!(one, other, "seed {seed}");
     }
     // These need a high level, and only the first savepoint with a fence changes the state.
-    for rare in ["FinalizeProgram", "BeginSavepoint"] {
+    for rare in ["FinalizeProgram", "BeginSavepoint", "CancelCreation", "StopActivation"] {
         assert!(done.remove(rare) >= Some(10), "too few of {rare} have changed the state");
     }
     assert!(done.len() == 22 && done.values().all(|count| *count >= 100), "{done:?}");

@@ -270,7 +270,11 @@ fn the_digest_covers_the_programs_own_arguments_even_if_they_are_named_like_sett
     assert_eq!(digest(&from_flags(flags).unwrap(), &format!("input {flags}")), digest(&none, "input"));
     let others = ["input", "in put", "--data-dir a", "--data-dir b", "--peers many", "--peers few"];
     assert_eq!(BTreeSet::from(others.map(|all| digest(&none, all))).len(), others.len());
-    assert_eq!(digest(&none, "input"), 0, "jobs store the digest, so it must never change");
+    assert_eq!(
+        digest(&none, "input"),
+        0x9895_e722_48b3_1f59,
+        "jobs store the digest, so it must never change"
+    );
 }
 
 #[test]

@@ -261,6 +261,8 @@ fn a_clients_waiting_calls_have_their_own_limit_and_count_only_until_their_deadl
         // The client learns which peer runs the actors, and then uses one connection.
         for _ in 0..2 {
             assert_eq!((queue_there.ask(Waiting).await, other.ask(Waiting).await), (Ok((0, 0)), Ok((0, 0))));
+            // It opens that connection in the background.
+            tokio::time::sleep(PAST_LEASES).await;
         }
         let mut workers = vec![];
         while workers.len() < MAX_LATE_CALLERS {

@@ -19,6 +19,7 @@ const LONG: Duration = Duration::from_millis(1500);
 #[derive(Serialize, Deserialize)]
 struct SlowProgress(u32, #[serde(serialize_with = "slowly")] Duration);
 
+#[expect(clippy::disallowed_methods, reason = "the encoding time is the test's input")]
 fn slowly<S: Serializer>(time: &Duration, to: S) -> Result<S::Ok, S::Error> {
     std::thread::sleep(*time);
     time.serialize(to)
@@ -52,6 +53,7 @@ async fn resumed_step(stage: impl FnOnce(&Job, Arc<AtomicU32>) -> Map<u32>) -> u
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::disallowed_methods, reason = "the length of the step is the test's input")]
 async fn a_shutdown_waits_for_the_end_of_a_long_step() {
     let step = resumed_step(|job, ready| {
         job.run("train", [()], move |(), task| {

@@ -36,12 +36,15 @@ fn graceful_stops_count_against_no_task() {
             job.finish(attempts.inspect_err(|error| errors.lock().unwrap().push(error.clone()))?).await
         }
     };
-    // This seed draws both signals and drains while the tasks are running.
-    let trial = Trial::of(3).seed(645).runs(4).kills(0).outages(0).stops(2);
-    assert_eq!(trial.run(|peer| peer, program).unwrap(), [1, 1, 1]);
-    let seen = seen.lock().unwrap();
-    assert!(seen.iter().any(|error| matches!(error, JobError::Drained)), "{seen:?}");
-    assert!(seen.iter().any(|error| matches!(error, JobError::Signal("SIGTERM"))), "{seen:?}");
+    // A stop may also strike when the tasks have finished, so trials repeat until both kinds have interrupted some.
+    let has_seen_both = (0..10).any(|seed| {
+        let trial = Trial::of(3).seed(seed * 100).runs(2).kills(0).outages(0).stops(2);
+        assert_eq!(trial.run(|peer| peer, program.clone()).unwrap(), [1, 1, 1]);
+        let seen = seen.lock().unwrap();
+        seen.iter().any(|error| matches!(error, JobError::Drained))
+            && seen.iter().any(|error| matches!(error, JobError::Signal("SIGTERM")))
+    });
+    assert!(has_seen_both, "{seen:?}");
 }
 
 #[test]

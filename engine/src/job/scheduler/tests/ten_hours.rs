@@ -126,7 +126,12 @@ fn run(seed: u64) -> [u64; 3] {
         SpotFleet { bench, random, machines: BTreeMap::new(), second: 0, worked: 0, saved: BTreeMap::new() };
     (1..=MACHINES).for_each(|process| fleet.start_machine(process));
     fleet.advance(1);
-    while fleet.bench.scheduler.finish_order("map0").is_none() {
+    while fleet
+        .bench
+        .scheduler
+        .finish_order("map0")
+        .is_none_or(|order| order == crate::job::scheduler::UNDECIDED)
+    {
         assert!(fleet.second < 13 * 3600, "seed {seed}: the job does not finish");
         fleet.advance(fleet.quiet().saturating_sub(MARGIN).max(1));
     }
