@@ -20,12 +20,12 @@ pub(crate) struct BatchWindow {
     wait: Duration,
     /// How many the last batch had, and when it left.
     last: Option<(usize, Instant)>,
-    under_way: watch::Sender<usize>,
+    under_way: watch::WatchSender<usize>,
 }
 
 /// A batch that has left. It has ended when this is dropped.
 #[derive(Debug)]
-pub(crate) struct BatchUnderWay(watch::Sender<usize>);
+pub(crate) struct BatchUnderWay(watch::WatchSender<usize>);
 
 impl Drop for BatchUnderWay {
     fn drop(&mut self) {
@@ -36,7 +36,7 @@ impl Drop for BatchUnderWay {
 impl BatchWindow {
     /// Nobody waits for longer than this.
     pub(crate) fn new(wait: Duration) -> Self {
-        Self { wait, last: None, under_way: watch::Sender::new(0) }
+        Self { wait, last: None, under_way: watch::WatchSender::new(0) }
     }
 
     /// To be called between the first of a batch and the look for others.

@@ -60,17 +60,17 @@ impl<T> Deref for Ref<'_, T> {
     }
 }
 
-pub(crate) fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
-    let sender = Sender::new(value);
+pub(crate) fn channel<T>(value: T) -> (WatchSender<T>, WatchReceiver<T>) {
+    let sender = WatchSender::new(value);
     let receiver = sender.subscribe();
     (sender, receiver)
 }
 
 /// Changes the value.
 #[derive(Debug)]
-pub struct Sender<T>(Arc<WatchedValue<T>>);
+pub struct WatchSender<T>(Arc<WatchedValue<T>>);
 
-impl<T> Sender<T> {
+impl<T> WatchSender<T> {
     pub(crate) fn new(value: T) -> Self {
         Self(Arc::new(WatchedValue {
             value: RwLock::new(value),
@@ -87,9 +87,9 @@ impl<T> Sender<T> {
     }
 
     /// Returns a receiver that has seen the current value.
-    pub(crate) fn subscribe(&self) -> Receiver<T> {
+    pub(crate) fn subscribe(&self) -> WatchReceiver<T> {
         self.0.receivers.fetch_add(1, SeqCst);
-        Receiver { shared: self.0.clone(), seen: self.0.version.load(SeqCst) }
+        WatchReceiver { shared: self.0.clone(), seen: self.0.version.load(SeqCst) }
     }
 
     /// Runs `modify`, and notifies the receivers if it returns true.
@@ -138,20 +138,20 @@ impl<T> Sender<T> {
     }
 }
 
-impl<T: Default> Default for Sender<T> {
+impl<T: Default> Default for WatchSender<T> {
     fn default() -> Self {
         Self::new(T::default())
     }
 }
 
-impl<T> Clone for Sender<T> {
+impl<T> Clone for WatchSender<T> {
     fn clone(&self) -> Self {
         self.0.senders.fetch_add(1, SeqCst);
         Self(self.0.clone())
     }
 }
 
-impl<T> Drop for Sender<T> {
+impl<T> Drop for WatchSender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, SeqCst) == 1 {
             self.0.changed.notify_waiters();
@@ -161,13 +161,13 @@ impl<T> Drop for Sender<T> {
 
 /// Reads the value, and waits for changes. Its waits are cancel safe, and count against the task's cooperative budget.
 #[derive(Debug)]
-pub struct Receiver<T> {
+pub struct WatchReceiver<T> {
     shared: Arc<WatchedValue<T>>,
     /// The version that this receiver has seen last.
     seen: u64,
 }
 
-impl<T> Receiver<T> {
+impl<T> WatchReceiver<T> {
     pub(crate) fn borrow(&self) -> Ref<'_, T> {
         self.shared.read()
     }
@@ -207,14 +207,14 @@ impl<T> Receiver<T> {
     }
 }
 
-impl<T> Clone for Receiver<T> {
+impl<T> Clone for WatchReceiver<T> {
     fn clone(&self) -> Self {
         self.shared.receivers.fetch_add(1, SeqCst);
         Self { shared: self.shared.clone(), seen: self.seen }
     }
 }
 
-impl<T> Drop for Receiver<T> {
+impl<T> Drop for WatchReceiver<T> {
     fn drop(&mut self) {
         if self.shared.receivers.fetch_sub(1, SeqCst) == 1 {
             self.shared.abandoned.notify_waiters();
@@ -229,7 +229,7 @@ mod tests {
 
     #[tokio::test]
     async fn receivers_are_woken_in_the_order_in_which_they_started_to_wait() {
-        let (sender, woken) = (Sender::new(false), Sender::new(vec![]));
+        let (sender, woken) = (WatchSender::new(false), WatchSender::new(vec![]));
         for number in 0..20 {
             let (mut receiver, woken) = (sender.subscribe(), woken.clone());
             tokio::spawn(async move {
@@ -258,7 +258,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn no_change_is_missed_between_threads() {
-        let turn = Sender::new(0_u32);
+        let turn = WatchSender::new(0_u32);
         let play = |first: u32| {
             let (turn, mut seen) = (turn.clone(), turn.subscribe());
             tokio::spawn(async move {

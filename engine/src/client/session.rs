@@ -55,7 +55,7 @@ pub(super) struct SessionCheck {
     /// Each request is answered after a check that started later.
     requests: mpsc::Sender<oneshot::Sender<()>>,
     /// The outcome of the last check.
-    generation: watch::Receiver<Result<u64, Reason>>,
+    generation: watch::WatchReceiver<Result<u64, Reason>>,
 }
 
 impl SessionCheck {
@@ -268,7 +268,7 @@ async fn run(client: Client, id: u64, mut task: SessionTask, mut owned: Owned, i
 async fn keep(
     caller: Arc<ClientCore>,
     session: u64,
-    owner: watch::Sender<Result<u64, Reason>>,
+    owner: watch::WatchSender<Result<u64, Reason>>,
     mut requests: mpsc::Receiver<oneshot::Sender<()>>,
 ) {
     let mut waiting = vec![];
@@ -305,7 +305,7 @@ async fn keep(
     }
 }
 
-struct Owned(watch::Receiver<Result<u64, Reason>>);
+struct Owned(watch::WatchReceiver<Result<u64, Reason>>);
 
 impl Ownership for Owned {
     fn generation(&self) -> Result<u64, Reason> {

@@ -512,7 +512,7 @@ impl Builder {
                 hosting: calls.hosting.clone(),
                 calls,
                 cluster: identity.cluster().to_owned(),
-                identity: watch::Sender::new(identity),
+                identity: watch::WatchSender::new(identity),
                 contacts: Contacts::new(self.contacts, self.contact_names, self.resolver),
                 labels: self.labels,
                 software: self.software,
@@ -543,8 +543,8 @@ impl Builder {
                 #[cfg(feature = "http")]
                 http: OnceLock::new(),
                 is_ending: AtomicBool::new(false),
-                is_leaving: watch::Sender::new(false),
-                is_released: watch::Sender::new(false),
+                is_leaving: watch::WatchSender::new(false),
+                is_released: watch::WatchSender::new(false),
                 last_thread: Mutex::default(),
             }
         });

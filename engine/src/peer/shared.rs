@@ -65,7 +65,7 @@ pub(crate) struct Shared {
     pub(crate) leavers: Leavers,
     pub(crate) cluster: String,
     /// What it proves itself with. Whoever else accepts connections for this peer watches it.
-    pub(crate) identity: watch::Sender<Identity>,
+    pub(crate) identity: watch::WatchSender<Identity>,
     pub(crate) contacts: Contacts,
     pub(crate) joining: JoinState,
     pub(crate) labels: BTreeMap<String, String>,
@@ -110,9 +110,9 @@ pub(crate) struct Shared {
     pub(crate) http: OnceLock<HttpServer>,
     pub(crate) is_ending: AtomicBool,
     /// Set when a departure starts. The departure waits until all subscribers have returned their tasks and ended.
-    pub(crate) is_leaving: watch::Sender<bool>,
+    pub(crate) is_leaving: watch::WatchSender<bool>,
     /// Its threads, its port and its directory are free.
-    pub(crate) is_released: watch::Sender<bool>,
+    pub(crate) is_released: watch::WatchSender<bool>,
     /// The last of its threads, which sees to that.
     pub(crate) last_thread: Mutex<Option<thread::JoinHandle<()>>>,
 }

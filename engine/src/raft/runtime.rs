@@ -82,16 +82,16 @@ impl AsyncRuntime for Runtime {
 pub struct OrderedWatch;
 
 impl Watch for OrderedWatch {
-    type Sender<T: Send + Sync> = watch::Sender<T>;
-    type Receiver<T: Send + Sync> = watch::Receiver<T>;
+    type Sender<T: Send + Sync> = watch::WatchSender<T>;
+    type Receiver<T: Send + Sync> = watch::WatchReceiver<T>;
     type Ref<'a, T: Send + 'a> = watch::Ref<'a, T>;
 
-    fn channel<T: Send + Sync>(value: T) -> (watch::Sender<T>, watch::Receiver<T>) {
+    fn channel<T: Send + Sync>(value: T) -> (watch::WatchSender<T>, watch::WatchReceiver<T>) {
         watch::channel(value)
     }
 }
 
-impl<T: Send + Sync> WatchSender<OrderedWatch, T> for watch::Sender<T> {
+impl<T: Send + Sync> WatchSender<OrderedWatch, T> for watch::WatchSender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         if self.is_closed() {
             return Err(SendError(value));
@@ -101,21 +101,21 @@ impl<T: Send + Sync> WatchSender<OrderedWatch, T> for watch::Sender<T> {
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
-        watch::Sender::send_if_modified(self, modify)
+        watch::WatchSender::send_if_modified(self, modify)
     }
 
     fn borrow_watched(&self) -> watch::Ref<'_, T> {
         self.borrow()
     }
 
-    fn subscribe(&self) -> watch::Receiver<T> {
-        watch::Sender::subscribe(self)
+    fn subscribe(&self) -> watch::WatchReceiver<T> {
+        watch::WatchSender::subscribe(self)
     }
 }
 
-impl<T: Send + Sync> WatchReceiver<OrderedWatch, T> for watch::Receiver<T> {
+impl<T: Send + Sync> WatchReceiver<OrderedWatch, T> for watch::WatchReceiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
-        watch::Receiver::changed(self).await.map_err(|_| RecvError(()))
+        watch::WatchReceiver::changed(self).await.map_err(|_| RecvError(()))
     }
 
     fn borrow_watched(&self) -> watch::Ref<'_, T> {
@@ -123,6 +123,6 @@ impl<T: Send + Sync> WatchReceiver<OrderedWatch, T> for watch::Receiver<T> {
     }
 
     fn borrow_and_update(&mut self) -> watch::Ref<'_, T> {
-        watch::Receiver::borrow_and_update(self)
+        watch::WatchReceiver::borrow_and_update(self)
     }
 }

@@ -39,9 +39,9 @@ pub(crate) struct Applied {
     /// See [`Noted::actors`].
     actors: Mutex<BTreeSet<ActorId>>,
     saved: Mutex<Saves>,
-    index: watch::Sender<u64>,
+    index: watch::WatchSender<u64>,
     /// The newest entry that may have changed which process runs which actor.
-    placed: watch::Sender<u64>,
+    placed: watch::WatchSender<u64>,
     /// See [`Applied::places`].
     places: AtomicU64,
     /// See [`Applied::thinned`].
@@ -109,7 +109,7 @@ impl AppliedState {
 impl Applied {
     fn new(inner: AppliedState) -> Arc<Self> {
         let last = inner.last.map_or(0, |id| id.index);
-        let index = watch::Sender::new(last);
+        let index = watch::WatchSender::new(last);
         // Whoever starts from a snapshot must look at everything once.
         let actors = inner.state.actors.ids().collect();
         let changes = Noted { members: true, ..Noted::default() };
@@ -118,7 +118,7 @@ impl Applied {
             changes: Mutex::new(changes),
             actors: Mutex::new(actors),
             saved: Mutex::default(),
-            placed: watch::Sender::new(0),
+            placed: watch::WatchSender::new(0),
             places: AtomicU64::new(fresh_stamp()),
             thinned: AtomicU64::new(last),
             changed: AtomicU64::new(last),
@@ -183,12 +183,12 @@ impl Applied {
     }
 
     /// Wakes whoever follows the applied index.
-    pub(crate) fn watch(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch(&self) -> watch::WatchReceiver<u64> {
         self.index.subscribe()
     }
 
     /// Wakes whoever waits for a change of who runs which actor. Checkpoints, most of all entries, are none.
-    pub(crate) fn watch_places(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_places(&self) -> watch::WatchReceiver<u64> {
         self.placed.subscribe()
     }
 

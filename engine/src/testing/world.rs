@@ -24,7 +24,7 @@ const NONCE_SALT: u64 = 0x6e6f_6e63_6573_0000;
 /// The simulation runs on a single-threaded tokio runtime with a paused clock, which jumps from one event to the next.
 /// A run therefore takes only the time that is needed to compute its events.
 ///
-/// The same seed on a new runtime gives the same run, in any process. The test's own code must be deterministic too:
+/// On a new runtime, one seed always gives the same run, in any process. The test's own code must be deterministic too:
 /// the seed does not control the wall clock, the order of a `HashMap`, a `tokio::select!` without `biased`, the order
 /// in which a `tokio::sync::watch` channel wakes its receivers, or other threads.
 #[derive(Clone)]

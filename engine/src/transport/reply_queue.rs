@@ -42,7 +42,7 @@ pub(super) struct ReplyQueue {
     counters: Arc<Counters>,
     /// Nothing more is written once nothing is owed.
     is_ending: AtomicBool,
-    has_ended: watch::Sender<bool>,
+    has_ended: watch::WatchSender<bool>,
     deferred: DeferredRequests,
     /// Deferred requests whose replies have not been written. They occupy no slots.
     deferred_count: AtomicUsize,
@@ -121,7 +121,7 @@ impl ReplyQueue {
             lanes,
             counters,
             is_ending: AtomicBool::new(false),
-            has_ended: watch::Sender::new(false),
+            has_ended: watch::WatchSender::new(false),
             deferred: DeferredRequests::default(),
             deferred_count: AtomicUsize::new(0),
             deferral,

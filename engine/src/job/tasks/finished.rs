@@ -22,7 +22,7 @@ pub(super) fn finished_error(stage: &ActiveStage) -> JobError {
 pub(super) async fn permit_tasks(
     stage: &ActiveStage,
     outcome: StoredOutcome,
-    mut is_waiting: watch::Receiver<bool>,
+    mut is_waiting: watch::WatchReceiver<bool>,
 ) -> Result<(), JobError> {
     let shared = &stage.peer.shared;
     let interval = shared.own.timing.lease * CERTAIN_AFTER_LEASES;
@@ -40,6 +40,6 @@ pub(super) async fn permit_tasks(
     if shared.own.state(has_witness) == Some(true) && !is_newer { Ok(()) } else { Err(finished_error(stage)) }
 }
 
-async fn stays_idle(is_waiting: &mut watch::Receiver<bool>, interval: Duration) -> bool {
+async fn stays_idle(is_waiting: &mut watch::WatchReceiver<bool>, interval: Duration) -> bool {
     timeout(interval, is_waiting.changed()).await.is_err() && *is_waiting.borrow()
 }

@@ -54,7 +54,7 @@ struct StageReader {
     /// Whether a newer program has contributed to the stage.
     is_upgrade: bool,
     /// Set while it has all results that the scheduler has sent, and asks for more.
-    is_waiting: watch::Sender<bool>,
+    is_waiting: watch::WatchSender<bool>,
 }
 
 /// Takes part in a stage, until it is finished or this future is dropped.

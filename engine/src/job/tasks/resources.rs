@@ -24,7 +24,7 @@ impl Builder {
 pub(crate) struct ResourcePool {
     declared: ResourceNeeds,
     /// The numbers of the free units.
-    free: watch::Sender<BTreeMap<String, BTreeSet<u16>>>,
+    free: watch::WatchSender<BTreeMap<String, BTreeSet<u16>>>,
 }
 
 /// Units that are in use until this is dropped.
@@ -49,7 +49,7 @@ impl ResourcePool {
         };
         let declared: ResourceNeeds = peer.shared.labels.iter().filter_map(resource).collect();
         let free = declared.iter().map(|(name, count)| (name.clone(), (0..*count).collect())).collect();
-        Arc::new(Self { declared, free: watch::Sender::new(free) })
+        Arc::new(Self { declared, free: watch::WatchSender::new(free) })
     }
 
     /// How many such tasks this machine can run concurrently.
@@ -63,7 +63,7 @@ impl ResourcePool {
         fitting(needs, |name| free.get(name).map_or(0, BTreeSet::len))
     }
 
-    pub(super) fn changes(&self) -> watch::Receiver<BTreeMap<String, BTreeSet<u16>>> {
+    pub(super) fn changes(&self) -> watch::WatchReceiver<BTreeMap<String, BTreeSet<u16>>> {
         self.free.subscribe()
     }
 

@@ -50,8 +50,8 @@ pub(crate) struct StageScope {
     /// Signals each use of a name.
     pub(super) started: Notify,
     /// The places in the program that have started unnamed stages in this process.
-    sites: watch::Sender<BTreeSet<u64>>,
-    pub(super) phase: watch::Sender<RoundPhase>,
+    sites: watch::WatchSender<BTreeSet<u64>>,
+    pub(super) phase: watch::WatchSender<RoundPhase>,
 }
 
 #[derive(Default)]

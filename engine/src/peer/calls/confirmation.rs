@@ -43,7 +43,7 @@ pub(super) struct CallGroup {
     has_tell: AtomicBool,
     logs: Mutex<Vec<Weak<CallLog>>>,
     is_wanted: Notify,
-    outcome: watch::Sender<Option<Result<(), LostCalls>>>,
+    outcome: watch::WatchSender<Option<Result<(), LostCalls>>>,
 }
 
 impl CallGroup {
@@ -103,7 +103,7 @@ impl Confirmations {
                 has_tell: AtomicBool::new(false),
                 logs: Mutex::default(),
                 is_wanted: Notify::new(),
-                outcome: watch::Sender::new(None),
+                outcome: watch::WatchSender::new(None),
             })
         });
         group.has_tell.fetch_or(mode == Mode::Tell, Ordering::Relaxed);

@@ -52,7 +52,7 @@ pub(crate) struct CallLog {
 #[derive(Default)]
 struct CallLogState {
     /// The unconfirmed groups, by their ids.
-    pending: BTreeMap<u64, PendingCalls>,
+    pending: BTreeMap<u64, UnconfirmedCalls>,
     /// Whether a call has returned its handler's panic.
     has_seen_panic: bool,
     /// The last call that is lost.
@@ -60,7 +60,7 @@ struct CallLogState {
 }
 
 /// One log's calls in a group.
-struct PendingCalls {
+struct UnconfirmedCalls {
     group: Arc<CallGroup>,
     /// The number of the last one.
     last: u64,
@@ -74,7 +74,7 @@ impl CallLog {
         let mut state = lock(&self.state);
         let last = self.count.fetch_add(1, Ordering::AcqRel) + 1;
         let has_tell = is_tell || state.pending.get(&group.id).is_some_and(|calls| calls.has_tell);
-        state.pending.insert(group.id, PendingCalls { group: group.clone(), last, has_tell }).is_none()
+        state.pending.insert(group.id, UnconfirmedCalls { group: group.clone(), last, has_tell }).is_none()
     }
 
     /// Records that a call has failed.

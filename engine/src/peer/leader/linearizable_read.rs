@@ -21,7 +21,7 @@ type Confirmed = Result<Option<u64>, NotLeading>;
 /// An answer that is right for all who asked before the look for it began. One look is under way at a time; whoever
 /// asks meanwhile waits for the next.
 struct SharedLook<T> {
-    next: Mutex<Option<watch::Receiver<Option<T>>>>,
+    next: Mutex<Option<watch::WatchReceiver<Option<T>>>>,
     turn: tokio::sync::Mutex<()>,
 }
 

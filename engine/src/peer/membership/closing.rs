@@ -34,14 +34,14 @@ pub(crate) struct Leavers {
     /// Whether this process has left and is no longer needed.
     is_released: AtomicBool,
     /// Set when this process has written its last checkpoints, to a description of what it could not save.
-    unsaved: watch::Sender<Option<Option<String>>>,
+    unsaved: watch::WatchSender<Option<Option<String>>>,
     /// Why this process leaves, once it has begun to.
     own_departure: OnceLock<Departure>,
     /// How long this process's departure waits for its tasks.
     time_for_tasks: OnceLock<Duration>,
     /// Whether a job makes this peer leave when the runtime of its actors ends.
     leaves_after_runtime: AtomicBool,
-    has_runtime_ended: watch::Sender<bool>,
+    has_runtime_ended: watch::WatchSender<bool>,
 }
 
 impl Leavers {

@@ -80,7 +80,7 @@ pub(crate) struct JoinState {
     pub(crate) other_protocol: Mutex<Option<(SocketAddr, Mono)>>,
     /// Why no cluster is bootstrapped, in words.
     pub(crate) delay: Mutex<Option<String>>,
-    pub(crate) rename: watch::Sender<Option<Rename>>,
+    pub(crate) rename: watch::WatchSender<Option<Rename>>,
     /// Until when the leader reserves the names of members that are restarting on their disks.
     pub(crate) restarts: Mutex<VecMap<NodeId, Mono>>,
     /// The leader assigns one name at a time, so that a process that asks through two contacts gets only one.
@@ -104,7 +104,7 @@ impl JoinState {
             pledger: Mutex::new(Pledger::new(nonce, started, own.timing.lease * LISTEN_LEASES)),
             other_protocol: Mutex::default(),
             delay: Mutex::default(),
-            rename: watch::Sender::new(None),
+            rename: watch::WatchSender::new(None),
             restarts: Mutex::default(),
             assigning: tokio::sync::Mutex::default(),
             admissions: tokio::sync::RwLock::default(),

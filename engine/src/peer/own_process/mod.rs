@@ -66,7 +66,7 @@ pub(crate) struct OwnProcess {
     pub(crate) node: NodeId,
     pub(crate) timing: Timing,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) phase: watch::Sender<Phase>,
+    pub(crate) phase: watch::WatchSender<Phase>,
     /// Whether that is an end: for who looks at every call.
     pub(crate) is_over: AtomicBool,
     pub(crate) admission: ArcSwapOption<Admission>,
@@ -84,7 +84,7 @@ pub(crate) struct OwnProcess {
     pub(crate) control: Spawner,
     /// For whoever waits on a thread of another kind.
     pub(crate) time: OwnTime,
-    pub(crate) stop: watch::Sender<bool>,
+    pub(crate) stop: watch::WatchSender<bool>,
     pub(crate) problems: Problems,
 }
 
@@ -95,7 +95,7 @@ impl OwnProcess {
             node,
             timing,
             clock,
-            phase: watch::Sender::new(Phase::Joining),
+            phase: watch::WatchSender::new(Phase::Joining),
             is_over: AtomicBool::new(false),
             admission: ArcSwapOption::empty(),
             consensus: ArcSwapOption::empty(),
@@ -106,7 +106,7 @@ impl OwnProcess {
             restore_times: DurationCounts::default(),
             time: OwnTime::of(control.clone()),
             control: Spawner::on(control),
-            stop: watch::Sender::new(false),
+            stop: watch::WatchSender::new(false),
             problems: Problems::default(),
         }
     }

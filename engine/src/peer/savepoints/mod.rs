@@ -59,7 +59,7 @@ pub(crate) struct PeerSavepoints {
     generations: GenerationLog,
     contact: Mutex<StoreContact>,
     /// Set when the first attempt to read the location has ended.
-    was_tried: watch::Sender<bool>,
+    was_tried: watch::WatchSender<bool>,
     claim: Mutex<ClaimProgress>,
     upload: Mutex<Option<PartUpload>>,
     requested: Mutex<SavepointRequests>,
@@ -91,7 +91,7 @@ impl PeerSavepoints {
             recover_after,
             on_superseded,
             contact: Mutex::default(),
-            was_tried: watch::Sender::new(false),
+            was_tried: watch::WatchSender::new(false),
             claim: Mutex::default(),
             upload: Mutex::default(),
             requested: Mutex::default(),
