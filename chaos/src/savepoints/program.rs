@@ -4,9 +4,10 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use standin::actor::{Actor, ActorRef, Context, FailoverPolicy, Handler, Kind, Message};
 use standin::job::{self, Job, JobError};
-use standin::{Builder, CallError, Peer, Placement};
+use standin::{Builder, CallError, Peer, Placement, Reason};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{Break, Continue};
+use std::pin::pin;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -100,10 +101,20 @@ impl Main {
     pub async fn run(self, peer: Peer) -> Result<Outcome, JobError> {
         let job = Job::on(peer).await?;
         // A replacement that joins as the job ends cannot reach the actors that wait for a home which has left.
-        tokio::select! {
-            biased;
-            created = self.create_actors(&job) => created?,
-            result = async { sleep(CALL_DEADLINE).await; job.result().await } => return result,
+        {
+            let mut result = pin!(async {
+                sleep(CALL_DEADLINE).await;
+                job.result().await
+            });
+            tokio::select! {
+                biased;
+                created = self.create_actors(&job) => match created {
+                    // `result` shuts the peer down before it returns, which ends the calls in progress.
+                    Err(JobError::Call(error)) if matches!(error.reason, Reason::Shutdown) => return result.await,
+                    created => created?,
+                },
+                result = &mut result => return result,
+            }
         }
         self.compute(&job).await?;
         let entries = self.audit(&job).await?;
