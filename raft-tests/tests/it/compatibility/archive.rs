@@ -22,6 +22,8 @@ pub const DIRECTORIES: Archive = Archive { file: "directories.tar.zst", record: 
 pub const JOB: Archive = Archive { file: "job.tar.zst", record: "job.json" };
 /// A savepoint location.
 pub const SAVEPOINTS: Archive = Archive { file: "savepoints.tar.zst", record: "savepoints.json" };
+/// A savepoint location with a half-finished job that uses the whole task API.
+pub const STAGES: Archive = Archive { file: "stages.tar.zst", record: "stages.json" };
 
 fn data() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("data")

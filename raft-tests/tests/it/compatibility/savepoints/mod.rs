@@ -4,6 +4,7 @@
 
 mod record;
 mod restore;
+mod stages;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;

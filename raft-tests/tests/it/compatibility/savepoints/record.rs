@@ -13,7 +13,7 @@ use super::{
     DELIVERED, FINISHED_TASKS, FORWARDED, LedgerOrder, LocationRecord, PEERS, Recording, SavedLedger,
     ShowLedger, attachment, ledger, squares, start_on,
 };
-use crate::compatibility::archive::SAVEPOINTS;
+use crate::compatibility::archive::{Archive, SAVEPOINTS};
 use crate::support::{PAST_LEASES, PATIENCE, on_simulated_ground};
 
 async fn order(cluster: &Cluster, key: &str, order: LedgerOrder) {
@@ -64,6 +64,17 @@ fn dump(store: &MemoryLocation, dir: &Path) {
     }
 }
 
+/// Writes a location to a release's archive.
+pub(super) async fn pack(store: &MemoryLocation, token: &Token, archive: &Archive, release: &str) {
+    let listed = store.location().list().await.unwrap();
+    let savepoints = listed.into_iter().map(|it| (it.name, it.generation.unwrap())).collect();
+    let record = LocationRecord { token: token.expose(), savepoints };
+    let dir = tempfile::tempdir().unwrap();
+    dump(store, &dir.path().join("location"));
+    fs::write(dir.path().join("record.json"), serde_json::to_string(&record).unwrap() + "\n").unwrap();
+    archive.pack(dir.path(), release);
+}
+
 #[test]
 #[ignore = "make golden"]
 fn record_a_savepoint_location() {
@@ -76,13 +87,6 @@ fn record_a_savepoint_location() {
         let second = start_on(&store, &token, |peer| peer.resource(Recording)).await;
         run_half_of_the_job(&second).await;
         end_generation(second, 2).await;
-
-        let listed = store.location().list().await.unwrap();
-        let savepoints = listed.into_iter().map(|it| (it.name, it.generation.unwrap())).collect();
-        let record = LocationRecord { token: token.expose(), savepoints };
-        let dir = tempfile::tempdir().unwrap();
-        dump(&store, &dir.path().join("location"));
-        fs::write(dir.path().join("record.json"), serde_json::to_string(&record).unwrap() + "\n").unwrap();
-        SAVEPOINTS.pack(dir.path(), &release);
+        pack(&store, &token, &SAVEPOINTS, &release).await;
     });
 }

@@ -13,22 +13,25 @@ use super::{
     FINISHED_TASKS, FORWARDED, LedgerOrder, LocationRecord, PEERS, ShowLedger, TASKS, attachment, ledger,
     squares, start_on,
 };
-use crate::compatibility::archive::SAVEPOINTS;
+use crate::compatibility::archive::{Archive, SAVEPOINTS};
 use crate::support::{PAST_LEASES, PATIENCE, on_simulated_ground};
 
-/// Unpacks the location of each release that has one.
-fn recorded() -> impl Iterator<Item = (TempDir, LocationRecord)> {
-    let releases = SAVEPOINTS.releases();
-    assert!(releases.contains(&"level-5".to_owned()), "{releases:?}");
-    releases.into_iter().map(|release| {
+/// Unpacks the location of each release that has one. The release `first` must be among them.
+pub(super) fn recorded(
+    archive: &'static Archive,
+    first: &str,
+) -> impl Iterator<Item = (TempDir, LocationRecord)> {
+    let releases = archive.releases();
+    assert!(releases.contains(&first.to_owned()), "{releases:?}");
+    releases.into_iter().map(move |release| {
         let dir = tempfile::tempdir().unwrap();
-        SAVEPOINTS.unpack(&release, dir.path());
+        archive.unpack(&release, dir.path());
         let record = serde_json::from_slice(&fs::read(dir.path().join("record.json")).unwrap()).unwrap();
         (dir, record)
     })
 }
 
-fn load(unpacked: &Path) -> MemoryLocation {
+pub(super) fn load(unpacked: &Path) -> MemoryLocation {
     let (store, root) = (MemoryLocation::new("copy"), unpacked.join("location"));
     let mut pending = vec![root.clone()];
     while let Some(path) = pending.pop() {
@@ -55,7 +58,7 @@ async fn check_actors(cluster: &Cluster, generation: u64) {
 
 #[tokio::test]
 async fn the_savepoints_of_every_release_are_listed_and_verified() {
-    for (dir, record) in recorded() {
+    for (dir, record) in recorded(&SAVEPOINTS, "level-5") {
         let location = Location::open(dir.path().join("location").to_str().unwrap()).unwrap();
         let listed = location.list().await.unwrap();
         let found = Vec::from_iter(listed.iter().map(|it| (it.name.clone(), it.generation.unwrap())));
@@ -69,7 +72,7 @@ async fn the_savepoints_of_every_release_are_listed_and_verified() {
 #[test]
 fn empty_machines_recover_the_job_of_every_release_without_repeating_a_finished_task() {
     on_simulated_ground(async {
-        for (dir, record) in recorded() {
+        for (dir, record) in recorded(&SAVEPOINTS, "level-5") {
             let cluster = start_on(&load(dir.path()), &record.token.parse().unwrap(), |peer| peer).await;
             check_actors(&cluster, 2).await;
             let programs = cluster.peers().map(async |peer| {
@@ -85,7 +88,7 @@ fn empty_machines_recover_the_job_of_every_release_without_repeating_a_finished_
 #[test]
 fn an_operator_restores_an_earlier_generation_of_every_release() {
     on_simulated_ground(async {
-        for (dir, record) in recorded() {
+        for (dir, record) in recorded(&SAVEPOINTS, "level-5") {
             let store = load(dir.path());
             let (name, _) = record.savepoints.iter().find(|(_, generation)| *generation == 1).unwrap();
             store.location().restore(name, OldCluster::MayBeRunning).await.unwrap();
