@@ -543,7 +543,7 @@ fn may_commit(
 impl ActorRecord {
     /// Whether it has no checkpoint: it was never acknowledged to exist, runs nowhere, and none but its home can
     /// write one.
-    pub(super) fn is_unborn(&self) -> bool {
+    pub(crate) fn is_unborn(&self) -> bool {
         self.checkpoint.is_none()
     }
 

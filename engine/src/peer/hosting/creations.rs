@@ -50,7 +50,8 @@ impl Hosting {
 
     /// Frees a name that was reserved for a creation here, unless another attempt completes that creation first.
     pub(crate) fn cancel_creation(self: &Arc<Self>, actor: &ActorId, life: u64) {
-        self.propose_checked_stop(Command::CancelCreation { actor: actor.clone(), life }, actor, life);
+        let cancel = Command::CancelCreation { actor: actor.clone(), life };
+        self.propose_checked_stop(cancel, actor, move |it| it.life == life && it.is_unborn());
     }
 
     /// The directory has reserved a name for a creation here. Frees it later, unless a call creates the actor.

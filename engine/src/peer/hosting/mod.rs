@@ -1,6 +1,7 @@
 //! Which actors run on this peer: started, stopped, given away.
 
 pub(crate) mod actor_watchers;
+mod checked_stops;
 mod creations;
 pub(crate) mod hand_over;
 pub(crate) mod moves;

@@ -43,14 +43,9 @@ impl Saver for PeerSaver {
 
     fn stop(&self, actor: &ActorId, epoch: Epoch) {
         let Some(hosting) = self.0.upgrade() else { return };
-        let line = hosting.own.state(|s| s.actors.line(actor).filter(|a| a.epoch == epoch).map(|a| a.life));
-        if let Some((life, by)) = line.flatten().zip(hosting.own.incarnation()) {
-            hosting.propose_checked_stop(
-                Command::StopActivation { by, actor: actor.clone(), epoch },
-                actor,
-                life,
-            );
-        }
+        let Some(by) = hosting.own.incarnation() else { return };
+        let stop = Command::StopActivation { by, actor: actor.clone(), epoch };
+        hosting.propose_checked_stop(stop, actor, move |it| it.host == Some(by) && it.epoch == epoch);
     }
 
     fn cancel_creation(&self, actor: &ActorId, epoch: Epoch) {

@@ -111,19 +111,6 @@ impl Hosting {
         }
     }
 
-    /// Proposes a stop whose precondition the log checks, in the background. A cluster below that command's level gets
-    /// the unconditional stop of this life.
-    pub(super) fn propose_checked_stop(self: &Arc<Self>, checked: Command, actor: &ActorId, life: u64) {
-        let (hosting, actor) = (self.clone(), actor.clone());
-        self.own.spawn(async move {
-            if hosting.own.state(|s| s.permits(&checked)) != Some(true) {
-                return hosting.free_name(actor, life).await;
-            }
-            let _turn = hosting.stops.acquire().await;
-            hosting.rpc.propose_until_moot(checked).await;
-        });
-    }
-
     pub(super) async fn free_name(&self, actor: ActorId, life: u64) {
         let _turn = self.stops.acquire().await;
         self.rpc.propose_until_moot(Command::Stop { actor, life, by: self.own.incarnation() }).await;

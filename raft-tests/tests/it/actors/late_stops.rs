@@ -11,6 +11,8 @@ use crate::support::*;
 
 /// Longer than the deadline of a creation.
 const OUTAGE: Duration = Duration::from_secs(40);
+/// The log levels without and with commands for these stops. An upgrade that is not finalized runs at the first.
+const LEVELS: [u64; 2] = [5, 6];
 
 #[derive(Default, Serialize, Deserialize)]
 struct Tally(u64);
@@ -47,9 +49,9 @@ impl Handler<StopIfZero> for Tally {
 }
 
 /// A cluster, its leader, and its two followers.
-async fn tallies() -> (Cluster, usize, [usize; 2]) {
-    let cluster =
-        start(3, |peer| peer.kind(Kind::of::<Tally>().handles::<Add>().handles::<StopIfZero>())).await;
+async fn tallies(level: u64) -> (Cluster, usize, [usize; 2]) {
+    let kind = || Kind::of::<Tally>().handles::<Add>().handles::<StopIfZero>();
+    let cluster = start(3, move |peer| peer.kind(kind()).newest_level(level)).await;
     let leader = cluster.leader().await.unwrap();
     (cluster, leader, [(leader + 1) % 3, (leader + 2) % 3])
 }
@@ -70,12 +72,12 @@ async fn use_during_outage(cluster: &Cluster, from: usize, home: usize) {
 fn a_creation_that_timed_out_does_not_delete_the_actor_later() {
     on_simulated_ground(async {
         // The creator must see the name in the directory, and not yet the first checkpoint.
-        for delay in (4..9).map(Duration::from_millis) {
-            let (cluster, leader, [creator, home]) = tallies().await;
+        for (level, delay_ms) in (4..9).flat_map(|delay_ms| LEVELS.map(|level| (level, delay_ms))) {
+            let (cluster, leader, [creator, home]) = tallies(level).await;
             let (peer, place) = (cluster.peer(creator).clone(), Placement::On(cluster.node(home)));
             peer.create("opens the connection", Tally(0), place.clone()).await.unwrap();
             cluster.process(creator).spawn(async move { drop(peer.create("tally", Tally(0), place).await) });
-            sleep(delay).await;
+            sleep(Duration::from_millis(delay_ms)).await;
             cluster.isolate(creator);
             use_during_outage(&cluster, leader, home).await;
         }
@@ -85,10 +87,18 @@ fn a_creation_that_timed_out_does_not_delete_the_actor_later() {
 #[test]
 fn an_actors_own_stop_does_not_delete_a_later_activation() {
     on_simulated_ground(async {
-        let (cluster, leader, [host, _]) = tallies().await;
-        let tally = cluster.peer(host).create("tally", Tally(0), Placement::Here).await.unwrap();
-        cluster.isolate(host);
-        cluster.peer(host).tell(&tally, StopIfZero).await.unwrap();
-        use_during_outage(&cluster, leader, leader).await;
+        for level in LEVELS {
+            let (cluster, leader, [host, _]) = tallies(level).await;
+            let tally = cluster.peer(host).create("tally", Tally(0), Placement::Here).await.unwrap();
+            cluster.isolate(host);
+            cluster.peer(host).tell(&tally, StopIfZero).await.unwrap();
+            use_during_outage(&cluster, leader, leader).await;
+
+            // A stop that nothing delays takes effect.
+            let idle = cluster.peer(host).create("idle", Tally(0), Placement::Here).await.unwrap();
+            cluster.peer(host).tell(&idle, StopIfZero).await.unwrap();
+            sleep(PAST_LEASES).await;
+            cluster.peer(leader).create("idle", Tally(1), Placement::Here).await.unwrap();
+        }
     });
 }
