@@ -165,7 +165,7 @@ impl Checkpoints {
         let without = self.fetch(&mut fetch, checkpoint).await?;
         if !without.is_empty() {
             let (this, key) = (self.clone(), fetch.key.clone());
-            self.spawn(async move { this.report_missing(&key, without).await });
+            self.spawn(async move { this.report_missing(&key, without, true).await });
         }
         let found = fetch.found.ok_or(FetchError::Gone)?;
         let in_use =
@@ -201,7 +201,7 @@ impl Checkpoints {
         }
         if !without.is_empty() {
             // First, for another try would ask the same holders, and report the same.
-            self.report_missing(&fetch.key, without).await;
+            self.report_missing(&fetch.key, without, unreachable.is_some()).await;
         }
         Err(unreachable.map_or(FetchError::Gone, FetchError::Unavailable))
     }
@@ -289,7 +289,7 @@ impl Checkpoints {
             }
         }
         if !without.is_empty() {
-            self.report_missing(&key, without).await;
+            self.report_missing(&key, without, true).await;
         }
     }
 
@@ -418,8 +418,9 @@ impl Checkpoints {
         self.state(|s| disks.iter().filter_map(|disk| name(s, *disk)).collect()).unwrap_or_default()
     }
 
-    /// Has those struck off that lack a copy which they are to have.
-    async fn report_missing(&self, key: &CopyKey, without: BTreeSet<RaftId>) {
+    /// Has those struck off that lack a copy which they are to have. If a valid copy `may_exist`, theirs can be repaired
+    /// before the report is applied, so the report must not leave the checkpoint without holders.
+    async fn report_missing(&self, key: &CopyKey, without: BTreeSet<RaftId>, may_exist: bool) {
         // Once a newer checkpoint has replaced this one, they lack it rightly.
         if !self.is_newest(key) {
             return;
@@ -427,7 +428,12 @@ impl Checkpoints {
         let nodes = self.nodes_of(&without);
         let held = |holder| HeldCopy { actor: key.actor.clone(), epoch: key.epoch, seq: key.seq, holder };
         let items = without.into_iter().map(held).collect();
-        match self.cluster.propose(Command::DropHolders { items }, SAVE_DEADLINE).await {
+        let removal = |s: &State| match may_exist {
+            true => s.removal_of_spare_holders(items),
+            false => Command::DropHolders { items },
+        };
+        let Some(removal) = self.state(removal) else { return };
+        match self.cluster.propose(removal, SAVE_DEADLINE).await {
             Ok(_) if !self.is_newest(key) => {}
             Ok(_) => {
                 tracing::warn!(actor = %key.actor, seq = key.seq, ?nodes,

@@ -11,7 +11,7 @@ use crate::checkpoint::manifest::Manifest;
 use crate::checkpoint::{Checkpoints, invalid, other};
 use crate::id::RaftId;
 use crate::limits::{MAX_REPAIRS_PER_ORDER, SAVE_DEADLINE};
-use crate::protocol::command::{Command, HeldCopy};
+use crate::protocol::command::HeldCopy;
 use crate::protocol::savepoint::{SETTINGS_LABEL, STORE};
 use crate::protocol::state::{Standing, State};
 use crate::store::{CopyKey, Store};
@@ -97,12 +97,12 @@ impl Checkpoints {
                     }
                     last = Some(line);
                 }
-                Some((items, last?.id()))
+                Some(((!items.is_empty()).then(|| state.removal_of_spare_holders(items)), last?.id()))
             };
             let step = self.state(|state| has_left_origin(state).then(|| step(state))).flatten().flatten();
-            let Some((items, last)) = step else { return };
-            if !items.is_empty()
-                && self.cluster.propose(Command::DropHolders { items }, SAVE_DEADLINE).await.is_err()
+            let Some((removal, last)) = step else { return };
+            if let Some(removal) = removal
+                && self.cluster.propose(removal, SAVE_DEADLINE).await.is_err()
             {
                 return;
             }

@@ -255,7 +255,8 @@ impl Shared {
                 });
                 are_own == Some(true) && sessions.len() <= MAX_BATCH_ITEMS
             }
-            Command::DropHolders { .. } | Command::Revive { .. } | Command::CancelCreation { .. } => true,
+            Command::DropHolders { .. } | Command::DropSpareHolders { .. } => true,
+            Command::Revive { .. } | Command::CancelCreation { .. } => true,
             Command::Found { .. }
             | Command::Admit(_)
             | Command::MarkDown { .. }

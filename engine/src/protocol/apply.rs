@@ -82,7 +82,8 @@ impl State {
             Command::OpenSession { by, nonce, resume } => self.open_session(at, *by, *nonce, *resume),
             Command::CloseSessions { sessions } => self.close_sessions(sessions, changes),
             Command::AddHolders { items, repair } => self.add_holders(at, items, *repair, changes),
-            Command::DropHolders { items } => self.drop_holders(items, changes),
+            Command::DropHolders { items } => self.drop_holders(items, 0, changes),
+            Command::DropSpareHolders { items } => self.drop_holders(items, 1, changes),
             Command::Raise { to } => {
                 // Who proposed it twice, or did not know that another one had, changes nothing.
                 if self.extension.level.next() == Some(*to) {
@@ -483,11 +484,15 @@ impl State {
     fn drop_holders(
         &mut self,
         items: &[HeldCopy],
+        keep_at_least: usize,
         changes: &mut Changes,
     ) -> Result<Response, CommandRefused> {
         for held in items {
             let Some(mut actor) = self.line_of(held) else { continue };
-            if actor.holders_mut().is_some_and(|holders| holders.remove(held.holder)) {
+            if actor
+                .holders_mut()
+                .is_some_and(|holders| holders.len() > keep_at_least && holders.remove(held.holder))
+            {
                 note_if_lost(&held.actor, &mut actor, changes);
                 self.actors.insert(&held.actor, &actor);
                 changes.actors.insert(held.actor.clone());

@@ -297,9 +297,14 @@ impl Author {
                     (0..=self.rng.below(2)).map(|_| self.hand_over(state, at)).collect();
                 Command::HandOver { by: self.by(state, &items[0].actor, at), items }
             }
-            n if drops_copies.contains(&n) => Command::DropHolders {
-                items: (0..=self.rng.below(2)).map(|_| self.held(state, at)).collect(),
-            },
+            n if drops_copies.contains(&n) => {
+                let items = (0..=self.rng.below(2)).map(|_| self.held(state, at)).collect();
+                if n % 2 == 0 {
+                    state.removal_of_spare_holders(items)
+                } else {
+                    Command::DropHolders { items }
+                }
+            }
             84..96 => {
                 let items = (0..=self.rng.below(2)).map(|_| self.held(state, at)).collect();
                 Command::AddHolders { items, repair: self.rng.chance(50) }
@@ -472,7 +477,8 @@ fn random_logs_lead_every_peer_to_the_same_state_also_from_a_snapshot() {
         assert_eq!(one, other, "seed {seed}");
     }
     // These need a high level, and only the first savepoint with a fence changes the state.
-    for rare in ["FinalizeProgram", "BeginSavepoint", "CancelCreation", "StopActivation"] {
+    for rare in ["FinalizeProgram", "BeginSavepoint", "CancelCreation", "StopActivation", "DropSpareHolders"]
+    {
         assert!(done.remove(rare) >= Some(10), "too few of {rare} have changed the state");
     }
     assert!(done.len() == 22 && done.values().all(|count| *count >= 100), "{done:?}");

@@ -78,6 +78,8 @@ pub enum Command {
     CancelCreation { actor: ActorId, life: u64 },
     /// An actor has stopped itself on `by`. It is refused if a later activation has taken over from an earlier state.
     StopActivation { by: Incarnation, actor: ActorId, epoch: Epoch },
+    /// Like `DropHolders`, from a peer that knows of other holders. It never removes a checkpoint's last holder.
+    DropSpareHolders { items: Vec<HeldCopy> },
 }
 
 impl fmt::Display for Command {
@@ -111,6 +113,7 @@ impl fmt::Display for Command {
             Command::EndSavepoint { .. } => f.write_str("end a savepoint"),
             Command::CancelCreation { actor, .. } => write!(f, "cancel the creation of {actor}"),
             Command::StopActivation { actor, .. } => write!(f, "{actor} stops itself"),
+            Command::DropSpareHolders { items } => write!(f, "drop {} spare holders", items.len()),
         }
     }
 }
@@ -127,6 +130,7 @@ impl Command {
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
             C::Found { .. } | C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
             C::TakeOver { .. } | C::HandOver { .. } | C::AddHolders { .. } | C::DropHolders { .. } => true,
+            C::DropSpareHolders { .. } => true,
             C::Forget { .. } | C::Drain { .. } | C::Decline { .. } | C::Assign { .. } => true,
         }
     }
@@ -143,6 +147,7 @@ impl Command {
             C::Stop { .. } | C::OpenSession { .. } | C::CloseSessions { .. } | C::Raise { .. } => false,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::HandOver { .. } => false,
             C::AddHolders { .. } | C::DropHolders { .. } | C::Drain { .. } => false,
+            C::DropSpareHolders { .. } => false,
             C::Decline { .. } | C::Assign { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
@@ -154,6 +159,7 @@ impl Command {
         use Command as C;
         match self {
             C::Commit { .. } | C::AddHolders { .. } | C::DropHolders { .. } => false,
+            C::DropSpareHolders { .. } => false,
             C::OpenSession { .. } | C::CloseSessions { .. } | C::Raise { .. } => false,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } => false,

@@ -15,7 +15,7 @@
 //! - Level 4: a program number can be finalized, after which older programs are refused.
 //! - Level 5: savepoints. With automatic recovery, a process that does not declare the cluster's settings is refused.
 //! - Level 6: a failed creation is cancelled only while its actor has no checkpoint, and only the current activation
-//!   can stop its own actor.
+//!   can stop its own actor. A late report of a missing copy cannot remove the last holder.
 
 use serde::{Deserialize, Serialize};
 

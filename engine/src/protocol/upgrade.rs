@@ -10,7 +10,7 @@ use crate::RELEASE;
 use crate::canary::{Mistake, made};
 use crate::id::{Incarnation, NodeId, RaftId};
 use crate::protocol::apply::Changes;
-use crate::protocol::command::{Command, Response};
+use crate::protocol::command::{Command, HeldCopy, Response};
 use crate::protocol::level::Level;
 use crate::protocol::state::{Member, Standing, State};
 
@@ -93,7 +93,9 @@ impl Command {
             C::Decline { .. } | C::Assign { .. } => None,
             C::FinalizeProgram { .. } => Some(Level::PROGRAMS),
             C::BeginSavepoint { .. } | C::EndSavepoint { .. } => Some(Level::SAVEPOINTS),
-            C::CancelCreation { .. } | C::StopActivation { .. } => Some(Level::PRECONDITIONS),
+            C::CancelCreation { .. } | C::StopActivation { .. } | C::DropSpareHolders { .. } => {
+                Some(Level::PRECONDITIONS)
+            }
         }
     }
 }
@@ -111,6 +113,14 @@ impl State {
     /// Whether the cluster has reached the level of this command.
     pub(crate) fn permits(&self, command: &Command) -> bool {
         command.level() <= Some(self.extension.level)
+    }
+
+    /// The command that removes holders of checkpoints that have others, as far as this peer knows.
+    pub(crate) fn removal_of_spare_holders(&self, items: Vec<HeldCopy>) -> Command {
+        match self.extension.level >= Level::PRECONDITIONS {
+            true => Command::DropSpareHolders { items },
+            false => Command::DropHolders { items },
+        }
     }
 
     /// The lowest and the highest program number among the members that have not left.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use crate::golden::{LEVEL_3, LEVEL_4, LEVEL_6, R_2A3B924, Samples, WIDTHS, actor, node};
 use crate::id::{ClusterId, Epoch, Incarnation, RaftId};
 use crate::protocol::command::{
-    Activation, Admission, Checkpoint, ClusterSettings, Command, CommandRefused, Response,
+    Activation, Admission, Checkpoint, ClusterSettings, Command, CommandRefused, HeldCopy, Response,
 };
 use crate::protocol::event::Event;
 use crate::protocol::lease::{Grant, GrantRefusal};
@@ -83,6 +83,8 @@ pub(crate) fn samples(to: &mut Samples) {
     to.value("cancel creation", Command::CancelCreation { actor: actor("1"), life: 300 });
     let (by, epoch) = (Incarnation(7), Epoch(300));
     to.value("stop activation", Command::StopActivation { by, actor: actor("1"), epoch });
+    let items = vec![HeldCopy { actor: actor("1"), epoch, seq: 2, holder: RaftId(7) }];
+    to.value("drop spare holders", Command::DropSpareHolders { items });
 }
 
 /// With all that it can have in release 2a3b924.

@@ -147,6 +147,9 @@ impl ApplyScenario {
             ["lacks", actor, options @ ..] => {
                 Command::DropHolders { items: vec![held(actor, &Options::of(options))] }
             }
+            ["lacks-spare", actor, options @ ..] => {
+                Command::DropSpareHolders { items: vec![held(actor, &Options::of(options))] }
+            }
             ["raise"] => Command::Raise { to: self.state.extension.level.next().unwrap() },
             ["forget", life, options @ ..] => {
                 let by_hand = Options::of(options).get("by-hand").is_some();
