@@ -4,6 +4,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 
 use crate::clock::Mono;
 use crate::job::scheduler::messages::{FailedAttempt, Payload, TaskRecord, TaskResult, ValueRef};
@@ -11,6 +12,7 @@ use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::lanes::{AttemptEnd, EndedAttempt};
 use crate::job::tasks::plan::ActiveStage;
 use crate::job::{JobError, codec, values};
+use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
 
 /// Progress of up to this many bytes stays in the scheduler's state.
@@ -76,16 +78,22 @@ pub(super) async fn progress(
 /// Whether an attempt's outcome or last progress depends on plain calls.
 pub(super) fn depends_on_calls(EndedAttempt { attempt, end, .. }: &EndedAttempt) -> bool {
     !attempt.calls.is_empty()
-        && (matches!(end, AttemptEnd::Done(_))
+        && (!matches!(end, AttemptEnd::Stopped)
             || attempt.cancellation() == Some(Cancellation::CallsLost)
             || lock(&attempt.data).unsent.is_some())
 }
 
 /// Waits until the effects of an attempt's calls are durable. If they may be lost, the task must run again.
 pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttempt) -> EndedAttempt {
-    let Err(lost) = ended.attempt.calls.confirm().await else { return ended };
+    let confirmed = if matches!(ended.end, AttemptEnd::Failed(_)) {
+        // The attempt may have failed because the actor is stuck, and such an actor confirms nothing.
+        timeout(DEFAULT_CALL_DEADLINE, ended.attempt.calls.confirm()).await.unwrap_or(Ok(()))
+    } else {
+        ended.attempt.calls.confirm().await
+    };
+    let Err(lost) = confirmed else { return ended };
     ended.end = match ended.end {
-        failed @ AttemptEnd::Failed(_) => failed,
+        failed @ AttemptEnd::Failed(_) if lost.has_panicked => failed,
         // The task's own message may have caused the panic, and must not be repeated forever.
         _ if lost.is_suspect => AttemptEnd::Failed(lost.to_string().into()),
         _ => {

@@ -29,7 +29,7 @@ tokio::task_local! {
 pub(crate) struct LostCalls {
     pub(crate) actor: ActorId,
     /// Whether a handler's panic is the cause.
-    pub(super) has_panicked: bool,
+    pub(crate) has_panicked: bool,
     /// Whether a message of the scope itself may have caused that panic, so that repeating the calls would repeat it.
     pub(crate) is_suspect: bool,
 }

@@ -481,3 +481,23 @@ fn many_calls_of_one_task_share_their_checkpoints() {
         );
     });
 }
+
+#[test]
+fn the_calls_of_a_failed_task_are_durable() {
+    on_simulated_ground(async {
+        let (mut cluster, subject) = prepare(HOST).await;
+        let main = launch(&cluster, &subject, |job, subject| async move {
+            let task = move |(), _| {
+                let subject = subject.clone();
+                async move {
+                    subject.insert(1).await?;
+                    Err::<(), _>(TaskError::permanent("rejected"))
+                }
+            };
+            job.run_async("insert", [()], task).await
+        });
+        outcome(main).await.unwrap_err();
+        lose(&mut cluster, HOST, WORKER).await;
+        assert_eq!(subject.count().await, 1);
+    });
+}
