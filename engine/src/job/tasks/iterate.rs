@@ -91,7 +91,7 @@ impl Job {
         let initial = Arc::new(codec::encode(&RoundOutcome::<S, R>::Ok(initial))?);
         // Round 0 only stores the initial state, which may differ between processes.
         let (mut round, mut outcome) = self.join_loop(&name, &initial).await?;
-        let mut panics = 0;
+        let (mut panics, mut failures) = (0, 0);
         loop {
             let state = match codec::decode::<RoundOutcome<S, R>>(&outcome)
                 .map_err(|e| with_remedy(&format!("the state of loop {:?}", name.0.title), e))?
@@ -108,9 +108,9 @@ impl Job {
                 Ok(flow) => flow,
                 Err(lost) => {
                     self.peer().shared.own.check_usable().map_err(|error| self.why(error))?;
-                    panics += u32::from(lost.is_suspect);
+                    failures += u32::from(lost.counts_as_failure(&mut panics));
                     let name = &name.0.title;
-                    if panics >= TASK_ATTEMPTS {
+                    if failures >= TASK_ATTEMPTS {
                         let why = format!("round {round} of loop {name:?} failed {panics} times: {lost}");
                         return Err(JobError::Stage(why));
                     }
@@ -120,6 +120,7 @@ impl Job {
                 }
             };
             panics = 0;
+            failures = 0;
             let proposed = flow.map(|flow| match flow? {
                 ControlFlow::Continue(state) => codec::encode(&RoundOutcome::<S, R>::Ok(state)),
                 ControlFlow::Break(result) => codec::encode(&RoundOutcome::<S, R>::Err(result)),

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use crate::job::Worker;
-use crate::job::scheduler::messages::{RetryPolicy, SpecExtension, StageSpec};
+use crate::job::scheduler::messages::{Payload, RetryPolicy, SpecExtension, StageSpec};
 use crate::job::scheduler::{ProgramSet, TaskSet};
 use crate::job::stored_outcome::StoredOutcome;
 use crate::job::tasks::attempt::TaskAttempt;
@@ -103,6 +103,14 @@ pub(super) struct ActiveStage {
     pub(super) worker: Worker,
     pub(super) is_streamed: bool,
     pub(super) inherited: TaskSet,
+    pub(super) panics: Mutex<BTreeMap<u32, PanicStreak>>,
+}
+
+/// How often an actor's panic has rolled back the calls of a task's attempts that started from the same progress.
+#[derive(Default)]
+pub(super) struct PanicStreak {
+    pub(super) progress: Option<Payload>,
+    pub(super) count: u32,
 }
 
 impl ActiveStage {

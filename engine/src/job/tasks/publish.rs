@@ -10,10 +10,11 @@ use crate::clock::Mono;
 use crate::job::scheduler::messages::{FailedAttempt, Payload, TaskRecord, TaskResult, ValueRef};
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::lanes::{AttemptEnd, EndedAttempt};
-use crate::job::tasks::plan::ActiveStage;
+use crate::job::tasks::plan::{ActiveStage, PanicStreak};
 use crate::job::{JobError, codec, values};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
+use crate::peer::LostCalls;
 
 /// Progress of up to this many bytes stays in the scheduler's state.
 const INLINE_PROGRESS_BYTES: usize = 1 << 10;
@@ -91,11 +92,15 @@ pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttem
     } else {
         ended.attempt.calls.confirm().await
     };
-    let Err(lost) = confirmed else { return ended };
+    let Err(lost) = confirmed else {
+        lock(&stage.panics).remove(&ended.attempt.task());
+        return ended;
+    };
+    let is_failure = counts_as_failure(&stage, &ended.attempt, &lost);
     ended.end = match ended.end {
         failed @ AttemptEnd::Failed(_) if lost.has_panicked => failed,
         // The task's own message may have caused the panic, and must not be repeated forever.
-        _ if lost.is_suspect => AttemptEnd::Failed(lost.to_string().into()),
+        _ if is_failure => AttemptEnd::Failed(lost.to_string().into()),
         _ => {
             let (stage, task) = (&stage.plan.name.title, ended.attempt.task());
             tracing::warn!(stage, task, why = %lost, "a task runs again because its calls may have been rolled back");
@@ -103,6 +108,15 @@ pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttem
         }
     };
     ended
+}
+
+fn counts_as_failure(stage: &ActiveStage, attempt: &TaskAttempt, lost: &LostCalls) -> bool {
+    let mut panics = lock(&stage.panics);
+    let streak = panics.entry(attempt.task()).or_default();
+    if streak.progress != attempt.assignment.progress {
+        *streak = PanicStreak { progress: attempt.assignment.progress.clone(), count: 0 };
+    }
+    lost.counts_as_failure(&mut streak.count)
 }
 
 /// Values to store, each with its key.

@@ -3,7 +3,7 @@
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -111,7 +111,8 @@ impl OutcomeStream {
         let (resources, inherited) = (job.inner.resources.clone(), TaskSet::default());
         let memory = job.inner.stages.clone();
         memory.started.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let stage = ActiveStage { plan, peer, resources, memory, worker, is_streamed, inherited };
+        let panics = Mutex::default();
+        let stage = ActiveStage { plan, peer, resources, memory, worker, is_streamed, inherited, panics };
         self.name.0.mark_running();
         let (out, events) = mpsc::channel(1);
         let reader = reader::run(stage, out);

@@ -34,6 +34,16 @@ pub(crate) struct LostCalls {
     pub(crate) is_suspect: bool,
 }
 
+impl LostCalls {
+    /// Whether this loss counts as a failed attempt. `panics` counts the panics since the work last made progress.
+    /// They are limited, because work can also cause a panic indirectly, for example from a task that it has spawned.
+    pub(crate) fn counts_as_failure(&self, panics: &mut u32) -> bool {
+        const TOLERATED_PANICS: u32 = 10;
+        *panics = panics.saturating_add(u32::from(self.has_panicked));
+        self.is_suspect || (self.has_panicked && *panics > TOLERATED_PANICS)
+    }
+}
+
 impl fmt::Display for LostCalls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cause = if self.has_panicked { "panicked" } else { "lost its host" };

@@ -501,3 +501,31 @@ fn the_calls_of_a_failed_task_are_durable() {
         assert_eq!(subject.count().await, 1);
     });
 }
+
+#[test]
+fn a_panic_that_a_task_or_loop_causes_indirectly_is_not_repeated_forever() {
+    async fn boom(subject: Subject) -> Result<(), standin::CallError> {
+        tokio::spawn(async move { subject.peer.tell(&subject.seen, Boom).await }).await.unwrap()
+    }
+    on_simulated_ground(async {
+        let (cluster, subject) = prepare(HOST).await;
+        let main = launch(&cluster, &subject, |job, subject| async move {
+            let teller = subject.clone();
+            let task = move |(), _| {
+                let told = boom(teller.clone());
+                async move { Ok(told.await?) }
+            };
+            let stage = job.run_async("boom", [()], task).await.map(drop);
+            let step = |_, ()| {
+                let told = boom(subject.clone());
+                async move { Ok(Break(told.await?)) }
+            };
+            Ok([stage, job.iterate("boom", (), step).await])
+        });
+        // The actor waits up to 5 seconds before each restart.
+        let outcomes = timeout(Duration::from_secs(200), main).await.unwrap().unwrap().unwrap();
+        for error in outcomes.map(|outcome| outcome.unwrap_err().to_string()) {
+            assert!(error.contains("seen/all panicked"), "{error}");
+        }
+    });
+}
