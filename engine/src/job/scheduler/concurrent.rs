@@ -29,9 +29,23 @@ extension! {
 pub(crate) fn note_use(uses: &mut NameUses, name: &str, count: u64) {
     if let Some(known) = uses.get_mut(name) {
         *known = count.max(*known);
-    } else if uses.len() < MAX_CONCURRENT_NAMES {
-        uses.insert(name.to_owned(), count);
+        return;
     }
+    uses.insert(name.to_owned(), count);
+    if uses.len() > MAX_CONCURRENT_NAMES
+        && let Some(dropped) = least_distinct_name(uses)
+    {
+        uses.remove(&dropped);
+    }
+}
+
+/// The name that shares the longest prefix with the next one. A program with so many names generates them, as in
+/// "file 17", and those must not displace the names that its branches may share.
+fn least_distinct_name(uses: &NameUses) -> Option<String> {
+    let neighbours = uses.keys().zip(uses.keys().skip(1));
+    let closest = neighbours
+        .max_by_key(|(name, next)| name.bytes().zip(next.bytes()).take_while(|(a, b)| a == b).count());
+    closest.map(|(name, _)| name.clone())
 }
 
 impl ConcurrentStarts {

@@ -207,3 +207,21 @@ fn a_step_that_starts_stages_in_a_spawned_task_works_with_a_warning_and_fails_in
         assert!(log.take().iter().any(|line| line.contains("spawned during a loop's step")));
     });
 }
+
+#[test]
+fn many_generated_names_do_not_hide_a_shared_one() {
+    on_simulated_ground(assert_replays(vec![6, 6000], |job| async move {
+        let slow = async {
+            work(&job, "slow", 8000).await?;
+            scale(&job, 1).await
+        };
+        let busy = async {
+            for file in 0..40 {
+                work(&job, &format!("file {file}"), 1).await?;
+            }
+            sleep(Duration::from_millis(500)).await;
+            scale(&job, 1000).await
+        };
+        tokio::try_join!(biased; slow, busy).map(|(one, other)| vec![one, other])
+    }));
+}
