@@ -4,7 +4,7 @@
 //! scheduler has recorded which stages it started before a stage was decided.
 
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::job::JobError;
 use crate::job::scheduler::NameUses;
@@ -17,6 +17,8 @@ use crate::peer::Peer;
 const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
 /// The same if that stage's name is used again later. The branch may be periodic, and hours behind after a restart.
 const REUSED_WAIT: Duration = Duration::from_secs(30);
+/// How long a stage that overtakes such a branch waits for the branch's next stage.
+const NEXT_START_WAIT: Duration = Duration::from_secs(2);
 
 impl StageScope {
     /// Waits until this process has made all these uses of names. Returns those that are missing at the deadline.
@@ -27,6 +29,17 @@ impl StageScope {
             if missing.is_empty() || timeout_at(deadline, started).await.is_err() {
                 return self.missing(&missing);
             }
+        }
+    }
+
+    /// The last step before a stage or loop returns. The code after it may not use the `overtaken` names, but the
+    /// branch that is behind may. To tell them apart, this returns while that branch awaits a stage.
+    pub(super) async fn guard_continuation(&self, overtaken: NameUses) {
+        if !overtaken.is_empty() {
+            _ = timeout(NEXT_START_WAIT, self.started.notified()).await;
+            self.refuse_in_continuation(self.missing(&overtaken));
+        } else if let Some(end) = self.continuation_end() {
+            sleep_until(end).await;
         }
     }
 
@@ -46,14 +59,15 @@ impl StageScope {
 
 impl StageName {
     /// Holds back this stage's end, which arrived at `since`, until other branches have started the stages that
-    /// preceded it. The code after this stage could otherwise take the number of one of them.
-    pub(super) async fn await_branches(&self, peer: &Peer, since: Instant) -> Result<(), JobError> {
+    /// preceded it. The code after this stage could otherwise take the number of one of them. Returns the uses for
+    /// which that risk remains.
+    pub(super) async fn await_branches(&self, peer: &Peer, since: Instant) -> Result<NameUses, JobError> {
         let missing = self
             .scope
             .missing_at(&self.scope.awaitable(self.concurrent().branches), since + CATCH_UP_WAIT)
             .await;
         if missing.is_empty() {
-            return Ok(());
+            return Ok(missing);
         }
         let is_reused = self.scope.is_any_reused(peer, &missing).await?;
         let deadline = if is_reused { since + REUSED_WAIT } else { since };
@@ -66,8 +80,8 @@ impl StageName {
                 "a concurrent branch is far behind the other processes; no other branch may use its stage names"
             );
         }
-        self.scope.give_up_on(missing, is_reused);
-        Ok(())
+        self.scope.give_up_on(missing.clone());
+        Ok(if is_reused { missing } else { NameUses::new() })
     }
 
     /// Called when this loop has skipped rounds. If the program does not start the stages of tasks that were spawned

@@ -160,8 +160,10 @@ impl Job {
     async fn end_loop(&self, name: &InProgress, last_round: u64) -> Result<(), JobError> {
         let turn = self.inner.stages.turns.enter(&name.0.outcome(name.0.round(last_round)?).0.key);
         let in_turn = async {
-            name.0.await_branches(self.peer(), Instant::now()).await?;
-            turn.wait(self.peer(), None).await
+            let overtaken = name.0.await_branches(self.peer(), Instant::now()).await?;
+            turn.wait(self.peer(), None).await?;
+            name.0.scope.guard_continuation(overtaken).await;
+            Ok::<(), JobError>(())
         };
         turn.awaiting(in_turn).await.map_err(|error| self.explain(error))
     }

@@ -157,10 +157,13 @@ impl OutcomeStream {
         let since = *self.ended_at.get_or_insert_with(Instant::now);
         let (job, name, turn, position) = (&self.job, &self.name.0, &self.turn, self.finished);
         let waited = async {
-            if !name.is_outcome() {
-                name.await_branches(job.peer(), since).await?;
+            if name.is_outcome() {
+                return turn.wait(job.peer(), position).await;
             }
-            turn.wait(job.peer(), position).await
+            let overtaken = name.await_branches(job.peer(), since).await?;
+            turn.wait(job.peer(), position).await?;
+            name.scope.guard_continuation(overtaken).await;
+            Ok(())
         };
         waited.await.map_err(|error| job.explain(error))
     }

@@ -277,10 +277,19 @@ impl StageScope {
     }
 
     /// A stage returns although these uses have not been made.
-    pub(super) fn give_up_on(&self, uses: NameUses, is_reused: bool) {
-        let mut names = lock(&self.names);
-        names.overdue.extend(uses.clone());
-        names.overtaken = is_reused.then(|| (Instant::now(), uses));
+    pub(super) fn give_up_on(&self, uses: NameUses) {
+        lock(&self.names).overdue.extend(uses);
+    }
+
+    /// Refuses these names to the code that follows the stage which returns now.
+    pub(super) fn refuse_in_continuation(&self, uses: NameUses) {
+        lock(&self.names).overtaken = Some((Instant::now(), uses));
+    }
+
+    /// When that refusal expires, if it is in force.
+    pub(super) fn continuation_end(&self) -> Option<Instant> {
+        let end = lock(&self.names).overtaken.as_ref().map(|(at, _)| *at + CONTINUATION);
+        end.filter(|end| *end > Instant::now())
     }
 
     /// Makes later uses of these names fail, because this process has skipped uses in the loop with this title.

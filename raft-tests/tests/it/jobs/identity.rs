@@ -225,3 +225,20 @@ fn many_generated_names_do_not_hide_a_shared_one() {
         tokio::try_join!(biased; slow, busy).map(|(one, other)| vec![one, other])
     }));
 }
+
+#[test]
+fn a_busy_branch_that_is_far_behind_may_use_its_own_name() {
+    on_simulated_ground(assert_replays(vec![], |job| async move {
+        let started = Instant::now();
+        let busy = async {
+            sleep(Duration::from_millis(29_900)).await;
+            for _ in 0..150 {
+                sleep(Duration::from_millis(3)).await;
+                scale(&job, 1).await?;
+            }
+            tokio::time::sleep_until(started + Duration::from_secs(40)).await;
+            scale(&job, 1).await
+        };
+        tokio::try_join!(biased; work(&job, "slow", 36_000), busy).map(|_| vec![])
+    }));
+}
