@@ -87,7 +87,9 @@ impl StageName {
     /// Called when this loop has skipped rounds. If the program does not start the stages of tasks that were spawned
     /// during those rounds by itself, they belonged to the steps, and their names can no longer be numbered.
     pub(super) async fn await_spawned_stages(&self) {
-        let missing = self.scope.missing_at(&self.concurrent().spawned, Instant::now() + CATCH_UP_WAIT).await;
+        // Each wait makes the process skip further rounds, so it would never join a loop with short ones.
+        let wait = if self.scope.has_refused_for(&self.title) { Duration::ZERO } else { CATCH_UP_WAIT };
+        let missing = self.scope.missing_at(&self.concurrent().spawned, Instant::now() + wait).await;
         self.scope.refuse_names(missing.into_keys(), &self.title);
     }
 }

@@ -292,6 +292,11 @@ impl StageScope {
         end.filter(|end| *end > Instant::now())
     }
 
+    /// Whether the loop with this title has made this process refuse a name.
+    pub(super) fn has_refused_for(&self, title: &str) -> bool {
+        lock(&self.names).refused.values().any(|other| other == title)
+    }
+
     /// Makes later uses of these names fail, because this process has skipped uses in the loop with this title.
     pub(super) fn refuse_names(&self, names: impl Iterator<Item = String>, title: &str) {
         lock(&self.names).refused.extend(names.map(|name| (name, title.to_owned())));

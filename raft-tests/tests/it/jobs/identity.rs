@@ -242,3 +242,26 @@ fn a_busy_branch_that_is_far_behind_may_use_its_own_name() {
         tokio::try_join!(biased; work(&job, "slow", 36_000), busy).map(|_| vec![])
     }));
 }
+
+#[test]
+fn a_replacement_joins_a_loop_whose_spawned_stages_have_unique_names() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, diary| async move {
+            let (job, diary) = (&job, &diary);
+            let step = |round, ()| async move {
+                diary.note(0, round);
+                let job = job.clone();
+                let stage = async move { work(&job, &format!("round {round}"), 500).await };
+                Process::current().unwrap().spawn(stage).await.unwrap()?;
+                Ok(if round < 39 { Continue(()) } else { Break(()) })
+            };
+            job.iterate("rounds", (), step).await
+        })
+        .await;
+        until("round 5 starts", || crew.diary().iter().any(|entry| entry.step == 5)).await;
+        crew.kill(2);
+        crew.replace(2).await;
+        crew.result().await;
+        assert_eq!(crew.diary().iter().filter(|entry| entry.step >= 35).count(), 3 * 5);
+    });
+}
