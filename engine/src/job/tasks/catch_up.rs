@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use crate::job::JobError;
 use crate::job::scheduler::NameUses;
 use crate::job::scheduler_actor::{CurrentRound, ask};
+use crate::job::tasks::caller::SpawnMark;
 use crate::job::tasks::reader::{StageStanding, standing};
 use crate::job::tasks::scope::{StageName, StageScope, describe_name};
 use crate::peer::Peer;
@@ -86,10 +87,10 @@ impl StageName {
 
     /// Called when this loop has skipped rounds. If the program does not start the stages of tasks that were spawned
     /// during those rounds by itself, they belonged to the steps, and their names can no longer be numbered.
-    pub(super) async fn await_spawned_stages(&self) {
+    pub(super) async fn await_spawned_stages(&self, joining_since: SpawnMark) {
         // Each wait makes the process skip further rounds, so it would never join a loop with short ones.
         let wait = if self.scope.has_refused_for(&self.title) { Duration::ZERO } else { CATCH_UP_WAIT };
         let missing = self.scope.missing_at(&self.concurrent().spawned, Instant::now() + wait).await;
-        self.scope.refuse_names(missing.into_keys(), &self.title);
+        self.scope.refuse_names(missing, &self.title, &(joining_since..SpawnMark::now()));
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::job::scheduler_actor::{CurrentRound, ask};
+use crate::job::tasks::caller::SpawnMark;
 use crate::job::tasks::results::with_remedy;
 use crate::job::tasks::scope::{InProgress, ROUND, RoundPhase, StageScope};
 use crate::job::{Job, JobError, codec};
@@ -180,11 +181,12 @@ impl Job {
 
     /// Returns the newest round that is known to be complete, and its outcome.
     async fn join_loop(&self, name: &InProgress, initial: &Arc<Vec<u8>>) -> Result<(u64, Vec<u8>), JobError> {
+        let since = SpawnMark::now();
         loop {
             let round = self.current_round(name).await?.saturating_sub(1);
             let proposal = (round == 0).then(|| initial.clone());
             if let Some(outcome) = self.agree(name, &OpenRound(name.0.round(round)?), proposal).await? {
-                name.0.await_spawned_stages().await;
+                name.0.await_spawned_stages(since).await;
                 return Ok((round, outcome));
             }
         }

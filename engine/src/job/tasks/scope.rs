@@ -1,6 +1,7 @@
 //! How stages get the same keys in all processes. A scope is the whole program, or one round of a loop.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -61,8 +62,8 @@ struct UsedNames {
     running: BTreeSet<String>,
     /// The loops in progress, by their keys.
     loops: BTreeMap<String, RunningLoop>,
-    /// The names whose numbers this process cannot know, each with the title of the loop that has used them.
-    refused: BTreeMap<String, String>,
+    /// The names whose numbers this process cannot know.
+    refused: BTreeMap<String, SkippedUses>,
     has_warned_of_spawn: bool,
     /// The uses for which a stage has waited in vain. No stage waits for such a name until it has caught up.
     overdue: NameUses,
@@ -76,6 +77,22 @@ struct UsedNames {
     foreign_sites: BTreeSet<u64>,
     /// The number in the last call of `revise`, and a digest of all calls and their positions among the stages.
     revision: Option<(u64, u64)>,
+}
+
+/// Uses of a name by spawned tasks, during rounds that this process has skipped.
+struct SkippedUses {
+    /// The loop's title.
+    title: String,
+    count: u64,
+    /// No step ran in this interval, so a task that was spawned in it is an independent branch, which repeats the uses.
+    joining: Range<SpawnMark>,
+}
+
+impl SkippedUses {
+    fn refuses_caller(&self, own_count: u64) -> bool {
+        let is_branch = self.joining.start.precedes_caller() && !self.joining.end.precedes_caller();
+        own_count < self.count && !is_branch
+    }
 }
 
 struct RunningLoop {
@@ -92,7 +109,10 @@ pub(super) fn describe_name(name: &str) -> String {
 impl UsedNames {
     /// Returns how often the name has been used now.
     fn count_use(&mut self, name: &str) -> Result<u64, JobError> {
-        if let Some(title) = self.refused.get(name) {
+        let own_count = self.uses.get(name).copied().unwrap_or_default();
+        if let Some(SkippedUses { title, .. }) =
+            self.refused.get(name).filter(|uses| uses.refuses_caller(own_count))
+        {
             return Err(JobError::Stage(format!(
                 "this process cannot identify {}, because it has skipped rounds of loop {title:?} in which a spawned \
                  task started some; start a round's stages in the step's own future, or spawn an independent branch \
@@ -294,12 +314,17 @@ impl StageScope {
 
     /// Whether the loop with this title has made this process refuse a name.
     pub(super) fn has_refused_for(&self, title: &str) -> bool {
-        lock(&self.names).refused.values().any(|other| other == title)
+        lock(&self.names).refused.values().any(|uses| uses.title == title)
     }
 
     /// Makes later uses of these names fail, because this process has skipped uses in the loop with this title.
-    pub(super) fn refuse_names(&self, names: impl Iterator<Item = String>, title: &str) {
-        lock(&self.names).refused.extend(names.map(|name| (name, title.to_owned())));
+    pub(super) fn refuse_names(&self, skipped: NameUses, title: &str, joining: &Range<SpawnMark>) {
+        let mut names = lock(&self.names);
+        for (name, count) in skipped {
+            let first = SkippedUses { title: title.to_owned(), count, joining: joining.clone() };
+            let uses = names.refused.entry(name).or_insert(first);
+            uses.count = uses.count.max(count);
+        }
     }
 
     /// Another process has started one of this process's maps from another place. That is deliberate if this process

@@ -265,3 +265,25 @@ fn a_replacement_joins_a_loop_whose_spawned_stages_have_unique_names() {
         assert_eq!(crew.diary().iter().filter(|entry| entry.step >= 35).count(), 3 * 5);
     });
 }
+
+#[test]
+fn a_slow_branch_that_is_spawned_beside_a_loop_is_replayed() {
+    on_simulated_ground(assert_replays(vec![6, 12], |job| async move {
+        let job = &job;
+        let step = |round, ()| async move {
+            work(job, "step", 1000).await?;
+            Ok(if round < 14 { Continue(()) } else { Break(()) })
+        };
+        let branch = async {
+            work(job, "before", 300).await?;
+            let job = job.clone();
+            let slow = async move {
+                sleep(Duration::from_secs(8)).await;
+                scale(&job, 1).await
+            };
+            Process::current().unwrap().spawn(slow).await.unwrap()
+        };
+        let ((), first) = tokio::try_join!(biased; job.iterate("rounds", (), step), branch)?;
+        Ok(vec![first, scale(job, 2).await?])
+    }));
+}
