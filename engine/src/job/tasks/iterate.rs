@@ -104,7 +104,6 @@ impl Job {
             let stepped = self.with_durable_calls(Box::pin(async { step(round, state).await }));
             name.0.mark_loop(true);
             let flow = next.run(stepped).await;
-            name.0.mark_loop(false);
             let flow = match flow.transpose() {
                 Ok(flow) => flow,
                 Err(lost) => {

@@ -97,8 +97,8 @@ impl SkippedUses {
 
 struct RunningLoop {
     title: String,
-    /// Set while its step runs.
-    step: Option<SpawnMark>,
+    /// Set when its first step starts. A task that a step spawns may start a stage after that step has returned.
+    first_step: Option<SpawnMark>,
     concurrent: Arc<Mutex<ConcurrentStarts>>,
 }
 
@@ -146,7 +146,7 @@ impl UsedNames {
     fn note_start(&mut self, name: &str, count: u64) -> SpecExtension {
         let mut is_part_of_step = false;
         for running in self.loops.values() {
-            let is_spawned = running.step.is_some_and(SpawnMark::precedes_caller);
+            let is_spawned = running.first_step.is_some_and(SpawnMark::precedes_caller);
             let ConcurrentStarts { branches, spawned } = &mut *lock(&running.concurrent);
             note_use(if is_spawned { spawned } else { branches }, name, count);
             is_part_of_step |= is_spawned;
@@ -358,11 +358,17 @@ impl StageName {
         self.map.is_some() && lock(&self.scope.names).overlaps
     }
 
-    /// Records that this is a loop, and whether its step is running now.
+    /// Records that this is a loop, and whether one of its steps starts now.
     pub(super) fn mark_loop(&self, is_in_step: bool) {
         let (title, concurrent) = (self.title.clone(), self.concurrent.clone());
-        let running = RunningLoop { title, step: is_in_step.then(SpawnMark::now), concurrent };
-        lock(&self.scope.names).loops.insert(self.key.clone(), running);
+        let mark = is_in_step.then(SpawnMark::now);
+        let mut names = lock(&self.scope.names);
+        let running = names.loops.entry(self.key.clone()).or_insert(RunningLoop {
+            title,
+            first_step: None,
+            concurrent,
+        });
+        running.first_step = running.first_step.or(mark);
     }
 
     /// The stage whose only result is the outcome of one of this loop's rounds.

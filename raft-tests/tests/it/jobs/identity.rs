@@ -287,3 +287,27 @@ fn a_slow_branch_that_is_spawned_beside_a_loop_is_replayed() {
         Ok(vec![first, scale(job, 2).await?])
     }));
 }
+
+#[test]
+fn a_spawned_stage_that_starts_after_its_step_fails_in_a_replacement_too() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let (job, last) = (&job, &std::sync::Mutex::new(None));
+            let step = |round, ()| async move {
+                work(job, "step", 1000).await?;
+                let job = job.clone();
+                let sum = Process::current().unwrap().spawn(async move { scale(&job, round).await });
+                *last.lock().unwrap() = Some(sum);
+                Ok(if round < 9 { Continue(()) } else { Break(()) })
+            };
+            job.iterate("rounds", (), step).await?;
+            let sum = last.lock().unwrap().take().unwrap();
+            sum.await.unwrap()
+        })
+        .await;
+        assert_eq!(crew.result().await, 54);
+        crew.kill(1);
+        crew.replace(1).await;
+        assert!(crew.error().await.contains("in the step's own future"));
+    });
+}
