@@ -127,12 +127,17 @@ impl Settings {
         u64::from_be_bytes(digest)
     }
 
-    /// Whether the setting that a flag names is set. If it is not, the program has a flag of the same name, such as a
-    /// `--data-dir` for its inputs.
+    /// Whether the setting that a flag names has the flag's value. Otherwise the program has a flag of the same name,
+    /// such as a `--data-dir` for its inputs.
     fn has_value_for(&self, flag: &[OsString]) -> bool {
         let command = flags().no_binary_name(true).mut_args(|flag| flag.env(None));
         let parsed = command.try_get_matches_from(flag).and_then(|flags| Self::from_arg_matches(&flags));
-        parsed.is_ok_and(|parsed| self.clone().or(parsed) == *self)
+        let Ok(parsed) = parsed else { return false };
+        // `--contacts` can be repeated, and `or` does not merge `settings`.
+        let has_contacts = parsed.contacts.iter().all(|contact| self.contacts.contains(contact));
+        let settings = parsed.settings.clone().or_else(|| self.settings.clone());
+        let overridden = Self { settings, contacts: vec![], ..parsed }.or(self.clone());
+        has_contacts && overridden == *self
     }
 
     /// Adds the values of the environment, the file and the token, and checks the ranges of all values.

@@ -278,6 +278,20 @@ fn the_digest_covers_the_programs_own_arguments_even_if_they_are_named_like_sett
 }
 
 #[test]
+fn a_flag_belongs_to_the_program_unless_the_setting_has_its_value() {
+    let flags = "--settings job.toml --data-dir state --contacts a,b --contacts c";
+    let digest =
+        |settings: &Settings, all: &str| settings.digest_of_arguments(all.split_whitespace().map(Into::into));
+    let given = from_flags(flags).unwrap();
+    assert_eq!(digest(&given, flags), digest(&given, ""));
+    for settings in [given, Settings::default()] {
+        for own in ["--settings model.json", "--data-dir inputs", "--contacts people.csv"] {
+            assert_ne!(digest(&settings, own), digest(&settings, ""), "{own}");
+        }
+    }
+}
+
+#[test]
 fn every_variable_means_the_same_as_its_flag_and_fills_only_a_field_that_is_not_set() {
     for flag in CommandLine::command().get_arguments() {
         let (name, variable) = (flag.get_long().unwrap(), flag.get_env().unwrap());
