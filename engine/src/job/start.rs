@@ -126,7 +126,7 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
 
 /// Shows a warning that the user must not miss, if the program has no logger that would show it.
 pub(super) fn print_without_logger(warning: &str) {
-    if !tracing::dispatcher::has_been_set() {
+    if !tracing::enabled!(tracing::Level::WARN) {
         progress_bar::clear();
         drop(writeln!(std::io::stderr(), "standin: {warning}"));
     }

@@ -59,6 +59,14 @@ async fn a_savepoint_location_answers_only_for_the_arguments_of_its_job() {
 }
 
 #[tokio::test]
+async fn a_logger_that_hides_warnings_does_not_hide_that_the_result_is_stored() {
+    let (home, host) = (Home::new(), host());
+    let options = format!("--listen {host}:17600 --log-filter error --result 1");
+    home.start_with_token(&options, &[]).exits(0, "the result is 1").await;
+    home.start_with_token(&options, &[]).exits(0, "this job has already finished").await;
+}
+
+#[tokio::test]
 async fn a_url_with_a_variable_is_used_literally_only_if_it_has_savepoints() {
     let machines = Machines::new(1);
     let literal = machines.home.dir.path().join("$JOB");

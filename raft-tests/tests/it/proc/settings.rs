@@ -35,6 +35,8 @@ struct Arguments {
     default_settings: bool,
     #[arg(long)]
     no_logger: bool,
+    #[arg(long, default_value = "info,openraft=off")]
+    log_filter: String,
     #[command(flatten)]
     settings: Settings,
 }
@@ -61,7 +63,7 @@ fn child_process() {
     let arguments = std::env::var(ARGUMENTS).expect("this is not a test; other tests start it");
     let arguments = Arguments::parse_from(["job"].into_iter().chain(arguments.split_whitespace()));
     if !arguments.no_logger {
-        let log = tracing_subscriber::fmt().with_env_filter("info,openraft=off").with_ansi(false);
+        let log = tracing_subscriber::fmt().with_env_filter(arguments.log_filter.as_str()).with_ansi(false);
         log.with_writer(std::io::stderr).init();
     }
     let ended = tokio::runtime::Runtime::new().unwrap().block_on(program(arguments));
@@ -117,7 +119,7 @@ impl Home {
         Process { child: command.kill_on_drop(true).spawn().unwrap(), log, secret: self.token.expose() }
     }
 
-    fn start_with_token(&self, arguments: &str, variables: &[(&str, &str)]) -> Process {
+    pub(super) fn start_with_token(&self, arguments: &str, variables: &[(&str, &str)]) -> Process {
         let token = self.token.expose();
         self.start(arguments, &[&[("STANDIN_TOKEN", token.as_str())], variables].concat())
     }
