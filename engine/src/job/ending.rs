@@ -47,6 +47,8 @@ pub(super) struct ProcessEnd {
     pub(super) failure: Mutex<Option<String>>,
     /// The signal or the job's failure that ends this process's part.
     pub(super) cause: OnceLock<JobError>,
+    /// The first [`JobError::Finished`] that the program has received. It may still ask for the stored result.
+    pub(super) refusal: OnceLock<JobError>,
     /// Whether the program has reached its end, and waits for the job's outcome.
     pub(super) awaits_outcome: AtomicBool,
     is_finished: AtomicBool,

@@ -55,8 +55,8 @@ impl Drop for RuntimeGuard {
             job.quit(LATE_VOTE_LEASES).await;
             job.leave(Departure::Leave).await;
         });
-        if let Some(cause) = self.job.ended_by().filter(|_| self.sets_exit_status && !self.job.is_finished())
-        {
+        let cause = self.job.ended_by().or_else(|| self.job.inner.end.refusal.get().cloned());
+        if let Some(cause) = cause.filter(|_| self.sets_exit_status && !self.job.is_finished()) {
             drop(writeln!(std::io::stderr(), "Error: {cause}"));
             exit(&cause);
         }

@@ -251,10 +251,14 @@ impl Job {
         self.ended_by().unwrap_or(JobError::Call(error))
     }
 
-    /// [`Job::why`], for an error of any kind.
+    /// [`Job::why`], for an error of any kind. Records an error that determines the exit status.
     fn explain(&self, error: JobError) -> JobError {
         match error {
             JobError::Call(error) => self.why(error),
+            refusal @ JobError::Finished { .. } => {
+                drop(self.inner.end.refusal.set(refusal.clone()));
+                refusal
+            }
             other => other,
         }
     }

@@ -67,6 +67,13 @@ async fn a_logger_that_hides_warnings_does_not_hide_that_the_result_is_stored() 
 }
 
 #[tokio::test]
+async fn a_new_stage_in_a_finished_job_exits_with_a_status_that_prevents_restarts() {
+    let machines = Machines::new(1);
+    machines.start(0, "rate=1", "--result 1").exits(0, "the result is 1").await;
+    machines.start(0, "rate=1", "--zone a --result 2").exits(70, "has no stored results").await;
+}
+
+#[tokio::test]
 async fn a_url_with_a_variable_is_used_literally_only_if_it_has_savepoints() {
     let machines = Machines::new(1);
     let literal = machines.home.dir.path().join("$JOB");
