@@ -13,6 +13,7 @@ use crate::id::NodeId;
 use crate::identity::{Identity, Token};
 use crate::job::arguments::ProcessArguments;
 use crate::job::development::{self, DevelopmentSlot};
+use crate::job::start::print_without_logger;
 use crate::job::{JobError, kinds};
 use crate::limits::MAX_CONTACT_NAMES;
 use crate::peer::{Builder, Peer};
@@ -295,8 +296,25 @@ impl MergedSettings {
             None => format!("{}-{}", own.ip(), own.port()),
         };
         let machine = self.settings.node.as_ref().map_or(place, |node| format!("node-{node}"));
-        paths::default_data_dir(&job, &machine).map_err(|why| format!("{why}; {}", missing_data_dir()))
+        let dir = paths::default_data_dir(&job, &machine)
+            .map_err(|why| format!("{why}; {}", missing_data_dir()))?;
+        let is_empty = || dir.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+        if self.settings.ignore_arguments == Some(true) && is_empty() {
+            warn_of_new_directory(&dir);
+        }
+        Ok(dir)
     }
+}
+
+/// Several jobs may share a token, so only the user knows which directory has the job that should continue.
+fn warn_of_new_directory(dir: &Path) {
+    tracing::warn!(dir = %dir.display(),
+        "these arguments have a new data directory; set data-dir to use an earlier one");
+    print_without_logger(&format!(
+        "these arguments have a new data directory, {}; to continue a job that had other arguments, set \
+         STANDIN_DATA_DIR to its directory",
+        dir.display()
+    ));
 }
 
 fn certified(dir: &Path, expected: Option<NodeId>) -> Result<Builder, String> {

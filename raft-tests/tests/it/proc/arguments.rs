@@ -74,6 +74,16 @@ async fn a_new_stage_in_a_finished_job_exits_with_a_status_that_prevents_restart
 }
 
 #[tokio::test]
+async fn a_process_that_ignores_arguments_says_when_its_default_directory_is_new() {
+    let (home, host) = (Home::new(), host());
+    let options = format!("--listen {host}:17600 --job-ignore-arguments true --no-logger --result 1");
+    for is_new in [true, false] {
+        let log = home.start_with_token(&options, &[]).exits(0, "the result is 1").await;
+        assert_eq!(log.contains("these arguments have a new data directory"), is_new, "{log}");
+    }
+}
+
+#[tokio::test]
 async fn a_url_with_a_variable_is_used_literally_only_if_it_has_savepoints() {
     let machines = Machines::new(1);
     let literal = machines.home.dir.path().join("$JOB");
