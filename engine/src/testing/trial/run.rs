@@ -240,6 +240,10 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
         if affected.iter().any(|at| self.running[*at].is_none() || self.is_ending(*at)) {
             return false;
         }
+        // A process that has ended is not restarted, and the remaining ones may be too few to survive a lost disk.
+        if fault == Fault::Loss && !self.results.is_empty() {
+            return false;
+        }
         tracing::info!(node = %self.cluster.node(at), ?fault, ?length, ?step,
             "the trial is injecting a machine failure");
         if fault != Fault::Wave && length + REJOIN >= JOB_LINGER {

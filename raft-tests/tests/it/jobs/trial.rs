@@ -224,3 +224,16 @@ fn a_long_fault_excuses_neither_a_wrong_result_nor_a_broken_stage() {
         );
     }
 }
+
+#[test]
+fn no_disk_is_lost_after_a_process_has_ended() {
+    let program = |job: Job| async move {
+        if job.peer().node_id().as_str() == "peer-1" {
+            job.peer().leave(PATIENCE).await.unwrap();
+            return Ok(vec![7]);
+        }
+        sleep(Duration::from_secs(5)).await;
+        job.map([7_u8], |n| *n).await
+    };
+    assert_eq!(Trial::of(3).runs(4).outages(0).run(|peer| peer, program).unwrap(), [7]);
+}
