@@ -71,10 +71,10 @@ impl Builder {
         self
     }
 
-    /// Makes the peer report on standard error why it has not joined, unless the program has a logger.
+    /// Makes the peer report on standard error why it has not joined, unless a logger shows warnings.
     #[cfg(feature = "job")]
     pub(crate) fn print_delays_without_logger(mut self) -> Self {
-        self.joining.prints_delays = !tracing::dispatcher::has_been_set();
+        self.joining.prints_delays = !tracing::enabled!(tracing::Level::WARN);
         self
     }
 
