@@ -69,7 +69,7 @@ pub(crate) fn level_of(folder: &str) -> Option<u64> {
 }
 
 fn path(release: &str, file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-tests/data").join(release).join(file)
+    Path::new("../raft-tests/data").join(release).join(file)
 }
 
 /// A file of a release; none if it is to be written.

@@ -8,7 +8,7 @@ use std::path::Path;
 /// tells which it is, `protocol::event::Event.event=peer_up`.
 pub(super) fn written() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), "", &mut found);
+    collect(Path::new("src"), "", &mut found);
     found
 }
 

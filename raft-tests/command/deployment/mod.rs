@@ -77,7 +77,7 @@ fn child_process() {
 }
 
 fn in_repository(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+    std::env::current_dir().unwrap().join(path)
 }
 
 /// Runs a script from this directory in its own namespaces. lib.sh describes its environment.

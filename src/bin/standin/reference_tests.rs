@@ -6,7 +6,7 @@ use crate::{Cli, EXIT_STATUS};
 
 /// The part of the page that describes this command.
 fn reference() -> String {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference.md")).unwrap();
+    let page = std::fs::read_to_string("docs/reference.md").unwrap();
     page.split_once("\n## The `standin` command\n").unwrap().1.to_owned()
 }
 

@@ -210,7 +210,6 @@ fn run(script: &str, mut command: impl FnMut(&[&str]) -> String) -> String {
 
 /// Runs every script of a folder and compares, or rewrites it.
 fn check_folder(folder: &str, least: usize, play: impl Fn(&str) -> String) {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let mut scripts: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     scripts.retain(|path| path.extension().is_some_and(|end| end == "txt"));
     scripts.sort();

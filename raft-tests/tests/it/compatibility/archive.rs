@@ -26,7 +26,7 @@ pub const SAVEPOINTS: Archive = Archive { file: "savepoints.tar.zst", record: "s
 pub const STAGES: Archive = Archive { file: "stages.tar.zst", record: "stages.json" };
 
 fn data() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("data")
+    std::env::current_dir().unwrap().join("data")
 }
 
 impl Archive {
