@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use crate::fleet::{Summary, Terms, run_all};
 use crate::scenario::Scenario;
-use crate::{programs, savepoints, upgrade};
+use crate::{programs, renew, savepoints, upgrade};
 
 /// Two hosts of one actor, or two processes of one node, for the blink of an eye, which a simulation hits once in
 /// very many runs: the model sees every state, and notices these.
@@ -17,16 +17,34 @@ const SEEN_BY_THE_MODEL: [Mistake; 4] = [
     Mistake::FenceLeaseFromReply,
 ];
 
-/// The scenario in which alone a mistake shows, the invariant that detects it, and so many seeds to try.
-fn own_scenario(mistake: Mistake, seeds: u64) -> Option<(Scenario, &'static str, Vec<u64>)> {
+/// These need an operator, another workload or a rare sequence of faults, so their plans are used instead of seeds.
+const SEEN_BY_A_PLAN: &[Mistake] = &[
+    Mistake::LeftBeforeDismissal,
+    Mistake::LeftWithLastCopies,
+    Mistake::LeftAfterOneCopy,
+    Mistake::BusyActorBlocksDeparture,
+    Mistake::OrphanWaitsForHome,
+    Mistake::DeadVoterKept,
+    Mistake::VoteTimeoutTooShort,
+    Mistake::AddressHintsIgnored,
+    Mistake::HostKeepsNoCopy,
+    Mistake::PanicCountReset,
+    Mistake::PanickedMailboxKept,
+    Mistake::StoppedInHashOrder,
+];
+
+type Candidates = Box<dyn Iterator<Item = u64> + Send>;
+
+/// The scenario in which alone a mistake shows, the invariant that detects it, and the seeds to try.
+fn own_scenario(mistake: Mistake) -> Option<(Scenario, &'static str, Candidates)> {
     if let Some(invariant) = upgrade::detector_of(mistake) {
-        return Some((upgrade::SCENARIO, invariant, (0..seeds).collect()));
+        return Some((upgrade::SCENARIO, invariant, Box::new(0_u64..)));
     }
     if let Some(invariant) = programs::detector_of(mistake) {
-        return Some((programs::SCENARIO, invariant, (0..seeds).collect()));
+        return Some((programs::SCENARIO, invariant, Box::new(programs::seeds_for(mistake))));
     }
     let (invariant, candidates) = savepoints::detector_of(mistake)?;
-    Some((savepoints::SCENARIO, invariant, candidates.take(seeds as usize).collect()))
+    Some((savepoints::SCENARIO, invariant, Box::new(candidates)))
 }
 
 /// Makes every mistake (or those named) until it is caught, and prints a table.
@@ -47,8 +65,14 @@ pub fn catch_all(only: &[String], seeds: u64, terms: &Terms, jobs: usize) -> Exi
             missed += u32::from(by.is_none());
             continue;
         }
-        if let Some((scenario, invariant, candidates)) = own_scenario(*mistake, seeds) {
-            let (tried, seed) = scenario.hunt(&name, invariant, candidates.into_iter(), jobs);
+        if SEEN_BY_A_PLAN.contains(mistake) {
+            let by = renew::detect_with_plan(*mistake);
+            println!("{name:<30} {:<34} by its plan", by.as_deref().unwrap_or("NOT CAUGHT"));
+            missed += u32::from(by.is_none());
+            continue;
+        }
+        if let Some((scenario, invariant, candidates)) = own_scenario(*mistake) {
+            let (tried, seed) = scenario.hunt(&name, invariant, candidates.take(seeds as usize), jobs);
             let by = seed.map_or("NOT CAUGHT", |_| invariant);
             let seed_text =
                 seed.map(|seed| format!("   by {} seed {seed}", scenario.command)).unwrap_or_default();

@@ -65,7 +65,7 @@ pub struct Summary {
     pub families: BTreeMap<String, u64>,
     /// How long actors were away before they ran again, restored.
     pub recoveries_ms: Vec<u64>,
-    /// The end of its trace, if a promise was broken.
+    /// The end of its trace. Without a violation this is only the last line, which has a digest of all packets.
     pub last: Vec<String>,
     /// How often each feature of the combined or the job workload took effect.
     pub coverage: BTreeMap<String, u64>,
@@ -84,7 +84,7 @@ impl Summary {
         for fault in &timeline.faults {
             *families.entry(fault.family.clone()).or_default() += 1;
         }
-        let from = report.lines.len().saturating_sub(LAST_LINES);
+        let from = report.lines.len().saturating_sub(if report.violation.is_some() { LAST_LINES } else { 1 });
         Self {
             seed: report.plan.seed,
             peers: report.plan.peers,
@@ -95,7 +95,7 @@ impl Summary {
             violation: report.violation.clone(),
             families,
             recoveries_ms: timeline.recoveries().take(MOST_RECOVERIES).collect(),
-            last: if report.violation.is_some() { report.lines[from..].to_vec() } else { vec![] },
+            last: report.lines[from..].to_vec(),
             coverage: report.history.coverage(),
         }
     }

@@ -123,10 +123,10 @@ enum What {
     },
     /// Checks that each plan named after an injected bug still detects it, and finds a new seed for those that do not.
     Renew {
-        /// The directory that contains the plans.
+        /// The directory that contains the plans, or a single plan.
         #[arg(default_value = "chaos/plans")]
         dir: PathBuf,
-        /// The maximum number of seeds to try for each plan.
+        /// The maximum number of seeds to try for each plan. With 0, plans are only checked.
         #[arg(long, default_value_t = 500)]
         seeds: u64,
         /// How many seeds run concurrently.

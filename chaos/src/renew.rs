@@ -1,63 +1,98 @@
-//! Plans on which one known mistake is noticed, kept so. With every change to the protocol a seed stands for another
-//! order of events, and in that one the mistake may do no harm. The same faults under another seed still show it.
+//! Regression plans, each of which must detect the injected bug that it is named after.
+//!
+//! A change to the protocol makes a seed stand for another order of events, in which the bug may be harmless. The same
+//! faults still expose it under another seed.
 
-use standin::canary::Mistake;
-use std::path::Path;
+use standin::canary::{self, Mistake};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::fleet;
 use crate::plan::Plan;
 use crate::plan_file;
 
-/// The file of a mistake's plan: `OldCopyVotes` has `old-copy-votes.json`.
-fn file_of(mistake: &str) -> String {
-    let mut name = String::new();
-    for letter in mistake.chars() {
-        if letter.is_uppercase() && !name.is_empty() {
-            name.push('-');
-        }
-        name.extend(letter.to_lowercase());
+/// Two orders of a hash map often have the same effect, so a run is repeated up to this many times to see a difference.
+const MAX_REPEATS: usize = 50;
+
+/// `old-copy-votes.json` and `old-copy-votes.any-variant.json` are plans for `OldCopyVotes`.
+fn mistake_of(path: &Path) -> Option<Mistake> {
+    let words = path.file_name()?.to_str()?.split('.').next()?.split('-');
+    let capitalized = words.map(|word| Some(word.get(..1)?.to_uppercase() + word.get(1..)?));
+    canary::named(&capitalized.collect::<Option<String>>()?)
+}
+
+/// The plans in a directory, without its subdirectories. If the path is that of a file, only that plan.
+fn plans_at(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = std::fs::read_dir(path) else { return vec![path.to_owned()] };
+    let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).filter(|it| it.is_file()).collect();
+    paths.sort_unstable();
+    paths
+}
+
+/// The invariant that a plan violates with the injected bug.
+fn detect(plan: &Plan, mistake: Mistake) -> Option<String> {
+    let name = format!("{mistake:?}");
+    let run = || fleet::run_plan(plan, Some(&name), fleet::DEADLINE);
+    if mistake == Mistake::StoppedInHashOrder {
+        let first = run().last;
+        (0..MAX_REPEATS).any(|_| run().last != first).then(|| "a_run_is_reproducible".to_owned())
+    } else {
+        run().violation.map(|it| it.invariant).filter(|it| it != fleet::A_RUN_ENDS)
     }
-    name + ".json"
 }
 
-/// Whether a promise is broken with the mistake, and none without it.
-fn tells(plan: &Plan, mistake: &str) -> bool {
-    let breaks = |mistake| fleet::run_plan(plan, mistake, fleet::DEADLINE).violation;
-    breaks(Some(mistake)).is_some_and(|broken| broken.invariant != fleet::A_RUN_ENDS)
-        && breaks(None).is_none()
+/// The invariant that one of the repository's plans violates with the injected bug.
+pub fn detect_with_plan(mistake: Mistake) -> Option<String> {
+    // Without cargo, the program must be started in the repository's root.
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| "chaos".into());
+    let paths = plans_at(&Path::new(&package).join("plans"));
+    let mut own = paths.iter().filter(|path| mistake_of(path) == Some(mistake));
+    own.find_map(|path| detect(&plan_file::read(path).ok()?, mistake))
 }
 
-/// The plan as it is if it tells, or else with the first of so many seeds with which it does.
-fn telling(plan: &Plan, mistake: &str, seeds: u64, jobs: usize) -> Option<Plan> {
-    let candidates: Vec<Plan> =
-        [plan.seed].into_iter().chain(0..seeds).map(|seed| Plan { seed, ..plan.clone() }).collect();
-    // The first alone: mostly it is good.
-    let (first, others) = candidates.split_at(1);
-    [first].into_iter().chain(others.chunks(jobs.max(1))).find_map(|some| {
-        let told: Vec<bool> = std::thread::scope(|scope| {
-            let tries: Vec<_> = some.iter().map(|plan| scope.spawn(|| tells(plan, mistake))).collect();
-            tries.into_iter().map(|one| one.join().unwrap_or(false)).collect()
-        });
-        told.iter().position(|told| *told).map(|at| some[at].clone())
+/// A plan that fails without an injected bug has found a real one, which another seed must not hide.
+fn check_passes(plan: &Plan) -> Result<(), String> {
+    fleet::run_plan(plan, None, fleet::DEADLINE).violation.map_or(Ok(()), |it| {
+        Err(format!("seed {} violates {} without an injected bug: {}", plan.seed, it.invariant, it.what))
     })
 }
 
-/// Has every plan of a folder that is named after a mistake tell of it again.
-pub fn renew(dir: &Path, seeds: u64, jobs: usize) -> ExitCode {
+/// The plan with the first seed that detects the bug.
+fn reseed(plan: &Plan, mistake: Mistake, seeds: u64, jobs: usize) -> Option<Plan> {
+    let candidates: Vec<Plan> = (0..seeds).map(|seed| Plan { seed, ..plan.clone() }).collect();
+    candidates.chunks(jobs.max(1)).find_map(|some| {
+        std::thread::scope(|scope| {
+            let tries: Vec<_> = some
+                .iter()
+                .map(|plan| scope.spawn(move || detect(plan, mistake).map(|_| plan.clone())))
+                .collect();
+            tries.into_iter().find_map(|one| one.join().ok().flatten())
+        })
+    })
+}
+
+fn renew_file(path: &Path, seeds: u64, jobs: usize) -> Result<String, String> {
+    let plan = plan_file::read(path)?;
+    let mistake = mistake_of(path).ok_or("the file is not named after an injected bug")?;
+    check_passes(&plan)?;
+    if let Some(invariant) = detect(&plan, mistake) {
+        return Ok(format!("unchanged, detected by {invariant}"));
+    }
+    let renewed = reseed(&plan, mistake, seeds, jobs).ok_or_else(|| {
+        format!(
+            "neither its seed nor {seeds} others detect {mistake:?}; run `chaos renew` with more seeds, or use \
+             `canary` and `shrink` to find another plan"
+        )
+    })?;
+    check_passes(&renewed)?;
+    plan_file::write(path, &renewed).map(|()| format!("seed {}", renewed.seed))
+}
+
+/// Checks one plan or a directory of plans, and gives a new seed to each that misses its bug.
+pub fn renew(path: &Path, seeds: u64, jobs: usize) -> ExitCode {
     let mut failed = false;
-    for mistake in Mistake::ALL.iter().map(|mistake| format!("{mistake:?}")) {
-        let path = dir.join(file_of(&mistake));
-        if !path.exists() {
-            continue;
-        }
-        let renewed = plan_file::read(&path).and_then(|plan| match telling(&plan, &mistake, seeds, jobs) {
-            Some(new) if new == plan => Ok("unchanged".into()),
-            Some(new) => plan_file::write(&path, &new).map(|()| format!("seed {}", new.seed)),
-            None => Err(format!(
-                "none of {seeds} seeds detects {mistake}; use `canary` and `shrink` to find another plan"
-            )),
-        });
+    for path in plans_at(path) {
+        let renewed = renew_file(&path, seeds, jobs);
         failed |= renewed.is_err();
         println!("{}: {}", path.display(), renewed.unwrap_or_else(|why| why));
     }
@@ -70,7 +105,9 @@ mod tests {
 
     #[test]
     fn a_plan_is_named_after_its_mistake() {
-        assert_eq!(file_of("OldCopyVotes"), "old-copy-votes.json");
-        assert_eq!(file_of("AgeOfConsensusTrusted"), "age-of-consensus-trusted.json");
+        for name in ["plans/old-copy-votes.json", "old-copy-votes.five-peers.json"] {
+            assert_eq!(mistake_of(Path::new(name)), Some(Mistake::OldCopyVotes));
+        }
+        assert_eq!(mistake_of(Path::new("old-copy.json")), None);
     }
 }

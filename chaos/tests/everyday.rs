@@ -1,7 +1,12 @@
 //! What is run every time: a few seeds, and whether the program itself can be trusted. `make test-real` runs the longer
 //! plans, too, and `make test-long` more seeds.
 
+#[path = "everyday/plans.rs"]
+mod plans;
+
 use std::process::{Command, Output};
+
+use plans::plan;
 
 fn chaos(arguments: &[&str]) -> Output {
     // 40 s exceed the deadline of a call. Longer faults take too long to simulate in every build.
@@ -20,7 +25,7 @@ fn is_thorough() -> bool {
 
 #[test]
 fn the_same_seed_gives_the_same_run_to_the_last_byte_in_another_process() {
-    let short = plan("actors-were-stopped-in-any-order");
+    let short = plan("stopped-in-hash-order");
     let (short, seeds) = ([["--plan", &short]], [["1", "--minutes=1"], ["9", "--minutes=1"]]);
     for what in if is_thorough() { &seeds[..] } else { &short } {
         let run = || text(&chaos(&[&["replay"], &what[..]].concat()));
@@ -105,6 +110,23 @@ fn random_programs_have_the_results_of_a_sequential_evaluation() {
 }
 
 #[test]
+fn injected_bugs_in_jobs_are_detected() {
+    // No seed is known to detect `StaleErrorCounted`.
+    let cheap = ["ReleaseCountsAsError", "OutdatedFailureAccepted"];
+    let costly =
+        ["SecondResultLogged", "ConcurrentStagesUnordered", "LostAssignmentKept", "CreatedActorCancelled"];
+    for mistake in cheap.into_iter().chain(costly.into_iter().filter(|_| is_thorough())) {
+        assert_detected(mistake, "100");
+    }
+}
+
+/// The search stops at the first seed that detects the injected bug.
+fn assert_detected(mistake: &str, max_seeds: &str) {
+    let run = chaos(&["canary", "--only", mistake, "--seeds", max_seeds, "--jobs", "1"]);
+    assert!(run.status.success() && text(&run).contains(mistake), "{}", text(&run));
+}
+
+#[test]
 fn unnamed_machines_replace_each_other_in_one_cluster() {
     let situations = ["bootstraps disturbed", "machines drained", "machines renamed", "replacements cut off"];
     assert_covers(&["autoscale", "--seeds", if is_thorough() { "0..300" } else { "0..30" }], &situations);
@@ -172,8 +194,7 @@ fn injected_bugs_in_savepoints_are_detected() {
         "BootstrapWithoutStore",
     ];
     for mistake in mistakes {
-        let run = chaos(&["canary", "--only", mistake, "--seeds", "30", "--jobs", "1"]);
-        assert!(run.status.success(), "{}", text(&run));
+        assert_detected(mistake, "30");
     }
 }
 
@@ -189,94 +210,12 @@ fn assert_covers(arguments: &[&str], features: &[&str]) {
 
 #[test]
 fn a_mistake_in_the_protocol_is_noticed() {
-    // The plans that are named after mistakes, below, show others.
+    // The plans that are named after mistakes show others.
     let mistakes = ["AdmittedBeforeCommit", "DiskIdReused", "RepliesReleasedEarly"];
     for mistake in if is_thorough() { &mistakes[..] } else { &mistakes[..1] } {
         let run = chaos(&["canary", "--only", mistake, "--seeds", "100"]);
         assert!(run.status.success(), "{}", text(&run));
     }
-}
-
-/// Plans on which a promise was broken once, by what broke it. Seeds draw others with every new fault; these stay.
-const ONCE_BROKEN: [&str; 9] = [
-    "a-departure-waited-for-a-busy-actor",
-    "a-host-left-and-the-home-was-gone",
-    "a-slow-disk-elected-nobody",
-    "a-voter-left-beside-a-dead-one",
-    "actors-were-stopped-in-any-order",
-    "one-of-two-left-and-the-other-was-dead",
-    "some-could-not-leave-as-all-did",
-    "those-who-left-had-all-copies",
-    "three-of-five-left-and-the-rest-was-dead",
-];
-
-/// The same, with so many calls or faults that each takes seconds to play. `make test-real` does.
-const ONCE_BROKEN_AT_LENGTH: [&str; 14] = [
-    "a-backup-of-a-disk-voted-while-nobody-led",
-    "a-dead-voter-was-missed-at-the-next-loss",
-    "a-drained-leader-that-came-back-could-not-vote",
-    "a-freeze-was-taken-for-a-round-trip-1",
-    "a-freeze-was-taken-for-a-round-trip-2",
-    "a-freeze-was-taken-for-a-round-trip-3",
-    "a-host-with-an-empty-disk-kept-no-copies",
-    "a-panic-forgot-the-panics-before-it",
-    "a-restart-made-the-last-answer-unknown",
-    "a-spoiled-copy-was-read-by-nobody",
-    "all-came-back-at-other-addresses",
-    "everybody-waited-for-names-that-were-gone",
-    "stop-ended-the-next-life-of-a-name",
-    "who-left-relied-on-a-copy-of-a-dead-machine",
-];
-
-/// Plans of a few seconds on which one mistake breaks a promise.
-const BROKEN_BY: [(&str, &str); 7] = [
-    ("age-of-consensus-trusted", "AgeOfConsensusTrusted"),
-    ("disk-id-reused", "DiskIdReused"),
-    ("name-freed-early", "NameFreedEarly"),
-    ("old-copy-votes", "OldCopyVotes"),
-    ("other-version-accepted", "OtherVersionAccepted"),
-    ("replies-released-early", "RepliesReleasedEarly"),
-    ("retired-accepted", "RetiredAccepted"),
-];
-
-fn plan(name: &str) -> String {
-    format!("{}/plans/{name}.json", env!("CARGO_MANIFEST_DIR"))
-}
-
-#[test]
-fn what_was_broken_once_is_kept() {
-    let keeps = |name: &&str| {
-        let run = chaos(&["replay", "--plan", &plan(name)]);
-        assert!(run.status.success(), "{name}: {}", text(&run));
-    };
-    ONCE_BROKEN.iter().for_each(keeps);
-    if is_thorough() {
-        ONCE_BROKEN_AT_LENGTH.iter().for_each(keeps);
-    }
-}
-
-#[test]
-fn a_plan_that_one_mistake_breaks_breaks_with_it_only() {
-    for (name, mistake) in BROKEN_BY {
-        let run = chaos(&["replay", "--plan", &plan(name)]);
-        assert!(run.status.success(), "{name}: {}", text(&run));
-        let run = chaos(&["replay", "--plan", &plan(name), "--mistake", mistake]);
-        let hidden = "`cargo run -p chaos -- renew` gives it another seed";
-        assert_eq!(run.status.code(), Some(1), "{name} does not show its mistake; {hidden}: {}", text(&run));
-    }
-}
-
-#[test]
-fn every_plan_is_played() {
-    let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("plans");
-    let mut there: Vec<String> =
-        std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
-    let listed = ONCE_BROKEN.into_iter().chain(ONCE_BROKEN_AT_LENGTH);
-    let listed = listed.chain(BROKEN_BY.map(|(name, _)| name));
-    let mut listed: Vec<String> = listed.map(|name| format!("{name}.json")).collect();
-    there.sort_unstable();
-    listed.sort_unstable();
-    assert_eq!(there, listed);
 }
 
 /// A file of this name in a folder for this test alone.

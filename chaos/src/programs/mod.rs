@@ -3,6 +3,7 @@
 //! `generate` draws a program, `execute` runs it in each process, and `evaluate` computes its values sequentially.
 //! `episodes` draws the faults, `run` injects them, and `check` judges the `record` of what happened.
 
+mod candidates;
 mod check;
 mod episodes;
 mod evaluate;
@@ -13,6 +14,7 @@ mod run;
 
 use standin::canary::Mistake;
 
+pub use self::candidates::seeds_for;
 use crate::scenario::Scenario;
 
 pub const SCENARIO: Scenario =

@@ -44,10 +44,15 @@ struct ProgramRun {
     breaks_rules: bool,
 }
 
+/// The number of machines, their program and their faults.
+pub fn draw_run(random: &mut Prng) -> (usize, Vec<Statement>, Vec<Episode>) {
+    let machines = *random.pick(&[3, 3, 3, 4, 5]);
+    (machines, generate(random), draw_episodes(random, machines))
+}
+
 pub async fn play(seed: u64, trace: Trace) -> Checked {
     let mut random = Prng::new(seed);
-    let machines = *random.pick(&[3, 3, 3, 4, 5]);
-    let (program, episodes) = (generate(&mut random), draw_episodes(&mut random, machines));
+    let (machines, program, episodes) = draw_run(&mut random);
     trace.say(format_args!("{machines} machines run {program:?}"));
     let world = World::new(seed);
     let cluster = Cluster::simulated(world.clone(), machines, execute::register).await?;

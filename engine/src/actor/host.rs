@@ -31,6 +31,7 @@ use crate::actor::saver::Saver;
 use crate::actor::supervise::{ActivationStart, Inherited, Launched, LoopEnded};
 use crate::actor::timers::Timers;
 use crate::actor::watches::WatchList;
+use crate::canary::{Mistake, made};
 use crate::clock::millis;
 use crate::collections::{CollectMap, VecMap};
 use crate::id::{ActorId, ActorName, Epoch};
@@ -225,7 +226,8 @@ impl Host {
                 old.halt(Some(start.life));
                 let mailbox = inbox.map(|inbox| (old.door, inbox));
                 // The panics of a stopped actor do not count against a new actor with the same name.
-                let restarts = (old.life == start.life).then(|| Arc::clone(&old.activation.restarts));
+                let keeps_count = old.life == start.life && !made(Mistake::PanicCountReset);
+                let restarts = keeps_count.then(|| Arc::clone(&old.activation.restarts));
                 (restarts.unwrap_or_default(), Inherited { ended: Some(old.ended), mailbox })
             }
         };
@@ -307,7 +309,9 @@ impl Host {
     /// The same for one that is to follow in this life, if that is known.
     pub(crate) fn supersede_in(&self, id: &ActorId, below: Epoch, life: Option<u64>) {
         let shard = self.read(id.name());
-        if let Some(slot) = shard.get(id).filter(|slot| slot.activation.epoch < below) {
+        if let Some(slot) = shard.get(id).filter(|slot| slot.activation.epoch < below)
+            && (slot.runs() || !made(Mistake::PanickedMailboxKept))
+        {
             slot.halt(life.or(Some(slot.life)));
         }
     }
@@ -317,7 +321,9 @@ impl Host {
         let mut all: Vec<_> =
             self.shards.iter().flat_map(|shard| std::mem::take(&mut *shard.write())).collect();
         // Their callers are woken, in an order that must not differ between two runs of a simulation.
-        all.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        if !made(Mistake::StoppedInHashOrder) {
+            all.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        }
         all.into_iter().for_each(|(_, slot)| slot.halt(Some(slot.life)));
     }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::timeout;
 
+use crate::canary::{Mistake, made};
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::fetch::is_away;
 use crate::checkpoint::garbage_collection::newest;
@@ -149,7 +150,7 @@ fn missing(
     let is_short = |disk: &RaftId| {
         !checkpoint.holders.contains(*disk) && living.iter().any(|candidate| candidate.raft_id == *disk)
     };
-    let own = host.map(|(_, disk)| disk).filter(is_short);
+    let own = host.map(|(_, disk)| disk).filter(is_short).filter(|_| !made(Mistake::HostKeepsNoCopy));
     // Without a living host, another disk keeps the one copy that every actor has.
     let wanted = copy_rules::count(checkpoint.copies).max(usize::from(own.is_none()));
     let spare: Vec<Candidate> = spare.iter().filter(others).cloned().collect();

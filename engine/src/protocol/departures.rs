@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::canary::{Mistake, made};
 use crate::collections::{CollectMap, VecMap};
 use crate::id::{ActorId, Epoch, Incarnation, NodeId, RaftId};
 use crate::protocol::apply::{At, Changes};
@@ -65,7 +66,7 @@ impl State {
         self.remove_actors(ended, changes);
         self.take_over(node, 0, at, changes);
         // Where it ran is what tells later who may go on with it.
-        let forgets_host = self.extension.level < Level::DEPARTURES;
+        let forgets_host = self.extension.level < Level::DEPARTURES || made(Mistake::OrphanWaitsForHome);
         let ran_there = |host: Option<Incarnation>| forgets_host && host == Some(incarnation);
         // Whoever was moved away from here returns when this node does.
         let moved = self.actors.of_home(node).filter(PackedEntry::by_hand).map(|line| line.id());

@@ -1,5 +1,6 @@
 //! Actors that nobody runs, though nothing is the matter with them.
 
+use crate::canary::{Mistake, made};
 use crate::id::{ActorId, Epoch, Incarnation, NodeId};
 use crate::protocol::apply::{At, Changes};
 use crate::protocol::command::{Activation, CommandRefused, Response};
@@ -12,6 +13,7 @@ impl State {
     /// Whether an actor waits for nobody: its home has left, and it does not run there.
     pub(super) fn is_homeless(&self, actor: &PackedEntry<'_>, host: Option<&NodeId>) -> bool {
         self.extension.level >= Level::DEPARTURES
+            && !made(Mistake::OrphanWaitsForHome)
             && host.is_none_or(|host| actor.home != host.as_str())
             && self.members.get(actor.home).is_none_or(|home| home.standing == Standing::Left)
     }

@@ -231,7 +231,9 @@ impl<'a> VoterPlan<'a> {
         self.replace_long_down();
         self.spread();
         self.spare_gone();
-        self.spare_absent();
+        if !made(Mistake::DeadVoterKept) {
+            self.spare_absent();
+        }
         self.voters
     }
 

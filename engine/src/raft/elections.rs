@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::canary::{Mistake, made};
 use crate::clock::millis;
 use crate::lock::lock;
 use crate::raft::consensus::Consensus;
@@ -31,6 +32,9 @@ pub(super) struct Pace {
 impl Pace {
     pub(super) fn of(shortest: Duration, longest: Duration) -> Self {
         let (min, max) = (millis(shortest), millis(longest));
+        if made(Mistake::VoteTimeoutTooShort) {
+            return Self { heartbeat: max / 4, timeout_min: max / 4 + 1, timeout_max: max / 2 };
+        }
         let timeout_max = (max / 3 * 2).max(min.saturating_add(1));
         Self { heartbeat: (max / 4).min(min / 2).max(1), timeout_min: min, timeout_max }
     }

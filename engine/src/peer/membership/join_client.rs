@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::canary::{Mistake, made};
 use crate::clock::millis;
 use crate::collections::{CollectMap, VecMap};
 use crate::id::{ClusterId, NodeId, RaftId};
@@ -244,7 +245,9 @@ impl Shared {
         } else if let Some(why) = hints.obstacle {
             survey.joiner_obstacle = Some(format!("on {}, {why}", hints.node));
         }
-        self.rpc.address_hints.hear_of(hints.places);
+        if !made(Mistake::AddressHintsIgnored) {
+            self.rpc.address_hints.hear_of(hints.places);
+        }
         Some((hints.node, hints.founds_after?))
     }
 

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::actor::on_own_task;
+use crate::canary::{Mistake, made};
 use crate::clock::{Mono, moment};
 use crate::collections::CollectMap;
 use crate::error::{CallError, Reason};
@@ -172,7 +173,8 @@ impl Shared {
         if drains && tokio::time::timeout_at(half(), self.drain()).await.is_err() {
             tracing::warn!(node = %self.own.node, "leaving before every actor could move");
         }
-        drop(tokio::time::timeout_at(half(), self.save_all()).await);
+        let saved_by = if made(Mistake::BusyActorBlocksDeparture) { end } else { half() };
+        drop(tokio::time::timeout_at(saved_by, self.save_all()).await);
         drop(tokio::time::timeout_at(half(), self.hosting.until_stops_are_flushed()).await);
         let unsaved = self.hosting.host.unsaved();
         self.leavers.note_unsaved(&unsaved);
@@ -249,6 +251,9 @@ impl Shared {
 
     /// Waits until nobody needs this peer's vote. It leaves since then.
     async fn until_dispensable(self: &Arc<Self>, departure: Departure, begun: Mono) {
+        if made(Mistake::LeftBeforeDismissal) {
+            return;
+        }
         let (mut leading_since, mut leaderless_since) = (None, None);
         for round in 0u32.. {
             let is_last =

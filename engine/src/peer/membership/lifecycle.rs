@@ -4,6 +4,7 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use crate::canary::{Mistake, made};
 use crate::error::Failure;
 use crate::id::{ClusterId, Incarnation, RaftId};
 use crate::limits::{FOUNDING_DEADLINE, LOG_EVERY};
@@ -216,8 +217,10 @@ impl Shared {
             }
         });
         let (shortest, longest) = (self.own.timing.election_min, self.own.timing.election_max);
-        self.own.spawn(consensus.clone().campaign(shortest, longest));
-        self.own.spawn(consensus.clone().pace_candidates(shortest, longest));
+        if !made(Mistake::VoteTimeoutTooShort) {
+            self.own.spawn(consensus.clone().campaign(shortest, longest));
+            self.own.spawn(consensus.clone().pace_candidates(shortest, longest));
+        }
         Ok(consensus)
     }
 

@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::timeout;
 
+use crate::canary::{Mistake, made};
 use crate::collections::VecMap;
 use crate::id::{ActorId, NodeId, RaftId};
 use crate::limits::LINES_PER_TURN;
@@ -81,8 +82,9 @@ impl Shared {
         };
         let node = self.own.state(|s| s.disk(disk).map(|(node, _)| node.clone())).flatten();
         let left_for = node.and_then(|node| self.downtime.away_for(&node, self.own.now()));
-        let waits_for_all = left_for.is_none_or(|time| time < COPYING);
-        let is_needed = self.find_needed(disk, waits_for_all).await.is_some();
+        let waits_for_all = left_for.is_none_or(|time| time < COPYING) && !made(Mistake::LeftAfterOneCopy);
+        let is_needed =
+            self.find_needed(disk, waits_for_all).await.is_some() && !made(Mistake::LeftWithLastCopies);
         look.unneeded_since = (!is_needed).then_some(thinned);
         is_needed
     }
