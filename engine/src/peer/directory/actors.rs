@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::actor::create_options::{CreateOptions, Placement};
 use crate::actor::{Actor, ActorRef, on_own_task};
+use crate::canary::{Mistake, made};
 use crate::error::{CallError, Reason, unavailable};
 use crate::id::{ActorId, NodeId};
 use crate::limits::DEFAULT_CALL_DEADLINE;
@@ -214,6 +215,12 @@ impl Shared {
             unsent.abandon();
         }
         match stopped? {
+            Response::Refused(CommandRefused::NoSuchActor) if made(Mistake::StopHitsSuccessor) => {
+                match self.clone().stop_actor(actor).await {
+                    Err(e) if e.reason != Reason::NoSuchActor => Err(CallError::unknown(e.reason)),
+                    _ => Ok(()),
+                }
+            }
             // It has ended since this call began: by this request, if an answer was lost, or by another one.
             Response::Refused(CommandRefused::NoSuchActor) => Ok(()),
             _ => self.ended(&actor, life, end).await,

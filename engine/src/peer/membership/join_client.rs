@@ -138,13 +138,15 @@ impl Shared {
         }
         let mut ahead: VecDeque<SocketAddr> = self.likeliest(leader).into();
         let mut asked: BTreeSet<SocketAddr> = ahead.iter().copied().collect();
+        let in_turn = made(Mistake::ContactsAskedInTurn);
+        let max_in_flight = if in_turn { 1 } else { MAX_ASKED_AT_ONCE };
         let mut under_way = FuturesUnordered::new();
         let mut patience = tokio::time::interval(self.own.timing.heartbeat);
         let mut another_leader = pin!(self.own.another_leader(leader));
         while !(ahead.is_empty() && under_way.is_empty()) {
             tokio::select! {
                 biased;
-                () = &mut another_leader => return JoinRound::Later(Duration::ZERO),
+                () = &mut another_leader, if !in_turn => return JoinRound::Later(Duration::ZERO),
                 Some((addr, answer)) = under_way.next() => {
                     patience.reset_immediately();
                     let heard: Option<ContactAnswer> = answer;
@@ -157,7 +159,7 @@ impl Shared {
                         survey.answers.insert(addr, founder.filter(|_| is_founder_to_be));
                     }
                 }
-                _ = patience.tick(), if !ahead.is_empty() && under_way.len() < MAX_ASKED_AT_ONCE => {
+                _ = patience.tick(), if !ahead.is_empty() && under_way.len() < max_in_flight => {
                     under_way.extend(ahead.pop_front().map(|addr| self.ask_one(addr, &request)));
                 }
             }
@@ -271,6 +273,9 @@ impl Shared {
 
     /// Whom to ask in one round: the leader, the contacts, and some others; those that are away last.
     fn likeliest(&self, leader: Option<RaftId>) -> Vec<SocketAddr> {
+        if made(Mistake::ContactsAskedInTurn) {
+            return self.whom_to_ask().iter().map(|dest| dest.addr).collect();
+        }
         let (most, away) = MEMBERS_ASKED;
         let from = self.own.now().0;
         let mut addrs: Vec<SocketAddr> =
