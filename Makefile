@@ -31,6 +31,7 @@ help: ## lists the commands
 setup: ## installs missing packages (Debian, Ubuntu), or lists what to install; builds RocksDB once
 	@scripts/setup
 	@scripts/rocksdb
+	@scripts/share-build
 
 demo: setup ## runs PageRank on eleven processes, and kills one of them (ARGS="--help" for its options)
 	cargo build --locked $(WHOLE) --bin pagerank --bin standin

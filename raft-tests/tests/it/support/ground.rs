@@ -28,7 +28,14 @@ pub fn is_simulated() -> bool {
 }
 
 /// Whether `make test-real` runs the tests: clusters that may be real are, and what is repeated has the time for it.
+///
+/// A test that never asks does the same under both commands. `scripts/test` learns from the directory in
+/// `STANDIN_VARYING_TESTS` which tests have asked, so that CI runs only those twice.
 fn is_real() -> bool {
+    let [directory, test] = ["STANDIN_VARYING_TESTS", "NEXTEST_TEST_NAME"].map(std::env::var_os);
+    if let Some((directory, test)) = directory.zip(test) {
+        std::fs::File::create(std::path::Path::new(&directory).join(test)).unwrap();
+    }
     std::env::var_os("STANDIN_REAL").is_some_and(|real| real == "1")
 }
 

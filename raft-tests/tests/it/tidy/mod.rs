@@ -10,6 +10,7 @@ mod packages;
 mod pages;
 mod randomness;
 mod reference;
+mod shared_builds;
 mod types;
 
 const MAX_LINES: usize = 600;
@@ -191,7 +192,7 @@ fn names(line: &str, word: &str) -> bool {
 }
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+    std::env::current_dir().unwrap().join("..")
 }
 
 fn sources() -> Vec<Source> {
