@@ -418,7 +418,7 @@ impl Checkpoints {
         self.state(|s| disks.iter().filter_map(|disk| name(s, *disk)).collect()).unwrap_or_default()
     }
 
-    /// Has those struck off that lack a copy which they are to have. If a valid copy `may_exist`, theirs can be repaired
+    /// Removes these holders, which have no valid copy. If a valid copy `may_exist` elsewhere, theirs can be repaired
     /// before the report is applied, so the report must not leave the checkpoint without holders.
     async fn report_missing(&self, key: &CopyKey, without: BTreeSet<RaftId>, may_exist: bool) {
         // Once a newer checkpoint has replaced this one, they lack it rightly.
