@@ -82,6 +82,8 @@ pub(crate) enum Request {
     Savepoint { index: u64, is_for_departure: bool },
     /// Asks a peer to upload its share of the savepoint that began at this log index, and how far it is.
     SavepointPart(u64),
+    /// Asks whether the receiver's tasks can spare the departing sender's actors. The answer is [`Answer::MayStop`].
+    MayStopActors,
 }
 
 /// Whose consensus is meant, and which process ran there last as far as the sender knows: an older copy of

@@ -81,6 +81,11 @@ impl RestartBackoff {
         if has_suspects { self.last + RESTART_BACKOFF_RESET } else { Mono(0) }
     }
 
+    /// Until when the last panic counts as recent. Zero if there was none.
+    pub(super) fn recent_until(&self) -> Mono {
+        if self.last > Mono(0) { self.last + RESTART_BACKOFF_RESET } else { Mono(0) }
+    }
+
     /// Work was done, and is durable: what panics next is not a row any more.
     pub(super) fn progressed(&mut self) {
         self.in_a_row = 0;

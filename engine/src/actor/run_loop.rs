@@ -142,7 +142,7 @@ impl<A: Actor> RunningActor<A> {
             (CheckpointTracker::new(activation.policy.checkpoint, seq), activation.gate.now());
         checkpoints.ages_by(ctx.age_by(now));
         let finish = Some(activation.listen_for_exit());
-        let rollback = Rollback::new(activation.restarts().cautious_until());
+        let rollback = Rollback::new(&activation.restarts());
         let draining = ctx.reliable().is_closed().then_some(StopRequest::restored(now));
         activation.note_drained(ctx.reliable().is_drained());
         Self {
@@ -248,7 +248,7 @@ impl<A: Actor> RunningActor<A> {
         self.release().await?;
         if self.is_due() {
             self.take(self.checkpoints.is_urgent()).await?;
-        } else if self.is_behind_policy() {
+        } else if self.is_behind_policy() || self.rollback.has_exposed_reply() {
             self.keep_restore_point().await?;
         }
         if self.ctx.reliable().has_pending_work() {
@@ -327,6 +327,9 @@ impl<A: Actor> RunningActor<A> {
             self.rollback.expose();
         }
         let is_saved = asked.checkpoint || matches!(after, After::Withheld(_));
+        if is_saved {
+            self.rollback.note_withheld_reply(begun);
+        }
         match after {
             After::Done | After::Read(None) => {}
             After::Withheld(reply) | After::Read(Some(reply)) => self.checkpoints.withhold(reply, Mono(0)),

@@ -119,6 +119,8 @@ struct JobState {
 impl JobState {
     fn new(peer: Peer) -> Self {
         peer.shared.calls.scopes.note_main_flow();
+        #[cfg(feature = "job")]
+        peer.shared.calls.confirmations.print_warning.get_or_init(|| start::print_without_logger);
         Self {
             scope: Arc::default(),
             resources: tasks::ResourcePool::of(&peer),

@@ -164,6 +164,7 @@ impl Shared {
             }
             Request::Repair(_) => Answer::Refused("too many instructions in one request".into()),
             Request::HandOver(order) => self.hosting.on_hand_over(order),
+            Request::MayStopActors => Answer::MayStop(self.on_may_stop_actors(speaker).await),
             Request::MayStop(disk) => self.on_may_stop(speaker, disk).await,
             Request::Heartbeat(heartbeat) => {
                 let (node, incarnation) = (heartbeat.node.clone(), heartbeat.incarnation);

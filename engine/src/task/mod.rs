@@ -7,6 +7,7 @@ mod inline_task;
 mod process;
 #[cfg(feature = "testing")]
 pub(crate) mod simulation;
+mod spawn_mark;
 
 #[cfg(test)]
 pub(crate) use counting_waker::Woken;
@@ -16,6 +17,7 @@ use futures_util::{FutureExt, StreamExt};
 pub(crate) use inline_task::{InlineTask, at_once};
 #[cfg(feature = "testing")]
 pub use process::Process;
+pub(crate) use spawn_mark::SpawnMark;
 use std::any::Any;
 use std::cell::Cell;
 use std::io;

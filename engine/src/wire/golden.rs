@@ -89,6 +89,8 @@ pub(crate) fn samples(to: &mut Samples) {
     let answer = HeartbeatAnswer { lease: Err(GrantRefusal::NotReady), probe: None, extension };
     to.frames("answer to a member below the level", [Answer::Heartbeat(answer)]);
     savepoints(to);
+    to.without_level("the sender handles a peer that does not know this request");
+    to.frames("request to stop actors", [Request::MayStopActors]);
 }
 
 fn savepoints(to: &mut Samples) {

@@ -23,6 +23,8 @@ use crate::task::{self, run_blocking};
 const FAILURES_BEFORE_WARNING: u32 = 4;
 /// A failed attempt that took this long is worth one.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
+/// After this time, a state that cannot be encoded is no longer expected to recover.
+const LASTING_FAILURE: Duration = Duration::from_secs(10);
 
 /// What is known of checkpoints that cannot be written.
 pub(super) struct Failing {
@@ -146,6 +148,13 @@ impl<A: Actor> RunningActor<A> {
             WrittenState::Now(bytes) => self.saver.save(NewCheckpoint { bytes, ..checkpoint }),
             WrittenState::Later(work) => save_later(self.saver.clone(), work, checkpoint),
         });
+    }
+
+    /// Why the state cannot be encoded, if that has been so for [`LASTING_FAILURE`].
+    pub(super) fn lasting_codec_error(&self) -> Option<CallError> {
+        let (_, why) = self.unwritable.as_ref()?;
+        let is_lasting = self.activation.gate.now().since(self.failing.as_ref()?.since) >= LASTING_FAILURE;
+        is_lasting.then(|| CallError::executed(Reason::Codec(why.to_string())))
     }
 
     fn cannot_encode(&mut self, error: &str) {

@@ -108,6 +108,14 @@ impl<A: Actor> RunningActor<A> {
 
     /// The sender waits for a checkpoint that holds what was handled.
     pub(super) async fn confirm(&mut self, mut batch: InboundBatch<A>) -> Result<(), End> {
+        // Only the barrier of plain calls has this number. The tasks that made them must not wait forever.
+        if batch.last == 0
+            && let Some(why) = self.lasting_codec_error()
+        {
+            batch.errors.insert(0, Err(why));
+            Box::new(batch.ack.with(batch.errors, None)).release();
+            return Ok(());
+        }
         let (up_to, mut replies) = self.ctx.reliable().replies(&batch.from, batch.first, batch.handled);
         batch.errors.retain(|number, _| *number <= up_to);
         replies.append(&mut batch.errors);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::actor::api::Actor;
 use crate::actor::policy::CheckpointPolicy;
 use crate::actor::read_back::WrittenState;
+use crate::actor::restart_backoff::RestartBackoff;
 use crate::actor::run_loop::{End, RunningActor};
 use crate::clock::Mono;
 use crate::rope::Rope;
@@ -36,11 +37,30 @@ pub(super) struct Rollback {
     last_bytes: usize,
     /// Until this time, a message that has caused a panic is likely to be delivered again.
     cautious_until: Mono,
+    /// Until this time, another panic is likely, and must not fail the durable calls of other callers.
+    protects_replies_until: Mono,
+    /// Whether such a call was handled since the state was last encoded.
+    has_exposed_reply: bool,
 }
 
 impl Rollback {
-    pub(super) fn new(cautious_until: Mono) -> Self {
-        Self { exposed: 0, point: None, last_bytes: 0, cautious_until }
+    pub(super) fn new(restarts: &RestartBackoff) -> Self {
+        Self {
+            exposed: 0,
+            point: None,
+            last_bytes: 0,
+            cautious_until: restarts.cautious_until(),
+            protects_replies_until: restarts.recent_until(),
+            has_exposed_reply: false,
+        }
+    }
+
+    pub(super) fn note_withheld_reply(&mut self, now: Mono) {
+        self.has_exposed_reply |= now < self.protects_replies_until;
+    }
+
+    pub(super) fn has_exposed_reply(&self) -> bool {
+        self.has_exposed_reply
     }
 
     /// Counts a message whose effect a panic could undo.
@@ -52,6 +72,7 @@ impl Rollback {
     /// The current state was encoded to this many bytes, which supersedes the restore point.
     pub(super) fn encoded(&mut self, bytes: usize) {
         (self.exposed, self.point, self.last_bytes) = (0, None, bytes);
+        self.has_exposed_reply = false;
     }
 }
 
@@ -94,7 +115,9 @@ impl<A: Actor> RunningActor<A> {
         // This policy promises nothing for plain messages, and callers that requested a checkpoint have not been
         // answered yet. Waiting would only delay the restart, unless redeliveries need the checkpoint to make progress.
         let is_on_request = self.activation.policy.checkpoint == CheckpointPolicy::OnRequest;
-        if is_on_request && self.rollback.cautious_until == Mono(0) {
+        let protects_replies =
+            self.checkpoints.waiting() > 0 && self.now() < self.rollback.protects_replies_until;
+        if is_on_request && self.rollback.cautious_until == Mono(0) && !protects_replies {
             return Ok(());
         }
         let saved = async {

@@ -62,6 +62,7 @@ pub(super) async fn progress(
         lock(&attempt.data).next_send = begun;
         return Ok(vec![]);
     }
+    attempt.calls.note_saved_progress();
     let payload = if bytes.len() <= INLINE_PROGRESS_BYTES {
         Payload::Inline(ByteBuf::from(bytes.as_slice()))
     } else {
@@ -98,7 +99,7 @@ pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttem
     };
     let is_failure = counts_as_failure(&stage, &ended.attempt, &lost);
     ended.end = match ended.end {
-        failed @ AttemptEnd::Failed(_) if lost.has_panicked => failed,
+        failed @ AttemptEnd::Failed(_) if is_failure => failed,
         // The task's own message may have caused the panic, and must not be repeated forever.
         _ if is_failure => AttemptEnd::Failed(lost.to_string().into()),
         _ => {

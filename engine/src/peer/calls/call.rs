@@ -3,20 +3,19 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::actor::{ActorRef, Handler, Host, Message, Mode, Pending, Refused, decode_reply};
 use crate::clock::moment;
-use crate::error::{CallError, Reason};
+use crate::error::{CallError, Outcome, Reason};
 use crate::id::{ActorId, Epoch, Incarnation};
 use crate::limits::FAR_DEADLINE;
 use crate::peer::calls::Calls;
 use crate::peer::calls::attempts::Attempt;
 use crate::peer::calls::remote_call::{encode_call, retried};
-use crate::peer::calls::scope::CallLog;
+use crate::peer::calls::scope::TrackedCall;
 
 impl Calls {
     /// Sends a message in the way that it [asks for](Message), and waits for its reply.
@@ -46,9 +45,9 @@ impl Calls {
     ) -> Result<M::Reply, CallError> {
         if !M::READS
             && mode == Mode::Ask
-            && let Some(log) = self.scopes.log_for::<A>()
+            && let Some(call) = self.scopes.track::<A>(to.id(), mode)
         {
-            let asked = TypedAttempt::ask(self, to, message, mode).recorded_in(log);
+            let asked = TypedAttempt::ask(self, to, message, call.mode()).tracked_as(call);
             return self.own.in_own_time(Box::pin(asked.go_on(moment(deadline), false))).await;
         }
         if let Some(far) = self.known_far(to.known()) {
@@ -110,9 +109,11 @@ impl Calls {
     ) -> Result<(), CallError> {
         // As tokio's own channels do, so that who tells on and on lets others have the thread.
         tokio::task::coop::consume_budget().await;
-        if let Some(log) = self.scopes.log_for::<A>() {
-            let told = TypedAttempt::tell(self, to, message).recorded_in(log);
-            return self.own.in_own_time(Box::pin(told.go_on(moment(deadline), false))).await;
+        if let Some(call) = self.scopes.track::<A>(to.id(), Mode::Tell) {
+            return self
+                .own
+                .in_own_time(Box::pin(self.tell_tracked(to, message, call, moment(deadline))))
+                .await;
         }
         if let Some(far) = self.known_far(to.known()) {
             let end = moment(deadline);
@@ -135,6 +136,28 @@ impl Calls {
         self.own.in_own_time(Box::pin(told.go_on(moment(deadline), false))).await
     }
 
+    async fn tell_tracked<A: Handler<M>, M: Message>(
+        &self,
+        to: &ActorRef<A>,
+        message: M,
+        call: TrackedCall,
+        end: Instant,
+    ) -> Result<(), CallError> {
+        if call.mode() == Mode::Tell || M::READS || M::REPLIES_LATER {
+            let told = TypedAttempt::tell(self, to, message).tracked_as(call.without_escalation());
+            return told.go_on(end, false).await;
+        }
+        match TypedAttempt::ask(self, to, message, call.mode()).tracked_as(call).go_on(end, false).await {
+            // A `tell` reports only whether its message was delivered.
+            Err(error)
+                if error.outcome != Outcome::Executed && !matches!(error.reason, Reason::Panicked(_)) =>
+            {
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Puts a message into the mailbox of an actor of this peer, without waiting.
     pub(crate) fn try_tell<A: Handler<M>, M: Message>(
         &self,
@@ -142,9 +165,9 @@ impl Calls {
         message: M,
     ) -> Result<(), Refused> {
         let tell = || self.host.tell_local(to, message).map_err(|(_, why)| why);
-        let Some(log) = self.scopes.log_for::<A>() else { return tell() };
+        let Some(call) = self.scopes.track::<A>(to.id(), Mode::Tell) else { return tell() };
         let epoch = self.host.running(to.id()).ok_or(Refused::NotHere)?;
-        tell().map(|()| self.confirmations.record(&log, to.id(), epoch, Mode::Tell))
+        tell().map(|()| call.without_escalation().finish(self, to.id(), epoch, None))
     }
 
     /// A call in memory: typed, never serialized.
@@ -236,8 +259,7 @@ struct TypedAttempt<'a, A, M, T> {
     read: fn(&[u8]) -> Result<T, CallError>,
     /// What came of it here.
     outcome: Result<T, CallError>,
-    /// The log that records the call if it succeeds.
-    log: Option<Arc<CallLog>>,
+    tracked: Option<TrackedCall>,
     /// The activation that the last attempt went to.
     epoch: Epoch,
 }
@@ -254,7 +276,7 @@ impl<'a, A: Handler<M>, M: Message> TypedAttempt<'a, A, M, M::Reply> {
             give,
             read: decode_reply::<M>,
             outcome,
-            log: None,
+            tracked: None,
             epoch: Epoch(0),
         }
     }
@@ -272,15 +294,15 @@ impl<'a, A: Handler<M>, M: Message> TypedAttempt<'a, A, M, ()> {
             give,
             read: |_| Ok(()),
             outcome,
-            log: None,
+            tracked: None,
             epoch: Epoch(0),
         }
     }
 }
 
 impl<A: Handler<M>, M: Message, T: Send> TypedAttempt<'_, A, M, T> {
-    fn recorded_in(self, log: Arc<CallLog>) -> Self {
-        Self { log: Some(log), ..self }
+    fn tracked_as(self, call: TrackedCall) -> Self {
+        Self { tracked: Some(call), ..self }
     }
 
     /// `is_known` says whether the actor was found before.
@@ -290,10 +312,8 @@ impl<A: Handler<M>, M: Message, T: Send> TypedAttempt<'_, A, M, T> {
             Ok(None) => self.outcome,
             Err(error) => Err(error),
         };
-        match (&self.log, &outcome) {
-            (Some(log), Ok(_)) => self.calls.confirmations.record(log, self.to.id(), self.epoch, self.mode),
-            (Some(log), Err(error)) => log.note_error(error),
-            (None, _) => {}
+        if let Some(call) = &self.tracked {
+            call.finish(self.calls, self.to.id(), self.epoch, outcome.as_ref().err());
         }
         outcome
     }

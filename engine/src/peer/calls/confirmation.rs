@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
@@ -14,10 +14,12 @@ use tokio::time::{Instant, sleep};
 use crate::actor::Mode;
 use crate::backoff::backoff;
 use crate::blob::Blob;
+use crate::error::CallError;
 use crate::id::{ActorId, Epoch, Incarnation};
 use crate::limits::{DEFAULT_CALL_DEADLINE, DEFAULT_CHECKPOINT_INTERVAL};
 use crate::lock::lock;
 use crate::peer::calls::Calls;
+use crate::peer::calls::escalation::EscalationCause;
 use crate::peer::calls::scope::{CallLog, LostCalls};
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::protocol::state::State;
@@ -79,15 +81,17 @@ pub(crate) struct Confirmations {
     next_id: AtomicU64,
     barriers: Semaphore,
     warned_at: Mutex<Option<Instant>>,
+    /// Shows a warning if the program has no logger.
+    pub(crate) print_warning: OnceLock<fn(&str)>,
 }
 
 impl Confirmations {
     pub(crate) fn new(calls: Weak<Calls>) -> Self {
-        let (open, next_id, warned_at) = Default::default();
-        Self { calls, open, next_id, barriers: Semaphore::new(BARRIERS_IN_FLIGHT), warned_at }
+        let (open, next_id, warned_at, print_warning) = Default::default();
+        Self { calls, open, next_id, barriers: Semaphore::new(BARRIERS_IN_FLIGHT), warned_at, print_warning }
     }
 
-    /// Records a call that has succeeded. `epoch` must have been read before the call was sent.
+    /// Records a call whose effect is not known to be durable. `epoch` must have been read before the call was sent.
     pub(crate) fn record(&self, log: &Arc<CallLog>, actor: &ActorId, epoch: Epoch, mode: Mode) {
         let mut open = lock(&self.open);
         let mut has_task = true;
@@ -107,7 +111,7 @@ impl Confirmations {
             })
         });
         group.has_tell.fetch_or(mode == Mode::Tell, Ordering::Relaxed);
-        if log.add(group, mode == Mode::Tell) {
+        if log.add(group) {
             lock(&group.logs).push(Arc::downgrade(log));
         }
         drop(open);
@@ -131,11 +135,30 @@ impl Confirmations {
         lock(&self.open).get_mut(activation).and_then(Option::take);
     }
 
-    fn warn_of_wait(&self, actor: &ActorId, waited: Duration) {
+    /// Returns whether a warning is due. If so, shows this text to a program without a logger.
+    fn announce(&self, text: &str) -> bool {
         let mut warned_at = lock(&self.warned_at);
-        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *warned_at = Some(Instant::now());
+        if warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
+            return false;
+        }
+        *warned_at = Some(Instant::now());
+        drop(warned_at);
+        if let Some(print) = self.print_warning.get() {
+            print(text);
+        }
+        true
+    }
+
+    fn warn_of_wait(&self, actor: &ActorId, waited: Duration) {
+        if self.announce(&format!("tasks are waiting for a checkpoint of {actor}, which they called")) {
             tracing::warn!(%actor, ?waited, "tasks are waiting for a checkpoint of an actor that they called");
+        }
+    }
+
+    fn warn_of_unsaved_state(&self, actor: &ActorId, why: &CallError) {
+        let why = &why.reason;
+        if self.announce(&format!("{actor} cannot be saved, so a failure would undo tasks' calls: {why}")) {
+            tracing::warn!(%actor, %why, "an actor cannot be saved, so a failure would undo tasks' calls");
         }
     }
 }
@@ -154,7 +177,7 @@ enum StateFate {
 }
 
 /// A batch that changes nothing. Message 0 precedes every sender's first one, so the receiver treats it as a duplicate,
-/// and acknowledges it when its current state is durable.
+/// and acknowledges it when its current state is durable, or with an error if that state stays impossible to encode.
 fn barrier(actor: &ActorId, life: u64) -> ReliableBatch {
     let duplicate = ReliableMessage {
         seq: 0,
@@ -174,6 +197,22 @@ fn barrier(actor: &ActorId, life: u64) -> ReliableBatch {
 }
 
 impl Calls {
+    /// Confirms the calls to the actors of a process that is about to leave, and escalates further ones.
+    pub(crate) async fn confirm_calls_to(&self, host: Incarnation) {
+        loop {
+            let mut open = lock(&self.confirmations.open).clone();
+            open.retain(|(actor, _), _| self.own.state(|s| s.actors.line(actor)?.host) == Some(Some(host)));
+            if open.is_empty() {
+                return;
+            }
+            for ((actor, _), group) in open {
+                self.scopes.escalations.start(&actor, EscalationCause::UnstableActor, Duration::ZERO);
+                group.iter().for_each(|group| group.expedite());
+            }
+            sleep(self.own.timing.heartbeat / 4).await;
+        }
+    }
+
     /// Confirms the groups of one activation, one at a time.
     async fn confirm_groups(self: Arc<Self>, activation: (ActorId, Epoch)) {
         let mut changes = self.hosting.actor_watchers.listen(&activation.0);
@@ -238,6 +277,11 @@ impl Calls {
                 let turn = self.confirmations.barriers.acquire().await;
                 let receipt = self.deliver(barrier(&group.actor, life), false).await;
                 drop(turn);
+                if let Receipt::Durable(replies) = &receipt
+                    && let Some(Err(why)) = replies.get(&0)
+                {
+                    self.confirmations.warn_of_unsaved_state(&group.actor, why);
+                }
                 let is_durable = matches!(receipt, Receipt::Durable(_));
                 if !is_durable {
                     sleep(backoff((self.own.timing.heartbeat / 8, self.own.timing.lease), failures)).await;

@@ -4,7 +4,6 @@
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -20,7 +19,7 @@ use crate::peer::calls::attempts::Attempt;
 use crate::peer::calls::call::refused;
 use crate::peer::calls::read::is_host_gone;
 use crate::peer::calls::remote_call::retried;
-use crate::peer::calls::scope::CallLog;
+use crate::peer::calls::scope::TrackedCall;
 use crate::peer::own_process::fresh_nonce;
 use crate::transport::Reply;
 use crate::wire::{LateMessage, Rare, answer};
@@ -114,8 +113,9 @@ impl Calls {
     ) -> BoxFuture<'a, Result<M::Reply, CallError>> {
         let payload = encode_message(&message);
         drop(message);
-        let log = if mode == Mode::Ask { self.scopes.log_for::<A>() } else { None };
-        let asked = self.ask_late_encoded(to.known(), (M::NAME, payload), mode, deadline, log);
+        let tracked = if mode == Mode::Ask { self.scopes.track::<A>(to.id(), mode) } else { None };
+        let mode = tracked.as_ref().map_or(mode, TrackedCall::mode);
+        let asked = self.ask_late_encoded(to.known(), (M::NAME, payload), mode, deadline, tracked);
         async move { decode_reply::<M>(&asked.await?) }.boxed()
     }
 
@@ -125,7 +125,7 @@ impl Calls {
         (message, payload): (&'static str, Result<Vec<u8>, CallError>),
         mode: Mode,
         deadline: Duration,
-        log: Option<Arc<CallLog>>,
+        tracked: Option<TrackedCall>,
     ) -> Result<Bytes, CallError> {
         let (end, nonce) = (moment(deadline), fresh_nonce()?);
         let mut asked = LateAttempt {
@@ -146,13 +146,9 @@ impl Calls {
             let why = match answer {
                 Err(why) if is_host_gone(&why) => why,
                 Err(why) if asked.again => return Err(CallError::unknown(why.reason)),
-                Err(why) => {
-                    log.inspect(|log| log.note_error(&why));
-                    return Err(why);
-                }
-                Ok(reply) => {
-                    log.inspect(|log| self.confirmations.record(log, to.id(), asked.epoch, mode));
-                    return Ok(reply);
+                answer => {
+                    tracked.inspect(|call| call.finish(self, to.id(), asked.epoch, answer.as_ref().err()));
+                    return answer;
                 }
             };
             // An earlier attempt may have run, whatever became of the last one.

@@ -7,12 +7,14 @@
 //! - `delivery`: reliable messages, a batch at a time; `postponed`: those that need a newer program
 //! - `read`, `late`: messages that may run twice, and those whose reply may come late
 //! - `scope`: the plain calls that a task depends on; `confirmation`: whether their effects are durable
+//! - `escalation`: when such calls are sent as durable calls instead
 
 pub(crate) mod attempts;
 pub(crate) mod call;
 pub(crate) mod coarse_timer;
 pub(crate) mod confirmation;
 pub(crate) mod delivery;
+mod escalation;
 pub(crate) mod flow_control;
 mod late;
 pub(crate) mod postponed;

@@ -10,15 +10,18 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, ThreadId};
+use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task;
+use tokio::time::Instant;
 
-use crate::actor::{Actor, CheckpointPolicy, is_in_actor};
+use crate::actor::{Actor, CheckpointPolicy, Mode, is_in_actor};
 use crate::error::{CallError, Outcome, Reason};
-use crate::id::ActorId;
+use crate::id::{ActorId, Epoch};
 use crate::lock::lock;
 use crate::peer::calls::Calls;
 use crate::peer::calls::confirmation::CallGroup;
+use crate::peer::calls::escalation::{EscalationCause, Escalations};
 
 tokio::task_local! {
     static SCOPE: Arc<CallScope>;
@@ -30,7 +33,7 @@ pub(crate) struct LostCalls {
     pub(crate) actor: ActorId,
     /// Whether a handler's panic is the cause.
     pub(crate) has_panicked: bool,
-    /// Whether a message of the scope itself may have caused that panic, so that repeating the calls would repeat it.
+    /// Whether a `tell` of the scope itself has caused that panic, so that repeating the calls would repeat it.
     pub(crate) is_suspect: bool,
 }
 
@@ -63,8 +66,8 @@ pub(crate) struct CallLog {
 struct CallLogState {
     /// The unconfirmed groups, by their ids.
     pending: BTreeMap<u64, UnconfirmedCalls>,
-    /// Whether a call has returned its handler's panic.
-    has_seen_panic: bool,
+    /// Whether the handler of a `tell` has panicked. Unlike after an `ask`, the caller cannot handle that.
+    has_failed_tell: bool,
     /// The last call that is lost.
     lost: Option<(u64, LostCalls)>,
 }
@@ -74,24 +77,14 @@ struct UnconfirmedCalls {
     group: Arc<CallGroup>,
     /// The number of the last one.
     last: u64,
-    /// Whether there is one whose handler could have panicked without the caller's knowledge.
-    has_tell: bool,
 }
 
 impl CallLog {
     /// Records a call. Returns whether it is this log's first one in the group.
-    pub(super) fn add(&self, group: &Arc<CallGroup>, is_tell: bool) -> bool {
+    pub(super) fn add(&self, group: &Arc<CallGroup>) -> bool {
         let mut state = lock(&self.state);
         let last = self.count.fetch_add(1, Ordering::AcqRel) + 1;
-        let has_tell = is_tell || state.pending.get(&group.id).is_some_and(|calls| calls.has_tell);
-        state.pending.insert(group.id, UnconfirmedCalls { group: group.clone(), last, has_tell }).is_none()
-    }
-
-    /// Records that a call has failed.
-    pub(super) fn note_error(&self, error: &CallError) {
-        if error.outcome == Outcome::Executed && matches!(error.reason, Reason::Panicked(_)) {
-            lock(&self.state).has_seen_panic = true;
-        }
+        state.pending.insert(group.id, UnconfirmedCalls { group: group.clone(), last }).is_none()
     }
 
     pub(super) fn resolve(&self, group: &CallGroup, outcome: &Result<(), LostCalls>) {
@@ -99,9 +92,52 @@ impl CallLog {
         if let (Some(calls), Err(lost)) = (state.pending.remove(&group.id), outcome)
             && state.lost.as_ref().is_none_or(|(before, _)| *before < calls.last)
         {
-            let is_suspect = lost.has_panicked && (calls.has_tell || state.has_seen_panic);
+            let is_suspect = lost.has_panicked && state.has_failed_tell;
             state.lost = Some((calls.last, LostCalls { is_suspect, ..lost.clone() }));
             self.on_loss.notify_waiters();
+        }
+    }
+}
+
+/// A plain call in flight that a scope depends on.
+pub(super) struct TrackedCall {
+    log: Arc<CallLog>,
+    /// The mode that the caller has chosen.
+    mode: Mode,
+    escalation: Option<EscalationCause>,
+}
+
+impl TrackedCall {
+    /// The mode in which the call must be sent.
+    pub(super) fn mode(&self) -> Mode {
+        if self.escalation.is_some() { Mode::AskDurable } else { self.mode }
+    }
+
+    /// For a call that cannot wait for its handler.
+    pub(super) fn without_escalation(self) -> Self {
+        Self { escalation: None, ..self }
+    }
+
+    /// Records the call's outcome. `epoch` must have been read before the call was sent.
+    pub(super) fn finish(&self, calls: &Calls, actor: &ActorId, epoch: Epoch, error: Option<&CallError>) {
+        let is_panic = error.is_some_and(|error| matches!(error.reason, Reason::Panicked(_)));
+        if is_panic {
+            calls.scopes.escalations.start(actor, EscalationCause::UnstableActor, Duration::ZERO);
+        }
+        let is_in_doubt = match (self.escalation, error.map(|error| error.outcome)) {
+            (None, failure) => failure.is_none(),
+            (Some(_), None | Some(Outcome::NotExecuted)) => false,
+            // This message has caused the panic.
+            (Some(cause), Some(Outcome::Executed)) if is_panic => {
+                let is_failed_tell = self.mode == Mode::Tell && cause == EscalationCause::UnstableActor;
+                lock(&self.log.state).has_failed_tell |= is_failed_tell;
+                is_failed_tell
+            }
+            // A plain call would have succeeded, so the scope must not depend on how the caller handles this error.
+            (Some(_), Some(_)) => is_panic || self.mode == Mode::Tell,
+        };
+        if is_in_doubt {
+            calls.confirmations.record(&self.log, actor, epoch, self.mode);
         }
     }
 }
@@ -161,6 +197,7 @@ pub(crate) struct CallScopes {
     open: AtomicUsize,
     main_flow: OnceLock<ProgramTask>,
     unattributed: Arc<CallLog>,
+    pub(super) escalations: Escalations,
 }
 
 impl CallScopes {
@@ -169,24 +206,26 @@ impl CallScopes {
         self.main_flow.get_or_init(ProgramTask::current);
     }
 
-    /// The log that must record the caller's plain call to an actor of kind `A`, if any.
+    /// Tracks the caller's plain call to an actor of kind `A`, if a scope depends on it.
     #[inline]
-    pub(crate) fn log_for<A: Actor>(&self) -> Option<Arc<CallLog>> {
+    pub(super) fn track<A: Actor>(&self, actor: &ActorId, mode: Mode) -> Option<TrackedCall> {
         // The library's own actors hold their replies where that matters.
         let is_tracked = self.open.load(Ordering::Relaxed) > 0
             && !A::KIND.starts_with("standin.")
             && A::policy().checkpoint != CheckpointPolicy::Never;
-        if is_tracked { self.current_log() } else { None }
+        if is_tracked { self.track_caller(actor, mode) } else { None }
     }
 
-    fn current_log(&self) -> Option<Arc<CallLog>> {
+    fn track_caller(&self, actor: &ActorId, mode: Mode) -> Option<TrackedCall> {
         // A handler that runs inline sees its caller's scope.
         if is_in_actor() {
             return None;
         }
         let is_unattributed = || self.main_flow.get() != Some(&ProgramTask::current());
         let own = SCOPE.try_with(|scope| scope.own.log.clone()).ok();
-        own.or_else(|| is_unattributed().then(|| self.unattributed.clone()))
+        let log = own.or_else(|| is_unattributed().then(|| self.unattributed.clone()))?;
+        let escalation = self.escalations.cause(actor, Arc::ptr_eq(&log, &self.unattributed));
+        Some(TrackedCall { log, mode, escalation })
     }
 }
 
@@ -195,6 +234,8 @@ pub(crate) struct CallScope {
     calls: Arc<Calls>,
     own: CallRange,
     unattributed: CallRange,
+    /// The start of the work that a loss would repeat.
+    unsaved_since: Mutex<Instant>,
 }
 
 impl Drop for CallScope {
@@ -210,6 +251,7 @@ impl CallScope {
             calls: calls.clone(),
             own: CallRange::from_now(Arc::default()),
             unattributed: CallRange::from_now(calls.scopes.unattributed.clone()),
+            unsaved_since: Mutex::new(Instant::now()),
         })
     }
 
@@ -238,11 +280,28 @@ impl CallScope {
         self.own.loss().or_else(unattributed)
     }
 
+    pub(crate) fn note_saved_progress(&self) {
+        *lock(&self.unsaved_since) = Instant::now();
+    }
+
+    /// Protects the repetition of this scope's work from the same loss.
+    fn escalate(&self) {
+        let escalations = &self.calls.scopes.escalations;
+        let lost_work = lock(&self.unsaved_since).elapsed();
+        if let Some(lost) = self.loss().filter(|lost| lost.has_panicked) {
+            escalations.start(&lost.actor, EscalationCause::UnstableActor, lost_work);
+        }
+        if let Some(lost) = self.unattributed.loss() {
+            escalations.start(&lost.actor, EscalationCause::BackgroundCaller, lost_work);
+        }
+    }
+
     pub(crate) async fn until_loss(&self) -> LostCalls {
         loop {
             let own = pin!(self.own.log.on_loss.notified());
             let unattributed = pin!(self.unattributed.log.on_loss.notified());
             if let Some(lost) = self.loss() {
+                self.escalate();
                 return lost;
             }
             futures_util::future::select(own, unattributed).await;
@@ -254,7 +313,10 @@ impl CallScope {
         if self.is_empty() {
             return Ok(());
         }
-        self.confirm_groups().await.map_err(|lost| self.loss().unwrap_or(lost))
+        self.confirm_groups()
+            .await
+            .inspect_err(|_| self.escalate())
+            .map_err(|lost| self.loss().unwrap_or(lost))
     }
 
     async fn confirm_groups(&self) -> Result<(), LostCalls> {

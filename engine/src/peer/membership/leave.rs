@@ -163,10 +163,12 @@ impl Shared {
         let half = || Instant::now() + end.saturating_duration_since(Instant::now()) / 2;
         self.leavers.note_time_for_tasks(deadline / 2);
         self.is_leaving.send_replace(true);
-        if tokio::time::timeout_at(half(), self.is_leaving.closed()).await.is_err() {
+        let tasks_end = half();
+        if tokio::time::timeout_at(tasks_end, self.is_leaving.closed()).await.is_err() {
             tracing::warn!(node = %self.own.node, "leaving before the progress of all tasks is durable");
         }
         if departure != Departure::End {
+            drop(tokio::time::timeout_at(tasks_end, self.serve_remote_tasks()).await);
             drop(tokio::time::timeout_at(half(), self.savepoint_before_leaving()).await);
         }
         let drains = matches!(departure, Departure::Drain | Departure::OperatorDrain);
@@ -216,6 +218,39 @@ impl Shared {
         } else {
             Err(WaitError::Undone { actors, why: reasons.swap_remove(0) })
         }
+    }
+
+    /// Keeps the program's actors running while the tasks of other peers need them to make their progress durable.
+    async fn serve_remote_tasks(&self) {
+        let Some(me) = self.own.incarnation() else { return };
+        let workers = self.own.state(|s| {
+            let has_actors = s.actors.run_by(me).any(|line| !line.name.kind.starts_with("standin."));
+            let is_worker = |m: &Member| m.incarnation != me && m.kinds.contains("standin.scheduler");
+            Vec::from_iter(
+                s.living().filter(|(_, m)| has_actors && is_worker(m)).map(|(node, _)| node.clone()),
+            )
+        });
+        let timing = &self.own.timing;
+        let serve = |node: NodeId| async move {
+            let Some(worker) = self.rpc.dest_of(&node) else { return };
+            // A peer that is unreachable, or too old to know the request, does not delay the departure further.
+            while let Ok(Answer::MayStop(false)) =
+                self.rpc.ask(&worker, &Request::MayStopActors, Lane::Control, timing.lease).await
+            {
+                tokio::time::sleep(timing.heartbeat / 2).await;
+            }
+        };
+        join_all(Vec::from_iter(workers.into_iter().flatten().map(serve))).await;
+    }
+
+    /// Tasks that are stopping need the departing host until their last save. Other tasks can wait for its actors to
+    /// run again, once their earlier calls are confirmed.
+    pub(crate) async fn on_may_stop_actors(&self, host: Option<Incarnation>) -> bool {
+        let has_stopping_tasks = || *self.is_leaving.borrow() && self.is_leaving.receiver_count() > 0;
+        if let Some(host) = host.filter(|_| !has_stopping_tasks()) {
+            drop(tokio::time::timeout(self.own.timing.lease / 2, self.calls.confirm_calls_to(host)).await);
+        }
+        !has_stopping_tasks()
     }
 
     /// Moves all that others can run away from here, for good.

@@ -17,13 +17,25 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::*;
 
+mod disruptions;
+
 /// The machine that runs the program, and the one that hosts the actor.
 const WORKER: usize = 0;
 const HOST: usize = 1;
 
 /// Takes no checkpoint unless one is requested, so a failure rolls back every unconfirmed call.
 #[derive(Default, Serialize, Deserialize)]
-struct Seen(BTreeSet<u32>);
+struct Seen(#[serde(serialize_with = "encode_numbers")] BTreeSet<u32>);
+
+/// A [`Seen`] that contains this number cannot be encoded.
+const UNENCODABLE: u32 = u32::MAX;
+
+fn encode_numbers<S: serde::Serializer>(numbers: &BTreeSet<u32>, to: S) -> Result<S::Ok, S::Error> {
+    if numbers.contains(&UNENCODABLE) {
+        return Err(serde::ser::Error::custom("as the test wishes"));
+    }
+    numbers.serialize(to)
+}
 
 impl Actor for Seen {
     const KIND: &'static str = "seen";
@@ -319,12 +331,14 @@ fn a_round_and_its_stages_follow_the_calls_of_its_step() {
     });
 }
 
-#[test]
-fn a_message_that_always_panics_fails_its_task_or_loop() {
-    on_simulated_ground(async {
+/// Checks that a stage and a loop that both run `boom` fail within this time.
+fn fails_with_the_panic<F>(within: Duration, boom: fn(Subject) -> F)
+where
+    F: Future<Output = Result<(), standin::CallError>> + Send + 'static,
+{
+    on_simulated_ground(async move {
         let (cluster, subject) = prepare(HOST).await;
-        let main = launch(&cluster, &subject, |job, subject| async move {
-            let boom = async |subject: Subject| subject.peer.tell(&subject.seen, Boom).await;
+        let main = launch(&cluster, &subject, move |job, subject| async move {
             let teller = subject.clone();
             let task = move |(), _| {
                 let told = boom(teller.clone());
@@ -337,9 +351,27 @@ fn a_message_that_always_panics_fails_its_task_or_loop() {
             };
             Ok([stage, job.iterate("boom", (), step).await])
         });
-        for error in outcome(main).await.unwrap().map(|outcome| outcome.unwrap_err().to_string()) {
+        let outcomes = timeout(within, main).await.unwrap().unwrap().unwrap();
+        for error in outcomes.map(|outcome| outcome.unwrap_err().to_string()) {
             assert!(error.contains("seen/all panicked"), "{error}");
         }
+    });
+}
+
+async fn tell_boom(subject: Subject) -> Result<(), standin::CallError> {
+    subject.peer.tell(&subject.seen, Boom).await
+}
+
+#[test]
+fn a_message_that_always_panics_fails_its_task_or_loop() {
+    fails_with_the_panic(PATIENCE * 4, tell_boom);
+}
+
+#[test]
+fn a_panic_that_a_task_or_loop_causes_indirectly_is_not_repeated_forever() {
+    // The actor waits up to 5 seconds before each restart.
+    fails_with_the_panic(Duration::from_secs(200), |subject| async {
+        tokio::spawn(tell_boom(subject)).await.unwrap()
     });
 }
 
@@ -351,11 +383,11 @@ fn a_panic_counts_only_against_the_task_that_caused_it() {
             let task = move |n: u32, _| {
                 let subject = subject.clone();
                 async move {
-                    subject.insert(n).await?;
-                    sleep(Duration::from_millis(100)).await;
                     if n == 0 {
-                        // Ignoring the error must not make the task run forever.
-                        drop(subject.peer.ask(&subject.seen, Boom).await);
+                        sleep(Duration::from_millis(100)).await;
+                        tell_boom(subject).await?;
+                    } else {
+                        subject.peer.tell(&subject.seen, Insert(n)).await?;
                     }
                     sleep(Duration::from_millis(400)).await;
                     Ok(())
@@ -499,33 +531,5 @@ fn the_calls_of_a_failed_task_are_durable() {
         outcome(main).await.unwrap_err();
         lose(&mut cluster, HOST, WORKER).await;
         assert_eq!(subject.count().await, 1);
-    });
-}
-
-#[test]
-fn a_panic_that_a_task_or_loop_causes_indirectly_is_not_repeated_forever() {
-    async fn boom(subject: Subject) -> Result<(), standin::CallError> {
-        tokio::spawn(async move { subject.peer.tell(&subject.seen, Boom).await }).await.unwrap()
-    }
-    on_simulated_ground(async {
-        let (cluster, subject) = prepare(HOST).await;
-        let main = launch(&cluster, &subject, |job, subject| async move {
-            let teller = subject.clone();
-            let task = move |(), _| {
-                let told = boom(teller.clone());
-                async move { Ok(told.await?) }
-            };
-            let stage = job.run_async("boom", [()], task).await.map(drop);
-            let step = |_, ()| {
-                let told = boom(subject.clone());
-                async move { Ok(Break(told.await?)) }
-            };
-            Ok([stage, job.iterate("boom", (), step).await])
-        });
-        // The actor waits up to 5 seconds before each restart.
-        let outcomes = timeout(Duration::from_secs(200), main).await.unwrap().unwrap().unwrap();
-        for error in outcomes.map(|outcome| outcome.unwrap_err().to_string()) {
-            assert!(error.contains("seen/all panicked"), "{error}");
-        }
     });
 }

@@ -109,6 +109,17 @@ impl<R: Send + 'static> Crew<R> {
         self.mains.remove(&at);
     }
 
+    /// Shuts all processes down gracefully at the same time.
+    pub async fn leave_together(&self, machines: usize) {
+        let leave = |at| {
+            let peer = self.cluster.peer(at).clone();
+            self.cluster.process(at).spawn(async move { peer.leave(Duration::from_secs(15)).await })
+        };
+        for departure in Vec::from_iter((0..machines).map(leave)) {
+            departure.await.unwrap().unwrap();
+        }
+    }
+
     pub async fn replace(&mut self, at: usize) {
         self.cluster.replace_unjoined(at).await.unwrap();
         self.begin(at);

@@ -140,13 +140,7 @@ fn a_grace_period_saves_the_current_step_even_if_all_processes_leave_together() 
         let mut crew = long_steps(Duration::from_secs(5)).await;
         crew.machine_of(0).await;
         crew.machine_of(0).await;
-        let leave = |at| {
-            let peer = crew.cluster.peer(at).clone();
-            crew.cluster.process(at).spawn(async move { peer.leave(Duration::from_secs(15)).await })
-        };
-        for departure in [0, 1, 2].map(leave) {
-            departure.await.unwrap().unwrap();
-        }
+        crew.leave_together(3).await;
         crew.restart_all(3).await;
         assert_eq!(crew.result().await, [()]);
         assert_eq!(Vec::from_iter(crew.diary().iter().map(|entry| entry.step)), [0, 1, 2, 3]);
