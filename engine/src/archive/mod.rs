@@ -4,6 +4,7 @@
 //! probes/RANDOM               created twice and deleted, to test put-if-absent
 //! generations/NUMBER          one record per generation; created with put-if-absent, and never deleted
 //! alive/NUMBER                the generation's sign of life
+//! arguments/DIGEST            marks arguments with which a job has run; optional, and never deleted
 //! savepoints/NAME/PART.N      the packs of a part: the replicated state, or one peer's checkpoints and their index
 //! savepoints/NAME/head        written last; a savepoint without it does not exist
 //! savepoints/NAME/damaged     written by a peer that could not restore from it

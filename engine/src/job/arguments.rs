@@ -4,7 +4,8 @@
 //! every data directory and savepoint that has results.
 //!
 //! A process with unknown arguments is refused, unless a process with known arguments is alive. In that case the
-//! arguments differ between the machines of one run, which is allowed and causes a warning.
+//! arguments differ between the machines of one run, which is allowed and causes a warning. A run that has ended
+//! without storing anything is forgotten.
 
 #[cfg(feature = "job")]
 mod check;
@@ -15,9 +16,12 @@ pub(super) use check::ProcessArguments;
 use serde::{Deserialize, Serialize};
 
 use crate::actor::{Context, Handler, Message};
+use crate::clock::moment;
 use crate::extension::extension;
 use crate::job::Worker;
 use crate::job::ending::{JobEnding, workers};
+use crate::peer::Peer;
+use crate::protocol::state::{Standing, State};
 
 extension! {
     /// The arguments with which a job has run. An earlier release drops this record, so processes declare their
@@ -55,7 +59,26 @@ pub(super) enum ArgumentVerdict {
     Unknown(Vec<Worker>),
 }
 
+/// Whether the job has any actor besides [`JobEnding`]. Stages and stored values have actors too.
+fn has_work(state: &State) -> bool {
+    state.actors.len() > 1
+}
+
 impl JobArguments {
+    /// Whether the recorded processes have all ended without storing anything.
+    async fn is_obsolete(&self, peer: &Peer) -> bool {
+        let shared = &peer.shared;
+        // The caller may have learned of their end before this peer. A stale view only keeps the record.
+        drop(shared.reads.catch_up(moment(shared.own.timing.lease)).await);
+        let up = workers(peer, |_, member| member.standing == Standing::Up);
+        self.processes.iter().all(|(known, _)| !up.contains(known))
+            && shared.own.state(has_work) == Some(false)
+    }
+
+    fn differs(&self, digest: u64) -> bool {
+        !self.processes.is_empty() && self.processes.iter().all(|(_, known)| *known != digest)
+    }
+
     /// `members` lists the newest process of each member. Other nodes are forgotten, which bounds the record.
     fn declare(
         &mut self,
@@ -64,7 +87,7 @@ impl JobArguments {
         members: &[Worker],
     ) -> ArgumentVerdict {
         let DeclareArguments { worker, digest, may_differ } = message;
-        let differs = !self.processes.is_empty() && self.processes.iter().all(|(_, known)| *known != digest);
+        let differs = self.differs(digest);
         if differs && !may_differ {
             return ArgumentVerdict::Unknown(self.processes.iter().map(|(known, _)| known.clone()).collect());
         }
@@ -83,6 +106,10 @@ impl Handler<DeclareArguments> for JobEnding {
         let is_finished = self.result.is_some();
         if !is_finished {
             ctx.request_checkpoint();
+            let peer = ctx.peer().clone();
+            if self.arguments.differs(message.digest) && self.arguments.is_obsolete(&peer).await {
+                self.arguments = JobArguments::default();
+            }
         }
         self.arguments.declare(message, is_finished, &workers(ctx.peer(), |_, _| true))
     }

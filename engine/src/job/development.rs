@@ -1,8 +1,8 @@
 //! A cluster without settings, for experiments: processes of one program that one user runs on one machine.
 //!
 //! They share a temporary directory with their CA, their ports and one slot for each process. A new process takes the
-//! first free slot of the running cluster that has its executable and its arguments. If there is no such cluster, it
-//! creates one.
+//! first free slot of the running cluster that has its executable and its arguments. Otherwise it joins a cluster of
+//! its executable that has never been full, because each process may have its own arguments, or it creates one.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -19,6 +19,8 @@ use crate::peer::{Builder, Peer};
 
 const PORTS: &str = "ports";
 const OWNER: &str = "owner";
+/// A file that exists once all slots have been taken at the same time.
+const FORMED: &str = "formed";
 
 /// A process's slot in a development cluster. Dropping it frees the slot.
 pub(super) struct DevelopmentSlot {
@@ -40,7 +42,7 @@ impl DevelopmentSlot {
 /// directory, because each process may have its own.
 struct ClusterOwner {
     executable: String,
-    /// The digest of the program's own arguments, in hexadecimal.
+    /// The digests of the processes' own arguments, in hexadecimal and separated by commas.
     arguments: String,
     /// The working directory of the first process.
     directory: String,
@@ -68,6 +70,29 @@ impl ClusterOwner {
             arguments,
             directory,
         })
+    }
+
+    fn has_arguments_of(&self, process: &Self) -> bool {
+        self.arguments.split(',').any(|known| known == process.arguments)
+    }
+
+    /// Gives `process` a free slot, and records its arguments so that it can be replaced.
+    fn admit(
+        mut self,
+        process: &Self,
+        dir: &Path,
+        peers: usize,
+        cluster: usize,
+    ) -> io::Result<Option<(Builder, DevelopmentSlot)>> {
+        let Some(joined) = enter(dir, peers, cluster)? else { return Ok(None) };
+        if self.directory != process.directory {
+            warn_of_other_directory(&self.directory);
+        }
+        if !self.has_arguments_of(process) {
+            self.arguments = format!("{},{}", self.arguments, process.arguments);
+            self.write(dir)?;
+        }
+        Ok(Some(joined))
     }
 
     fn write(&self, dir: &Path) -> io::Result<()> {
@@ -111,7 +136,7 @@ fn join(
     own_dir(&first)?;
     let all = File::create(first.join("lock"))?;
     all.lock()?;
-    let (mut running, mut other) = (vec![], None);
+    let (mut running, mut forming, mut other) = (vec![], None, None);
     for cluster in existing_clusters(base, peers)? {
         let dir = meeting_place(base, peers, cluster);
         if free_slots(&dir, peers)?.len() == peers {
@@ -121,17 +146,17 @@ fn join(
         match ClusterOwner::read(&dir) {
             _ if peers == 1 => {}
             Some(owner) if owner.executable != own.executable => other = Some(owner),
-            Some(owner) if owner.arguments != own.arguments && !ignores_arguments => other = Some(owner),
-            owner => {
-                let joined = enter(&dir, peers, cluster)?;
-                if let Some(owner) =
-                    owner.filter(|owner| joined.is_some() && owner.directory != own.directory)
-                {
-                    warn_of_other_directory(&owner.directory);
-                }
-                return Ok(joined);
+            Some(owner) if ignores_arguments || owner.has_arguments_of(own) => {
+                return owner.admit(own, &dir, peers, cluster);
             }
+            Some(owner) if !dir.join(FORMED).try_exists()? => forming = Some((owner, cluster)),
+            Some(owner) => other = Some(owner),
+            None => return enter(&dir, peers, cluster),
         }
+    }
+    if let Some((owner, cluster)) = forming {
+        // The job warns that it mixes arguments.
+        return owner.admit(own, &meeting_place(base, peers, cluster), peers, cluster);
     }
     if let Some(other) = other {
         warn_of_other_cluster(&other.executable);
@@ -167,6 +192,9 @@ fn warn_of_other_cluster(executable: &str) {
 /// Takes the first free slot of the cluster in `dir`, if there is one.
 fn enter(dir: &Path, peers: usize, cluster: usize) -> io::Result<Option<(Builder, DevelopmentSlot)>> {
     let Some((index, lock)) = free_slots(dir, peers)?.into_iter().next() else { return Ok(None) };
+    if index + 1 == peers {
+        File::create(dir.join(FORMED))?;
+    }
     let authority = Authority::load(dir).map_err(io::Error::other)?;
     let node = NodeId::new(format!("peer-{}", index + 1)).map_err(io::Error::other)?;
     let identity = authority.issue(&node).map_err(io::Error::other)?;
@@ -237,7 +265,7 @@ fn free_slots(dir: &Path, peers: usize) -> io::Result<Vec<(usize, File)>> {
 
 /// Creates a new CA, and finds free ports.
 fn create_cluster(dir: &Path, peers: usize) -> io::Result<()> {
-    for file in ["ca.pem", "ca.key", PORTS] {
+    for file in ["ca.pem", "ca.key", PORTS, FORMED] {
         remove(&dir.join(file))?;
     }
     Authority::create("development").and_then(|authority| authority.save(dir)).map_err(io::Error::other)?;
@@ -293,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn each_executable_and_each_list_of_arguments_has_its_own_cluster() {
+    fn a_cluster_belongs_to_one_executable_and_the_arguments_with_which_it_has_formed() {
         let root = tempfile::tempdir().unwrap();
         let base = root.path().join("user/job");
         let start = |executable: &str, digest, is_ignored| {
@@ -301,9 +329,12 @@ mod tests {
             let own = ClusterOwner { executable: executable.into(), ..own };
             join(&base, 3, &own, is_ignored).unwrap().unwrap().1
         };
-        let first = [start("/a/job", 1, false), start("/b/job", 1, true), start("/a/job", 2, false)];
+        let founder = start("/a/job", 1, false);
+        assert_eq!([start("/a/job", 8, false), start("/a/job", 9, false)].map(|slot| slot.index), [1, 2]);
+        let first = [founder, start("/b/job", 1, true), start("/a/job", 2, false)];
         assert_eq!(first.each_ref().map(|slot| slot.index), [0, 3, 6]);
         assert_eq!([start("/b/job", 1, false).index, start("/a/job", 3, true).index], [4, 1]);
+        assert_eq!(start("/a/job", 9, false).index, 1, "known arguments take precedence");
         let [ended, _second, _third] = first;
         drop(ended);
         assert_eq!(start("/a/job", 2, false).index, 7, "a running cluster is preferred to a free directory");

@@ -57,21 +57,37 @@ impl Drop for RuntimeGuard {
         });
         let cause = self.job.ended_by().or_else(|| self.job.inner.end.refusal.get().cloned());
         if let Some(cause) = cause.filter(|_| self.sets_exit_status && !self.job.is_finished()) {
-            drop(writeln!(std::io::stderr(), "Error: {cause}"));
-            exit(&cause);
+            drop(ExitOnDrop(cause));
         }
     }
+}
+
+struct ExitOnDrop(JobError);
+
+impl Drop for ExitOnDrop {
+    fn drop(&mut self) {
+        drop(writeln!(std::io::stderr(), "Error: {}", self.0));
+        exit(&self.0);
+    }
+}
+
+/// Sets the exit status of a process whose peer has not started. The program can still clean up.
+pub(super) fn exit_with_runtime(cause: JobError) {
+    drop_with_runtime(ExitOnDrop(cause));
+}
+
+fn drop_with_runtime(guard: impl Send + 'static) {
+    crate::task::spawn(async move {
+        let _guard = guard;
+        std::future::pending::<()>().await;
+    });
 }
 
 impl Job {
     /// Makes the peer leave when the caller's runtime ends, and returns the job for the program to hold.
     pub(super) fn owned_by_program(&self, thread: &'static Handle, sets_exit_status: bool) -> Self {
         self.peer().shared.leavers.leave_after_runtime();
-        let guard = RuntimeGuard { job: self.clone(), thread, sets_exit_status };
-        crate::task::spawn(async move {
-            let _guard = guard;
-            std::future::pending::<()>().await;
-        });
+        drop_with_runtime(RuntimeGuard { job: self.clone(), thread, sets_exit_status });
         let is_multi_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let owner = JobOwner { job: self.clone(), thread, is_multi_threaded };
         Self { inner: self.inner.clone(), _owner: Some(Arc::new(owner)) }

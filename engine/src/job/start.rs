@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::actor::Actor;
 use crate::job::ending::JobEnding;
+use crate::job::exit::exit_with_runtime;
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, progress_bar, restart, signals};
 use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
@@ -91,9 +92,17 @@ impl Job {
 
 fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Result<Job, JobError>> {
     async move {
-        let Described { builder, peers, slot, sets_exit_status, shows_progress, leave_within, arguments } =
+        let Described { mut builder, peers, slot, sets_exit_status, shows_progress, leave_within, arguments } =
             described;
-        let peer = builder.on_superseded(restart::prepare()).print_delays_without_logger().start().await?;
+        let is_refused = builder.claim_with_arguments((!arguments.is_ignored).then_some(arguments.digest));
+        let peer = match builder.on_superseded(restart::prepare()).print_delays_without_logger().start().await {
+// A peer without a name of its own joins while it starts.
+Err(_) if is_refused() => {
+if sets_exit_status { exit_with_runtime(JobError::OtherArguments); }
+return Err(JobError::OtherArguments);
+}
+started => started?,
+};
         #[cfg(feature = "http")]
         if let Some(addr) = peer.http_addr() {
             tracing::info!(node = %peer.node_id(), "http://{addr}/ shows the cluster");
@@ -103,6 +112,9 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         signals::leave_on_signal(&job);
         let job = job.owned_by_program(thread, sets_exit_status);
         if let Err(why) = gather(&job, peers).await {
+            if is_refused() {
+                drop(job.inner.end.cause.set(JobError::OtherArguments));
+            }
             job.peer().shutdown().await;
             return Err(job.ended_by().unwrap_or(JobError::Wait(why)));
         }

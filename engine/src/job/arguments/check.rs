@@ -4,7 +4,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
-use super::{ArgumentVerdict, DeclareArguments};
+use super::{ArgumentVerdict, DeclareArguments, has_work};
 use crate::clock::moment;
 use crate::error::Reason;
 use crate::job::ending::workers;
@@ -40,6 +40,10 @@ impl Job {
             }
             self.leave(Departure::Leave).await;
             return Err(JobError::OtherArguments);
+        }
+        if let Some(own) = self.inner.arguments {
+            let shared = &self.peer().shared;
+            shared.own.spawn(shared.clone().mark_arguments(own.digest, has_work));
         }
         if is_upgrading {
             self.peer().shared.own.spawn(Self::unowned(self.inner.clone()).declare_after_upgrade());

@@ -134,6 +134,8 @@ impl Shared {
         // A claim ends the old cluster, so it needs a savepoint from which this process can continue.
         let (head, _) = Catalog::read(&savepoints.archive).await?.best(records).await?;
         self.check_software(&head)?;
+        #[cfg(feature = "job")]
+        savepoints.check_arguments().await?;
         let mut id = [0; 16];
         crate::random::fill(&mut id)
             .map_err(|e| io::Error::other(format!("cannot generate random numbers: {e}")))?;

@@ -5,7 +5,10 @@
 //! - `fencing`: follows the generations of the location, and stops this peer when its own has ended
 //! - `claim`: how a process without a current disk starts the next generation; `entry`: what that means for joining
 //! - `recovery_duties`: what the leader does before and after a recovery
+//! - `arguments`: which runs of a job may claim its location
 
+#[cfg(feature = "job")]
+mod arguments;
 mod attempt;
 mod claim;
 mod entry;
@@ -46,6 +49,8 @@ pub(crate) struct SavepointOptions {
     pub(crate) recover_after: Option<Duration>,
     /// Called when a later generation has started, after the actors have lost their lease and before any call fails.
     pub(crate) on_superseded: Option<Arc<dyn Fn() + Send + Sync>>,
+    #[cfg(feature = "job")]
+    pub(crate) arguments: arguments::ClaimArguments,
 }
 
 /// The state of a peer that has a location.
@@ -61,6 +66,8 @@ pub(crate) struct PeerSavepoints {
     /// Set when the first attempt to read the location has ended.
     was_tried: watch::WatchSender<bool>,
     claim: Mutex<ClaimProgress>,
+    #[cfg(feature = "job")]
+    arguments: arguments::ClaimArguments,
     upload: Mutex<Option<PartUpload>>,
     requested: Mutex<SavepointRequests>,
     is_requested: Notify,
@@ -81,18 +88,19 @@ struct SavepointRequests {
 
 impl PeerSavepoints {
     pub(crate) fn new(options: SavepointOptions) -> Option<Arc<Self>> {
-        let SavepointOptions { archive, every, recover_after, on_superseded } = options;
-        let archive = archive?;
+        let (archive, recover_after) = (options.archive?, options.recover_after);
         Some(Arc::new(Self {
             settings: declared_settings(&archive.to_string(), recover_after),
             generations: GenerationLog::new(archive.clone()),
             archive,
-            every: every.unwrap_or(DEFAULT_INTERVAL),
+            every: options.every.unwrap_or(DEFAULT_INTERVAL),
             recover_after,
-            on_superseded,
+            on_superseded: options.on_superseded,
             contact: Mutex::default(),
             was_tried: watch::WatchSender::new(false),
             claim: Mutex::default(),
+            #[cfg(feature = "job")]
+            arguments: options.arguments,
             upload: Mutex::default(),
             requested: Mutex::default(),
             is_requested: Notify::new(),

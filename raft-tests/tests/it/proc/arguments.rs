@@ -4,11 +4,14 @@ use std::fs;
 use std::path::Path;
 use tokio::process::Command;
 
+use super::jobs::eventually;
 use super::settings::{Home, Process, host};
 
 const REFUSED: &str = "the stored job was started with other arguments";
 const MIXED: &str = "this job uses the results of processes with other arguments";
 const SEPARATE: &str = "starting a separate development cluster";
+/// The options with which the program runs a stage.
+const STAGE: &str = "--zone a --job-zone a";
 
 /// The test harness takes `argument` for the name of a test that does not exist.
 fn program(executable: &Path, argument: &str) -> Command {
@@ -99,9 +102,9 @@ async fn a_url_with_a_variable_is_used_literally_only_if_it_has_savepoints() {
 #[tokio::test]
 async fn a_killed_job_continues_with_other_arguments_only_on_request() {
     let machines = Machines::new(3);
-    let mut first_run = [0, 1, 2].map(|at| machines.start(at, "rate=1", ""));
+    let mut first_run = [0, 1, 2].map(|at| machines.start(at, "rate=1", STAGE));
     for process in &first_run {
-        process.logs("started as").await;
+        process.logs("the stage has finished").await;
     }
     for process in &mut first_run {
         process.child.kill().await.unwrap();
@@ -159,5 +162,61 @@ async fn a_development_cluster_belongs_to_one_executable_and_its_arguments_but_s
     assert!(log.contains("joining the development cluster that was started in"), "{log}");
     for process in [first, second] {
         process.exits(0, "the result is 1").await;
+    }
+}
+
+#[tokio::test]
+async fn a_refused_run_does_not_roll_the_job_back_to_its_savepoint() {
+    let (home, host) = (Home::new(), host());
+    let saved = home.dir.path().join("saved");
+    fs::create_dir(&saved).unwrap();
+    let files = |folder: &str| fs::read_dir(saved.join(folder)).map_or(0, Iterator::count);
+    let start = |argument, options: &str| {
+        let options = format!(
+            "--listen {host}:17600 --job-savepoints saved --job-recover-after 4s --job-exit-status true {options}"
+        );
+        let command = program(&std::env::current_exe().unwrap(), argument);
+        home.launch(command, &options, &[("STANDIN_TOKEN", &home.token.expose())])
+    };
+    let mut killed = start("rate=1", STAGE);
+    killed.logs("the stage has finished").await;
+    eventually(async || (files("arguments") * files("generations") > 0).then_some(()).ok_or("not recorded"))
+        .await;
+    killed.child.kill().await.unwrap();
+
+    for options in ["--result 2", "--result 2 --node named"] {
+        start("rate=2", options).exits(78, REFUSED).await;
+    }
+    start("rate=1", "--result 1").exits(0, "the result is 1").await;
+    assert_eq!(files("generations"), 1);
+    start("rate=2", "--result 2 --job-ignore-arguments true").exits(0, "the result is 1").await;
+}
+
+#[tokio::test]
+async fn the_arguments_of_a_run_that_has_stored_nothing_can_be_corrected() {
+    let machines = Machines::new(1);
+    let mut mistyped = machines.start(0, "rate=1", "");
+    mistyped.logs("started as").await;
+    mistyped.child.kill().await.unwrap();
+    let log = machines.start(0, "rate=2", "--result 2").exits(0, "the result is 2").await;
+    assert!(!log.contains(MIXED), "{log}");
+    machines.start(0, "rate=1", "--result 1").exits(78, REFUSED).await;
+}
+
+#[tokio::test]
+async fn each_process_of_a_development_cluster_may_have_its_own_arguments_and_can_be_replaced() {
+    let home = Home::new();
+    let start = |argument, options: &str| {
+        let command = program(&std::env::current_exe().unwrap(), argument);
+        home.launch(command, &format!("--peers 3 --no-logger {options}"), &[])
+    };
+    let [first, second, mut killed] = ["rank=0", "rank=1", "rank=2"].map(|rank| start(rank, ""));
+    for process in [&first, &second, &killed] {
+        process.logs("started as").await;
+    }
+    killed.child.kill().await.unwrap();
+    for process in [start("rank=2", "--result 1"), first, second] {
+        let log = process.exits(0, "the result is 1").await;
+        assert!(log.contains(MIXED), "{log}");
     }
 }

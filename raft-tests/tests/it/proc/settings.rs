@@ -47,6 +47,7 @@ async fn program(arguments: Arguments) -> Result<(), JobError> {
     eprintln!("started as {}", job.peer().node_id());
     if let Some(zone) = arguments.zone {
         job.map([1u32], |n| *n).on_label("zone", &zone).await?;
+        eprintln!("the stage has finished");
     }
     let result = match arguments.result {
         Some(result) => job.finish(result).await?,

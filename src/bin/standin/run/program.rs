@@ -117,10 +117,13 @@ pub fn variable(text: &str) -> Result<ProgramVariable, String> {
     Ok(ProgramVariable { name: name.into(), value, is_secret })
 }
 
-/// Identifies the values that `--env` gives to the program, apart from secrets and settings. `None` if there are none.
+/// Identifies the values that `--env` gives to the program, apart from secrets, settings and the variables that control
+/// diagnostics. `None` if there are none.
 fn digest_of(variables: &[ProgramVariable]) -> Option<String> {
-    let own =
-        variables.iter().filter(|variable| !variable.is_secret && !variable.name.starts_with("STANDIN_"));
+    const DIAGNOSTICS: [&str; 5] =
+        ["RUST_LOG", "RUST_LOG_STYLE", "RUST_BACKTRACE", "RUST_LIB_BACKTRACE", "NO_COLOR"];
+    let is_input = |name: &str| !name.starts_with("STANDIN_") && !DIAGNOSTICS.contains(&name);
+    let own = variables.iter().filter(|variable| !variable.is_secret && is_input(&variable.name));
     let own: BTreeMap<_, _> = own.map(|variable| (&variable.name, &variable.value)).collect();
     let text: String =
         own.iter().flat_map(|(name, value)| [name.as_str(), "=", value.as_str(), "\0"]).collect();
@@ -281,7 +284,7 @@ mod tests {
     fn the_digest_covers_the_values_of_variables_other_than_secrets_and_settings() {
         let digest =
             |all: &str| digest_of(&Vec::from_iter(all.split(' ').map(|text| variable(text).unwrap())));
-        assert_eq!(digest("PATH STANDIN_TIMING=wan"), None);
+        assert_eq!(digest("PATH STANDIN_TIMING=wan RUST_LOG=debug RUST_BACKTRACE=1"), None);
         assert_eq!(digest("A=1 B=2"), digest("B=2 PATH A=0 A=1"));
         assert_ne!(digest("A=1 B=2"), digest("A=2 B=1"));
     }
