@@ -1,12 +1,13 @@
 //! Proof that the checks can fail: each known mistake must be noticed.
 
 use standin::canary::Mistake;
+use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::Mutex;
 
 use crate::fleet::{Summary, Terms, run_all};
 use crate::scenario::Scenario;
-use crate::{programs, renew, savepoints, upgrade};
+use crate::{directed, programs, renew, savepoints, upgrade};
 
 /// Two hosts of one actor, or two processes of one node, for the blink of an eye, which a simulation hits once in
 /// very many runs: the model sees every state, and notices these.
@@ -17,22 +18,6 @@ const SEEN_BY_THE_MODEL: [Mistake; 4] = [
     Mistake::FenceLeaseFromReply,
 ];
 
-/// These need an operator, another workload or a rare sequence of faults, so their plans are used instead of seeds.
-const SEEN_BY_A_PLAN: &[Mistake] = &[
-    Mistake::LeftBeforeDismissal,
-    Mistake::LeftWithLastCopies,
-    Mistake::LeftAfterOneCopy,
-    Mistake::BusyActorBlocksDeparture,
-    Mistake::OrphanWaitsForHome,
-    Mistake::DeadVoterKept,
-    Mistake::VoteTimeoutTooShort,
-    Mistake::AddressHintsIgnored,
-    Mistake::HostKeepsNoCopy,
-    Mistake::PanicCountReset,
-    Mistake::PanickedMailboxKept,
-    Mistake::StoppedInHashOrder,
-];
-
 type Candidates = Box<dyn Iterator<Item = u64> + Send>;
 
 /// The scenario in which alone a mistake shows, the invariant that detects it, and the seeds to try.
@@ -41,14 +26,17 @@ fn own_scenario(mistake: Mistake) -> Option<(Scenario, &'static str, Candidates)
         return Some((upgrade::SCENARIO, invariant, Box::new(0_u64..)));
     }
     if let Some(invariant) = programs::detector_of(mistake) {
-        return Some((programs::SCENARIO, invariant, Box::new(programs::seeds_for(mistake))));
+        return Some((programs::SCENARIO, invariant, Box::new(0_u64..)));
+    }
+    if let Some(invariant) = directed::detector_of(mistake) {
+        return Some((directed::SCENARIO, invariant, Box::new(0_u64..)));
     }
     let (invariant, candidates) = savepoints::detector_of(mistake)?;
     Some((savepoints::SCENARIO, invariant, Box::new(candidates)))
 }
 
 /// Makes every mistake (or those named) until it is caught, and prints a table.
-pub fn catch_all(only: &[String], seeds: u64, terms: &Terms, jobs: usize) -> ExitCode {
+pub fn catch_all(only: &[String], seeds: &Range<u64>, terms: &Terms, jobs: usize) -> ExitCode {
     let minutes = terms.seconds / 60;
     println!("{:<30} {:<34} {:>6} {:>8}", "mistake", "caught by", "seeds", "minutes");
     let mut missed = 0;
@@ -65,14 +53,16 @@ pub fn catch_all(only: &[String], seeds: u64, terms: &Terms, jobs: usize) -> Exi
             missed += u32::from(by.is_none());
             continue;
         }
-        if SEEN_BY_A_PLAN.contains(mistake) {
-            let by = renew::detect_with_plan(*mistake);
+        let plans = renew::plans_for(*mistake);
+        if !plans.is_empty() && (only.is_empty() || seeds.is_empty()) {
+            let by = renew::detect_with_plans(&plans, *mistake);
             println!("{name:<30} {:<34} by its plan", by.as_deref().unwrap_or("NOT CAUGHT"));
             missed += u32::from(by.is_none());
             continue;
         }
         if let Some((scenario, invariant, candidates)) = own_scenario(*mistake) {
-            let (tried, seed) = scenario.hunt(&name, invariant, candidates.take(seeds as usize), jobs);
+            let candidates = candidates.take(seeds.end as usize).skip(seeds.start as usize);
+            let (tried, seed) = scenario.hunt(&name, invariant, candidates, jobs);
             let by = seed.map_or("NOT CAUGHT", |_| invariant);
             let seed_text =
                 seed.map(|seed| format!("   by {} seed {seed}", scenario.command)).unwrap_or_default();
@@ -82,7 +72,7 @@ pub fn catch_all(only: &[String], seeds: u64, terms: &Terms, jobs: usize) -> Exi
         }
         let terms = Terms { mistake: Some(name.clone()), ..terms.clone() };
         let caught = Mutex::new((0_u64, None::<Summary>));
-        run_all(0..seeds, jobs, &terms, |run| {
+        run_all(seeds.clone(), jobs, &terms, |run| {
             let Ok(mut caught) = caught.lock() else { return true };
             caught.0 += 1;
             if run.violation.is_some() && caught.1.is_none() {

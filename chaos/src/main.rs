@@ -4,6 +4,7 @@ mod autoscale;
 mod campaign;
 mod canary;
 mod combined_plan;
+mod directed;
 mod fault_length;
 mod fleet;
 mod heap;
@@ -83,14 +84,19 @@ enum What {
     Savepoints(Seeds),
     /// Simulates random programs under faults of every length. With a single seed, prints its trace.
     Programs(Seeds),
+    /// Simulates fixed sequences of faults that need exact timing.
+    Directed(Seeds),
     /// Injects each known bug in turn, and runs seeds until a check detects it.
     Canary {
-        /// Inject only these bugs.
+        /// Inject only these bugs. Their plans are then used only with `--seeds 0`.
         #[arg(long)]
         only: Vec<String>,
         /// The maximum number of seeds to try for each bug.
-        #[arg(long, default_value_t = 500)]
+        #[arg(long, default_value_t = 2000)]
         seeds: u64,
+        /// Skip this many seeds first.
+        #[arg(long, default_value_t = 0)]
+        skip: u64,
         #[arg(long, default_value_t = 1)]
         minutes: u64,
         #[arg(long, default_value_t = 2)]
@@ -247,9 +253,12 @@ fn main() -> ExitCode {
         What::Programs(Seeds { seeds, jobs, mistake }) => {
             programs::SCENARIO.campaign(seeds, jobs, mistake.as_deref())
         }
-        What::Canary { only, seeds, minutes, jobs, profile } => {
+        What::Directed(Seeds { seeds, jobs, mistake }) => {
+            directed::SCENARIO.campaign(seeds, jobs, mistake.as_deref())
+        }
+        What::Canary { only, seeds, skip, minutes, jobs, profile } => {
             let terms = Terms { seconds: minutes * 60, profile, ..Terms::default() };
-            canary::catch_all(&only, seeds, &terms, jobs)
+            canary::catch_all(&only, &(skip..skip.saturating_add(seeds)), &terms, jobs)
         }
         What::Shrink { seed, drawn, mistake, jobs, tries, wall_minutes, out } => {
             let wall = Duration::from_secs(wall_minutes * 60);

@@ -41,13 +41,17 @@ fn detect(plan: &Plan, mistake: Mistake) -> Option<String> {
     }
 }
 
-/// The invariant that one of the repository's plans violates with the injected bug.
-pub fn detect_with_plan(mistake: Mistake) -> Option<String> {
+/// The repository's plans for an injected bug.
+pub fn plans_for(mistake: Mistake) -> Vec<PathBuf> {
     // Without cargo, the program must be started in the repository's root.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| "chaos".into());
     let paths = plans_at(&Path::new(&package).join("plans"));
-    let mut own = paths.iter().filter(|path| mistake_of(path) == Some(mistake));
-    own.find_map(|path| detect(&plan_file::read(path).ok()?, mistake))
+    paths.into_iter().filter(|path| mistake_of(path) == Some(mistake)).collect()
+}
+
+/// The invariant that one of the plans violates with the injected bug.
+pub fn detect_with_plans(paths: &[PathBuf], mistake: Mistake) -> Option<String> {
+    paths.iter().find_map(|path| detect(&plan_file::read(path).ok()?, mistake))
 }
 
 /// A plan that fails without an injected bug has found a real one, which another seed must not hide.

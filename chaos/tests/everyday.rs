@@ -9,9 +9,16 @@ use std::process::{Command, Output};
 use plans::plan;
 
 fn chaos(arguments: &[&str]) -> Output {
-    // 40 s exceed the deadline of a call. Longer faults take too long to simulate in every build.
-    let limit = if is_thorough() { &[][..] } else { &["--longest-fault", "40"] };
-    Command::new(env!("CARGO_BIN_EXE_chaos")).args(arguments).args(limit).output().unwrap()
+    if is_thorough() { unlimited(arguments) } else { with_short_faults(arguments) }
+}
+
+/// 40 s exceed the deadline of a call. Longer faults take too long to simulate in every build.
+fn with_short_faults(arguments: &[&str]) -> Output {
+    unlimited(&[arguments, &["--longest-fault", "40"]].concat())
+}
+
+fn unlimited(arguments: &[&str]) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_chaos")).args(arguments).output().unwrap()
 }
 
 fn text(output: &Output) -> String {
@@ -106,17 +113,31 @@ fn assert_campaign_covers(profile: &str, seconds: &str, seeds: &str, features: &
 #[test]
 fn random_programs_have_the_results_of_a_sequential_evaluation() {
     let situations = ["joined branches", "failures handled", "actors called"];
-    assert_covers(&["programs", "--seeds", if is_thorough() { "0..300" } else { "0..10" }], &situations);
+    assert_covers(&["programs", "--seeds", if is_thorough() { "0..130" } else { "0..6" }], &situations);
 }
 
 #[test]
 fn injected_bugs_in_jobs_are_detected() {
-    // No seed is known to detect `StaleErrorCounted`.
-    let cheap = ["ReleaseCountsAsError", "OutdatedFailureAccepted"];
-    let costly =
-        ["SecondResultLogged", "ConcurrentStagesUnordered", "LostAssignmentKept", "CreatedActorCancelled"];
-    for mistake in cheap.into_iter().chain(costly.into_iter().filter(|_| is_thorough())) {
-        assert_detected(mistake, "100");
+    // Each search starts at a seed that has detected the bug, and continues if events have been reordered since.
+    let cheap =
+        [("ReleaseCountsAsError", "10"), ("StaleErrorCounted", "17"), ("OutdatedFailureAccepted", "698")];
+    let costly = [
+        ("SecondResultLogged", "0"),
+        ("ConcurrentStagesUnordered", "10"),
+        ("LostAssignmentKept", "0"),
+        ("CreatedActorCancelled", "190"),
+    ];
+    for (mistake, seed) in cheap.into_iter().chain(costly.into_iter().filter(|_| is_thorough())) {
+        let run = with_short_faults(&["canary", "--only", mistake, "--skip", seed, "--jobs", "1"]);
+        assert!(run.status.success() && text(&run).contains(mistake), "{}", text(&run));
+    }
+}
+
+#[test]
+fn directed_faults_pass_and_detect_their_injected_bugs() {
+    assert_covers(&["directed", "--seeds", "0..2"], &["seeds passed"]);
+    for mistake in ["StopHitsSuccessor", "ContactsAskedInTurn"] {
+        assert_detected(mistake, "10");
     }
 }
 

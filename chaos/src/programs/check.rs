@@ -5,13 +5,26 @@ use std::time::Duration;
 
 use super::evaluate::{Evaluation, Place, evaluate};
 use super::generate::Statement;
-use super::record::{ProgramProcess, ProgramRecord};
+use super::record::{ProgramProcess, ProgramRecord, SUPERSEDED};
 use crate::scenario::Checked;
 
 /// The cluster needs up to this long to notice a fault, and to recover from one.
 const AFTERMATH: Duration = Duration::from_secs(10);
 
 impl ProgramRecord {
+    /// A process that returns the job's result must have received exactly the failures on which that result is based.
+    pub fn check_outcomes(&self) -> Checked {
+        for process in &self.processes {
+            let (Some(result), Some((_, own))) = (&process.result, process.stages.last()) else { continue };
+            if let Some(place) = own.failed.symmetric_difference(&result.failed).next() {
+                return Err(
+                    format!("tasks_have_one_outcome: task 0 of {place:x} both failed and succeeded").into()
+                );
+            }
+        }
+        Ok(())
+    }
+
     pub fn check_values(&self, program: &[Statement]) -> Checked {
         let mut evaluations = BTreeMap::<BTreeSet<Place>, Evaluation>::new();
         let agreed = self.processes.iter().find_map(|process| process.result.as_ref());
@@ -39,6 +52,9 @@ impl ProgramRecord {
 
     /// A task that the program does not make fail may fail only after several of its processes seemed to die.
     pub fn check_other_failure(&self, place: Place, why: &str) -> Checked {
+        if why.contains(SUPERSEDED) {
+            return Err(format!("superseded_attempts_are_fenced: {why}").into());
+        }
         let since = self.started[&place].checked_sub(AFTERMATH).unwrap_or(self.started[&place]);
         match self.impairments_since(since).filter(|impairment| impairment.looks_dead).count() {
             losses @ 0..2 => Err(format!("task_failures_have_causes: after {losses} losses: {why}").into()),
@@ -52,6 +68,14 @@ impl ProgramRecord {
             self.last_start > Some(at)
                 && self.impairments_since(at).any(|impairment| impairment.machine == process.machine)
         })
+    }
+
+    /// Whether the other version of the program has proposed the job's result. The correction changes the keys of a
+    /// loop's stages, and a finished job refuses the stages that it has not run.
+    pub fn is_finished_by_other_version(&self, process: &ProgramProcess) -> bool {
+        self.processes
+            .iter()
+            .any(|other| other.writes.is_some() && other.is_corrected != process.is_corrected)
     }
 
     /// A job ends without the machines that are unreachable at its end, which may cost the others their majority.

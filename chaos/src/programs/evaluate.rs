@@ -1,8 +1,9 @@
-//! The values that a program has when it is evaluated sequentially, without the library.
+//! The values and events that a program has when it is evaluated sequentially, without the library.
 
 use serde::{Deserialize, Serialize};
 use standin::testing::Prng;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::generate::{StageShape, Statement, TaskBehavior};
 
@@ -11,6 +12,22 @@ pub const HANDLES: u64 = 3;
 
 /// Identifies one execution of a statement: its id, mixed with the rounds of the loops around it.
 pub type Place = u64;
+
+/// A step of a protocol, at which faults can start. A task is identified by its stage and its input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProgramEvent {
+    /// The first processes create the job's actors next.
+    JobBegins,
+    StageStarts(Place),
+    /// A long task has saved its progress.
+    TaskIsHalfDone(Place, u64),
+    /// Its result is stored next. A large result becomes a new actor.
+    TaskEnds(Place, u64),
+    ActorIsCalled(Place, u64),
+    FailureArrives(Place),
+    RoundEnds(Place),
+    JobEnds,
+}
 
 /// What passes from one statement to the next.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +56,24 @@ impl StageShape {
     pub fn all_tasks(&self) -> u64 {
         if self.behavior == TaskBehavior::Spawns { 2 * self.tasks } else { self.tasks }
     }
+
+    pub fn steps_of(&self, input: u64) -> u64 {
+        if self.name.is_some() { self.steps * (input % 4) / 3 } else { 0 }
+    }
+
+    /// Whether an episode can prolong this task. There are at most two, so that the others still find a free lane.
+    pub fn is_long(&self, input: u64) -> bool {
+        matches!(input, 2 | 3) && self.steps_of(input) > 0
+    }
+
+    /// The inputs whose results the program receives, depending on whether task 0 `fails`.
+    fn successes(&self, fails: bool) -> Range<u64> {
+        match (fails, self.is_streamed) {
+            (false, _) => 0..self.all_tasks(),
+            (true, true) => 1..self.all_tasks(),
+            (true, false) => 0..0,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -47,6 +82,8 @@ pub struct Evaluation {
     pub values: BTreeMap<Place, u64>,
     /// The numbers that tasks write to the actor.
     pub writes: BTreeSet<u64>,
+    /// The events that are certain to happen in a run without faults.
+    pub events: Vec<ProgramEvent>,
     pub result: u64,
 }
 
@@ -54,6 +91,7 @@ pub struct Evaluation {
 pub fn evaluate(program: &[Statement], failed: &BTreeSet<Place>) -> Evaluation {
     let mut evaluation = Evaluation::default();
     evaluation.result = evaluation.block(program, 0, 0, failed);
+    evaluation.events.extend([ProgramEvent::JobBegins, ProgramEvent::JobEnds]);
     evaluation
 }
 
@@ -69,7 +107,9 @@ impl Evaluation {
                     combine(value, branches.iter().map(|branch| self.block(branch, round, value, failed)))
                 }
                 Statement::Loop { id, rounds, body, .. } => (0..*rounds).fold(value, |value, number| {
-                    self.block(body, mix(mix(round, *id), number), value, failed)
+                    let round = mix(mix(round, *id), number);
+                    self.events.push(ProgramEvent::RoundEnds(round));
+                    self.block(body, round, value, failed)
                 }),
             };
         }
@@ -84,17 +124,19 @@ impl Evaluation {
         };
         if shape.behavior == TaskBehavior::CallsActor {
             self.writes.extend((0..shape.tasks).map(|input| mix(place, input)));
+            self.events.extend((0..shape.tasks).map(|input| ProgramEvent::ActorIsCalled(place, input)));
         }
-        let inputs = match (fails, shape.is_streamed) {
-            (false, _) => 0..shape.all_tasks(),
-            (true, true) => 1..shape.all_tasks(),
-            (true, false) => 0..0,
-        };
-        self.plain_stage(place, before, inputs)
+        let may_fail = matches!(shape.behavior, TaskBehavior::AlwaysFails | TaskBehavior::FailsOnce);
+        self.events.extend(may_fail.then_some(ProgramEvent::FailureArrives(place)));
+        self.events.extend(shape.successes(may_fail).map(|input| ProgramEvent::TaskEnds(place, input)));
+        let long_tasks = shape.successes(may_fail).filter(|input| shape.is_long(*input));
+        self.events.extend(long_tasks.map(|input| ProgramEvent::TaskIsHalfDone(place, input)));
+        self.plain_stage(place, before, shape.successes(fails))
     }
 
-    fn plain_stage(&mut self, place: Place, before: u64, inputs: std::ops::Range<u64>) -> u64 {
+    fn plain_stage(&mut self, place: Place, before: u64, inputs: Range<u64>) -> u64 {
         let value = combine(before, inputs.map(|input| task_result(place, before, input)));
+        self.events.push(ProgramEvent::StageStarts(place));
         self.values.insert(place, value);
         value
     }

@@ -14,10 +14,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use super::episodes::ProgramEvent;
-use super::evaluate::{Flow, HANDLES, Place, combine, mix, task_result};
-use super::generate::{SHARED_NAME, StageShape, Statement, TaskBehavior};
-use super::record::ProgramRecord;
+use super::evaluate::{Flow, HANDLES, Place, ProgramEvent, combine, mix, task_result};
+use super::generate::{LAST_NAME, SHARED_NAME, StageShape, Statement, TaskBehavior};
+use super::record::{ProgramRecord, SUPERSEDED};
 use crate::work::lock;
 
 /// The time between two saves of a task.
@@ -95,10 +94,7 @@ pub async fn main(
 ) -> Result<Flow, JobError> {
     let job = Job::on(peer).await?;
     let main = Execution { job, record, process, breaks_rules, round: 0, shared_name: Arc::default() };
-    let (body, last) = program.split_at(program.len() - 1);
-    let flow = main.block(body, Flow::default()).await?;
-    main.note_event(ProgramEvent::LastStageStarts);
-    let flow = main.block(last, flow).await?;
+    let flow = main.block(&program, Flow::default()).await?;
     let (job, peer) = (&main.job, main.job.peer());
     let numbers = job.retry(|| peer.create_if_absent("all", NumberSet::default(), Placement::Spread)).await?;
     let writes = job.retry(|| peer.ask_durable(&numbers, InsertNumber(None), PATIENCE)).await?;
@@ -185,7 +181,7 @@ impl Execution {
             let execution = Self { round, shared_name: Arc::default(), ..self.clone() };
             async move {
                 let flow = execution.branch(body, spawns_body, flow).await?;
-                execution.note_event(ProgramEvent::RoundEnds);
+                execution.note_event(ProgramEvent::RoundEnds(round));
                 Ok(if number + 1 < rounds { Continue(flow) } else { Break(flow) })
             }
         };
@@ -196,7 +192,7 @@ impl Execution {
         let place = mix(self.round, id);
         tracing::debug!(process = self.process, id, place = format!("{place:x}"), "a stage starts");
         self.record().started.entry(place).or_insert_with(Instant::now);
-        self.note_event(ProgramEvent::StageStarts);
+        self.note_event(ProgramEvent::StageStarts(place));
         place
     }
 
@@ -224,7 +220,7 @@ impl Execution {
         flow.failed.insert(place);
         self.record().processes[self.process].saw_failure_at.get_or_insert_with(Instant::now);
         self.covers("failures handled");
-        self.note_event(ProgramEvent::FailureArrives);
+        self.note_event(ProgramEvent::FailureArrives(place));
         Ok(())
     }
 
@@ -285,7 +281,7 @@ impl Execution {
         let stage = match &shape.name {
             None => self.job.map(0..shape.tasks, move |input| {
                 execution.record().attempts += 1;
-                execution.note_event(ProgramEvent::TaskEnds);
+                execution.note_event(ProgramEvent::TaskEnds(place, *input));
                 product(*input)
             }),
             Some(name) => {
@@ -308,7 +304,7 @@ impl Execution {
         input: u64,
         task: Task<u64>,
     ) -> Result<(), TaskError> {
-        self.work(shape.steps * (input % 4) / 3, &task).await?;
+        self.work(&shape, place, input, &task).await?;
         match shape.behavior {
             TaskBehavior::Spawns if input + 2 < shape.all_tasks() => {
                 self.covers("tasks added");
@@ -316,7 +312,7 @@ impl Execution {
             }
             TaskBehavior::CallsActor => {
                 self.covers("actors called");
-                self.note_event(ProgramEvent::ActorIsCalled);
+                self.note_event(ProgramEvent::ActorIsCalled(place, input));
                 let (job, peer) = (&self.job, self.job.peer());
                 let create = || peer.create_if_absent("all", NumberSet::default(), Placement::Spread);
                 let written = async {
@@ -333,12 +329,18 @@ impl Execution {
             }
             _ => {}
         }
-        self.note_event(ProgramEvent::TaskEnds);
+        self.note_event(ProgramEvent::TaskEnds(place, input));
         Ok(())
     }
 
     /// An attempt fails as soon as a later one has taken over its progress. The scheduler must ignore that failure.
-    async fn work(&self, steps: u64, task: &Task<u64>) -> Result<(), TaskError> {
+    async fn work(
+        &self,
+        shape: &StageShape,
+        place: Place,
+        input: u64,
+        task: &Task<u64>,
+    ) -> Result<(), TaskError> {
         let restored = task.restore::<(u64, u64)>()?;
         let attempt = {
             let mut record = self.record();
@@ -346,13 +348,24 @@ impl Execution {
             record.attempts += 1;
             record.attempts
         };
-        for step in restored.map_or(0, |(_, step)| step) + 1..=steps {
+        // Even the tasks without steps end at different times.
+        sleep(Duration::from_millis(input % 16)).await;
+        let steps = shape.steps_of(input);
+        let is_last_stage = shape.name.as_deref() == Some(LAST_NAME);
+        let mut step = restored.map_or(0, |(_, step)| step);
+        while step < steps || (shape.is_long(input) && self.record().is_prolonged(is_last_stage)) {
             sleep(STEP).await;
             if self.record().superseded.contains(&attempt) {
                 self.covers("superseded attempts failed");
-                return Err(TaskError::permanent("the failure of a superseded attempt"));
+                return Err(TaskError::permanent(SUPERSEDED));
             }
-            task.save(&(attempt, step))?;
+            if step < steps {
+                step += 1;
+                task.save(&(attempt, step))?;
+            }
+            if 2 * step > steps {
+                self.note_event(ProgramEvent::TaskIsHalfDone(place, input));
+            }
         }
         Ok(())
     }

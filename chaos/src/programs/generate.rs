@@ -4,6 +4,10 @@ use standin::testing::Prng;
 
 /// The name that any branch may use. A lock keeps its stages from overlapping.
 pub const SHARED_NAME: &str = "shared";
+/// The name of the stage with which every program ends.
+pub const LAST_NAME: &str = "last";
+/// A stage with this many short tasks and large results has several creations in flight at any time.
+const WIDE_TASKS: u64 = 64;
 /// The maximum nesting of loops and concurrent branches.
 const MAX_DEPTH: u32 = 2;
 
@@ -74,17 +78,32 @@ struct Branch {
     may_pause: bool,
 }
 
+/// Each program has its own weights (swarm testing), because some bugs need much of one feature and none of another.
 struct Generator<'a> {
     random: &'a mut Prng,
     last_id: u64,
+    compound_percent: u64,
+    wide_percent: u64,
+    large_percent: u64,
+    behaviors: [TaskBehavior; 3],
 }
 
 pub fn generate(random: &mut Prng) -> Vec<Statement> {
+    use TaskBehavior::{AlwaysFails, CallsActor, FailsOnce, Plain, Spawns};
     let main = Branch { depth: 0, own_name: 0, shares_names: true, may_pause: true };
-    let mut generator = Generator { random, last_id: 0 };
+    let mut generator = Generator {
+        last_id: 0,
+        compound_percent: *random.pick(&[0, 40, 80]),
+        wide_percent: *random.pick(&[0, 60]),
+        large_percent: *random.pick(&[0, 50, 100]),
+        behaviors: std::array::from_fn(|_| {
+            *random.pick(&[Plain, Plain, Spawns, CallsActor, AlwaysFails, FailsOnce, FailsOnce])
+        }),
+        random,
+    };
     let mut program = generator.block(main);
     // Faults in the last stage make new processes replay all the others.
-    program.push(Statement::Stage(StageShape { steps: 12, ..generator.named_stage("last".into()) }));
+    program.push(Statement::Stage(StageShape { steps: 12, ..generator.named_stage(LAST_NAME.into()) }));
     program
 }
 
@@ -99,10 +118,21 @@ impl Generator<'_> {
     }
 
     fn statement(&mut self, branch: Branch) -> Statement {
-        let compound_percent = if branch.depth < MAX_DEPTH { 55 >> (2 * branch.depth) } else { 0 };
+        let compound_percent =
+            if branch.depth < MAX_DEPTH { self.compound_percent >> (2 * branch.depth) } else { 0 };
         if self.random.chance(compound_percent) {
             let inner = Branch { depth: branch.depth + 1, ..branch };
             return if self.random.chance(60) { self.join(inner) } else { self.repeat(inner) };
+        }
+        if branch.depth == 0 && self.random.chance(self.wide_percent) {
+            let shape = self.named_stage(SHARED_NAME.into());
+            return Statement::Stage(StageShape {
+                tasks: WIDE_TASKS,
+                has_large_results: true,
+                steps: 0,
+                behavior: TaskBehavior::Plain,
+                ..shape
+            });
         }
         match self.random.below(12) {
             0 => Statement::Once { id: self.id(), is_large: self.random.chance(50) },
@@ -118,23 +148,14 @@ impl Generator<'_> {
     }
 
     fn named_stage(&mut self, name: String) -> StageShape {
-        use TaskBehavior::{AlwaysFails, CallsActor, FailsOnce, Plain, Spawns};
         StageShape {
             id: self.id(),
             name: Some(name),
             tasks: *self.random.pick(&[4, 4, 4, 12]),
             steps: *self.random.pick(&[0, 0, 1, 4, 12]),
-            has_large_results: self.random.chance(40),
-            is_streamed: self.random.chance(40),
-            behavior: *self.random.pick(&[
-                Plain,
-                Plain,
-                Spawns,
-                CallsActor,
-                AlwaysFails,
-                FailsOnce,
-                FailsOnce,
-            ]),
+            has_large_results: self.random.chance(self.large_percent),
+            is_streamed: self.random.chance(50),
+            behavior: *self.random.pick(&self.behaviors),
         }
     }
 

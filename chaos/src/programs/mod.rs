@@ -3,7 +3,6 @@
 //! `generate` draws a program, `execute` runs it in each process, and `evaluate` computes its values sequentially.
 //! `episodes` draws the faults, `run` injects them, and `check` judges the `record` of what happened.
 
-mod candidates;
 mod check;
 mod episodes;
 mod evaluate;
@@ -14,7 +13,6 @@ mod run;
 
 use standin::canary::Mistake;
 
-pub use self::candidates::seeds_for;
 use crate::scenario::Scenario;
 
 pub const SCENARIO: Scenario =
@@ -25,10 +23,10 @@ pub fn detector_of(mistake: Mistake) -> Option<&'static str> {
     Some(match mistake {
         Mistake::CreatedActorCancelled | Mistake::SecondResultLogged => "programs_do_not_fail",
         Mistake::LostAssignmentKept => "a_job_ends_everywhere",
-        Mistake::StaleErrorCounted | Mistake::ReleaseCountsAsError => "task_failures_have_causes",
-        Mistake::OutdatedFailureAccepted | Mistake::ConcurrentStagesUnordered => {
-            "stages_have_the_right_results"
-        }
+        Mistake::StaleErrorCounted => "superseded_attempts_are_fenced",
+        Mistake::ReleaseCountsAsError => "task_failures_have_causes",
+        Mistake::OutdatedFailureAccepted => "tasks_have_one_outcome",
+        Mistake::ConcurrentStagesUnordered => "stages_have_the_right_results",
         _ => return None,
     })
 }

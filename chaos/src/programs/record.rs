@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::episodes::ProgramEvent;
-use super::evaluate::{Flow, Place};
+use super::episodes::ProlongedStages;
+use super::evaluate::{Flow, Place, ProgramEvent};
+
+/// The error that an attempt returns once a later one has taken over its progress.
+pub const SUPERSEDED: &str = "the failure of a superseded attempt";
 
 /// A period in which a fault was injected into a machine.
 pub struct Impairment {
@@ -18,6 +21,8 @@ pub struct Impairment {
 #[derive(Default)]
 pub struct ProgramProcess {
     pub machine: usize,
+    /// Whether its program has been corrected, so that loops start no stages in spawned tasks.
+    pub is_corrected: bool,
     /// What it had after each stage.
     pub stages: Vec<(Place, Flow)>,
     /// When it first received a task's failure.
@@ -32,8 +37,6 @@ pub struct ProgramProcess {
 /// The fault that waits for an event in the program.
 pub struct Trigger {
     pub event: ProgramEvent,
-    /// How many of these events pass first.
-    pub skipped: u64,
     /// Receives the machine on which the event happens.
     pub fire: oneshot::Sender<usize>,
 }
@@ -56,18 +59,28 @@ pub struct ProgramRecord {
     pub other_failure: Option<(Place, String)>,
     /// When any process first proposed the job's result.
     pub finished_at: Option<Instant>,
+    /// The events that have not happened in any process yet.
+    pub pending: Vec<ProgramEvent>,
+    /// The stages whose long tasks keep running, and until when.
+    pub prolonged: Option<(ProlongedStages, Instant)>,
     pub trigger: Option<Trigger>,
     pub covered: BTreeSet<&'static str>,
 }
 
 impl ProgramRecord {
     pub fn note_event(&mut self, event: ProgramEvent, machine: usize) {
-        let Some(trigger) = self.trigger.as_mut().filter(|trigger| trigger.event == event) else { return };
-        if trigger.skipped > 0 {
-            trigger.skipped -= 1;
-        } else if let Some(trigger) = self.trigger.take() {
+        self.pending.retain(|other| *other != event);
+        if let Some(trigger) = self.trigger.take_if(|trigger| trigger.event == event) {
             trigger.fire.send(machine).unwrap_or(());
         }
+    }
+
+    pub fn is_prolonged(&self, is_last_stage: bool) -> bool {
+        self.prolonged.is_some_and(|(stages, until)| {
+            let applies =
+                stages == ProlongedStages::All || (stages == ProlongedStages::Last && is_last_stage);
+            applies && Instant::now() < until
+        })
     }
 
     pub fn impairments_since(&self, since: Instant) -> impl Iterator<Item = &Impairment> {

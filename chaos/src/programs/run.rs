@@ -2,15 +2,15 @@
 
 use standin::job::JobError;
 use standin::testing::{Cluster, PATIENCE, Prng, World};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::episodes::{Episode, MachineFault, ProgramEvent, draw_episodes};
-use super::evaluate::Flow;
+use super::episodes::{Episode, MachineFault, draw_episode};
+use super::evaluate::{Flow, ProgramEvent, evaluate};
 use super::execute;
 use super::generate::{Statement, generate};
 use super::record::{Impairment, ProgramProcess, ProgramRecord, Trigger};
@@ -24,6 +24,8 @@ const POLL: Duration = Duration::from_millis(20);
 const DEADLINE: Duration = Duration::from_secs(600);
 /// How long the other processes may take once one has returned the result.
 const END_DEADLINE: Duration = Duration::from_secs(90);
+/// Prolonged tasks outlast a fault by up to this long, in which its machine can rejoin.
+const REJOIN_TIME: Duration = Duration::from_secs(5);
 
 struct ActiveFault {
     fault: MachineFault,
@@ -44,15 +46,10 @@ struct ProgramRun {
     breaks_rules: bool,
 }
 
-/// The number of machines, their program and their faults.
-pub fn draw_run(random: &mut Prng) -> (usize, Vec<Statement>, Vec<Episode>) {
-    let machines = *random.pick(&[3, 3, 3, 4, 5]);
-    (machines, generate(random), draw_episodes(random, machines))
-}
-
 pub async fn play(seed: u64, trace: Trace) -> Checked {
     let mut random = Prng::new(seed);
-    let (machines, program, episodes) = draw_run(&mut random);
+    let machines = *random.pick(&[3, 3, 3, 4, 5]);
+    let program = generate(&mut random);
     trace.say(format_args!("{machines} machines run {program:?}"));
     let world = World::new(seed);
     let cluster = Cluster::simulated(world.clone(), machines, execute::register).await?;
@@ -60,9 +57,10 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
     let (program, record, mains, faults) = (program.into(), Arc::default(), BTreeMap::new(), BTreeMap::new());
     let mut run =
         ProgramRun { cluster, world, trace, machines, program, record, mains, faults, breaks_rules: true };
-    let ended = run.scenes(episodes, random.chance(30)).await;
+    let ended = run.scenes(&mut random).await;
     let record = run.record();
     record.covered.iter().for_each(|situation| run.trace.say(format_args!("{COVERED}{situation}")));
+    record.check_outcomes()?;
     record.check_values(&run.program)?;
     run.cluster.nothing_was_violated()?;
     ended
@@ -86,9 +84,12 @@ impl ProgramRun {
         self.has_result() || self.record().other_failure.is_some()
     }
 
-    async fn scenes(&mut self, episodes: Vec<Episode>, runs_again: bool) -> Checked {
+    async fn scenes(&mut self, random: &mut Prng) -> Checked {
+        let runs_again = random.chance(30);
+        self.record().pending = evaluate(&self.program, &BTreeSet::new()).events;
         (0..self.machines).for_each(|at| self.start_program(at));
-        for episode in episodes {
+        for _ in 0..2 + random.below(2) {
+            let Some(episode) = draw_episode(random, self.machines, &self.record().pending) else { break };
             self.play_episode(episode).await?;
         }
         self.await_end().await?;
@@ -102,7 +103,11 @@ impl ProgramRun {
         let process = {
             let mut record = self.record();
             record.last_start = Some(Instant::now());
-            record.processes.push(ProgramProcess { machine: at, ..ProgramProcess::default() });
+            record.processes.push(ProgramProcess {
+                machine: at,
+                is_corrected: !self.breaks_rules,
+                ..ProgramProcess::default()
+            });
             record.processes.len() - 1
         };
         let (peer, program) = (self.cluster.peer(at).clone(), self.program.clone());
@@ -124,30 +129,26 @@ impl ProgramRun {
 
     /// Waits for the episode's event. Returns the machine on which it happened, or nothing if the job ends first.
     async fn await_event(&mut self, episode: &Episode) -> Checked<Option<usize>> {
-        if episode.event == ProgramEvent::JobBegins {
-            return Ok(Some(0));
-        }
         let (fire, mut fired) = oneshot::channel();
-        self.record().trigger = Some(Trigger { event: episode.event, skipped: episode.skipped, fire });
+        self.record().trigger = Some(Trigger { event: episode.event, fire });
+        self.record().note_event(ProgramEvent::JobBegins, 0);
         let end = Instant::now() + DEADLINE;
         while !self.is_over() && Instant::now() < end {
             if let Ok(machine) = timeout(POLL, &mut fired).await {
                 return Ok(machine.ok());
             }
             self.supervise().await?;
-            // The event will not come any more, so the faults strike while the job ends.
-            if self.record().finished_at.is_some() && episode.event != ProgramEvent::JobEnds {
-                return Ok(Some(0));
-            }
         }
         Ok(None)
     }
 
     async fn play_episode(&mut self, episode: Episode) -> Checked {
         let Some(first) = self.await_event(&episode).await? else { return Ok(()) };
-        self.record().trigger = None;
         sleep(episode.delay).await;
         self.trace.say(format_args!("at peer-{}: {episode:?}", first + 1));
+        let longest = episode.faults.iter().map(|(_, length)| limited(*length)).max().unwrap_or_default();
+        self.record().prolonged =
+            Some((episode.prolonged, Instant::now() + longest + longest.min(REJOIN_TIME)));
         let can_lose_disk = self.cluster.is_well() && self.record().finished_at.is_none();
         for ((fault, length), at) in episode.faults.into_iter().zip(first..) {
             let is_too_risky = fault == MachineFault::Replaced && !can_lose_disk;
@@ -265,10 +266,14 @@ impl ProgramRun {
 
     async fn restart_after_error(&mut self, at: usize, process: usize, error: &JobError) -> Checked {
         self.trace.say(format_args!("peer-{} ends with: {error}", at + 1));
-        let (has_skipped, has_missed_restart) = {
+        let (has_skipped, has_missed_restart, is_too_late) = {
             let record = self.record();
             let process = &record.processes[process];
-            (process.skipped_spawned_stages, record.has_missed_a_restart(process))
+            (
+                process.skipped_spawned_stages,
+                record.has_missed_a_restart(process),
+                record.is_finished_by_other_version(process),
+            )
         };
         match error {
             JobError::Stage(_) if has_skipped => {
@@ -276,6 +281,16 @@ impl ProgramRun {
                 self.breaks_rules = false;
             }
             JobError::Stage(_) if has_missed_restart => self.covers("outdated processes restarted"),
+            JobError::Finished { .. } if is_too_late => {
+                self.covers("programs corrected too late");
+                self.record().impairments.push(Impairment {
+                    machine: at,
+                    until: Instant::now(),
+                    looks_dead: true,
+                });
+                self.kill(at);
+                return Ok(());
+            }
             _ => return Err(format!("programs_do_not_fail: peer-{}: {error}", at + 1).into()),
         }
         self.record().impairments.push(Impairment { machine: at, until: Instant::now(), looks_dead: true });

@@ -15,9 +15,11 @@ fn every_plan_passes_and_detects_its_injected_bug() {
 
 #[test]
 fn plans_without_an_injected_bug_pass() {
-    // Each takes seconds.
-    for entry in std::fs::read_dir("plans/replay-only").unwrap().filter(|_| is_thorough()) {
-        let path = entry.unwrap().path().display().to_string();
+    let entries = std::fs::read_dir("plans/replay-only").unwrap();
+    let all = Vec::from_iter(entries.map(|entry| entry.unwrap().path().display().to_string()));
+    // Some of the others take half a minute.
+    let short = vec![plan("replay-only/everybody-waited-for-names-that-were-gone")];
+    for path in if is_thorough() { all } else { short } {
         let run = chaos(&["replay", "--plan", &path]);
         assert!(run.status.success(), "{path}: {}", text(&run));
     }

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-use crate::canary::{Mistake, made};
 use crate::id::Incarnation;
 use crate::limits::{LINK_IDLE, STALE_REDIAL};
 use crate::transport::congestion;
@@ -199,7 +198,7 @@ async fn watch(shared: Arc<EndpointState>, link: Arc<PeerLink>, session: Arc<Dia
                 return;
             }
             _ = idle.tick() => link.close_if_idle(&session),
-            _ = silent.tick(), if !made(Mistake::SilentConnectionKept) => {
+            _ = silent.tick() => {
                 let before = std::mem::replace(&mut heard, session.heard());
                 if heard != before {
                     heard_at = Instant::now();

@@ -1,0 +1,79 @@
+//! Sequences of faults that need more exact timing than a plan has. The seeds take turns among them.
+
+use standin::actor::{ActorRef, Kind};
+use standin::canary::Mistake;
+use standin::testing::{Cluster, PATIENCE, World};
+use std::time::Duration;
+use tokio::time::sleep;
+
+use crate::scenario::{Checked, Scenario};
+use crate::work::names::{self, Name, WhoMadeYou};
+
+pub const SCENARIO: Scenario = Scenario { command: "directed", play: |seed, _| Box::pin(play(seed)) };
+
+const ONE_LIFE: &str = "a_stop_ends_one_life";
+const JOINS: &str = "dead_contacts_do_not_delay_a_join";
+
+/// Disks are slow, so that a fault fits between a proposal and its commit.
+const SYNC: Duration = Duration::from_millis(20);
+
+/// The invariant that detects an injected bug, if this scenario is the one to look for it.
+pub fn detector_of(mistake: Mistake) -> Option<&'static str> {
+    match mistake {
+        Mistake::StopHitsSuccessor => Some(ONE_LIFE),
+        Mistake::ContactsAskedInTurn => Some(JOINS),
+        _ => None,
+    }
+}
+
+async fn play(seed: u64) -> Checked {
+    let world = World::new(seed).with_sync(SYNC);
+    let mut cluster =
+        Cluster::simulated(world, 3, |peer| peer.kind(Kind::of::<Name>().handles::<WhoMadeYou>())).await?;
+    cluster.everything_lives_again().await?;
+    match seed % 2 {
+        0 => lose_reply_to_stop(&cluster).await?,
+        _ => join_past_dead_contacts(&mut cluster).await?,
+    }
+    Ok(cluster.nothing_was_violated()?)
+}
+
+async fn create(cluster: &Cluster, at: usize) -> Checked<ActorRef<Name>> {
+    if !names::create(cluster.peer(at), "name", cluster.node(at)).await {
+        return Err("create: the actor was not created".into());
+    }
+    Ok(ActorRef::new("name")?)
+}
+
+/// A stop takes effect, and its caller repeats it after the name has been given to a new actor.
+async fn lose_reply_to_stop(cluster: &Cluster) -> Checked {
+    let leader = cluster.leader().await?;
+    let caller = (leader + 1) % 3;
+    let first = create(cluster, leader).await?;
+    sleep(Duration::from_secs(1)).await;
+    let peer = cluster.peer(caller).clone();
+    let stop = cluster.process(caller).spawn(async move { drop(peer.stop(&first).await) });
+    sleep(SYNC * 3 / 4).await;
+    cluster.isolate(caller);
+    sleep(Duration::from_secs(5)).await;
+    let second = create(cluster, leader).await?;
+    cluster.heal_all();
+    stop.await?;
+    let answer = cluster.peer(leader).ask_durable(&second, WhoMadeYou, PATIENCE).await;
+    answer.map(drop).map_err(|error| format!("{ONE_LIFE}: {error}").into())
+}
+
+/// Only the last of a new machine's contacts still exists.
+async fn join_past_dead_contacts(cluster: &mut Cluster) -> Checked {
+    let mut contacts = vec![];
+    for _ in 0..8 {
+        let at = cluster.add().await?;
+        cluster.leave(at).await?;
+        contacts.push(at);
+    }
+    contacts.push(cluster.add().await?);
+    cluster.set_contacts(contacts);
+    let at = cluster.add_unjoined().await?;
+    let joined = cluster.peer(at).joined(Duration::from_secs(3)).await;
+    joined.map(drop).map_err(|error| format!("{JOINS}: {error}").into())
+}
