@@ -3,6 +3,7 @@
 //! Stages of one name are numbered in the order of their starts. A process that replays the program receives results
 //! sooner than the others did, so it needs this record to start concurrent stages in the same order.
 
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 use crate::extension::extension;
@@ -22,6 +23,34 @@ extension! {
         pub(crate) branches: NameUses,
         /// By tokio tasks that were spawned during a loop's step. A process that skips the round never makes them.
         pub(crate) spawned: NameUses,
+        /// For how many stages of each name in `branches` a loop's step seemed to wait, and for how many it did not.
+        pub(crate) delegated: NameUses,
+        pub(crate) independent: NameUses,
+        /// How the stage itself was started in the process that opened it.
+        pub(crate) context: StartContext,
+    }
+}
+
+/// A result of a streamed stage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StreamItem {
+    pub(crate) stage: String,
+    pub(crate) task: u32,
+}
+
+extension! {
+    /// The circumstances of a start beside other stages.
+    pub(crate) struct StartContext {
+        /// For how long the name had not been in use.
+        pub(crate) idle_ms: u64,
+        /// The item that the program had just received.
+        pub(crate) item: Option<StreamItem>,
+    }
+}
+
+impl StartContext {
+    pub(crate) fn stream(&self) -> Option<&str> {
+        self.item.as_ref().map(|item| item.stage.as_str())
     }
 }
 
@@ -50,8 +79,14 @@ fn least_distinct_name(uses: &NameUses) -> Option<String> {
 
 impl ConcurrentStarts {
     pub(crate) fn merge(&mut self, other: &Self) {
-        other.branches.iter().for_each(|(name, count)| note_use(&mut self.branches, name, *count));
-        other.spawned.iter().for_each(|(name, count)| note_use(&mut self.spawned, name, *count));
+        for (own, other) in [
+            (&mut self.branches, &other.branches),
+            (&mut self.spawned, &other.spawned),
+            (&mut self.delegated, &other.delegated),
+            (&mut self.independent, &other.independent),
+        ] {
+            other.iter().for_each(|(name, count)| note_use(own, name, *count));
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use super::messages::{
 };
 use super::programs::{RetriedFailures, RetryExtension};
 use super::stage::{Stage, Suspicion, TaskHistory};
-use super::{ChoreReceipt, ConcurrentStarts, Scheduler, TaskChore, TaskSet};
+use super::{ChoreReceipt, ConcurrentStarts, Scheduler, StartContext, StreamItem, TaskChore, TaskSet};
 use crate::golden::{LEVEL_3, Samples};
 use crate::job::Worker;
 use crate::report::{JobReport, RunningTask, StageReport, TaskFailure};
@@ -144,10 +144,22 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
     );
 
     to.without_level("extension fields that are harmless to lose");
-    let concurrent =
-        ConcurrentStarts { branches: [("fit".into(), 2)].into(), spawned: [(String::new(), 300)].into() };
+    let concurrent = ConcurrentStarts {
+        branches: [("fit".into(), 2)].into(),
+        spawned: [(String::new(), 300)].into(),
+        delegated: [("fit".into(), 2)].into(),
+        independent: [("fit".into(), 1)].into(),
+        context: StartContext { idle_ms: 300, item: Some(StreamItem { stage: "map1".into(), task: 3 }) },
+    };
     let (own_start, during_loop, alongside) = (concurrent.clone(), concurrent.clone(), vec!["map1".into()]);
-    let extension = SpecExtension { ends_at_failure: true, own_start, alongside, during_loop };
+    let extension = SpecExtension {
+        ends_at_failure: true,
+        own_start,
+        alongside,
+        during_loop,
+        needs_check: true,
+        is_overtaken: true,
+    };
     to.named("header with concurrent starts", [StageHeader { concurrent, ..Stage::new(&spec, 300).header }]);
     to.named("stage with concurrent starts", [StageSpec { extension, ..spec }]);
     let extension = RetryExtension { ended_run: 300 };

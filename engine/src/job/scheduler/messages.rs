@@ -104,6 +104,10 @@ extension! {
         pub(crate) alongside: Vec<String>,
         /// For the outcome of a round: what the program has started outside the loop since the loop began.
         pub(crate) during_loop: ConcurrentStarts,
+        /// Whether the process has yet to confirm that this stage does not belong to another branch.
+        pub(crate) needs_check: bool,
+        /// Whether a stage has returned in this process that should have waited for this one's start.
+        pub(crate) is_overtaken: bool,
     }
 }
 
@@ -122,10 +126,15 @@ pub(crate) struct StageHeader {
 }
 
 impl StageHeader {
-    /// Whether `spec` describes another stage than this one.
+    /// Whether `spec` may describe another stage than this one.
     pub(crate) fn conflicts(&self, spec: &StageSpec, is_site_current: bool) -> bool {
         let is_other_site = is_site_current && (self.overlaps || spec.overlaps) && self.site != spec.site;
-        self.digest != spec.digest || is_other_site
+        self.digest != spec.digest || is_other_site || self.may_be_other_branch(spec)
+    }
+
+    pub(crate) fn may_be_other_branch(&self, spec: &StageSpec) -> bool {
+        let SpecExtension { needs_check, is_overtaken, own_start, .. } = &spec.extension;
+        *needs_check && (*is_overtaken || own_start.context.stream() != self.concurrent.context.stream())
     }
 }
 

@@ -28,7 +28,9 @@ use std::time::Duration;
 use self::assign::MachineHealth;
 pub(crate) use self::chores::{ChoreReceipt, TaskChore};
 pub(crate) use self::cluster::{MemberViews, Presence, ProcessView};
-pub(crate) use self::concurrent::{ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, note_use};
+pub(crate) use self::concurrent::{
+    ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, StartContext, StreamItem, note_use,
+};
 use self::messages::{
     AwaitTasks, FailedAttempt, ReadStage, StageNews, StageSpec, SyncTasks, TaskOrders, ValueRef,
 };

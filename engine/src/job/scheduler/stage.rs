@@ -150,7 +150,10 @@ impl Stage {
                 site: spec.site,
                 overlaps: spec.overlaps,
                 site_of,
-                concurrent: ConcurrentStarts::default(),
+                concurrent: ConcurrentStarts {
+                    context: spec.extension.own_start.context.clone(),
+                    ..ConcurrentStarts::default()
+                },
             },
             retry: spec.retry,
             fails_in_order: spec.fails_in_order,

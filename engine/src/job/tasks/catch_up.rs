@@ -4,22 +4,49 @@
 //! scheduler has recorded which stages it started before a stage was decided.
 
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::job::JobError;
 use crate::job::scheduler::NameUses;
 use crate::job::scheduler_actor::{CurrentRound, ask};
-use crate::job::tasks::caller::SpawnMark;
+use crate::job::tasks::delegation::delegated_uses;
 use crate::job::tasks::reader::{StageStanding, standing};
 use crate::job::tasks::scope::{StageName, StageScope, describe_name};
+use crate::job::tasks::starts::REUSED_WAIT;
+use crate::lock::lock;
 use crate::peer::Peer;
+use crate::task::SpawnMark;
 
 /// How long a process waits for another branch to start a stage.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
-/// The same if that stage's name is used again later. The branch may be periodic, and hours behind after a restart.
-const REUSED_WAIT: Duration = Duration::from_secs(30);
-/// How long a stage that overtakes such a branch waits for the branch's next stage.
-const NEXT_START_WAIT: Duration = Duration::from_secs(2);
+/// All such waits together may take this long, plus a tenth of the time that passes.
+const TOTAL_WAIT: Duration = Duration::from_secs(45);
+/// A wait of this length is always allowed, because it is also common in a process that is not behind.
+const FREE_WAIT: Duration = Duration::from_millis(50);
+
+/// Keeps a periodic branch from setting the pace of a whole replay, which would then never catch up.
+#[derive(Default)]
+pub(super) struct CatchUpBudget {
+    spent: Duration,
+    /// The end of the last wait. Concurrent waits count once.
+    counted_until: Option<Instant>,
+}
+
+impl CatchUpBudget {
+    fn spent_at(&self, now: Instant) -> Duration {
+        self.spent.saturating_sub(self.counted_until.map_or(Duration::ZERO, |end| (now - end) / 10))
+    }
+
+    fn remaining(&self, now: Instant) -> Duration {
+        TOTAL_WAIT.saturating_sub(self.spent_at(now)) + FREE_WAIT
+    }
+
+    fn spend(&mut self, since: Instant, now: Instant) {
+        let waited = now - self.counted_until.map_or(since, |end| end.max(since));
+        self.spent = self.spent_at(now) + waited.saturating_sub(FREE_WAIT);
+        self.counted_until = Some(now);
+    }
+}
 
 impl StageScope {
     /// Waits until this process has made all these uses of names. Returns those that are missing at the deadline.
@@ -33,19 +60,8 @@ impl StageScope {
         }
     }
 
-    /// The last step before a stage or loop returns. The code after it may not use the `overtaken` names, but the
-    /// branch that is behind may. To tell them apart, this returns while that branch awaits a stage.
-    pub(super) async fn guard_continuation(&self, overtaken: NameUses) {
-        if !overtaken.is_empty() {
-            _ = timeout(NEXT_START_WAIT, self.started.notified()).await;
-            self.refuse_in_continuation(self.missing(&overtaken));
-        } else if let Some(end) = self.continuation_end() {
-            sleep_until(end).await;
-        }
-    }
-
     /// Whether any process has used one of these names more often than that.
-    async fn is_any_reused(&self, peer: &Peer, uses: &NameUses) -> Result<bool, JobError> {
+    pub(super) async fn is_any_reused(&self, peer: &Peer, uses: &NameUses) -> Result<bool, JobError> {
         for (name, count) in uses {
             let key = self.key_of(name, count.saturating_add(1));
             if standing(peer, &key).await? != StageStanding::Absent
@@ -60,19 +76,19 @@ impl StageScope {
 
 impl StageName {
     /// Holds back this stage's end, which arrived at `since`, until other branches have started the stages that
-    /// preceded it. The code after this stage could otherwise take the number of one of them. Returns the uses for
-    /// which that risk remains.
-    pub(super) async fn await_branches(&self, peer: &Peer, since: Instant) -> Result<NameUses, JobError> {
-        let missing = self
-            .scope
-            .missing_at(&self.scope.awaitable(self.concurrent().branches), since + CATCH_UP_WAIT)
-            .await;
-        if missing.is_empty() {
-            return Ok(missing);
+    /// preceded it. The code after this stage could otherwise take the number of one of them.
+    pub(super) async fn await_branches(&self, peer: &Peer, since: Instant) -> Result<(), JobError> {
+        let uses = self.scope.missing(&self.scope.awaitable(self.concurrent().branches));
+        if uses.is_empty() {
+            return Ok(());
         }
+        let limit = lock(&self.scope.waits).remaining(since);
+        let mut missing = self.scope.missing_at(&uses, since + limit.min(CATCH_UP_WAIT)).await;
         let is_reused = self.scope.is_any_reused(peer, &missing).await?;
-        let deadline = if is_reused { since + REUSED_WAIT } else { since };
-        let missing = self.scope.missing_at(&missing, deadline).await;
+        if is_reused {
+            missing = self.scope.missing_at(&missing, since + limit.min(REUSED_WAIT)).await;
+        }
+        lock(&self.scope.waits).spend(since, Instant::now());
         if let Some(name) = missing.keys().next().filter(|_| is_reused) {
             tracing::warn!(
                 node = %peer.node_id(),
@@ -81,16 +97,28 @@ impl StageName {
                 "a concurrent branch is far behind the other processes; no other branch may use its stage names"
             );
         }
-        self.scope.give_up_on(missing.clone());
-        Ok(if is_reused { missing } else { NameUses::new() })
+        Ok(())
     }
 
-    /// Called when this loop has skipped rounds. If the program does not start the stages of tasks that were spawned
-    /// during those rounds by itself, they belonged to the steps, and their names can no longer be numbered.
+    /// This stage or loop returns to the program now.
+    pub(super) fn note_return(&self) {
+        let (record, now) = (self.concurrent(), Instant::now());
+        let missing = self.scope.missing(&record.branches);
+        self.scope.with_starts(|starts| {
+            starts.overtake(missing, now);
+            starts.deliver_end(&self.claim.start, record.context.is_empty(), now);
+        });
+    }
+
+    /// Called when this loop has skipped rounds. If the program does not start the spawned and delegated stages of
+    /// those rounds by itself, they belonged to the steps, and their names can no longer be numbered.
     pub(super) async fn await_spawned_stages(&self, joining_since: SpawnMark) {
         // Each wait makes the process skip further rounds, so it would never join a loop with short ones.
         let wait = if self.scope.has_refused_for(&self.title) { Duration::ZERO } else { CATCH_UP_WAIT };
-        let missing = self.scope.missing_at(&self.concurrent().spawned, Instant::now() + wait).await;
+        let record = self.concurrent();
+        let mut skipped = delegated_uses(&record);
+        skipped.extend(record.spawned);
+        let missing = self.scope.missing_at(&skipped, Instant::now() + wait).await;
         self.scope.refuse_names(missing, &self.title, &(joining_since..SpawnMark::now()));
     }
 }

@@ -19,10 +19,13 @@ pub(super) fn finished_error(stage: &ActiveStage) -> JobError {
 
 /// Waits until the reader has all stored results and needs more. Returns an error then, unless this process is a
 /// replacement in the run that is just ending. That run waits for it, and may need its tasks.
+///
+/// A stage that the finished run had abandoned stays pending, so that the program can abandon it again.
 pub(super) async fn permit_tasks(
     stage: &ActiveStage,
     outcome: StoredOutcome,
     mut is_waiting: watch::WatchReceiver<bool>,
+    mut opened_at: watch::WatchReceiver<Option<u64>>,
 ) -> Result<(), JobError> {
     let shared = &stage.peer.shared;
     let interval = shared.own.timing.lease * CERTAIN_AFTER_LEASES;
@@ -37,7 +40,25 @@ pub(super) async fn permit_tasks(
     }
     let has_witness = |state: &State| state.living().any(|(_, member)| member.incarnation.0 <= outcome.index);
     let is_newer = outcome.program.is_some_and(|program| program < shared.software.program);
-    if shared.own.state(has_witness) == Some(true) && !is_newer { Ok(()) } else { Err(finished_error(stage)) }
+    if is_newer {
+        return Err(finished_error(stage));
+    }
+    if shared.own.state(has_witness) == Some(true) {
+        return Ok(());
+    }
+    let opened_at = opened_at.wait_for(Option::is_some).await.ok().and_then(|index| *index);
+    if opened_at.is_none_or(|index| index > outcome.index) {
+        return Err(finished_error(stage));
+    }
+    let title = &stage.plan.name.title;
+    tracing::warn!(node = %stage.peer.node_id(), stage = title,
+        "the job has finished without the rest of this stage; waiting for the program to abandon it again");
+    #[cfg(feature = "job")]
+    crate::job::start::print_without_logger(&format!(
+        "the job has finished without the rest of stage {title:?}; waiting for the program to abandon it again; \
+         to compute the rest, start a new job"
+    ));
+    std::future::pending().await
 }
 
 async fn stays_idle(is_waiting: &mut watch::WatchReceiver<bool>, interval: Duration) -> bool {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::job::scheduler_actor::{CurrentRound, ask};
-use crate::job::tasks::caller::SpawnMark;
 use crate::job::tasks::results::with_remedy;
 use crate::job::tasks::scope::{InProgress, ROUND, RoundPhase, StageScope};
 use crate::job::{Job, JobError, codec};
 use crate::limits::TASK_ATTEMPTS;
 use crate::peer::{CallScope, LostCalls};
+use crate::task::SpawnMark;
 
 /// The outcome of a round, as it is stored: the state for the next round, or the loop's result.
 type RoundOutcome<S, R> = Result<S, R>;
@@ -47,8 +47,8 @@ impl Job {
     /// step. Do not assume that a process runs `step` for every round.
     ///
     /// Stages that `step` starts belong to the round. Their results and stored values are deleted after the following
-    /// round, so memory and disk use do not grow. Start them in the step's own future, not in a task from
-    /// `tokio::spawn`: a process that has skipped rounds cannot identify such a stage, and gets an error.
+    /// round, so memory and disk use do not grow. Start them in the step's own future, not in another tokio task:
+    /// a process that has skipped rounds cannot identify such a stage, and gets an error.
     ///
     /// If `step` calls actors, its later stages start, and its state is committed, only after the effects of those
     /// calls are durable. If a failure may have rolled them back, the step's future is dropped and `step` is called
@@ -103,7 +103,10 @@ impl Job {
             let next = OpenRound(name.0.round(round + 1)?);
             let stepped = self.with_durable_calls(Box::pin(async { step(round, state).await }));
             name.0.mark_loop(true);
+            let in_step = next.0.enter_step();
             let flow = next.run(stepped).await;
+            drop(in_step);
+            name.0.end_step(matches!(flow, Some(Ok(_))));
             let flow = match flow.transpose() {
                 Ok(flow) => flow,
                 Err(lost) => {
@@ -160,9 +163,9 @@ impl Job {
     async fn end_loop(&self, name: &InProgress, last_round: u64) -> Result<(), JobError> {
         let turn = self.inner.stages.turns.enter(&name.0.outcome(name.0.round(last_round)?).0.key);
         let in_turn = async {
-            let overtaken = name.0.await_branches(self.peer(), Instant::now()).await?;
+            name.0.await_branches(self.peer(), Instant::now()).await?;
             turn.wait(self.peer(), None).await?;
-            name.0.scope.guard_continuation(overtaken).await;
+            name.0.note_return();
             Ok::<(), JobError>(())
         };
         turn.awaiting(in_turn).await.map_err(|error| self.explain(error))

@@ -3,14 +3,16 @@
 //! - `map`, `results`, `iterate`, `context` and `stored` are the API.
 //! - `scope` names the stages, `inputs` holds their inputs, and `resources` hands out this machine's resources.
 //! - `turns` and `catch_up` order concurrent stages, so that their names are numbered alike in all processes.
+//!   `starts`, `claim` and `delegation` detect the cases in which that fails.
 //! - `reader` follows a stage's result log, and `delivery` verifies it. `finished` keeps a finished job from running.
 //! - `runner` exchanges tasks with the scheduler, `lanes` executes them, and `attempt` is what a running task shares
 //!   with both. `grace` says how long a cancelled task may continue.
 
 mod attempt;
-mod caller;
 mod catch_up;
+mod claim;
 mod context;
+mod delegation;
 mod delivery;
 mod finished;
 mod grace;
@@ -25,6 +27,7 @@ mod resources;
 mod results;
 mod runner;
 mod scope;
+mod starts;
 mod stored;
 mod turns;
 

@@ -64,6 +64,8 @@ impl StagePlan {
 #[derive(Default)]
 pub(crate) struct StageMemory {
     pub(super) has_announced_reuse: AtomicBool,
+    /// Until this is set, the process has only replayed finished stages.
+    pub(super) has_joined_open_stage: AtomicBool,
     /// The keys of the stages whose failures the program has received, until the scheduler has made them final.
     pub(in crate::job) failed: Mutex<BTreeSet<String>>,
     /// Set if the job had finished before this process started.
@@ -136,6 +138,8 @@ impl ActiveStage {
             program: self.peer.shared.software.program,
             extension: SpecExtension {
                 ends_at_failure: name.map.is_none() && !self.is_streamed,
+                needs_check: name.claim.needs_check(),
+                is_overtaken: name.claim.start.overtaken.is_some(),
                 ..name.origin.clone()
             },
         }

@@ -55,6 +55,8 @@ struct StageReader {
     is_upgrade: bool,
     /// Set while it has all results that the scheduler has sent, and asks for more.
     is_waiting: watch::WatchSender<bool>,
+    /// [`StageHeader::opened_at`], once it is known.
+    opened_at: watch::WatchSender<Option<u64>>,
 }
 
 /// Takes part in a stage, until it is finished or this future is dropped.
@@ -79,6 +81,7 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
     let (stage, changed, (_running, dropped)) =
         (Arc::new(stage), Arc::<Notify>::default(), oneshot::channel());
     let (outcome, (is_waiting, waits)) = (stage.memory.outcome.get().copied(), watch::channel(false));
+    let (opened_at, opening) = watch::channel(None);
     let mut reader = StageReader {
         stage: stage.clone(),
         out,
@@ -88,10 +91,11 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
         is_eager: stage.is_streamed || outcome.is_some(),
         is_upgrade: false,
         is_waiting,
+        opened_at,
     };
     let run_tasks = async {
         if let Some(outcome) = outcome {
-            permit_tasks(&stage, outcome, waits).await?;
+            permit_tasks(&stage, outcome, waits, opening).await?;
         }
         stage.peer.shared.actors.spawn(runner::run(stage.clone(), changed, dropped)).await.unwrap_or(Ok(()))
     };
@@ -152,8 +156,11 @@ fn differs_from_earlier_run(stage: &ActiveStage) -> JobError {
     ))
 }
 
-/// Adopts the other process's place in the program, if only that differs and the difference is deliberate.
+/// Removes one harmless difference: in the circumstances of the start, or a deliberate one in its place in the program.
 async fn resolve_conflict(stage: &ActiveStage, header: &StageHeader) -> Result<(), JobError> {
+    if header.digest == stage.plan.digest && header.may_be_other_branch(&stage.spec()) {
+        return stage.plan.name.claim.confirm(stage, header).await;
+    }
     if header.digest != stage.plan.digest || !stage.plan.name.scope.is_foreign_site(header.site).await {
         return Err(conflict(stage, header));
     }
@@ -282,7 +289,8 @@ impl StageReader {
             living.any(|member| member.incarnation == header.site_of && member.software().program == own)
         };
         let is_site_current = stage.peer.shared.own.state(runs_own) == Some(true);
-        if header.conflicts(&stage.spec(), is_site_current) {
+        self.opened_at.send_replace(Some(header.opened_at));
+        while header.conflicts(&stage.spec(), is_site_current) {
             resolve_conflict(&stage, &header).await?;
         }
         let has_results = !segments.is_empty() || !records.is_empty();

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::canary::{Mistake, made};
-use crate::job::scheduler::TaskSet;
+use crate::job::scheduler::{StreamItem, TaskSet};
 use crate::job::tasks::inputs::AnyInputs;
 use crate::job::tasks::plan::{ActiveStage, StagePlan};
 use crate::job::tasks::reader::{self, ReadOutcome, ReaderEvent};
@@ -45,7 +45,7 @@ impl<R: DeserializeOwned> Results<R> {
             Ok(stream) => stream,
             Err(error) => return error.take().map(Err),
         };
-        let last = match stream.next_in_turn().await {
+        let last = match stream.next_item().await {
             Ok(Some((task, Ok(bytes)))) => {
                 let value = codec::decode(&bytes).map_err(|error| unreadable(&stream.name, task, error));
                 return Some(value.map(|value| (task as usize, value)));
@@ -90,7 +90,10 @@ pub(super) struct OutcomeStream {
 impl OutcomeStream {
     pub(super) fn new(job: Job, name: InProgress, plan: StagePlan, is_streamed: bool) -> Self {
         let (inputs, pending) = (plan.inputs.clone(), Some((plan, is_streamed)));
-        let turn = Arc::new(job.inner.stages.turns.enter(&name.0.key));
+        let (turns, key) = (&job.inner.stages.turns, &name.0.key);
+        // An overtaken stage has already lost its place in the order, and may wait for a long time.
+        let is_overtaken = name.0.claim.start.overtaken.is_some();
+        let turn = Arc::new(if is_overtaken { turns.enter_last(key) } else { turns.enter(key) });
         Self {
             job,
             name,
@@ -125,13 +128,28 @@ impl OutcomeStream {
         while self.ready.is_empty() && self.finished.is_none() {
             let Some((events, _)) = &mut self.reader else { break };
             match events.recv().await {
-                Some(ReaderEvent::Outcomes(outcomes)) => self.ready = outcomes.into(),
+                Some(ReaderEvent::Outcomes(outcomes)) => {
+                    self.name.0.claim.scope.check_uncontested(&self.name.0.claim.name)?;
+                    self.ready = outcomes.into();
+                }
                 Some(ReaderEvent::Finished(order)) => self.finished = Some(order),
                 Some(ReaderEvent::Failed(error)) => return Err(self.job.explain(error)),
                 None => return Err(WaitError::NotMember.into()),
             }
         }
         Ok(self.ready.pop_front())
+    }
+
+    /// Tells the scope which item the program works on, because that identifies the branch that starts a stage next.
+    async fn next_item(&mut self) -> Result<Option<ReadOutcome>, JobError> {
+        let (name, since) = (self.name.0.clone(), Instant::now());
+        name.scope.with_starts(|starts| starts.pass_item(&name.key));
+        let outcome = self.next_in_turn().await?;
+        if let Some((task, _)) = &outcome {
+            let item = StreamItem { stage: name.key.clone(), task: *task };
+            name.scope.with_starts(|starts| starts.deliver_item(item, since, Instant::now()));
+        }
+        Ok(outcome)
     }
 
     /// Like [`Self::next`], but the end of the stage waits for its turn.
@@ -160,9 +178,9 @@ impl OutcomeStream {
             if name.is_outcome() {
                 return turn.wait(job.peer(), position).await;
             }
-            let overtaken = name.await_branches(job.peer(), since).await?;
+            name.await_branches(job.peer(), since).await?;
             turn.wait(job.peer(), position).await?;
-            name.scope.guard_continuation(overtaken).await;
+            name.note_return();
             Ok(())
         };
         waited.await.map_err(|error| job.explain(error))

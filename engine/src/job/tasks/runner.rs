@@ -420,6 +420,7 @@ impl StageRunner {
 
     fn obey(&mut self, TaskOrders { revoked, resumed, fresh, is_over }: TaskOrders) {
         let (now, grant) = (self.now(), self.sequence);
+        self.stage.memory.has_joined_open_stage.fetch_or(!is_over, std::sync::atomic::Ordering::Relaxed);
         self.recheck_at = is_over.then_some(now + REPORT_INTERVAL.0);
         self.held.retain(|task, _| !revoked.contains(*task));
         self.unsent.errors.retain(|error| !revoked.contains(error.task));

@@ -11,8 +11,12 @@ use crate::canary::{Mistake, made};
 use crate::job::JobError;
 use crate::job::scheduler::messages::SpecExtension;
 use crate::job::scheduler::{ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, note_use};
-use crate::job::tasks::caller::SpawnMark;
+use crate::job::tasks::catch_up::CatchUpBudget;
+use crate::job::tasks::claim::NameClaim;
+use crate::job::tasks::delegation::{StepObserver, delegated_uses};
+use crate::job::tasks::starts::{NameStart, StartHistory};
 use crate::lock::lock;
+use crate::task::SpawnMark;
 use crate::watch;
 
 /// The maximum length of the name of a stage or loop, in bytes.
@@ -21,8 +25,6 @@ const MAX_NAME_BYTES: usize = 128;
 const MAX_LOOP_DEPTH: u32 = 4;
 /// How long a process waits to see whether it also starts a map at the place where another process started this one.
 const SITE_WAIT: Duration = Duration::from_secs(30);
-/// A stage that starts this soon after another one has returned is started by the code that awaited it.
-const CONTINUATION: Duration = Duration::from_millis(10);
 
 tokio::task_local! {
     /// The round whose step this tokio task is executing.
@@ -47,9 +49,12 @@ pub(crate) struct StageScope {
     title: String,
     parent: Option<Arc<StageScope>>,
     depth: u32,
+    /// The observers of the loops around this round.
+    observers: Vec<Arc<Mutex<StepObserver>>>,
     names: Mutex<UsedNames>,
     /// Signals each use of a name.
     pub(super) started: Notify,
+    pub(super) waits: Mutex<CatchUpBudget>,
     /// The places in the program that have started unnamed stages in this process.
     sites: watch::WatchSender<BTreeSet<u64>>,
     pub(super) phase: watch::WatchSender<RoundPhase>,
@@ -65,10 +70,11 @@ struct UsedNames {
     /// The names whose numbers this process cannot know.
     refused: BTreeMap<String, SkippedUses>,
     has_warned_of_spawn: bool,
-    /// The uses for which a stage has waited in vain. No stage waits for such a name until it has caught up.
-    overdue: NameUses,
-    /// When a stage has last returned without waiting any longer for names that are used again, and those names.
-    overtaken: Option<(Instant, NameUses)>,
+    has_warned_of_delegation: bool,
+    has_warned_of_timing: bool,
+    starts: StartHistory,
+    /// The names that two branches have used in another order than in other processes.
+    contested: BTreeSet<String>,
     /// The stages and loops that are in progress.
     active: BTreeSet<String>,
     active_maps: usize,
@@ -100,6 +106,7 @@ struct RunningLoop {
     /// Set when its first step starts. A task that a step spawns may start a stage after that step has returned.
     first_step: Option<SpawnMark>,
     concurrent: Arc<Mutex<ConcurrentStarts>>,
+    observer: Arc<Mutex<StepObserver>>,
 }
 
 pub(super) fn describe_name(name: &str) -> String {
@@ -107,6 +114,34 @@ pub(super) fn describe_name(name: &str) -> String {
 }
 
 impl UsedNames {
+    fn check_uncontested(&self, name: &str) -> Result<(), JobError> {
+        if !self.contested.contains(name) {
+            return Ok(());
+        }
+        Err(JobError::Stage(format!(
+            "this process cannot identify {}, because concurrent branches start them in an order that depends on \
+             timing; use `Job::run`, and give each branch its own names",
+            describe_name(name)
+        )))
+    }
+
+    /// Records an attempt to use a name. It may fail, but it tells a waiting stage of that name about another branch.
+    fn attempt(&mut self, name: &str, site: u64) -> NameStart {
+        let (own_count, now) = (self.uses.get(name).copied().unwrap_or_default(), Instant::now());
+        if self.starts.is_shared_by_timing(name, now)
+            && !std::mem::replace(&mut self.has_warned_of_timing, true)
+        {
+            tracing::warn!(
+                stages = describe_name(name),
+                "concurrent branches use one name in an order that depends on timing; a replacement may fail"
+            );
+        }
+        if self.active.contains(name) && own_count <= self.starts.overtaken_count(name) {
+            self.contested.insert(name.to_owned());
+        }
+        self.starts.start(name, own_count + 1, site, now)
+    }
+
     /// Returns how often the name has been used now.
     fn count_use(&mut self, name: &str) -> Result<u64, JobError> {
         let own_count = self.uses.get(name).copied().unwrap_or_default();
@@ -114,23 +149,13 @@ impl UsedNames {
             self.refused.get(name).filter(|uses| uses.refuses_caller(own_count))
         {
             return Err(JobError::Stage(format!(
-                "this process cannot identify {}, because it has skipped rounds of loop {title:?} in which a spawned \
-                 task started some; start a round's stages in the step's own future, or spawn an independent branch \
-                 before the loop starts, and run the job again",
+                "this process cannot identify {}, because it has skipped rounds of loop {title:?} in which another \
+                 tokio task started some; start a round's stages in the step's own future, or spawn an independent \
+                 branch before the loop starts, and run the job again",
                 describe_name(name)
             )));
         }
-        if self
-            .overtaken
-            .as_ref()
-            .is_some_and(|(at, uses)| at.elapsed() < CONTINUATION && uses.contains_key(name))
-        {
-            return Err(JobError::Stage(format!(
-                "this process cannot identify {}, because concurrent branches start them in an order that depends on \
-                 timing; use `Job::run`, and give each branch its own names",
-                describe_name(name)
-            )));
-        }
+        self.check_uncontested(name)?;
         if name.is_empty() {
             self.overlaps |= self.active_maps > 0;
             self.active_maps += 1;
@@ -147,7 +172,7 @@ impl UsedNames {
         let mut is_part_of_step = false;
         for running in self.loops.values() {
             let is_spawned = running.first_step.is_some_and(SpawnMark::precedes_caller);
-            let ConcurrentStarts { branches, spawned } = &mut *lock(&running.concurrent);
+            let ConcurrentStarts { branches, spawned, .. } = &mut *lock(&running.concurrent);
             note_use(if is_spawned { spawned } else { branches }, name, count);
             is_part_of_step |= is_spawned;
             if is_spawned && !std::mem::replace(&mut self.has_warned_of_spawn, true) {
@@ -162,7 +187,7 @@ impl UsedNames {
             return SpecExtension::default();
         }
         let own_start =
-            ConcurrentStarts { branches: [(name.to_owned(), count)].into(), spawned: NameUses::new() };
+            ConcurrentStarts { branches: [(name.to_owned(), count)].into(), ..ConcurrentStarts::default() };
         let alongside = self.running.iter().take(MAX_CONCURRENT_NAMES).cloned().collect();
         SpecExtension { own_start, alongside, ..SpecExtension::default() }
     }
@@ -187,6 +212,8 @@ pub(super) struct StageName {
     pub(super) is_revised: bool,
     /// How its start relates to other stages.
     pub(super) origin: SpecExtension,
+    /// The outcomes of a loop's rounds share the loop's claim.
+    pub(super) claim: Arc<NameClaim>,
     concurrent: Arc<Mutex<ConcurrentStarts>>,
 }
 
@@ -244,7 +271,7 @@ impl StageScope {
 
     pub(super) fn unnamed(self: Arc<Self>, site: u64) -> Result<InProgress, JobError> {
         self.sites.send_if_modified(|sites| sites.insert(site));
-        self.start("")
+        self.start("", site)
     }
 
     /// A name that is used again denotes a new stage each time.
@@ -254,16 +281,29 @@ impl StageScope {
                 "the name of a stage or loop must have 1 to {MAX_NAME_BYTES} bytes and no control characters"
             )));
         }
-        self.start(name)
+        self.start(name, 0)
     }
 
-    fn start(self: Arc<Self>, name: &str) -> Result<InProgress, JobError> {
+    fn start(self: Arc<Self>, name: &str, site: u64) -> Result<InProgress, JobError> {
         let mut names = lock(&self.names);
+        let start = names.attempt(name, site);
+        self.started.notify_waiters();
         let count = names.count_use(name)?;
-        let origin = names.note_start(name, count);
+        let is_alone = names.running.is_empty() && names.loops.is_empty();
+        let mut origin = names.note_start(name, count);
+        if !is_alone {
+            origin.own_start.context = start.context();
+        }
         let (revision, label) = names.suffixes();
         drop(names);
-        self.started.notify_waiters();
+        self.note_step_event(-1);
+        let claim = NameClaim {
+            scope: self.clone(),
+            name: name.to_owned(),
+            start,
+            is_alone,
+            is_confirmed: false.into(),
+        };
         let title = match (name, count) {
             ("", _) => format!("map {count}"),
             (_, 1) => name.to_owned(),
@@ -276,6 +316,7 @@ impl StageScope {
             map: name.is_empty().then(|| count - 1),
             is_revised: !revision.is_empty(),
             origin,
+            claim: Arc::new(claim),
             concurrent: Arc::default(),
             scope: self,
         })))
@@ -289,27 +330,40 @@ impl StageScope {
         uses.iter().filter(is_missing).map(|(name, count)| (name.clone(), *count)).collect()
     }
 
-    /// Those of these uses that are worth waiting for.
+    /// Those of these uses that are worth waiting for. No stage waits for an overtaken name until it has caught up.
     pub(super) fn awaitable(&self, mut uses: NameUses) -> NameUses {
         let names = lock(&self.names);
-        uses.retain(|name, _| names.overdue.get(name) <= names.uses.get(name));
+        uses.retain(|name, _| {
+            names.starts.overtaken_count(name) <= names.uses.get(name).copied().unwrap_or_default()
+        });
         uses
     }
 
-    /// A stage returns although these uses have not been made.
-    pub(super) fn give_up_on(&self, uses: NameUses) {
-        lock(&self.names).overdue.extend(uses);
+    pub(super) fn with_starts<T>(&self, access: impl FnOnce(&mut StartHistory) -> T) -> T {
+        access(&mut lock(&self.names).starts)
     }
 
-    /// Refuses these names to the code that follows the stage which returns now.
-    pub(super) fn refuse_in_continuation(&self, uses: NameUses) {
-        lock(&self.names).overtaken = Some((Instant::now(), uses));
+    pub(super) fn latest_start(&self, name: &str) -> Option<NameStart> {
+        self.with_starts(|starts| starts.latest(name).cloned())
     }
 
-    /// When that refusal expires, if it is in force.
-    pub(super) fn continuation_end(&self) -> Option<Instant> {
-        let end = lock(&self.names).overtaken.as_ref().map(|(at, _)| *at + CONTINUATION);
-        end.filter(|end| *end > Instant::now())
+    /// Makes the current and all later stages of this name fail.
+    pub(super) fn contest(&self, name: &str) {
+        lock(&self.names).contested.insert(name.to_owned());
+    }
+
+    pub(super) fn check_uncontested(&self, name: &str) -> Result<(), JobError> {
+        lock(&self.names).check_uncontested(name)
+    }
+
+    fn note_step_event(&self, change: i64) {
+        self.observers.iter().for_each(|observer| lock(observer).note_step_event(change, Instant::now()));
+    }
+
+    /// This round's step runs until the returned value is dropped.
+    pub(super) fn enter_step(&self) -> InStep<'_> {
+        self.note_step_event(1);
+        InStep(self)
     }
 
     /// Whether the loop with this title has made this process refuse a name.
@@ -367,8 +421,29 @@ impl StageName {
             title,
             first_step: None,
             concurrent,
+            observer: Arc::default(),
         });
         running.first_step = running.first_step.or(mark);
+    }
+
+    /// Records which stages outside its round this loop's step has waited for.
+    pub(super) fn end_step(&self, has_returned: bool) {
+        let mut names = lock(&self.scope.names);
+        let Some(running) = names.loops.get(&self.key) else { return };
+        if !has_returned {
+            return lock(&running.observer).note_dropped_step(Instant::now());
+        }
+        let mut record = lock(&self.concurrent);
+        lock(&running.observer).add_to(&mut record);
+        if let Some(name) = delegated_uses(&record).keys().next()
+            && !std::mem::replace(&mut names.has_warned_of_delegation, true)
+        {
+            tracing::warn!(
+                stages = describe_name(name),
+                in_loop = self.title,
+                "a loop's step seems to wait for stages outside its round; a replacement may be unable to join"
+            );
+        }
     }
 
     /// The stage whose only result is the outcome of one of this loop's rounds.
@@ -381,6 +456,7 @@ impl StageName {
             map: None,
             is_revised: false,
             origin: SpecExtension { during_loop: self.concurrent(), ..self.origin.clone() },
+            claim: self.claim.clone(),
             concurrent: self.concurrent.clone(),
         }))
     }
@@ -395,7 +471,9 @@ impl StageName {
         if self.scope.depth >= MAX_LOOP_DEPTH {
             return Err(JobError::Stage(format!("loops can be nested at most {MAX_LOOP_DEPTH} deep")));
         }
+        let observer = lock(&self.scope.names).loops.get(&self.key).map(|running| running.observer.clone());
         Ok(Arc::new(StageScope {
+            observers: self.scope.observers.iter().cloned().chain(observer).collect(),
             prefix: format!("{}@{round}/", self.key),
             title: match round.checked_sub(1) {
                 Some(round) => format!("{}[{round}] ", self.title),
@@ -414,12 +492,22 @@ impl StageName {
     }
 
     pub(super) fn learn_concurrent(&self, starts: &ConcurrentStarts) {
-        lock(&self.concurrent).merge(starts);
+        let mut record = lock(&self.concurrent);
+        record.merge(starts);
+        record.context.clone_from(&starts.context);
     }
 
     /// The program has started to await this stage.
     pub(super) fn mark_running(&self) {
         lock(&self.scope.names).running.insert(self.key.clone());
+    }
+}
+
+pub(super) struct InStep<'a>(&'a StageScope);
+
+impl Drop for InStep<'_> {
+    fn drop(&mut self) {
+        self.0.note_step_event(-1);
     }
 }
 
@@ -434,6 +522,15 @@ impl Drop for InProgress {
         names.loops.remove(&self.0.key);
         if let Some(name) = &self.0.name {
             names.active.remove(name);
+        }
+        if !self.0.is_outcome() {
+            let (NameClaim { name, start, .. }, now) = (&*self.0.claim, Instant::now());
+            names.starts.end(name, now);
+            names.starts.pass_item(&self.0.key);
+            for running in names.loops.values() {
+                lock(&running.observer).note_outside_stage(name, start.at, now);
+            }
+            self.0.scope.note_step_event(1);
         }
     }
 }

@@ -77,6 +77,11 @@ impl TurnTable {
         self.insert(key, TurnPosition::AtLeast(0))
     }
 
+    /// Holds back no stage until this one has ended.
+    pub(super) fn enter_last(self: &Arc<Self>, key: &str) -> Turn {
+        self.insert(key, TurnPosition::Exactly(u64::MAX))
+    }
+
     /// Holds back all stages while a loop finds out which of its stages comes next.
     pub(super) fn enter_first(self: &Arc<Self>) -> Turn {
         self.insert("", TurnPosition::Exactly(0))

@@ -13,11 +13,11 @@ use crate::operations::logs::Log;
 use crate::support::*;
 
 /// All calls have the same name and inputs.
-async fn scale(job: &Job, factor: u64) -> Result<u64, JobError> {
+pub async fn scale(job: &Job, factor: u64) -> Result<u64, JobError> {
     Ok(job.run("scale", 0..4_u64, move |n, _| Ok(n * factor)).await?.iter().sum())
 }
 
-async fn work(job: &Job, name: &str, millis: u64) -> Result<u64, JobError> {
+pub async fn work(job: &Job, name: &str, millis: u64) -> Result<u64, JobError> {
     let task = move |(), _| async move {
         sleep(Duration::from_millis(millis)).await;
         Ok(millis)
@@ -26,7 +26,7 @@ async fn work(job: &Job, name: &str, millis: u64) -> Result<u64, JobError> {
 }
 
 /// Runs a program, and then again in a replacement.
-async fn assert_replays<F>(expected: Vec<u64>, program: fn(Job) -> F)
+pub async fn assert_replays<F>(expected: Vec<u64>, program: fn(Job) -> F)
 where
     F: Future<Output = Result<Vec<u64>, JobError>> + Send + 'static,
 {

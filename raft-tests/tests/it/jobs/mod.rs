@@ -13,6 +13,7 @@ mod progress;
 mod restarts;
 mod revisions;
 mod scheduling;
+mod swaps;
 mod task_failures;
 mod topics;
 mod trial;

@@ -1,0 +1,94 @@
+//! A stage that may have taken another branch's number waits for that branch, before it reads a result or runs a task.
+//!
+//! The branch that used the number first needs about as long to reach it again. If it does while the stage waits, both
+//! fail. Otherwise the waiting stage belongs to that branch.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+use crate::job::JobError;
+use crate::job::scheduler::messages::StageHeader;
+use crate::job::tasks::plan::ActiveStage;
+use crate::job::tasks::scope::StageScope;
+use crate::job::tasks::starts::{CONTINUATION, NameStart, REUSED_WAIT};
+
+/// The longest wait for a branch that a stage has overtaken.
+const OVERTAKEN_WAIT: Duration = Duration::from_secs(300);
+/// That limit does not apply this soon after the overtaking stage has returned, when the caller is probably its branch.
+const DIRECTLY_AFTER: Duration = Duration::from_secs(1);
+/// A branch may take a quarter longer than it did the first time, within these bounds.
+const SMALLEST_MARGIN: Duration = Duration::from_millis(50);
+const LARGEST_MARGIN: Duration = Duration::from_secs(2);
+/// A longer wait is logged.
+const SILENT_WAIT: Duration = Duration::from_secs(5);
+
+/// The use of a name by a stage or loop in this process.
+pub(super) struct NameClaim {
+    pub(super) scope: Arc<StageScope>,
+    pub(super) name: String,
+    pub(super) start: NameStart,
+    /// Whether no other stage or loop was in progress at its start.
+    pub(super) is_alone: bool,
+    pub(super) is_confirmed: AtomicBool,
+}
+
+impl NameClaim {
+    pub(super) fn needs_check(&self) -> bool {
+        (!self.is_alone || self.start.overtaken.is_some()) && !self.is_confirmed.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn confirm(&self, stage: &ActiveStage, header: &StageHeader) -> Result<(), JobError> {
+        let idle = Duration::from_millis(header.concurrent.context.idle_ms.min(u32::MAX.into()));
+        // No rival would appear if the overtaken branch has been dropped, as by a `select!`.
+        let is_early = self.start.at + CONTINUATION < self.start.free_since + idle;
+        if self.start.overtaken.is_some() && self.start.follows_later_stage && self.is_alone && is_early {
+            self.scope.contest(&self.name);
+        }
+        self.scope.check_uncontested(&self.name)?;
+        let deadline = self.deadline(stage, idle).await?;
+        let wait = deadline - Instant::now();
+        if wait > SILENT_WAIT {
+            tracing::warn!(node = %stage.peer.node_id(), stage = stage.plan.name.title, ?wait,
+                "a replayed stage waits to see whether another concurrent branch uses the same name");
+        }
+        loop {
+            let started = self.scope.started.notified();
+            if self.scope.latest_start(&self.name).is_some_and(|other| self.is_rival(&other, header)) {
+                self.scope.contest(&self.name);
+            }
+            self.scope.check_uncontested(&self.name)?;
+            if timeout_at(deadline, started).await.is_err() {
+                self.is_confirmed.store(true, Ordering::Relaxed);
+                return Ok(());
+            }
+        }
+    }
+
+    async fn deadline(&self, stage: &ActiveStage, idle: Duration) -> Result<Instant, JobError> {
+        let NameStart { at, free_since, overtaken, .. } = self.start;
+        let expected = at.max(free_since + idle) + (idle / 4).clamp(SMALLEST_MARGIN, LARGEST_MARGIN);
+        let Some(overtaken) = overtaken else { return Ok(expected.min(at + REUSED_WAIT)) };
+        // A second branch's use of the name is recorded, unless no process has come this far before.
+        let may_be_first = self.is_alone && stage.memory.has_joined_open_stage.load(Ordering::Relaxed);
+        let uses = [(self.name.clone(), overtaken.count)].into();
+        Ok(if !may_be_first && !self.scope.is_any_reused(&stage.peer, &uses).await? {
+            at
+        } else if self.is_alone && at - overtaken.at < DIRECTLY_AFTER {
+            expected
+        } else {
+            expected.min(free_since.max(overtaken.at) + OVERTAKEN_WAIT)
+        })
+    }
+
+    /// Whether a later start of the name may be the one that has opened this stage in another process.
+    fn is_rival(&self, other: &NameStart, header: &StageHeader) -> bool {
+        let recorded = &header.concurrent;
+        let was_concurrent = recorded.branches.get(&self.name).is_some_and(|count| other.count <= *count);
+        let follows_recorded_item = other.item.is_some() && other.item == recorded.context.item;
+        other.count > self.start.count
+            && [self.start.site, header.site].contains(&other.site)
+            && (follows_recorded_item || !(was_concurrent || self.start.is_together_with(other)))
+    }
+}

@@ -1,0 +1,225 @@
+//! Where a replay cannot restore the order of a name's stages, it fails. Similar programs that keep the rules work.
+
+use standin::job::{Job, JobError};
+use standin::testing::Process;
+use std::ops::ControlFlow::{Break, Continue};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::crew::Crew;
+use super::identity::{assert_replays, scale, work};
+use crate::operations::logs::Log;
+use crate::support::*;
+
+const OWN_NAMES: &str = "give each branch its own names";
+
+async fn pause(millis: u64) {
+    sleep(Duration::from_millis(millis)).await;
+}
+
+async fn scale_by_map(job: &Job, factor: u64) -> Result<u64, JobError> {
+    Ok(job.map(0..4_u64, move |n| n * factor).await?.iter().sum())
+}
+
+/// Sums `each` over the items of a streamed stage whose tasks take these times.
+async fn for_each_item<F: Future<Output = Result<u64, JobError>>>(
+    job: &Job,
+    name: &str,
+    millis: [u64; 2],
+    each: impl Fn() -> F,
+) -> Result<u64, JobError> {
+    let task = |millis, _| async move {
+        pause(millis).await;
+        Ok(())
+    };
+    let (mut items, mut sum) = (job.run_async(name, millis, task).concurrency(2).results(), 0);
+    while let Some(item) = items.next().await {
+        item?;
+        sum += each().await?;
+    }
+    Ok(sum)
+}
+
+/// The program works without faults, and fails in a replacement. Returns the warnings of the first run.
+async fn assert_replay_fails<F>(expected: (u64, u64), advice: &str, program: fn(Job) -> F) -> String
+where
+    F: Future<Output = Result<(u64, u64), JobError>> + Send + 'static,
+{
+    let (log, _guard) = Log::begin_at("warn");
+    let mut crew = Crew::start(3, move |job, _| program(job)).await;
+    assert_eq!(crew.result().await, expected);
+    let warnings = log.take().concat();
+    crew.kill(1);
+    crew.replace(1).await;
+    let error = crew.error().await;
+    assert!(error.contains(advice), "{error}");
+    warnings
+}
+
+#[test]
+fn consumers_of_two_streams_that_share_a_map_get_a_warning_and_fail_in_a_replacement() {
+    on_simulated_ground(async {
+        let warnings = assert_replay_fails((12, 12_000), OWN_NAMES, |job| async move {
+            let late = for_each_item(&job, "late", [3000, 4000], || scale_by_map(&job, 1));
+            let early = for_each_item(&job, "early", [1000, 2000], || scale_by_map(&job, 1000));
+            tokio::try_join!(biased; late, early)
+        });
+        assert!(warnings.await.contains("in an order that depends on timing"));
+    });
+}
+
+#[test]
+fn a_consumer_of_a_stream_does_not_receive_the_map_of_another_branch() {
+    on_simulated_ground(async {
+        assert_replay_fails((12, 6000), OWN_NAMES, |job| async move {
+            let sleepy = async {
+                pause(1000).await;
+                scale_by_map(&job, 1000).await
+            };
+            tokio::try_join!(biased; for_each_item(&job, "late", [3000, 4000], || scale_by_map(&job, 1)), sleepy)
+        })
+        .await;
+    });
+}
+
+#[test]
+fn consumers_of_streams_with_their_own_names_are_replayed_without_delay_or_warning() {
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("warn");
+        let mut crew = Crew::start(3, |job, _| async move {
+            let started = Instant::now();
+            let late = for_each_item(&job, "late", [3000, 4000], || scale_by_map(&job, 1));
+            let early = for_each_item(&job, "early", [1000, 2000], || scale(&job, 1000));
+            Ok((tokio::try_join!(biased; late, early)?, started.elapsed().as_secs()))
+        })
+        .await;
+        assert_eq!(crew.result().await, ((12, 12_000), 4));
+        crew.kill(1);
+        crew.replace(1).await;
+        assert_eq!(crew.result().await, ((12, 12_000), 0));
+        assert!(!log.take().concat().contains("concurrent branch"));
+    });
+}
+
+/// One branch uses the name after 45 seconds, and the other one after two stages and a pause.
+async fn overtaking_program(job: Job) -> Result<(u64, u64), JobError> {
+    let busy = async {
+        work(&job, "first", 50_000).await?;
+        work(&job, "second", 10_000).await?;
+        pause(2000).await;
+        scale(&job, 1).await
+    };
+    let sleepy = async {
+        pause(45_000).await;
+        scale(&job, 1000).await
+    };
+    tokio::try_join!(biased; busy, sleepy)
+}
+
+#[test]
+fn a_name_of_an_overtaken_branch_fails_after_further_stages_and_a_pause() {
+    on_simulated_ground(async {
+        assert_replay_fails((6, 6000), OWN_NAMES, overtaking_program).await;
+    });
+}
+
+#[test]
+fn a_name_of_an_overtaken_branch_fails_even_if_no_process_has_used_it_twice() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| overtaking_program(job)).await;
+        pause(55_000).await;
+        crew.restart_all(3).await;
+        assert!(crew.error().await.contains(OWN_NAMES));
+    });
+}
+
+#[test]
+fn a_step_that_delegates_its_stages_gets_a_warning_and_fails_in_a_replacement() {
+    on_simulated_ground(async {
+        let warnings = assert_replay_fails((60, 600), "in the step's own future", |job| async move {
+            let (send, mut requests) = mpsc::unbounded_channel::<(u64, oneshot::Sender<_>)>();
+            let worker = job.clone();
+            Process::current().unwrap().spawn(async move {
+                while let Some((factor, reply)) = requests.recv().await {
+                    drop(reply.send(scale(&worker, factor).await));
+                }
+            });
+            let delegate = &|factor| {
+                let (reply, sum) = oneshot::channel();
+                send.send((factor, reply)).unwrap();
+                sum
+            };
+            let step = |round, total: u64| async move {
+                pause(1000).await;
+                let total = total + delegate(round).await.unwrap()?;
+                Ok(if round < 4 { Continue(total) } else { Break(total) })
+            };
+            Ok((job.iterate("rounds", 0, step).await?, delegate(100).await.unwrap()?))
+        });
+        assert!(warnings.await.contains("wait for stages outside its round"));
+    });
+}
+
+#[test]
+fn a_periodic_branch_beside_steps_without_stages_is_replayed() {
+    on_simulated_ground(assert_replays(vec![0, 6, 12, 18, 24, 30], |job| async move {
+        let step = |round, ()| async move {
+            pause(1000).await;
+            Ok(if round < 19 { Continue(()) } else { Break(()) })
+        };
+        let periodic = async {
+            let mut sums = vec![];
+            for factor in 0..6 {
+                pause(3000).await;
+                sums.push(scale(&job, factor).await?);
+            }
+            Ok(sums)
+        };
+        Ok(tokio::try_join!(biased; job.iterate("rounds", (), step), periodic)?.1)
+    }));
+}
+
+/// Runs stages of two seconds, and drops the periodic branch beside them at their end.
+async fn beside_periodic_branch(job: &Job, stages: u64, period_ms: u64) -> Result<(), JobError> {
+    let periodic = async {
+        loop {
+            pause(period_ms).await;
+            scale(job, 1).await?;
+        }
+    };
+    let main = async {
+        for _ in 0..stages {
+            work(job, "main", 2000).await?;
+        }
+        Ok(())
+    };
+    tokio::select! { biased; ended = main => ended, failed = periodic => failed }
+}
+
+#[test]
+fn a_final_stage_does_not_receive_the_result_of_a_dropped_periodic_branch() {
+    on_simulated_ground(async {
+        assert_replay_fails((100, 6000), OWN_NAMES, |job| async move {
+            beside_periodic_branch(&job, 25, 40_000).await?;
+            Ok((work(&job, "between", 100).await?, scale(&job, 1000).await?))
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_frequent_branch_does_not_set_the_pace_of_a_replay() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let started = Instant::now();
+            beside_periodic_branch(&job, 50, 3000).await?;
+            Ok(started.elapsed() < Duration::from_secs(60))
+        })
+        .await;
+        assert!(!crew.result().await);
+        crew.kill(1);
+        crew.replace(1).await;
+        assert!(crew.result().await);
+    });
+}
