@@ -1,6 +1,7 @@
 //! How one process fails a job, and how it learns that another process has.
 
 use std::fmt::Display;
+use std::sync::atomic::Ordering;
 use tokio::time::sleep;
 
 use crate::error::Reason;
@@ -69,9 +70,12 @@ impl Job {
         match ask(self.peer(), &ConfirmFailures { process, program: shared.software.program, handled }).await
         {
             Ok(true) => Ok(()),
-            Ok(false) => Err(JobError::Stage(format!(
-                "this process cannot finish the job, because {OUTDATED_FAILURE}"
-            ))),
+            Ok(false) => {
+                self.inner.stages.is_outdated.store(true, Ordering::Release);
+                Err(JobError::Stage(format!(
+                    "this process cannot finish the job, because {OUTDATED_FAILURE}"
+                )))
+            }
             // The scheduler runs on an earlier release.
             Err(error) if matches!(error.reason, Reason::NotHandled(_)) => Ok(()),
             Err(error) => Err(self.why(error)),
@@ -82,7 +86,9 @@ impl Job {
     /// lease durations for a majority. If the job has failed, returns when this process has left.
     #[cfg(any(feature = "job", feature = "testing"))]
     pub(crate) async fn quit(&self, leases: u32) {
-        let noted = lock(&self.inner.end.failure).take();
+        // Processes that wait for the result would support a vote for a failure that has been retried.
+        let is_outdated = self.inner.stages.is_outdated.load(Ordering::Acquire);
+        let noted = lock(&self.inner.end.failure).take().filter(|_| !is_outdated);
         let failure = match (self.ended_by(), noted) {
             (Some(JobError::Failed(why)), _) => Some(why),
             (None, Some(why)) if !self.is_finished() => {

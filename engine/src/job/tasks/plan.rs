@@ -68,6 +68,8 @@ pub(crate) struct StageMemory {
     pub(super) has_joined_open_stage: AtomicBool,
     /// The keys of the stages whose failures the program has received, until the scheduler has made them final.
     pub(in crate::job) failed: Mutex<BTreeSet<String>>,
+    /// Whether this process was refused because one of those failures has been retried.
+    pub(in crate::job) is_outdated: AtomicBool,
     /// Set if the job had finished before this process started.
     pub(in crate::job) outcome: OnceLock<StoredOutcome>,
     pub(super) turns: Arc<TurnTable>,

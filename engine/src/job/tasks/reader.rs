@@ -246,6 +246,7 @@ impl StageReader {
                     continue;
                 }
                 StageNews::Outdated => {
+                    stage.memory.is_outdated.store(true, Ordering::Release);
                     return Err(JobError::Stage(format!(
                         "stage {:?} cannot start in this process, because {OUTDATED_FAILURE}",
                         stage.plan.name.title
@@ -364,6 +365,9 @@ impl StageReader {
     }
 
     fn refusal(&self, fault: DeliveryFault) -> JobError {
+        if matches!(fault, DeliveryFault::Retried(_)) {
+            self.stage.memory.is_outdated.store(true, Ordering::Release);
+        }
         JobError::Stage(format!("stage {:?} cannot continue: {fault}", self.stage.plan.name.title))
     }
 }

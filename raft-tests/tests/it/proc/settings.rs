@@ -5,7 +5,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use standin::Client;
 use standin::id::NodeId;
 use standin::identity::{Authority, Role, Token};
-use standin::job::{Job, JobError, Settings};
+use standin::job::{Job, JobError, Settings, TaskError};
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -30,6 +30,9 @@ struct Arguments {
     /// Runs a task that needs a machine in this zone.
     #[arg(long)]
     zone: Option<String>,
+    /// Runs a task that succeeds or fails. Handles a failure, and continues once the file `resume` exists.
+    #[arg(long)]
+    task_succeeds: Option<bool>,
     /// Passes `Settings::default()`, as a program without clap does.
     #[arg(long)]
     default_settings: bool,
@@ -45,6 +48,19 @@ async fn program(arguments: Arguments) -> Result<(), JobError> {
     let settings = if arguments.default_settings { Settings::default() } else { arguments.settings };
     let job = Job::start_with(settings, |peer| peer).await?;
     eprintln!("started as {}", job.peer().node_id());
+    if let Some(succeeds) = arguments.task_succeeds {
+        let load = job.run(
+            "load",
+            [()],
+            move |(), _| if succeeds { Ok(()) } else { Err(TaskError::permanent("no")) },
+        );
+        let is_loaded = load.await.is_ok();
+        eprintln!("loaded: {is_loaded}");
+        if !is_loaded {
+            eventually(async || fs::metadata("resume")).await;
+        }
+        job.run("use", [()], |(), _| Ok(())).await?;
+    }
     if let Some(zone) = arguments.zone {
         job.map([1u32], |n| *n).on_label("zone", &zone).await?;
         eprintln!("the stage has finished");
@@ -184,6 +200,22 @@ async fn a_token_contacts_and_a_number_of_peers_are_a_complete_configuration() {
     for process in [first, second] {
         process.exits(0, "the result is 7").await;
     }
+}
+
+#[tokio::test]
+async fn a_process_whose_failure_was_retried_does_not_fail_the_job() {
+    let (home, hosts) = (Home::new(), [host(), host()].map(|host| format!("{host}:17500")));
+    let start = |at: usize, program: &str, options: &str| {
+        let options = format!("--listen {} --data-dir data-{at} --job-exit-status true {options}", hosts[at]);
+        home.start_with_token(&options, &[("STANDIN_PROGRAM", program)])
+    };
+    let old = start(0, "1", "--task-succeeds false");
+    old.logs("loaded: false").await;
+    let new = start(1, "2", &format!("--peers 2 --contacts {} --task-succeeds true", hosts[0]));
+    new.logs("loaded: true").await;
+    fs::write(home.dir.path().join("resume"), "").unwrap();
+    old.exits(1, "restart this process").await;
+    assert!(!new.log().contains("the job has failed"));
 }
 
 #[tokio::test]
