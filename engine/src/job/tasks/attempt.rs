@@ -40,6 +40,8 @@ pub(super) struct TaskAttempt {
     pub(super) has_seen_cancellation: AtomicBool,
     /// The plain calls whose effects must be durable before its progress or result is.
     pub(super) calls: Arc<CallScope>,
+    /// Has a permit once the attempt's error no longer waits for those calls.
+    pub(super) on_calls_overdue: Notify,
     pub(super) data: Mutex<AttemptData>,
 }
 

@@ -166,6 +166,7 @@ impl TaskLanes {
             on_cancel: Notify::new(),
             has_seen_cancellation: false.into(),
             calls: CallScope::open(&self.stage.peer.shared.calls),
+            on_calls_overdue: Notify::new(),
             data: Mutex::default(),
         }));
         lane.current.clone()

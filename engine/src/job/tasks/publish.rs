@@ -58,7 +58,16 @@ pub(super) async fn progress(
     (bytes, saved_at): (Arc<Vec<u8>>, Mono),
 ) -> Result<AttemptUpdates, JobError> {
     let begun = attempt.now();
-    if attempt.calls.confirm().await.is_err() {
+    let is_confirmed = tokio::select! {
+        biased;
+        confirmed = attempt.calls.confirm() => confirmed.is_ok(),
+        () = attempt.on_calls_overdue.notified() => {
+            // The attempt's last progress may follow, and must not wait either.
+            attempt.on_calls_overdue.notify_one();
+            false
+        }
+    };
+    if !is_confirmed {
         lock(&attempt.data).next_send = begun;
         return Ok(vec![]);
     }
@@ -89,7 +98,10 @@ pub(super) fn depends_on_calls(EndedAttempt { attempt, end, .. }: &EndedAttempt)
 pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttempt) -> EndedAttempt {
     let confirmed = if matches!(ended.end, AttemptEnd::Failed(_)) {
         // The attempt may have failed because the actor is stuck, and such an actor confirms nothing.
-        timeout(DEFAULT_CALL_DEADLINE, ended.attempt.calls.confirm()).await.unwrap_or(Ok(()))
+        timeout(DEFAULT_CALL_DEADLINE, ended.attempt.calls.confirm()).await.unwrap_or_else(|_| {
+            ended.attempt.on_calls_overdue.notify_one();
+            Ok(())
+        })
     } else {
         ended.attempt.calls.confirm().await
     };

@@ -1,6 +1,7 @@
 //! Jobs: tasks, topics and the shared result.
 
 mod actor_calls;
+mod broken_actors;
 mod crew;
 mod failures;
 mod finishing;
