@@ -115,7 +115,9 @@ impl Job {
                     let name = &name.0.title;
                     if failures >= TASK_ATTEMPTS {
                         let why = format!("round {round} of loop {name:?} failed {panics} times: {lost}");
-                        return Err(JobError::Stage(why));
+                        let error = JobError::Stage(why);
+                        self.note_failure(&error);
+                        return Err(error);
                     }
                     tracing::warn!(name, round, why = %lost,
                         "a loop's step runs again because its calls may have been rolled back");

@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 use standin::actor::{Actor, Context, Handler, Kind, Message};
 use standin::job::{self, Task};
-use standin::testing::Cluster;
+use standin::testing::{Cluster, Trial};
 use standin::{Builder, Placement};
+use std::ops::ControlFlow::Break;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -21,6 +22,7 @@ impl Actor for Buggy {
 enum HandlerBug {
     Absent,
     Hang,
+    Panic,
 }
 
 impl Message for HandlerBug {
@@ -33,6 +35,7 @@ impl Handler<HandlerBug> for Buggy {
         match bug {
             HandlerBug::Absent => self.0 += 1,
             HandlerBug::Hang => std::future::pending().await,
+            HandlerBug::Panic => panic!("as the test wishes"),
         }
     }
 }
@@ -70,4 +73,19 @@ fn progress_that_a_stuck_actor_cannot_confirm_does_not_hold_back_the_error() {
         let error = error_of_task(&cluster, HandlerBug::Hang).await;
         assert!(error.contains("the deadline passed"), "{error}");
     });
+}
+
+#[test]
+fn a_loop_that_gives_up_fails_the_job() {
+    logs();
+    seed_from_name("a loop that gives up fails the job");
+    let program = |job: job::Job| async move {
+        let peer = job.peer();
+        let actor = &peer.create_if_absent("only", Buggy(0), Placement::Spread).await?;
+        let step = |_, ()| async move { Ok(Break(peer.tell(actor, HandlerBug::Panic).await?)) };
+        job.iterate("call", (), step).await?;
+        job.finish(()).await
+    };
+    let error = Trial::of(1).run(buggy, program).unwrap_err().to_string();
+    assert!(error.contains("the job failed: round 0 of loop"), "{error}");
 }
