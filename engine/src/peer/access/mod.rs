@@ -74,7 +74,16 @@ impl ClientPort {
         };
         let runtime = own.as_ref().map_or_else(Handle::current, |own| own.handle().clone());
         let _inside = runtime.enter();
-        let transport = Transport::bind(config, Arc::new(ClientServer(Arc::downgrade(shared))))?;
+        let transport = match Transport::bind(config, Arc::new(ClientServer(Arc::downgrade(shared)))) {
+            Ok(transport) => transport,
+            Err(error) => {
+                // Dropping a runtime in async code panics.
+                if let Some(own) = own {
+                    own.shutdown_background();
+                }
+                return Err(error.into());
+            }
+        };
         let mut addr = transport.advertised_addr();
         if let Some(own) = shared.rpc.transport().filter(|_| addr.ip().is_unspecified()) {
             addr.set_ip(own.advertised_addr().ip());

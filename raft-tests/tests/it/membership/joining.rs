@@ -131,6 +131,14 @@ async fn a_peer_whose_port_is_taken_says_so() {
     cluster.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_whose_client_port_is_taken_says_so() {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let taken = socket.local_addr().unwrap();
+    let error = Cluster::start(1, move |peer| peer.clients(taken)).await.map(drop).unwrap_err();
+    assert!(error.to_string().contains(&taken.to_string()), "{error}");
+}
+
 /// Whoever called it and was called by it still lives, in the same process.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_peer_leaves_its_port() {
