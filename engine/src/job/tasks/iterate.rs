@@ -92,7 +92,7 @@ impl Job {
         let initial = Arc::new(codec::encode(&RoundOutcome::<S, R>::Ok(initial))?);
         // Round 0 only stores the initial state, which may differ between processes.
         let (mut round, mut outcome) = self.join_loop(&name, &initial).await?;
-        let (mut panics, mut failures) = (0, 0);
+        let (mut losses, mut failures) = (0, 0);
         loop {
             let state = match codec::decode::<RoundOutcome<S, R>>(&outcome)
                 .map_err(|e| with_remedy(&format!("the state of loop {:?}", name.0.title), e))?
@@ -111,10 +111,10 @@ impl Job {
                 Ok(flow) => flow,
                 Err(lost) => {
                     self.peer().shared.own.check_usable().map_err(|error| self.why(error))?;
-                    failures += u32::from(lost.counts_as_failure(&mut panics));
+                    failures += u32::from(lost.counts_as_failure(&mut losses));
                     let name = &name.0.title;
                     if failures >= TASK_ATTEMPTS {
-                        let why = format!("round {round} of loop {name:?} failed {panics} times: {lost}");
+                        let why = format!("round {round} of loop {name:?} failed {losses} times: {lost}");
                         let error = JobError::Stage(why);
                         self.note_failure(&error);
                         return Err(error);
@@ -124,7 +124,7 @@ impl Job {
                     continue;
                 }
             };
-            panics = 0;
+            losses = 0;
             failures = 0;
             let proposed = flow.map(|flow| match flow? {
                 ControlFlow::Continue(state) => codec::encode(&RoundOutcome::<S, R>::Ok(state)),

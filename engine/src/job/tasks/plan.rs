@@ -107,12 +107,12 @@ pub(super) struct ActiveStage {
     pub(super) worker: Worker,
     pub(super) is_streamed: bool,
     pub(super) inherited: TaskSet,
-    pub(super) panics: Mutex<BTreeMap<u32, PanicStreak>>,
+    pub(super) losses: Mutex<BTreeMap<u32, LossStreak>>,
 }
 
 /// How often an actor's panic has rolled back the calls of a task's attempts that started from the same progress.
 #[derive(Default)]
-pub(super) struct PanicStreak {
+pub(super) struct LossStreak {
     pub(super) progress: Option<Payload>,
     pub(super) count: u32,
 }

@@ -10,7 +10,7 @@ use crate::clock::Mono;
 use crate::job::scheduler::messages::{FailedAttempt, Payload, TaskRecord, TaskResult, ValueRef};
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::lanes::{AttemptEnd, EndedAttempt};
-use crate::job::tasks::plan::{ActiveStage, PanicStreak};
+use crate::job::tasks::plan::{ActiveStage, LossStreak};
 use crate::job::{JobError, codec, values};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
@@ -106,7 +106,7 @@ pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttem
         ended.attempt.calls.confirm().await
     };
     let Err(lost) = confirmed else {
-        lock(&stage.panics).remove(&ended.attempt.task());
+        lock(&stage.losses).remove(&ended.attempt.task());
         return ended;
     };
     let is_failure = counts_as_failure(&stage, &ended.attempt, &lost);
@@ -124,10 +124,10 @@ pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttem
 }
 
 fn counts_as_failure(stage: &ActiveStage, attempt: &TaskAttempt, lost: &LostCalls) -> bool {
-    let mut panics = lock(&stage.panics);
-    let streak = panics.entry(attempt.task()).or_default();
+    let mut losses = lock(&stage.losses);
+    let streak = losses.entry(attempt.task()).or_default();
     if streak.progress != attempt.assignment.progress {
-        *streak = PanicStreak { progress: attempt.assignment.progress.clone(), count: 0 };
+        *streak = LossStreak { progress: attempt.assignment.progress.clone(), count: 0 };
     }
     lost.counts_as_failure(&mut streak.count)
 }

@@ -114,8 +114,8 @@ impl OutcomeStream {
         let (resources, inherited) = (job.inner.resources.clone(), TaskSet::default());
         let memory = job.inner.stages.clone();
         memory.started.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let panics = Mutex::default();
-        let stage = ActiveStage { plan, peer, resources, memory, worker, is_streamed, inherited, panics };
+        let losses = Mutex::default();
+        let stage = ActiveStage { plan, peer, resources, memory, worker, is_streamed, inherited, losses };
         self.name.0.mark_running();
         let (out, events) = mpsc::channel(1);
         let reader = reader::run(stage, out);
