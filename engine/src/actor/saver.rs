@@ -69,6 +69,11 @@ pub trait Saver: Send + Sync + 'static {
     /// the stop in the log.
     fn stop(&self, actor: &ActorId, epoch: Epoch);
 
+    /// Whether the log refuses a [`Saver::stop`] that arrives after a later activation has started.
+    fn refuses_stale_stops(&self) -> bool {
+        true
+    }
+
     /// Called if an actor has failed before its first checkpoint, to free its name.
     fn cancel_creation(&self, actor: &ActorId, epoch: Epoch) {
         self.stop(actor, epoch);

@@ -79,8 +79,9 @@ impl<A: Actor> RunningActor<A> {
             }
             self.ctx.reliable().report_unsent();
         }
-        // A peer that is leaving may be gone before the log has the stop.
-        if self.checkpoints.waiting() > 0 || self.finishing.is_some() {
+        // A peer that is leaving may be gone before the log has the stop. If the log would accept a stale stop, every
+        // later activation must know of the request, so that it does no work that the stop would delete.
+        if self.checkpoints.waiting() > 0 || self.finishing.is_some() || !self.saver.refuses_stale_stops() {
             self.flush().await?;
         }
         Err(End::Stopped)

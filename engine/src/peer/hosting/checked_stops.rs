@@ -13,7 +13,7 @@ impl Hosting {
     /// Proposes a stop whose precondition the log checks, in the background.
     ///
     /// A cluster below that command's level only has the unconditional stop. This peer then checks `precondition`
-    /// against the leader's state before each attempt, and keeps the attempt short, so that it cannot span an outage.
+    /// against the leader's state before each attempt, and keeps the attempt short. It can still arrive late.
     pub(super) fn propose_checked_stop(
         self: &Arc<Self>,
         checked: Command,

@@ -9,6 +9,7 @@ use crate::id::{ActorId, Epoch};
 use crate::limits::MAX_CHECKPOINT_BYTES;
 use crate::peer::hosting::Hosting;
 use crate::protocol::command::Command;
+use crate::protocol::level::Level;
 
 /// The peer as its actors' loops see it.
 pub(crate) struct PeerSaver(pub(crate) Weak<Hosting>);
@@ -46,6 +47,11 @@ impl Saver for PeerSaver {
         let Some(by) = hosting.own.incarnation() else { return };
         let stop = Command::StopActivation { by, actor: actor.clone(), epoch };
         hosting.propose_checked_stop(stop, actor, move |it| it.host == Some(by) && it.epoch == epoch);
+    }
+
+    fn refuses_stale_stops(&self) -> bool {
+        let level = self.0.upgrade().and_then(|hosting| hosting.own.state(|s| s.extension.level));
+        level.is_none_or(|level| level >= Level::PRECONDITIONS)
     }
 
     fn cancel_creation(&self, actor: &ActorId, epoch: Epoch) {

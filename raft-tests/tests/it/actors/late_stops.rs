@@ -102,3 +102,30 @@ fn an_actors_own_stop_does_not_delete_a_later_activation() {
         }
     });
 }
+
+#[test]
+fn a_stop_that_the_network_delivers_late_does_not_delete_a_later_activation() {
+    on_simulated_ground(async {
+        for level in LEVELS {
+            let mut continued = 0;
+            // The link must fail just as the host sends its proposal, and return before the connection times out.
+            for delay_ms in 0..7 {
+                let (cluster, leader, [host, _]) = tallies(level).await;
+                let tally = cluster.peer(host).create("tally", Tally(0), Placement::Here).await.unwrap();
+                cluster.peer(host).tell(&tally, StopIfZero).await.unwrap();
+                sleep(Duration::from_millis(delay_ms)).await;
+                cluster.isolate(host);
+                let peer = cluster.peer(leader);
+                // The first call can fail with the host.
+                drop(peer.ask_durable(&tally, Add(0), PATIENCE).await);
+                if peer.ask_durable(&tally, Add(7), PATIENCE).await.is_ok() {
+                    continued += 1;
+                    cluster.heal_all();
+                    sleep(PAST_LEASES).await;
+                    assert_eq!(peer.ask(&tally, Add(0)).await, Ok(7), "level {level}, {delay_ms} ms");
+                }
+            }
+            assert!(continued > 0);
+        }
+    });
+}
