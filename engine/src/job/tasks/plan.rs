@@ -110,7 +110,7 @@ pub(super) struct ActiveStage {
     pub(super) losses: Mutex<BTreeMap<u32, LossStreak>>,
 }
 
-/// How often an actor's panic has rolled back the calls of a task's attempts that started from the same progress.
+/// How often a failure has rolled back the calls of a task's attempts that started from the same progress.
 #[derive(Default)]
 pub(super) struct LossStreak {
     pub(super) progress: Option<Payload>,

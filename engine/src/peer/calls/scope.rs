@@ -38,12 +38,12 @@ pub(crate) struct LostCalls {
 }
 
 impl LostCalls {
-    /// Whether this loss counts as a failed attempt. `panics` counts the panics since the work last made progress.
-    /// They are limited, because work can also cause a panic indirectly, for example from a task that it has spawned.
-    pub(crate) fn counts_as_failure(&self, panics: &mut u32) -> bool {
-        const TOLERATED_PANICS: u32 = 10;
-        *panics = panics.saturating_add(u32::from(self.has_panicked));
-        self.is_suspect || (self.has_panicked && *panics > TOLERATED_PANICS)
+    /// Whether this loss counts as a failed attempt. `losses` counts the losses since the work last made progress.
+    /// They are limited, because work can cause a panic indirectly, or make the actor's host run out of memory.
+    pub(crate) fn counts_as_failure(&self, losses: &mut u32) -> bool {
+        const TOLERATED_LOSSES: u32 = 10;
+        *losses = losses.saturating_add(1);
+        self.is_suspect || *losses > TOLERATED_LOSSES
     }
 }
 

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 use standin::actor::{Actor, Context, Handler, Kind, Message};
 use standin::job::{self, Task};
-use standin::testing::{Cluster, Trial};
+use standin::testing::{Cluster, Process, Trial};
 use standin::{Builder, Placement};
 use std::ops::ControlFlow::Break;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::support::*;
 
@@ -23,6 +23,7 @@ enum HandlerBug {
     Absent,
     Hang,
     Panic,
+    Abort,
 }
 
 impl Message for HandlerBug {
@@ -36,6 +37,10 @@ impl Handler<HandlerBug> for Buggy {
             HandlerBug::Absent => self.0 += 1,
             HandlerBug::Hang => std::future::pending().await,
             HandlerBug::Panic => panic!("as the test wishes"),
+            HandlerBug::Abort => {
+                Process::current().unwrap().kill();
+                std::future::pending::<()>().await;
+            }
         }
     }
 }
@@ -88,4 +93,24 @@ fn a_loop_that_gives_up_fails_the_job() {
     };
     let error = Trial::of(1).run(buggy, program).unwrap_err().to_string();
     assert!(error.contains("the job failed: round 0 of loop"), "{error}");
+}
+
+#[test]
+fn a_call_that_always_kills_the_actors_host_fails_its_task() {
+    on_simulated_ground(async {
+        let mut cluster = start(3, |peer| buggy(job::kinds(peer))).await;
+        let error = tokio::spawn(error_of_task(&cluster, HandlerBug::Abort));
+        let mut deaths = 0;
+        while !error.is_finished() {
+            sleep(Duration::from_secs(1)).await;
+            if cluster.process(1).is_killed() {
+                deaths += 1;
+                assert!(deaths < 15, "the task keeps running again");
+                cluster.kill(1);
+                cluster.restart_unjoined(1).await.unwrap();
+            }
+        }
+        let error = error.await.unwrap();
+        assert!(error.contains("buggy/only lost its host"), "{error}");
+    });
 }
