@@ -113,6 +113,8 @@ pub(super) struct RunningActor<A: Actor> {
     /// When the newest checkpoint was begun, and the newest durable one; the activation at first.
     taken_at: Mono,
     saved_at: Mono,
+    /// A barrier of plain calls causes no checkpoint before this time.
+    barriers_wait_until: Mono,
     proof: Proof,
     /// The state as it is, if it was written by who created the actor.
     as_created: Option<Bytes>,
@@ -167,6 +169,7 @@ impl<A: Actor> RunningActor<A> {
             unsaved: 0,
             taken_at: now,
             saved_at: now,
+            barriers_wait_until: Mono(0),
             proof: Proof::default(),
             as_created: None,
             is_to_write_anew: false,

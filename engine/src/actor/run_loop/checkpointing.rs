@@ -19,6 +19,8 @@ use crate::protocol::event::Event;
 use crate::rope::Rope;
 use crate::task::{self, run_blocking};
 
+/// Encoding blocks the actor. Barriers then leave it this multiple of that time to handle messages.
+const BARRIER_PAUSE_FACTOR: u32 = 4;
 /// A few quick failures in a row are normal while a peer dies or joins, and lose nothing. They are not worth a warning.
 const FAILURES_BEFORE_WARNING: u32 = 4;
 /// A failed attempt that took this long is worth one.
@@ -101,6 +103,9 @@ impl<A: Actor> RunningActor<A> {
                 return Ok(false);
             }
         };
+        let now = self.activation.gate.now();
+        let pause = now.since(self.taken_at) * BARRIER_PAUSE_FACTOR;
+        self.barriers_wait_until = now + pause.min(DEFAULT_CHECKPOINT_INTERVAL);
         self.activation.clear().await?;
         self.unwritable = None;
         let times_age = self.ctx.age_by(self.taken_at);
@@ -181,6 +186,10 @@ impl<A: Actor> RunningActor<A> {
                     self.activation.restarts().progressed();
                 }
                 self.saved_at = self.taken_at;
+                if !self.checkpoints.is_dirty() {
+                    // The checkpoint has delayed no change, so a pause would only slow down a sequential caller.
+                    self.barriers_wait_until = Mono(0);
+                }
                 self.activation.note_saved(self.checkpoints.is_dirty().then_some(self.taken_at));
                 (self.failing, self.unsaved) = (None, 0);
                 self.ctx.reliable().mark_pending();

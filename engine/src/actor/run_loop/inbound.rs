@@ -120,7 +120,8 @@ impl<A: Actor> RunningActor<A> {
         batch.errors.retain(|number, _| *number <= up_to);
         replies.append(&mut batch.errors);
         let ack = batch.ack.with(replies, (up_to < batch.last).then_some(up_to));
-        let by = self.soon();
+        let is_barrier = batch.last == 0;
+        let by = if is_barrier { self.soon().max(self.barriers_wait_until) } else { self.soon() };
         self.checkpoints.withhold(receipt_for(&batch.from, ack), by);
         self.release().await
     }

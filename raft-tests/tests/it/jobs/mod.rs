@@ -2,6 +2,7 @@
 
 mod actor_calls;
 mod broken_actors;
+mod checkpoint_cost;
 mod crew;
 mod failures;
 mod finishing;
