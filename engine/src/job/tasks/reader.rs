@@ -133,6 +133,25 @@ fn announce_reuse(stage: &ActiveStage) {
     }
 }
 
+/// Warns once if a map's stored results come from another line of the same program version. This cannot be an error,
+/// because a rebuild can move lines, and machines may deliberately start one map from different lines.
+fn announce_other_site(stage: &ActiveStage, header: &StageHeader, programs: &ProgramSet) {
+    let (name, own) = (&stage.plan.name, stage.peer.shared.software.program);
+    if name.map.is_some()
+        && header.site != stage.plan.site.load(Ordering::Relaxed)
+        && programs.to_vec().iter().all(|program| *program == own)
+        && !stage.memory.has_announced_site.swap(true, Ordering::Relaxed)
+    {
+        tracing::warn!(node = %stage.peer.node_id(), stage = name.title,
+            "a map receives results from another source line; they are wrong if this process has skipped a map");
+        #[cfg(feature = "job")]
+        crate::job::start::print_without_logger(&format!(
+            "{} receives results from another source line; they are wrong if this process has skipped a map",
+            name.title
+        ));
+    }
+}
+
 /// Warns once of each other program whose work this process uses.
 fn announce_programs(stage: &ActiveStage, programs: &ProgramSet) {
     let (node, own) = (stage.peer.node_id(), stage.peer.shared.software.program);
@@ -297,6 +316,7 @@ impl StageReader {
         let has_results = !segments.is_empty() || !records.is_empty();
         if self.cursor == 0 && has_results && header.opened_at < stage.worker.incarnation.0 {
             announce_reuse(&stage);
+            announce_other_site(&stage, &header, &programs);
         }
         announce_programs(&stage, &programs);
         self.is_upgrade = programs.to_vec().last().is_some_and(|newest| *newest > own);

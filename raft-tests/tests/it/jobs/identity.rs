@@ -5,6 +5,7 @@ use futures_util::stream::FuturesUnordered;
 use standin::job::{Job, JobError};
 use standin::testing::Process;
 use std::ops::ControlFlow::{Break, Continue};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -35,6 +36,31 @@ where
     crew.kill(1);
     crew.replace(1).await;
     assert_eq!(crew.result().await, expected);
+}
+
+#[test]
+fn a_replacement_that_skips_a_map_warns() {
+    static HAS_OUTPUT: AtomicBool = AtomicBool::new(false);
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("warn");
+        let has_warned = || log.take().iter().any(|line| line.contains("from another source line"));
+        let mut crew = Crew::start(3, |job, diary| async move {
+            // The scheduler keeps a map's source line while the process that opened it is alive.
+            sleep(Duration::from_secs((diary.machine == 1).into())).await;
+            if !HAS_OUTPUT.load(Ordering::Relaxed) {
+                job.map([1_u64], |n| n + 100).await?;
+            }
+            job.map([1_u64], |n| n * 2).await.map(drop)
+        })
+        .await;
+        crew.result().await;
+        assert!(!has_warned());
+        HAS_OUTPUT.store(true, Ordering::Relaxed);
+        crew.kill(1);
+        crew.replace(1).await;
+        crew.result().await;
+        assert!(has_warned());
+    });
 }
 
 #[test]
