@@ -42,6 +42,8 @@ impl DevelopmentSlot {
 /// directory, because each process may have its own.
 struct ClusterOwner {
     executable: String,
+    /// Symbolic links to one executable can be different programs, but Linux reports the same path for them.
+    called_as: String,
     /// The digests of the processes' own arguments, in hexadecimal and separated by commas.
     arguments: String,
     /// The working directory of the first process.
@@ -51,7 +53,9 @@ struct ClusterOwner {
 impl ClusterOwner {
     fn this_process(arguments: ProcessArguments) -> Self {
         let text = |path: io::Result<PathBuf>| path.unwrap_or_default().to_string_lossy().into_owned();
+        let command = PathBuf::from(std::env::args_os().next().unwrap_or_default());
         Self {
+            called_as: command.file_name().unwrap_or_default().to_string_lossy().into_owned(),
             // Linux adds this suffix once the file has been replaced.
             executable: text(std::env::current_exe()).trim_end_matches(" (deleted)").to_owned(),
             arguments: format!("{:x}", arguments.digest),
@@ -63,10 +67,11 @@ impl ClusterOwner {
     fn read(dir: &Path) -> Option<Self> {
         let record = fs::read_to_string(dir.join(OWNER)).ok()?;
         let fields = Vec::from_iter(record.split('\0').map(str::to_owned));
-        let [executable, arguments, directory, ports] = <[String; 4]>::try_from(fields).ok()?;
+        let [executable, called_as, arguments, directory, ports] = <[String; 5]>::try_from(fields).ok()?;
         // Earlier releases reuse the directory for a cluster with other ports, and leave the record in place.
         (ports == fs::read_to_string(dir.join(PORTS)).ok()?).then_some(Self {
             executable,
+            called_as,
             arguments,
             directory,
         })
@@ -96,8 +101,9 @@ impl ClusterOwner {
     }
 
     fn write(&self, dir: &Path) -> io::Result<()> {
-        let (Self { executable, arguments, directory }, ports) = (self, fs::read_to_string(dir.join(PORTS))?);
-        fs::write(dir.join(OWNER), format!("{executable}\0{arguments}\0{directory}\0{ports}"))
+        let (Self { executable, called_as, arguments, directory }, ports) =
+            (self, fs::read_to_string(dir.join(PORTS))?);
+        fs::write(dir.join(OWNER), format!("{executable}\0{called_as}\0{arguments}\0{directory}\0{ports}"))
     }
 }
 
@@ -145,7 +151,9 @@ fn join(
         running.push(cluster);
         match ClusterOwner::read(&dir) {
             _ if peers == 1 => {}
-            Some(owner) if owner.executable != own.executable => other = Some(owner),
+            Some(owner) if owner.executable != own.executable || owner.called_as != own.called_as => {
+                other = Some(owner)
+            }
             Some(owner) if ignores_arguments || owner.has_arguments_of(own) => {
                 return owner.admit(own, &dir, peers, cluster);
             }

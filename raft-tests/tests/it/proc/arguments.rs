@@ -151,7 +151,9 @@ async fn a_development_cluster_belongs_to_one_executable_and_its_arguments_but_s
     }
     killed.child.kill().await.unwrap();
 
-    for (executable, argument) in [(&build("theirs"), "rate=1"), (&ours, "rate=2")] {
+    let link = built.path().join("other-tool");
+    std::os::unix::fs::symlink(&ours, &link).unwrap();
+    for (executable, argument) in [(&build("theirs"), "rate=1"), (&ours, "rate=2"), (&link, "rate=1")] {
         let mut other = start(program(executable, argument), "--result 2");
         other.logs(SEPARATE).await;
         other.child.kill().await.unwrap();
