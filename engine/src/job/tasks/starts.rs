@@ -19,7 +19,7 @@ pub(super) struct NameStart {
     pub(super) count: u64,
     pub(super) site: u64,
     pub(super) at: Instant,
-    /// When the name's previous stage ended, or else when the scope began.
+    /// When the name's previous stage ended, or else when the scope's first one started.
     pub(super) free_since: Instant,
     /// When the program last received a result before.
     delivered_at: Instant,
@@ -66,7 +66,8 @@ struct PendingDelivery {
 }
 
 pub(super) struct StartHistory {
-    began: Instant,
+    /// The first start. The time before it includes joining the job, which differs between processes.
+    began: Option<Instant>,
     names: BTreeMap<String, NameHistory>,
     delivered_at: Instant,
     deliveries: u64,
@@ -76,7 +77,7 @@ pub(super) struct StartHistory {
 impl Default for StartHistory {
     fn default() -> Self {
         let now = Instant::now();
-        Self { began: now, names: BTreeMap::new(), delivered_at: now, deliveries: 0, pending: None }
+        Self { began: None, names: BTreeMap::new(), delivered_at: now, deliveries: 0, pending: None }
     }
 }
 
@@ -118,7 +119,7 @@ impl StartHistory {
             count,
             site,
             at: now,
-            free_since: history.ended_at.unwrap_or(self.began),
+            free_since: history.ended_at.unwrap_or(*self.began.get_or_insert(now)),
             delivered_at: self.delivered_at,
             deliveries: self.deliveries,
             follows_later_stage: is_later && now - self.delivered_at < CONTINUATION,

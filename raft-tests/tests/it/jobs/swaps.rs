@@ -155,7 +155,9 @@ fn a_step_that_delegates_its_stages_gets_a_warning_and_fails_in_a_replacement() 
                 let total = total + delegate(round).await.unwrap()?;
                 Ok(if round < 4 { Continue(total) } else { Break(total) })
             };
-            Ok((job.iterate("rounds", 0, step).await?, delegate(100).await.unwrap()?))
+            let total = job.iterate("rounds", 0, step).await?;
+            pause(100).await;
+            Ok((total, delegate(100).await.unwrap()?))
         });
         assert!(warnings.await.contains("wait for stages outside its round"));
     });
