@@ -32,7 +32,7 @@ pub(crate) enum TaskChore {
     /// Store the log of a stage that will not change any more.
     Archive {
         stage: String,
-        log: LogSlice,
+        log: Box<LogSlice>,
     },
     Delete(Vec<ValueRef>),
     /// Delete the values of all rounds that are discarded.
@@ -91,7 +91,7 @@ impl Scheduler {
         }
         for (key, stage) in self.stages_to_archive() {
             let log = stage.log.slice(0, &stage.header, stage.finished);
-            chores.push(TaskChore::Archive { stage: key.clone(), log });
+            chores.push(TaskChore::Archive { stage: key.clone(), log: Box::new(log) });
         }
         if !self.garbage.is_empty() {
             chores.push(TaskChore::Delete(self.garbage.iter().take(DELETIONS).cloned().collect()));

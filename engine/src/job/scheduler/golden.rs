@@ -106,7 +106,7 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
     to.named("scheduler", [scheduler]);
     let chores = [
         TaskChore::Spill { stage: stage(), from: 7, records },
-        TaskChore::Archive { stage: stage(), log },
+        TaskChore::Archive { stage: stage(), log: Box::new(log) },
         TaskChore::Delete(vec![value.clone()]),
         TaskChore::Sweep(rounds.clone()),
     ];
