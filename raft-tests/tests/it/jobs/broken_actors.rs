@@ -111,6 +111,6 @@ fn a_call_that_always_kills_the_actors_host_fails_its_task() {
             }
         }
         let error = error.await.unwrap();
-        assert!(error.contains("buggy/only lost its host"), "{error}");
+        assert!(error.starts_with("task 0 failed") && deaths >= 10, "after {deaths} deaths: {error}");
     });
 }
