@@ -95,14 +95,17 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         let Described { mut builder, peers, slot, sets_exit_status, shows_progress, leave_within, arguments } =
             described;
         let is_refused = builder.claim_with_arguments((!arguments.is_ignored).then_some(arguments.digest));
-        let peer = match builder.on_superseded(restart::prepare()).print_delays_without_logger().start().await {
-// A peer without a name of its own joins while it starts.
-Err(_) if is_refused() => {
-if sets_exit_status { exit_with_runtime(JobError::OtherArguments); }
-return Err(JobError::OtherArguments);
-}
-started => started?,
-};
+        let builder = builder.on_superseded(restart::prepare()).print_delays_without_logger();
+        let peer = match builder.start().await {
+            // A peer without a name of its own joins while it starts.
+            Err(_) if is_refused() => {
+                if sets_exit_status {
+                    exit_with_runtime(JobError::OtherArguments);
+                }
+                return Err(JobError::OtherArguments);
+            }
+            started => started?,
+        };
         #[cfg(feature = "http")]
         if let Some(addr) = peer.http_addr() {
             tracing::info!(node = %peer.node_id(), "http://{addr}/ shows the cluster");
