@@ -20,6 +20,8 @@ pub(crate) struct ClaimArguments {
     pub(in crate::peer) digest: Option<u64>,
     /// Set before the peer fails because the location's job has other arguments.
     pub(in crate::peer) is_refused: Arc<AtomicBool>,
+    /// Whether this process has already left one claim to the processes with known arguments.
+    has_yielded: Arc<AtomicBool>,
 }
 
 fn marker(digest: u64) -> String {
@@ -33,8 +35,14 @@ impl PeerSavepoints {
         if known.is_empty() || known.iter().any(|(path, _)| path.ends_with(&own)) {
             return Ok(());
         }
+        let why = "its job was started with other arguments";
+        // A temporary error restarts the wait. A process with known arguments that is already waiting then claims
+        // first, and this one joins it.
+        if !self.arguments.has_yielded.swap(true, Ordering::AcqRel) {
+            return Err(io::Error::other(why));
+        }
         self.arguments.is_refused.store(true, Ordering::Release);
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, "its job was started with other arguments"))
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
     }
 }
 

@@ -222,3 +222,29 @@ async fn each_process_of_a_development_cluster_may_have_its_own_arguments_and_ca
         assert!(log.contains(MIXED), "{log}");
     }
 }
+
+#[tokio::test]
+async fn a_replacement_with_new_arguments_lets_a_later_process_recover_the_job() {
+    let machines = Machines::new(2);
+    let home = machines.home.dir.path();
+    fs::create_dir(home.join("saved")).unwrap();
+    let start = |at, argument, options: &str| {
+        drop(fs::remove_dir_all(home.join(format!("data-{at}"))));
+        machines.start(at, argument, &format!("--job-savepoints saved --job-recover-after 4s {options}"))
+    };
+    let lost = [0, 1].map(|at| start(at, "rank=0", STAGE));
+    lost[0].logs("the stage has finished").await;
+    for folder in ["saved/arguments", "saved/generations"] {
+        let has_files = || fs::read_dir(home.join(folder)).is_ok_and(|files| files.count() > 0);
+        eventually(async || has_files().then_some(()).ok_or(folder)).await;
+    }
+    for mut process in lost {
+        process.child.kill().await.unwrap();
+    }
+    let replacement = start(1, "rank=1", "");
+    // The replacement's claim must be due first.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    for process in [replacement, start(0, "rank=0", "--result 1")] {
+        process.exits(0, "the result is 1").await;
+    }
+}
