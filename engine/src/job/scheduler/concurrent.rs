@@ -45,6 +45,8 @@ extension! {
         pub(crate) idle_ms: u64,
         /// The item that the program had just received.
         pub(crate) item: Option<StreamItem>,
+        /// The key of the stage or loop that had just returned.
+        pub(crate) predecessor: Option<String>,
     }
 }
 

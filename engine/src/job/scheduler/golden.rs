@@ -149,7 +149,11 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
         spawned: [(String::new(), 300)].into(),
         delegated: [("fit".into(), 2)].into(),
         independent: [("fit".into(), 1)].into(),
-        context: StartContext { idle_ms: 300, item: Some(StreamItem { stage: "map1".into(), task: 3 }) },
+        context: StartContext {
+            idle_ms: 300,
+            item: Some(StreamItem { stage: "map1".into(), task: 3 }),
+            predecessor: Some("map0".into()),
+        },
     };
     let (own_start, during_loop, alongside) = (concurrent.clone(), concurrent.clone(), vec!["map1".into()]);
     let extension = SpecExtension {

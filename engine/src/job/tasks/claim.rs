@@ -41,13 +41,18 @@ impl NameClaim {
 
     pub(super) async fn confirm(&self, stage: &ActiveStage, header: &StageHeader) -> Result<(), JobError> {
         let idle = Duration::from_millis(header.concurrent.context.idle_ms.min(u32::MAX.into()));
-        // No rival would appear if the overtaken branch has been dropped, as by a `select!`.
-        let is_early = self.start.at + CONTINUATION < self.start.free_since + idle;
+        let predecessor = &header.concurrent.context.predecessor;
+        let was_after_pause = predecessor.is_none();
+        // No rival would appear if the overtaken branch has been dropped, as by a `select!`. A start that followed
+        // another stage may be early for a valid reason, such as a free slot in a queue.
+        let is_early = was_after_pause && self.start.at + CONTINUATION < self.start.free_since + idle;
         if self.start.overtaken.is_some() && self.start.follows_later_stage && self.is_alone && is_early {
             self.scope.contest(&self.name);
         }
         self.scope.check_uncontested(&self.name)?;
-        let deadline = self.deadline(stage, idle).await?;
+        let is_same_branch = !was_after_pause && *predecessor == self.start.predecessor;
+        let deadline =
+            if is_same_branch { self.start.at } else { self.deadline(stage, idle, was_after_pause).await? };
         let wait = deadline - Instant::now();
         if wait > SILENT_WAIT {
             tracing::warn!(node = %stage.peer.node_id(), stage = stage.plan.name.title, ?wait,
@@ -66,7 +71,12 @@ impl NameClaim {
         }
     }
 
-    async fn deadline(&self, stage: &ActiveStage, idle: Duration) -> Result<Instant, JobError> {
+    async fn deadline(
+        &self,
+        stage: &ActiveStage,
+        idle: Duration,
+        was_after_pause: bool,
+    ) -> Result<Instant, JobError> {
         let NameStart { at, free_since, overtaken, .. } = self.start;
         let expected = at.max(free_since + idle) + (idle / 4).clamp(SMALLEST_MARGIN, LARGEST_MARGIN);
         let Some(overtaken) = overtaken else { return Ok(expected.min(at + REUSED_WAIT)) };
@@ -75,7 +85,7 @@ impl NameClaim {
         let uses = [(self.name.clone(), overtaken.count)].into();
         Ok(if !may_be_first && !self.scope.is_any_reused(&stage.peer, &uses).await? {
             at
-        } else if self.is_alone && at - overtaken.at < DIRECTLY_AFTER {
+        } else if was_after_pause && self.is_alone && at - overtaken.at < DIRECTLY_AFTER {
             expected
         } else {
             expected.min(free_since.max(overtaken.at) + OVERTAKEN_WAIT)

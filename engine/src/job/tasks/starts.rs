@@ -26,6 +26,8 @@ pub(super) struct NameStart {
     /// The number of results that it had received.
     deliveries: u64,
     pub(super) item: Option<StreamItem>,
+    /// The key of the stage or loop whose end it directly follows.
+    pub(super) predecessor: Option<String>,
     /// Whether it directly follows the end of a stage that ended after the overtaken uses in other processes.
     pub(super) follows_later_stage: bool,
     pub(super) overtaken: Option<OvertakenUses>,
@@ -41,7 +43,11 @@ pub(super) struct OvertakenUses {
 impl NameStart {
     /// It is never empty, because an empty one means that no other stage was in progress.
     pub(super) fn context(&self) -> StartContext {
-        StartContext { idle_ms: millis(self.at - self.free_since).max(1), item: self.item.clone() }
+        StartContext {
+            idle_ms: millis(self.at - self.free_since).max(1),
+            item: self.item.clone(),
+            predecessor: self.predecessor.clone(),
+        }
     }
 
     /// Whether one piece of code may have made both starts, as in a `join!` of two maps.
@@ -61,6 +67,7 @@ struct NameHistory {
 struct PendingDelivery {
     awaited_since: Instant,
     item: Option<StreamItem>,
+    ended_stage: Option<String>,
     /// Whether it comes from a stage that started only after all concurrent branches had ended or paused.
     is_after_branches: bool,
 }
@@ -83,13 +90,24 @@ impl Default for StartHistory {
 
 impl StartHistory {
     pub(super) fn deliver_item(&mut self, item: StreamItem, awaited_since: Instant, now: Instant) {
-        self.deliver(PendingDelivery { awaited_since, item: Some(item), is_after_branches: false }, now);
+        self.deliver(
+            PendingDelivery { awaited_since, item: Some(item), ended_stage: None, is_after_branches: false },
+            now,
+        );
     }
 
     /// The stage or loop with this start returns. It `was_alone` if it started beside no other where it was opened.
-    pub(super) fn deliver_end(&mut self, start: &NameStart, was_alone: bool, now: Instant) {
+    pub(super) fn deliver_end(&mut self, key: &str, start: &NameStart, was_alone: bool, now: Instant) {
         let is_after_branches = was_alone && start.overtaken.is_none();
-        self.deliver(PendingDelivery { awaited_since: start.at, item: None, is_after_branches }, now);
+        self.deliver(
+            PendingDelivery {
+                awaited_since: start.at,
+                item: None,
+                ended_stage: Some(key.to_owned()),
+                is_after_branches,
+            },
+            now,
+        );
     }
 
     fn deliver(&mut self, delivery: PendingDelivery, now: Instant) {
@@ -115,6 +133,9 @@ impl StartHistory {
         let has_just_overtaken = history.overtaken.is_some_and(|overtaken| overtaken.at == self.delivered_at);
         let is_later =
             self.pending.as_ref().is_some_and(|pending| pending.is_after_branches || has_just_overtaken);
+        let is_direct = now - self.delivered_at < CONTINUATION;
+        let (item, ended_stage) =
+            self.pending.take().map(|pending| (pending.item, pending.ended_stage)).unwrap_or_default();
         let start = NameStart {
             count,
             site,
@@ -122,8 +143,9 @@ impl StartHistory {
             free_since: history.ended_at.unwrap_or(*self.began.get_or_insert(now)),
             delivered_at: self.delivered_at,
             deliveries: self.deliveries,
-            follows_later_stage: is_later && now - self.delivered_at < CONTINUATION,
-            item: self.pending.take().and_then(|pending| pending.item),
+            follows_later_stage: is_later && is_direct,
+            item,
+            predecessor: ended_stage.filter(|_| is_direct),
             overtaken: history.overtaken.filter(|overtaken| count <= overtaken.count),
         };
         history.latest = Some(Box::new(start.clone()));

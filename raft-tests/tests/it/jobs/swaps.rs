@@ -138,7 +138,7 @@ fn a_name_of_an_overtaken_branch_fails_even_if_no_process_has_used_it_twice() {
 fn a_step_that_delegates_its_stages_gets_a_warning_and_fails_in_a_replacement() {
     on_simulated_ground(async {
         let warnings = assert_replay_fails((60, 600), "in the step's own future", |job| async move {
-            let (send, mut requests) = mpsc::unbounded_channel::<(u64, oneshot::Sender<_>)>();
+            let (send, mut requests) = mpsc::channel::<(u64, oneshot::Sender<_>)>(1);
             let worker = job.clone();
             Process::current().unwrap().spawn(async move {
                 while let Some((factor, reply)) = requests.recv().await {
@@ -147,7 +147,7 @@ fn a_step_that_delegates_its_stages_gets_a_warning_and_fails_in_a_replacement() 
             });
             let delegate = &|factor| {
                 let (reply, sum) = oneshot::channel();
-                send.send((factor, reply)).unwrap();
+                send.try_send((factor, reply)).unwrap();
                 sum
             };
             let step = |round, total: u64| async move {
@@ -223,5 +223,50 @@ fn a_frequent_branch_does_not_set_the_pace_of_a_replay() {
         crew.kill(1);
         crew.replace(1).await;
         assert!(crew.result().await);
+    });
+}
+
+#[test]
+fn a_queued_branch_with_its_own_name_may_start_after_another_stage_in_a_replay() {
+    on_simulated_ground(assert_replays(vec![60_000, 100, 6], |job| async move {
+        let slots = tokio::sync::Semaphore::new(2);
+        let long = async {
+            let _slot = slots.acquire().await;
+            work(&job, "long", 60_000).await
+        };
+        let sleepy = async {
+            let _slot = slots.acquire().await;
+            pause(20_000).await;
+            work(&job, "short", 100).await
+        };
+        let queued = async {
+            let _slot = slots.acquire().await;
+            scale(&job, 1).await
+        };
+        let (long, short, sum) = tokio::try_join!(biased; long, sleepy, queued)?;
+        Ok(vec![long, short, sum])
+    }));
+}
+
+#[test]
+fn an_overtaken_branch_does_not_wait_for_the_duration_of_its_replayed_stages() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let started = Instant::now();
+            let sleepy = async {
+                pause(40_000).await;
+                work(&job, "prepare", 60_000).await?;
+                scale(&job, 1).await?;
+                work(&job, "between", 10_000).await?;
+                scale(&job, 2).await
+            };
+            let (_, sum) = tokio::try_join!(biased; work(&job, "long", 105_000), sleepy)?;
+            Ok((sum, started.elapsed() < Duration::from_secs(50)))
+        })
+        .await;
+        assert_eq!(crew.result().await, (12, false));
+        crew.kill(1);
+        crew.replace(1).await;
+        assert_eq!(crew.result().await, (12, true));
     });
 }
