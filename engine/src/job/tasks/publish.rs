@@ -129,7 +129,9 @@ fn counts_as_failure(stage: &ActiveStage, attempt: &TaskAttempt, lost: &LostCall
     if streak.progress != attempt.assignment.progress {
         *streak = LossStreak { progress: attempt.assignment.progress.clone(), count: 0 };
     }
-    lost.counts_as_failure(&mut streak.count)
+    let is_failure = lost.counts_as_failure(&mut streak.count);
+    attempt.calls.escalate_repeated_move(lost, streak.count);
+    is_failure
 }
 
 /// Values to store, each with its key.

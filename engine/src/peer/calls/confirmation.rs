@@ -61,7 +61,7 @@ impl CallGroup {
     }
 
     pub(super) fn lost(&self, has_panicked: bool) -> LostCalls {
-        LostCalls { actor: self.actor.clone(), has_panicked, is_suspect: false }
+        LostCalls { actor: self.actor.clone(), has_panicked, has_moved: false, is_suspect: false }
     }
 
     fn resolve(&self, outcome: Result<(), LostCalls>) {
@@ -313,7 +313,8 @@ impl Calls {
                 let has_live_host = line.host.is_some_and(|host| state.is_up(host));
                 return StateFate::Kept { life: line.life, epoch: line.epoch, has_live_host };
             }
-            StateFate::Lost(group.lost(line.host == host && !line.actor().whole))
+            let has_moved = line.host != host && host.is_some_and(|host| state.is_up(host));
+            StateFate::Lost(LostCalls { has_moved, ..group.lost(line.host == host && !line.actor().whole) })
         })
     }
 }

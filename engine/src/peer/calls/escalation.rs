@@ -20,7 +20,7 @@ const LOST_WORK_FACTOR: u32 = 4;
 /// Why a call is escalated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EscalationCause {
-    /// The actor has panicked, or its host is leaving.
+    /// The actor has panicked or keeps moving, or its host is leaving.
     UnstableActor,
     /// Unattributed calls were lost, and the caller has outlived the work that they were charged to.
     BackgroundCaller,

@@ -33,6 +33,8 @@ pub(crate) struct LostCalls {
     pub(crate) actor: ActorId,
     /// Whether a handler's panic is the cause.
     pub(crate) has_panicked: bool,
+    /// Whether the actor has left a host that is still up.
+    pub(super) has_moved: bool,
     /// Whether a `tell` of the scope itself has caused that panic, so that repeating the calls would repeat it.
     pub(crate) is_suspect: bool,
 }
@@ -293,6 +295,14 @@ impl CallScope {
         }
         if let Some(lost) = self.unattributed.loss() {
             escalations.start(&lost.actor, EscalationCause::BackgroundCaller, lost_work);
+        }
+    }
+
+    /// Keeps further moves of an actor from restarting this work. A single loss does not justify slower calls.
+    pub(crate) fn escalate_repeated_move(&self, lost: &LostCalls, losses: u32) {
+        if lost.has_moved && losses > 1 {
+            let lost_work = lock(&self.unsaved_since).elapsed();
+            self.calls.scopes.escalations.start(&lost.actor, EscalationCause::UnstableActor, lost_work);
         }
     }
 

@@ -111,6 +111,26 @@ fn a_call_that_a_task_delegates_to_an_older_worker_is_not_lost() {
 }
 
 #[test]
+fn repeated_moves_of_an_actor_do_not_fail_a_task_that_tells_it() {
+    on_simulated_ground(async {
+        let (cluster, subject) = prepare(HOST).await;
+        let main = launch_tasks(&cluster, &subject, 1, |_, subject| async move {
+            for n in 0..50 {
+                sleep(Duration::from_millis(200)).await;
+                insert(&subject, CallStyle::Tell, n).await?;
+            }
+            Ok(())
+        });
+        for host in [2, HOST].into_iter().cycle().take(30).take_while(|_| !main.is_finished()) {
+            sleep(Duration::from_secs(3)).await;
+            cluster.peer(2).move_to(&subject.seen, &cluster.node(host)).await.unwrap();
+        }
+        outcome(main).await.unwrap();
+        assert_eq!(subject.count().await, 50);
+    });
+}
+
+#[test]
 fn the_departure_of_an_actors_host_restarts_no_task() {
     on_simulated_ground(async {
         let (mut cluster, subject) = prepare(HOST).await;
