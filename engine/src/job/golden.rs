@@ -12,7 +12,7 @@ use crate::job::page::{ListResults, ReadResults, ResultsPage, TaskOutcome, TaskP
 use crate::job::revision::ProgramVersion;
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::scheduler_actor::{
-    CurrentRound, FinishOrder, NextChores, ReportProgress, SchedulerActor, SchedulerTick,
+    CountDecisions, CurrentRound, FinishOrder, NextChores, ReportProgress, SchedulerActor, SchedulerTick,
 };
 use crate::job::stored_outcome::{FindOutcome, StoredOutcome};
 use crate::job::topic::{Publish, Retry, Subscribers, SubscriptionChange, Topic, WaitingMessage};
@@ -114,6 +114,7 @@ pub(crate) fn samples(to: &mut Samples) {
         "an extension field that is harmless to lose, and a message whose sender handles a refusal",
     );
     to.named("runs of a finished job", [JobRuns { finished_at: 300, ..JobRuns::default() }]);
+    to.named("decisions wanted", [CountDecisions]);
     to.named("stored outcome wanted", [FindOutcome]);
     to.named("stored outcome", [Some(300), None].map(|program| StoredOutcome { index: 70_000, program }));
 

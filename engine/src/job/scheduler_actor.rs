@@ -73,6 +73,7 @@ pub(super) fn kind() -> KindOf<SchedulerActor> {
         .handles::<NextChores>()
         .handles::<CurrentRound>()
         .handles::<FinishOrder>()
+        .handles::<CountDecisions>()
         .handles::<ReportProgress>()
 }
 
@@ -312,6 +313,22 @@ impl Message for CurrentRound {
 impl Handler<CurrentRound> for SchedulerActor {
     async fn read(&self, CurrentRound(id): CurrentRound, _: &Context<Self>) -> u64 {
         self.scheduler.current_round(&id)
+    }
+}
+
+/// Asks how many stages have had an outcome.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CountDecisions;
+
+impl Message for CountDecisions {
+    const NAME: &'static str = "decisions";
+    type Reply = u64;
+    const READS: bool = true;
+}
+
+impl Handler<CountDecisions> for SchedulerActor {
+    async fn read(&self, CountDecisions: CountDecisions, _: &Context<Self>) -> u64 {
+        self.scheduler.decisions()
     }
 }
 

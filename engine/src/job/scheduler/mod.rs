@@ -137,6 +137,10 @@ impl Scheduler {
         self.rounds.current(id)
     }
 
+    pub(crate) fn decisions(&self) -> u64 {
+        self.finishes
+    }
+
     /// How many stages had an outcome before this one, or [`UNDECIDED`], if it exists and is not archived.
     pub(crate) fn finish_order(&self, key: &str) -> Option<u64> {
         Some(self.stages.get(key)?.decided.unwrap_or(UNDECIDED))

@@ -8,8 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
+use crate::error::Reason;
 use crate::job::JobError;
 use crate::job::scheduler::messages::StageHeader;
+use crate::job::scheduler_actor::{CountDecisions, ask};
 use crate::job::tasks::plan::ActiveStage;
 use crate::job::tasks::scope::StageScope;
 use crate::job::tasks::starts::{CONTINUATION, NameStart, REUSED_WAIT};
@@ -43,13 +45,9 @@ impl NameClaim {
         let idle = Duration::from_millis(header.concurrent.context.idle_ms.min(u32::MAX.into()));
         let predecessor = &header.concurrent.context.predecessor;
         let was_after_pause = predecessor.is_none();
-        // No rival would appear if the overtaken branch has been dropped, as by a `select!`. A start that followed
-        // another stage may be early for a valid reason, such as a free slot in a queue.
+        // A start that followed another stage may be early for a valid reason, such as a free slot in a queue.
         let is_early = was_after_pause && self.start.at + CONTINUATION < self.start.free_since + idle;
-        if self.start.overtaken.is_some() && self.start.follows_later_stage && self.is_alone && is_early {
-            self.scope.contest(&self.name);
-        }
-        self.scope.check_uncontested(&self.name)?;
+        self.check_dropped_branch(stage, is_early).await?;
         let is_same_branch = !was_after_pause && *predecessor == self.start.predecessor;
         let deadline =
             if is_same_branch { self.start.at } else { self.deadline(stage, idle, was_after_pause).await? };
@@ -65,10 +63,25 @@ impl NameClaim {
             }
             self.scope.check_uncontested(&self.name)?;
             if timeout_at(deadline, started).await.is_err() {
+                // Another process may have used the name meanwhile.
+                self.check_dropped_branch(stage, is_early).await?;
                 self.is_confirmed.store(true, Ordering::Relaxed);
                 return Ok(());
             }
         }
+    }
+
+    /// No rival appears if the overtaken branch has been dropped, as by a `select!`.
+    async fn check_dropped_branch(&self, stage: &ActiveStage, is_early: bool) -> Result<(), JobError> {
+        let is_continuation = self.start.follows_later_stage && self.is_alone && is_early;
+        let own_use = [(self.name.clone(), self.start.count)].into();
+        if is_continuation
+            && self.start.overtaken.is_some()
+            && self.scope.is_any_reused(&stage.peer, &own_use).await?
+        {
+            self.scope.contest(&self.name);
+        }
+        self.scope.check_uncontested(&self.name)
     }
 
     async fn deadline(
@@ -81,11 +94,12 @@ impl NameClaim {
         let expected = at.max(free_since + idle) + (idle / 4).clamp(SMALLEST_MARGIN, LARGEST_MARGIN);
         let Some(overtaken) = overtaken else { return Ok(expected.min(at + REUSED_WAIT)) };
         // A second branch's use of the name is recorded, unless no process has come this far before.
-        let may_be_first = self.is_alone && stage.memory.has_joined_open_stage.load(Ordering::Relaxed);
+        let may_be_first = self.is_alone && has_caught_up(stage).await?;
         let uses = [(self.name.clone(), overtaken.count)].into();
-        Ok(if !may_be_first && !self.scope.is_any_reused(&stage.peer, &uses).await? {
+        let is_reused = self.scope.is_any_reused(&stage.peer, &uses).await?;
+        Ok(if !may_be_first && !is_reused {
             at
-        } else if was_after_pause && self.is_alone && at - overtaken.at < DIRECTLY_AFTER {
+        } else if is_reused && was_after_pause && self.is_alone && at - overtaken.at < DIRECTLY_AFTER {
             expected
         } else {
             expected.min(free_since.max(overtaken.at) + OVERTAKEN_WAIT)
@@ -100,5 +114,17 @@ impl NameClaim {
         other.count > self.start.count
             && [self.start.site, header.site].contains(&other.site)
             && (follows_recorded_item || !(was_concurrent || self.start.is_together_with(other)))
+    }
+}
+
+/// Whether this process has reached an unfinished stage, or has received the one that finished last.
+async fn has_caught_up(stage: &ActiveStage) -> Result<bool, JobError> {
+    if stage.memory.has_joined_open_stage.load(Ordering::Relaxed) {
+        return Ok(true);
+    }
+    match ask(&stage.peer, &CountDecisions).await {
+        // The scheduler runs on an earlier release.
+        Err(error) if matches!(error.reason, Reason::NotHandled(_)) => Ok(true),
+        decisions => Ok(decisions? <= stage.memory.turns.known_decisions()),
     }
 }

@@ -77,6 +77,10 @@ impl TurnTable {
         self.insert(key, TurnPosition::AtLeast(0))
     }
 
+    pub(super) fn known_decisions(&self) -> u64 {
+        self.decided.load(Ordering::Acquire)
+    }
+
     /// Holds back no stage until this one has ended.
     pub(super) fn enter_last(self: &Arc<Self>, key: &str) -> Turn {
         self.insert(key, TurnPosition::Exactly(u64::MAX))

@@ -129,8 +129,10 @@ fn a_name_of_an_overtaken_branch_fails_even_if_no_process_has_used_it_twice() {
     on_simulated_ground(async {
         let mut crew = Crew::start(3, |job, _| overtaking_program(job)).await;
         pause(55_000).await;
-        crew.restart_all(3).await;
-        assert!(crew.error().await.contains(OWN_NAMES));
+        for _ in 0..2 {
+            crew.restart_all(3).await;
+            assert!(crew.error().await.contains(OWN_NAMES));
+        }
     });
 }
 
@@ -269,4 +271,21 @@ fn an_overtaken_branch_does_not_wait_for_the_duration_of_its_replayed_stages() {
         crew.replace(1).await;
         assert_eq!(crew.result().await, (12, true));
     });
+}
+
+#[test]
+fn a_branch_whose_pause_ends_with_another_stage_is_replayed() {
+    on_simulated_ground(assert_replays(vec![30_000, 6], |job| async move {
+        let (is_done, done) = oneshot::channel::<()>();
+        let slow = async {
+            let millis = work(&job, "slow", 30_000).await;
+            drop(is_done);
+            millis
+        };
+        let impatient = async {
+            _ = tokio::time::timeout(Duration::from_secs(20), done).await;
+            scale(&job, 1).await
+        };
+        tokio::try_join!(biased; slow, impatient).map(|(one, other)| vec![one, other])
+    }));
 }
