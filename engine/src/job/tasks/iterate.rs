@@ -101,7 +101,7 @@ impl Job {
                 Err(result) => return self.end_loop(&name, round).await.map(|()| result),
             };
             let next = OpenRound(name.0.round(round + 1)?);
-            let stepped = self.with_durable_calls(Box::pin(async { step(round, state).await }));
+            let stepped = self.with_durable_calls(losses, Box::pin(async { step(round, state).await }));
             name.0.mark_loop(true);
             let in_step = next.0.enter_step();
             let flow = next.run(stepped).await;
@@ -147,16 +147,21 @@ impl Job {
     /// Runs a step, and waits until the effects of its plain calls are durable.
     async fn with_durable_calls<T>(
         &self,
+        earlier_losses: u32,
         step: impl Future<Output = Result<T, JobError>>,
     ) -> Result<Result<T, JobError>, LostCalls> {
         let calls = CallScope::open(&self.peer().shared.calls);
+        let note_loss = |lost: &LostCalls| calls.escalate_repeated_move(lost, earlier_losses + 1);
         let flow = tokio::select! {
             biased;
-            lost = calls.until_loss() => return Err(lost),
+            lost = calls.until_loss() => {
+                note_loss(&lost);
+                return Err(lost);
+            }
             flow = calls.run(step) => flow,
         };
         if flow.is_ok() {
-            calls.confirm().await?;
+            calls.confirm().await.inspect_err(note_loss)?;
         }
         Ok(flow)
     }

@@ -20,7 +20,7 @@ use crate::limits::{DEFAULT_CALL_DEADLINE, DEFAULT_CHECKPOINT_INTERVAL};
 use crate::lock::lock;
 use crate::peer::calls::Calls;
 use crate::peer::calls::escalation::EscalationCause;
-use crate::peer::calls::scope::{CallLog, LostCalls};
+use crate::peer::calls::scope::{CallLog, CallLossCause, LostCalls};
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::protocol::state::State;
 use crate::watch;
@@ -57,11 +57,11 @@ impl CallGroup {
     pub(super) async fn outcome(&self) -> Result<(), LostCalls> {
         let mut outcomes = self.outcome.subscribe();
         let outcome = outcomes.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
-        outcome.unwrap_or_else(|| Err(self.lost(false)))
+        outcome.unwrap_or_else(|| Err(self.lost(CallLossCause::HostLoss)))
     }
 
-    pub(super) fn lost(&self, has_panicked: bool) -> LostCalls {
-        LostCalls { actor: self.actor.clone(), has_panicked, has_moved: false, is_suspect: false }
+    pub(super) fn lost(&self, cause: CallLossCause) -> LostCalls {
+        LostCalls { actor: self.actor.clone(), cause, is_suspect: false }
     }
 
     fn resolve(&self, outcome: Result<(), LostCalls>) {
@@ -264,7 +264,11 @@ impl Calls {
             let is_overdue = away_since.is_some_and(|since| since.elapsed() >= HOST_TIMEOUT);
             if acknowledged == Some(epoch) || is_overdue {
                 if is_current {
-                    return if acknowledged == Some(epoch) { Ok(()) } else { Err(group.lost(false)) };
+                    return if acknowledged == Some(epoch) {
+                        Ok(())
+                    } else {
+                        Err(group.lost(CallLossCause::HostLoss))
+                    };
                 }
                 is_current = self.reads.catch_up(Instant::now() + DEFAULT_CALL_DEADLINE).await.is_ok();
                 if !is_current {
@@ -299,7 +303,9 @@ impl Calls {
     }
 
     fn fate(&self, group: &CallGroup, host: Option<Incarnation>) -> StateFate {
-        let Some(applied) = self.own.applied() else { return StateFate::Lost(group.lost(false)) };
+        let Some(applied) = self.own.applied() else {
+            return StateFate::Lost(group.lost(CallLossCause::HostLoss));
+        };
         applied.read_with_hand_overs(|state: &State, hand_overs| {
             let line = state.actors.line(&group.actor);
             let Some(line) = line.filter(|line| line.life <= group.epoch.0 && !line.stopping()) else {
@@ -313,8 +319,11 @@ impl Calls {
                 let has_live_host = line.host.is_some_and(|host| state.is_up(host));
                 return StateFate::Kept { life: line.life, epoch: line.epoch, has_live_host };
             }
-            let has_moved = line.host != host && host.is_some_and(|host| state.is_up(host));
-            StateFate::Lost(LostCalls { has_moved, ..group.lost(line.host == host && !line.actor().whole) })
+            StateFate::Lost(group.lost(match line.host == host {
+                true if !line.actor().whole => CallLossCause::Panic,
+                false if host.is_some_and(|host| state.is_up(host)) => CallLossCause::Move,
+                _ => CallLossCause::HostLoss,
+            }))
         })
     }
 }

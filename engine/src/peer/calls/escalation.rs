@@ -54,6 +54,10 @@ impl Escalations {
         *until = (now + SHORTEST_ESCALATION + lost_work * LOST_WORK_FACTOR).max(*until);
     }
 
+    pub(super) fn end(&self, actor: &ActorId) {
+        lock(&self.0).remove(actor);
+    }
+
     /// Why the caller's next call to this actor is escalated, if it is.
     pub(super) fn cause(&self, actor: &ActorId, is_unattributed: bool) -> Option<EscalationCause> {
         let actors = lock(&self.0);

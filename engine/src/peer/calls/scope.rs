@@ -27,15 +27,22 @@ tokio::task_local! {
     static SCOPE: Arc<CallScope>;
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CallLossCause {
+    Panic,
+    /// The actor has left a host that is still up.
+    Move,
+    HostLoss,
+    /// An escalated `tell` has timed out, so its delivery is unknown.
+    Timeout,
+}
+
 /// Calls whose effects may have been rolled back.
 #[derive(Debug, Clone)]
 pub(crate) struct LostCalls {
     pub(crate) actor: ActorId,
-    /// Whether a handler's panic is the cause.
-    pub(crate) has_panicked: bool,
-    /// Whether the actor has left a host that is still up.
-    pub(super) has_moved: bool,
-    /// Whether a `tell` of the scope itself has caused that panic, so that repeating the calls would repeat it.
+    pub(super) cause: CallLossCause,
+    /// Whether a `tell` of the scope itself has caused a panic, so that repeating the calls would repeat it.
     pub(crate) is_suspect: bool,
 }
 
@@ -51,7 +58,12 @@ impl LostCalls {
 
 impl fmt::Display for LostCalls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let cause = if self.has_panicked { "panicked" } else { "lost its host" };
+        let cause = match self.cause {
+            CallLossCause::Panic => "panicked",
+            CallLossCause::Move => "moved",
+            CallLossCause::HostLoss => "lost its host",
+            CallLossCause::Timeout => "missed a deadline",
+        };
         write!(f, "{} {cause} before the effects of plain calls to it were known to be durable", self.actor)
     }
 }
@@ -89,12 +101,19 @@ impl CallLog {
         state.pending.insert(group.id, UnconfirmedCalls { group: group.clone(), last }).is_none()
     }
 
+    /// Records a call that no barrier can confirm.
+    fn add_lost(&self, lost: LostCalls) {
+        let mut state = lock(&self.state);
+        state.lost = Some((self.count.fetch_add(1, Ordering::AcqRel) + 1, lost));
+        self.on_loss.notify_waiters();
+    }
+
     pub(super) fn resolve(&self, group: &CallGroup, outcome: &Result<(), LostCalls>) {
         let mut state = lock(&self.state);
         if let (Some(calls), Err(lost)) = (state.pending.remove(&group.id), outcome)
             && state.lost.as_ref().is_none_or(|(before, _)| *before < calls.last)
         {
-            let is_suspect = lost.has_panicked && state.has_failed_tell;
+            let is_suspect = lost.cause == CallLossCause::Panic && state.has_failed_tell;
             state.lost = Some((calls.last, LostCalls { is_suspect, ..lost.clone() }));
             self.on_loss.notify_waiters();
         }
@@ -126,6 +145,7 @@ impl TrackedCall {
         if is_panic {
             calls.scopes.escalations.start(actor, EscalationCause::UnstableActor, Duration::ZERO);
         }
+        let is_timeout = error.is_some_and(|error| matches!(error.reason, Reason::Deadline));
         let is_in_doubt = match (self.escalation, error.map(|error| error.outcome)) {
             (None, failure) => failure.is_none(),
             (Some(_), None | Some(Outcome::NotExecuted)) => false,
@@ -134,6 +154,12 @@ impl TrackedCall {
                 let is_failed_tell = self.mode == Mode::Tell && cause == EscalationCause::UnstableActor;
                 lock(&self.log.state).has_failed_tell |= is_failed_tell;
                 is_failed_tell
+            }
+            // The handler is too slow for a durable call. The work is repeated with a plain one, and does not fail.
+            (Some(_), Some(Outcome::Unknown)) if self.mode == Mode::Tell && is_timeout => {
+                calls.scopes.escalations.end(actor);
+                let cause = CallLossCause::Timeout;
+                return self.log.add_lost(LostCalls { actor: actor.clone(), cause, is_suspect: false });
             }
             // A plain call would have succeeded, so the scope must not depend on how the caller handles this error.
             (Some(_), Some(_)) => is_panic || self.mode == Mode::Tell,
@@ -290,17 +316,17 @@ impl CallScope {
     fn escalate(&self) {
         let escalations = &self.calls.scopes.escalations;
         let lost_work = lock(&self.unsaved_since).elapsed();
-        if let Some(lost) = self.loss().filter(|lost| lost.has_panicked) {
+        if let Some(lost) = self.loss().filter(|lost| lost.cause == CallLossCause::Panic) {
             escalations.start(&lost.actor, EscalationCause::UnstableActor, lost_work);
         }
-        if let Some(lost) = self.unattributed.loss() {
+        if let Some(lost) = self.unattributed.loss().filter(|lost| lost.cause != CallLossCause::Timeout) {
             escalations.start(&lost.actor, EscalationCause::BackgroundCaller, lost_work);
         }
     }
 
     /// Keeps further moves of an actor from restarting this work. A single loss does not justify slower calls.
     pub(crate) fn escalate_repeated_move(&self, lost: &LostCalls, losses: u32) {
-        if lost.has_moved && losses > 1 {
+        if lost.cause == CallLossCause::Move && losses > 1 {
             let lost_work = lock(&self.unsaved_since).elapsed();
             self.calls.scopes.escalations.start(&lost.actor, EscalationCause::UnstableActor, lost_work);
         }
@@ -336,7 +362,7 @@ impl CallScope {
             tokio::select! {
                 biased;
                 outcome = group.outcome() => outcome?,
-                () = self.calls.own.stopped() => return Err(group.lost(false)),
+                () = self.calls.own.stopped() => return Err(group.lost(CallLossCause::HostLoss)),
             }
         }
         Ok(())

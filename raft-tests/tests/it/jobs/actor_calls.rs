@@ -29,6 +29,8 @@ struct Seen(#[serde(serialize_with = "encode_numbers")] BTreeSet<u32>);
 
 /// A [`Seen`] that contains this number cannot be encoded.
 const UNENCODABLE: u32 = u32::MAX;
+/// Inserting this number takes longer than the deadline of a call.
+const SLOW: u32 = u32::MAX - 1;
 
 fn encode_numbers<S: serde::Serializer>(numbers: &BTreeSet<u32>, to: S) -> Result<S::Ok, S::Error> {
     if numbers.contains(&UNENCODABLE) {
@@ -56,6 +58,9 @@ impl Message for Insert {
 
 impl Handler<Insert> for Seen {
     async fn handle(&mut self, Insert(n): Insert, _: &mut Context<Self>) {
+        if n == SLOW {
+            sleep(Duration::from_secs(35)).await;
+        }
         self.0.insert(n);
     }
 }

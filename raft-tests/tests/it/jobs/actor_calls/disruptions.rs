@@ -1,17 +1,19 @@
 //! Panics, moves and departures of actors that must not fail a task, starve it or lose its progress.
 
+use futures_util::TryFutureExt;
 use standin::actor::{ActorRef, FailoverPolicy, Kind};
 use standin::job::{self, JobError, TaskError};
 use standin::testing::Cluster;
 use standin::{Builder, Placement};
+use std::ops::ControlFlow::Break;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::{
-    CallStyle, Count, HOST, Insert, STYLES, Seen, Subject, UNENCODABLE, WORKER, insert, launch, outcome,
-    prepare, tell_boom,
+    CallStyle, Count, HOST, Insert, SLOW, STYLES, Seen, Subject, UNENCODABLE, WORKER, insert, launch,
+    outcome, prepare, tell_boom,
 };
 use crate::jobs::crew::Crew;
 use crate::operations::logs::Log;
@@ -111,22 +113,52 @@ fn a_call_that_a_task_delegates_to_an_older_worker_is_not_lost() {
 }
 
 #[test]
-fn repeated_moves_of_an_actor_do_not_fail_a_task_that_tells_it() {
-    on_simulated_ground(async {
-        let (cluster, subject) = prepare(HOST).await;
-        let main = launch_tasks(&cluster, &subject, 1, |_, subject| async move {
-            for n in 0..50 {
-                sleep(Duration::from_millis(200)).await;
-                insert(&subject, CallStyle::Tell, n).await?;
-            }
-            Ok(())
-        });
-        for host in [2, HOST].into_iter().cycle().take(30).take_while(|_| !main.is_finished()) {
-            sleep(Duration::from_secs(3)).await;
-            cluster.peer(2).move_to(&subject.seen, &cluster.node(host)).await.unwrap();
+fn repeated_moves_of_an_actor_do_not_fail_a_task_or_step_that_tells_it() {
+    async fn tell_often(subject: Subject) -> Result<(), JobError> {
+        for n in 0..50 {
+            sleep(Duration::from_millis(200)).await;
+            subject.peer.tell(&subject.seen, Insert(n)).await?;
         }
-        outcome(main).await.unwrap();
-        assert_eq!(subject.count().await, 50);
+        Ok(())
+    }
+    on_simulated_ground(async {
+        for is_step in [false, true] {
+            let (cluster, subject) = prepare(HOST).await;
+            let main = launch(&cluster, &subject, move |job, subject| async move {
+                let work = move || tell_often(subject.clone());
+                match is_step {
+                    true => job.iterate("tell", (), |_, ()| work().map_ok(Break)).await,
+                    false => job
+                        .run_async("tell", [()], move |(), _| work().err_into())
+                        .attempts(1)
+                        .await
+                        .map(drop),
+                }
+            });
+            for host in [2, HOST].into_iter().cycle().take(30).take_while(|_| !main.is_finished()) {
+                sleep(Duration::from_secs(3)).await;
+                cluster.peer(2).move_to(&subject.seen, &cluster.node(host)).await.unwrap();
+            }
+            outcome(main).await.unwrap();
+            assert_eq!(subject.count().await, 50);
+        }
+    });
+}
+
+#[test]
+fn a_tell_with_a_slow_handler_does_not_fail_its_task_after_a_departure() {
+    on_simulated_ground(async {
+        let (mut cluster, subject) = prepare(HOST).await;
+        let main = launch_tasks(&cluster, &subject, 1, |_, subject| async move {
+            subject.insert(1).await?;
+            subject.mark();
+            sleep(Duration::from_secs(5)).await;
+            Ok(subject.peer.tell(&subject.seen, Insert(SLOW)).await?)
+        });
+        until("the task has called the actor", || subject.marks() > 0).await;
+        cluster.leave(HOST).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(120), main).await.unwrap().unwrap().unwrap();
+        assert_eq!(subject.count().await, 2);
     });
 }
 
