@@ -5,6 +5,7 @@ use serde_bytes::ByteBuf;
 use standin::Peer;
 use standin::job::{Job, JobError, Map, Task, TaskError};
 use standin::testing::{Prng, Process};
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::{Arc, Mutex};
@@ -40,6 +41,36 @@ pub enum JobPhase {
 pub struct JobWorld {
     pub phase: JobPhase,
     pub record: JobRecord,
+    /// The processes that have received an outcome and are still running.
+    participants: BTreeSet<usize>,
+}
+
+impl JobWorld {
+    /// Called before a process receives an outcome. If all earlier participants have ended, the job has restarted.
+    pub(super) fn join_run(&mut self, process: usize) {
+        let JobRecord { processes, run, .. } = &mut self.record;
+        if self.participants.is_empty()
+            && processes.iter().any(|it| it.run == *run && !it.outcomes.is_empty())
+        {
+            *run += 1;
+        }
+        if self.participants.insert(process) {
+            processes[process].run = *run;
+        }
+    }
+
+    pub(super) fn leave_run(&mut self, process: usize) {
+        self.participants.remove(&process);
+    }
+}
+
+/// Records the end of a program, however it ends.
+struct RunParticipation<'a>(&'a Program);
+
+impl Drop for RunParticipation<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.world).leave_run(self.0.process);
+    }
 }
 
 /// A task's result or progress.
@@ -111,6 +142,7 @@ impl Program {
     }
 
     pub async fn main(self: Arc<Self>, peer: Peer) {
+        let _participation = RunParticipation(&self);
         let ended = self.run(peer).await;
         tracing::debug!(process = self.process, ?ended);
         match ended {
@@ -163,6 +195,7 @@ impl Program {
             if let Err(why) = &outcome {
                 lock(&self.world).record.failed_ms.entry(((id, index), why.clone())).or_insert_with(now_ms);
             }
+            lock(&self.world).join_run(self.process);
             self.note(|process| process.outcomes.push(((id, index), outcome)));
         }
         let tasks = if id == StageId::Long { LONG_TASKS } else { TASKS_PER_ROUND };

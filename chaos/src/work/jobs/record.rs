@@ -51,7 +51,7 @@ pub struct AttemptRecord {
 #[derive(Debug, Clone, Default)]
 pub struct ProcessRecord {
     pub node: String,
-    /// The number of power cuts before it started.
+    /// The number of restarts of the job before its first outcome.
     pub run: u32,
     pub outcomes: Vec<(TaskId, TaskOutcome)>,
     /// The stages of which it has received all outcomes, and their numbers of tasks.
@@ -72,7 +72,7 @@ pub struct JobRecord {
     pub processes: Vec<ProcessRecord>,
     /// The processes that were running when the job was due to end.
     pub survivors: Vec<usize>,
-    /// The number of power cuts so far. Each one restarts the job, which retries failed tasks.
+    /// How often all processes have ended, together or one by one. Each such restart retries failed tasks.
     pub run: u32,
     /// The periods in which the simulation has ended a process or made it unreachable, in milliseconds.
     pub losses: Vec<RangeInclusive<u64>>,

@@ -140,3 +140,15 @@ fn a_missing_or_differing_job_result_and_an_error_are_rejected() {
     assert_breaks(name, |record| record.processes[1].result = Some(0));
     assert_breaks(name, |record| record.processes[2].error = Some("other inputs".into()));
 }
+
+#[test]
+fn a_run_ends_only_with_its_last_participant() {
+    let mut world = super::program::JobWorld::default();
+    world.record.processes.resize(4, ProcessRecord::default());
+    for (process, ended, run) in [(0, &[][..], 0), (1, &[], 0), (2, &[0], 0), (3, &[1, 2], 1)] {
+        ended.iter().for_each(|process| world.leave_run(*process));
+        world.join_run(process);
+        world.record.processes[process].outcomes.push(((StageId::Long, 0), Ok(0)));
+        assert_eq!((world.record.processes[process].run, world.record.run), (run, run));
+    }
+}
