@@ -18,6 +18,9 @@ const SEEN_BY_THE_MODEL: [Mistake; 4] = [
     Mistake::FenceLeaseFromReply,
 ];
 
+/// No known seed exposes these in a whole cluster. The library's unit tests inject and detect them.
+const LEFT_TO_UNIT_TESTS: [Mistake; 2] = [Mistake::LeaderVotesItselfOut, Mistake::SilentConnectionKept];
+
 type Candidates = Box<dyn Iterator<Item = u64> + Send>;
 
 /// The scenario in which alone a mistake shows, the invariant that detects it, and the seeds to try.
@@ -51,6 +54,10 @@ pub fn catch_all(only: &[String], seeds: &Range<u64>, terms: &Terms, jobs: usize
             let states = hunt.map_or(0, |hunt| hunt.states);
             println!("{name:<30} {:<34} in the model, of {states} states", by.unwrap_or("NOT CAUGHT"));
             missed += u32::from(by.is_none());
+            continue;
+        }
+        if only.is_empty() && LEFT_TO_UNIT_TESTS.contains(mistake) {
+            println!("{name:<30} skipped: a unit test of `make test` injects it");
             continue;
         }
         let plans = renew::plans_for(*mistake);

@@ -113,7 +113,7 @@ fn assert_campaign_covers(profile: &str, seconds: &str, seeds: &str, features: &
 #[test]
 fn random_programs_have_the_results_of_a_sequential_evaluation() {
     let situations = ["joined branches", "failures handled", "actors called"];
-    assert_covers(&["programs", "--seeds", if is_thorough() { "0..130" } else { "0..6" }], &situations);
+    assert_covers(&["programs", "--seeds", if is_thorough() { "0..300" } else { "0..10" }], &situations);
 }
 
 #[test]
@@ -128,7 +128,9 @@ fn injected_bugs_in_jobs_are_detected() {
         ("CreatedActorCancelled", "190"),
     ];
     for (mistake, seed) in cheap.into_iter().chain(costly.into_iter().filter(|_| is_thorough())) {
-        let run = with_short_faults(&["canary", "--only", mistake, "--skip", seed, "--jobs", "1"]);
+        let run = with_short_faults(&[
+            "canary", "--only", mistake, "--skip", seed, "--seeds", "100", "--jobs", "1",
+        ]);
         assert!(run.status.success() && text(&run).contains(mistake), "{}", text(&run));
     }
 }

@@ -130,7 +130,7 @@ pub(crate) fn desired_with_stable(situation: Situation<'_>, stable: &BTreeSet<Ra
             VoterStep::Swap { add: BTreeSet::new(), remove }
         };
     }
-    if !voters.contains(&situation.leader) {
+    if !voters.contains(&situation.leader) && !made(Mistake::LeaderVotesItselfOut) {
         // It was elected by those who do not know yet that it votes no more. openraft ends with a panic if such a
         // leader changes the configuration.
         let heir = voters.iter().find(|id| plan.is_living(**id));
@@ -146,7 +146,7 @@ pub(crate) fn desired_with_stable(situation: Situation<'_>, stable: &BTreeSet<Ra
         if !plan.has_working_majority(&after) {
             return VoterStep::Nothing;
         }
-        if !remove.contains(&situation.leader) {
+        if !remove.contains(&situation.leader) || made(Mistake::LeaderVotesItselfOut) {
             return VoterStep::Swap { add, remove };
         }
         let heir = voters.intersection(&after).find(|id| plan.is_living(**id));

@@ -149,6 +149,14 @@ fn a_leader_that_has_left_lets_another_lead_before_it_loses_its_vote() {
 }
 
 #[test]
+#[cfg(feature = "canary")]
+#[should_panic(expected = "HandOver")]
+fn a_leader_that_removes_its_own_vote_is_detected() {
+    crate::canary::make(Some(crate::canary::Mistake::LeaderVotesItselfOut));
+    a_leader_that_has_left_lets_another_lead_before_it_loses_its_vote();
+}
+
+#[test]
 fn a_joint_configuration_that_a_dead_leader_left_is_finished_first() {
     let mut world = World::voting(&[1, 2, 3]);
     world.config.voters.push(set(&[1, 2, 4]));

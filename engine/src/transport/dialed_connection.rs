@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
+use crate::canary::{Mistake, made};
 use crate::id::Incarnation;
 use crate::limits::{LINK_IDLE, STALE_REDIAL};
 use crate::transport::congestion;
@@ -198,7 +199,7 @@ async fn watch(shared: Arc<EndpointState>, link: Arc<PeerLink>, session: Arc<Dia
                 return;
             }
             _ = idle.tick() => link.close_if_idle(&session),
-            _ = silent.tick() => {
+            _ = silent.tick(), if !made(Mistake::SilentConnectionKept) => {
                 let before = std::mem::replace(&mut heard, session.heard());
                 if heard != before {
                     heard_at = Instant::now();

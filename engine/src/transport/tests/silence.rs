@@ -7,6 +7,18 @@ use crate::task::Process;
 /// know the keys under which a connection could be reset.
 #[tokio::test(start_paused = true)]
 async fn who_was_frozen_for_long_soon_finds_a_peer_that_was_restarted_meanwhile() {
+    reconnect_after_a_long_freeze().await;
+}
+
+#[cfg(feature = "canary")]
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "still lost")]
+async fn keeping_a_silent_connection_is_detected() {
+    crate::canary::make(Some(crate::canary::Mistake::SilentConnectionKept));
+    reconnect_after_a_long_freeze().await;
+}
+
+async fn reconnect_after_a_long_freeze() {
     let (network, authority, process) = (SimNetwork::new(1), authority(), Process::new());
     let bind = |name: &str, host: u8| {
         let listen = SocketAddr::from(([10, 0, 0, host], 4001));
