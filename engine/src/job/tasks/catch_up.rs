@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::job::JobError;
 use crate::job::scheduler::NameUses;
 use crate::job::scheduler_actor::{CurrentRound, ask};
-use crate::job::tasks::delegation::delegated_uses;
+use crate::job::tasks::delegation::uses_for_steps;
 use crate::job::tasks::reader::{StageStanding, standing};
 use crate::job::tasks::scope::{StageName, StageScope, describe_name};
 use crate::job::tasks::starts::REUSED_WAIT;
@@ -115,9 +115,7 @@ impl StageName {
     pub(super) async fn await_spawned_stages(&self, joining_since: SpawnMark) {
         // Each wait makes the process skip further rounds, so it would never join a loop with short ones.
         let wait = if self.scope.has_refused_for(&self.title) { Duration::ZERO } else { CATCH_UP_WAIT };
-        let record = self.concurrent();
-        let mut skipped = delegated_uses(&record);
-        skipped.extend(record.spawned);
+        let skipped = uses_for_steps(&self.concurrent());
         let missing = self.scope.missing_at(&skipped, Instant::now() + wait).await;
         self.scope.refuse_names(missing, &self.title, &(joining_since..SpawnMark::now()));
     }

@@ -81,3 +81,27 @@ pub(super) fn delegated_uses(record: &ConcurrentStarts) -> NameUses {
     uses.retain(|name, _| record.delegated.get(name) > record.independent.get(name));
     uses
 }
+
+/// The uses of the names whose stages were spawned by a step, or mostly delegated.
+pub(super) fn uses_for_steps(record: &ConcurrentStarts) -> NameUses {
+    let mut uses = delegated_uses(record);
+    for (name, spawned) in &record.spawned {
+        let count = uses.entry(name.clone()).or_default();
+        *count = *spawned.max(count);
+    }
+    uses
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_is_both_spawned_and_delegated_counts_up_to_its_last_use() {
+        let uses = |count| NameUses::from([("fit".to_owned(), count)]);
+        for (branches, spawned) in [(uses(5), uses(3)), (uses(3), uses(5))] {
+            let record = ConcurrentStarts { branches, spawned, delegated: uses(2), ..Default::default() };
+            assert_eq!(uses_for_steps(&record), uses(5));
+        }
+    }
+}
