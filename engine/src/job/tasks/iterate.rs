@@ -160,7 +160,8 @@ impl Job {
             }
             flow = calls.run(step) => flow,
         };
-        if flow.is_ok() {
+        // An error that a lost call may have caused does not end the loop.
+        if flow.is_ok() || calls.loss().is_some() {
             calls.confirm().await.inspect_err(note_loss)?;
         }
         Ok(flow)

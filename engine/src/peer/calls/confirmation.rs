@@ -32,7 +32,7 @@ const DELAY_FACTOR: u32 = 4;
 const LONGEST_DELAY: Duration = Duration::from_secs(30);
 /// Calls count as lost when their actor has had no live host for this long.
 const HOST_TIMEOUT: Duration = DEFAULT_CALL_DEADLINE;
-/// A wait is logged after this time, and one peer logs at most one per interval.
+/// A wait is logged after this time, and one peer logs each warning at most once per interval.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 const BARRIERS_IN_FLIGHT: usize = 1024;
 
@@ -80,15 +80,17 @@ pub(crate) struct Confirmations {
     open: Mutex<OpenGroups>,
     next_id: AtomicU64,
     barriers: Semaphore,
-    warned_at: Mutex<Option<Instant>>,
+    wait_warned_at: Mutex<Option<Instant>>,
+    unsaved_warned_at: Mutex<Option<Instant>>,
     /// Shows a warning if the program has no logger.
     pub(crate) print_warning: OnceLock<fn(&str)>,
 }
 
 impl Confirmations {
     pub(crate) fn new(calls: Weak<Calls>) -> Self {
-        let (open, next_id, warned_at, print_warning) = Default::default();
-        Self { calls, open, next_id, barriers: Semaphore::new(BARRIERS_IN_FLIGHT), warned_at, print_warning }
+        let (open, next_id, wait_warned_at, unsaved_warned_at, print_warning) = Default::default();
+        let barriers = Semaphore::new(BARRIERS_IN_FLIGHT);
+        Self { calls, open, next_id, barriers, wait_warned_at, unsaved_warned_at, print_warning }
     }
 
     /// Records a call whose effect is not known to be durable. `epoch` must have been read before the call was sent.
@@ -136,8 +138,8 @@ impl Confirmations {
     }
 
     /// Returns whether a warning is due. If so, shows this text to a program without a logger.
-    fn announce(&self, text: &str) -> bool {
-        let mut warned_at = lock(&self.warned_at);
+    fn announce(&self, warned_at: &Mutex<Option<Instant>>, text: &str) -> bool {
+        let mut warned_at = lock(warned_at);
         if warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
             return false;
         }
@@ -150,14 +152,16 @@ impl Confirmations {
     }
 
     fn warn_of_wait(&self, actor: &ActorId, waited: Duration) {
-        if self.announce(&format!("tasks are waiting for a checkpoint of {actor}, which they called")) {
+        let text = format!("tasks are waiting for a checkpoint of {actor}, which they called");
+        if self.announce(&self.wait_warned_at, &text) {
             tracing::warn!(%actor, ?waited, "tasks are waiting for a checkpoint of an actor that they called");
         }
     }
 
     fn warn_of_unsaved_state(&self, actor: &ActorId, why: &CallError) {
         let why = &why.reason;
-        if self.announce(&format!("{actor} cannot be saved, so a failure would undo tasks' calls: {why}")) {
+        let text = format!("{actor} cannot be saved, so a failure would undo tasks' calls: {why}");
+        if self.announce(&self.unsaved_warned_at, &text) {
             tracing::warn!(%actor, %why, "an actor cannot be saved, so a failure would undo tasks' calls");
         }
     }

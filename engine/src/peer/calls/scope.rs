@@ -158,6 +158,10 @@ impl TrackedCall {
             // The handler is too slow for a durable call. The work is repeated with a plain one, and does not fail.
             (Some(_), Some(Outcome::Unknown)) if self.mode == Mode::Tell && is_timeout => {
                 calls.scopes.escalations.end(actor);
+                // A restart of other work would not repeat an unattributed call.
+                if Arc::ptr_eq(&self.log, &calls.scopes.unattributed) {
+                    return calls.confirmations.record(&self.log, actor, epoch, self.mode);
+                }
                 let cause = CallLossCause::Timeout;
                 return self.log.add_lost(LostCalls { actor: actor.clone(), cause, is_suspect: false });
             }
@@ -319,7 +323,7 @@ impl CallScope {
         if let Some(lost) = self.loss().filter(|lost| lost.cause == CallLossCause::Panic) {
             escalations.start(&lost.actor, EscalationCause::UnstableActor, lost_work);
         }
-        if let Some(lost) = self.unattributed.loss().filter(|lost| lost.cause != CallLossCause::Timeout) {
+        if let Some(lost) = self.unattributed.loss() {
             escalations.start(&lost.actor, EscalationCause::BackgroundCaller, lost_work);
         }
     }

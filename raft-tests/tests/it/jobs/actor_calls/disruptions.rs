@@ -34,6 +34,25 @@ where
     })
 }
 
+/// Runs `work` as the only step of a loop, or as a task that gets one attempt.
+fn launch_task_or_step<F>(
+    cluster: &Cluster,
+    subject: &Subject,
+    is_step: bool,
+    work: fn(Subject) -> F,
+) -> JoinHandle<Result<(), JobError>>
+where
+    F: Future<Output = Result<(), JobError>> + Send + 'static,
+{
+    launch(cluster, subject, move |job, subject| async move {
+        let work = move || work(subject.clone());
+        match is_step {
+            true => job.iterate("tell", (), |_, ()| work().map_ok(Break)).await,
+            false => job.run_async("tell", [()], move |(), _| work().err_into()).attempts(1).await.map(drop),
+        }
+    })
+}
+
 #[test]
 fn a_task_may_handle_the_panic_of_an_actor() {
     on_simulated_ground(async {
@@ -124,17 +143,7 @@ fn repeated_moves_of_an_actor_do_not_fail_a_task_or_step_that_tells_it() {
     on_simulated_ground(async {
         for is_step in [false, true] {
             let (cluster, subject) = prepare(HOST).await;
-            let main = launch(&cluster, &subject, move |job, subject| async move {
-                let work = move || tell_often(subject.clone());
-                match is_step {
-                    true => job.iterate("tell", (), |_, ()| work().map_ok(Break)).await,
-                    false => job
-                        .run_async("tell", [()], move |(), _| work().err_into())
-                        .attempts(1)
-                        .await
-                        .map(drop),
-                }
-            });
+            let main = launch_task_or_step(&cluster, &subject, is_step, tell_often);
             for host in [2, HOST].into_iter().cycle().take(30).take_while(|_| !main.is_finished()) {
                 sleep(Duration::from_secs(3)).await;
                 cluster.peer(2).move_to(&subject.seen, &cluster.node(host)).await.unwrap();
@@ -146,19 +155,39 @@ fn repeated_moves_of_an_actor_do_not_fail_a_task_or_step_that_tells_it() {
 }
 
 #[test]
-fn a_tell_with_a_slow_handler_does_not_fail_its_task_after_a_departure() {
+fn a_tell_with_a_slow_handler_does_not_fail_its_task_or_step_after_a_departure() {
+    on_simulated_ground(async {
+        for is_step in [false, true] {
+            let (mut cluster, subject) = prepare(HOST).await;
+            let main = launch_task_or_step(&cluster, &subject, is_step, |subject| async move {
+                subject.insert(1).await?;
+                subject.mark();
+                sleep(Duration::from_secs(5)).await;
+                Ok(subject.peer.tell(&subject.seen, Insert(SLOW)).await?)
+            });
+            until("the actor has been called", || subject.marks() > 0).await;
+            cluster.leave(HOST).await.unwrap();
+            tokio::time::timeout(Duration::from_secs(120), main).await.unwrap().unwrap().unwrap();
+            assert_eq!(subject.count().await, 2);
+        }
+    });
+}
+
+#[test]
+fn the_timeout_of_a_background_tell_restarts_no_task() {
     on_simulated_ground(async {
         let (mut cluster, subject) = prepare(HOST).await;
         let main = launch_tasks(&cluster, &subject, 1, |_, subject| async move {
-            subject.insert(1).await?;
             subject.mark();
-            sleep(Duration::from_secs(5)).await;
-            Ok(subject.peer.tell(&subject.seen, Insert(SLOW)).await?)
+            sleep(Duration::from_secs(50)).await;
+            Ok(())
         });
-        until("the task has called the actor", || subject.marks() > 0).await;
+        until("the task has started", || subject.marks() > 0).await;
+        subject.insert(1).await.unwrap();
         cluster.leave(HOST).await.unwrap();
-        tokio::time::timeout(Duration::from_secs(120), main).await.unwrap().unwrap().unwrap();
-        assert_eq!(subject.count().await, 2);
+        subject.peer.tell(&subject.seen, Insert(SLOW)).await.unwrap_err();
+        outcome(main).await.unwrap();
+        assert_eq!(subject.marks(), 1);
     });
 }
 
@@ -225,5 +254,22 @@ fn an_actor_that_cannot_be_encoded_delays_a_stage_and_causes_a_warning() {
         outcome(main).await.unwrap();
         let lines = log.take();
         assert!(lines.iter().any(|line| line.contains("an actor cannot be saved")), "{lines:?}");
+    });
+}
+
+#[test]
+fn the_warning_about_a_wait_does_not_suppress_the_one_about_an_unsaved_actor() {
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("warn");
+        let (cluster, subject) = prepare(HOST).await;
+        let main = launch_tasks(&cluster, &subject, 1, |_, subject| async move {
+            insert(&subject, CallStyle::Tell, SLOW).await?;
+            insert(&subject, CallStyle::Tell, UNENCODABLE).await
+        });
+        tokio::time::timeout(Duration::from_secs(120), main).await.unwrap().unwrap().unwrap();
+        let lines = log.take();
+        for warning in ["tasks are waiting for a checkpoint", "an actor cannot be saved"] {
+            assert!(lines.iter().any(|line| line.contains(warning)), "{warning}: {lines:?}");
+        }
     });
 }
