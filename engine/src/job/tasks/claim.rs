@@ -93,13 +93,16 @@ impl NameClaim {
         let NameStart { at, free_since, overtaken, .. } = self.start;
         let expected = at.max(free_since + idle) + (idle / 4).clamp(SMALLEST_MARGIN, LARGEST_MARGIN);
         let Some(overtaken) = overtaken else { return Ok(expected.min(at + REUSED_WAIT)) };
-        // A second branch's use of the name is recorded, unless no process has come this far before.
-        let may_be_first = self.is_alone && has_caught_up(stage).await?;
         let uses = [(self.name.clone(), overtaken.count)].into();
         let is_reused = self.scope.is_any_reused(&stage.peer, &uses).await?;
-        Ok(if !may_be_first && !is_reused {
+        // A second branch's use of the name is recorded, unless that branch has never come this far. Stages that ended
+        // later do not rule that out if they may belong to a branch that still pauses.
+        let may_be_shared = is_reused || (self.is_alone && (was_after_pause || has_caught_up(stage).await?));
+        let seems_other_branch =
+            self.start.follows_later_stage || (is_reused && at - overtaken.at < DIRECTLY_AFTER);
+        Ok(if !may_be_shared {
             at
-        } else if is_reused && was_after_pause && self.is_alone && at - overtaken.at < DIRECTLY_AFTER {
+        } else if was_after_pause && self.is_alone && seems_other_branch {
             expected
         } else {
             expected.min(free_since.max(overtaken.at) + OVERTAKEN_WAIT)

@@ -137,6 +137,51 @@ fn a_name_of_an_overtaken_branch_fails_even_if_no_process_has_used_it_twice() {
 }
 
 #[test]
+fn a_name_fails_after_a_restart_even_if_the_overtaken_branch_pauses_for_long() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let busy = async {
+                work(&job, "first", 325_000).await?;
+                work(&job, "second", 10_000).await?;
+                scale(&job, 1).await
+            };
+            let sleepy = async {
+                pause(320_000).await;
+                scale(&job, 1000).await
+            };
+            tokio::try_join!(biased; busy, sleepy)
+        })
+        .await;
+        pause(330_000).await;
+        crew.restart_all(3).await;
+        pause(300_000).await;
+        assert!(crew.error().await.contains(OWN_NAMES));
+    });
+}
+
+#[test]
+fn a_name_fails_after_a_restart_even_if_the_overtaken_branch_has_finished_the_last_stage() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let busy = async {
+                work(&job, "first", 50_000).await?;
+                pause(10_000).await;
+                scale(&job, 1).await
+            };
+            let sleepy = async {
+                pause(45_000).await;
+                Ok(scale(&job, 1000).await? + work(&job, "last", 8000).await?)
+            };
+            tokio::try_join!(biased; busy, sleepy)
+        })
+        .await;
+        pause(57_000).await;
+        crew.restart_all(3).await;
+        assert!(crew.error().await.contains(OWN_NAMES));
+    });
+}
+
+#[test]
 fn a_step_that_delegates_its_stages_gets_a_warning_and_fails_in_a_replacement() {
     on_simulated_ground(async {
         let warnings = assert_replay_fails((60, 600), "in the step's own future", |job| async move {
