@@ -14,6 +14,8 @@ compile_error!("a standin peer needs Linux or macOS; on Windows, use the standin
 pub mod actor;
 #[cfg(feature = "peer")]
 mod archive;
+#[cfg(feature = "peer")]
+mod assembly;
 mod backoff;
 #[cfg(feature = "peer")]
 mod batch_window;
@@ -30,6 +32,8 @@ mod checkpoint;
 pub mod client;
 pub mod clock;
 mod collections;
+#[cfg(feature = "peer")]
+mod disk_identity;
 mod error;
 mod extension;
 #[cfg(feature = "peer")]

@@ -15,13 +15,12 @@ pub(super) use check::ProcessArguments;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Standing;
 use crate::actor::{Context, Handler, Message};
-use crate::clock::moment;
 use crate::extension::extension;
 use crate::job::Worker;
 use crate::job::ending::{JobEnding, workers};
 use crate::peer::Peer;
-use crate::protocol::state::{Standing, State};
 
 extension! {
     /// The arguments with which a job has run. An earlier release drops this record, so processes declare their
@@ -60,19 +59,18 @@ pub(super) enum ArgumentVerdict {
 }
 
 /// Whether the job has any actor besides [`JobEnding`]. Stages and stored values have actors too.
-fn has_work(state: &State) -> bool {
-    state.actors.len() > 1
+fn has_work(actor_count: usize) -> bool {
+    actor_count > 1
 }
 
 impl JobArguments {
     /// Whether the recorded processes have all ended without storing anything.
     async fn is_obsolete(&self, peer: &Peer) -> bool {
-        let shared = &peer.shared;
         // The caller may have learned of their end before this peer. A stale view only keeps the record.
-        drop(shared.reads.catch_up(moment(shared.own.timing.lease)).await);
-        let up = workers(peer, |_, member| member.standing == Standing::Up);
+        peer.job_host().catch_up().await;
+        let up = workers(peer, |member| member.standing == Standing::Up);
         self.processes.iter().all(|(known, _)| !up.contains(known))
-            && shared.own.state(has_work) == Some(false)
+            && peer.job_host().actor_count().map(has_work) == Some(false)
     }
 
     fn differs(&self, digest: u64) -> bool {
@@ -111,7 +109,7 @@ impl Handler<DeclareArguments> for JobEnding {
                 self.arguments = JobArguments::default();
             }
         }
-        self.arguments.declare(message, is_finished, &workers(ctx.peer(), |_, _| true))
+        self.arguments.declare(message, is_finished, &workers(ctx.peer(), |_| true))
     }
 }
 

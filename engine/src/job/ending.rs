@@ -16,7 +16,6 @@ use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use crate::Placement;
 use crate::actor::{
     Actor, ActorRef, Context, Copies, FailoverPolicy, Handler, Kind, KindOf, Message, Policy, SendError,
 };
@@ -29,8 +28,9 @@ use crate::job::verdict::{CheckFailure, DeclareStance, JobRuns, ProcessStance, R
 use crate::job::{Job, JobError, Worker};
 use crate::limits::{JOB_LEAVE_DEADLINE, JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD};
 use crate::lock::lock;
-use crate::peer::{Departure, Peer, Timing};
-use crate::protocol::state::{Member, Standing};
+use crate::peer::job_host::{Departure, JobMember};
+use crate::peer::{Peer, Timing};
+use crate::{Placement, Standing};
 
 /// There is one job in a cluster.
 pub(super) const KEY: &str = "job";
@@ -173,11 +173,11 @@ impl Job {
                     self.inner.end.run.store(run, Ordering::Release);
                     return Err(self.end_failed(why).await);
                 }
-                _ => sleep(self.peer().shared.own.timing.heartbeat).await,
+                _ => sleep(self.host().timing().heartbeat).await,
             }
         }
         self.find_stored_outcome().await?;
-        self.peer().shared.own.spawn(Self::unowned(self.inner.clone()).watch_for_failure());
+        self.host().spawn_control(Self::unowned(self.inner.clone()).watch_for_failure());
         Ok(())
     }
 
@@ -189,7 +189,7 @@ impl Job {
     /// Whether any process has begun the job, as far as this peer knows.
     #[cfg(feature = "job")]
     pub(super) fn has_begun(&self) -> bool {
-        self.ending().is_ok_and(|name| self.peer().shared.own.life_of(name.id()).is_some())
+        self.ending().is_ok_and(|name| self.host().is_listed(name.id()))
     }
 
     /// Whether this process has received the job's result.
@@ -200,13 +200,13 @@ impl Job {
 
     /// The signal, drain or failure of the job that ends this process's part, if any.
     pub(crate) fn ended_by(&self) -> Option<JobError> {
-        let drained = || self.peer().shared.leavers.is_drained().then_some(JobError::Drained);
+        let drained = || self.host().is_drained().then_some(JobError::Drained);
         self.inner.end.cause.get().cloned().or_else(drained)
     }
 
     pub(super) async fn declare(&self, stance: ProcessStance) -> Result<RunVerdict, JobError> {
         let worker = loop {
-            self.peer().shared.own.check_usable().map_err(|e| self.why(e))?;
+            self.host().check_usable().map_err(|e| self.why(e))?;
             match Worker::here(self.peer()) {
                 Some(worker) => break worker,
                 None => sleep(JOB_POLL.0).await,
@@ -311,7 +311,7 @@ impl Job {
 
     /// Waits until a savepoint has the result. Otherwise a late machine could recover the job and compute another one.
     async fn save_result(&self) -> Result<(), JobError> {
-        let (shared, name) = (&self.peer().shared, self.ending()?);
+        let name = self.ending()?;
         // The savepoint for which another process has waited is enough, and may be an earlier one.
         let is_known = async {
             sleep(JOB_POLL.0).await;
@@ -321,11 +321,11 @@ impl Job {
         };
         let saved = tokio::select! {
             biased;
-            saved = shared.until_in_savepoint(name.id()) => saved,
+            saved = self.host().until_in_savepoint(name.id()) => saved,
             () = is_known => Ok(()),
         };
         if let Err(why) = saved {
-            if shared.own.over().is_some() {
+            if !self.host().is_usable() {
                 return Err(self.why(CallError::not_executed(Reason::Unavailable(why))));
             }
             tracing::warn!(node = %self.peer().node_id(), why, "no savepoint contains the job's result");
@@ -364,8 +364,8 @@ impl Job {
     async fn until_all_know(&self, failure: Option<String>) -> Departure {
         let (peer, node) = (self.peer(), self.peer().node_id());
         let (Some(me), Ok(name)) = (Worker::here(peer), self.ending()) else { return Departure::End };
-        let deadline = peer.shared.own.timing.lease.max(JOB_POLL.1 * 2);
-        let count_left = || workers(peer, |_, member| member.standing == Standing::Left).len();
+        let deadline = peer.job_host().timing().lease.max(JOB_POLL.1 * 2);
+        let count_left = || workers(peer, |member| member.standing == Standing::Left).len();
         let (mut answered, mut logged, mut rest) = (Instant::now(), Instant::now(), JOB_POLL.0);
         // `left_before` is set once all processes know the outcome.
         let (mut left_before, mut awaited) = (None, vec![]);
@@ -417,8 +417,8 @@ impl Job {
         let peer = self.peer();
         self.start_leaving(departure);
         // A departure waits for the handlers of this peer, so they cannot wait for it.
-        if peer.shared.check_no_handler_waits().await.is_ok() {
-            peer.shared.own.stopped().await;
+        if !self.host().is_in_handler().await {
+            peer.job_host().stopped().await;
             peer.shutdown().await;
         }
     }
@@ -430,7 +430,7 @@ impl Job {
             drop(self.inner.end.cause.set(JobError::Signal(signal)));
         }
         // Tasks learn of it first, because the same signal may have killed their subprocesses.
-        self.peer().shared.is_leaving.send_replace(true);
+        self.host().announce_departure();
         self.start_leaving(Departure::Leave);
     }
 
@@ -440,14 +440,12 @@ impl Job {
             return;
         }
         let job = Self::unowned(self.inner.clone());
-        self.peer().shared.own.spawn(async move {
-            let (peer, shared) = (job.peer(), &job.peer().shared);
-            if shared.own.over().is_some() {
+        self.host().spawn_control(async move {
+            let peer = job.peer();
+            if !job.host().is_usable() {
                 return peer.shutdown().await;
             }
-            if !shared.leavers.has_begun()
-                && let Err(why) = shared.depart(departure, job.leave_deadline()).await
-            {
+            if let Err(why) = job.host().depart(departure, job.leave_deadline()).await {
                 tracing::info!(node = %peer.node_id(), %why, "this peer could not leave gracefully");
             }
         });
@@ -461,7 +459,7 @@ impl Job {
         {
             return within;
         }
-        let (timing, lan) = (&self.peer().shared.own.timing, Timing::lan());
+        let (timing, lan) = (self.host().timing(), Timing::lan());
         let slower =
             timing.lease.div_duration_f64(lan.lease).max(timing.heartbeat.div_duration_f64(lan.heartbeat));
         JOB_LEAVE_DEADLINE.mul_f64(slower.max(1.0))
@@ -469,26 +467,22 @@ impl Job {
 }
 
 /// The newest processes of the members that take part in jobs and meet a condition.
-pub(super) fn workers(peer: &Peer, which: impl Fn(&NodeId, &Member) -> bool) -> Vec<Worker> {
-    let some = |state: &crate::protocol::state::State| {
-        let members =
-            state.members.iter().filter(|(node, m)| m.kinds.contains(JobEnding::KIND) && which(node, m));
-        members.map(|(node, member)| Worker { node: node.clone(), incarnation: member.incarnation }).collect()
-    };
-    peer.shared.own.state(some).unwrap_or_default()
+pub(super) fn workers(peer: &Peer, which: impl Fn(&JobMember) -> bool) -> Vec<Worker> {
+    let members = peer.job_host().members(Some(JobEnding::KIND)).members.into_iter().filter(which);
+    members.map(|member| Worker { node: member.node, incarnation: member.incarnation }).collect()
 }
 
 /// Whether a member has been away for so long that the job ends without it.
 pub(super) fn is_long_gone(peer: &Peer, node: &NodeId) -> bool {
-    peer.shared.downtime.away_for(node, peer.shared.own.now()).is_some_and(|time| time >= JOB_LINGER)
+    peer.job_host().downtime(node).is_some_and(|time| time >= JOB_LINGER)
 }
 
 /// Members that may still want the outcome: all except those that have left, have been down for long, or keep crashing.
 /// `awaited` collects the processes that have been waited for.
 fn missing(peer: &Peer, known_to: &BTreeMap<NodeId, Incarnation>, awaited: &mut Vec<Worker>) -> Vec<NodeId> {
-    let mut missing = workers(peer, |node, member| match member.standing {
-        Standing::Up => known_to.get(node) != Some(&member.incarnation),
-        Standing::Down => !is_long_gone(peer, node),
+    let mut missing = workers(peer, |member| match member.standing {
+        Standing::Up => known_to.get(&member.node) != Some(&member.incarnation),
+        Standing::Down => !is_long_gone(peer, &member.node),
         Standing::Left => false,
     });
     missing.retain(|worker| {
@@ -520,5 +514,5 @@ pub(super) fn is_passing(peer: &Peer, error: &CallError) -> bool {
             | Reason::Codec(_)
             | Reason::InvalidName(_)
     );
-    !is_final && peer.shared.own.over().is_none()
+    !is_final && peer.job_host().is_usable()
 }

@@ -14,7 +14,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use crate::job::failure::VOTE_LEASES;
 use crate::job::{Job, JobError, progress_bar};
 use crate::lock::lock;
-use crate::peer::Departure;
+use crate::peer::job_host::Departure;
 
 /// Replaces [`VOTE_LEASES`] once the runtime has ended: other processes may be waiting for this peer's actors.
 const LATE_VOTE_LEASES: u32 = 3;
@@ -50,7 +50,7 @@ impl Drop for RuntimeGuard {
     fn drop(&mut self) {
         progress_bar::clear();
         let job = self.job.clone();
-        job.peer().shared.leavers.note_runtime_ended();
+        job.host().note_runtime_ended();
         block_on(self.thread, async move {
             job.quit(LATE_VOTE_LEASES).await;
             job.leave(Departure::Leave).await;
@@ -86,7 +86,7 @@ fn drop_with_runtime(guard: impl Send + 'static) {
 impl Job {
     /// Makes the peer leave when the caller's runtime ends, and returns the job for the program to hold.
     pub(super) fn owned_by_program(&self, thread: &'static Handle, sets_exit_status: bool) -> Self {
-        self.peer().shared.leavers.leave_after_runtime();
+        self.host().outlive_runtime();
         drop_with_runtime(RuntimeGuard { job: self.clone(), thread, sets_exit_status });
         let is_multi_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let owner = JobOwner { job: self.clone(), thread, is_multi_threaded };

@@ -64,11 +64,9 @@ impl Job {
 
     /// Makes the failures final on which the program's result may depend, unless they have been retried meanwhile.
     pub(super) async fn confirm_failures(&self) -> Result<(), JobError> {
-        let (shared, handled) =
-            (&self.peer().shared, Vec::from_iter(lock(&self.inner.stages.failed).iter().cloned()));
-        let Some(process) = shared.own.incarnation().filter(|_| !handled.is_empty()) else { return Ok(()) };
-        match ask(self.peer(), &ConfirmFailures { process, program: shared.software.program, handled }).await
-        {
+        let handled = Vec::from_iter(lock(&self.inner.stages.failed).iter().cloned());
+        let Some(process) = self.host().incarnation().filter(|_| !handled.is_empty()) else { return Ok(()) };
+        match ask(self.peer(), &ConfirmFailures { process, program: self.host().program(), handled }).await {
             Ok(true) => Ok(()),
             Ok(false) => {
                 self.inner.stages.is_outdated.store(true, Ordering::Release);
@@ -92,7 +90,7 @@ impl Job {
         let failure = match (self.ended_by(), noted) {
             (Some(JobError::Failed(why)), _) => Some(why),
             (None, Some(why)) if !self.is_finished() => {
-                let wait = self.peer().shared.own.timing.lease * leases;
+                let wait = self.host().timing().lease * leases;
                 tokio::time::timeout(wait + self.leave_deadline(), self.vote(why, wait)).await.ok().flatten()
             }
             _ => None,
@@ -125,7 +123,7 @@ impl Job {
             match self.peer().ask(&name, CheckFailure(self.run_number())).await {
                 Ok((Some(why), _)) => break why,
                 Ok((None, Some(finished_by))) => self.leave_if_superseded(finished_by).await,
-                Err(_) if self.peer().shared.own.over().is_some() => return,
+                Err(_) if !self.host().is_usable() => return,
                 Ok((None, None)) | Err(_) => {}
             }
         };

@@ -32,10 +32,11 @@
 // - `restart` starts the program again after a recovery from a savepoint.
 // - `revision` handles changes of the program while the job runs, and `arguments` changes of its arguments.
 // - `progress` fetches the scheduler's report, and `progress_bar` shows it on a terminal or in the log.
-// - `topic` implements publish-subscribe, and `ask_all` sends one request to many actors.
+// - `topic` implements publish-subscribe.
+//
+// All of them reach the peer only through its public API and `peer::job_host`.
 
 mod arguments;
-mod ask_all;
 mod codec;
 #[cfg(feature = "job")]
 mod development;
@@ -77,7 +78,7 @@ pub use ending::finish;
 pub use error::JobError;
 #[cfg(feature = "testing")]
 pub(crate) use failure::VOTE_LEASES;
-pub(crate) use progress::{ProgressCache, known_progress};
+pub(crate) use progress::register_progress;
 #[cfg(feature = "job")]
 pub use settings::Settings;
 pub use tasks::{ContextError, Map, Results, Stored, Task, TaskError};
@@ -86,6 +87,7 @@ pub use topic::Topic;
 use crate::error::CallError;
 use crate::id::{Incarnation, NodeId};
 use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
+use crate::peer::job_host::JobHost;
 use crate::peer::{Builder, Peer};
 
 /// A handle to this process's part in a job that runs on many machines. Clones share the same state.
@@ -118,9 +120,9 @@ struct JobState {
 
 impl JobState {
     fn new(peer: Peer) -> Self {
-        peer.shared.calls.scopes.note_main_flow();
+        peer.job_host().note_main_flow();
         #[cfg(feature = "job")]
-        peer.shared.calls.confirmations.print_warning.get_or_init(|| start::print_without_logger);
+        peer.job_host().print_warnings_with(start::print_without_logger);
         Self {
             scope: Arc::default(),
             resources: tasks::ResourcePool::of(&peer),
@@ -212,7 +214,7 @@ impl Job {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
-            if !error.reason.is_transient() || self.peer().shared.own.over().is_some() {
+            if !error.reason.is_transient() || !self.host().is_usable() {
                 return Err(self.why(error));
             }
             if logged.elapsed() >= JOB_WAIT_TOLD {
@@ -227,6 +229,10 @@ impl Job {
     /// Returns this process's peer. Use it to create and call actors, or to subscribe to events.
     pub fn peer(&self) -> &Peer {
         &self.inner.peer
+    }
+
+    fn host(&self) -> JobHost<'_> {
+        self.inner.peer.job_host()
     }
 
     /// Whether this process has nothing left to do but to leave.
@@ -276,6 +282,6 @@ struct Worker {
 impl Worker {
     /// This process, once it is a member.
     fn here(peer: &Peer) -> Option<Self> {
-        Some(Self { node: peer.node_id().clone(), incarnation: peer.shared.own.incarnation()? })
+        Some(Self { node: peer.node_id().clone(), incarnation: peer.job_host().incarnation()? })
     }
 }

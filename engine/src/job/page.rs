@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use crate::actor::{Actor, ActorRef, Context, FailoverPolicy, Handler, Kind, KindOf, Message, Policy};
 use crate::error::CallError;
+use crate::job::Worker;
 use crate::job::retry::retrying;
 use crate::job::scheduler::TaskSet;
-use crate::job::{Worker, values};
 use crate::limits::{MAX_MAP_PAGES, RESULTS_AT_ONCE_BYTES, TASKS_PER_PAGE};
 use crate::peer::Peer;
 
@@ -133,7 +133,7 @@ fn pages(map: u64, count: usize) -> impl Iterator<Item = (ActorRef<TaskPage>, u3
 
 impl OldMap {
     pub(super) async fn find(peer: &Peer, map: u64, count: u32) -> Result<Self, CallError> {
-        let exists = |(name, _): &(ActorRef<TaskPage>, u32)| values::is_created(peer, name.id());
+        let exists = |(name, _): &(ActorRef<TaskPage>, u32)| peer.job_host().is_created(name.id());
         let (mut old, mut failed) = (Self::default(), TaskSet::default());
         for (name, first) in Vec::from_iter(pages(map, count as usize).filter(exists)) {
             let (digest, tasks) = retrying(peer, || peer.ask(&name, ListResults).boxed()).await?;

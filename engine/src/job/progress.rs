@@ -11,12 +11,12 @@ use crate::clock::{Mono, millis};
 use crate::error::CallError;
 use crate::job::ending::{self, JobEnding, is_missing};
 use crate::job::scheduler_actor::{self, ReportProgress};
-use crate::job::values::is_created;
 use crate::job::{Job, JobError};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
-use crate::peer::Peer;
-use crate::report::{JobReport, Report};
+use crate::peer::job_host::{KnownProgress, ProgressProvider};
+use crate::peer::{Builder, Peer};
+use crate::report::JobReport;
 
 /// How long a status request waits for the scheduler.
 const STATUS_DEADLINE: Duration = Duration::from_secs(1);
@@ -25,24 +25,21 @@ const SHARED_FOR: Duration = Duration::from_millis(200);
 
 /// The last report that a peer has fetched.
 #[derive(Default)]
-pub(crate) struct ProgressCache {
+struct ProgressCache {
     newest: Mutex<Option<(JobReport, Mono)>>,
     /// Held during a request to the scheduler.
     fetching: tokio::sync::Mutex<()>,
 }
 
-/// What a peer knows about the progress of its cluster's job. The fields are those of [`Report`].
-#[derive(Debug, Default)]
-pub(crate) struct KnownProgress {
-    pub(super) job: Option<JobReport>,
-    pub(super) is_stale: bool,
-    age_ms: Option<u64>,
+impl ProgressProvider for ProgressCache {
+    fn progress<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, KnownProgress> {
+        known_progress(self, peer).boxed()
+    }
 }
 
-impl KnownProgress {
-    pub(crate) fn add_to(self, report: Report) -> Report {
-        Report { job: self.job, job_is_stale: self.is_stale, job_age_ms: self.age_ms, ..report }
-    }
+/// Makes a peer include the job's progress in its status.
+pub(crate) fn register_progress(builder: Builder) -> Builder {
+    builder.progress_provider(|| Box::new(ProgressCache::default()))
 }
 
 impl Job {
@@ -76,29 +73,29 @@ fn fetch(peer: &Peer, deadline: Duration) -> BoxFuture<'_, Result<JobReport, Cal
 }
 
 /// The current progress, or else the last that this peer has seen. Returns within [`STATUS_DEADLINE`].
-pub(crate) async fn known_progress(peer: &Peer) -> KnownProgress {
-    let (own, cache) = (&peer.shared.own, &peer.shared.job_progress);
-    if !scheduler_actor::name().is_ok_and(|name| is_created(peer, name.id())) {
-        let is_job = ActorRef::<JobEnding>::new(ending::KEY).is_ok_and(|name| is_created(peer, name.id()));
+async fn known_progress(cache: &ProgressCache, peer: &Peer) -> KnownProgress {
+    let host = peer.job_host();
+    if !scheduler_actor::name().is_ok_and(|name| host.is_created(name.id())) {
+        let is_job = ActorRef::<JobEnding>::new(ending::KEY).is_ok_and(|name| host.is_created(name.id()));
         // Without a lease, this peer may have missed the start of the first stage.
-        let is_stale = is_job && !peer.shared.gate.is_open();
+        let is_stale = is_job && !host.holds_lease();
         return KnownProgress { job: (is_job && !is_stale).then(JobReport::default), is_stale, age_ms: None };
     }
-    let began = own.now();
+    let began = host.now();
     let is_current = |fetched: Mono| began.since(fetched) < SHARED_FOR;
     let refresh = async {
         let _fetching = cache.fetching.lock().await;
         let is_cached = lock(&cache.newest).as_ref().is_some_and(|(_, fetched)| is_current(*fetched));
         if !is_cached && let Ok(report) = fetch(peer, STATUS_DEADLINE).await {
-            *lock(&cache.newest) = Some((report, own.now()));
+            *lock(&cache.newest) = Some((report, host.now()));
         }
     };
     // Without a lease the request would only time out, and delay a client that could ask another peer.
-    if peer.shared.gate.is_open() {
+    if host.holds_lease() {
         let _ = timeout(STATUS_DEADLINE, refresh).await;
     }
     let (job, fetched) = lock(&cache.newest).clone().unzip();
     let is_stale = !fetched.is_some_and(is_current);
-    let age_ms = fetched.filter(|_| is_stale).map(|fetched| millis(own.now().since(fetched)));
+    let age_ms = fetched.filter(|_| is_stale).map(|fetched| millis(host.now().since(fetched)));
     KnownProgress { job, is_stale, age_ms }
 }

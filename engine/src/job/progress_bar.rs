@@ -5,9 +5,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use crate::job::progress::{KnownProgress, known_progress};
 use crate::lock::lock;
 use crate::peer::Peer;
+use crate::peer::job_host::KnownProgress;
 use crate::report::StageReport;
 use crate::task::run_blocking;
 
@@ -52,20 +52,20 @@ pub(super) async fn show(peer: Peer) {
     let is_terminal = !ProgressDrawTarget::stderr().is_hidden();
     let (mut draw_at, mut log_at) = (Instant::now(), Instant::now() + LOG_INTERVAL.0);
     let mut is_shown = false;
-    while peer.shared.own.over().is_none() {
+    while peer.job_host().is_usable() {
         sleep(CHECK_INTERVAL).await;
         let (now, is_busy) = (Instant::now(), is_in_stage(&peer));
         let wants_bar = is_busy && is_terminal && is_in_foreground();
         // Writes to a terminal block while the user has suspended its output.
         if wants_bar && now >= draw_at {
-            let progress = known_progress(&peer).await;
+            let progress = peer.job_host().known_progress().await;
             drop(run_blocking(move || draw(&progress)).await);
             (draw_at, is_shown) = (now + DRAW_INTERVAL, true);
         } else if !wants_bar && std::mem::take(&mut is_shown) {
             drop(run_blocking(clear).await);
         }
         if is_busy && !wants_bar && now >= log_at {
-            log(&known_progress(&peer).await);
+            log(&peer.job_host().known_progress().await);
             log_at = now + LOG_INTERVAL.1;
         }
     }
@@ -74,9 +74,9 @@ pub(super) async fn show(peer: Peer) {
     }
 }
 
-/// Each stage of this process subscribes to the peer's departure.
+/// Each stage of this process delays the peer's departure.
 fn is_in_stage(peer: &Peer) -> bool {
-    peer.shared.is_leaving.receiver_count() > 0 && !*peer.shared.is_leaving.borrow()
+    peer.job_host().is_departure_delayed() && !peer.job_host().is_leaving()
 }
 
 /// False if a shell runs this process in the background, where a bar would overwrite the prompt.

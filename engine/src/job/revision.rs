@@ -46,10 +46,7 @@ impl Job {
     }
 
     pub(super) fn version(&self) -> ProgramVersion {
-        ProgramVersion {
-            program: self.peer().shared.software.program,
-            revisions: self.inner.scope.revisions(),
-        }
+        ProgramVersion { program: self.host().program(), revisions: self.inner.scope.revisions() }
     }
 
     /// Warns if another version has proposed the job's result, or has contributed to this process's stages.

@@ -4,14 +4,13 @@ use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-use crate::Placement;
 use crate::actor::{
     Actor, ActorRef, Context, Copies, FailoverPolicy, Handler, Kind, KindOf, Message, Policy, ReplyTo,
     Restored,
 };
 use crate::clock::Mono;
 use crate::error::CallError;
-use crate::id::{Incarnation, NodeId};
+use crate::id::Incarnation;
 use crate::job::ending::is_missing;
 use crate::job::retry::retrying;
 use crate::job::scheduler::messages::{
@@ -22,8 +21,8 @@ use crate::job::scheduler::{
 };
 use crate::job::{janitor, values};
 use crate::peer::Peer;
-use crate::protocol::state::{Standing, State};
 use crate::report::JobReport;
+use crate::{Placement, Standing};
 
 const KEY: &str = "job";
 /// A waiting caller gets a reply after this long at the latest, well before its deadline.
@@ -57,7 +56,7 @@ impl Actor for SchedulerActor {
     }
 
     async fn on_restored(&mut self, _: Restored, ctx: &mut Context<Self>) {
-        self.scheduler.restore(ctx.peer().shared.own.now());
+        self.scheduler.restore(ctx.peer().job_host().now());
         self.step(ctx, true, &mut |scheduler, step| scheduler.tick(step));
     }
 }
@@ -99,36 +98,29 @@ where
 
 /// The members as this peer knows them. What their deaths would cost is computed only `with_risks`.
 fn cluster_view(peer: &Peer, with_risks: bool) -> MemberViews {
-    let own = &peer.shared.own;
-    let (host, lease) = (own.incarnation().unwrap_or(Incarnation(0)), own.timing.lease);
-    let Some(consensus) = own.consensus() else {
-        return MemberViews { index: 0, host, lease, processes: Default::default(), restored_at: 0 };
-    };
-    let configuration = consensus.view().configuration;
-    let members = |state: &State| -> Vec<(NodeId, Incarnation, ProcessView)> {
-        let views = state.members.iter().map(|(node, member)| {
-            let presence = match member.standing {
-                Standing::Up if state.extension.draining.contains(&member.incarnation) => Presence::Leaving,
-                Standing::Up => Presence::Up,
-                Standing::Down => Presence::Down,
-                Standing::Left => Presence::Left,
-            };
-            let (votes, program) = (configuration.votes(member.raft_id), member.software().program);
-            let view = ProcessView { presence, votes, program, is_expendable: false };
-            (node.clone(), member.incarnation, view)
-        });
-        views.collect()
-    };
-    let (index, members, restored_at) = consensus
-        .applied()
-        .read_at(|state, index, _| (index, members(state), state.extension.savepoints.restored_at));
+    let (own, snapshot) = (peer.job_host(), peer.job_host().members(None));
     let report = with_risks.then(|| peer.report());
-    let processes = members.into_iter().map(|(node, process, view)| {
-        let member = report.as_ref().and_then(|report| report.members.get(&node));
-        let is_expendable = member.is_some_and(|member| !member.if_it_dies.is_forbidding());
-        (process, ProcessView { is_expendable, ..view })
+    let processes = snapshot.members.into_iter().map(|member| {
+        let presence = match member.standing {
+            Standing::Up if member.is_draining => Presence::Leaving,
+            Standing::Up => Presence::Up,
+            Standing::Down => Presence::Down,
+            Standing::Left => Presence::Left,
+        };
+        let reported = report.as_ref().and_then(|report| report.members.get(&member.node));
+        let is_expendable = reported.is_some_and(|reported| !reported.if_it_dies.is_forbidding());
+        (
+            member.incarnation,
+            ProcessView { presence, votes: member.votes, program: member.program, is_expendable },
+        )
     });
-    MemberViews { index, host, lease, processes: processes.collect(), restored_at }
+    MemberViews {
+        index: snapshot.index,
+        host: own.incarnation().unwrap_or(Incarnation(0)),
+        lease: own.timing().lease,
+        processes: processes.collect(),
+        restored_at: snapshot.restored_at,
+    }
 }
 
 fn log(notice: Notice) {
@@ -166,7 +158,7 @@ impl SchedulerActor {
         input: &mut dyn FnMut(&mut Scheduler, &mut Step<'_>),
     ) {
         let (Self { scheduler, activation }, peer) = (self, ctx.peer().clone());
-        let now = peer.shared.own.now();
+        let now = peer.job_host().now();
         activation.cluster.take_if(|(_, taken)| is_tick || now.since(*taken) >= TICK);
         let view = || (cluster_view(&peer, scheduler.has_suspects()), now);
         let (cluster, _) = activation.cluster.get_or_insert_with(view);
@@ -192,7 +184,7 @@ impl SchedulerActor {
         }
         if !activation.has_janitor && scheduler.has_chores(now) {
             activation.has_janitor = true;
-            peer.shared.actors.spawn(janitor::run(peer.clone()));
+            peer.job_host().spawn(janitor::run(peer.clone()));
         }
     }
 }
@@ -220,7 +212,7 @@ impl Message for AwaitTasks {
 
 impl Handler<AwaitTasks> for SchedulerActor {
     async fn handle_later(&mut self, wait: AwaitTasks, caller: ReplyTo<()>, ctx: &mut Context<Self>) {
-        self.activation.workers.push((wait, caller, ctx.peer().shared.own.now()));
+        self.activation.workers.push((wait, caller, ctx.peer().job_host().now()));
         self.step(ctx, false, &mut |_, _| {});
     }
 }
@@ -238,7 +230,7 @@ impl Handler<ReadStage> for SchedulerActor {
         match news {
             Some(news) => ctx.reply_once(&caller, &news),
             None => {
-                self.activation.readers.push((read, caller, ctx.peer().shared.own.now()));
+                self.activation.readers.push((read, caller, ctx.peer().job_host().now()));
                 // Starts the ticks that bound the wait.
                 self.step(ctx, false, &mut |_, _| {});
             }
@@ -361,6 +353,6 @@ impl Message for ReportProgress {
 impl Handler<ReportProgress> for SchedulerActor {
     async fn read(&self, ReportProgress: ReportProgress, ctx: &Context<Self>) -> JobReport {
         let cluster = cluster_view(ctx.peer(), self.scheduler.has_suspects());
-        self.scheduler.report(&Step::new(ctx.peer().shared.own.now(), &cluster, &|_| false))
+        self.scheduler.report(&Step::new(ctx.peer().job_host().now(), &cluster, &|_| false))
     }
 }

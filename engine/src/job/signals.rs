@@ -89,7 +89,7 @@ impl StopSignals {
         let (first, received) = (self.next().await, Instant::now());
         let jobs: Vec<Job> = lock(&JOBS).iter().filter_map(Weak::upgrade).map(Job::unowned).collect();
         let (running, stopped): (Vec<Job>, Vec<Job>) =
-            jobs.into_iter().partition(|job| job.peer().shared.own.over().is_none());
+            jobs.into_iter().partition(|job| job.host().is_usable());
         for job in &running {
             let node = job.peer().node_id();
             tracing::info!(%node, "{first}: leaving the cluster; a second signal stops this process immediately");

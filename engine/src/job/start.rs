@@ -14,7 +14,7 @@ use crate::job::exit::exit_with_runtime;
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, progress_bar, restart, signals};
 use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
-use crate::peer::{Builder, Peer, WaitError};
+use crate::peer::{Builder, WaitError};
 
 impl Job {
     /// Starts this process's part in a job, with [`Settings`] from the command line, the environment or a file.
@@ -157,34 +157,18 @@ async fn gather(job: &Job, peers: usize) -> Result<(), WaitError> {
             why => return Err(why),
         }
     }
-    while !job.has_begun() && !has_gathered(peer, peers) {
+    while !job.has_begun() && !job.host().has_gathered(peers) {
         peer.wait_until(|_| true, Duration::ZERO).await?;
-        if peer.shared.own.over().is_some() {
+        if !peer.job_host().is_usable() {
             return Err(WaitError::NotMember);
         }
         if told.elapsed() >= JOB_WAIT_TOLD {
-            let here: Vec<String> = peer
-                .shared
-                .own
-                .state(|s| s.members.keys().map(|n| n.to_string()).collect())
-                .unwrap_or_default();
+            let here =
+                Vec::from_iter(job.host().members(None).members.iter().map(|member| member.node.to_string()));
             tracing::info!(node = %peer.node_id(), here = here.join(" "), "waiting until {peers} peers have joined");
             told = Instant::now();
         }
         sleep(JOB_POLL.0).await;
     }
     Ok(())
-}
-
-/// Members that died since count: their machines are replaced while the job goes on.
-fn has_gathered(peer: &Peer, peers: usize) -> bool {
-    let Some(consensus) = peer.shared.own.consensus() else { return false };
-    let view = consensus.view();
-    // A change of the voters that is under way could be taken back with the machine that leads it.
-    let since = view.configuration.since.map(|id| id.index);
-    let [voters] = view.configuration.voters.as_slice() else { return false };
-    if since > view.committed {
-        return false;
-    }
-    consensus.applied().read(|state| state.members.len() >= peers && state.has_expected_voters(voters))
 }

@@ -15,7 +15,6 @@ use crate::actor::{
     Policy,
 };
 use crate::error::{CallError, Reason};
-use crate::id::ActorId;
 use crate::job::ending::is_missing;
 use crate::job::retry::retrying;
 use crate::job::scheduler::messages::{Payload, ValueRef};
@@ -137,12 +136,7 @@ pub(super) async fn resolve(peer: &Peer, payload: Payload) -> Result<Vec<u8>, Ca
 
 /// Whether this peer's directory shows the first part of a value.
 pub(super) fn exists(peer: &Peer, key: &str) -> bool {
-    part(key, 0).is_ok_and(|name| is_created(peer, name.id()))
-}
-
-pub(super) fn is_created(peer: &Peer, actor: &ActorId) -> bool {
-    peer.shared.own.state(|state| state.actors.line(actor).is_some_and(|line| !line.is_unborn()))
-        == Some(true)
+    part(key, 0).is_ok_and(|name| peer.job_host().is_created(name.id()))
 }
 
 /// Whether a value could not be read because it no longer exists.

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
+use crate::Standing;
 use crate::actor::{Context, Handler, Message};
 use crate::extension::extension;
 use crate::id::{Incarnation, NodeId};
@@ -21,7 +22,6 @@ use crate::job::ending::{JobEnding, is_long_gone, workers};
 use crate::job::revision::ProgramVersion;
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
-use crate::protocol::state::Standing;
 
 /// A vote expires unless its process repeats it within this time, plus two leases.
 const VOTE_LIFETIME: Duration = JOB_POLL.1.saturating_mul(2);
@@ -111,11 +111,11 @@ impl Message for DeclareStance {
 impl Handler<DeclareStance> for JobEnding {
     async fn handle(&mut self, message: DeclareStance, ctx: &mut Context<Self>) -> RunVerdict {
         let DeclareStance { worker, stance, version, .. } = &message;
-        let mut up = workers(ctx.peer(), |_, member| member.standing == Standing::Up);
+        let mut up = workers(ctx.peer(), |member| member.standing == Standing::Up);
         if !up.contains(worker) {
             up.push(worker.clone());
         }
-        let lifetime = VOTE_LIFETIME + ctx.peer().shared.own.timing.lease * 2;
+        let lifetime = VOTE_LIFETIME + ctx.peer().job_host().timing().lease * 2;
         self.votes.retain(|(voter, at)| voter != worker && up.contains(voter) && at.elapsed() < lifetime);
         self.waiting.retain(|other, _| up.contains(other));
         if matches!(stance, ProcessStance::Waits { .. }) {
@@ -164,9 +164,9 @@ impl JobEnding {
     /// Whether a process with a newer program may still end the job. One that has just left counts, because it may
     /// be restarting. One that only waits for the result does not, provided that it has the same revisions.
     fn has_newer(&self, peer: &Peer, version: ProgramVersion) -> bool {
-        let newer = workers(peer, |node, member| {
-            member.software().program > version.program
-                && (member.standing == Standing::Up || !is_long_gone(peer, node))
+        let newer = workers(peer, |member| {
+            member.program > version.program
+                && (member.standing == Standing::Up || !is_long_gone(peer, &member.node))
         });
         newer.iter().any(|worker| self.waiting.get(worker) != Some(&version.revisions))
     }

@@ -28,6 +28,7 @@ use crate::peer::Peer;
 use crate::peer::access::ClientPort;
 use crate::peer::builder::parts::{ActorParts, CheckpointParts, PeerParts};
 use crate::peer::hosting::actor_watchers::ActorWatchers;
+use crate::peer::job_host::ProviderFactory;
 use crate::peer::local::LocalRegistry;
 use crate::peer::membership::contacts::{Contacts, Resolver, system};
 use crate::peer::membership::joining::{JoinOptions, JoinState, NameSource};
@@ -88,13 +89,14 @@ pub struct Builder {
     resolver: Resolver,
     pub(super) data_dir: Option<PathBuf>,
     store: Option<Arc<dyn Store>>,
-    joining: JoinOptions,
+    pub(super) joining: JoinOptions,
     labels: BTreeMap<String, String>,
     software: Software,
-    savepoints: SavepointOptions,
+    pub(super) savepoints: SavepointOptions,
     timing: Timing,
     max_voters: usize,
-    kinds: Vec<Kind>,
+    pub(super) kinds: Vec<Kind>,
+    pub(super) job_progress: Option<ProviderFactory>,
     defaults: PolicyChoices,
     resources: Resources,
     clock: Arc<dyn Clock>,
@@ -111,7 +113,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    pub(super) fn new(node: NodeId) -> Self {
+    pub(crate) fn new(node: NodeId) -> Self {
         Self {
             node,
             identity: None,
@@ -133,6 +135,7 @@ impl Builder {
             timing: Timing::default(),
             max_voters: DEFAULT_MAX_VOTERS,
             kinds: vec![],
+            job_progress: None,
             defaults: PolicyChoices::default(),
             resources: Resources::default(),
             clock: Arc::new(BootClock),
@@ -250,15 +253,6 @@ impl Builder {
     #[must_use]
     pub fn kind(mut self, kind: impl Into<Kind>) -> Self {
         self.kinds.push(kind.into());
-        self
-    }
-
-    /// Runs the actors of a registered kind on another runtime than the one that starts the peer.
-    #[cfg(feature = "job")]
-    pub(crate) fn run_kind_on(mut self, name: &str, runtime: &Handle) -> Self {
-        for kind in self.kinds.iter_mut().filter(|kind| kind.name() == name) {
-            kind.runtime = Some(Spawner::on(runtime.clone()));
-        }
         self
     }
 
@@ -532,7 +526,7 @@ impl Builder {
                 unknown_since: Mutex::default(),
                 obstacle: Mutex::default(),
                 newest_report: Mutex::default(),
-                job_progress: Default::default(),
+                job_progress: self.job_progress.map(|create| create()),
                 session_watchers: ActorWatchers::default(),
                 dropped: Dropped::default(),
                 own_disk: Mutex::default(),

@@ -10,7 +10,6 @@ use std::sync::{Arc, Weak};
 
 use crate::http::{Health, HttpServer, LocalFigures, ProcessPhase, StatusSource, listen};
 use crate::id::NodeId;
-use crate::job::known_progress;
 use crate::peer::health::ACTORS_BLOCKED;
 use crate::peer::own_process::Phase;
 use crate::peer::{Builder, Peer, Shared, StartError};
@@ -93,7 +92,7 @@ impl StatusSource for Knows {
     fn report_with_job(&self) -> BoxFuture<'_, Option<Report>> {
         async move {
             let peer = self.peer()?;
-            Some(known_progress(&peer).await.add_to(peer.report()))
+            Some(peer.job_host().known_progress().await.add_to(peer.report()))
         }
         .boxed()
     }

@@ -14,16 +14,17 @@
 //! - `log_follower`: reacts to what the log decided; `server`: answers other peers
 //! - `health`: whether this peer may ask for a lease; `missing_majority`: tells users what is missing when nothing can
 //!   be decided; `certificate`: how it is replaced, and when it runs out
-//! - `messages`, `handle`, `directory`, `reliable`: what users do; `detached_operation`: how they may
+//! - `messages`, `ask_all`, `handle`, `directory`, `reliable`: what users do; `detached_operation`: how they may
 //!   give up on the way
 //! - `local`: actors that need no name and are not to survive
 //! - `status`, `report`: what users see of all that; `http`: what browsers and Prometheus are told
 //! - `access`: the port for programs outside the cluster
 //! - `savepoints`: taking savepoints, and starting the next generation from one
 //! - `upgrade`: finalizing a rolling upgrade
-//! - `checkpoint_cluster`: what checkpoints see of their peer
+//! - `checkpoint_cluster`: what checkpoints see of their peer; `job_host`: what the job layer sees
 
 mod access;
+mod ask_all;
 mod builder;
 mod calls;
 mod certificate;
@@ -37,6 +38,7 @@ mod health;
 mod hosting;
 #[cfg(feature = "http")]
 mod http;
+pub(crate) mod job_host;
 mod leader;
 mod local;
 mod log_follower;
@@ -57,12 +59,9 @@ mod threads;
 mod upgrade;
 
 pub use builder::{Builder, StartError};
-pub(crate) use calls::scope::{CallScope, LostCalls, ProgramTask};
 pub use directory::watcher::Watcher;
 pub use handle::Handle;
 pub use local::{LocalActor, LocalContext, LocalHandler, LocalRef, SpawnError};
-pub(crate) use membership::disk_identity::DiskRecord;
-pub(crate) use membership::leave::Departure;
 pub use own_process::timing::Timing;
 pub use reliable::session::Session;
 pub(crate) use shared::Shared;
@@ -88,11 +87,6 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Returns a [`Builder`] for a peer with the given node id.
-    pub fn builder(node: NodeId) -> Builder {
-        Builder::new(node)
-    }
-
     /// Returns this peer's node id.
     pub fn node_id(&self) -> &NodeId {
         &self.shared.own.node

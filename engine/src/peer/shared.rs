@@ -17,13 +17,13 @@ use crate::clock::Mono;
 use crate::http::HttpServer;
 use crate::id::Incarnation;
 use crate::identity::Identity;
-use crate::job::ProgressCache;
 use crate::limits::{HUNG_DISK, SHUTDOWN_LINGER};
 use crate::lock::lock;
 use crate::peer::access::ClientPort;
 use crate::peer::calls::Calls;
 use crate::peer::hosting::Hosting;
 use crate::peer::hosting::actor_watchers::ActorWatchers;
+use crate::peer::job_host::ProgressProvider;
 use crate::peer::leader::Leader;
 use crate::peer::leader::linearizable_read::LinearizableReads;
 use crate::peer::local::LocalRegistry;
@@ -92,8 +92,7 @@ pub(crate) struct Shared {
     pub(crate) obstacle: Mutex<Option<String>>,
     /// Who asks meanwhile waits for it, instead of walking through the directory as well.
     pub(crate) newest_report: Mutex<Option<CachedReport>>,
-    /// The last progress report of the cluster's job.
-    pub(crate) job_progress: ProgressCache,
+    pub(crate) job_progress: Option<Box<dyn ProgressProvider>>,
     /// Clients here whose sessions may be closed, or taken over.
     pub(crate) session_watchers: ActorWatchers<u64>,
     /// Sessions that were dropped here.

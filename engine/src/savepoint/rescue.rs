@@ -15,8 +15,8 @@ use crate::archive::{
     wall_clock_ms,
 };
 use crate::checkpoint::{copy_record, verify_copy};
+use crate::disk_identity::DiskRecord;
 use crate::id::{ActorId, ClusterId, NodeId};
-use crate::peer::DiskRecord;
 use crate::protocol::state::{Standing, State};
 use crate::raft::encode_state;
 use crate::savepoint::verify::kept_checkpoints;

@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::archive::Generation;
+use crate::disk_identity::DiskRecord;
 use crate::error::Failure;
 use crate::id::{ClusterId, NodeId};
 use crate::identity::Token;
 use crate::limits::CONDITION_POLL;
 use crate::lock::lock;
-use crate::peer::{Builder, DiskRecord, Peer};
+use crate::peer::{Builder, Peer};
 use crate::task::Process;
 use crate::testing::cluster::Setup;
 use crate::testing::watch::Watch;

@@ -5,17 +5,14 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
 use super::{ArgumentVerdict, DeclareArguments, has_work};
-use crate::clock::moment;
+use crate::Standing;
 use crate::error::Reason;
 use crate::job::ending::workers;
 use crate::job::start::print_without_logger;
 use crate::job::{Job, JobError, Worker};
 use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
-use crate::peer::Departure;
+use crate::peer::job_host::Departure;
 use crate::protocol::level::Level;
-use crate::protocol::state::Standing;
-use crate::transport::Lane;
-use crate::wire::{Answer, Request};
 
 /// For how many leases a process stays in the cluster after it was refused.
 const REFUSAL_LEASES: u32 = 5;
@@ -35,18 +32,17 @@ impl Job {
         if !self.is_admitted().await? {
             drop(self.inner.end.cause.set(JobError::OtherArguments));
             // Processes that started with this one may need its vote to get the same answer.
-            if workers(self.peer(), |_, member| member.standing == Standing::Up).len() > 1 {
-                sleep(self.peer().shared.own.timing.lease * REFUSAL_LEASES).await;
+            if workers(self.peer(), |member| member.standing == Standing::Up).len() > 1 {
+                sleep(self.host().timing().lease * REFUSAL_LEASES).await;
             }
             self.leave(Departure::Leave).await;
             return Err(JobError::OtherArguments);
         }
         if let Some(own) = self.inner.arguments {
-            let shared = &self.peer().shared;
-            shared.own.spawn(shared.clone().mark_arguments(own.digest, has_work));
+            self.host().mark_arguments(own.digest, has_work);
         }
         if is_upgrading {
-            self.peer().shared.own.spawn(Self::unowned(self.inner.clone()).declare_after_upgrade());
+            self.host().spawn_control(Self::unowned(self.inner.clone()).declare_after_upgrade());
         }
         Ok(())
     }
@@ -69,14 +65,15 @@ impl Job {
 
     /// The processes that are up and may belong to the job without being recorded.
     fn of_earlier_releases(&self) -> Vec<Worker> {
-        workers(self.peer(), |_, member| {
-            member.standing == Standing::Up && member.software().level < Level::PRECONDITIONS.number()
+        workers(self.peer(), |member| {
+            member.standing == Standing::Up && member.level < Level::PRECONDITIONS.number()
         })
     }
 
     /// An earlier release that hosts the actor refuses declarations and drops the record, so this repeats it.
     async fn declare_after_upgrade(self) {
-        while self.peer().shared.own.pause(JOB_POLL.1).await {
+        loop {
+            sleep(JOB_POLL.1).await;
             if self.of_earlier_releases().is_empty() {
                 return self.announce_arguments().await;
             }
@@ -116,7 +113,7 @@ impl Job {
     async fn is_any_alive(&self, processes: &[Worker]) -> Result<bool, JobError> {
         let mut logged = Instant::now();
         loop {
-            self.peer().shared.own.check_usable().map_err(|e| self.why(e))?;
+            self.host().check_usable().map_err(|e| self.why(e))?;
             let up = self.which_are_up(processes);
             if up.is_empty() {
                 return Ok(false);
@@ -136,21 +133,15 @@ impl Job {
     }
 
     fn which_are_up(&self, processes: &[Worker]) -> Vec<Worker> {
-        let mut up = workers(self.peer(), |_, member| member.standing == Standing::Up);
+        let mut up = workers(self.peer(), |member| member.standing == Standing::Up);
         up.retain(|process| processes.contains(process));
         up
     }
 
     async fn answers(&self, process: &Worker) -> bool {
-        let shared = &self.peer().shared;
-        let (Some(dest), lease) = (shared.rpc.dest_of(&process.node), shared.own.timing.lease) else {
-            return false;
-        };
-        // Any request without an effect would do.
-        let answer = shared.rpc.ask(&dest, &Request::ClientPort, Lane::Control, lease).await;
         // The answer may come from a replacement that this peer does not know yet.
-        matches!(answer, Ok(Answer::ClientPort(_)))
-            && shared.reads.catch_up(moment(lease)).await.is_ok()
+        self.host().ping(&process.node).await
+            && self.host().catch_up().await
             && !self.which_are_up(std::slice::from_ref(process)).is_empty()
     }
 }

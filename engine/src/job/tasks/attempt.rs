@@ -11,8 +11,10 @@ use serde_bytes::ByteBuf;
 use crate::clock::Mono;
 use crate::job::scheduler::messages::{Assignment, ValueRef};
 use crate::job::tasks::grace::SaveActivity;
+use crate::job::tasks::runner::AttemptId;
 use crate::lock::lock;
-use crate::peer::{CallScope, Peer};
+use crate::peer::Peer;
+use crate::peer::job_host::CallScope;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cancellation {
@@ -74,8 +76,12 @@ impl TaskAttempt {
         self.assignment.task
     }
 
+    pub(super) fn id(&self) -> AttemptId {
+        AttemptId { task: self.task(), grant: self.grant }
+    }
+
     pub(super) fn now(&self) -> Mono {
-        self.peer.shared.own.now()
+        self.peer.job_host().now()
     }
 
     /// The key for one of this attempt's values. No other attempt has the same.

@@ -7,7 +7,6 @@ use crate::job::JobError;
 use crate::job::stored_outcome::StoredOutcome;
 use crate::job::tasks::plan::ActiveStage;
 use crate::job::tasks::reader::standing;
-use crate::protocol::state::State;
 use crate::watch;
 
 /// After a restart of the cluster, dead processes count as up for fewer leases than this.
@@ -27,8 +26,8 @@ pub(super) async fn permit_tasks(
     mut is_waiting: watch::WatchReceiver<bool>,
     mut opened_at: watch::WatchReceiver<Option<u64>>,
 ) -> Result<(), JobError> {
-    let shared = &stage.peer.shared;
-    let interval = shared.own.timing.lease * CERTAIN_AFTER_LEASES;
+    let host = stage.peer.job_host();
+    let interval = host.timing().lease * CERTAIN_AFTER_LEASES;
     loop {
         if stays_idle(&mut is_waiting, interval).await {
             // During an outage, the reader waits for results that exist. An answer shows that there is none.
@@ -38,12 +37,11 @@ pub(super) async fn permit_tasks(
             }
         }
     }
-    let has_witness = |state: &State| state.living().any(|(_, member)| member.incarnation.0 <= outcome.index);
-    let is_newer = outcome.program.is_some_and(|program| program < shared.software.program);
+    let is_newer = outcome.program.is_some_and(|program| program < host.program());
     if is_newer {
         return Err(finished_error(stage));
     }
-    if shared.own.state(has_witness) == Some(true) {
+    if host.has_survivor_of(outcome.index) == Some(true) {
         return Ok(());
     }
     let opened_at = opened_at.wait_for(Option::is_some).await.ok().and_then(|index| *index);

@@ -11,7 +11,7 @@ use crate::job::tasks::results::with_remedy;
 use crate::job::tasks::scope::{InProgress, ROUND, RoundPhase, StageScope};
 use crate::job::{Job, JobError, codec};
 use crate::limits::TASK_ATTEMPTS;
-use crate::peer::{CallScope, LostCalls};
+use crate::peer::job_host::LostCalls;
 use crate::task::SpawnMark;
 
 /// The outcome of a round, as it is stored: the state for the next round, or the loop's result.
@@ -110,7 +110,7 @@ impl Job {
             let flow = match flow.transpose() {
                 Ok(flow) => flow,
                 Err(lost) => {
-                    self.peer().shared.own.check_usable().map_err(|error| self.why(error))?;
+                    self.host().check_usable().map_err(|error| self.why(error))?;
                     failures += u32::from(lost.counts_as_failure(&mut losses));
                     let name = &name.0.title;
                     if failures >= TASK_ATTEMPTS {
@@ -150,7 +150,7 @@ impl Job {
         earlier_losses: u32,
         step: impl Future<Output = Result<T, JobError>>,
     ) -> Result<Result<T, JobError>, LostCalls> {
-        let calls = CallScope::open(&self.peer().shared.calls);
+        let calls = self.host().open_call_scope();
         let note_loss = |lost: &LostCalls| calls.escalate_repeated_move(lost, earlier_losses + 1);
         let flow = tokio::select! {
             biased;

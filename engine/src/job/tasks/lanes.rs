@@ -12,16 +12,17 @@ use tokio::task::AbortHandle;
 
 use crate::actor::{begin_caught, poll_caught};
 use crate::clock::Mono;
+use crate::job::scheduler::TaskSet;
 use crate::job::scheduler::messages::{Assignment, ValueRef};
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::context::TaskError;
 use crate::job::tasks::plan::{ActiveStage, TaskBody, TaskOutput};
 use crate::job::tasks::resources::ResourceLease;
+use crate::job::tasks::runner::{LaneLoad, ProcessLoad, RunningAttempt};
 use crate::job::tasks::scope::IN_TASK;
 use crate::job::tasks::stored::GONE;
 use crate::job::values;
 use crate::lock::lock;
-use crate::peer::CallScope;
 use crate::task::run_detached;
 
 /// The outcome of a task that ran for at least the first duration is held back for at most the second.
@@ -31,10 +32,10 @@ const MAX_PENDING_BYTES: usize = 64 << 20;
 /// The number of handles of one input that are fetched concurrently.
 const FETCHES_IN_FLIGHT: usize = 8;
 
-pub(super) struct QueuedTask {
-    pub(super) assignment: Assignment,
-    pub(super) grant: u64,
-    pub(super) since: Mono,
+struct QueuedTask {
+    assignment: Assignment,
+    grant: u64,
+    since: Mono,
 }
 
 pub(super) enum AttemptEnd {
@@ -69,7 +70,7 @@ struct TaskLane {
 
 #[derive(Default)]
 pub(super) struct LaneTable {
-    pub(super) queue: VecDeque<QueuedTask>,
+    queue: VecDeque<QueuedTask>,
     lanes: BTreeMap<u64, TaskLane>,
     next_lane: u64,
     pub(super) ended: Vec<EndedAttempt>,
@@ -79,22 +80,12 @@ pub(super) struct LaneTable {
 }
 
 impl LaneTable {
-    pub(super) fn busy(&self) -> usize {
-        self.lanes.len()
-    }
-
     pub(super) fn running(&self) -> impl Iterator<Item = &Arc<TaskAttempt>> {
         self.lanes.values().filter_map(|lane| lane.current.as_ref())
     }
 
-    pub(super) fn is_backlogged(&self) -> bool {
+    fn is_backlogged(&self) -> bool {
         self.pending_bytes >= MAX_PENDING_BYTES
-    }
-
-    /// The number of abandoned threads that are still running.
-    pub(super) fn abandoned(&mut self) -> usize {
-        self.abandoned.retain(|(attempt, _)| attempt.strong_count() > 0);
-        self.abandoned.len()
     }
 }
 
@@ -124,7 +115,62 @@ impl TaskLanes {
     }
 
     fn now(&self) -> Mono {
-        self.stage.peer.shared.own.now()
+        self.stage.peer.job_host().now()
+    }
+
+    pub(super) fn load(&self) -> LaneLoad {
+        self.load_of(&self.table())
+    }
+
+    fn load_of(&self, table: &LaneTable) -> LaneLoad {
+        LaneLoad {
+            busy: table.lanes.len(),
+            available: self.stage.resources.available(&self.stage.plan.needs),
+            queued: table.queue.len(),
+            queued_since: table.queue.front().map(|first| first.since),
+            is_backlogged: table.is_backlogged(),
+        }
+    }
+
+    /// First frees the resources of abandoned threads that have returned.
+    pub(super) fn process_load(&self) -> ProcessLoad {
+        let mut table = self.table();
+        table.abandoned.retain(|(attempt, _)| attempt.strong_count() > 0);
+        let running = table.running().map(|attempt| RunningAttempt {
+            id: attempt.id(),
+            started: attempt.started,
+            unsaved_since: lock(&attempt.data).sent.unwrap_or(attempt.started),
+        });
+        ProcessLoad {
+            lanes: self.load_of(&table),
+            running: running.collect(),
+            abandoned: table.abandoned.len(),
+            known: self.stage.plan.inputs.count(),
+        }
+    }
+
+    pub(super) fn reassign(&self, revoked: &TaskSet, assigned: Vec<Assignment>, grant: u64) {
+        let (now, mut table) = (self.now(), self.table());
+        table.queue.retain(|queued| !revoked.contains(queued.assignment.task));
+        let cancelled = table.running().filter(|attempt| revoked.contains(attempt.task()));
+        cancelled.for_each(|attempt| attempt.cancel(Cancellation::Revoked, now));
+        table.queue.extend(assigned.into_iter().map(|assignment| QueuedTask {
+            assignment,
+            grant,
+            since: now,
+        }));
+    }
+
+    /// Returns the tasks that it has removed.
+    pub(super) fn trim_queue(&self, keep: usize) -> Vec<u32> {
+        let queue = &mut self.table().queue;
+        queue.drain(keep.min(queue.len())..).map(|queued| queued.assignment.task).collect()
+    }
+
+    pub(super) fn cancel_all(&self) {
+        let (now, mut table) = (self.now(), self.table());
+        table.queue.clear();
+        table.running().for_each(|attempt| attempt.cancel(Cancellation::Closing, now));
     }
 
     /// Opens lanes for queued tasks, as far as the concurrency limit and the resources allow.
@@ -139,8 +185,7 @@ impl TaskLanes {
             table.next_lane += 1;
             table.lanes.insert(id, TaskLane { current: None, resources, task: None });
             let Some(first) = self.start_next(&mut table, id) else { return };
-            let task =
-                self.stage.peer.shared.actors.spawn(IN_TASK.scope((), self.clone().run_lane(id, first)));
+            let task = self.stage.peer.job_host().spawn(IN_TASK.scope((), self.clone().run_lane(id, first)));
             table.lanes.entry(id).and_modify(|lane| lane.task = Some(task.abort_handle()));
         }
     }
@@ -165,7 +210,7 @@ impl TaskLanes {
             cancelled: Default::default(),
             on_cancel: Notify::new(),
             has_seen_cancellation: false.into(),
-            calls: CallScope::open(&self.stage.peer.shared.calls),
+            calls: self.stage.peer.job_host().open_call_scope(),
             on_calls_overdue: Notify::new(),
             data: Mutex::default(),
         }));

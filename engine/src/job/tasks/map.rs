@@ -22,7 +22,7 @@ use crate::job::tasks::scope::InProgress;
 use crate::job::{Job, JobError, codec};
 use crate::limits::TASK_ATTEMPTS;
 use crate::lock::lock;
-use crate::peer::CallScope;
+use crate::peer::job_host::CallScope;
 
 /// The delay before a task's first retry, unless the stage sets another.
 const DEFAULT_BACKOFF: Duration = Duration::from_secs(2);

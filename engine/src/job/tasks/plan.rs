@@ -19,7 +19,8 @@ use crate::job::tasks::resources::{ResourceNeeds, ResourcePool};
 use crate::job::tasks::scope::StageName;
 use crate::job::tasks::turns::TurnTable;
 use crate::lock::lock;
-use crate::peer::{CallScope, Peer};
+use crate::peer::Peer;
+use crate::peer::job_host::CallScope;
 
 /// A task's encoded result.
 pub(super) type TaskOutput = Result<Vec<u8>, TaskError>;
@@ -138,7 +139,7 @@ impl ActiveStage {
             handled: self.plan.handled.iter().cloned().chain(is_final).collect(),
             inherited: self.inherited.clone(),
             needs: needs.chain(labels).collect::<Vec<_>>().join(" and "),
-            program: self.peer.shared.software.program,
+            program: self.peer.job_host().program(),
             extension: SpecExtension {
                 ends_at_failure: name.map.is_none() && !self.is_streamed,
                 needs_check: name.claim.needs_check(),
@@ -149,13 +150,13 @@ impl ActiveStage {
     }
 
     pub(super) fn grace(&self) -> GraceRules {
-        GraceRules { configured: self.plan.grace, departure: self.peer.shared.leavers.time_for_tasks() }
+        GraceRules { configured: self.plan.grace, departure: self.peer.job_host().time_for_tasks() }
     }
 
     /// How many tasks this process runs concurrently.
     pub(super) fn concurrency(&self) -> usize {
         let plan = &self.plan;
-        if plan.labels.iter().any(|(name, value)| self.peer.shared.labels.get(name) != Some(value)) {
+        if plan.labels.iter().any(|(name, value)| self.peer.job_host().labels().get(name) != Some(value)) {
             return 0;
         }
         let default = || if plan.needs.is_empty() { crate::task::cores() } else { usize::MAX };

@@ -11,10 +11,11 @@ use crate::job::scheduler::messages::{FailedAttempt, Payload, TaskRecord, TaskRe
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::lanes::{AttemptEnd, EndedAttempt};
 use crate::job::tasks::plan::{ActiveStage, LossStreak};
+use crate::job::tasks::runner::AttemptUpdate;
 use crate::job::{JobError, codec, values};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
-use crate::peer::LostCalls;
+use crate::peer::job_host::LostCalls;
 
 /// Progress of up to this many bytes stays in the scheduler's state.
 const INLINE_PROGRESS_BYTES: usize = 1 << 10;
@@ -29,14 +30,6 @@ const SAVE_INTERVAL: (Duration, u32) = (Duration::from_millis(500), 4);
 /// The number of values that are stored concurrently.
 const PUTS_IN_FLIGHT: usize = 4;
 
-/// One thing to tell the scheduler about an attempt.
-pub(super) enum AttemptUpdate {
-    Saved(Payload),
-    Done(TaskRecord),
-    Failed(FailedAttempt),
-    Stopped,
-}
-
 pub(super) type AttemptUpdates = Vec<(Arc<TaskAttempt>, AttemptUpdate)>;
 
 /// Takes the attempt's progress if it should be sent now. No more is taken until [`progress`] has finished.
@@ -46,10 +39,6 @@ pub(super) fn take_progress(attempt: &TaskAttempt, now: Mono) -> Option<(Arc<Vec
     let saved_at = data.unsent.take_if(|_| is_due)?;
     data.next_send = Mono(u64::MAX);
     Some((data.progress.clone()?, saved_at))
-}
-
-pub(super) fn is_sending_progress(attempt: &TaskAttempt) -> bool {
-    lock(&attempt.data).next_send == Mono(u64::MAX)
 }
 
 /// Stores progress, unless it records calls whose effects may have been rolled back: a later attempt would skip them.
@@ -158,7 +147,7 @@ impl ValuePacks {
     }
 }
 
-/// Publishes attempts that have ended. None of them may be [sending progress](is_sending_progress).
+/// Publishes attempts that have ended. None of them may still be storing [`progress`].
 pub(super) async fn ended(
     stage: Arc<ActiveStage>,
     all: Vec<EndedAttempt>,

@@ -22,7 +22,6 @@ use crate::job::values::{self, ReadPart};
 use crate::job::{JobError, codec};
 use crate::lock::lock;
 use crate::peer::Peer;
-use crate::protocol::state::State;
 use crate::watch;
 
 /// Neighbouring results are fetched together up to this size, in bytes.
@@ -97,7 +96,7 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
         if let Some(outcome) = outcome {
             permit_tasks(&stage, outcome, waits, opening).await?;
         }
-        stage.peer.shared.actors.spawn(runner::run(stage.clone(), changed, dropped)).await.unwrap_or(Ok(()))
+        stage.peer.job_host().spawn(runner::run(stage.clone(), changed, dropped)).await.unwrap_or(Ok(()))
     };
     let read = async {
         while let Some(outcomes) = old.read(&reader.stage.peer).await? {
@@ -118,9 +117,7 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
 
 /// Whether every process that was a member when the stage was opened has ended since.
 fn is_from_earlier_run(peer: &Peer, header: &StageHeader) -> bool {
-    let has_witness =
-        |state: &State| state.living().any(|(_, member)| member.incarnation.0 <= header.opened_at);
-    peer.shared.own.state(has_witness) == Some(false)
+    peer.job_host().has_survivor_of(header.opened_at) == Some(false)
 }
 
 fn announce_reuse(stage: &ActiveStage) {
@@ -136,7 +133,7 @@ fn announce_reuse(stage: &ActiveStage) {
 /// Warns once if a map's stored results come from another line of the same program version. This cannot be an error,
 /// because a rebuild can move lines, and machines may deliberately start one map from different lines.
 fn announce_other_site(stage: &ActiveStage, header: &StageHeader, programs: &ProgramSet) {
-    let (name, own) = (&stage.plan.name, stage.peer.shared.software.program);
+    let (name, own) = (&stage.plan.name, stage.peer.job_host().program());
     if name.map.is_some()
         && header.site != stage.plan.site.load(Ordering::Relaxed)
         && programs.to_vec().iter().all(|program| *program == own)
@@ -154,7 +151,7 @@ fn announce_other_site(stage: &ActiveStage, header: &StageHeader, programs: &Pro
 
 /// Warns once of each other program whose work this process uses.
 fn announce_programs(stage: &ActiveStage, programs: &ProgramSet) {
-    let (node, own) = (stage.peer.node_id(), stage.peer.shared.software.program);
+    let (node, own) = (stage.peer.node_id(), stage.peer.job_host().program());
     for program in programs.to_vec() {
         if lock(&stage.memory.programs).insert(program) && program != own {
             let stage = &stage.plan.name.title;
@@ -303,12 +300,7 @@ impl StageReader {
         self.delivered.check_slice(&slice, self.cursor).map_err(|fault| self.refusal(fault))?;
         let LogSlice { header, mut from, segments, records, retried_before, finished, programs } = slice;
         let stage = self.stage.clone();
-        let own = stage.peer.shared.software.program;
-        let runs_own = |state: &State| {
-            let mut living = state.living().map(|(_, member)| member);
-            living.any(|member| member.incarnation == header.site_of && member.software().program == own)
-        };
-        let is_site_current = stage.peer.shared.own.state(runs_own) == Some(true);
+        let is_site_current = stage.peer.job_host().runs_same_program(header.site_of);
         self.opened_at.send_replace(Some(header.opened_at));
         while header.conflicts(&stage.spec(), is_site_current) {
             resolve_conflict(&stage, &header).await?;
@@ -319,7 +311,8 @@ impl StageReader {
             announce_other_site(&stage, &header, &programs);
         }
         announce_programs(&stage, &programs);
-        self.is_upgrade = programs.to_vec().last().is_some_and(|newest| *newest > own);
+        self.is_upgrade =
+            programs.to_vec().last().is_some_and(|newest| *newest > stage.peer.job_host().program());
         stage.plan.name.learn_concurrent(&header.concurrent);
         for segment in segments {
             if from + segment.0 > self.cursor {

@@ -47,7 +47,7 @@ impl ResourcePool {
         let resource = |(label, count): (&String, &String)| {
             Some((label.strip_prefix(LABEL_PREFIX)?.to_owned(), count.parse().ok()?))
         };
-        let declared: ResourceNeeds = peer.shared.labels.iter().filter_map(resource).collect();
+        let declared: ResourceNeeds = peer.job_host().labels().iter().filter_map(resource).collect();
         let free = declared.iter().map(|(name, count)| (name.clone(), (0..*count).collect())).collect();
         Arc::new(Self { declared, free: watch::WatchSender::new(free) })
     }

@@ -119,7 +119,7 @@ impl OutcomeStream {
         self.name.0.mark_running();
         let (out, events) = mpsc::channel(1);
         let reader = reader::run(stage, out);
-        self.reader = Some((events, job.peer().shared.actors.spawn(reader)));
+        self.reader = Some((events, job.host().spawn(reader)));
         Ok(())
     }
 

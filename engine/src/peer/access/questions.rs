@@ -12,7 +12,6 @@ use crate::clock::{millis, moment};
 use crate::error::{CallError, Reason, unavailable};
 use crate::id::{Incarnation, NodeId};
 use crate::identity::Role;
-use crate::job::known_progress;
 use crate::limits::{ACTORS_TOLD, DEFAULT_CALL_DEADLINE, MAX_PATTERN_BYTES};
 use crate::lock::lock;
 use crate::peer::Peer;
@@ -39,7 +38,7 @@ impl Shared {
             Question::Ports => self.ports_for_client(host).await.map(|ports| encode(&ports)),
             Question::HasEnded { process } => Ok(encode(&self.has_ended(process))),
             Question::Report => {
-                let progress = known_progress(&Peer { shared: self.clone() }).await;
+                let progress = Peer { shared: self.clone() }.job_host().known_progress().await;
                 self.walk(move |peer| encode(&progress.add_to(peer.report()))).await
             }
             Question::WhatIf { nodes } => {

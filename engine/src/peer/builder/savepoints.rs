@@ -49,22 +49,6 @@ impl Builder {
         self.recover_after(least)
     }
 
-    /// Sets what happens when a later generation has started, before the peer fails.
-    #[cfg(feature = "job")]
-    pub(crate) fn on_superseded(mut self, restart: impl Fn() + Send + Sync + 'static) -> Self {
-        self.savepoints.on_superseded = Some(std::sync::Arc::new(restart));
-        self
-    }
-
-    /// Keeps this peer from restoring a job that has never had the arguments with this digest. The returned function
-    /// tells whether the peer has failed for that reason.
-    #[cfg(feature = "job")]
-    pub(crate) fn claim_with_arguments(&mut self, digest: Option<u64>) -> impl Fn() -> bool + use<> {
-        self.savepoints.arguments.digest = digest;
-        let is_refused = self.savepoints.arguments.is_refused.clone();
-        move || is_refused.load(std::sync::atomic::Ordering::Acquire)
-    }
-
     /// What is wrong with the settings for savepoints.
     pub(super) fn savepoint_fault(&self) -> Option<String> {
         let (options, least) = (&self.savepoints, self.timing.lease.saturating_mul(MIN_RECOVER_LEASES));

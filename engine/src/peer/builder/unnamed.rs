@@ -8,9 +8,9 @@ use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
+use crate::disk_identity::DiskRecord;
 use crate::id::NodeId;
 use crate::identity::Token;
-use crate::peer::membership::disk_identity::DiskRecord;
 use crate::peer::membership::joining::{NameSource, Rename};
 use crate::peer::own_process::Phase;
 use crate::peer::{Builder, Peer, Shared, StartError};
@@ -43,9 +43,10 @@ impl Peer {
     /// # Ok(()) }
     /// ```
     pub fn unnamed(token: Token) -> Builder {
-        let mut builder = Builder::new(NodeId::provisional(0)).token(token);
+        let mut builder = Self::builder(NodeId::provisional(0)).token(token);
         builder.joining.name = NameSource::Provisional;
-        builder.require_same_lease()
+        builder.joining.requires_same_lease = true;
+        builder
     }
 }
 
@@ -63,19 +64,6 @@ impl Builder {
     pub fn bootstrap_expect(mut self, peers: usize) -> Self {
         self.joining.peers = Some(peers);
         self.bootstrap(true)
-    }
-
-    /// Makes a cluster with another lease duration refuse this peer.
-    pub(crate) fn require_same_lease(mut self) -> Self {
-        self.joining.requires_same_lease = true;
-        self
-    }
-
-    /// Makes the peer report on standard error why it has not joined, unless a logger shows warnings.
-    #[cfg(feature = "job")]
-    pub(crate) fn print_delays_without_logger(mut self) -> Self {
-        self.joining.prints_delays = !tracing::enabled!(tracing::Level::WARN);
-        self
     }
 
     /// Starts peers until one of them is a member.

@@ -6,11 +6,11 @@ use tokio::time::timeout;
 
 use crate::canary::{Mistake, made};
 use crate::clock::millis;
+use crate::disk_identity::DiskRecord;
 use crate::id::{Incarnation, RaftId};
 use crate::limits::{ADMISSION_RETRY, JOIN_DEADLINE, MAX_LABELS, MAX_MEMBERS};
 use crate::lock::lock;
 use crate::peer::leader::leadership::LeaseVerdict;
-use crate::peer::membership::disk_identity::DiskRecord;
 use crate::peer::membership::joining::LEASE_LABEL;
 use crate::peer::shared::Shared;
 use crate::protocol::command::{Admission, Admit, Command, Response};

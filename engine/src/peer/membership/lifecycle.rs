@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::canary::{Mistake, made};
+use crate::disk_identity::DiskRecord;
 use crate::error::Failure;
 use crate::id::{ClusterId, Incarnation, RaftId};
 use crate::limits::{FOUNDING_DEADLINE, LOG_EVERY};
-use crate::peer::membership::disk_identity::DiskRecord;
 use crate::peer::membership::join_client::JoinRound;
 use crate::peer::membership::joining::{NameSource, Rename};
 use crate::peer::own_process::Phase;

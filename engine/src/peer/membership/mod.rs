@@ -4,7 +4,6 @@ pub(crate) mod admission;
 mod bootstrap;
 pub(crate) mod closing;
 pub(crate) mod contacts;
-pub(crate) mod disk_identity;
 pub(crate) mod heartbeat;
 pub(crate) mod join_client;
 pub(crate) mod joining;

@@ -13,9 +13,9 @@
 use std::io;
 
 use crate::canary::{Mistake, made};
+use crate::disk_identity::DiskRecord;
 use crate::id::RaftId;
 use crate::lock::lock;
-use crate::peer::membership::disk_identity::DiskRecord;
 use crate::peer::shared::Shared;
 use crate::protocol::event::Event;
 use crate::protocol::state::LastRun;

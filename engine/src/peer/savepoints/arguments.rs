@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::peer::savepoints::PeerSavepoints;
 use crate::peer::shared::Shared;
-use crate::protocol::state::State;
 
 const MARKERS: &str = "arguments";
 
@@ -48,11 +47,11 @@ impl PeerSavepoints {
 
 impl Shared {
     /// Creates this process's marker as soon as the job has work to lose.
-    pub(crate) async fn mark_arguments(self: Arc<Self>, digest: u64, has_work: fn(&State) -> bool) {
+    pub(crate) async fn mark_arguments(self: Arc<Self>, digest: u64, has_work: fn(usize) -> bool) {
         let Some(savepoints) = &self.savepoints else { return };
         let (path, mut delay) = (format!("{MARKERS}/{}", marker(digest)), self.own.timing.heartbeat);
         while self.own.pause(delay).await {
-            if self.own.state(has_work) == Some(true) {
+            if self.own.state(|state| has_work(state.actors.len())) == Some(true) {
                 if savepoints.archive.write(&path, &()).await.is_ok() {
                     return;
                 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use crate::canary::{Mistake, made};
+use crate::disk_identity::DiskRecord;
 use crate::error::Failure;
 use crate::id::{ClusterId, RaftId};
 use crate::lock::lock;
-use crate::peer::membership::disk_identity::DiskRecord;
 use crate::peer::membership::joining::NameSource;
 use crate::peer::savepoints::claim::LoadedSavepoint;
 use crate::peer::savepoints::{PeerSavepoints, age_by_date};

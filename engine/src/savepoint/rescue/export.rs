@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use crate::archive::{Archive, PackCursor, PartWriter, SavepointName, SavepointPart, damaged};
 use crate::checkpoint::{newest_copy, valid_copies, write_copies};
+use crate::disk_identity::DiskRecord;
 use crate::id::NodeId;
-use crate::peer::DiskRecord;
 use crate::protocol::apply::Changes;
 use crate::protocol::state::State;
 use crate::raft::StoredLog;

@@ -1,9 +1,9 @@
 //! Samples of the record that completes the export of a disk.
 
 use crate::archive::{Extent, SavepointPart};
+use crate::disk_identity::DiskRecord;
 use crate::golden::{LEVEL_5, Samples, node};
 use crate::id::{ClusterId, Incarnation, RaftId};
-use crate::peer::DiskRecord;
 use crate::savepoint::rescue::export::{ExportHead, ExportedLog};
 
 pub(crate) fn samples(to: &mut Samples) {

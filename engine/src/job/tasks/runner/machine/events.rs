@@ -1,0 +1,138 @@
+//! The inputs and effects of the runner. `A` is an attempt that has ended, which the runner only passes on.
+
+use std::time::Duration;
+
+use crate::clock::Mono;
+use crate::job::scheduler::TaskSet;
+use crate::job::scheduler::messages::{
+    Assignment, FailedAttempt, Payload, TaskDemand, TaskOrders, TaskRecord, TaskUpdates, ValueRef,
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct AttemptId {
+    pub(crate) task: u32,
+    /// The sequence number of the report whose reply assigned the task.
+    pub(crate) grant: u64,
+}
+
+/// One thing to tell the scheduler about an attempt.
+pub(crate) enum AttemptUpdate {
+    Saved(Payload),
+    Done(TaskRecord),
+    Failed(FailedAttempt),
+    Stopped,
+}
+
+/// A snapshot of the lanes and their queue. Lanes take queued tasks without asking the runner.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LaneLoad {
+    pub(crate) busy: usize,
+    /// For how many more tasks the machine has free resources.
+    pub(crate) available: usize,
+    pub(crate) queued: usize,
+    /// When the first task in the queue arrived.
+    pub(crate) queued_since: Option<Mono>,
+    /// Whether so many results are not yet durable that no task may start.
+    pub(crate) is_backlogged: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RunningAttempt {
+    pub(crate) id: AttemptId,
+    pub(crate) started: Mono,
+    /// The start of the work that this process's death would lose.
+    pub(crate) unsaved_since: Mono,
+}
+
+/// What a report says about this process.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ProcessLoad {
+    pub(crate) lanes: LaneLoad,
+    pub(crate) running: Vec<RunningAttempt>,
+    /// The number of threads that still run although their attempts were abandoned.
+    pub(crate) abandoned: usize,
+    /// The number of tasks whose inputs this process has.
+    pub(crate) known: u32,
+}
+
+pub(crate) struct PendingOutcome<A> {
+    pub(crate) id: AttemptId,
+    /// The earliest time at which it may be published.
+    pub(crate) settles_at: Mono,
+    pub(crate) attempt: A,
+}
+
+pub(crate) enum RunnerInput<A> {
+    /// Asks whether queued tasks should be returned.
+    CheckQueue(LaneLoad),
+    /// Asks whether outcomes should be published.
+    CheckOutcomes {
+        is_leaving: bool,
+    },
+    /// Asks whether a report is due.
+    CheckReport(ProcessLoad),
+    /// The result of [`RunnerEffect::TrimQueue`].
+    Dequeued(Vec<u32>),
+    /// An attempt has left its lane.
+    Ended {
+        took: Duration,
+        is_success: bool,
+    },
+    /// The effects of an ended attempt's calls are durable, or known to be lost.
+    Confirmed(PendingOutcome<A>),
+    /// A running attempt's progress is being stored, until [`RunnerInput::SaveEnded`].
+    SaveStarted(AttemptId),
+    SaveEnded(AttemptId),
+    /// The values that this update refers to are durable.
+    Updated(AttemptId, AttemptUpdate),
+    /// The end of a [`RunnerEffect::Publish`].
+    Published,
+    /// The reply to [`RunnerEffect::Report`]. There are no orders if the scheduler has not accepted the report.
+    Replied(Option<TaskOrders>),
+    /// The reply to [`RunnerEffect::AwaitTasks`].
+    Called,
+    /// This process leaves the stage, and should return its tasks.
+    Close,
+    /// This process leaves the stage, and can no longer reach the scheduler.
+    Abort,
+}
+
+/// The fields of `SyncTasks` that change while a stage runs.
+#[derive(Debug, PartialEq)]
+pub(crate) struct RunnerReport {
+    pub(crate) sequence: u64,
+    pub(crate) held: TaskSet,
+    pub(crate) fences: Vec<(u32, u32)>,
+    pub(crate) running: Vec<(u32, u64)>,
+    pub(crate) unsaved_ms: u64,
+    pub(crate) updates: TaskUpdates,
+    pub(crate) demand: TaskDemand,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) enum RunnerEffect<A> {
+    Report(RunnerReport),
+    /// Wait until the scheduler has tasks for this process.
+    AwaitTasks,
+    /// Cancel or dequeue the revoked tasks, and then queue the assigned ones.
+    Reassign {
+        revoked: TaskSet,
+        assigned: Vec<Assignment>,
+        grant: u64,
+    },
+    /// Remove all but the first tasks from the queue.
+    TrimQueue {
+        keep: usize,
+    },
+    /// Store what these attempts have produced. If they `are_void`, they count as stopped, and only progress is kept.
+    Publish {
+        attempts: Vec<A>,
+        are_void: bool,
+    },
+    /// Delete progress of which the scheduler will never hear.
+    Delete(ValueRef),
+    /// Remember for the next stage of the same code whether its tasks are short.
+    NoteShortTasks(bool),
+    /// Remember that this process has reached an unfinished stage.
+    NoteOpenStage,
+}

@@ -1,0 +1,98 @@
+//! The members and actors of the cluster, as far as this peer has applied the log.
+
+use std::time::Duration;
+
+use crate::clock::moment;
+use crate::id::{ActorId, Incarnation, NodeId};
+use crate::peer::job_host::JobHost;
+use crate::protocol::state::{Member, Standing, State};
+
+/// The newest process of a member.
+pub(crate) struct JobMember {
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) standing: Standing,
+    pub(crate) is_draining: bool,
+    pub(crate) votes: bool,
+    pub(crate) program: u64,
+    /// The highest log level that its release supports.
+    #[cfg_attr(not(feature = "job"), allow(dead_code, reason = "only `Job::start` compares releases"))]
+    pub(crate) level: u64,
+}
+
+/// Empty until this peer follows the log.
+#[derive(Default)]
+pub(crate) struct MemberSnapshot {
+    /// The log index of this snapshot.
+    pub(crate) index: u64,
+    /// The log index at which the cluster was last restored from a savepoint, or 0.
+    pub(crate) restored_at: u64,
+    pub(crate) members: Vec<JobMember>,
+}
+
+impl JobHost<'_> {
+    /// All members, or only those that have registered an actor kind.
+    pub(crate) fn members(self, kind: Option<&str>) -> MemberSnapshot {
+        let Some(consensus) = self.shared.own.consensus() else { return MemberSnapshot::default() };
+        let configuration = consensus.view().configuration;
+        consensus.applied().read_at(|state, index, _| {
+            let members = state
+                .members
+                .iter()
+                .filter(|(_, member)| kind.is_none_or(|kind| member.kinds.contains(kind)));
+            let members = members.map(|(node, member)| {
+                let software = member.software();
+                JobMember {
+                    node: node.clone(),
+                    incarnation: member.incarnation,
+                    standing: member.standing,
+                    is_draining: state.extension.draining.contains(&member.incarnation),
+                    votes: configuration.votes(member.raft_id),
+                    program: software.program,
+                    level: software.level,
+                }
+            });
+            MemberSnapshot {
+                index,
+                restored_at: state.extension.savepoints.restored_at,
+                members: members.collect(),
+            }
+        })
+    }
+
+    /// Whether a process is still up that was a member at this log index. `None` if this peer follows no log.
+    pub(crate) fn has_survivor_of(self, index: u64) -> Option<bool> {
+        self.is_any_up(|member| member.incarnation.0 <= index)
+    }
+
+    /// Whether a process is up, and has the same program number as this one.
+    pub(crate) fn runs_same_program(self, process: Incarnation) -> bool {
+        self.is_any_up(|member| member.incarnation == process && member.software().program == self.program())
+            == Some(true)
+    }
+
+    fn is_any_up(self, which: impl Fn(&Member) -> bool) -> Option<bool> {
+        self.shared.own.state(|state| state.living().any(|(_, member)| which(member)))
+    }
+
+    /// `None` for a member that is up.
+    pub(crate) fn downtime(self, node: &NodeId) -> Option<Duration> {
+        self.shared.downtime.away_for(node, self.now())
+    }
+
+    /// Whether an actor exists and has its first checkpoint.
+    pub(crate) fn is_created(self, actor: &ActorId) -> bool {
+        let is_created = |state: &State| state.actors.line(actor).is_some_and(|line| !line.is_unborn());
+        self.shared.own.state(is_created) == Some(true)
+    }
+
+    /// `None` if this peer follows no log.
+    pub(crate) fn actor_count(self) -> Option<usize> {
+        self.shared.own.state(|state| state.actors.len())
+    }
+
+    /// Waits for up to a lease until this peer has applied everything that is committed. Returns whether it has.
+    pub(crate) async fn catch_up(self) -> bool {
+        self.shared.reads.catch_up(moment(self.timing().lease)).await.is_ok()
+    }
+}

@@ -1,0 +1,98 @@
+//! What `Job::start` needs in addition: it starts the peer, checks the program's arguments, and handles the exit.
+
+use tokio::runtime::Handle;
+
+use crate::id::{ActorId, NodeId};
+use crate::peer::Builder;
+use crate::peer::job_host::JobHost;
+use crate::task::Spawner;
+use crate::transport::Lane;
+use crate::wire::{Answer, Request};
+
+impl Builder {
+    /// Runs the actors of a registered kind on another runtime than the one that starts the peer.
+    pub(crate) fn run_kind_on(mut self, name: &str, runtime: &Handle) -> Self {
+        for kind in self.kinds.iter_mut().filter(|kind| kind.name() == name) {
+            kind.runtime = Some(Spawner::on(runtime.clone()));
+        }
+        self
+    }
+
+    /// Makes a cluster with another lease duration refuse this peer.
+    pub(crate) fn require_same_lease(mut self) -> Self {
+        self.joining.requires_same_lease = true;
+        self
+    }
+
+    /// Makes the peer report on standard error why it has not joined, unless a logger shows warnings.
+    pub(crate) fn print_delays_without_logger(mut self) -> Self {
+        self.joining.prints_delays = !tracing::enabled!(tracing::Level::WARN);
+        self
+    }
+
+    /// Sets what happens when a later generation has started, before the peer fails.
+    pub(crate) fn on_superseded(mut self, restart: impl Fn() + Send + Sync + 'static) -> Self {
+        self.savepoints.on_superseded = Some(std::sync::Arc::new(restart));
+        self
+    }
+
+    /// Keeps this peer from restoring a job that has never had the arguments with this digest. The returned function
+    /// tells whether the peer has failed for that reason.
+    pub(crate) fn claim_with_arguments(&mut self, digest: Option<u64>) -> impl Fn() -> bool + use<> {
+        self.savepoints.arguments.digest = digest;
+        let is_refused = self.savepoints.arguments.is_refused.clone();
+        move || is_refused.load(std::sync::atomic::Ordering::Acquire)
+    }
+}
+
+impl JobHost<'_> {
+    /// Whether this many machines have joined, and the expected ones vote. Members that have died since count.
+    pub(crate) fn has_gathered(self, peers: usize) -> bool {
+        let Some(consensus) = self.shared.own.consensus() else { return false };
+        let view = consensus.view();
+        let [voters] = view.configuration.voters.as_slice() else { return false };
+        // An uncommitted change of the voters could be lost with the leader.
+        view.configuration.since.map(|id| id.index) <= view.committed
+            && consensus
+                .applied()
+                .read(|state| state.members.len() >= peers && state.has_expected_voters(voters))
+    }
+
+    /// Whether an actor exists or is being created.
+    pub(crate) fn is_listed(self, actor: &ActorId) -> bool {
+        self.shared.own.life_of(actor).is_some()
+    }
+
+    /// Whether any process of this node answers within a lease.
+    pub(crate) async fn ping(self, node: &NodeId) -> bool {
+        let Some(dest) = self.shared.rpc.dest_of(node) else { return false };
+        // Any request without an effect would do.
+        let answer =
+            self.shared.rpc.ask(&dest, &Request::ClientPort, Lane::Control, self.timing().lease).await;
+        matches!(answer, Ok(Answer::ClientPort(_)))
+    }
+
+    /// Records the arguments in the savepoint location, as soon as `has_work` accepts the number of actors.
+    pub(crate) fn mark_arguments(self, digest: u64, has_work: fn(usize) -> bool) {
+        self.spawn_control(self.shared.clone().mark_arguments(digest, has_work));
+    }
+
+    /// Sets how warnings about the calls of tasks reach a program that has no logger.
+    pub(crate) fn print_warnings_with(self, print: fn(&str)) {
+        self.shared.calls.confirmations.print_warning.get_or_init(|| print);
+    }
+
+    /// Whether a departure would have to wait for a [`DepartureDelay`](super::DepartureDelay).
+    pub(crate) fn is_departure_delayed(self) -> bool {
+        self.shared.is_leaving.receiver_count() > 0
+    }
+
+    /// Keeps the peer running when the program's runtime ends. The caller must then report that, and make it leave.
+    pub(crate) fn outlive_runtime(self) {
+        self.shared.leavers.leave_after_runtime();
+    }
+
+    pub(crate) fn note_runtime_ended(self) {
+        self.shared.leavers.note_runtime_ended();
+    }
+}

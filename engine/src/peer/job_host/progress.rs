@@ -1,0 +1,43 @@
+//! How a peer adds the progress of a job to its status, without knowing the job layer.
+
+use futures_util::future::BoxFuture;
+
+use crate::peer::job_host::JobHost;
+use crate::peer::{Builder, Peer};
+use crate::report::{JobReport, Report};
+
+pub(crate) trait ProgressProvider: Send + Sync {
+    /// A status request waits for this, so it must return soon even if the cluster is unavailable.
+    fn progress<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, KnownProgress>;
+}
+
+/// The clones of a builder start different peers, and each needs its own provider.
+pub(crate) type ProviderFactory = fn() -> Box<dyn ProgressProvider>;
+
+/// What a peer knows about the progress of its cluster's job. The fields are those of [`Report`].
+#[derive(Debug, Default)]
+pub(crate) struct KnownProgress {
+    pub(crate) job: Option<JobReport>,
+    pub(crate) is_stale: bool,
+    pub(crate) age_ms: Option<u64>,
+}
+
+impl KnownProgress {
+    pub(in crate::peer) fn add_to(self, report: Report) -> Report {
+        Report { job: self.job, job_is_stale: self.is_stale, job_age_ms: self.age_ms, ..report }
+    }
+}
+
+impl Builder {
+    pub(crate) fn progress_provider(mut self, create: ProviderFactory) -> Self {
+        self.job_progress = Some(create);
+        self
+    }
+}
+
+impl JobHost<'_> {
+    pub(crate) async fn known_progress(self) -> KnownProgress {
+        let Some(provider) = &self.shared.job_progress else { return KnownProgress::default() };
+        provider.progress(&Peer { shared: self.shared.clone() }).await
+    }
+}
