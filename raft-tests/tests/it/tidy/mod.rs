@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 mod ignored;
+mod layers;
 mod packages;
 mod pages;
 mod randomness;
@@ -15,80 +16,6 @@ mod types;
 
 const MAX_LINES: usize = 600;
 const MAX_COLUMNS: usize = 120;
-
-/// Crates that only one layer may name, and that layer's folders.
-const OWNED_CRATES: [(&str, &[&str]); 6] = [
-    ("openraft", &["engine/src/raft/"]),
-    ("rocksdb", &["engine/src/store/"]),
-    ("quinn", &["engine/src/transport/"]),
-    ("rustls", &["engine/src/transport/", "engine/src/identity/", "engine/src/savepoint/open/"]),
-    ("hyper", &["engine/src/http/"]),
-    ("prometheus_client", &["engine/src/http/"]),
-];
-
-/// Layers, and what each must not import: adapters meet in `peer` and nowhere else.
-const LAYERS: [(&str, &[&str]); 11] = [
-    ("engine/src/id.rs", &["protocol", "raft", "store", "transport", "actor", "checkpoint", "peer", "wire"]),
-    (
-        "engine/src/protocol/",
-        &["raft", "store", "transport", "identity", "actor", "checkpoint", "peer", "wire"],
-    ),
-    ("engine/src/raft/", &["transport", "identity", "actor", "checkpoint", "peer"]),
-    (
-        "engine/src/store/",
-        &["protocol", "raft", "transport", "identity", "actor", "checkpoint", "peer", "wire"],
-    ),
-    ("engine/src/transport/", &["protocol", "raft", "store", "actor", "checkpoint", "peer", "wire"]),
-    (
-        "engine/src/identity/",
-        &["protocol", "raft", "store", "transport", "actor", "checkpoint", "peer", "wire"],
-    ),
-    (
-        "engine/src/actor/",
-        &[
-            "protocol::state",
-            "protocol::apply",
-            "raft",
-            "store",
-            "transport",
-            "identity",
-            "checkpoint",
-            "peer",
-            "wire",
-        ],
-    ),
-    (
-        "engine/src/archive/",
-        &["raft", "store", "transport", "identity", "actor", "checkpoint", "peer", "wire"],
-    ),
-    ("engine/src/checkpoint/", &["identity", "peer"]),
-    // Programs outside the cluster need no disk and no consensus.
-    ("engine/src/client/", &["peer", "raft", "store", "checkpoint", "wire"]),
-    (
-        "engine/src/http/",
-        &["protocol", "raft", "store", "transport", "identity", "actor", "checkpoint", "peer", "wire"],
-    ),
-];
-
-/// The parts of a peer, from the bottom up. Each knows those before it, and nothing of the peer as a whole: so each can
-/// be tested by itself.
-const PEER_PARTS: [&str; 5] = ["own_process", "rpc", "leader", "hosting", "calls"];
-
-/// What the pure core must not touch: with any of these, two peers could apply the same log differently.
-const IMPURE: [&str; 12] = [
-    "tokio",
-    "SystemTime",
-    "Instant",
-    "BootClock",
-    "dyn Clock",
-    "rand::",
-    "getrandom",
-    "HashMap",
-    "HashSet",
-    "std::fs",
-    "std::net::Udp",
-    "std::thread",
-];
 
 /// What ends a process, or a task, instead of an error.
 const PANICS: [&str; 6] = [".unwrap()", ".expect(", "panic!(", "unreachable!(", "todo!(", "unimplemented!("];
@@ -252,38 +179,6 @@ fn panics(source: &Source) -> Vec<Fault> {
         .collect()
 }
 
-fn layers(source: &Source) -> Vec<Fault> {
-    let mut faults = Vec::new();
-    for (n, line) in source.shipped() {
-        for (krate, folders) in OWNED_CRATES {
-            let owned = source.ships() && !folders.iter().any(|f| source.path.starts_with(f));
-            if owned && names(line, krate) {
-                faults.push(source.fault(n, format!("{krate} outside of {folders:?}")));
-            }
-        }
-        let forbidden = LAYERS.iter().filter(|(layer, _)| source.path.starts_with(layer));
-        for (layer, others) in forbidden {
-            for other in others.iter().filter(|o| names(line, &format!("crate::{o}"))) {
-                faults.push(source.fault(n, format!("{layer} imports {other}")));
-            }
-        }
-        if source.path.starts_with("engine/src/protocol/") {
-            let impure = IMPURE.iter().filter(|word| line.contains(**word));
-            faults.extend(impure.map(|word| source.fault(n, format!("{word} in the pure core"))));
-        }
-    }
-    faults
-}
-
-fn peer_parts(source: &Source) -> Vec<Fault> {
-    let is_in = |part: &str| source.path.starts_with(&format!("engine/src/peer/{part}/"));
-    let Some(at) = PEER_PARTS.iter().position(|part| is_in(part)) else { return vec![] };
-    let known = |name: &str| PEER_PARTS[..=at].iter().any(|part| name.split("::").next() == Some(part));
-    let lines = source.shipped().filter_map(|(n, line)| Some((n, line.split_once("crate::peer::")?.1)));
-    let above = lines.filter(|(_, name)| !known(name));
-    above.map(|(n, name)| source.fault(n, format!("{} knows {name}", PEER_PARTS[at]))).collect()
-}
-
 fn leftovers(source: &Source) -> Vec<Fault> {
     if source.path.ends_with("it/tidy/mod.rs") {
         return vec![];
@@ -351,12 +246,6 @@ fn code_that_ships_returns_errors_instead_of_panicking() {
 }
 
 #[test]
-fn layers_meet_in_peer_and_nowhere_else_and_the_core_is_pure() {
-    expect_none(sources().iter().flat_map(layers).collect());
-    expect_none(sources().iter().flat_map(peer_parts).collect());
-}
-
-#[test]
 fn every_public_name_is_exported_explicitly() {
     expect_none(sources().iter().filter(|source| source.ships()).flat_map(glob_exports).collect());
 }
@@ -389,29 +278,19 @@ fn every_reasoned_panic_is_still_there() {
     }
 }
 
+/// How many faults a rule finds in a file with this text.
+fn found(path: &str, text: &str, rule: impl Fn(&Source) -> Vec<Fault>) -> usize {
+    rule(&Source::new(path.to_owned(), text.to_owned())).len()
+}
+
 #[test]
 fn each_rule_finds_what_it_forbids() {
-    let found = |path: &str, text: &str, rule: fn(&Source) -> Vec<Fault>| {
-        rule(&Source::new(path.to_owned(), text.to_owned())).len()
-    };
     assert_eq!(found("engine/src/a.rs", &"x\n".repeat(MAX_LINES + 1), shape), 1);
     assert_eq!(found("engine/src/a.rs", &"x".repeat(MAX_COLUMNS + 1), shape), 1);
     assert_eq!(found("engine/src/a.rs", "fn f() { g().unwrap() }", panics), 1);
     assert_eq!(found("engine/src/a.rs", "/// g().unwrap()", panics), 0);
     assert_eq!(found("engine/src/a/tests.rs", "fn f() { g().unwrap() }", panics), 0);
     assert_eq!(found("engine/src/a.rs", "x\n#[cfg(test)]\nmod tests {\ng().unwrap()", panics), 0);
-    assert_eq!(found("engine/src/peer/a.rs", "use openraft::Raft;", layers), 1);
-    assert_eq!(found("engine/src/peer/a.rs", "use standin_openraft::Raft;", layers), 0);
-    assert_eq!(found("engine/src/raft/a.rs", "let x = crate::transport::Transport::bind();", layers), 1);
-    assert_eq!(found("engine/src/raft/a.rs", "use crate::store::Store;", layers), 0);
-    assert_eq!(found("engine/src/checkpoint/a.rs", "use crate::peer::Shared;", layers), 1);
-    assert_eq!(found("engine/src/protocol/a.rs", "use std::collections::HashMap;", layers), 1);
-    assert_eq!(found("engine/src/peer/leader/a.rs", "use crate::peer::calls::Calls;", peer_parts), 1);
-    assert_eq!(found("engine/src/peer/leader/a.rs", "use crate::peer::shared::Shared;", peer_parts), 1);
-    assert_eq!(
-        found("engine/src/peer/leader/a.rs", "use crate::peer::rpc::client::RpcClient;", peer_parts),
-        0
-    );
     assert_eq!(found("src/lib.rs", "pub use a::*;\npub use b::{\nc::*,\n};\nuse d::*;", glob_exports), 2);
     assert_eq!(found("engine/src/a.rs", "x(); // see DESIGN 4", leftovers), 1);
     assert_eq!(
