@@ -49,12 +49,22 @@ impl NameClaim {
         let is_early = was_after_pause && self.start.at + CONTINUATION < self.start.free_since + idle;
         self.check_dropped_branch(stage, is_early).await?;
         let is_same_branch = !was_after_pause && *predecessor == self.start.predecessor;
-        let deadline =
-            if is_same_branch { self.start.at } else { self.deadline(stage, idle, was_after_pause).await? };
+        let deadline = if is_same_branch {
+            self.start.at
+        } else {
+            self.deadline(stage, header.opened_at, idle, was_after_pause).await?
+        };
         let wait = deadline - Instant::now();
         if wait > SILENT_WAIT {
             tracing::warn!(node = %stage.peer.node_id(), stage = stage.plan.name.title, ?wait,
                 "a replayed stage waits to see whether another concurrent branch uses the same name");
+            #[cfg(feature = "job")]
+            crate::job::start::print_without_logger(&format!(
+                "stage {:?} first started after a pause, and waits {} seconds to see whether another concurrent branch \
+                 uses the same name",
+                stage.plan.name.title,
+                wait.as_secs()
+            ));
         }
         loop {
             let started = self.scope.started.notified();
@@ -87,19 +97,25 @@ impl NameClaim {
     async fn deadline(
         &self,
         stage: &ActiveStage,
+        opened_at: u64,
         idle: Duration,
         was_after_pause: bool,
     ) -> Result<Instant, JobError> {
-        let NameStart { at, free_since, overtaken, .. } = self.start;
+        let NameStart { at, free_since, overtaken, follows_later_stage, .. } = self.start;
         let expected = at.max(free_since + idle) + (idle / 4).clamp(SMALLEST_MARGIN, LARGEST_MARGIN);
         let Some(overtaken) = overtaken else { return Ok(expected.min(at + REUSED_WAIT)) };
         let uses = [(self.name.clone(), overtaken.count)].into();
         let is_reused = self.scope.is_any_reused(&stage.peer, &uses).await?;
-        // A second branch's use of the name is recorded, unless that branch has never come this far. Stages that ended
-        // later do not rule that out if they may belong to a branch that still pauses.
-        let may_be_shared = is_reused || (self.is_alone && (was_after_pause || has_caught_up(stage).await?));
-        let seems_other_branch =
-            self.start.follows_later_stage || (is_reused && at - overtaken.at < DIRECTLY_AFTER);
+        // A second branch's use of the name is recorded, unless that branch has never come this far. After a pause,
+        // stages that ended later do not rule that out, because they may belong to the first branch.
+        let has_paused = was_after_pause && !follows_later_stage;
+        let may_be_shared = is_reused || (self.is_alone && (has_paused || has_caught_up(stage).await?));
+        let seems_other_branch = if is_reused {
+            at - overtaken.at < DIRECTLY_AFTER
+        } else {
+            // A process that took part in this stage would record the second use within the limited wait.
+            follows_later_stage && stage.peer.job_host().has_survivor_of(opened_at) != Some(true)
+        };
         Ok(if !may_be_shared {
             at
         } else if was_after_pause && self.is_alone && seems_other_branch {

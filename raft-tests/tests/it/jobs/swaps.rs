@@ -154,7 +154,6 @@ fn a_name_fails_after_a_restart_even_if_the_overtaken_branch_pauses_for_long() {
         .await;
         pause(330_000).await;
         crew.restart_all(3).await;
-        pause(300_000).await;
         assert!(crew.error().await.contains(OWN_NAMES));
     });
 }
@@ -318,19 +317,37 @@ fn an_overtaken_branch_does_not_wait_for_the_duration_of_its_replayed_stages() {
     });
 }
 
+async fn with_interruptible_pause(job: Job) -> Result<Vec<u64>, JobError> {
+    let (is_done, done) = oneshot::channel::<()>();
+    let slow = async {
+        let millis = work(&job, "slow", 30_000).await;
+        drop(is_done);
+        millis
+    };
+    let impatient = async {
+        _ = tokio::time::timeout(Duration::from_secs(20), done).await;
+        scale(&job, 1).await
+    };
+    tokio::try_join!(biased; slow, impatient).map(|(one, other)| vec![one, other])
+}
+
 #[test]
 fn a_branch_whose_pause_ends_with_another_stage_is_replayed() {
-    on_simulated_ground(assert_replays(vec![30_000, 6], |job| async move {
-        let (is_done, done) = oneshot::channel::<()>();
-        let slow = async {
-            let millis = work(&job, "slow", 30_000).await;
-            drop(is_done);
-            millis
-        };
-        let impatient = async {
-            _ = tokio::time::timeout(Duration::from_secs(20), done).await;
-            scale(&job, 1).await
-        };
-        tokio::try_join!(biased; slow, impatient).map(|(one, other)| vec![one, other])
-    }));
+    on_simulated_ground(assert_replays(vec![30_000, 6], with_interruptible_pause));
+}
+
+#[test]
+fn a_pause_that_was_cut_short_is_not_repeated_once_a_later_stage_has_ended() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let started = Instant::now();
+            with_interruptible_pause(job.clone()).await?;
+            work(&job, "later", 100).await?;
+            Ok(started.elapsed() < Duration::from_secs(15))
+        })
+        .await;
+        assert!(!crew.result().await);
+        crew.restart_all(3).await;
+        assert!(crew.result().await);
+    });
 }
