@@ -180,7 +180,7 @@ impl<M: Message> Topic<M> {
         subscriber: &ActorRef<A>,
     ) -> Result<(), CallError> {
         let subscriber = subscriber.id().clone();
-        session.create_on_call(&subscriber).await;
+        session.job_host().create_on_call(&subscriber).await;
         // The topic looks up the life, because a resumed session must repeat exactly the same message.
         session.send(&self.name, SubscriptionChange { subscriber, joins: true, life: None }).await
     }

@@ -1,9 +1,12 @@
 //! The members and actors of the cluster, as far as this peer has applied the log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::actor::ReliableLink;
 use crate::clock::moment;
 use crate::id::{ActorId, Incarnation, NodeId};
+use crate::peer::calls::delivery::ReliableDelivery;
 use crate::peer::job_host::JobHost;
 use crate::protocol::state::{Member, Standing, State};
 
@@ -84,6 +87,14 @@ impl JobHost<'_> {
     pub(crate) fn is_created(self, actor: &ActorId) -> bool {
         let is_created = |state: &State| state.actors.line(actor).is_some_and(|line| !line.is_unborn());
         self.shared.own.state(is_created) == Some(true)
+    }
+
+    /// Creates an actor if it does not exist and its kind is created on call, as a reliable message to it would.
+    pub(crate) async fn create_on_call(self, actor: &ActorId) {
+        let directory = ReliableDelivery(Arc::downgrade(&self.shared.calls));
+        if directory.life_of(actor).is_none() {
+            self.shared.own.timed(directory.resolve_receiver(actor.clone())).await;
+        }
     }
 
     /// `None` if this peer follows no log.

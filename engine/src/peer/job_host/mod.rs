@@ -23,7 +23,7 @@ use crate::error::CallError;
 use crate::id::{ActorId, Incarnation};
 pub(crate) use crate::peer::calls::scope::{CallScope, LostCalls, ProgramTask};
 pub(crate) use crate::peer::membership::leave::Departure;
-use crate::peer::{Peer, Shared, Timing, WaitError};
+use crate::peer::{Peer, Session, Shared, Timing, WaitError};
 use crate::watch::WatchReceiver;
 
 #[derive(Clone, Copy)]
@@ -32,6 +32,12 @@ pub(crate) struct JobHost<'a> {
 }
 
 impl Peer {
+    pub(crate) fn job_host(&self) -> JobHost<'_> {
+        JobHost { shared: &self.shared }
+    }
+}
+
+impl Session {
     pub(crate) fn job_host(&self) -> JobHost<'_> {
         JobHost { shared: &self.shared }
     }

@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::actor::{
-    ActorRef, Handler, Message, Mode, Ownership, ReliableLink, SessionMessage, SessionQueue, SessionTask,
-    decode_reply, encode_message, while_owned,
+    ActorRef, Handler, Message, Mode, Ownership, SessionMessage, SessionQueue, SessionTask, decode_reply,
+    encode_message, while_owned,
 };
 use crate::clock::moment;
 use crate::collections::CollectMap;
@@ -49,7 +49,7 @@ pub struct Session {
     generation: u64,
     /// Whether anybody may know the id, and so come back.
     is_known: Arc<AtomicBool>,
-    shared: Arc<Shared>,
+    pub(in crate::peer) shared: Arc<Shared>,
     messages: SessionQueue,
 }
 
@@ -289,14 +289,6 @@ impl Session {
     pub async fn close(self) -> Result<(), CallError> {
         let (id, generation) = (self.id, self.generation);
         self.shared.run_detached(|shared| shared.close_session(id, generation)).await
-    }
-
-    /// Creates an actor if it does not exist and its kind is created on call, as a reliable message to it would.
-    pub(crate) async fn create_on_call(&self, actor: &ActorId) {
-        let directory = ReliableDelivery(Arc::downgrade(&self.shared.calls));
-        if directory.life_of(actor).is_none() {
-            self.shared.own.timed(directory.resolve_receiver(actor.clone())).await;
-        }
     }
 
     async fn ask_deferred<A: Handler<M>, M: Message>(

@@ -165,16 +165,16 @@ fn peer_parts(source: &Source) -> Vec<Fault> {
     above.map(|(n, name)| source.fault(n, format!("{} knows {name}", PEER_PARTS[at]))).collect()
 }
 
-/// The methods of a peer and its builder that are neither public nor a part of `job_host`.
+/// The methods of the peer's public types that are neither public nor a part of `job_host`.
 fn internal_methods(sources: &[Source]) -> Vec<&str> {
     let mut is_inside = false;
     let others =
         sources.iter().filter(|source| source.ships() && !is_under(source, &["peer/job_host/", "job/"]));
     let lines = others.flat_map(Source::shipped).filter(|(_, line)| {
         if line.starts_with("impl") {
-            is_inside = ["impl Peer {", "impl Builder {"].contains(line);
+            is_inside = ["impl Peer {", "impl Builder {", "impl Session {", "impl Timing {"].contains(line);
         }
-        is_inside && line.starts_with("pub(crate) ") && line.contains("self")
+        is_inside && line.starts_with("pub(crate) ")
     });
     lines.filter_map(|(_, line)| line.split_once("fn ")?.1.split(['(', '<']).next()).collect()
 }
@@ -184,7 +184,10 @@ fn peer_internals(source: &Source, methods: &[&str]) -> Vec<Fault> {
     let is_internal = |line: &str| {
         line.replace(".shared()", "").contains(".shared")
             || line.contains("Peer { shared")
-            || methods.iter().any(|method| line.contains(&format!(".{method}(")))
+            || line.contains("super::super")
+            || methods.iter().any(|method| {
+                [".", " Builder::", " Peer::"].iter().any(|path| line.contains(&format!("{path}{method}(")))
+            })
     };
     let lines = source.shipped().filter(|(_, line)| is_under(source, &["job/"]) && is_internal(line));
     lines.map(|(n, _)| source.fault(n, "the job layer bypasses peer::job_host")).collect()
@@ -201,7 +204,13 @@ fn a_job_reaches_its_peer_through_one_interface() {
     let sources = sources();
     let methods = internal_methods(&sources);
     expect_none(sources.iter().flat_map(|source| peer_internals(source, &methods)).collect());
-    for bypass in ["peer.shared.own.now()", "peer\n.shared\n.own", "builder.accepts_clients_at()"] {
+    for bypass in [
+        "peer.shared.own.now()",
+        "peer\n.shared\n.own",
+        "builder.accepts_clients_at()",
+        "b = Builder::new(node)",
+        "use super::super::peer;",
+    ] {
         assert_eq!(
             found("engine/src/job/a.rs", bypass, |source| peer_internals(source, &methods)),
             1,

@@ -93,7 +93,7 @@ pub(crate) enum RunnerInput<A> {
     Called,
     /// This process leaves the stage, and should return its tasks.
     Close,
-    /// This process leaves the stage, and can no longer reach the scheduler.
+    /// This process leaves the stage without another report, because an operation has failed or the peer has stopped.
     Abort,
 }
 

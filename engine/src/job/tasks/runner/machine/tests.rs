@@ -1,6 +1,8 @@
 //! Scenarios for a runner with two lanes. An ended attempt is represented by its task's number.
 
-use super::events::RunnerEffect::{AwaitTasks, Delete, Publish, Report, TrimQueue};
+use super::events::RunnerEffect::{
+    AwaitTasks, Delete, NoteOpenStage, NoteShortTasks, Publish, Reassign, Report, TrimQueue,
+};
 use super::events::RunnerInput::*;
 use super::events::RunningAttempt;
 use super::*;
@@ -22,7 +24,12 @@ impl Scenario {
         let mut it = Self { runner: StageRunner::new(2, false), now: Mono(500), load };
         let first = it.report();
         assert_eq!(first.demand, TaskDemand { is_able: true, known: 100, idle: 2, ahead: 0 });
-        it.reply(TaskOrders { fresh: tasks.into_iter().collect(), ..TaskOrders::default() });
+        let effects = it.reply(TaskOrders { fresh: tasks.into_iter().collect(), ..TaskOrders::default() });
+        let assigned = tasks.map(|task| Assignment { task, ..Assignment::default() }).into();
+        assert_eq!(
+            effects,
+            [NoteOpenStage, Reassign { revoked: Default::default(), assigned, grant: first.sequence }]
+        );
         let ids = tasks.map(|task| AttemptId { task, grant: first.sequence });
         it.load.running = ids.map(|id| RunningAttempt { id, started: it.now, unsaved_since: it.now }).into();
         it.load.lanes.busy = N;
@@ -110,11 +117,16 @@ fn an_idle_runner_waits_for_a_call_new_inputs_or_its_interval() {
 #[test]
 fn a_busy_runner_reports_every_second_and_when_a_lane_becomes_free() {
     let (mut it, [first, _]) = Scenario::running([3, 4]);
+    assert_eq!(it.runner.next_check(it.now, it.now), it.now + MS * 250);
+    it.load.known += 1;
     assert_eq!(it.after(999).check(), []);
     it.load.running[0].unsaved_since = it.now;
     let report = it.after(1).report();
     assert_eq!((report.running, report.unsaved_ms), (vec![(3, 1000), (4, 1000)], 1001));
     assert_eq!((first.grant, report.sequence), (500, it.now.0));
+    assert_eq!((report.held, report.fences), ((3..5).collect(), vec![]));
+    it.step(Replied(None));
+    it.report();
 
     let (mut it, _) = Scenario::running([3, 4]);
     it.load.lanes.busy = 1;
@@ -201,6 +213,7 @@ fn tasks_that_wait_behind_a_long_one_are_returned() {
     assert_eq!([it.demand().ahead, it.after(100).demand().ahead], [5, 0]);
     assert_eq!(it.after(99).step(CheckQueue(lanes)), []);
     assert_eq!(it.after(1).step(CheckQueue(lanes)), [TrimQueue { keep: 1 }]);
+    assert_eq!(it.step(CheckQueue(LaneLoad { is_backlogged: true, ..lanes })), [TrimQueue { keep: 0 }]);
     it.step(Dequeued(vec![2, 3]));
     it.load.running.clear();
     let report = it.report();
@@ -235,6 +248,9 @@ fn a_runner_closes_when_the_scheduler_has_taken_its_tasks_back() {
     it.step(Updated(id, AttemptUpdate::Stopped));
     assert_eq!(it.report().updates.released, [0]);
     it.reply(TaskOrders { revoked: (0..1).collect(), ..TaskOrders::default() });
+    it.step(Updated(id, AttemptUpdate::Done(result(0))));
+    assert_eq!(it.report().updates.results, [result(0)], "a late result is still reported");
+    it.reply(TaskOrders::default());
     assert!(it.check().is_empty() && it.runner.is_closed());
 }
 
@@ -245,9 +261,40 @@ fn a_finished_stage_is_checked_again_until_the_runner_closes() {
     for _ in 0..2 {
         it.after(1).report();
         let effects = it.reply(TaskOrders { is_over: true, ..TaskOrders::default() });
-        assert!(!effects.contains(&RunnerEffect::NoteOpenStage));
+        assert!(!effects.contains(&NoteOpenStage));
         assert_eq!(it.after(999).check(), []);
     }
     it.after(1).step(Close);
     assert!(it.check().is_empty() && it.runner.is_closed());
+}
+
+#[test]
+fn an_aborted_runner_reports_nothing() {
+    let (mut it, _) = Scenario::running([0]);
+    it.step(Abort);
+    assert!(it.after(1000).check().is_empty() && it.runner.is_closed());
+}
+
+#[test]
+fn code_that_had_short_tasks_starts_with_a_queue_if_it_has_a_lane() {
+    let (mut it, []) = Scenario::running([]);
+    for (concurrency, available, expected) in
+        [(2, 2, (true, 1, 15)), (2, 0, (true, 0, 0)), (0, 2, (false, 0, 0))]
+    {
+        it.runner = StageRunner::new(concurrency, true);
+        it.load.lanes = LaneLoad { available, queued: 1, ..LaneLoad::default() };
+        let demand = it.demand();
+        assert_eq!((demand.is_able, demand.idle, demand.ahead), expected);
+    }
+}
+
+#[test]
+fn tasks_are_short_relative_to_the_round_trip() {
+    for (round_trip_ms, task_ms, is_short) in [(0, 50, false), (200, 50, true), (60_000, 200, false)] {
+        let (mut it, _) = Scenario::running([0]);
+        it.after(1000).report();
+        it.after(round_trip_ms).reply(TaskOrders::default());
+        it.step(Ended { took: MS * task_ms, is_success: true });
+        assert_eq!(it.check()[0], NoteShortTasks(is_short));
+    }
 }
