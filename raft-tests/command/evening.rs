@@ -2,6 +2,8 @@
 
 mod credentials;
 mod deployment;
+#[path = "../tests/it/job_process.rs"]
+mod job_process;
 mod rescue;
 mod run;
 mod runbook;
@@ -15,14 +17,15 @@ use standin::job::{self, Job, TaskError};
 use standin::{Peer, WaitError};
 use std::fs::{self, File};
 use std::io::Write;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
-use tempfile::TempDir;
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use crate::job_process::{Process, Sandbox, free_port, poll};
 
 /// How long anything may take. The machine may be busy with other tests.
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = job_process::TIMEOUT;
 /// Set for a process that is to be a peer: which one.
 const PEER: &str = "STANDIN_TEST_PEER";
 
@@ -114,19 +117,13 @@ async fn run_hanging_stage(peer: Peer) {
 
 struct Machine {
     seat: Seat,
-    process: Option<Child>,
+    process: Option<Process>,
 }
 
 /// Machines called worker-1 and so on, by indexes from 0; and an operator, ann.
 struct Evening {
-    dir: TempDir,
     machines: Vec<Machine>,
-}
-
-fn free_port() -> (UdpSocket, SocketAddr) {
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let addr = socket.local_addr().unwrap();
-    (socket, addr)
+    sandbox: Sandbox,
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -135,8 +132,7 @@ fn text(bytes: &[u8]) -> String {
 
 impl Evening {
     fn begin(machines: usize) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let mut this = Self { dir, machines: vec![] };
+        let mut this = Self { machines: vec![], sandbox: Sandbox::new() };
         this.cert(&["ca", "--cluster", "demo", "--out", "ca"]);
         this.cert(&["issue", "ann", "--role", "operator", "--ca", "ca", "--out", "ann"]);
         this.cert(&["issue", "bob", "--role", "viewer", "--ca", "ca", "--out", "bob"]);
@@ -162,58 +158,30 @@ impl Evening {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
+        self.sandbox.path(name)
     }
 
     fn start(&mut self, at: usize) {
-        let log =
-            File::options().append(true).create(true).open(self.path(&format!("log-{}", at + 1))).unwrap();
-        let machine = &mut self.machines[at];
-        let child = Command::new(std::env::current_exe().unwrap())
-            .args(["child_process", "--exact", "--ignored", "--nocapture"])
-            .env(PEER, serde_json::to_string(&machine.seat).unwrap())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn();
-        machine.process = Some(child.unwrap());
+        let seat = serde_json::to_string(&self.machines[at].seat).unwrap();
+        let process = Process::spawn(self.sandbox.child_test(module_path!()).env(PEER, seat));
+        self.machines[at].process = Some(process);
     }
 
-    /// Waits for the end of a process that was told to end, or cannot go on.
-    fn ended(&mut self, at: usize) {
-        let mut process = self.machines[at].process.take().unwrap();
-        self.until("its process ends", || process.try_wait().unwrap().is_some());
+    /// The machine's most recent process.
+    fn process(&self, at: usize) -> &Process {
+        self.machines[at].process.as_ref().unwrap()
     }
 
-    fn kill(&mut self, at: usize) {
-        let mut process = self.machines[at].process.take().unwrap();
-        process.kill().unwrap();
-        process.wait().unwrap();
-    }
-
-    #[expect(clippy::disallowed_methods, reason = "processes are waited for from outside of any runtime")]
     fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        let end = Instant::now() + PATIENCE;
-        while !condition() {
-            assert!(Instant::now() < end, "not in time: {what}\n{}\n{}", self.say(&["status"]), self.logs());
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    }
-
-    fn logs(&self) -> String {
-        let log = |at: usize| {
-            let log = fs::read_to_string(self.path(&format!("log-{at}"))).unwrap_or_default();
-            let last: Vec<&str> = log.lines().rev().take(8).collect();
-            format!("worker-{at}: {last:#?}\n")
-        };
-        (1..=self.machines.len()).map(log).collect()
+        let met = poll(PATIENCE, Duration::from_millis(100), || condition().then_some(()));
+        assert!(met.is_some(), "not in time: {what}\n{}", self.say(&["status"]));
     }
 
     fn run_as(&self, who: &str, arguments: &[&str]) -> Output {
         let peers: Vec<String> = self.machines.iter().map(|m| m.seat.clients.to_string()).collect();
-        Command::new(env!("CARGO_BIN_EXE_standin"))
+        self.sandbox
+            .command(env!("CARGO_BIN_EXE_standin"))
             .args(arguments)
-            .current_dir(self.dir.path())
             .env("STANDIN_IDENTITY", who)
             .env("STANDIN_PEER_ADDRESSES", peers.join(","))
             .output()
@@ -239,7 +207,7 @@ impl Evening {
 
     fn do_it(&self, arguments: &[&str]) -> String {
         let (status, said) = self.try_to(arguments);
-        assert_eq!(status, Some(0), "{arguments:?}: {said}\n{}", self.logs());
+        assert_eq!(status, Some(0), "{arguments:?}: {said}");
         said
     }
 
@@ -270,17 +238,6 @@ impl Evening {
     /// Waits until the command says this.
     fn until_said(&self, arguments: &[&str], what: &str) {
         self.until(&format!("{arguments:?} says {what:?}"), || self.say(arguments).contains(what));
-    }
-}
-
-impl Drop for Evening {
-    fn drop(&mut self) {
-        for machine in &mut self.machines {
-            if let Some(mut process) = machine.process.take() {
-                drop(process.kill());
-                drop(process.wait());
-            }
-        }
     }
 }
 
@@ -337,7 +294,7 @@ fn needs_mount_an_operator_drains_a_machine_whose_disk_is_full() {
     disk.fill();
     evening.until_said(&["status"], "worker-4's disk is full");
     evening.do_it(&["drain", "worker-4", "--within", "1m"]);
-    evening.ended(3);
+    evening.process(3).wait_for_exit();
     check_counters(&evening);
     evening.machines[3].seat.data = evening.path("worker-4-new-disk");
     evening.start(3);
@@ -376,7 +333,7 @@ fn an_operator_looks_after_a_cluster_by_the_command_alone() {
         status == Some(0)
     });
     assert!(evening.do_it(&["drain", "worker-2", "--within", "1m"]).contains("worker-2 has left"));
-    evening.ended(1);
+    evening.process(1).wait_for_exit();
     evening.until_it_is("worker-2", Some("left"));
     check_counters(&evening);
     evening.start(1);
@@ -385,7 +342,7 @@ fn an_operator_looks_after_a_cluster_by_the_command_alone() {
     // One dies for good, and is forgotten; one that lives is not.
     let (status, said) = evening.try_to(&["forget", "worker-3"]);
     assert_eq!(status, Some(1), "{said}");
-    evening.kill(2);
+    evening.process(2).kill();
     evening.until_it_is("worker-3", Some("down"));
     evening.until("worker-3 is forgotten", || evening.try_to(&["forget", "worker-3"]).0 == Some(0));
     evening.until_it_is("worker-3", None);
@@ -397,9 +354,7 @@ fn an_operator_looks_after_a_cluster_by_the_command_alone() {
     for file in ["node.key", "node.pem"] {
         fs::rename(evening.path("new").join(file), evening.path("worker-1").join(file)).unwrap();
     }
-    evening.until("the new certificate is in use", || {
-        fs::read_to_string(evening.path("log-1")).unwrap().contains("switched to the new certificate")
-    });
+    evening.process(0).wait_for_text("switched to the new certificate");
     evening.until_well(3);
     check_counters(&evening);
 
@@ -408,8 +363,8 @@ fn an_operator_looks_after_a_cluster_by_the_command_alone() {
     assert!(!evening.say(&["ask", "standin.topic/news", "publish"]).contains("cert issue"));
 
     // Without a majority, no command claims that anything runs.
-    evening.kill(0);
-    evening.kill(1);
+    evening.process(0).kill();
+    evening.process(1).kill();
     evening.until("top finds a problem", || evening.try_to(&["top"]).0 == Some(4));
     evening.until_said(&["actors"], "unknown");
     evening.until_said(

@@ -2,16 +2,13 @@
 
 use serde_json::Value;
 use standin::identity::Token;
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use tempfile::TempDir;
-use tokio::time::Instant;
 
-use crate::deployment::{JOB_ARGUMENTS, OUTCOME};
-use crate::{PATIENCE, free_port, text};
+use crate::deployment::{JOB_MODULE, OUTCOME};
+use crate::job_process::{Process, Sandbox, free_port, poll};
+use crate::{PATIENCE, text};
 
 const PAGE: &str = include_str!("../../docs/savepoints.md");
 
@@ -29,8 +26,9 @@ fn is_savepoint_name(word: &str) -> bool {
 
 /// The machines of one job, and its operator.
 struct Site {
-    dir: TempDir,
-    processes: Vec<Child>,
+    /// Includes the killed processes, so that a failure shows their output too.
+    processes: Vec<Process>,
+    sandbox: Sandbox,
     /// The addresses for peers and for clients.
     ports: Vec<[SocketAddr; 2]>,
     /// The directory that holds the data directories of the current machines.
@@ -41,23 +39,13 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        Token::generate().unwrap().save(dir.path().join("token")).unwrap();
+        let mut sandbox = Sandbox::new();
+        sandbox.set([("STANDIN_TOKEN_FILE", "token"), ("STANDIN_SAVEPOINTS", "saved")]);
+        Token::generate().unwrap().save(sandbox.path("token")).unwrap();
         for location in ["saved", "copy"] {
-            fs::create_dir(dir.path().join(location)).unwrap();
+            sandbox.create_dir(location);
         }
-        Self { dir, processes: vec![], ports: vec![], disks: "", remaining: documented_commands() }
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    fn command(&self, program: impl Into<PathBuf>, location: &str) -> Command {
-        let mut command = Command::new(program.into());
-        command.current_dir(self.dir.path()).stdin(Stdio::null());
-        command.env("STANDIN_TOKEN_FILE", "token").env("STANDIN_SAVEPOINTS", location);
-        command
+        Self { processes: vec![], sandbox, ports: vec![], disks: "", remaining: documented_commands() }
     }
 
     /// Kills the current machines, and starts these.
@@ -67,10 +55,8 @@ impl Site {
         self.ports = sockets.into_iter().map(|pair| pair.map(|(_, addr)| addr)).collect();
         self.disks = disks;
         for (at, [listen, clients]) in self.ports.iter().enumerate() {
-            let mut command = self.command(std::env::current_exe().unwrap(), location);
-            let log = File::options().append(true).create(true).open(self.path("log")).unwrap();
-            command.args(JOB_ARGUMENTS.split(' ')).stdout(Stdio::null()).stderr(log);
-            command.env(OUTCOME, self.path("outcome")).envs([
+            let mut command = self.sandbox.child_test(JOB_MODULE);
+            command.env(OUTCOME, self.sandbox.path("outcome")).env("STANDIN_SAVEPOINTS", location).envs([
                 ("STANDIN_DATA_DIR", format!("{disks}/{at}")),
                 ("STANDIN_LISTEN", listen.to_string()),
                 ("STANDIN_CLIENTS", clients.to_string()),
@@ -79,7 +65,7 @@ impl Site {
                 ("STANDIN_SAVEPOINT_EVERY", "1h".to_owned()),
                 ("STANDIN_RECOVER_AFTER", recover_after.to_owned()),
             ]);
-            self.processes.push(command.spawn().unwrap());
+            self.processes.push(Process::spawn(&mut command));
         }
     }
 
@@ -87,16 +73,13 @@ impl Site {
         Vec::from_iter(self.ports.iter().map(|pair| pair[which].to_string())).join(",")
     }
 
-    fn kill(&mut self) {
-        for mut process in self.processes.drain(..) {
-            drop(process.kill());
-            drop(process.wait());
-        }
+    fn kill(&self) {
+        self.processes.iter().for_each(Process::kill);
     }
 
     /// Returns the exit status and the output.
     fn standin(&self, arguments: &[&str]) -> (i32, String) {
-        let mut command = self.command(env!("CARGO_BIN_EXE_standin"), "saved");
+        let mut command = self.sandbox.command(env!("CARGO_BIN_EXE_standin"));
         let output =
             command.env("STANDIN_PEER_ADDRESSES", self.addresses(1)).args(arguments).output().unwrap();
         (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))
@@ -109,18 +92,14 @@ impl Site {
 
     /// Repeats a command until it succeeds with an acceptable output, because leases lapse on a loaded machine.
     fn until(&self, arguments: &[&str], is_right: impl Fn(&str) -> bool) -> String {
-        let end = Instant::now() + PATIENCE;
-        loop {
-            match self.standin(arguments) {
-                (0, output) if is_right(&output) => return output,
-                (status, output) => assert!(
-                    status != 2 && Instant::now() < end,
-                    "{arguments:?}: status {status}\n{output}\n{}",
-                    fs::read_to_string(self.path("log")).unwrap()
-                ),
-            }
-            std::thread::park_timeout(Duration::from_millis(200));
-        }
+        let mut failure = String::new();
+        let accepted = poll(PATIENCE, Duration::from_millis(200), || {
+            let (status, output) = self.standin(arguments);
+            failure = format!("{arguments:?}: status {status}\n{output}");
+            assert_ne!(status, 2, "{failure}");
+            (status == 0 && is_right(&output)).then_some(output)
+        });
+        accepted.expect(&failure)
     }
 
     fn add(&self, n: u64) -> u64 {
@@ -171,12 +150,6 @@ impl Site {
             (_, word) if word.contains('/') => panic!("this test has no replacement for {word}"),
             (_, word) => word.into(),
         }
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 
@@ -243,7 +216,7 @@ fn a_missing_or_damaged_savepoint_is_reported_and_never_restored() {
     site.expect("savepoint verify 1-00000000", 1, "has no savepoint");
     site.expect("savepoint restore latest --to saved", 1, "choose an empty location");
 
-    let files = fs::read_dir(site.path(&format!("saved/savepoints/{name}"))).unwrap();
+    let files = fs::read_dir(site.sandbox.path(format!("saved/savepoints/{name}"))).unwrap();
     let pack = files.map(|file| file.unwrap().path()).find(|path| !path.ends_with("head")).unwrap();
     let flipped: Vec<u8> = fs::read(&pack).unwrap().iter().map(|byte| !byte).collect();
     fs::write(&pack, flipped).unwrap();

@@ -3,7 +3,7 @@
 use crate::{Evening, text};
 
 fn restart(evening: &mut Evening, at: usize, program: u64) {
-    evening.kill(at);
+    evening.process(at).kill();
     evening.machines[at].seat.program = program;
     evening.start(at);
 }

@@ -3,7 +3,8 @@
 #[path = "../../processes.rs"]
 mod processes;
 
-use processes::{Process, Program};
+use processes::job_process::Process;
+use processes::{Program, result};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -11,11 +12,11 @@ use std::time::Duration;
 const ORDERS: u64 = 300;
 
 /// Hands in an order until some machine has answered it.
-fn order(machines: &mut [Process], number: u64, order: &str) {
+fn order(machines: &[Process], number: u64, order: &str) {
     for at in number as usize.. {
-        let machine = &mut machines[at % 5];
-        let Some(door) = machine.printed("accepting orders at ") else { continue };
-        let Ok(mut stream) = TcpStream::connect(door) else { continue };
+        let output = machines[at % 5].stdout();
+        let address = output.lines().find_map(|line| line.strip_prefix("accepting orders at "));
+        let Some(Ok(mut stream)) = address.map(TcpStream::connect) else { continue };
         stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         let mut answer = String::new();
         let asked = writeln!(stream, "{number} {order}");
@@ -28,14 +29,14 @@ fn order(machines: &mut [Process], number: u64, order: &str) {
 fn trade(book: &Program, mut machines: Vec<Process>, kills: bool) -> Vec<String> {
     for number in 1..=ORDERS {
         let what = if number * 7 % 3 == 0 { "buy" } else { "sell" };
-        order(&mut machines, number, &format!("{what} {}", 50 + number * 31 % 40));
+        order(&machines, number, &format!("{what} {}", 50 + number * 31 % 40));
         if kills && number == ORDERS / 2 {
             machines[2].kill();
             machines[2] = book.start(5, "again");
         }
     }
-    order(&mut machines, 0, "end 0");
-    machines.into_iter().map(Process::end).collect()
+    order(&machines, 0, "end 0");
+    machines.iter().map(result).collect()
 }
 
 #[test]

@@ -3,7 +3,8 @@
 #[path = "../../processes.rs"]
 mod processes;
 
-use processes::{Process, Program};
+use processes::job_process::{Signal, take_first};
+use processes::{Program, result};
 
 #[test]
 fn a_killed_process_comes_back_on_an_empty_disk_and_all_find_the_same() {
@@ -20,9 +21,12 @@ fn a_process_leaves_gracefully_on_sigterm_and_the_others_finish() {
     for epochs in ["40000", "160000", "640000"] {
         let sweep = Program::new(env!("CARGO_BIN_EXE_sweep")).with_variable("EPOCHS", epochs);
         let mut all: Vec<_> = (0..3).map(|n| sweep.start(3, &n.to_string())).collect();
-        let log = processes::take_first_to_log(&mut all, "training").terminate();
+        let leaving = take_first(&mut all, |log| log.contains("training"));
+        leaving.signal(Signal::TERM);
+        leaving.wait_for_exit();
+        let log = leaving.output();
         assert!(log.contains("leaving the cluster") && !log.contains("could not leave"), "{log}");
-        let ends: Vec<String> = all.into_iter().map(Process::end).collect();
+        let ends: Vec<String> = all.iter().map(result).collect();
         assert!(ends[0].starts_with("Some((Parameters") && ends[0] == ends[1], "{ends:?}");
         if !log.contains(&ends[0]) {
             return assert!(log.contains("Error: stopped by SIGTERM"), "{log}");

@@ -24,7 +24,7 @@ fn all_machines_may_have_the_same_settings_file() {
         sweep.start_in(&own, &[("STANDIN_LISTEN", host)])
     };
     let all: Vec<_> = hosts.iter().enumerate().map(start).collect();
-    let ends: Vec<String> = all.into_iter().map(processes::Process::end).collect();
+    let ends: Vec<String> = all.iter().map(processes::result).collect();
     assert!(ends[0].starts_with("Some((Parameters") && ends.iter().all(|end| *end == ends[0]), "{ends:?}");
 }
 

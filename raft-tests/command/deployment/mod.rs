@@ -13,13 +13,14 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::Add;
+use crate::job_process::child_test_arguments;
 
 mod pods;
 
 /// Names a file. The job finishes when the file contains `finish`, and fails when it contains `fail`.
 pub const OUTCOME: &str = "TEST_OUTCOME";
-/// Makes this test binary run the job.
-pub const JOB_ARGUMENTS: &str = "deployment::child_process --exact --ignored --nocapture";
+/// The module whose child test runs the job.
+pub const JOB_MODULE: &str = module_path!();
 
 /// Has the default failover policy, so it runs again only if a deployment drains or replaces its machine.
 #[derive(Serialize, Deserialize)]
@@ -83,12 +84,13 @@ fn in_repository(path: &str) -> PathBuf {
 /// Runs a script from this directory in its own namespaces. lib.sh describes its environment.
 fn run_scenario(script: &str) {
     let work = TempDir::new().unwrap();
+    let arguments = child_test_arguments(JOB_MODULE).join(" ");
     let bin = work.path().join("bin");
     fs::create_dir(&bin).unwrap();
     // They are copied because a service's user cannot read the target directory.
     fs::copy(env!("CARGO_BIN_EXE_standin"), bin.join("standin")).unwrap();
     fs::copy(std::env::current_exe().unwrap(), bin.join("job-binary")).unwrap();
-    fs::write(bin.join("job"), format!("#!/bin/sh\nexec \"$0-binary\" {JOB_ARGUMENTS}\n")).unwrap();
+    fs::write(bin.join("job"), format!("#!/bin/sh\nexec \"$0-binary\" {arguments}\n")).unwrap();
     for path in [work.path(), &bin, &bin.join("job")] {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
@@ -97,7 +99,7 @@ fn run_scenario(script: &str) {
         .arg(in_repository("raft-tests/command/deployment").join(script))
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap())
-        .env("JOB_ARGUMENTS", JOB_ARGUMENTS)
+        .env("JOB_ARGUMENTS", arguments)
         .env("WORK", work.path())
         .env("DEPLOY", in_repository("examples/deploy"))
         .env(OUTCOME, work.path().join("outcome"))

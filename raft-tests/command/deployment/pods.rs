@@ -2,15 +2,15 @@
 
 use serde_json::Value;
 use standin::identity::Token;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
-use tempfile::TempDir;
+use std::process::{Command, Output};
+use std::time::Duration;
 
-use super::{JOB_ARGUMENTS, OUTCOME, in_repository};
+use super::{JOB_MODULE, OUTCOME, in_repository};
+use crate::job_process::{Process, Sandbox, child_test_arguments, free_port, poll};
 use crate::{PATIENCE, text};
 
 const PEERS: usize = 3;
@@ -28,46 +28,38 @@ struct Pod {
     http: SocketAddr,
     /// Keeps other tests from taking the ports while the pod is not running.
     reserved: Option<(UdpSocket, UdpSocket, TcpListener)>,
-    process: Option<Child>,
+    process: Option<Process>,
 }
 
 impl Pod {
     fn new() -> Self {
-        let ((peer_socket, peers), (client_socket, clients)) = (crate::free_port(), crate::free_port());
+        let ((peer_socket, peers), (client_socket, clients)) = (free_port(), free_port());
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let http = listener.local_addr().unwrap();
         Self { peers, clients, http, reserved: Some((peer_socket, client_socket, listener)), process: None }
     }
 }
 
-impl Drop for Pod {
-    fn drop(&mut self) {
-        if let Some(process) = &mut self.process {
-            drop((process.kill(), process.wait()));
-        }
-    }
-}
-
 struct Pods {
     pods: Vec<Pod>,
     manifest: String,
-    dir: TempDir,
+    sandbox: Sandbox,
 }
 
 impl Pods {
     fn new() -> Self {
-        let dir = TempDir::new().unwrap();
-        fs::write(dir.path().join("token"), Token::generate().unwrap().expose()).unwrap();
+        let sandbox = Sandbox::new();
+        fs::write(sandbox.path("token"), Token::generate().unwrap().expose()).unwrap();
         let manifest = fs::read_to_string(in_repository("examples/deploy/kubernetes/job.yaml")).unwrap();
-        Self { pods: (0..PEERS).map(|_| Pod::new()).collect(), manifest, dir }
+        Self { pods: (0..PEERS).map(|_| Pod::new()).collect(), manifest, sandbox }
     }
 
     /// A command in the pod's container.
     fn command(&self, at: usize, program: impl AsRef<Path>) -> Command {
-        let (dir, pod) = (self.dir.path().display(), &self.pods[at]);
+        let (dir, pod) = (self.sandbox.root().display(), &self.pods[at]);
         let contacts: Vec<String> = self.pods.iter().map(|pod| pod.peers.to_string()).collect();
-        let mut command = Command::new(program.as_ref());
-        command.env_clear().env(OUTCOME, self.dir.path().join("outcome")).stdin(Stdio::null());
+        let mut command = self.sandbox.command(program.as_ref());
+        command.env(OUTCOME, self.sandbox.path("outcome"));
         for variable in between(&self.manifest, "- { name: STANDIN_", "\" }") {
             let (name, value) = variable.split_once(", value: \"").unwrap();
             let value = match name {
@@ -88,11 +80,9 @@ impl Pods {
     }
 
     fn start(&mut self, at: usize) {
-        let log = File::create(self.dir.path().join(format!("log-{at}"))).unwrap();
         let mut command = self.command(at, std::env::current_exe().unwrap());
-        command.args(JOB_ARGUMENTS.split(' ')).stdout(Stdio::null()).stderr(log);
         self.pods[at].reserved = None;
-        self.pods[at].process = Some(command.spawn().unwrap());
+        self.pods[at].process = Some(Process::spawn(command.args(child_test_arguments(JOB_MODULE))));
     }
 
     fn standin(&self, at: usize, arguments: &[&str]) -> Output {
@@ -111,7 +101,7 @@ impl Pods {
     }
 
     /// The pod's node id, once it is ready.
-    fn node(&mut self, at: usize) -> String {
+    fn node(&self, at: usize) -> String {
         self.until("the pod is ready", |pods| {
             pods.is_ready(at).then_some(())?;
             let status: Value =
@@ -120,24 +110,13 @@ impl Pods {
         })
     }
 
-    fn exit_status(&mut self, at: usize) -> Option<i32> {
-        self.until("the pod exits", |pods| pods.pods[at].process.as_mut()?.try_wait().unwrap()).code()
+    fn exit_status(&self, at: usize) -> Option<i32> {
+        self.pods[at].process.as_ref()?.wait_for_exit().code()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the test waits for processes outside any runtime")]
-    fn until<T>(&mut self, what: &str, mut check: impl FnMut(&mut Self) -> Option<T>) -> T {
-        let end = Instant::now() + PATIENCE;
-        loop {
-            if let Some(found) = check(self) {
-                return found;
-            }
-            if Instant::now() >= end {
-                let log =
-                    |at| fs::read_to_string(self.dir.path().join(format!("log-{at}"))).unwrap_or_default();
-                panic!("timed out: {what}\n{}", (0..PEERS).map(log).collect::<Vec<_>>().join("\n"));
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
+    fn until<T>(&self, what: &str, check: impl Fn(&Self) -> Option<T>) -> T {
+        let found = poll(PATIENCE, Duration::from_millis(100), || check(self));
+        found.unwrap_or_else(|| panic!("timed out: {what}"))
     }
 }
 
@@ -160,7 +139,7 @@ fn the_hook_drains_its_own_pod_and_the_others_finish_the_job() {
     assert!(text(&drained.stdout).starts_with(&format!("{} has left", nodes[1])), "{drained:?}");
     assert_eq!(pods.exit_status(1), Some(75));
 
-    fs::write(pods.dir.path().join("outcome"), "finish").unwrap();
+    fs::write(pods.sandbox.path("outcome"), "finish").unwrap();
     for at in [0, 2] {
         assert_eq!(pods.exit_status(at), Some(0));
     }

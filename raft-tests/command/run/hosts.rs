@@ -2,28 +2,19 @@
 
 mod roll;
 
-use rustix::process::Signal;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use super::{Desk, Launcher, PROGRAM, check_straggler, echoed_arguments, is_alive, kill, until};
+use super::{Desk, Launcher, PROGRAM, check_straggler, echoed_arguments, is_alive};
+use crate::job_process::{Process, Signal, wait_until};
 
 /// The aliases of the hosts in the ssh configuration.
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
-struct Sshd(Child);
-
-impl Drop for Sshd {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
-
 struct Lab {
-    servers: [Option<Sshd>; 3],
+    servers: [Option<Process>; 3],
     addresses: [SocketAddr; 3],
     port: u16,
     desk: Desk,
@@ -49,7 +40,7 @@ impl Lab {
             format!("Host {name} {name}-again\nHostName {}\nPort {}\n", addr.ip(), addr.port())
         };
         let (aliases, dir): (String, _) =
-            (HOSTS.iter().zip(&addresses).map(alias).collect(), desk.0.path().display());
+            (HOSTS.iter().zip(&addresses).map(alias).collect(), desk.0.root().display());
         let common = format!(
             "Host *\nIdentityFile {dir}/user-key\nIdentitiesOnly yes\nIdentityAgent none\nHostKeyAlias lab\n\
              UserKnownHostsFile {dir}/known-hosts\nGlobalKnownHostsFile /dev/null\nKexAlgorithms curve25519-sha256\n"
@@ -76,7 +67,7 @@ impl Lab {
     }
 
     fn boot(&mut self, at: usize) {
-        let (dir, home, address) = (self.desk.0.path().display(), self.home(at), self.addresses[at]);
+        let (dir, home, address) = (self.desk.0.root().display(), self.home(at), self.addresses[at]);
         fs::create_dir_all(&home).unwrap();
         fs::write(home.join(".bashrc"), "printf 'Welcome, without a line end'").unwrap();
         let config = format!(
@@ -84,13 +75,11 @@ impl Lab {
              StrictModes no\nUsePAM no\nAuthenticationMethods publickey\nPermitUserRC no\nSetEnv \"HOME={}\"\n",
             home.display()
         );
-        let (path, log) = (home.join("sshd-config"), home.join("sshd-log"));
+        let path = home.join("sshd-config");
         fs::write(&path, config).unwrap();
-        let mut sshd = Command::new("/usr/sbin/sshd");
-        sshd.arg("-D").arg("-f").arg(path).arg("-E").arg(&log);
-        let sshd = sshd.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        self.servers[at] = Some(Sshd(sshd));
-        until(|| format!("sshd: {:?}", fs::read_to_string(&log)), || TcpStream::connect(address).is_ok());
+        let mut sshd = self.desk.0.command("/usr/sbin/sshd");
+        self.servers[at] = Some(Process::spawn(sshd.args(["-D", "-e", "-f"]).arg(path)));
+        wait_until("sshd listens", || TcpStream::connect(address).is_ok());
     }
 
     fn start(&self, options: &[&str]) -> Launcher {
@@ -105,13 +94,13 @@ impl Lab {
 
 /// Kills the launcher's ssh processes, as a network failure would.
 fn disconnect(run: &Launcher) {
-    let launcher = run.process.id().to_string();
+    let launcher = run.id().to_string();
     for entry in fs::read_dir("/proc").unwrap().flatten() {
         let stat = fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
         if let [pid, "(ssh)", _state, parent, ..] = stat.split(' ').collect::<Vec<_>>()[..]
             && parent == launcher
         {
-            kill(pid.parse().unwrap(), Signal::KILL);
+            Signal::KILL.send_to(pid.parse().unwrap());
         }
     }
 }
@@ -142,7 +131,7 @@ fn needs_sshd_a_job_survives_its_launcher_and_the_replacement_of_a_host() {
     lab.start(&["--env", "SEED=2"]).exits(1, &["with another program, or other arguments", "--discard"]);
     lab.servers[2] = None;
     fs::rename(lab.home(2), lab.desk.path("lost disk")).unwrap();
-    kill(before[2], Signal::KILL);
+    Signal::KILL.send_to(before[2]);
     let second = lab.start(&[]);
     second.expect("[c] is unreachable, retrying: ", 1);
     assert_eq!([second.pid("a", 1), second.pid("b", 1)], before[..2]);
@@ -213,7 +202,7 @@ fn soak_needs_sshd_a_job_is_stopped_resumed_and_retried_and_its_result_is_printe
     // Of two concurrent launchers, one attaches to the other's job, or loses the race to install its own.
     let mut racers = [lab.start(&[]), lab.start(&[])];
     let has_begun = |run: &Launcher| run.stdout().contains("] begun ");
-    until(|| racers.each_ref().map(Launcher::output).concat(), || racers.iter().any(has_begun));
+    wait_until("one of the launchers begins the job", || racers.iter().any(has_begun));
     racers.sort_by_key(has_begun);
     let [other, first] = racers;
     let before = pids(&first);
@@ -240,7 +229,7 @@ fn soak_needs_sshd_a_job_is_stopped_resumed_and_retried_and_its_result_is_printe
     unattended.expect("starting a new job", 1);
     drop(unattended);
     lab.desk.write("go", "");
-    until(|| "the job does not finish".into(), || (0..3).all(|at| lab.job_dir(at).join("status").exists()));
+    wait_until("the job finishes", || (0..3).all(|at| lab.job_dir(at).join("status").exists()));
     lab.start(&[]).exits(0, &["has ended while no launcher was attached", "[b] sum 285\n"]);
     assert!(!(0..3).any(|at| lab.holds_job(at)));
 }

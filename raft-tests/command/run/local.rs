@@ -1,10 +1,10 @@
 //! `standin run -n N`.
 
-use rustix::process::Signal;
 use std::fs;
 use std::process::Command;
 
-use super::{ARGUMENTS, Desk, Launcher, PROGRAM, check_straggler, echoed_arguments, is_alive, kill, until};
+use super::{ARGUMENTS, Desk, Launcher, PROGRAM, check_straggler, echoed_arguments, is_alive};
+use crate::job_process::{Signal, free_port, wait_until};
 
 #[test]
 fn a_job_survives_a_crash_a_rebuild_foreign_settings_and_a_concurrent_run() {
@@ -19,7 +19,7 @@ fn a_job_survives_a_crash_a_rebuild_foreign_settings_and_a_concurrent_run() {
     let pids = ["1", "2", "3"].map(|label| run.pid(label, 1));
     run.expect("standin: squares: ", 1);
     desk.write_program("exit 9");
-    kill(pids[1], Signal::KILL);
+    Signal::KILL.send_to(pids[1]);
     run.pid("2", 2);
     desk.write("go", "");
     run.expect("] sum 285\n", 3);
@@ -66,7 +66,7 @@ fn a_program_that_cannot_run_a_job_is_explained() {
     run("false").exits(1, &["exited with status 1 (attempt 3)"]);
     desk.write_program("printf 'no \\033[2J line end' >&2; exit 2");
     desk.start(&["-n", "1"]).exits(1, &["[1] no \\u{1b}[2J line end\n", "[1] exited with status 2\n"]);
-    let (_socket, taken) = crate::free_port();
+    let (_socket, taken) = free_port();
     let port = taken.port().to_string();
     desk.start(&["-n", "1", "--port", &port]).exits(1, &[&format!("cannot use UDP port {port}")]);
     for options in [&["-n", "0"][..], &["-n", "1", "--stop"], &["-n", "1", "--hosts", "text"], &[]] {
@@ -87,10 +87,9 @@ fn neither_processes_nor_files_outlive_the_launcher() {
             run.exits(130, &["stopping the job"]);
         }
         let is_clean = || fs::read_dir(desk.path("tmp")).unwrap().count() == 0;
-        until(
-            || format!("{signal:?} left something behind"),
-            || !pids.into_iter().any(is_alive) && is_clean(),
-        );
+        wait_until(&format!("nothing remains after {signal:?}"), || {
+            !pids.into_iter().any(is_alive) && is_clean()
+        });
     }
 }
 

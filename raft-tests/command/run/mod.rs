@@ -3,17 +3,15 @@
 mod hosts;
 mod local;
 
-use rustix::process::{Pid, Signal, kill_process};
 use standin::job::{Job, JobError, Settings};
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
+use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
-use tempfile::TempDir;
-use tokio::time::Instant;
 
-use crate::PATIENCE;
+use crate::job_process::{Process, Sandbox, Signal};
 
 /// The variable with the test's directory.
 const GATES: &str = "TEST_GATES";
@@ -40,7 +38,7 @@ fn child_process() {
         while watched.exists() {
             std::thread::park_timeout(POLL);
         }
-        kill(std::process::id(), Signal::KILL);
+        Signal::KILL.send_to(std::process::id());
     });
     // After a failed job, a drain or a signal, the library exits the process when the runtime is dropped.
     let ended = tokio::runtime::Runtime::new().unwrap().block_on(job(settings, gates));
@@ -74,7 +72,7 @@ async fn job(settings: Settings, gates: PathBuf) -> Result<(), JobError> {
     println!("sum {}", job.finish(sum).await?);
     if fs::remove_file(gates.join(format!("crash-{pid}"))).is_ok() {
         fs::remove_dir_all(data_dir).unwrap();
-        kill(pid, Signal::KILL);
+        Signal::KILL.send_to(pid);
     }
     if gates.join(format!("hold-{pid}")).exists() {
         pass(gates.join(format!("release-{pid}"))).await;
@@ -83,29 +81,17 @@ async fn job(settings: Settings, gates: PathBuf) -> Result<(), JobError> {
     Ok(())
 }
 
-fn kill(pid: u32, signal: Signal) {
-    kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), signal).unwrap();
-}
-
 /// False also for a process that has exited and has not been reaped.
 fn is_alive(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
 }
 
-fn until(what: impl Fn() -> String, mut is_met: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
-    while !is_met() {
-        assert!(Instant::now() < end, "timed out: {}", what());
-        std::thread::park_timeout(POLL);
-    }
-}
-
 /// The directory in which a user runs the command.
-struct Desk(TempDir);
+struct Desk(Sandbox);
 
 impl Desk {
     fn new() -> Self {
-        let this = Self(tempfile::tempdir().unwrap());
+        let this = Self(Sandbox::new());
         fs::create_dir(this.path("tmp")).unwrap();
         let binary = std::env::current_exe().unwrap();
         let binary = shlex::try_quote(binary.to_str().unwrap()).unwrap();
@@ -118,7 +104,7 @@ impl Desk {
     }
 
     fn path(&self, name: impl AsRef<Path>) -> PathBuf {
-        self.0.path().join(name)
+        self.0.path(name)
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -131,9 +117,9 @@ impl Desk {
     }
 
     fn command(&self, options: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_standin"));
-        command.current_dir(self.0.path()).env("TMPDIR", self.path("tmp")).arg("run").args(options);
-        command.arg("--env").arg(format!("{GATES}={}", self.0.path().display()));
+        let mut command = self.0.command(env!("CARGO_BIN_EXE_standin"));
+        command.env("TMPDIR", self.path("tmp")).arg("run").args(options);
+        command.arg("--env").arg(format!("{GATES}={}", self.0.root().display()));
         command
     }
 
@@ -143,30 +129,24 @@ impl Desk {
 }
 
 /// A running `standin run`.
-struct Launcher {
-    process: Child,
-    logs: TempDir,
+struct Launcher(Process);
+
+impl Deref for Launcher {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.0
+    }
 }
 
 impl Launcher {
     fn start(command: &mut Command) -> Self {
-        let logs = tempfile::tempdir().unwrap();
-        let [out, err] = ["out", "err"].map(|name| File::create(logs.path().join(name)).unwrap());
-        Self { process: command.stdin(Stdio::null()).stdout(out).stderr(err).spawn().unwrap(), logs }
-    }
-
-    fn stdout(&self) -> String {
-        crate::text(&fs::read(self.logs.path().join("out")).unwrap())
-    }
-
-    fn output(&self) -> String {
-        self.stdout() + &crate::text(&fs::read(self.logs.path().join("err")).unwrap())
+        Self(Process::spawn(command))
     }
 
     /// Waits until the output contains `text` at least this many times.
     fn expect(&self, text: &str, times: usize) {
-        let what = || format!("{text:?} {times} times in:\n{}", self.output());
-        until(what, || self.output().matches(text).count() >= times);
+        self.wait_until(&format!("{text:?} {times} times"), |output| output.matches(text).count() >= times);
     }
 
     /// Waits until the process with this label has begun the job `times` times, and returns its latest id.
@@ -182,29 +162,14 @@ impl Launcher {
             .unwrap()
     }
 
-    fn signal(&self, signal: Signal) {
-        kill(self.process.id(), signal);
-    }
-
     /// Waits for the exit, checks its status and that the output has these texts, and returns the output.
-    fn exits(mut self, status: i32, texts: &[&str]) -> String {
-        let logs = self.logs.path().to_owned();
-        let what = || format!("no exit:\n{:?}", fs::read_to_string(logs.join("err")));
-        until(what, || self.process.try_wait().unwrap().is_some());
-        let output = self.output();
-        assert_eq!(self.process.wait().unwrap().code(), Some(status), "{output}");
+    fn exits(self, status: i32, texts: &[&str]) -> String {
+        let output = self.exits_with(status);
         for text in texts {
-            assert!(output.contains(text), "{text:?} is not in:\n{output}");
+            assert!(output.contains(text), "{text:?} is not in the output");
         }
         assert_eq!(standin::identity::Token::redact(&output), output);
         output
-    }
-}
-
-impl Drop for Launcher {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
     }
 }
 

@@ -7,6 +7,7 @@ mod clients;
 mod compatibility;
 mod failover;
 mod harness;
+mod job_process;
 mod jobs;
 mod membership;
 mod network;

@@ -1,9 +1,9 @@
 //! `standin run --hosts --roll`. Each version of the program is a script that prints its name and its number.
 
-use rustix::process::Signal;
 use std::fs;
 
 use super::{HOSTS, Lab, pids};
+use crate::job_process::Signal;
 use crate::run::{Launcher, PROGRAM, is_alive};
 
 struct Versions {

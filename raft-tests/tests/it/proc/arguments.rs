@@ -1,24 +1,15 @@
 //! Runs with other arguments or another executable must not silently get each other's results.
 
 use std::fs;
-use std::path::Path;
-use tokio::process::Command;
 
-use super::jobs::eventually;
-use super::settings::{Home, Process, host};
+use super::settings::Home;
+use crate::job_process::{Process, unique_host, wait_until};
 
 const REFUSED: &str = "the stored job was started with other arguments";
 const MIXED: &str = "this job uses the results of processes with other arguments";
 const SEPARATE: &str = "starting a separate development cluster";
 /// The options with which the program runs a stage.
 const STAGE: &str = "--zone a --job-zone a";
-
-/// The test harness takes `argument` for the name of a test that does not exist.
-fn program(executable: &Path, argument: &str) -> Command {
-    let mut command = Command::new(executable);
-    command.arg(argument);
-    command
-}
 
 /// Machines with a token and explicit data directories.
 struct Machines {
@@ -28,7 +19,10 @@ struct Machines {
 
 impl Machines {
     fn new(count: usize) -> Self {
-        Self { home: Home::new(), addresses: (0..count).map(|_| format!("{}:17600", host())).collect() }
+        Self {
+            home: Home::new(),
+            addresses: (0..count).map(|_| format!("{}:17600", unique_host())).collect(),
+        }
     }
 
     fn start(&self, at: usize, argument: &str, options: &str) -> Process {
@@ -37,15 +31,15 @@ impl Machines {
             "--listen {listen} --contacts {contacts} --peers {peers} --node w{at} --data-dir data-{at} \
              --job-exit-status true --no-logger {options}"
         );
-        let command = program(&std::env::current_exe().unwrap(), argument);
+        let command = self.home.command(&std::env::current_exe().unwrap(), argument);
         self.home.launch(command, &options, &[("STANDIN_TOKEN", &self.home.token.expose())])
     }
 }
 
-#[tokio::test]
-async fn a_savepoint_location_answers_only_for_the_arguments_of_its_job() {
+#[test]
+fn a_savepoint_location_answers_only_for_the_arguments_of_its_job() {
     let machines = Machines::new(1);
-    let home = machines.home.dir.path();
+    let home = machines.home.sandbox.root();
     fs::create_dir(home.join("saved")).unwrap();
     let on_empty_disk = |argument, result: u32| {
         drop(fs::remove_dir_all(home.join("data-0")));
@@ -55,85 +49,85 @@ async fn a_savepoint_location_answers_only_for_the_arguments_of_its_job() {
             &format!("--job-savepoints saved --job-recover-after 4s --result {result}"),
         )
     };
-    on_empty_disk("rate=1", 1).exits(0, "the result is 1").await;
-    on_empty_disk("rate=2", 2).exits(78, REFUSED).await;
-    let log = on_empty_disk("rate=1", 3).exits(0, "the result is 1").await;
+    on_empty_disk("rate=1", 1).exits(0, "the result is 1");
+    on_empty_disk("rate=2", 2).exits(78, REFUSED);
+    let log = on_empty_disk("rate=1", 3).exits(0, "the result is 1");
     assert!(log.contains("this job has already finished") && !log.contains(MIXED), "{log}");
 }
 
-#[tokio::test]
-async fn a_logger_that_hides_warnings_does_not_hide_that_the_result_is_stored() {
-    let (home, host) = (Home::new(), host());
+#[test]
+fn a_logger_that_hides_warnings_does_not_hide_that_the_result_is_stored() {
+    let (home, host) = (Home::new(), unique_host());
     let options = format!("--listen {host}:17600 --log-filter error --result 1");
-    home.start_with_token(&options, &[]).exits(0, "the result is 1").await;
-    home.start_with_token(&options, &[]).exits(0, "this job has already finished").await;
+    home.start_with_token(&options, &[]).exits(0, "the result is 1");
+    home.start_with_token(&options, &[]).exits(0, "this job has already finished");
 }
 
-#[tokio::test]
-async fn a_new_stage_in_a_finished_job_exits_with_a_status_that_prevents_restarts() {
+#[test]
+fn a_new_stage_in_a_finished_job_exits_with_a_status_that_prevents_restarts() {
     let machines = Machines::new(1);
-    machines.start(0, "rate=1", "--result 1").exits(0, "the result is 1").await;
-    machines.start(0, "rate=1", "--zone a --result 2").exits(70, "has no stored results").await;
+    machines.start(0, "rate=1", "--result 1").exits(0, "the result is 1");
+    machines.start(0, "rate=1", "--zone a --result 2").exits(70, "has no stored results");
 }
 
-#[tokio::test]
-async fn a_process_that_ignores_arguments_says_when_its_default_directory_is_new() {
-    let (home, host) = (Home::new(), host());
+#[test]
+fn a_process_that_ignores_arguments_says_when_its_default_directory_is_new() {
+    let (home, host) = (Home::new(), unique_host());
     let options = format!("--listen {host}:17600 --job-ignore-arguments true --no-logger --result 1");
     for is_new in [true, false] {
-        let log = home.start_with_token(&options, &[]).exits(0, "the result is 1").await;
+        let log = home.start_with_token(&options, &[]).exits(0, "the result is 1");
         assert_eq!(log.contains("these arguments have a new data directory"), is_new, "{log}");
     }
 }
 
-#[tokio::test]
-async fn a_url_with_a_variable_is_used_literally_only_if_it_has_savepoints() {
+#[test]
+fn a_url_with_a_variable_is_used_literally_only_if_it_has_savepoints() {
     let machines = Machines::new(1);
-    let literal = machines.home.dir.path().join("$JOB");
+    let literal = machines.home.sandbox.path("$JOB");
     fs::create_dir(&literal).unwrap();
     let start =
         |location: String| machines.start(0, "rate=1", &format!("--job-savepoints {location} --result 1"));
     let url = || format!("file://{}", literal.display());
-    start(url()).exits(1, "contains a variable that was not expanded").await;
-    start(literal.display().to_string()).exits(0, "the result is 1").await;
-    start(url()).exits(0, "the result is 1").await;
+    start(url()).exits(1, "contains a variable that was not expanded");
+    start(literal.display().to_string()).exits(0, "the result is 1");
+    start(url()).exits(0, "the result is 1");
 }
 
-#[tokio::test]
-async fn a_killed_job_continues_with_other_arguments_only_on_request() {
+#[test]
+fn a_killed_job_continues_with_other_arguments_only_on_request() {
     let machines = Machines::new(3);
-    let mut first_run = [0, 1, 2].map(|at| machines.start(at, "rate=1", STAGE));
+    let first_run = [0, 1, 2].map(|at| machines.start(at, "rate=1", STAGE));
     for process in &first_run {
-        process.logs("the stage has finished").await;
+        process.wait_for_text("the stage has finished");
     }
-    for process in &mut first_run {
-        process.child.kill().await.unwrap();
+    for process in &first_run {
+        process.kill();
     }
     // The third member is still listed as up when these two ask.
-    let mut refused = [0, 1].map(|at| machines.start(at, "rate=2", "--result 2"));
-    for process in &mut refused {
-        process.logs(REFUSED).await;
-        process.child.wait().await.unwrap();
+    let refused = [0, 1].map(|at| machines.start(at, "rate=2", "--result 2"));
+    for process in &refused {
+        process.wait_for_text(REFUSED);
+        process.wait_for_exit();
     }
     let continued =
         [0, 1, 2].map(|at| machines.start(at, "rate=3", "--result 3 --job-ignore-arguments true"));
     for process in continued {
-        let log = process.exits(0, "the result is 3").await;
+        let log = process.exits(0, "the result is 3");
         assert!(!log.contains(MIXED), "{log}");
     }
 }
 
-#[tokio::test]
-async fn the_machines_of_one_run_may_have_different_arguments_and_each_says_so() {
+#[test]
+fn the_machines_of_one_run_may_have_different_arguments_and_each_says_so() {
     let machines = Machines::new(2);
     for process in [machines.start(0, "rank=0", "--result 1"), machines.start(1, "rank=1", "")] {
-        let log = process.exits(0, "the result is 1").await;
+        let log = process.exits(0, "the result is 1");
         assert!(log.contains(MIXED), "{log}");
     }
 }
 
-#[tokio::test]
-async fn a_development_cluster_belongs_to_one_executable_and_its_arguments_but_survives_a_rebuild() {
+#[test]
+fn a_development_cluster_belongs_to_one_executable_and_its_arguments_but_survives_a_rebuild() {
     let (home, built) = (Home::new(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
     let build = |project: &str| {
         let executable = built.path().join(project).join("job");
@@ -145,80 +139,79 @@ async fn a_development_cluster_belongs_to_one_executable_and_its_arguments_but_s
     let start =
         |command, options: &str| home.launch(command, &format!("--peers 3 --no-logger {options}"), &[]);
     let ours = build("ours");
-    let [first, second, mut killed] = [(); 3].map(|()| start(program(&ours, "rate=1"), ""));
+    let [first, second, killed] = [(); 3].map(|()| start(home.command(&ours, "rate=1"), ""));
     for process in [&first, &second, &killed] {
-        process.logs("started as").await;
+        process.wait_for_text("started as");
     }
-    killed.child.kill().await.unwrap();
+    killed.kill();
 
     let link = built.path().join("other-tool");
     std::os::unix::fs::symlink(&ours, &link).unwrap();
     for (executable, argument) in [(&build("theirs"), "rate=1"), (&ours, "rate=2"), (&link, "rate=1")] {
-        let mut other = start(program(executable, argument), "--result 2");
-        other.logs(SEPARATE).await;
-        other.child.kill().await.unwrap();
+        let other = start(home.command(executable, argument), "--result 2");
+        other.wait_for_text(SEPARATE);
+        other.kill();
     }
-    let mut rebuilt = program(&build("ours"), "rate=1");
+    let mut rebuilt = home.command(&build("ours"), "rate=1");
     rebuilt.current_dir(built.path());
-    let log = start(rebuilt, "--result 1").exits(0, "the result is 1").await;
+    let log = start(rebuilt, "--result 1").exits(0, "the result is 1");
     assert!(log.contains("joining the development cluster that was started in"), "{log}");
     for process in [first, second] {
-        process.exits(0, "the result is 1").await;
+        process.exits(0, "the result is 1");
     }
 }
 
-#[tokio::test]
-async fn a_refused_run_does_not_roll_the_job_back_to_its_savepoint() {
-    let (home, host) = (Home::new(), host());
-    let saved = home.dir.path().join("saved");
+#[test]
+fn a_refused_run_does_not_roll_the_job_back_to_its_savepoint() {
+    let (home, host) = (Home::new(), unique_host());
+    let saved = home.sandbox.path("saved");
     fs::create_dir(&saved).unwrap();
     let files = |folder: &str| fs::read_dir(saved.join(folder)).map_or(0, Iterator::count);
     let start = |argument, options: &str| {
         let options = format!(
             "--listen {host}:17600 --job-savepoints saved --job-recover-after 4s --job-exit-status true {options}"
         );
-        let command = program(&std::env::current_exe().unwrap(), argument);
+        let command = home.command(&std::env::current_exe().unwrap(), argument);
         home.launch(command, &options, &[("STANDIN_TOKEN", &home.token.expose())])
     };
-    let mut killed = start("rate=1", STAGE);
-    killed.logs("the stage has finished").await;
-    eventually(async || (files("arguments") * files("generations") > 0).then_some(()).ok_or("not recorded"))
-        .await;
-    killed.child.kill().await.unwrap();
+    let killed = start("rate=1", STAGE);
+    killed.wait_for_text("the stage has finished");
+    wait_until("the job is recorded", || files("arguments") * files("generations") > 0);
+    killed.kill();
 
     for options in ["--result 2", "--result 2 --node named"] {
-        start("rate=2", options).exits(78, REFUSED).await;
+        start("rate=2", options).exits(78, REFUSED);
     }
-    start("rate=1", "--result 1").exits(0, "the result is 1").await;
+    start("rate=1", "--result 1").exits(0, "the result is 1");
     assert_eq!(files("generations"), 1);
-    start("rate=2", "--result 2 --job-ignore-arguments true").exits(0, "the result is 1").await;
+    start("rate=2", "--result 2 --job-ignore-arguments true").exits(0, "the result is 1");
 }
 
-#[tokio::test]
-async fn the_arguments_of_a_run_that_has_stored_nothing_can_be_corrected() {
+#[test]
+fn the_arguments_of_a_run_that_has_stored_nothing_can_be_corrected() {
     let machines = Machines::new(1);
-    let mut mistyped = machines.start(0, "rate=1", "");
-    mistyped.logs("started as").await;
-    mistyped.child.kill().await.unwrap();
-    let log = machines.start(0, "rate=2", "--result 2").exits(0, "the result is 2").await;
+    let mistyped = machines.start(0, "rate=1", "");
+    mistyped.wait_for_text("started as");
+    mistyped.kill();
+    let log = machines.start(0, "rate=2", "--result 2").exits(0, "the result is 2");
     assert!(!log.contains(MIXED), "{log}");
-    machines.start(0, "rate=1", "--result 1").exits(78, REFUSED).await;
+    machines.start(0, "rate=1", "--result 1").exits(78, REFUSED);
 }
 
-#[tokio::test]
-async fn each_process_of_a_development_cluster_may_have_its_own_arguments_and_can_be_replaced() {
+#[test]
+fn each_process_of_a_development_cluster_may_have_its_own_arguments_and_can_be_replaced() {
     let home = Home::new();
     let start = |argument, options: &str| {
-        let command = program(&std::env::current_exe().unwrap(), argument);
+        let command = home.command(&std::env::current_exe().unwrap(), argument);
         home.launch(command, &format!("--peers 3 --no-logger {options}"), &[])
     };
-    let [first, second, mut killed] = ["rank=0", "rank=1", "rank=2"].map(|rank| start(rank, ""));
+    let [first, second, killed] = ["rank=0", "rank=1", "rank=2"].map(|rank| start(rank, ""));
     for process in [&first, &second, &killed] {
-        process.logs("started as").await;
+        process.wait_for_text("started as");
     }
-    killed.child.kill().await.unwrap();
+    killed.kill();
     for process in [start("rank=2", "--result 1"), first, second] {
-        let log = process.exits(0, "the result is 1").await;
+        let log = process.exits(0, "the result is 1");
         assert!(log.contains(MIXED), "{log}");
     }
 }
@@ -226,25 +219,25 @@ async fn each_process_of_a_development_cluster_may_have_its_own_arguments_and_ca
 #[tokio::test]
 async fn a_replacement_with_new_arguments_lets_a_later_process_recover_the_job() {
     let machines = Machines::new(2);
-    let home = machines.home.dir.path();
+    let home = machines.home.sandbox.root();
     fs::create_dir(home.join("saved")).unwrap();
     let start = |at, argument, options: &str| {
         drop(fs::remove_dir_all(home.join(format!("data-{at}"))));
         machines.start(at, argument, &format!("--job-savepoints saved --job-recover-after 4s {options}"))
     };
     let lost = [0, 1].map(|at| start(at, "rank=0", STAGE));
-    lost[0].logs("the stage has finished").await;
+    lost[0].wait_for_text("the stage has finished");
     for folder in ["saved/arguments", "saved/generations"] {
         let has_files = || fs::read_dir(home.join(folder)).is_ok_and(|files| files.count() > 0);
-        eventually(async || has_files().then_some(()).ok_or(folder)).await;
+        wait_until(&format!("{folder} has files"), has_files);
     }
-    for mut process in lost {
-        process.child.kill().await.unwrap();
+    for process in lost {
+        process.kill();
     }
     let replacement = start(1, "rank=1", "");
     // The replacement's claim must be due first.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     for process in [replacement, start(0, "rank=0", "--result 1")] {
-        process.exits(0, "the result is 1").await;
+        process.exits(0, "the result is 1");
     }
 }

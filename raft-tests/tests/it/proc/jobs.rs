@@ -1,27 +1,22 @@
 //! How the processes of a job end: failures, signals, drains and exit statuses.
 
-use rustix::process::{Pid, Signal, kill_process};
 use standin::Client;
 use standin::id::NodeId;
 use standin::identity::{Authority, Role};
 use standin::job::{Job, JobError, Settings};
-use std::fs::{self, File};
+use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
-use tempfile::TempDir;
-use tokio::process::{Child, Command};
 use tokio::runtime::Builder;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use crate::job_process::{Process, Sandbox, Signal, child_test_arguments, eventually, unique_host};
 use crate::support::PATIENCE;
 
 /// Names the program that a child runs.
 const PROGRAM: &str = "STANDIN_TEST_PROGRAM";
-/// A departure alone may take half of [`PATIENCE`] on a loaded machine.
-const DEADLINE: Duration = PATIENCE.saturating_mul(4);
 pub(super) const JOB_EXIT_STATUS: &str = "job-exit-status = true";
 /// The suffix of a program's name that marks its machine as stable.
 pub(super) const ON_STABLE_MACHINE: &str = " on a stable machine";
@@ -100,7 +95,7 @@ fn child_process() {
 
 /// Machines `w0`, `w1` and so on, each with an identity, a settings file and a loopback address.
 pub(super) struct Site {
-    dir: TempDir,
+    sandbox: Sandbox,
     authority: Authority,
     hosts: Vec<Ipv4Addr>,
 }
@@ -111,14 +106,11 @@ fn node(at: usize) -> NodeId {
 
 impl Site {
     pub(super) fn new(peers: usize, more_settings: &str) -> Self {
-        static NEXT_HOST: AtomicU8 = AtomicU8::new(1);
-        let [.., high, low] = std::process::id().to_be_bytes();
-        let host = |_| Ipv4Addr::new(127, high, low, NEXT_HOST.fetch_add(1, Ordering::Relaxed));
-        let hosts: Vec<Ipv4Addr> = (0..peers).map(host).collect();
+        let hosts: Vec<Ipv4Addr> = (0..peers).map(|_| unique_host()).collect();
         let contacts: Vec<String> = hosts.iter().map(|host| format!("{host}:17400")).collect();
-        let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::create("jobs").unwrap());
+        let (sandbox, authority) = (Sandbox::new(), Authority::create("jobs").unwrap());
         for (at, host) in hosts.iter().enumerate() {
-            let own = dir.path().join(node(at).as_str());
+            let own = sandbox.path(node(at).as_str());
             authority.issue(&node(at)).unwrap().save(own.join("identity")).unwrap();
             let settings = format!(
                 "identity = 'identity'\ndata-dir = 'data'\npeers = {peers}\ncontacts = {contacts:?}\n\
@@ -126,38 +118,38 @@ impl Site {
             );
             fs::write(own.join("standin.toml"), settings).unwrap();
         }
-        Self { dir, authority, hosts }
+        Self { sandbox, authority, hosts }
     }
 
-    pub(super) fn start(&self, at: usize, program: &str) -> JobProcess {
-        self.launch(Command::new(std::env::current_exe().unwrap()), at, program)
+    fn dir(&self, at: usize) -> PathBuf {
+        self.sandbox.path(node(at).as_str())
     }
 
-    fn start_as_pid_1(&self, program: &str) -> JobProcess {
-        let mut unshare = Command::new("unshare");
+    pub(super) fn start(&self, at: usize, program: &str) -> Process {
+        self.launch(self.sandbox.command(std::env::current_exe().unwrap()), at, program)
+    }
+
+    fn start_as_pid_1(&self, program: &str) -> Process {
+        let mut unshare = self.sandbox.command("unshare");
         unshare.args(["--map-root-user", "--pid", "--kill-child"]).arg(std::env::current_exe().unwrap());
         self.launch(unshare, 0, program)
     }
 
     /// The log is what the process writes to its terminal.
-    fn start_on_terminal(&self, program: &str) -> JobProcess {
-        let mut shell = Command::new("sh");
+    fn start_on_terminal(&self, program: &str) -> Process {
+        let mut shell = self.sandbox.command("sh");
         shell.args(["-c", r#"exec script -qefc "exec '$0' $*" /dev/null >&2"#]);
         shell.arg(std::env::current_exe().unwrap()).env("TERM", "xterm").env("SHELL", "/bin/sh");
         self.launch(shell, 0, program)
     }
 
-    pub(super) fn start_all<const N: usize>(&self, programs: [&str; N]) -> [JobProcess; N] {
+    pub(super) fn start_all<const N: usize>(&self, programs: [&str; N]) -> [Process; N] {
         std::array::from_fn(|at| self.start(at, programs[at]))
     }
 
-    fn launch(&self, mut command: Command, at: usize, program: &str) -> JobProcess {
-        let dir = self.dir.path().join(node(at).as_str());
-        command.args(["proc::jobs::child_process", "--exact", "--ignored", "--nocapture"]);
-        command.env(PROGRAM, program).current_dir(&dir).stdin(Stdio::null()).stdout(Stdio::null());
-        let child =
-            command.stderr(File::create(dir.join("log")).unwrap()).kill_on_drop(true).spawn().unwrap();
-        JobProcess { child, dir }
+    fn launch(&self, mut command: Command, at: usize, program: &str) -> Process {
+        command.args(child_test_arguments(module_path!())).env(PROGRAM, program).current_dir(self.dir(at));
+        Process::spawn(&mut command).forbid("this peer cannot continue")
     }
 
     async fn operator(&self, at: usize) -> Client {
@@ -168,149 +160,101 @@ impl Site {
     }
 }
 
-/// Repeats a step that can time out on a loaded machine.
-pub(super) async fn eventually<T, E: std::fmt::Display>(step: impl AsyncFn() -> Result<T, E>) -> T {
-    let end = Instant::now() + DEADLINE;
-    loop {
-        match step().await {
-            Ok(value) => return value,
-            Err(e) => assert!(Instant::now() < end, "{e}"),
-        }
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
-pub(super) struct JobProcess {
-    child: Child,
-    dir: PathBuf,
-}
-
-fn read(path: &Path) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap()).into_owned()
-}
-
-impl JobProcess {
-    pub(super) fn log(&self) -> String {
-        read(&self.dir.join("log"))
-    }
-
-    pub(super) async fn logs(&self, text: &str) {
-        let check = async || {
-            let log = self.log();
-            if log.contains(text) { Ok(()) } else { Err(format!("{text:?} is not in the log:\n{log}")) }
-        };
-        eventually(check).await;
-    }
-
-    pub(super) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_raw(read(&self.dir.join("pid")).parse().unwrap()).unwrap(), signal).unwrap();
-    }
-
-    /// Waits until the process exits with this status, and returns its log.
-    pub(super) async fn exits_with(mut self, expected: i32) -> String {
-        let (status, log) = (timeout(DEADLINE, self.child.wait()).await, self.log());
-        assert_eq!(status.ok().and_then(|status| status.unwrap().code()), Some(expected), "{log}");
-        assert!(!log.contains("this peer cannot continue"), "{log}");
-        log
-    }
-}
-
 /// The error that the process printed last.
 fn error_in(log: &str) -> &str {
     log.lines().rev().find_map(|line| line.strip_prefix("Error: ")).unwrap_or_default()
 }
 
-async fn fails_everywhere_and_is_retried(settings: &str, programs: [&str; 3], status: i32) {
+fn fails_everywhere_and_is_retried(settings: &str, programs: [&str; 3], status: i32) {
     let site = Site::new(3, settings);
     for process in site.start_all(programs) {
-        let log = process.exits_with(status).await;
+        let log = process.exits_with(status);
         assert!(error_in(&log).contains("task 3 failed") && error_in(&log).contains("a bug"), "{log}");
     }
     let [first, second, third] = site.start_all(["waits"; 3]);
     for process in [&first, &second, &third] {
-        process.logs("failed_runs=1").await;
+        process.wait_for_text("failed_runs=1");
     }
-    third.signal(Signal::KILL);
-    drop(third.child.wait_with_output().await);
+    third.kill();
     let replacement = site.start(2, "finishes");
-    replacement.logs("failed_runs=1").await;
+    replacement.wait_for_text("failed_runs=1");
     for process in [first, second, replacement] {
-        process.exits_with(0).await;
+        process.exits_with(0);
     }
 }
 
-#[tokio::test]
-async fn a_failed_task_ends_the_job_on_every_machine_and_a_restart_retries_it() {
-    fails_everywhere_and_is_retried(JOB_EXIT_STATUS, ["propagates", "propagates", "waits"], 70).await;
+#[test]
+fn a_failed_task_ends_the_job_on_every_machine_and_a_restart_retries_it() {
+    fails_everywhere_and_is_retried(JOB_EXIT_STATUS, ["propagates", "propagates", "waits"], 70);
 }
 
-#[tokio::test]
-async fn a_job_also_fails_everywhere_if_the_program_cannot_be_blocked_before_its_runtime_ends() {
+#[test]
+fn a_job_also_fails_everywhere_if_the_program_cannot_be_blocked_before_its_runtime_ends() {
     let programs =
         ["propagates on one thread", "propagates with a clone in a task", "propagates on one thread"];
-    fails_everywhere_and_is_retried("", programs, 1).await;
+    fails_everywhere_and_is_retried("", programs, 1);
 }
 
-#[tokio::test]
-async fn a_handled_failure_and_a_local_error_do_not_end_the_job() {
+#[test]
+fn a_handled_failure_and_a_local_error_do_not_end_the_job() {
     let site = Site::new(3, JOB_EXIT_STATUS);
     let [first, second, unlucky] = site.start_all(["handles", "handles", "handles, then fails locally"]);
-    let log = unlucky.exits_with(1).await;
+    let log = unlucky.exits_with(1);
     assert!(error_in(&log).contains("NotFound"), "{log}");
     for process in [site.start(2, "finishes"), first, second] {
-        let log = process.exits_with(0).await;
+        let log = process.exits_with(0);
         assert!(!log.contains("the job has failed") && !log.contains("failed_runs"), "{log}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_drained_process_says_so_and_a_restart_does_not_wait_for_it_once_it_is_forgotten() {
     let site = Site::new(3, JOB_EXIT_STATUS);
     let [stays, restarts, drained] = site.start_all(["waits"; 3]);
     for process in [&stays, &restarts, &drained] {
-        process.logs("started as").await;
+        process.wait_for_text("started as");
     }
     let operator = site.operator(0).await;
     eventually(async || operator.drain(&node(2), PATIENCE).await).await;
-    let log = drained.exits_with(75).await;
+    let log = drained.exits_with(75);
     assert!(error_in(&log).contains("was drained"), "{log}");
     eventually(async || operator.forget(&node(2)).await).await;
 
     restarts.signal(Signal::TERM);
-    let log = restarts.exits_with(143).await;
+    let log = restarts.exits_with(143);
     assert_eq!(error_in(&log), "stopped by SIGTERM");
     for process in [site.start(1, "finishes"), stays] {
-        process.exits_with(0).await;
+        process.exits_with(0);
     }
 }
 
-#[tokio::test]
-async fn main_decides_the_exit_status_by_default() {
+#[test]
+fn main_decides_the_exit_status_by_default() {
     let site = Site::new(1, "");
     let process = site.start(0, "waits");
-    process.logs("started as").await;
+    process.wait_for_text("started as");
     process.signal(Signal::INT);
-    assert_eq!(error_in(&process.exits_with(1).await), "stopped by SIGINT");
+    assert_eq!(error_in(&process.exits_with(1)), "stopped by SIGINT");
 }
 
-#[tokio::test]
-async fn a_signal_after_the_job_has_finished_ends_the_process() {
+#[test]
+fn a_signal_after_the_job_has_finished_ends_the_process() {
     let site = Site::new(1, "");
     let process = site.start(0, "finishes, then hangs");
-    process.logs("the runtime has been dropped").await;
+    process.wait_for_text("the runtime has been dropped");
     process.signal(Signal::INT);
-    process.exits_with(130).await;
+    process.exits_with(130);
 }
 
-#[tokio::test]
-async fn a_second_signal_ends_the_process_after_its_runtime_has_ended() {
+#[test]
+fn a_second_signal_ends_the_process_after_its_runtime_has_ended() {
     let site = Site::new(1, "");
     let process = site.start(0, "waits, then hangs");
-    process.logs("started as").await;
+    process.wait_for_text("started as");
     process.signal(Signal::INT);
-    process.logs("the runtime has been dropped").await;
+    process.wait_for_text("the runtime has been dropped");
     process.signal(Signal::TERM);
-    process.exits_with(143).await;
+    process.exits_with(143);
 }
 
 #[tokio::test]
@@ -318,40 +262,41 @@ async fn a_second_signal_ends_the_process_after_its_runtime_has_ended() {
 async fn needs_unshare_a_second_signal_ends_pid_1() {
     let site = Site::new(1, "");
     let process = site.start_as_pid_1("ignores the job");
-    process.logs("started as process 1\n").await;
-    process.signal(Signal::TERM);
-    process.logs("leaving the cluster").await;
+    process.wait_for_text("started as process 1\n");
+    let pid = fs::read_to_string(site.dir(0).join("pid")).unwrap().parse().unwrap();
+    Signal::TERM.send_to(pid);
+    process.wait_for_text("leaving the cluster");
     // An earlier one would count as a duplicate of the first.
     sleep(Duration::from_secs(1)).await;
-    process.signal(Signal::TERM);
-    process.exits_with(143).await;
+    Signal::TERM.send_to(pid);
+    process.exits_with(143);
 }
 
 const ERASE_LINE: &str = "\x1b[2K";
 
-#[tokio::test]
-async fn a_progress_bar_is_drawn_on_a_terminal_and_erased_at_the_end() {
+#[test]
+fn a_progress_bar_is_drawn_on_a_terminal_and_erased_at_the_end() {
     let site = Site::new(1, "");
     let process = site.start_on_terminal("runs a stage until told");
-    process.logs("[==========>    ] fit: 2/3 done, 1 running, ").await;
-    fs::write(process.dir.join("end"), "").unwrap();
-    let log = process.exits_with(0).await;
+    process.wait_for_text("[==========>    ] fit: 2/3 done, 1 running, ");
+    fs::write(site.dir(0).join("end"), "").unwrap();
+    let log = process.exits_with(0);
     assert!(log.rsplit("] fit: ").next().unwrap().contains(ERASE_LINE), "{log:?}");
 }
 
-#[tokio::test]
-async fn a_setting_turns_the_progress_bar_off() {
+#[test]
+fn a_setting_turns_the_progress_bar_off() {
     let site = Site::new(1, "job-progress = false");
-    let log = site.start_on_terminal("runs a stage for a while").exits_with(0).await;
+    let log = site.start_on_terminal("runs a stage for a while").exits_with(0);
     assert!(log.contains("the job begins") && !log.contains("fit: ") && !log.contains(ERASE_LINE), "{log:?}");
 }
 
-#[tokio::test]
-async fn progress_is_logged_without_a_terminal() {
+#[test]
+fn progress_is_logged_without_a_terminal() {
     let site = Site::new(1, "");
     let process = site.start(0, "runs a stage until told");
-    process.logs("progress: 2/3 done, 1 running, ").await;
-    fs::write(process.dir.join("end"), "").unwrap();
-    let log = process.exits_with(0).await;
+    process.wait_for_text("progress: 2/3 done, 1 running, ");
+    fs::write(site.dir(0).join("end"), "").unwrap();
+    let log = process.exits_with(0);
     assert!(!log.contains('\x1b'), "{log:?}");
 }

@@ -1,23 +1,16 @@
 //! Jobs that are configured through the environment and their arguments.
 
 use clap::Parser;
-use rustix::process::{Pid, Signal, kill_process};
 use standin::Client;
 use standin::id::NodeId;
 use standin::identity::{Authority, Role, Token};
 use standin::job::{Job, JobError, Settings, TaskError};
-use std::fs::{self, File};
-use std::net::Ipv4Addr;
-use std::path::PathBuf;
-use std::process::Stdio;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
-use tempfile::TempDir;
-use tokio::process::{Child, Command};
-use tokio::time::timeout;
 
-use super::jobs::eventually;
-use crate::support::PATIENCE;
+use crate::job_process::{Process, Sandbox, Signal, child_test_arguments, eventually, unique_host};
 
 /// Holds the arguments of a child, because the test harness parses the real ones.
 const ARGUMENTS: &str = "JOB_ARGUMENTS";
@@ -89,51 +82,34 @@ fn child_process() {
 
 /// A user's home directory, which all machines share.
 pub(super) struct Home {
-    pub(super) dir: TempDir,
+    pub(super) sandbox: Sandbox,
     pub(super) token: Token,
-}
-
-/// A loopback address that no other test uses.
-pub(super) fn host() -> Ipv4Addr {
-    static NEXT: AtomicU8 = AtomicU8::new(1);
-    let [.., high, low] = std::process::id().to_be_bytes();
-    Ipv4Addr::new(127, high, low, NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 impl Home {
     pub(super) fn new() -> Self {
-        Self { dir: tempfile::tempdir().unwrap(), token: Token::generate().unwrap() }
+        Self { sandbox: Sandbox::new(), token: Token::generate().unwrap() }
     }
 
     fn start(&self, arguments: &str, variables: &[(&str, &str)]) -> Process {
-        self.launch(Command::new(std::env::current_exe().unwrap()), arguments, variables)
+        self.launch(self.sandbox.child_test(module_path!()), arguments, variables)
     }
 
-    /// `command` runs this test binary, by default in the home directory.
+    /// `executable` is this test binary. The test runner takes `argument` for the name of a test that does not exist.
+    pub(super) fn command(&self, executable: &Path, argument: &str) -> Command {
+        let mut command = self.sandbox.command(executable);
+        command.arg(argument).args(child_test_arguments(module_path!()));
+        command
+    }
+
     pub(super) fn launch(
         &self,
         mut command: Command,
         arguments: &str,
         variables: &[(&str, &str)],
     ) -> Process {
-        let (home, log) = (self.dir.path(), tempfile::NamedTempFile::new_in(&self.dir).unwrap());
-        let log = log.keep().unwrap().1;
-        if command.as_std().get_current_dir().is_none() {
-            command.current_dir(home);
-        }
-        command.args(["proc::settings::child_process", "--exact", "--ignored", "--nocapture"]);
-        let is_inherited = |name: &str| !name.starts_with("STANDIN_") && !name.contains("STATE_");
-        command
-            .env_clear()
-            .envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)));
-        command
-            .env("HOME", home)
-            .env("TMPDIR", home)
-            .env(ARGUMENTS, arguments)
-            .envs(variables.iter().copied());
-        let output = File::create(&log).unwrap();
-        command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
-        Process { child: command.kill_on_drop(true).spawn().unwrap(), log, secret: self.token.expose() }
+        command.env(ARGUMENTS, arguments).envs(variables.iter().copied());
+        Process::spawn(&mut command).forbid(&self.token.expose()[20..40])
     }
 
     pub(super) fn start_with_token(&self, arguments: &str, variables: &[(&str, &str)]) -> Process {
@@ -142,88 +118,54 @@ impl Home {
     }
 }
 
-pub(super) struct Process {
-    pub(super) child: Child,
-    log: PathBuf,
-    secret: String,
-}
-
-impl Process {
-    fn log(&self) -> String {
-        let log = String::from_utf8_lossy(&fs::read(&self.log).unwrap()).into_owned();
-        assert!(!log.contains(&self.secret[20..40]), "the output contains the token:\n{log}");
-        log
-    }
-
-    pub(super) async fn logs(&self, text: &str) -> String {
-        let check = async || {
-            let log = self.log();
-            if log.contains(text) { Ok(log) } else { Err(format!("{text:?} is not in the log:\n{log}")) }
-        };
-        eventually(check).await
-    }
-
-    fn terminate(&self) {
-        let pid = Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap();
-        kill_process(pid, Signal::TERM).unwrap();
-    }
-
-    pub(super) async fn exits(mut self, status: i32, text: &str) -> String {
-        let (actual, log) = (timeout(PATIENCE * 4, self.child.wait()).await, self.log());
-        assert_eq!(actual.ok().and_then(|actual| actual.unwrap().code()), Some(status), "{log}");
-        assert!(log.contains(text), "{text:?} is not in the log:\n{log}");
-        log
-    }
-}
-
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_token_contacts_and_a_number_of_peers_are_a_complete_configuration() {
-    let (home, hosts) = (Home::new(), [host(), host(), host()]);
+    let (home, hosts) = (Home::new(), [unique_host(), unique_host(), unique_host()]);
     let contacts = hosts.map(|host| format!("{host}:17500")).join(" ");
     let start = |at: usize, arguments: &str| {
         // The machines share one network stack. An address without a port gets the port of `listen`.
         let arguments = format!("--listen {0}:17500 --advertise {0} {arguments}", hosts[at]);
         home.start_with_token(&arguments, &[("STANDIN_CONTACTS", &contacts), ("STANDIN_PEERS", "3")])
     };
-    let [first, second, mut third] = [0, 1, 2].map(|at| start(at, ""));
+    let [first, second, third] = [0, 1, 2].map(|at| start(at, ""));
     for process in [&first, &second, &third] {
-        assert!(process.logs("started as node-").await.contains("using a new directory"));
+        assert!(process.wait_for_text("started as node-").contains("using a new directory"));
     }
     let operator = home.token.issue(Role::Operator, &NodeId::new("ann").unwrap()).unwrap();
     let client =
         eventually(async || Client::connect(operator.clone(), [format!("{}:17501", hosts[0])]).await).await;
     eventually(async || client.report().await).await;
 
-    third.child.kill().await.unwrap();
-    let restarted = start(2, "--result 7").exits(0, "the result is 7").await;
+    third.kill();
+    let restarted = start(2, "--result 7").exits(0, "the result is 7");
     assert!(restarted.contains("using the existing directory"), "{restarted}");
     for process in [first, second] {
-        process.exits(0, "the result is 7").await;
+        process.exits(0, "the result is 7");
     }
 }
 
-#[tokio::test]
-async fn a_process_whose_failure_was_retried_does_not_fail_the_job() {
-    let (home, hosts) = (Home::new(), [host(), host()].map(|host| format!("{host}:17500")));
+#[test]
+fn a_process_whose_failure_was_retried_does_not_fail_the_job() {
+    let (home, hosts) = (Home::new(), [unique_host(), unique_host()].map(|host| format!("{host}:17500")));
     let start = |at: usize, program: &str, options: &str| {
         let options = format!("--listen {} --data-dir data-{at} --job-exit-status true {options}", hosts[at]);
         home.start_with_token(&options, &[("STANDIN_PROGRAM", program)])
     };
     let old = start(0, "1", "--task-succeeds false");
-    old.logs("loaded: false").await;
+    old.wait_for_text("loaded: false");
     let new = start(1, "2", &format!("--peers 2 --contacts {} --task-succeeds true", hosts[0]));
-    new.logs("loaded: true").await;
-    fs::write(home.dir.path().join("resume"), "").unwrap();
-    old.exits(1, "restart this process").await;
-    assert!(!new.log().contains("the job has failed"));
+    new.wait_for_text("loaded: true");
+    fs::write(home.sandbox.path("resume"), "").unwrap();
+    old.exits(1, "restart this process");
+    assert!(!new.output().contains("the job has failed"));
 }
 
-#[tokio::test]
-async fn settings_that_clap_has_not_parsed_are_read_from_the_environment() {
-    let (home, hosts) = (Home::new(), [host(), host()].map(|host| format!("{host}:17500")));
+#[test]
+fn settings_that_clap_has_not_parsed_are_read_from_the_environment() {
+    let (home, hosts) = (Home::new(), [unique_host(), unique_host()].map(|host| format!("{host}:17500")));
     let contacts = hosts.join(",");
     // A named file must not override the variables either.
-    fs::write(home.dir.path().join("named.toml"), "peers = 1\nzone = 'a'").unwrap();
+    fs::write(home.sandbox.path("named.toml"), "peers = 1\nzone = 'a'").unwrap();
     let start = |at: usize, arguments: &str| {
         let variables = [
             ("STANDIN_LISTEN", hosts[at].as_str()),
@@ -234,26 +176,24 @@ async fn settings_that_clap_has_not_parsed_are_read_from_the_environment() {
         home.start_with_token(&format!("--default-settings --zone a {arguments}"), &variables)
     };
     for process in [start(0, "--result 7"), start(1, "")] {
-        process.exits(0, "the result is 7").await;
+        process.exits(0, "the result is 7");
     }
 }
 
-#[tokio::test]
-async fn a_job_resumes_in_its_default_directory_and_another_token_starts_another_job() {
+#[test]
+fn a_job_resumes_in_its_default_directory_and_another_token_starts_another_job() {
     let (home, other) = (Home::new(), Token::generate().unwrap());
-    let listen = format!("{}:17500", host());
+    let listen = format!("{}:17500", unique_host());
     let variables = [("STANDIN_LISTEN", listen.as_str()), ("STANDIN_NODE", "w1")];
-    let log = home.start_with_token("--result 1", &variables).exits(0, "the result is 1").await;
-    assert!(log.contains(home.dir.path().join(".local/state/standin").to_str().unwrap()), "{log}");
-    home.start_with_token("--result 2", &variables).exits(0, "the result is 1").await;
-    other.save(home.dir.path().join("token")).unwrap();
-    home.start_with_token("--result 3 --job-token-file ~/token", &variables)
-        .exits(0, "the result is 3")
-        .await;
+    let log = home.start_with_token("--result 1", &variables).exits(0, "the result is 1");
+    assert!(log.contains(home.sandbox.path(".local/state/standin").to_str().unwrap()), "{log}");
+    home.start_with_token("--result 2", &variables).exits(0, "the result is 1");
+    other.save(home.sandbox.path("token")).unwrap();
+    home.start_with_token("--result 3 --job-token-file ~/token", &variables).exits(0, "the result is 3");
 }
 
-#[tokio::test]
-async fn invalid_variables_are_refused_by_name_and_the_token_is_never_shown() {
+#[test]
+fn invalid_variables_are_refused_by_name_and_the_token_is_never_shown() {
     let home = Home::new();
     let token = home.token.expose();
     for (variable, value, status, text) in [
@@ -267,15 +207,15 @@ async fn invalid_variables_are_refused_by_name_and_the_token_is_never_shown() {
         ("STANDIN_TOKEN", &token[..60], 1, "truncated"),
         ("STANDIN_TOKEN_FILE", &token, 1, "`token-file` contains a token"),
     ] {
-        home.start_with_token("", &[(variable, value)]).exits(status, text).await;
+        home.start_with_token("", &[(variable, value)]).exits(status, text);
     }
-    home.start_with_token("--help", &[("STANDIN_TOKEN_FILE", &token)]).exits(0, "--job-token-file").await;
+    home.start_with_token("--help", &[("STANDIN_TOKEN_FILE", &token)]).exits(0, "--job-token-file");
 }
 
-#[tokio::test]
-async fn empty_variables_are_unset_and_misspelled_ones_cause_a_warning() {
+#[test]
+fn empty_variables_are_unset_and_misspelled_ones_cause_a_warning() {
     let home = Home::new();
-    fs::write(home.dir.path().join("standin.toml"), "peers = 0").unwrap();
+    fs::write(home.sandbox.path("standin.toml"), "peers = 0").unwrap();
     let empty =
         ["STANDIN_SETTINGS", "STANDIN_PEERS", "STANDIN_DATA_DIR", "STANDIN_TIMING"].map(|name| (name, ""));
     let misspelled = [("STANDIN_CONTACT", "a"), ("standin_peers", "3"), ("STANDIN_LISTEN_PORT", "9000")];
@@ -285,57 +225,55 @@ async fn empty_variables_are_unset_and_misspelled_ones_cause_a_warning() {
         ("STANDIN_SERVICE_PORT_PEERS", "7400"),
         ("STANDIN_PORT_7400_UDP_PORT", "7400"),
     ];
-    let log =
-        home.start("", &[&empty[..], &misspelled, &of_kubernetes].concat()).exits(1, "`peers`: 0").await;
+    let log = home.start("", &[&empty[..], &misspelled, &of_kubernetes].concat()).exits(1, "`peers`: 0");
     assert_eq!(log.matches("ignoring an unknown environment variable").count(), misspelled.len(), "{log}");
     assert!(misspelled.iter().all(|(name, _)| log.contains(name)), "{log}");
 }
 
-#[tokio::test]
-async fn a_program_with_a_certificate_ignores_an_inherited_token_and_may_listen_on_a_name() {
+#[test]
+fn a_program_with_a_certificate_ignores_an_inherited_token_and_may_listen_on_a_name() {
     let home = Home::new();
     let identity = Authority::create("jobs").unwrap().issue(&NodeId::new("w1").unwrap()).unwrap();
-    identity.save(home.dir.path().join("identity")).unwrap();
+    identity.save(home.sandbox.path("identity")).unwrap();
     let arguments =
         "--identity identity --data-dir ~/data --listen localhost:0 --http localhost:0 --result 1";
-    home.start_with_token(arguments, &[]).exits(0, "started as w1").await;
-    assert!(home.dir.path().join("data").is_dir() && !home.dir.path().join("~").exists());
+    home.start_with_token(arguments, &[]).exits(0, "started as w1");
+    assert!(home.sandbox.path("data").is_dir() && !home.sandbox.path("~").exists());
 }
 
-#[tokio::test]
-async fn two_runs_without_settings_are_independent() {
+#[test]
+fn two_runs_without_settings_are_independent() {
     let home = Home::new();
-    let mut first = home.start("", &[]);
-    first.logs("started as").await;
-    home.start("--result 2", &[]).exits(0, "the result is 2").await;
-    assert!(first.child.try_wait().unwrap().is_none(), "{}", first.log());
+    let first = home.start("", &[]);
+    first.wait_for_text("started as");
+    home.start("--result 2", &[]).exits(0, "the result is 2");
+    assert!(first.is_running());
 }
 
-#[tokio::test]
-async fn the_zone_becomes_a_label_and_the_program_keeps_its_own_flag() {
-    Home::new().start("--zone a --result 1", &[("STANDIN_ZONE", "a")]).exits(0, "the result is 1").await;
+#[test]
+fn the_zone_becomes_a_label_and_the_program_keeps_its_own_flag() {
+    Home::new().start("--zone a --result 1", &[("STANDIN_ZONE", "a")]).exits(0, "the result is 1");
 }
 
-#[tokio::test]
-async fn a_process_waits_for_its_contacts_to_resolve_until_it_is_stopped() {
+#[test]
+fn a_process_waits_for_its_contacts_to_resolve_until_it_is_stopped() {
     let home = Home::new();
     // No DNS name has such a long label, so the resolver fails without a query.
     let process = home.start_with_token("--peers 3", &[("STANDIN_CONTACTS", &"x".repeat(64))]);
-    process.logs("waiting for a contact to resolve").await;
-    process.terminate();
-    process.exits(143, "xxx:7400").await;
+    process.wait_for_text("waiting for a contact to resolve");
+    process.signal(Signal::TERM);
+    process.exits(143, "xxx:7400");
 }
 
-#[tokio::test]
-async fn leave_within_limits_a_departure_that_cannot_complete() {
+#[test]
+fn leave_within_limits_a_departure_that_cannot_complete() {
     let home = Home::new();
     let start = || home.start("--peers 2", &[("STANDIN_TIMING", "wan"), ("STANDIN_LEAVE_WITHIN", "1s")]);
-    let [mut leaves, mut dies] = [start(), start()];
-    leaves.logs("started as").await;
-    dies.logs("started as").await;
-    dies.child.kill().await.unwrap();
-    leaves.terminate();
+    let [leaves, dies] = [start(), start()];
+    leaves.wait_for_text("started as");
+    dies.wait_for_text("started as");
+    dies.kill();
+    leaves.signal(Signal::TERM);
     // Without a majority, the departure takes until its deadline, whose default is 75 s with this timing.
-    assert!(timeout(Duration::from_secs(40), leaves.child.wait()).await.is_ok(), "{}", leaves.log());
-    leaves.exits(1, "could not leave gracefully").await;
+    leaves.with_timeout(Duration::from_secs(40)).exits(1, "could not leave gracefully");
 }

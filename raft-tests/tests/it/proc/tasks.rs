@@ -1,13 +1,13 @@
 //! Tasks on real threads in real processes: signals, and the figures of docs/tasks.md.
 
-use rustix::process::Signal;
 use serde_bytes::ByteBuf;
 use standin::job::{Job, JobError};
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use super::jobs::{JOB_EXIT_STATUS, JobProcess, Site, eventually};
+use super::jobs::{JOB_EXIT_STATUS, Site};
+use crate::job_process::{Process, Signal, take_first};
 
 const STEP: Duration = Duration::from_millis(50);
 
@@ -50,28 +50,27 @@ fn steps(log: &str) -> Vec<u32> {
 }
 
 /// Waits until one of the processes has logged so many steps, and takes it out.
-async fn counter(processes: &mut Vec<JobProcess>, count: usize) -> JobProcess {
-    let find = async || processes.iter().position(|p| steps(&p.log()).len() >= count).ok_or("no task runs");
-    processes.swap_remove(eventually(find).await)
+fn counter(processes: &mut Vec<Process>, count: usize) -> Process {
+    take_first(processes, |output| steps(output).len() >= count)
 }
 
-#[tokio::test]
-async fn a_signal_flushes_a_tasks_progress_and_a_restart_continues_from_there() {
+#[test]
+fn a_signal_flushes_a_tasks_progress_and_a_restart_continues_from_there() {
     let site = Site::new(1, JOB_EXIT_STATUS);
-    let first = counter(&mut vec![site.start(0, "counts")], 3).await;
+    let first = counter(&mut vec![site.start(0, "counts")], 3);
     first.signal(Signal::TERM);
-    let last = steps(&first.exits_with(143).await).pop().unwrap();
-    let second = counter(&mut vec![site.start(0, "counts")], 1).await;
-    assert_eq!(steps(&second.log())[0], last + 1);
+    let last = steps(&first.exits_with(143)).pop().unwrap();
+    let second = counter(&mut vec![site.start(0, "counts")], 1);
+    assert_eq!(steps(&second.stderr())[0], last + 1);
 }
 
-#[tokio::test]
-async fn a_task_that_hangs_does_not_keep_its_process_alive_after_a_signal() {
+#[test]
+fn a_task_that_hangs_does_not_keep_its_process_alive_after_a_signal() {
     let site = Site::new(1, "");
     let process = site.start(0, "hangs in a task");
-    process.logs("the task hangs").await;
+    process.wait_for_text("the task hangs");
     process.signal(Signal::TERM);
-    assert!(process.exits_with(1).await.contains("stopped by SIGTERM"));
+    assert!(process.exits_with(1).contains("stopped by SIGTERM"));
 }
 
 #[tokio::test]
@@ -80,13 +79,13 @@ async fn measure_what_a_kill_costs_a_task_that_saves() {
     for run in 0..8 {
         let site = Site::new(3, "");
         let mut processes = Vec::from(site.start_all(["counts"; 3]));
-        let victim = counter(&mut processes, 40).await;
+        let victim = counter(&mut processes, 40);
         sleep(STEP * 3 * run).await;
         victim.signal(Signal::KILL);
         let killed = Instant::now();
-        let successor = counter(&mut processes, 1).await;
+        let successor = counter(&mut processes, 1);
         let pause = killed.elapsed() - STEP;
-        let lost = STEP * (steps(&victim.log()).pop().unwrap() + 1 - steps(&successor.log())[0]);
+        let lost = STEP * (steps(&victim.stderr()).pop().unwrap() + 1 - steps(&successor.stderr())[0]);
         println!("the task ran elsewhere after {pause:.2?}, and repeated {lost:?} of work");
     }
 }
@@ -158,12 +157,12 @@ fn incompressible(seed: u64, bytes: usize) -> ByteBuf {
     ByteBuf::from(out)
 }
 
-#[tokio::test]
+#[test]
 #[ignore = "make measure"]
-async fn measure_the_cost_of_tasks_in_three_processes() {
+fn measure_the_cost_of_tasks_in_three_processes() {
     let site = Site::new(3, "");
     for (at, process) in site.start_all(["measures"; 3]).into_iter().enumerate() {
-        let log = process.exits_with(0).await;
+        let log = process.exits_with(0);
         log.lines()
             .filter_map(|line| line.strip_prefix("figure: "))
             .for_each(|line| println!("w{at}: {line}"));

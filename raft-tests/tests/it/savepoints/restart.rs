@@ -7,8 +7,8 @@ use standin::savepoint::{Location, OldCluster};
 use std::fs::{self, File};
 use std::io::Write;
 use std::process::Stdio;
-use tokio::process::Command;
 
+use crate::job_process::{Process, Sandbox};
 use crate::support::until;
 
 #[derive(Parser)]
@@ -30,32 +30,28 @@ async fn child_process() {
 
 /// Returns what the first and the second run of the program have read.
 async fn inputs_around_a_restore(input: Stdio) -> Vec<String> {
-    let (dir, store) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let test = format!("{}::child_process", module_path!().split_once("::").unwrap().1);
-    let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args([&test, "--exact", "--ignored", "--nocapture"]).current_dir(dir.path()).env_clear();
+    let (sandbox, store) = (Sandbox::new(), tempfile::tempdir().unwrap());
+    let mut command = sandbox.child_test(module_path!());
     command.envs([
         ("STANDIN_LISTEN", "127.0.0.1:0"),
         ("STANDIN_CLIENTS", "off"),
         ("STANDIN_DATA_DIR", "data"),
     ]);
     command.env("STANDIN_TOKEN", Token::generate().unwrap().expose()).env("STANDIN_SAVEPOINTS", store.path());
-    command.env("STANDIN_RECOVER_AFTER", "5s").stdin(input).stdout(Stdio::null()).kill_on_drop(true);
-    let mut process = command.stderr(File::create(dir.path().join("log")).unwrap()).spawn().unwrap();
-    let log = || fs::read_to_string(dir.path().join("log")).unwrap();
-    until("the job has a savepoint", || log().contains("saved\n")).await;
+    let process = Process::spawn(command.env("STANDIN_RECOVER_AFTER", "5s").stdin(input));
+    until("the job has a savepoint", || process.stderr().contains("saved\n")).await;
     let location = Location::open(store.path().to_str().unwrap()).unwrap();
     let newest = location.list().await.unwrap().swap_remove(0).name;
     location.restore(&newest, OldCluster::MayBeRunning).await.unwrap();
     let inputs = || {
-        let log = log();
+        let log = process.stderr();
         Vec::from_iter(
             log.split_inclusive('\n')
                 .filter_map(|line| Some(line.strip_prefix("input: ")?.strip_suffix('\n')?.to_owned())),
         )
     };
     until("the program has restarted", || inputs().len() == 2).await;
-    process.kill().await.unwrap();
+    process.kill();
     inputs()
 }
 

@@ -8,14 +8,14 @@ use standin::identity::Token;
 use standin::job::{Job, JobError, Settings};
 use standin::{Peer, Placement, Standing};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::fs;
+use std::path::PathBuf;
+use std::process::Stdio;
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::network::{Machine, Switch, Wiring, address};
+use crate::job_process::{Process, Sandbox, Signal, eventually};
 use crate::support::PATIENCE;
 
 /// The directory that serves as a machine's disk, because all machines share one file system.
@@ -23,7 +23,6 @@ const DISK: &str = "AUTOSCALING_DISK";
 const TASKS: &str = "AUTOSCALING_TASKS";
 const TASK_TIME: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(50);
-const DEADLINE: Duration = PATIENCE.saturating_mul(4);
 
 /// The tasks that have reported to it. It waits for its home, so the job ends only if every name has an owner.
 #[derive(Default, Serialize, Deserialize)]
@@ -142,25 +141,27 @@ fn child_process() {
 struct ScalingGroup {
     switch: Switch,
     /// The machines that exist, by the last byte of their address.
-    instances: BTreeMap<u8, (Machine, Child)>,
+    instances: BTreeMap<u8, Machine>,
+    /// The processes of all machines, including the destroyed ones.
+    processes: BTreeMap<u8, Process>,
     launched: u8,
-    template: Vec<(&'static str, String)>,
+    token: String,
     tasks: u64,
-    root: TempDir,
+    sandbox: Sandbox,
 }
 
 impl ScalingGroup {
     async fn start(peers: usize, tasks: u64) -> Self {
-        let root = tempfile::tempdir().unwrap();
-        let switch =
-            Switch::new(root.path().join("network"), Wiring { mtu: 1500, round_trip: Duration::ZERO });
-        let template = vec![
-            ("STANDIN_TOKEN", Token::generate().unwrap().expose()),
+        let (mut sandbox, token) = (Sandbox::new(), Token::generate().unwrap().expose());
+        let switch = Switch::new(sandbox.path("network"), Wiring { mtu: 1500, round_trip: Duration::ZERO });
+        sandbox.set([
+            ("STANDIN_TOKEN", token.clone()),
             ("STANDIN_CONTACTS", "workers.internal".into()),
             ("STANDIN_PEERS", peers.to_string()),
             (TASKS, tasks.to_string()),
-        ];
-        let mut group = Self { switch, instances: BTreeMap::new(), launched: 0, template, tasks, root };
+        ]);
+        let (instances, processes) = Default::default();
+        let mut group = Self { switch, instances, processes, launched: 0, token, tasks, sandbox };
         for _ in 0..peers {
             let machine = group.provision().await;
             group.launch(machine, None);
@@ -170,7 +171,7 @@ impl ScalingGroup {
     }
 
     fn dir(&self, host: u8) -> PathBuf {
-        self.root.path().join(host.to_string())
+        self.sandbox.path(host.to_string())
     }
 
     async fn provision(&mut self) -> Machine {
@@ -181,19 +182,16 @@ impl ScalingGroup {
     /// Adds a machine to the group's DNS name, and starts the program there.
     fn launch(&mut self, machine: Machine, node: Option<&NodeId>) -> u8 {
         let host = machine.address.octets()[3];
-        let all = || self.instances.values().map(|(machine, _)| machine).chain([&machine]);
+        let all = || self.instances.values().chain([&machine]);
         let records: String =
             all().map(|machine| format!("{} workers.internal\n", machine.address)).collect();
         all().for_each(|machine| machine.set_hosts(&records));
-        let dir = self.dir(host);
-        fs::create_dir(&dir).unwrap();
-        let mut program = Command::new(std::env::current_exe().unwrap());
-        program.args(["proc::namespaces::autoscaling::child_process", "--exact", "--ignored", "--nocapture"]);
-        program.envs(self.template.clone()).env(DISK, &dir);
-        program.envs(node.map(|node| ("STANDIN_NODE", node.as_str())));
-        let (mut command, log) = (machine.wrap(&program), File::create(dir.join("log")).unwrap());
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
-        self.instances.insert(host, (machine, child));
+        let wrapped = machine.wrap(&self.sandbox.child_test(module_path!()));
+        let mut command = self.sandbox.command(wrapped.get_program());
+        command.args(wrapped.get_args()).env(DISK, self.sandbox.create_dir(host.to_string()));
+        command.envs(node.map(|node| ("STANDIN_NODE", node.as_str()))).stdin(Stdio::piped());
+        self.processes.insert(host, Process::spawn(&mut command));
+        self.instances.insert(host, machine);
         host
     }
 
@@ -202,14 +200,7 @@ impl ScalingGroup {
     }
 
     async fn wait<T>(&self, what: &str, found: impl Fn() -> Option<T>) -> T {
-        let end = Instant::now() + DEADLINE;
-        loop {
-            if let Some(found) = found() {
-                return found;
-            }
-            assert!(Instant::now() < end, "not in time: {what}\n{}", self.logs());
-            sleep(POLL).await;
-        }
+        eventually(async || found().ok_or_else(|| format!("not in time: {what}"))).await
     }
 
     async fn wait_until_redundant(&self) {
@@ -223,42 +214,33 @@ impl ScalingGroup {
         let is_victim =
             |host: &u8| Some((*host, self.report(*host).filter(|report| report.leads == leader)?.node));
         let (host, node) = self.wait("a victim", || self.instances.keys().find_map(is_victim)).await;
-        let (new, (old, mut child)) = (self.provision().await, self.instances.remove(&host).unwrap());
+        let (new, old) = (self.provision().await, self.instances.remove(&host).unwrap());
         self.switch.unplug(&old);
         let lost_us = monotonic_us();
-        child.kill().unwrap();
+        self.processes[&host].signal(Signal::KILL);
         let new = self.launch(new, is_named.then_some(&node));
-        child.wait().unwrap();
+        self.processes[&host].wait_for_exit();
         fs::remove_dir_all(self.dir(host).join("data")).unwrap();
         let report = self.wait("the replacement", || self.report(new)).await;
         Duration::from_micros(report.ready_us - lost_us)
     }
 
-    fn logs(&self) -> String {
-        (1..=self.launched).map(|host| read(&self.dir(host).join("log"))).collect()
-    }
-
     /// Lets the job end, and checks its result on every machine.
-    async fn finish(mut self) {
-        fs::write(self.root.path().join("end"), "").unwrap();
+    async fn finish(self) {
+        fs::write(self.sandbox.path("end"), "").unwrap();
         let expected = ((1..=self.tasks).map(|n| n * n).sum::<u64>(), (1..=self.tasks).sum::<u64>());
         for host in self.instances.keys() {
-            let result = || Some(read(&self.dir(*host).join("result"))).filter(|text| !text.is_empty());
+            let result =
+                || fs::read_to_string(self.dir(*host).join("result")).ok().filter(|text| !text.is_empty());
             assert_eq!(self.wait("the result", result).await, format!("{expected:?}"));
         }
-        let logs = self.logs();
-        assert_eq!(logs.matches(" bootstrapped a cluster").count(), 1, "{logs}");
-        assert!(!logs.contains(&self.template[0].1), "the token is in a log");
-        for (_, (_, mut child)) in std::mem::take(&mut self.instances) {
-            // `wait` would close the input, which ends the child.
-            let _input = child.stdin.take();
-            assert!(child.wait().unwrap().success());
+        let logs: String = self.processes.values().map(Process::stderr).collect();
+        assert_eq!(logs.matches(" bootstrapped a cluster").count(), 1);
+        assert!(!logs.contains(&self.token), "the token is in a log");
+        for host in self.instances.keys() {
+            self.processes[host].exits_with(0);
         }
     }
-}
-
-fn read(path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_default()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,19 +5,16 @@ use standin::Peer;
 use standin::identity::Token;
 use standin::job::{Job, JobError, Settings};
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::net::Ipv4Addr;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::DEADLINE;
 use super::proxy::{Action, Proxy};
 use super::server::{BUCKET, SECRET_KEY, Server, options};
+use crate::job_process::{Process, Sandbox, Signal, unique_host};
 
 /// Names a file with the number of steps that tasks may have done. A test raises it to let the job proceed.
 const LIMIT_FILE: &str = "TEST_LIMIT_FILE";
@@ -92,15 +89,8 @@ async fn child_process() {
 
 /// A process and its disk.
 struct Machine {
-    process: Child,
-    pid: u32,
-    disk: TempDir,
-}
-
-impl Machine {
-    fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(self.disk.path().join("log")).unwrap()).into_owned()
-    }
+    process: Process,
+    _disk: TempDir,
 }
 
 /// Identical machines without names, as a cloud provides them.
@@ -108,15 +98,14 @@ struct Fleet {
     machines: Vec<Machine>,
     size: usize,
     server: Server,
-    shared: TempDir,
-    environment: Vec<(&'static str, String)>,
+    sandbox: Sandbox,
 }
 
 impl Fleet {
     fn new(size: usize, server: Server, endpoint: &str, trusted: &Path) -> Self {
-        let shared = tempfile::tempdir().unwrap();
-        let mut environment = Vec::from(options(endpoint, SECRET_KEY));
-        environment.extend([
+        let mut sandbox = Sandbox::new();
+        sandbox.set(options(endpoint, SECRET_KEY));
+        sandbox.set([
             ("STANDIN_TOKEN", Token::generate().unwrap().expose()),
             ("STANDIN_PEERS", size.to_string()),
             ("STANDIN_DATA_DIR", "data".to_owned()),
@@ -125,58 +114,45 @@ impl Fleet {
             ("STANDIN_SAVEPOINT_EVERY", "1s".to_owned()),
             ("STANDIN_RECOVER_AFTER", "5s".to_owned()),
             ("SSL_CERT_FILE", trusted.display().to_string()),
-            (LIMIT_FILE, shared.path().join("limit").display().to_string()),
+            (LIMIT_FILE, sandbox.path("limit").display().to_string()),
         ]);
-        let fleet = Self { machines: vec![], size, server, shared, environment };
+        let fleet = Self { machines: vec![], size, server, sandbox };
         fleet.allow_steps(0);
         fleet
     }
 
     /// Starts the missing machines, with empty disks and new addresses. They know only each other's addresses.
     fn replenish(&mut self) {
-        static NEXT_HOST: AtomicU8 = AtomicU8::new(128);
-        let [.., high, low] = std::process::id().to_be_bytes();
-        let host = |_| Ipv4Addr::new(127, high, low, NEXT_HOST.fetch_add(1, Ordering::Relaxed));
         let addresses: Vec<String> =
-            (self.machines.len()..self.size).map(host).map(|host| format!("{host}:17400")).collect();
-        let test = format!("{}::child_process", module_path!().split_once("::").unwrap().1);
+            (self.machines.len()..self.size).map(|_| format!("{}:17400", unique_host())).collect();
         for address in &addresses {
             let disk = tempfile::tempdir().unwrap();
-            let mut command = Command::new(std::env::current_exe().unwrap());
-            command.args([&test, "--exact", "--ignored", "--nocapture"]).current_dir(disk.path());
-            command.env_clear().envs(self.environment.clone());
+            let mut command = self.sandbox.child_test(module_path!());
             command.env("STANDIN_LISTEN", address).env("STANDIN_CONTACTS", addresses.join(","));
-            command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
-            let process = command.stderr(File::create(disk.path().join("log")).unwrap()).spawn().unwrap();
-            self.machines.push(Machine { pid: process.id().unwrap(), process, disk });
+            let process = Process::spawn(command.current_dir(&disk)).forbid(SECRET_KEY);
+            self.machines.push(Machine { process, _disk: disk });
         }
     }
 
     /// Kills the first `count` machines without notice, and deletes their disks.
-    async fn destroy(&mut self, count: usize) {
+    fn destroy(&mut self, count: usize) {
         println!("before the destruction:\n{}", self.logs());
-        let mut victims: Vec<Machine> = self.machines.drain(..count).collect();
-        for victim in &mut victims {
-            victim.process.start_kill().unwrap();
-        }
-        for victim in &mut victims {
-            victim.process.wait().await.unwrap();
-        }
+        self.machines[..count].iter().for_each(|victim| victim.process.signal(Signal::KILL));
+        self.machines.drain(..count);
     }
 
     fn allow_steps(&self, steps: u64) {
-        fs::write(self.shared.path().join("limit"), steps.to_string()).unwrap();
+        fs::write(self.sandbox.path("limit"), steps.to_string()).unwrap();
     }
 
     fn logs(&self) -> String {
-        self.machines.iter().map(Machine::log).collect::<Vec<_>>().join("\n-----\n")
+        self.machines.iter().map(|machine| machine.process.stderr()).collect::<Vec<_>>().join("\n-----\n")
     }
 
     async fn wait_until(&self, what: &str, mut holds: impl AsyncFnMut() -> bool) {
         let end = Instant::now() + DEADLINE;
         while !holds().await {
-            let logs = self.logs();
-            assert!(Instant::now() < end && !logs.contains("panicked"), "not in time: {what}\n{logs}");
+            assert!(Instant::now() < end && !self.logs().contains("panicked"), "not in time: {what}");
             sleep(4 * POLL).await;
         }
     }
@@ -184,7 +160,7 @@ impl Fleet {
     /// Waits until the cluster is complete, so that no machine misses the end of the job and every loss counts.
     async fn all_vote(&self) {
         let sees_all = |machine: &Machine| {
-            let log = machine.log();
+            let log = machine.process.stderr();
             log.rsplit("main starts").next().unwrap().contains(&format!("{} machines vote", self.size))
         };
         self.wait_until("all machines vote", async || self.machines.iter().all(sees_all)).await;
@@ -210,37 +186,31 @@ impl Fleet {
     fn assert_resumed(&self, log: &str, steps: u64) {
         let starts = log.lines().filter_map(|line| line.strip_prefix("a task starts at step ")?.parse().ok());
         let earliest: Option<u64> = starts.min();
-        assert!(earliest > Some(steps), "a task started at step {earliest:?}\n{}", self.logs());
-        assert!(!log.contains("computed the seed"), "a result was computed again\n{}", self.logs());
+        assert!(earliest > Some(steps), "a task started at step {earliest:?}");
+        assert!(!log.contains("computed the seed"), "a result was computed again");
     }
 
     /// Lets the job run to its end, and checks the result on every machine.
-    async fn finish(&mut self) {
+    async fn finish(&self) {
         self.all_vote().await;
         self.allow_steps(STEPS);
         let expected: Vec<u64> = (0..TASKS).map(|task| (0..STEPS).fold(seed(task), step)).collect();
-        for at in 0..self.machines.len() {
-            let status = timeout(DEADLINE, self.machines[at].process.wait()).await;
-            assert!(matches!(status, Ok(Ok(status)) if status.success()), "{status:?}\n{}", self.logs());
-            let log = self.machines[at].log();
-            assert!(log.contains(&format!("the result is {expected:?}")), "{log}");
-            assert!(!log.contains(SECRET_KEY), "{log}");
+        for machine in &self.machines {
+            machine.process.exits(0, &format!("the result is {expected:?}"));
         }
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn an_unused_location_with_a_variable_in_its_url_is_refused() {
-    let (empty_store, dir) = (Proxy::start(None).await, tempfile::tempdir().unwrap());
+    let (empty_store, sandbox) = (Proxy::start(None).await, Sandbox::new());
     empty_store.set(|request| match request.contains("list-type") {
         true => Action::Refuse(200, ""),
         false => Action::Refuse(404, "NoSuchKey"),
     });
     for folder in ["$JOB", "jobs/${JOB}", "job-$(ID)"] {
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        let test = format!("{}::child_process", module_path!().split_once("::").unwrap().1);
-        command.args([&test, "--exact", "--ignored", "--nocapture"]).current_dir(&dir).kill_on_drop(true);
-        command.env_clear().envs(options(&format!("http://{}", empty_store.address), SECRET_KEY));
+        let mut command = sandbox.child_test(module_path!());
+        command.envs(options(&format!("http://{}", empty_store.address), SECRET_KEY));
         command.envs([
             (LIMIT_FILE, "limit"),
             ("STANDIN_LISTEN", "127.0.0.1:0"),
@@ -248,9 +218,9 @@ async fn an_unused_location_with_a_variable_in_its_url_is_refused() {
         ]);
         command.env("STANDIN_TOKEN", Token::generate().unwrap().expose());
         command.env("STANDIN_SAVEPOINTS", format!("s3://{BUCKET}/{folder}"));
-        let output = timeout(DEADLINE, command.output()).await.unwrap().unwrap();
-        let log = String::from_utf8_lossy(&output.stderr);
-        assert!(log.contains("contains a variable that was not expanded; write the full URL\n"), "{log}");
+        let process = Process::spawn(&mut command);
+        process.wait_for_exit();
+        assert!(process.stderr().contains("contains a variable that was not expanded; write the full URL\n"));
     }
 }
 
@@ -265,12 +235,12 @@ async fn needs_seaweedfs_a_job_gives_its_result_after_all_machines_and_disks_wer
     fleet.advance_to(20).await;
     assert!(fleet.logs().contains("computed the seed"));
 
-    fleet.destroy(3).await;
+    fleet.destroy(3);
     fleet.replenish();
     fleet.advance_to(40).await;
     fleet.assert_resumed(&fleet.logs(), 0);
 
-    fleet.destroy(3).await;
+    fleet.destroy(3);
     fleet.replenish();
     fleet.finish().await;
     fleet.assert_resumed(&fleet.logs(), 20);
@@ -286,12 +256,15 @@ async fn needs_seaweedfs_survivors_of_a_destroyed_majority_restart_their_program
     fleet.replenish();
     fleet.advance_to(20).await;
 
-    fleet.destroy(3).await;
-    let earlier: Vec<usize> = fleet.machines.iter().map(|survivor| survivor.log().len()).collect();
-    let later = |fleet: &Fleet, at: usize| fleet.machines[at].log().split_off(*earlier.get(at).unwrap_or(&0));
+    fleet.destroy(3);
+    let earlier: Vec<usize> = fleet.machines.iter().map(|survivor| survivor.process.stderr().len()).collect();
+    let later = |fleet: &Fleet, at: usize| {
+        fleet.machines[at].process.stderr().split_off(*earlier.get(at).unwrap_or(&0))
+    };
     fleet.replenish();
-    let has_restarted =
-        |at| later(&fleet, at).contains(&format!("main starts in process {}", fleet.machines[at].pid));
+    let has_restarted = |at| {
+        later(&fleet, at).contains(&format!("main starts in process {}", fleet.machines[at].process.id()))
+    };
     fleet.wait_until("the survivors restart", async || (0..2).all(has_restarted)).await;
     fleet.finish().await;
     fleet.assert_resumed(&(0..5).map(|at| later(&fleet, at)).collect::<String>(), 0);
