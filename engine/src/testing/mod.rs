@@ -46,6 +46,7 @@ mod identical;
 mod invariants;
 mod memory_location;
 pub mod pieces;
+mod supervisor;
 mod trial;
 mod watch;
 mod world;
@@ -62,6 +63,10 @@ pub use directory::DirectorySnapshot as Snapshot;
 pub use identical::IdenticalMachines;
 pub use invariants::{Violation, per_sender_order};
 pub use memory_location::{MemoryLocation, RequestFate};
+// Only for this project's own tests: the API guarantee does not cover the feature `canary`.
+#[cfg(feature = "canary")]
+#[doc(hidden)]
+pub use supervisor::Supervisor;
 pub use trial::Trial;
 pub use world::{SimClock, World};
 

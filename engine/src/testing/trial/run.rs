@@ -15,9 +15,10 @@ use crate::job::{Job, JobError, VOTE_LEASES};
 use crate::limits::{CONDITION_POLL, JOB_LINGER};
 use crate::lock::lock;
 use crate::peer::job_host::Departure;
-use crate::peer::{Shared, WaitError};
+use crate::peer::{Peer, Shared, WaitError};
 use crate::prng::Prng;
 use crate::testing::cluster::Ground;
+use crate::testing::supervisor::Supervisor;
 use crate::testing::{Cluster, PATIENCE};
 
 /// How long a machine stays down after the program has killed its process.
@@ -70,12 +71,34 @@ struct ActiveFault {
     length: Duration,
 }
 
+/// What the processes of a run reveal while they are running.
+struct Observations {
+    /// The job of each machine's newest process, once it has started.
+    jobs: Vec<Mutex<Option<Job>>>,
+    /// Whether a process has lost a stage's data, or could not use it. No deadline explains that.
+    has_stage_error: AtomicBool,
+}
+
+async fn main<R>(at: usize, peer: Peer, program: Program<R>, seen: Arc<Observations>) -> Result<R, JobError> {
+    let job = Job::on(peer).await?;
+    *lock(&seen.jobs[at]) = Some(job.clone());
+    let ended = program(job.clone()).await;
+    if matches!(ended, Err(JobError::Stage(_) | JobError::OtherInputs { .. } | JobError::Codec(_))) {
+        // The other processes will only learn that the job has failed.
+        seen.has_stage_error.store(true, Ordering::Relaxed);
+    }
+    if ended.is_err() {
+        // A real process does the same when `main` returns.
+        job.quit(VOTE_LEASES).await;
+        job.leave(Departure::Leave).await;
+    }
+    ended
+}
+
 pub(super) struct Run<R> {
-    cluster: Cluster,
-    program: Program<R>,
-    running: Vec<Option<JoinHandle<Result<R, JobError>>>>,
-    /// The jobs of those, once they have begun.
-    jobs: Vec<Arc<Mutex<Option<Job>>>>,
+    supervisor: Supervisor<Result<R, JobError>>,
+    peers: usize,
+    seen: Arc<Observations>,
     results: Vec<R>,
     /// The machine that is shutting down gracefully, and the task that waits for that.
     stopping: Option<(usize, JoinHandle<()>)>,
@@ -92,8 +115,6 @@ pub(super) struct Run<R> {
     active: Option<ActiveFault>,
     /// The length of the longest fault so far.
     longest: Duration,
-    /// Whether a process has lost a stage's data, or could not use it. No deadline explains that.
-    has_stage_error: Arc<AtomicBool>,
     /// A counter for each [`ProtocolStep`], which rises when such a step occurs.
     step_counts: [u64; ProtocolStep::ALL.len()],
     random: Prng,
@@ -101,11 +122,15 @@ pub(super) struct Run<R> {
 
 impl<R: PartialEq + Debug + Send + 'static> Run<R> {
     pub(super) fn start(cluster: Cluster, program: Program<R>, peers: usize, random: Prng) -> Self {
-        let mut run = Self {
-            cluster,
-            program,
-            running: vec![],
-            jobs: vec![],
+        let jobs = (0..peers).map(|_| Mutex::default()).collect();
+        let seen = Arc::new(Observations { jobs, has_stage_error: AtomicBool::new(false) });
+        Self {
+            peers,
+            seen: seen.clone(),
+            supervisor: Supervisor::start(cluster, move |at, peer| {
+                *lock(&seen.jobs[at]) = None;
+                main(at, peer, program.clone(), seen.clone())
+            }),
             results: vec![],
             stopping: None,
             absent: BTreeSet::new(),
@@ -115,39 +140,9 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
             victims: vec![],
             active: None,
             longest: Duration::ZERO,
-            has_stage_error: Arc::default(),
             step_counts: <_>::default(),
             random,
-        };
-        (0..peers).for_each(|at| run.begin(at));
-        run
-    }
-
-    /// Starts the program on a machine.
-    fn begin(&mut self, at: usize) {
-        let (peer, program) = (self.cluster.peer(at).clone(), self.program.clone());
-        let begun = Arc::new(Mutex::new(None));
-        self.jobs.resize_with(self.jobs.len().max(at + 1), Arc::default);
-        self.jobs[at] = begun.clone();
-        let has_stage_error = self.has_stage_error.clone();
-        let main = async move {
-            let job = Job::on(peer).await?;
-            *lock(&begun) = Some(job.clone());
-            let ended = program(job.clone()).await;
-            if matches!(ended, Err(JobError::Stage(_) | JobError::OtherInputs { .. } | JobError::Codec(_))) {
-                // The other processes will only learn that the job has failed.
-                has_stage_error.store(true, Ordering::Relaxed);
-            }
-            if ended.is_err() {
-                // A real process does the same when `main` returns.
-                job.quit(VOTE_LEASES).await;
-                job.leave(Departure::Leave).await;
-            }
-            ended
-        };
-        let main = self.cluster.process(at).spawn(main);
-        self.running.resize_with(self.running.len().max(at + 1), || None);
-        self.running[at] = Some(main);
+        }
     }
 
     /// Injects the faults until the job has ended. Without faults, it takes the time `within`.
@@ -156,7 +151,7 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
         mut faults: Vec<PlannedFault>,
         within: Duration,
     ) -> Result<(R, RunTimes), RunFailure> {
-        let (begun, peers, mut times) = (Instant::now(), self.running.len(), RunTimes::default());
+        let (begun, peers, mut times) = (Instant::now(), self.peers, RunTimes::default());
         let downtime: Duration = faults.iter().map(|planned| planned.length).sum();
         let limit = if within.is_zero() { LONGEST.0 } else { within * 3 + LONGEST.1 + downtime };
         let mut stalled_at: Option<Instant> = None;
@@ -169,7 +164,7 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
             }
             self.tend_fault(begun.elapsed() >= within).await?;
             let is_calm = self.active.is_none() && self.crashed.is_empty();
-            if is_calm && self.is_degraded && self.cluster.is_well() {
+            if is_calm && self.is_degraded && self.supervisor.cluster.is_well() {
                 self.is_degraded = false;
                 // The job has stood still. Otherwise all later faults would strike before it makes progress again.
                 let pause = stalled_at.take().map_or(Duration::ZERO, |at| at.elapsed());
@@ -182,8 +177,9 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
             steps.iter().for_each(|step| times.note(*step, begun.elapsed()));
             let next = faults.last().filter(|next| is_calm && begun.elapsed() >= next.at).copied();
             let has_come = |step| steps.contains(&step) || steps.contains(&ProtocolStep::JobEnd);
+            let due = next.filter(|next| next.step.is_none_or(has_come));
             // Before all is whole, another lost disk might be one more than a cluster outlives.
-            if let Some(next) = next.filter(|next| next.step.is_none_or(has_come) && self.cluster.is_well()) {
+            if let Some(next) = due.filter(|_| self.supervisor.cluster.is_well()) {
                 faults.pop();
                 if self.inject(next) && matches!(next.fault, Fault::Wave | Fault::NetworkOutage) {
                     stalled_at = Some(Instant::now());
@@ -209,8 +205,9 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
 
     /// The kinds of step that have occurred since the last call.
     fn new_steps(&mut self) -> Vec<ProtocolStep> {
-        let jobs = Vec::from_iter(self.jobs.iter().filter_map(|job| lock(job).clone()));
-        let actors = self.cluster.peers().filter_map(|peer| peer.shared.own.state(|s| s.actors.len() as u64));
+        let jobs = Vec::from_iter(self.seen.jobs.iter().filter_map(|job| lock(job).clone()));
+        let peers = self.supervisor.cluster.peers();
+        let actors = peers.filter_map(|peer| peer.shared.own.state(|s| s.actors.len() as u64));
         let counts = [
             actors.max().unwrap_or(0),
             jobs.iter().map(Job::stages_started).sum(),
@@ -226,7 +223,7 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
 
     /// Starts a fault on a random machine. Returns false if it is too late for that.
     fn inject(&mut self, PlannedFault { fault, length, step, .. }: PlannedFault) -> bool {
-        let peers = self.running.len();
+        let peers = self.peers;
         let at = self.below(peers);
         let count = match fault {
             Fault::Wave => peers - self.below(peers.div_ceil(2)),
@@ -238,14 +235,14 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
         let is_total = fault == Fault::NetworkOutage || count * 2 >= peers;
         let affected = if is_total { Vec::from_iter(0..peers) } else { victims.clone() };
         // One that has ended cannot fail, nor one that all others take for ended.
-        if affected.iter().any(|at| self.running[*at].is_none() || self.is_ending(*at)) {
+        if affected.iter().any(|at| !self.supervisor.is_supervised(*at) || self.is_ending(*at)) {
             return false;
         }
         // A process that has ended is not restarted, and the remaining ones may be too few to survive a lost disk.
         if fault == Fault::Loss && !self.results.is_empty() {
             return false;
         }
-        tracing::info!(node = %self.cluster.node(at), ?fault, ?length, ?step,
+        tracing::info!(node = %self.supervisor.cluster.node(at), ?fault, ?length, ?step,
             "the trial is injecting a machine failure");
         if fault != Fault::Wave && length + REJOIN >= JOB_LINGER {
             self.absent.extend(affected);
@@ -266,7 +263,7 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
             self.mend(at, fault).await?;
         } else if is_overdue && since.elapsed() >= SIMULATED_START && left > SIMULATED_END * 2 {
             // This suspends the other machines too, so any of them may miss the job's end.
-            self.absent.extend((0..self.running.len()).filter(|at| self.running[*at].is_some()));
+            self.absent.extend(self.supervisor.supervised());
             advance(left - SIMULATED_END).await;
         }
         Ok(())
@@ -275,21 +272,19 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
     fn fail(&mut self, at: usize, fault: Fault) {
         self.is_degraded = true;
         match fault {
-            Fault::Loss | Fault::Restart => {
-                self.running[at] = None;
-                self.cluster.kill(at);
-            }
+            Fault::Loss | Fault::Restart => self.supervisor.kill(at),
             Fault::Wave => self.victims.clone().into_iter().for_each(|at| self.fail(at, Fault::Loss)),
-            Fault::Pause => self.cluster.process(at).freeze(),
+            Fault::Pause => self.supervisor.cluster.process(at).freeze(),
             Fault::Partition => {
-                let others = Vec::from_iter((0..self.running.len()).filter(|at| !self.victims.contains(at)));
-                self.cluster.partition(&self.victims, &others);
+                let others = Vec::from_iter((0..self.peers).filter(|at| !self.victims.contains(at)));
+                self.supervisor.cluster.partition(&self.victims, &others);
             }
             Fault::OneWayCut => self.cut_one_way(at),
-            Fault::NetworkOutage => (0..self.running.len()).for_each(|at| self.cluster.isolate(at)),
+            Fault::NetworkOutage => (0..self.peers).for_each(|at| self.supervisor.cluster.isolate(at)),
             Fault::Stop | Fault::Drain => {
-                let (peer, job) = (self.cluster.peer(at).clone(), lock(&self.jobs[at]).clone());
-                let stop = self.cluster.process(at).spawn(async move {
+                let peer = self.supervisor.cluster.peer(at).clone();
+                let job = lock(&self.seen.jobs[at]).clone();
+                let stop = self.supervisor.cluster.process(at).spawn(async move {
                     match job.filter(|_| fault == Fault::Stop) {
                         Some(job) => {
                             job.interrupt("SIGTERM");
@@ -305,10 +300,10 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
     }
 
     fn cut_one_way(&mut self, at: usize) {
-        let Ground::Simulated(world) = &self.cluster.ground else { return };
-        let (own, is_outbound) = (self.cluster.host(at), self.random.chance(50));
-        for other in (0..self.running.len()).filter(|other| *other != at) {
-            let other = self.cluster.host(other);
+        let Ground::Simulated(world) = &self.supervisor.cluster.ground else { return };
+        let (own, is_outbound) = (self.supervisor.cluster.host(at), self.random.chance(50));
+        for other in (0..self.peers).filter(|other| *other != at) {
+            let other = self.supervisor.cluster.host(other);
             if is_outbound { world.network().cut(own, other) } else { world.network().cut(other, own) }
         }
     }
@@ -319,15 +314,15 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
 
     /// Finds the processes that the program has killed, and starts their successors after a while.
     async fn replace_crashed(&mut self) -> Result<(), Failure> {
-        for at in 0..self.running.len() {
-            if self.running[at].is_none() || !self.cluster.process(at).is_killed() {
+        for at in 0..self.peers {
+            if !self.supervisor.has_crashed(at) {
                 continue;
             }
             self.crashes += 1;
             if self.crashes > MAX_CRASHES {
                 return Err(format!("the program killed its process more than {MAX_CRASHES} times").into());
             }
-            let keeps_disk = self.is_degraded || self.running.len() < 3;
+            let keeps_disk = self.is_degraded || self.peers < 3;
             let fault = if keeps_disk { Fault::Restart } else { Fault::Loss };
             self.fail(at, fault);
             if !self.is_stopping(at) {
@@ -345,12 +340,12 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
     /// Whether a process has been stopped because its cluster is being restored.
     fn is_superseded(&self, at: usize) -> bool {
         let has_ended = |shared: &Shared| shared.is_superseded() && shared.own.over().is_some();
-        self.running[at].is_some() && has_ended(&self.cluster.peer(at).shared)
+        self.supervisor.is_supervised(at) && has_ended(&self.supervisor.cluster.peer(at).shared)
     }
 
     /// Starts the program again in the survivors of a wave. A real process never sees the errors of its old peer.
     async fn restart_superseded(&mut self) -> Result<(), Failure> {
-        while let Some(at) = (0..self.running.len()).find(|at| self.is_superseded(*at)) {
+        while let Some(at) = (0..self.peers).find(|at| self.is_superseded(*at)) {
             self.fail(at, Fault::Restart);
             self.mend(at, Fault::Restart).await?;
         }
@@ -359,54 +354,49 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
 
     async fn mend(&mut self, at: usize, fault: Fault) -> Result<(), Failure> {
         match fault {
-            Fault::Loss => self.cluster.replace_unjoined(at).await?,
-            Fault::Restart => self.cluster.restart_unjoined(at).await?,
+            Fault::Loss => self.supervisor.replace(at).await?,
+            Fault::Restart => self.supervisor.restart(at).await?,
             Fault::Wave => {
                 for at in std::mem::take(&mut self.victims) {
-                    self.cluster.replace_unjoined(at).await?;
-                    self.begin(at);
+                    self.supervisor.replace(at).await?;
                 }
             }
-            Fault::Pause => self.cluster.process(at).thaw(),
-            Fault::Partition | Fault::OneWayCut | Fault::NetworkOutage => self.cluster.heal_all(),
+            Fault::Pause => self.supervisor.cluster.process(at).thaw(),
+            Fault::Partition | Fault::OneWayCut | Fault::NetworkOutage => self.supervisor.cluster.heal_all(),
             Fault::Stop | Fault::Drain => {
                 self.stopping = None;
                 // It is no longer absent if it received the result while it shut down.
                 if self.absent.contains(&at) {
                     self.fail(at, Fault::Restart);
-                    self.cluster.restart_unjoined(at).await?;
-                    self.begin(at);
+                    self.supervisor.restart(at).await?;
                 }
             }
-        }
-        if matches!(fault, Fault::Loss | Fault::Restart) {
-            self.begin(at);
         }
         Ok(())
     }
 
     /// Whether nothing is left for a process to do but to leave.
     fn is_ending(&self, at: usize) -> bool {
-        self.jobs.get(at).is_some_and(|job| lock(job).as_ref().is_some_and(Job::is_ending))
+        self.seen.jobs.get(at).is_some_and(|job| lock(job).as_ref().is_some_and(Job::is_ending))
     }
 
     fn failure(&self, why: String, may_follow_timeout: bool) -> RunFailure {
-        let has_given_up = may_follow_timeout && !self.has_stage_error.load(Ordering::Relaxed);
+        let has_given_up = may_follow_timeout && !self.seen.has_stage_error.load(Ordering::Relaxed);
         RunFailure { why: why.into(), gave_up_after: has_given_up.then_some(self.longest) }
     }
 
     /// Notes the results of processes that have ended.
     async fn reap(&mut self) -> Result<(), RunFailure> {
-        for at in 0..self.running.len() {
-            let is_killed = self.cluster.process(at).is_killed();
-            if let Some(main) = self.running[at].take_if(|main| main.is_finished() && !is_killed) {
-                let node = self.cluster.node(at);
+        for at in 0..self.peers {
+            if self.supervisor.has_ended(at) && !self.supervisor.has_crashed(at) {
+                let Some(ended) = self.supervisor.outcome(at).await else { continue };
+                let node = self.supervisor.cluster.node(at);
                 let panicked = |e| self.failure(format!("the program panicked on {node}: {e}"), true);
-                let ended = main.await.map_err(panicked)?;
+                let ended = ended.map_err(panicked)?;
                 if ended.is_err() && self.is_stopping(at) {
                     continue;
                 }
-                let cause = lock(&self.jobs[at]).as_ref().and_then(Job::ended_by);
+                let cause = lock(&self.seen.jobs[at]).as_ref().and_then(Job::ended_by);
                 let result = ended.map_err(|e| {
                     let why = match cause {
                         Some(cause @ JobError::Failed(_)) if !matches!(e, JobError::Failed(_)) => {
@@ -418,7 +408,7 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
                 })?;
                 self.absent.remove(&at);
                 self.results.push(result);
-                self.cluster.kill(at);
+                self.supervisor.kill(at);
             }
         }
         Ok(())
