@@ -45,6 +45,8 @@ pub struct Trigger {
 pub struct ProgramRecord {
     /// In the order in which they started.
     pub processes: Vec<ProgramProcess>,
+    /// Whether new processes run the corrected program.
+    pub is_corrected: bool,
     pub last_start: Option<Instant>,
     pub impairments: Vec<Impairment>,
     /// The number of attempts of all tasks so far.
@@ -68,6 +70,13 @@ pub struct ProgramRecord {
 }
 
 impl ProgramRecord {
+    /// Records a new process, and returns its number.
+    pub fn note_start(&mut self, machine: usize) -> usize {
+        self.last_start = Some(Instant::now());
+        self.processes.push(ProgramProcess { machine, is_corrected: self.is_corrected, ..<_>::default() });
+        self.processes.len() - 1
+    }
+
     pub fn note_event(&mut self, event: ProgramEvent, machine: usize) {
         self.pending.retain(|other| *other != event);
         if let Some(trigger) = self.trigger.take_if(|trigger| trigger.event == event) {

@@ -1,7 +1,7 @@
 //! One run: starts the program on every machine, injects the episodes, and restarts processes as a supervisor would.
 
 use standin::job::JobError;
-use standin::testing::{Cluster, PATIENCE, Prng, World};
+use standin::testing::{Cluster, PATIENCE, Prng, Supervisor, World};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::episodes::{Episode, MachineFault, draw_episode};
 use super::evaluate::{Flow, ProgramEvent, evaluate};
 use super::execute;
 use super::generate::{Statement, generate};
-use super::record::{Impairment, ProgramProcess, ProgramRecord, Trigger};
+use super::record::{Impairment, ProgramRecord, Trigger};
 use crate::fault_length::limited;
 use crate::scenario::{COVERED, Checked};
 use crate::trace::Trace;
@@ -34,35 +34,36 @@ struct ActiveFault {
 }
 
 struct ProgramRun {
-    cluster: Cluster,
+    supervisor: Supervisor<Result<Flow, JobError>>,
     world: World,
     trace: Trace,
     machines: usize,
     program: Arc<[Statement]>,
     record: Arc<Mutex<ProgramRecord>>,
-    /// The program on each machine on which it runs, with its process's number in the record.
-    mains: BTreeMap<usize, (usize, JoinHandle<Result<Flow, JobError>>)>,
     faults: BTreeMap<usize, ActiveFault>,
-    breaks_rules: bool,
 }
 
 pub async fn play(seed: u64, trace: Trace) -> Checked {
     let mut random = Prng::new(seed);
     let machines = *random.pick(&[3, 3, 3, 4, 5]);
-    let program = generate(&mut random);
+    let program: Arc<[Statement]> = generate(&mut random).into();
     trace.say(format_args!("{machines} machines run {program:?}"));
     let world = World::new(seed);
     let cluster = Cluster::simulated(world.clone(), machines, execute::register).await?;
     cluster.everything_lives_again().await?;
-    let (program, record, mains, faults) = (program.into(), Arc::default(), BTreeMap::new(), BTreeMap::new());
-    let mut run =
-        ProgramRun { cluster, world, trace, machines, program, record, mains, faults, breaks_rules: true };
+    let record = Arc::<Mutex<ProgramRecord>>::default();
+    let (statements, shared) = (program.clone(), record.clone());
+    let supervisor = Supervisor::start(cluster, move |at, peer| {
+        let process = lock(&shared).note_start(at);
+        execute::main(peer, statements.clone(), shared.clone(), process, !lock(&shared).is_corrected)
+    });
+    let mut run = ProgramRun { supervisor, world, trace, machines, program, record, faults: BTreeMap::new() };
     let ended = run.scenes(&mut random).await;
     let record = run.record();
     record.covered.iter().for_each(|situation| run.trace.say(format_args!("{COVERED}{situation}")));
     record.check_outcomes()?;
     record.check_values(&run.program)?;
-    run.cluster.nothing_was_violated()?;
+    run.supervisor.cluster.nothing_was_violated()?;
     ended
 }
 
@@ -87,44 +88,15 @@ impl ProgramRun {
     async fn scenes(&mut self, random: &mut Prng) -> Checked {
         let runs_again = random.chance(30);
         self.record().pending = evaluate(&self.program, &BTreeSet::new()).events;
-        (0..self.machines).for_each(|at| self.start_program(at));
         for _ in 0..2 + random.below(2) {
             let Some(episode) = draw_episode(random, self.machines, &self.record().pending) else { break };
             self.play_episode(episode).await?;
         }
         self.await_end().await?;
-        let is_complete = self.mains.is_empty() && self.record().other_failure.is_none();
+        let is_complete = self.supervisor.supervised().is_empty() && self.record().other_failure.is_none();
         let can_replay =
             !self.program.iter().any(|it| matches!(it, Statement::Loop { spawns_body: true, .. }));
         if runs_again && is_complete && can_replay { self.run_finished_job().await } else { Ok(()) }
-    }
-
-    fn start_program(&mut self, at: usize) {
-        let process = {
-            let mut record = self.record();
-            record.last_start = Some(Instant::now());
-            record.processes.push(ProgramProcess {
-                machine: at,
-                is_corrected: !self.breaks_rules,
-                ..ProgramProcess::default()
-            });
-            record.processes.len() - 1
-        };
-        let (peer, program) = (self.cluster.peer(at).clone(), self.program.clone());
-        let main = execute::main(peer, program, self.record.clone(), process, self.breaks_rules);
-        self.mains.insert(at, (process, self.cluster.process(at).spawn(main)));
-    }
-
-    fn kill(&mut self, at: usize) {
-        self.mains.remove(&at);
-        self.cluster.kill(at);
-    }
-
-    async fn restart(&mut self, at: usize) -> Checked {
-        self.kill(at);
-        self.cluster.restart_unjoined(at).await?;
-        self.start_program(at);
-        Ok(())
     }
 
     /// Waits for the episode's event. Returns the machine on which it happened, or nothing if the job ends first.
@@ -149,7 +121,7 @@ impl ProgramRun {
         let longest = episode.faults.iter().map(|(_, length)| limited(*length)).max().unwrap_or_default();
         self.record().prolonged =
             Some((episode.prolonged, Instant::now() + longest + longest.min(REJOIN_TIME)));
-        let can_lose_disk = self.cluster.is_well() && self.record().finished_at.is_none();
+        let can_lose_disk = self.supervisor.cluster.is_well() && self.record().finished_at.is_none();
         for ((fault, length), at) in episode.faults.into_iter().zip(first..) {
             let is_too_risky = fault == MachineFault::Replaced && !can_lose_disk;
             self.inject(
@@ -165,7 +137,7 @@ impl ProgramRun {
             self.supervise().await?;
         }
         let end = Instant::now() + DEADLINE;
-        while !self.cluster.is_well() && !self.is_over() && Instant::now() < end {
+        while !self.supervisor.cluster.is_well() && !self.is_over() && Instant::now() < end {
             sleep(POLL).await;
             self.supervise().await?;
         }
@@ -173,18 +145,18 @@ impl ProgramRun {
     }
 
     fn inject(&mut self, at: usize, fault: MachineFault, length: Duration) {
-        if self.mains.get(&at).is_none_or(|(_, main)| main.is_finished()) {
+        if !self.supervisor.is_supervised(at) || self.supervisor.has_ended(at) {
             return;
         }
         let mut departure = None;
         match fault {
             MachineFault::Isolated | MachineFault::CannotSend | MachineFault::CannotReceive => {}
-            MachineFault::Frozen => self.cluster.process(at).freeze(),
-            MachineFault::Killed | MachineFault::Replaced => self.kill(at),
+            MachineFault::Frozen => self.supervisor.cluster.process(at).freeze(),
+            MachineFault::Killed | MachineFault::Replaced => self.supervisor.kill(at),
             MachineFault::Stopped => {
-                let peer = self.cluster.peer(at).clone();
-                departure =
-                    Some(self.cluster.process(at).spawn(async move { drop(peer.leave(PATIENCE).await) }));
+                let peer = self.supervisor.cluster.peer(at).clone();
+                let process = self.supervisor.cluster.process(at);
+                departure = Some(process.spawn(async move { drop(peer.leave(PATIENCE).await) }));
             }
         }
         if length > Duration::from_secs(30) {
@@ -201,7 +173,7 @@ impl ProgramRun {
         network.heal_all();
         for (at, active) in &self.faults {
             for other in (0..self.machines).filter(|other| other != at) {
-                let (own, other) = (self.cluster.host(*at), self.cluster.host(other));
+                let (own, other) = (self.supervisor.cluster.host(*at), self.supervisor.cluster.host(other));
                 if matches!(active.fault, MachineFault::Isolated | MachineFault::CannotSend) {
                     network.cut(own, other);
                 }
@@ -221,17 +193,16 @@ impl ProgramRun {
             self.cut_links();
             match active.fault {
                 MachineFault::Isolated | MachineFault::CannotSend | MachineFault::CannotReceive => {}
-                MachineFault::Frozen => self.cluster.process(at).thaw(),
-                MachineFault::Killed => self.restart(at).await?,
+                MachineFault::Frozen => self.supervisor.cluster.process(at).thaw(),
+                MachineFault::Killed => self.supervisor.restart(at).await?,
                 MachineFault::Stopped => {
                     let until = Instant::now();
                     self.record().impairments.push(Impairment { machine: at, until, looks_dead: false });
-                    self.restart(at).await?;
+                    self.supervisor.restart(at).await?;
                 }
                 MachineFault::Replaced => {
                     self.covers("machines replaced");
-                    self.cluster.replace_unjoined(at).await?;
-                    self.start_program(at);
+                    self.supervisor.replace(at).await?;
                 }
             }
         }
@@ -245,18 +216,19 @@ impl ProgramRun {
             self.record().check_other_failure(place, &why)?;
             self.covers("tasks failed for deaths");
             self.faults.clear();
-            (0..self.machines).for_each(|at| self.kill(at));
+            (0..self.machines).for_each(|at| self.supervisor.kill(at));
         }
-        for (at, (process, main)) in
-            Vec::from_iter(self.mains.extract_if(.., |_, (_, main)| main.is_finished()))
-        {
+        for at in Vec::from_iter((0..self.machines).filter(|at| self.supervisor.has_ended(*at))) {
+            let Some(outcome) = self.supervisor.outcome(at).await else { continue };
+            let process =
+                self.record().processes.iter().rposition(|p| p.machine == at).ok_or("no process")?;
             let is_stopped = self.faults.get(&at).is_some_and(|active| active.departure.is_some());
-            match main.await.map_err(|error| format!("no_panic: {error}"))? {
+            match outcome.map_err(|error| format!("no_panic: {error}"))? {
                 _ if is_stopped => {}
                 Ok(result) => {
                     self.trace.say(format_args!("peer-{} has the result", at + 1));
                     self.record().processes[process].result = Some(result);
-                    self.cluster.kill(at);
+                    self.supervisor.kill(at);
                 }
                 Err(error) => self.restart_after_error(at, process, &error).await?,
             }
@@ -278,7 +250,7 @@ impl ProgramRun {
         match error {
             JobError::Stage(_) if has_skipped => {
                 self.covers("programs corrected");
-                self.breaks_rules = false;
+                self.record().is_corrected = true;
             }
             JobError::Stage(_) if has_missed_restart => self.covers("outdated processes restarted"),
             JobError::Finished { .. } if is_too_late => {
@@ -288,27 +260,27 @@ impl ProgramRun {
                     until: Instant::now(),
                     looks_dead: true,
                 });
-                self.kill(at);
+                self.supervisor.kill(at);
                 return Ok(());
             }
             _ => return Err(format!("programs_do_not_fail: peer-{}: {error}", at + 1).into()),
         }
         self.record().impairments.push(Impairment { machine: at, until: Instant::now(), looks_dead: true });
-        self.restart(at).await
+        self.supervisor.restart(at).await
     }
 
     async fn await_end(&mut self) -> Checked {
         let mut end = Instant::now() + DEADLINE;
-        while !self.mains.is_empty() && Instant::now() < end {
+        while !self.supervisor.supervised().is_empty() && Instant::now() < end {
             sleep(POLL).await;
             self.supervise().await?;
             if self.has_result() {
                 end = end.min(Instant::now() + END_DEADLINE);
             }
         }
-        if let Some(at) = self.mains.keys().next() {
+        if let Some(at) = self.supervisor.supervised().first() {
             if !(self.has_result() && self.record().has_faults_at_the_end()) {
-                let status = self.cluster.peer(*at).status();
+                let status = self.supervisor.cluster.peer(*at).status();
                 return Err(
                     format!("a_job_ends_everywhere: peer-{} has no result: {status:?}", at + 1).into()
                 );
@@ -327,7 +299,7 @@ impl ProgramRun {
             (record.attempts, record.processes.len())
         };
         for at in 0..self.machines {
-            self.restart(at).await?;
+            self.supervisor.restart(at).await?;
         }
         let end = Instant::now() + DEADLINE;
         while self.record().processes[first..].iter().all(|process| process.result.is_none()) {

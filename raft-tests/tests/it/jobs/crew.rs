@@ -1,14 +1,11 @@
 //! A program on every machine of a simulated cluster, and a record of what its tasks did.
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use standin::Builder;
 use standin::job::{self, Job, JobError, Task, TaskError};
-use standin::testing::Cluster;
-use std::collections::BTreeMap;
+use standin::testing::Supervisor;
+use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::*;
@@ -17,8 +14,6 @@ use crate::support::*;
 const DEADLINE: Duration = Duration::from_secs(600);
 /// The duration of one step of [`TaskDiary::count_to`].
 pub const STEP: Duration = Duration::from_millis(100);
-
-type CrewProgram<R> = Arc<dyn Fn(Job, TaskDiary) -> BoxFuture<'static, Result<R, JobError>> + Send + Sync>;
 
 #[derive(Debug, Clone)]
 pub struct DiaryEntry {
@@ -59,11 +54,23 @@ impl TaskDiary {
     }
 }
 
+/// A [`Supervisor`] whose program is a job that keeps a diary.
 pub struct Crew<R> {
-    pub cluster: Cluster,
-    program: CrewProgram<R>,
-    mains: BTreeMap<usize, JoinHandle<Result<R, JobError>>>,
+    supervisor: Supervisor<Result<R, JobError>>,
     entries: Arc<Mutex<Vec<DiaryEntry>>>,
+}
+
+impl<R> Deref for Crew<R> {
+    type Target = Supervisor<Result<R, JobError>>;
+    fn deref(&self) -> &Self::Target {
+        &self.supervisor
+    }
+}
+
+impl<R> DerefMut for Crew<R> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.supervisor
+    }
 }
 
 impl<R: Send + 'static> Crew<R> {
@@ -86,27 +93,18 @@ impl<R: Send + 'static> Crew<R> {
         F: Future<Output = Result<R, JobError>> + Send + 'static,
     {
         let cluster = start(machines, move |peer| setup(job::kinds(peer))).await;
-        let program: CrewProgram<R> = Arc::new(move |job, diary| program(job, diary).boxed());
-        let mut crew = Self { cluster, program, mains: BTreeMap::new(), entries: Arc::default() };
-        (0..machines).for_each(|at| crew.begin(at));
-        crew
-    }
-
-    pub fn begin(&mut self, at: usize) {
-        let (peer, program) = (self.cluster.peer(at).clone(), self.program.clone());
-        let diary = TaskDiary { machine: at, entries: self.entries.clone() };
-        let main = async move { program(Job::on(peer).await?, diary).await };
-        self.mains.insert(at, self.cluster.process(at).spawn(main));
-    }
-
-    pub fn kill(&mut self, at: usize) {
-        self.mains.remove(&at);
-        self.cluster.kill(at);
+        let (program, entries) = (Arc::new(program), Arc::default());
+        let shared = Arc::clone(&entries);
+        let supervisor = Supervisor::start(cluster, move |machine, peer| {
+            let (program, diary) = (program.clone(), TaskDiary { machine, entries: Arc::clone(&shared) });
+            async move { program(Job::on(peer).await?, diary).await }
+        });
+        Self { supervisor, entries }
     }
 
     pub async fn leave(&mut self, at: usize) {
         self.cluster.leave(at).await.unwrap();
-        self.mains.remove(&at);
+        self.kill(at);
     }
 
     /// Shuts all processes down gracefully at the same time.
@@ -120,38 +118,24 @@ impl<R: Send + 'static> Crew<R> {
         }
     }
 
-    pub async fn replace(&mut self, at: usize) {
-        self.cluster.replace_unjoined(at).await.unwrap();
-        self.begin(at);
-    }
-
-    pub async fn restart(&mut self, at: usize) {
-        self.cluster.restart_unjoined(at).await.unwrap();
-        self.begin(at);
-    }
-
     /// Kills every process, and starts all of them again on their disks.
     pub async fn restart_all(&mut self, machines: usize) {
         (0..machines).for_each(|at| self.kill(at));
         for at in 0..machines {
-            self.restart(at).await;
+            self.restart(at).await.unwrap();
         }
     }
 
-    /// A machine whose process was killed by one of its own tasks.
-    pub fn crashed(&self) -> Option<usize> {
-        self.mains.keys().copied().find(|at| self.cluster.process(*at).is_killed())
-    }
-
     pub fn is_done(&self) -> bool {
-        self.mains.values().all(JoinHandle::is_finished)
+        self.supervised().into_iter().all(|at| self.has_ended(at))
     }
 
     /// What the program returns on each machine that is running it.
     pub async fn outcomes(&mut self) -> Vec<Result<R, JobError>> {
         let mut outcomes = vec![];
-        for (_, main) in std::mem::take(&mut self.mains) {
-            outcomes.push(timeout(DEADLINE, main).await.expect("the program does not end").unwrap());
+        for at in self.supervised() {
+            let outcome = timeout(DEADLINE, self.outcome(at)).await.expect("the program does not end");
+            outcomes.push(outcome.unwrap().unwrap());
         }
         assert!(!outcomes.is_empty());
         outcomes

@@ -33,8 +33,7 @@ where
 {
     let mut crew = Crew::start(3, move |job, _| program(job)).await;
     assert_eq!(crew.result().await, expected);
-    crew.kill(1);
-    crew.replace(1).await;
+    crew.replace(1).await.unwrap();
     assert_eq!(crew.result().await, expected);
 }
 
@@ -56,8 +55,7 @@ fn a_replacement_that_skips_a_map_warns() {
         crew.result().await;
         assert!(!has_warned());
         HAS_OUTPUT.store(true, Ordering::Relaxed);
-        crew.kill(1);
-        crew.replace(1).await;
+        crew.replace(1).await.unwrap();
         crew.result().await;
         assert!(has_warned());
     });
@@ -147,8 +145,7 @@ fn a_branch_that_is_far_behind_makes_a_shared_name_fail() {
         })
         .await;
         assert_eq!(crew.result().await, (6, 6000));
-        crew.kill(1);
-        crew.replace(1).await;
+        crew.replace(1).await.unwrap();
         assert!(crew.error().await.contains("give each branch its own names"));
     });
 }
@@ -174,8 +171,7 @@ fn a_periodic_branch_delays_a_replay_only_once() {
         })
         .await;
         assert!(!crew.result().await);
-        crew.kill(1);
-        crew.replace(1).await;
+        crew.replace(1).await.unwrap();
         assert!(crew.result().await);
     });
 }
@@ -225,8 +221,7 @@ fn a_step_that_starts_stages_in_a_spawned_task_works_with_a_warning_and_fails_in
         })
         .await;
         until("round 5 starts", || crew.diary().iter().any(|entry| entry.step == 5)).await;
-        crew.kill(2);
-        crew.replace(2).await;
+        crew.replace(2).await.unwrap();
         let outcomes = crew.outcomes().await;
         assert!(outcomes[..2].iter().all(|total| matches!(total, Ok(1140))), "{outcomes:?}");
         assert!(outcomes[2].as_ref().unwrap_err().to_string().contains("in the step's own future"));
@@ -285,8 +280,7 @@ fn a_replacement_joins_a_loop_whose_spawned_stages_have_unique_names() {
         })
         .await;
         until("round 5 starts", || crew.diary().iter().any(|entry| entry.step == 5)).await;
-        crew.kill(2);
-        crew.replace(2).await;
+        crew.replace(2).await.unwrap();
         crew.result().await;
         assert_eq!(crew.diary().iter().filter(|entry| entry.step >= 35).count(), 3 * 5);
     });
@@ -332,8 +326,7 @@ fn a_spawned_stage_that_starts_after_its_step_fails_in_a_replacement_too() {
         })
         .await;
         assert_eq!(crew.result().await, 54);
-        crew.kill(1);
-        crew.replace(1).await;
+        crew.replace(1).await.unwrap();
         assert!(crew.error().await.contains("in the step's own future"));
     });
 }

@@ -58,8 +58,7 @@ fn a_task_that_keeps_saving_outlives_any_number_of_machines() {
         for _ in 0..12 {
             let victim = crew.machine_of(0).await;
             sleep(Duration::from_secs(2)).await;
-            crew.kill(victim);
-            crew.replace(victim).await;
+            crew.replace(victim).await.unwrap();
             crew.cluster.everything_lives_again().await.unwrap();
         }
         assert_eq!(crew.result().await, [900]);
@@ -74,7 +73,7 @@ fn a_graceful_departure_flushes_progress_and_counts_against_nobody() {
             let host = crew.machine_of(0).await;
             sleep(Duration::from_millis(730)).await;
             crew.leave(host).await;
-            crew.restart(host).await;
+            crew.restart(host).await.unwrap();
             crew.cluster.everything_lives_again().await.unwrap();
         }
         assert_eq!(crew.result().await, [400]);
@@ -118,7 +117,7 @@ fn graceful_restarts_of_a_single_peer_do_not_fail_a_task_that_saves_nothing() {
         for _ in 0..12 {
             crew.machine_of(0).await;
             crew.leave(0).await;
-            crew.restart(0).await;
+            crew.restart(0).await.unwrap();
         }
         assert_eq!(crew.result().await, [()]);
     });

@@ -45,7 +45,7 @@ fn a_default_job_survives_losing_five_of_the_holders_of_any_of_its_actors() {
             let holders = holders_of(&crew, kind);
             assert_eq!(holders.len(), 6, "{kind}");
             holders[..5].iter().for_each(|at| crew.kill(*at));
-            crew.replace(holders[0]).await;
+            crew.replace(holders[0]).await.unwrap();
             assert_eq!(crew.result().await, EXPECTED, "{kind}");
         }
     });
@@ -62,7 +62,7 @@ fn results_follow_the_default_copies_and_their_loss_is_an_error() {
         victims.iter().for_each(|at| crew.kill(*at));
         victims.reverse();
         for at in victims {
-            crew.replace(at).await;
+            crew.replace(at).await.unwrap();
         }
         for outcome in crew.outcomes().await {
             let error = outcome.unwrap_err().to_string();
@@ -82,7 +82,7 @@ fn a_job_continues_on_three_stable_machines_when_eight_others_vanish() {
                 sleep(delay).await;
             }
             (0..8).for_each(|at| crew.kill(at));
-            crew.replace(0).await;
+            crew.replace(0).await.unwrap();
             assert_eq!(crew.result().await, EXPECTED, "{delay:?}");
         }
     });

@@ -66,7 +66,7 @@ async fn restart_during_isolation(steps: u64, isolation: Duration) -> Vec<Result
     crew.cluster.isolate(0);
     (1..3).for_each(|at| crew.kill(at));
     for at in 1..3 {
-        crew.restart(at).await;
+        crew.restart(at).await.unwrap();
     }
     sleep(isolation).await;
     crew.cluster.heal_all();

@@ -53,7 +53,7 @@ impl<R: Send + 'static> Rollout<R> {
         for slot in [at, MACHINES] {
             self.programs[slot].store(program, Ordering::SeqCst);
         }
-        self.crew.restart(at).await;
+        self.crew.restart(at).await.unwrap();
         self.crew.cluster.peer(at).joined(PATIENCE).await.unwrap();
     }
 

@@ -91,7 +91,8 @@ fn a_stage_ends_with_one_result_per_task_whenever_the_schedulers_machine_dies() 
             .await;
             until("tasks run", || !crew.diary().is_empty()).await;
             sleep(Duration::from_millis(delay * 4)).await;
-            crew.kill(crew.scheduler_host());
+            let host = crew.scheduler_host();
+            crew.kill(host);
             assert_eq!(crew.result().await.len(), 12);
         }
     });
@@ -114,8 +115,7 @@ fn concurrent_branches_of_maps_get_their_own_results_also_in_a_replacement() {
             })
             .await;
             assert_eq!(crew.result().await, (expected(10), expected(1000)));
-            crew.kill(1);
-            crew.replace(1).await;
+            crew.replace(1).await.unwrap();
             assert_eq!(crew.result().await, (expected(10), expected(1000)));
         }
     });
@@ -216,7 +216,7 @@ fn a_stage_that_no_machine_can_run_says_so_and_starts_when_one_joins() {
             1
         );
         let added = crew.cluster.add().await.unwrap();
-        crew.begin(added);
+        crew.start_main(added);
         assert_eq!(crew.result().await, [added]);
     });
 }
@@ -242,8 +242,7 @@ fn tasks_add_tasks_once_per_input_and_only_with_their_result() {
         .await;
         sleep(Duration::from_millis(1500)).await;
         let victim = crew.scheduler_host();
-        crew.kill(victim);
-        crew.replace(victim).await;
+        crew.replace(victim).await.unwrap();
         let mut pages = crew.result().await;
         pages.sort_unstable();
         assert_eq!(pages, Vec::from_iter(0..300));
@@ -266,8 +265,7 @@ fn a_map_that_fails_keeps_its_place_in_the_order_of_concurrent_maps() {
         .await;
         for at in 0..3 {
             assert_eq!(crew.result().await, (vec![1, 2, 3], vec![100, 200, 300]));
-            crew.kill(at);
-            crew.replace(at).await;
+            crew.replace(at).await.unwrap();
             crew.cluster.everything_lives_again().await.unwrap();
         }
     });

@@ -50,8 +50,7 @@ where
     let mut crew = Crew::start(3, move |job, _| program(job)).await;
     assert_eq!(crew.result().await, expected);
     let warnings = log.take().concat();
-    crew.kill(1);
-    crew.replace(1).await;
+    crew.replace(1).await.unwrap();
     let error = crew.error().await;
     assert!(error.contains(advice), "{error}");
     warnings
@@ -95,8 +94,7 @@ fn consumers_of_streams_with_their_own_names_are_replayed_without_delay_or_warni
         })
         .await;
         assert_eq!(crew.result().await, ((12, 12_000), 4));
-        crew.kill(1);
-        crew.replace(1).await;
+        crew.replace(1).await.unwrap();
         assert_eq!(crew.result().await, ((12, 12_000), 0));
         assert!(!log.take().concat().contains("concurrent branch"));
     });
@@ -266,8 +264,7 @@ fn a_frequent_branch_does_not_set_the_pace_of_a_replay() {
         })
         .await;
         assert!(!crew.result().await);
-        crew.kill(1);
-        crew.replace(1).await;
+        crew.replace(1).await.unwrap();
         assert!(crew.result().await);
     });
 }
@@ -311,8 +308,7 @@ fn an_overtaken_branch_does_not_wait_for_the_duration_of_its_replayed_stages() {
         })
         .await;
         assert_eq!(crew.result().await, (12, false));
-        crew.kill(1);
-        crew.replace(1).await;
+        crew.replace(1).await.unwrap();
         assert_eq!(crew.result().await, (12, true));
     });
 }

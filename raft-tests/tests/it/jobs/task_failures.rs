@@ -36,7 +36,7 @@ fn a_task_that_kills_its_process_fails_by_name_and_the_majority_survives() {
             let (mut crew, mut away, mut deaths, begun) =
                 (poisoned(machines).await, vec![], 0, Instant::now());
             while !crew.is_done() {
-                if let Some(at) = crew.crashed() {
+                if let Some(at) = (0..machines).find(|at| crew.has_crashed(*at)) {
                     crew.kill(at);
                     away.push((at, Instant::now()));
                     deaths += 1;
@@ -44,7 +44,7 @@ fn a_task_that_kills_its_process_fails_by_name_and_the_majority_survives() {
                 }
                 let is_due = |since: &Instant| replaced_after.is_some_and(|s| since.elapsed().as_secs() >= s);
                 for (at, _) in Vec::from_iter(away.extract_if(.., |(_, since)| is_due(since))) {
-                    crew.replace(at).await;
+                    crew.replace(at).await.unwrap();
                 }
                 assert!(begun.elapsed() < Duration::from_secs(120), "the stage does not end");
                 sleep(Duration::from_millis(20)).await;
@@ -309,8 +309,7 @@ fn a_restart_retries_the_failure_that_ended_the_program_but_not_one_that_it_hand
         })
         .await;
         assert!(crew.error().await.starts_with("task 3 failed"));
-        crew.kill(1);
-        crew.replace(1).await;
+        crew.replace(1).await.unwrap();
         let before = crew.error().await;
         assert!(before.starts_with("task 3 failed"), "a replacement belongs to the same run: {before}");
         is_fixed.store(true, Ordering::Relaxed);

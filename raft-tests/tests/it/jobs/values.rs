@@ -72,7 +72,7 @@ async fn results_are_checkpointed_once(tasks: usize, bytes: usize) {
     let (first, total) = (checkpointed_bytes(&crew), (tasks * bytes) as u64);
     println!("{first} bytes checkpointed for {total} bytes of results");
     assert!((total..total * 12 / 10).contains(&first), "{first} bytes for {total}");
-    (0..3).for_each(|at| crew.begin(at));
+    (0..3).for_each(|at| crew.start_main(at));
     assert_eq!(crew.result().await, tasks * bytes);
     sleep(Duration::from_secs(30)).await;
     assert!(checkpointed_bytes(&crew) - first < total / 20, "reading takes no large checkpoint");
@@ -110,8 +110,7 @@ fn the_schedulers_checkpoints_stay_small_over_many_results_and_stages() {
         let counts = &host.process.kinds["standin.scheduler"];
         let size = counts.checkpoint_bytes / counts.checkpoints;
         assert!(size < 100_000, "{size} bytes on average");
-        crew.kill(1);
-        crew.replace(1).await;
+        crew.replace(1).await.unwrap();
         assert_eq!(crew.result().await, sum);
     });
 }
@@ -130,8 +129,7 @@ fn a_shared_input_is_computed_once_and_survives_its_machine() {
         .await;
         let result = crew.result().await;
         let loader = crew.diary()[0].machine;
-        crew.kill(loader);
-        crew.replace(loader).await;
+        crew.replace(loader).await.unwrap();
         assert_eq!(crew.result().await, result);
         assert_eq!((crew.diary().len(), result), (1, vec![loader as u8; 2]));
     });
@@ -192,8 +190,7 @@ fn a_replacement_joins_a_loop_at_the_current_round_and_earlier_rounds_are_delete
         let mut crew = looping(120, None).await;
         until("round 60 starts", || crew.diary().iter().any(|entry| entry.step == 60)).await;
         let (victim, before) = (crew.scheduler_host(), crew.diary().len());
-        crew.kill(victim);
-        crew.replace(victim).await;
+        crew.replace(victim).await.unwrap();
         assert_eq!(crew.result().await, sum_of(120));
         let rounds = crew.diary().split_off(before).into_iter().filter(|entry| entry.machine == victim);
         assert!((59..100).contains(&rounds.map(|entry| entry.step).min().unwrap()));
