@@ -1,17 +1,17 @@
-//! The machines of a run, their supervisor, and the checks.
+//! The machines of a run, when they restart, and the checks.
 
 use serde::{Deserialize, Serialize};
 use standin::actor::{Actor, ActorRef, CheckpointPolicy, Context, Handler, Kind, Message, Policy};
 use standin::id::NodeId;
 use standin::limits::DEFAULT_MAX_VOTERS;
-use standin::testing::{IdenticalMachines, Prng, World};
-use standin::{Builder, Outcome, Peer, PhaseStatus, Placement, Standing, Status};
+use standin::testing::{IdenticalMachines, Prng, Supervisor, World};
+use standin::{Builder, Outcome, Peer, PhaseStatus, Placement, Standing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::scenario::{COVERED, Checked};
 use crate::trace::Trace;
@@ -57,7 +57,8 @@ pub enum Discovery {
 }
 
 pub struct Group {
-    pub machines: IdenticalMachines,
+    /// These machines only host actors, so it starts no `main`.
+    pub supervisor: Supervisor<(), IdenticalMachines>,
     pub world: World,
     pub trace: Trace,
     pub peers: usize,
@@ -87,9 +88,9 @@ impl Group {
                 Discovery::Name => peer.contact_names(["group:7400"]).resolver(move |_| Ok(resolve())),
             }
         };
-        let machines = IdenticalMachines::new(world.clone(), setup)?;
+        let supervisor = Supervisor::new(IdenticalMachines::new(world.clone(), setup)?, |_, _| async {});
         let (running, tallies) = (BTreeSet::new(), BTreeMap::new());
-        Ok(Self { machines, world, trace, peers, running, discovery, records, tallies })
+        Ok(Self { supervisor, world, trace, peers, running, discovery, records, tallies })
     }
 
     pub fn covers(&self, situation: &str) {
@@ -104,7 +105,7 @@ impl Group {
     pub async fn start(&mut self, machine: usize) -> Checked {
         self.running.insert(machine);
         self.records.lock().unwrap_or_else(PoisonError::into_inner).insert(IdenticalMachines::addr(machine));
-        self.machines.start(machine, None).await
+        self.supervisor.boot(machine, None).await
     }
 
     /// Removes the records of machines that are gone.
@@ -115,14 +116,9 @@ impl Group {
 
     /// Lets time pass, and restarts each process that was replaced while it could not answer, as a supervisor would.
     pub async fn supervise(&mut self, until: Instant) -> Checked {
-        while Instant::now() < until {
-            sleep(POLL.min(until - Instant::now())).await;
-            self.machines.check()?;
+        while self.supervisor.poll(POLL, until).await? {
             for machine in self.running.clone() {
-                if let Some(why) = self.machines.error(machine) {
-                    return Err(format!("every_machine_joins: machine {machine}: {why}").into());
-                }
-                match self.status(machine).map(|status| status.phase) {
+                match self.supervisor.inspect(machine)?.map(|status| status.phase) {
                     Some(PhaseStatus::Failed(why)) => return Err(format!("no_peer_fails: {why}").into()),
                     Some(PhaseStatus::Retired) => {
                         self.covers("retired processes restarted");
@@ -135,12 +131,8 @@ impl Group {
         Ok(())
     }
 
-    pub fn status(&self, machine: usize) -> Option<Status> {
-        Some(self.machines.peer(machine)?.status())
-    }
-
     pub fn name(&self, machine: usize) -> Option<NodeId> {
-        Some(self.machines.peer(machine)?.node_id().clone())
+        Some(self.supervisor.cluster.peer(machine)?.node_id().clone())
     }
 
     /// Whether a machine has one of the names with which the cluster began.
@@ -161,14 +153,14 @@ impl Group {
     }
 
     fn shortfall(&self, machine: usize) -> Option<String> {
-        let Some(status) = self.status(machine) else {
+        let Some(status) = self.supervisor.status(machine) else {
             return Some(format!("machine {machine} has no name"));
         };
         let is_up = |node: &NodeId| status.members.get(node).is_some_and(|m| m.standing == Standing::Up);
         let up = status.members.keys().filter(|node| is_up(node)).count();
         let voters = status.members.values().filter(|m| m.standing == Standing::Up && m.votes).count();
         let is_current = |machine: &usize| {
-            let other = self.status(*machine);
+            let other = self.supervisor.status(*machine);
             other.is_some_and(|other| {
                 status.members.get(&other.node).map(|m| m.incarnation) == other.incarnation
             })
@@ -181,7 +173,11 @@ impl Group {
     }
 
     pub fn any_peer(&self) -> Checked<Peer> {
-        Ok(self.running.iter().find_map(|machine| self.machines.peer(*machine)).ok_or("no peer runs")?)
+        Ok(self
+            .running
+            .iter()
+            .find_map(|machine| self.supervisor.cluster.peer(*machine))
+            .ok_or("no peer runs")?)
     }
 
     /// Gives every member an actor.
@@ -208,6 +204,6 @@ impl Group {
                 Err(e) => return Err(format!("acknowledged_is_kept: {node}: {e}").into()),
             };
         }
-        Ok(self.machines.check()?)
+        Ok(self.supervisor.cluster.check()?)
     }
 }

@@ -92,7 +92,9 @@ impl Autoscaler {
         all.sort_by_cached_key(|_| self.random.any());
         match self.random.below(3) {
             0 => all.sort_by_key(|machine| !self.group.is_contact(*machine)),
-            1 => all.sort_by_key(|machine| !self.group.status(*machine).is_some_and(|status| status.leads)),
+            1 => all.sort_by_key(|machine| {
+                !self.group.supervisor.status(*machine).is_some_and(|status| status.leads)
+            }),
             _ => {}
         }
         all.truncate(1 + self.random.below(self.group.peers as u64 / 2) as usize);
@@ -240,16 +242,16 @@ impl Autoscaler {
         group.trace.say(format_args!("{action:?}"));
         match action {
             Action::Start(machine) => group.start(machine).await?,
-            Action::Kill(machine) => group.machines.kill(machine),
+            Action::Kill(machine) => group.supervisor.kill(machine),
             Action::Destroy(machine) => {
                 group.running.remove(&machine);
-                group.machines.destroy(machine);
+                group.supervisor.cluster.destroy(machine);
             }
             Action::Freeze(machine) => {
-                group.machines.process(machine).iter().for_each(|process| process.freeze())
+                group.supervisor.cluster.process(machine).iter().for_each(|process| process.freeze())
             }
             Action::Thaw(machine) => {
-                group.machines.process(machine).iter().for_each(|process| process.thaw())
+                group.supervisor.cluster.process(machine).iter().for_each(|process| process.thaw())
             }
             Action::Isolate(machine) => {
                 for other in (0..MAX_MACHINES).map(World::host) {
@@ -262,7 +264,7 @@ impl Autoscaler {
             Action::HealLinks => group.world.network().heal_all(),
             Action::Drain(machine) => {
                 if let (Some(peer), Some(process)) =
-                    (group.machines.peer(machine), group.machines.process(machine))
+                    (group.supervisor.cluster.peer(machine), group.supervisor.cluster.process(machine))
                 {
                     drop(process.spawn(async move { peer.drain(LEAVE_DEADLINE).await }));
                 }
@@ -276,7 +278,9 @@ impl Autoscaler {
     async fn scale_in(&mut self) -> Checked {
         for machine in self.group.running.clone() {
             let is_surplus = !self.group.has_actor(machine) && !self.group.is_contact(machine);
-            let Some(peer) = self.group.machines.peer(machine).filter(|_| is_surplus) else { continue };
+            let Some(peer) = self.group.supervisor.cluster.peer(machine).filter(|_| is_surplus) else {
+                continue;
+            };
             peer.leave(LEAVE_DEADLINE).await?;
             self.act(Action::Destroy(machine)).await?;
             if self.random.chance(50) {

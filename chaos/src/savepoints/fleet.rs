@@ -1,10 +1,10 @@
-//! The machines of a run, their supervisor, the callers of the ledger, and the checks.
+//! The machines of a run, when they restart, the callers of the ledger, and the checks.
 
 use serde_bytes::ByteBuf;
 use standin::actor::ActorRef;
 use standin::id::NodeId;
 use standin::job::JobError;
-use standin::testing::{IdenticalMachines, Prng, Process, World};
+use standin::testing::{IdenticalMachines, Prng, Process, Supervisor, World};
 use standin::{Builder, Peer, PhaseStatus, Reason, Standing, Status, Timing};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -40,7 +40,6 @@ struct Slot {
     generation: Option<u64>,
     /// Since when a later generation has run while this process could read the store.
     outdated_since: Option<Instant>,
-    main: Option<JoinHandle<Result<Outcome, JobError>>>,
 }
 
 /// What the template of all machines reads.
@@ -57,12 +56,12 @@ pub struct Fleet {
     pub record: Record,
     pub random: Prng,
     pub are_named: bool,
-    pub ballast: ByteBuf,
+    pub ballast: Arc<Mutex<ByteBuf>>,
     /// Whether members run the job, and the ledger gets entries.
     pub runs_job: bool,
     /// The newest generation in which a process has held a lease.
     pub generation: u64,
-    machines: IdenticalMachines,
+    supervisor: Supervisor<Result<Outcome, JobError>, IdenticalMachines>,
     template: Arc<Mutex<Template>>,
     slots: Vec<Slot>,
     launched: usize,
@@ -91,14 +90,20 @@ impl Fleet {
                 .savepoint_every(SAVEPOINT_EVERY)
                 .recover_after(RECOVER_AFTER)
         };
+        let ballast = Arc::<Mutex<ByteBuf>>::default();
+        let (notes, data) = (record.clone(), ballast.clone());
+        let main = move |machine, peer: Peer| {
+            let generation = generation_of(&peer.status()).unwrap_or(1);
+            Main { record: notes.clone(), machine, generation, ballast: lock(&data).clone() }.run(peer)
+        };
         Ok(Self {
-            machines: IdenticalMachines::new(world.clone(), setup)?,
+            supervisor: Supervisor::new(IdenticalMachines::new(world.clone(), setup)?, main),
             world,
             store,
             record,
             random,
             are_named: false,
-            ballast: ByteBuf::new(),
+            ballast,
             runs_job: false,
             generation: 1,
             template,
@@ -121,19 +126,19 @@ impl Fleet {
             self.slots.iter().take(CONTACTS).map(|slot| IdenticalMachines::addr(slot.machine)).collect();
         *lock(&self.template) = Template { machine, addresses };
         let name = self.are_named.then(|| NodeId::new(format!("worker-{slot}"))).transpose()?;
-        self.machines.start(machine, name).await
+        self.supervisor.boot(machine, name).await
     }
 
     pub fn kill(&mut self, slot: usize) {
         let machine = self.machine(slot);
-        self.machines.kill(machine);
+        self.supervisor.kill(machine);
         self.slots[slot] = Slot { machine, ..Slot::default() };
     }
 
     /// Destroys a machine. Its replacement may have another address.
     pub fn destroy(&mut self, slot: usize) {
         self.kill(slot);
-        self.machines.destroy(self.machine(slot));
+        self.supervisor.cluster.destroy(self.machine(slot));
         if self.random.chance(70) {
             self.slots[slot].machine = self.launched;
             self.launched += 1;
@@ -143,8 +148,8 @@ impl Fleet {
     /// Makes a peer leave, because its machine will be destroyed after this time.
     pub fn give_notice(&mut self, slot: usize, time: Duration) {
         self.slots[slot].has_notice = true;
-        let (machine, drains) = (self.machine(slot), self.random.chance(50));
-        if let Some((peer, process)) = self.machines.peer(machine).zip(self.machines.process(machine)) {
+        let drains = self.random.chance(50);
+        if let Some((peer, process)) = self.process(slot) {
             drop(
                 process.spawn(
                     async move { if drains { peer.drain(time).await } else { peer.leave(time).await } },
@@ -154,7 +159,7 @@ impl Fleet {
     }
 
     fn status(&self, slot: usize) -> Option<Status> {
-        Some(self.machines.peer(self.machine(slot))?.status())
+        self.supervisor.status(self.machine(slot))
     }
 
     /// Whether all machines are voters that are up.
@@ -170,9 +175,7 @@ impl Fleet {
 
     /// Lets time pass, and does what a supervisor would.
     pub async fn supervise(&mut self, until: Instant) -> Checked {
-        while Instant::now() < until {
-            sleep(POLL.min(until - Instant::now())).await;
-            self.machines.check()?;
+        while self.supervisor.poll(POLL, until).await? {
             self.record.check()?;
             for slot in 0..self.slots.len() {
                 self.tend(slot).await?;
@@ -199,15 +202,11 @@ impl Fleet {
 
     async fn tend(&mut self, slot: usize) -> Checked {
         let machine = self.machine(slot);
-        if let Some(why) = self.machines.error(machine) {
-            return Err(format!("every_machine_joins: machine {machine}: {why}").into());
-        }
-        let Some(status) = self.status(slot).filter(|_| !self.slots[slot].has_notice) else { return Ok(()) };
-        let ended = match self.slots[slot].main.take_if(|main| main.is_finished()) {
-            Some(main) => Some(main.await?),
-            None => None,
-        };
-        match (ended, &status.phase) {
+        let status = self.supervisor.inspect(machine)?.filter(|_| !self.slots[slot].has_notice);
+        let Some(status) = status else { return Ok(()) };
+        let ended =
+            if self.supervisor.has_ended(machine) { self.supervisor.outcome(machine).await } else { None };
+        match (ended.transpose()?, &status.phase) {
             (Some(Ok(outcome)), _) => {
                 self.kill(slot);
                 self.record.check_result(&outcome)
@@ -234,14 +233,13 @@ impl Fleet {
     }
 
     fn tend_member(&mut self, slot: usize, status: &Status) -> Checked {
-        let (machine, Some(incarnation)) = (self.machine(slot), status.incarnation) else { return Ok(()) };
-        let generation = (incarnation.0 >> GENERATION_SHIFT) + 1;
+        let (machine, Some(generation)) = (self.machine(slot), generation_of(status)) else { return Ok(()) };
         let (peer, process) = self.process(slot).ok_or("a member has no process")?;
         if status.holds_lease && generation > self.generation {
             self.generation = generation;
             self.record.trace.say(format_args!("generation {generation} runs"));
             self.record.covers("recoveries");
-            drop(process.spawn(resume_sessions(peer.clone(), generation, self.record.clone())));
+            drop(process.spawn(resume_sessions(peer, generation, self.record.clone())));
         }
         let is_outdated = generation < self.generation
             && self.store.conditions().access(machine) == Access::Open
@@ -254,16 +252,17 @@ impl Fleet {
                 format!("survivors_restart: machine {machine} is still in generation {generation}").into()
             );
         }
-        if self.runs_job && own.main.is_none() {
-            let main =
-                Main { record: self.record.clone(), machine, generation, ballast: self.ballast.clone() };
-            own.main = Some(process.spawn(main.run(peer)));
+        if self.runs_job && !self.supervisor.is_supervised(machine) {
+            self.supervisor.start_main(machine);
         }
         Ok(())
     }
 
     pub fn process(&self, slot: usize) -> Option<(Peer, Process)> {
-        self.machines.peer(self.machine(slot)).zip(self.machines.process(self.machine(slot)))
+        self.supervisor
+            .cluster
+            .peer(self.machine(slot))
+            .zip(self.supervisor.cluster.process(self.machine(slot)))
     }
 
     /// Runs a call in the process of a random member.
@@ -327,6 +326,10 @@ impl Fleet {
     pub fn acknowledged(&self) -> BTreeSet<u64> {
         self.record.acknowledged_in(self.generation)
     }
+}
+
+fn generation_of(status: &Status) -> Option<u64> {
+    Some((status.incarnation?.0 >> GENERATION_SHIFT) + 1)
 }
 
 /// A caller that resumed a session of an earlier generation would skip the messages that were rolled back.

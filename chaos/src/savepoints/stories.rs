@@ -14,6 +14,7 @@ use super::store::Access;
 use crate::fault_length::LongFault;
 use crate::scenario::Checked;
 use crate::trace::Trace;
+use crate::work::lock;
 
 const MACHINES: usize = 11;
 const MAJORITY: usize = MACHINES / 2 + 1;
@@ -150,7 +151,7 @@ impl Director {
         let fleet = &mut self.fleet;
         fleet.are_named = fleet.random.chance(40);
         if fleet.random.chance(20) {
-            fleet.ballast = random_bytes(fleet, CHUNKED_BYTES);
+            *lock(&fleet.ballast) = random_bytes(fleet, CHUNKED_BYTES);
         }
         for slot in 0..MACHINES {
             fleet.start(slot).await?;
