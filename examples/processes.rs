@@ -36,7 +36,9 @@ impl Program {
     /// Starts one in a folder, with these variables.
     pub fn start_in(&self, dir: &Path, variables: &[(&str, &str)]) -> Process {
         let mut command = self.sandbox.command(self.path);
-        Process::spawn(command.current_dir(dir).envs(variables.iter().copied())).with_timeout(PATIENCE)
+        Process::spawn(command.current_dir(dir).envs(variables.iter().copied()))
+            .only_stderr()
+            .with_timeout(PATIENCE)
     }
 
     /// What a single process prints.

@@ -117,7 +117,8 @@ async fn run_hanging_stage(peer: Peer) {
 
 struct Machine {
     seat: Seat,
-    process: Option<Process>,
+    /// The earlier ones are kept, so that a failing test prints their output.
+    processes: Vec<Process>,
 }
 
 /// Machines called worker-1 and so on, by indexes from 0; and an operator, ann.
@@ -151,7 +152,7 @@ impl Evening {
                 program: 0,
             };
             fs::create_dir(this.path(&format!("{name}-disk"))).unwrap();
-            this.machines.push(Machine { seat, process: None });
+            this.machines.push(Machine { seat, processes: vec![] });
         }
         drop(ports);
         this
@@ -164,12 +165,12 @@ impl Evening {
     fn start(&mut self, at: usize) {
         let seat = serde_json::to_string(&self.machines[at].seat).unwrap();
         let process = Process::spawn(self.sandbox.child_test(module_path!()).env(PEER, seat));
-        self.machines[at].process = Some(process);
+        self.machines[at].processes.push(process.only_stderr());
     }
 
     /// The machine's most recent process.
     fn process(&self, at: usize) -> &Process {
-        self.machines[at].process.as_ref().unwrap()
+        self.machines[at].processes.last().unwrap()
     }
 
     fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {

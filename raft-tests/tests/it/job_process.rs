@@ -102,6 +102,7 @@ pub struct Process {
     stderr: NamedTempFile,
     timeout: Duration,
     forbidden: Vec<String>,
+    ignores_stdout: bool,
 }
 
 impl Process {
@@ -109,7 +110,14 @@ impl Process {
         let [stdout, stderr] = [(); 2].map(|()| NamedTempFile::new().unwrap());
         let child = command.stdout(stdout.reopen().unwrap()).stderr(stderr.reopen().unwrap()).spawn();
         let child = child.unwrap_or_else(|e| panic!("cannot start {:?}: {e}", command.get_program()));
-        Self { child: child.into(), stdout, stderr, timeout: TIMEOUT, forbidden: vec![] }
+        Self {
+            child: child.into(),
+            stdout,
+            stderr,
+            timeout: TIMEOUT,
+            forbidden: vec![],
+            ignores_stdout: false,
+        }
     }
 
     /// Replaces [`TIMEOUT`] for the waits of this process.
@@ -121,6 +129,12 @@ impl Process {
     /// Makes [`Self::output`], and each wait that returns the output, fail if the process has printed `text`.
     pub fn forbid(mut self, text: &str) -> Self {
         self.forbidden.push(text.to_owned());
+        self
+    }
+
+    /// Limits [`Self::output`] and the waits to the standard error, where the library's messages belong.
+    pub fn only_stderr(mut self) -> Self {
+        self.ignores_stdout = true;
         self
     }
 
@@ -138,7 +152,8 @@ impl Process {
 
     /// The standard output so far, followed by the standard error.
     pub fn output(&self) -> String {
-        let output = format!("{}\n{}", self.stdout(), self.stderr());
+        let output =
+            if self.ignores_stdout { self.stderr() } else { format!("{}\n{}", self.stdout(), self.stderr()) };
         for text in &self.forbidden {
             assert!(!output.contains(text), "process {} must not print {text:?}", self.id());
         }

@@ -149,7 +149,7 @@ impl Site {
 
     fn launch(&self, mut command: Command, at: usize, program: &str) -> Process {
         command.args(child_test_arguments(module_path!())).env(PROGRAM, program).current_dir(self.dir(at));
-        Process::spawn(&mut command).forbid("this peer cannot continue")
+        Process::spawn(&mut command).only_stderr().forbid("this peer cannot continue")
     }
 
     async fn operator(&self, at: usize) -> Client {

@@ -129,7 +129,7 @@ impl Fleet {
             let disk = tempfile::tempdir().unwrap();
             let mut command = self.sandbox.child_test(module_path!());
             command.env("STANDIN_LISTEN", address).env("STANDIN_CONTACTS", addresses.join(","));
-            let process = Process::spawn(command.current_dir(&disk)).forbid(SECRET_KEY);
+            let process = Process::spawn(command.current_dir(&disk)).only_stderr().forbid(SECRET_KEY);
             self.machines.push(Machine { process, _disk: disk });
         }
     }
