@@ -24,7 +24,7 @@ fn a_process_leaves_gracefully_on_sigterm_and_the_others_finish() {
         let leaving = take_first(&mut all, |log| log.contains("training"));
         leaving.signal(Signal::TERM);
         leaving.wait_for_exit();
-        let log = leaving.output();
+        let log = leaving.stderr() + &leaving.stdout();
         assert!(log.contains("leaving the cluster") && !log.contains("could not leave"), "{log}");
         let ends: Vec<String> = all.iter().map(result).collect();
         assert!(ends[0].starts_with("Some((Parameters") && ends[0] == ends[1], "{ends:?}");
