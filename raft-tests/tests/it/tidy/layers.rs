@@ -49,10 +49,7 @@ const LAYERS: [(&str, &[&str]); 13] = [
     ),
     ("engine/src/checkpoint/", &["identity", "peer"]),
     ("engine/src/savepoint/", &["transport", "actor", "peer"]),
-    (
-        "engine/src/job/",
-        &["raft", "store", "transport", "archive", "checkpoint", "disk_identity", "wire", "testing"],
-    ),
+    ("engine/src/job/", &["raft", "store", "transport", "archive", "checkpoint", "wire", "testing"]),
     // Programs outside the cluster need no disk and no consensus.
     ("engine/src/client/", &["peer", "raft", "store", "checkpoint", "wire"]),
     (
@@ -62,7 +59,8 @@ const LAYERS: [(&str, &[&str]); 13] = [
 ];
 
 /// Upper layers, and the only files under `engine/src/` that may import them.
-const IMPORTED_ONLY_BY: [(&str, &[&str]); 2] = [
+const IMPORTED_ONLY_BY: [(&str, &[&str]); 3] = [
+    ("disk_identity", &["savepoint/", "peer/builder", "peer/membership/", "peer/savepoints/", "testing/"]),
     ("job", &["job/", "assembly.rs", "testing/"]),
     ("savepoint", &["savepoint/", "peer/", "job/", "testing/"]),
 ];
@@ -237,6 +235,7 @@ fn each_rule_finds_what_it_forbids() {
         ("peer/a.rs", "use crate::job::Job;"),
         ("peer/a.rs", "use crate::{Placement, job};"),
         ("checkpoint/a.rs", "use crate::savepoint::Location;"),
+        ("protocol/a.rs", "use crate::disk_identity::DiskRecord;"),
         ("savepoint/a.rs", "use crate::peer::Peer;"),
         ("job/a.rs", "use crate::peer::{\nPeer,\nShared,\n};"),
         ("job/a.rs", "use crate::{peer::{Peer, job_host::JobHost}, wire};"),
