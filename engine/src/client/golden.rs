@@ -171,6 +171,7 @@ fn reports(to: &mut Samples) {
         phase: PhaseStatus::Member,
         holds_lease: true,
         obstacle: None,
+        blockers: vec![],
         leader: Some(node("worker-2")),
         applied: 300,
         members: (1..).zip(states).map(member).collect(),

@@ -273,6 +273,7 @@ mod tests {
             phase: PhaseStatus::Member,
             holds_lease: true,
             obstacle: None,
+            blockers: vec![],
             leader: None,
             applied: 7,
             members: members.iter().map(member).collect(),

@@ -4,6 +4,7 @@
 //! too. All types are plain data and are serialized with field names, so that different releases can read each other's
 //! reports.
 
+mod blocker;
 mod headline;
 mod job;
 mod phase;
@@ -17,6 +18,7 @@ use std::net::SocketAddr;
 use crate::Event;
 use crate::id::{ActorId, NodeId};
 
+pub use blocker::{Blocker, BlockerKind};
 pub use job::{JobReport, RunningTask, StageReport, TaskFailure};
 pub use phase::PhaseStatus;
 pub use savepoints::SavepointReport;
@@ -41,6 +43,9 @@ pub struct Report {
     /// A description of the problem that prevents the reporting peer from working, if any, and how to fix it.
     #[serde(default)]
     pub obstacle: Option<String>,
+    /// The waits that may not end unless a person acts, with causes before their symptoms.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blockers: Vec<Blocker>,
     /// The current leader, if the reporting peer knows of one.
     pub leader: Option<NodeId>,
     /// The index of the last log entry that the reporting peer has applied.

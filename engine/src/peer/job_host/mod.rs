@@ -23,6 +23,7 @@ use crate::error::CallError;
 use crate::id::{ActorId, Incarnation};
 pub(crate) use crate::peer::calls::scope::{CallScope, LostCalls, ProgramTask};
 pub(crate) use crate::peer::membership::leave::Departure;
+pub(crate) use crate::peer::own_process::waits::{TrackedWait, WaitCause};
 use crate::peer::{Peer, Session, Shared, Timing, WaitError};
 use crate::watch::WatchReceiver;
 
@@ -78,6 +79,11 @@ impl<'a> JobHost<'a> {
 
     pub(crate) fn holds_lease(self) -> bool {
         self.shared.gate.is_open()
+    }
+
+    /// Every wait without a time limit states its cause through one of these.
+    pub(crate) fn track_wait(self) -> TrackedWait {
+        self.shared.own.waits.track()
     }
 
     /// Runs a task on the program's runtime. It continues when the peer stops.

@@ -10,6 +10,7 @@ pub(crate) mod event_history;
 pub(crate) mod own_time;
 pub(crate) mod problems;
 pub(crate) mod timing;
+pub(crate) mod waits;
 
 use arc_swap::ArcSwapOption;
 use futures_util::FutureExt;
@@ -31,6 +32,7 @@ use crate::peer::own_process::event_history::EventHistory;
 use crate::peer::own_process::own_time::OwnTime;
 use crate::peer::own_process::problems::Problems;
 use crate::peer::own_process::timing::Timing;
+use crate::peer::own_process::waits::WaitRegistry;
 use crate::protocol::actor_watch::ObservedActor;
 use crate::protocol::command::Admission;
 use crate::protocol::event::Event;
@@ -86,6 +88,7 @@ pub(crate) struct OwnProcess {
     pub(crate) time: OwnTime,
     pub(crate) stop: watch::WatchSender<bool>,
     pub(crate) problems: Problems,
+    pub(crate) waits: Arc<WaitRegistry>,
 }
 
 impl OwnProcess {
@@ -94,6 +97,7 @@ impl OwnProcess {
         Self {
             node,
             timing,
+            waits: WaitRegistry::new(clock.clone()),
             clock,
             phase: watch::WatchSender::new(Phase::Joining),
             is_over: AtomicBool::new(false),
