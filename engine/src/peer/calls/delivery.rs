@@ -181,7 +181,7 @@ impl Calls {
     }
 
     /// The life of an actor whose creation is complete. An incomplete creation may be repeated under another life.
-    fn born_life(&self, actor: &ActorId) -> Option<u64> {
+    pub(in crate::peer) fn born_life(&self, actor: &ActorId) -> Option<u64> {
         self.own.state(|s| s.actors.line(actor).filter(|a| !a.is_unborn()).map(|a| a.life)).flatten()
     }
 

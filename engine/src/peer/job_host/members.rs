@@ -8,7 +8,7 @@ use crate::clock::moment;
 use crate::id::{ActorId, Incarnation, NodeId};
 use crate::peer::calls::delivery::ReliableDelivery;
 use crate::peer::job_host::JobHost;
-use crate::protocol::state::{Member, Standing, State};
+use crate::protocol::state::{Member, Standing};
 
 /// The newest process of a member.
 pub(crate) struct JobMember {
@@ -85,8 +85,7 @@ impl JobHost<'_> {
 
     /// Whether an actor exists and has its first checkpoint.
     pub(crate) fn is_created(self, actor: &ActorId) -> bool {
-        let is_created = |state: &State| state.actors.line(actor).is_some_and(|line| !line.is_unborn());
-        self.shared.own.state(is_created) == Some(true)
+        self.shared.calls.born_life(actor).is_some()
     }
 
     /// Creates an actor if it does not exist and its kind is created on call, as a reliable message to it would.

@@ -1,6 +1,6 @@
-//! Exchanges one stage's tasks with the scheduler. `machine` makes the decisions, and this adapter carries them out.
+//! Exchanges one stage's tasks with the scheduler. `state_machine` decides, and this adapter carries that out.
 
-mod machine;
+mod state_machine;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -11,9 +11,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
-use self::machine::StageRunner;
-pub(super) use self::machine::events::{AttemptId, AttemptUpdate, LaneLoad, ProcessLoad, RunningAttempt};
-use self::machine::events::{PendingOutcome, RunnerEffect, RunnerInput, RunnerReport};
+use self::state_machine::StageRunner;
+pub(super) use self::state_machine::events::{
+    AttemptId, AttemptUpdate, LaneLoad, ProcessLoad, RunningAttempt,
+};
+use self::state_machine::events::{PendingOutcome, RunnerEffect, RunnerInput, RunnerReport};
 use crate::clock::Mono;
 use crate::job::scheduler::TICK;
 use crate::job::scheduler::messages::{AwaitTasks, SyncTasks};
@@ -198,7 +200,7 @@ impl RunnerAdapter {
             RunnerEffect::AwaitTasks => self.start(async move {
                 let wait = AwaitTasks { key: stage.plan.name.key.clone(), process: stage.worker.incarnation };
                 ask(&stage.peer, &wait).await?;
-                Ok(vec![RunnerInput::Called])
+                Ok(vec![RunnerInput::TasksAvailable])
             }),
             RunnerEffect::Reassign { revoked, assigned, grant } => {
                 self.lanes.reassign(&revoked, assigned, grant)

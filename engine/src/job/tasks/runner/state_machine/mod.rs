@@ -110,7 +110,7 @@ impl<A> StageRunner<A> {
             RunnerInput::Published => self.publications_in_flight -= 1,
             RunnerInput::Replied(Some(orders)) => self.obey(now, orders, &mut effects),
             RunnerInput::Replied(None) => self.reports.requeue(),
-            RunnerInput::Called => {
+            RunnerInput::TasksAvailable => {
                 self.reports.is_awaiting_tasks = false;
                 self.reports.last = None;
             }

@@ -90,7 +90,7 @@ pub(crate) enum RunnerInput<A> {
     /// The reply to [`RunnerEffect::Report`]. There are no orders if the scheduler has not accepted the report.
     Replied(Option<TaskOrders>),
     /// The reply to [`RunnerEffect::AwaitTasks`].
-    Called,
+    TasksAvailable,
     /// This process leaves the stage, and should return its tasks.
     Close,
     /// This process leaves the stage without another report, because an operation has failed or the peer has stopped.

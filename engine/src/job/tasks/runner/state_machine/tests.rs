@@ -61,7 +61,7 @@ impl Scenario {
 
     /// Makes a report due, and answers it without orders.
     fn demand(&mut self) -> TaskDemand {
-        self.step(Called);
+        self.step(TasksAvailable);
         let demand = self.report().demand;
         self.reply(TaskOrders::default());
         demand
@@ -257,7 +257,7 @@ fn a_runner_closes_when_the_scheduler_has_taken_its_tasks_back() {
 #[test]
 fn a_finished_stage_is_checked_again_until_the_runner_closes() {
     let (mut it, []) = Scenario::running([]);
-    it.step(Called);
+    it.step(TasksAvailable);
     for _ in 0..2 {
         it.after(1).report();
         let effects = it.reply(TaskOrders { is_over: true, ..TaskOrders::default() });
