@@ -21,6 +21,7 @@ use crate::protocol::lease::{Grant, GrantRefusal};
 use crate::protocol::pledge::{Ballot, PledgeStatus};
 use crate::protocol::proposal::Proposal;
 use crate::protocol::state::LastRun;
+use crate::report::Blocker;
 use crate::store::CopyKey;
 use crate::transfer_time::transfer_time;
 
@@ -283,6 +284,8 @@ extension! {
         pub(crate) unreachable: Vec<NodeId>,
         /// Why this peer does not work properly.
         pub(crate) problem: Option<String>,
+        /// This peer's blockers, in the heartbeats that carry any.
+        pub(crate) blockers: Vec<Blocker>,
     }
 }
 
@@ -308,6 +311,8 @@ extension! {
         pub(crate) unsupported_level: Option<u64>,
         /// With automatic recovery, whether the leader has recently read the savepoint location.
         pub(crate) reaches_store: bool,
+        /// The blockers of the other members, if the heartbeat is one that carries blockers.
+        pub(crate) blockers: Vec<Blocker>,
     }
 }
 

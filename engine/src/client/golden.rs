@@ -11,12 +11,12 @@ use crate::client::protocol::{
     encode, question,
 };
 use crate::error::{CallError, Reason};
-use crate::golden::{LEVEL_3, R_2A3B924, R_CA39C9C, Samples, actor, node};
+use crate::golden::{LEVEL_3, R_2A3B924, R_CA39C9C, Samples, actor, blocker, node};
 use crate::id::Incarnation;
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::report::{
-    ActorCounts, ActorReport, ActorState, DeathCost, Durations, KindCounts, MemberReport, MemberState,
-    PastEvent, ProcessCounts, Report, SavepointReport, SoftwareReport, UpgradeReport,
+    ActorCounts, ActorReport, ActorState, BlockerKind, DeathCost, Durations, KindCounts, MemberReport,
+    MemberState, PastEvent, ProcessCounts, Report, SavepointReport, SoftwareReport, UpgradeReport,
 };
 
 pub(crate) fn samples(to: &mut Samples) {
@@ -232,6 +232,9 @@ fn reports(to: &mut Samples) {
     });
     by_name(to, "report of savepoints", &Report { savepoints, ..report.clone() });
     by_name(to, "report before the first savepoint", &SavepointReport::default());
+    to.without_level("a field of a report");
+    let blockers = vec![blocker(BlockerKind::Disk)];
+    by_name(to, "report with a blocker", &Report { blockers, members: [].into(), ..report.clone() });
     to.since(R_2A3B924);
     let obstacle = Some("no majority".to_owned());
     by_name(to, "report of trouble", &Report { obstacle, leader: None, spare_machines: None, ..report });

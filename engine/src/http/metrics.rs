@@ -100,6 +100,15 @@ impl Scrape {
         out.gauge("members_impaired", "Members that are up but do not work properly", impaired)?;
         let blocked: u64 = members.values().map(|member| member.cannot_reach.len() as u64).sum();
         out.gauge("links_blocked", "Links on which a member cannot connect to another that is up", blocked)?;
+        let blockers = &self.report.blockers;
+        out.gauge(
+            "blocked",
+            "Whether a process waits for something that may need a person",
+            !blockers.is_empty(),
+        )?;
+        let kinds = Vec::from_iter(blockers.iter().map(|blocker| blocker.kind.to_string()));
+        let ages = kinds.iter().zip(blockers).map(|(kind, it)| (kind.as_str(), it.waited_ms as f64 / 1e3));
+        out.gauges("blocked_seconds", "Duration of each such wait", "kind", ages)?;
         let (running, unknown) = if is_stale { (0, actors.running) } else { (actors.running, 0) };
         let states = [
             ("running", running),

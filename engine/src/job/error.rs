@@ -83,6 +83,11 @@ pub enum JobError {
          arguments, or set STANDIN_IGNORE_ARGUMENTS=true"
     )]
     OtherArguments,
+    /// This process was blocked for as long as the setting `give-up-after` allows, and is about to exit. The text
+    /// describes the [blocker](crate::report::Blocker). The job has not failed: it resumes when it is started again on
+    /// its data directories or savepoints.
+    #[error("gave up, because `give-up-after` has passed without progress: {0}")]
+    GaveUp(String),
 }
 
 impl JobError {
@@ -90,6 +95,7 @@ impl JobError {
     ///
     /// | status | error | restart the process? |
     /// |---|---|---|
+    /// | 69 | the process was blocked, and gave up | after removing the cause |
     /// | 70 | the job or one of its tasks has failed | no: a restart retries the job |
     /// | 70 | a changed program was started on a finished job | no |
     /// | 75 | the process was drained or superseded | no |
@@ -98,7 +104,8 @@ impl JobError {
     /// | 1 | any other error | yes |
     pub fn exit_status(&self) -> u8 {
         match self {
-            // EX_SOFTWARE, EX_TEMPFAIL and EX_CONFIG of sysexits.h.
+            // EX_UNAVAILABLE, EX_SOFTWARE, EX_TEMPFAIL and EX_CONFIG of sysexits.h.
+            Self::GaveUp(_) => 69,
             Self::Failed(_) | Self::Task { .. } | Self::Finished { .. } => 70,
             Self::Drained | Self::Superseded { .. } => 75,
             Self::OtherArguments => 78,

@@ -56,7 +56,8 @@ impl Drop for RuntimeGuard {
             job.leave(Departure::Leave).await;
         });
         let cause = self.job.ended_by().or_else(|| self.job.inner.end.refusal.get().cloned());
-        if let Some(cause) = cause.filter(|_| self.sets_exit_status && !self.job.is_finished()) {
+        let sets_exit_status = self.sets_exit_status || matches!(cause, Some(JobError::GaveUp(_)));
+        if let Some(cause) = cause.filter(|_| sets_exit_status && !self.job.is_finished()) {
             drop(ExitOnDrop(cause));
         }
     }

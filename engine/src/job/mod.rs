@@ -28,6 +28,7 @@
 //   `failure` implements one process's part in that decision, and `exit` acts when `main` returns without a result.
 // - `tasks` runs stages of tasks in one process. `scheduler` assigns tasks to processes, `scheduler_actor` and
 //   `janitor` connect it to the cluster, `values` stores large values, and `page` reads the maps of release 2a3b924.
+// - `give_up` ends a process that has been blocked for too long.
 // - `stored_outcome` tells a new process that the job has already finished.
 // - `restart` starts the program again after a recovery from a savepoint.
 // - `revision` handles changes of the program while the job runs, and `arguments` changes of its arguments.
@@ -45,6 +46,8 @@ mod error;
 #[cfg(feature = "job")]
 mod exit;
 mod failure;
+#[cfg(feature = "job")]
+mod give_up;
 #[cfg(test)]
 pub(crate) mod golden;
 mod janitor;
@@ -78,7 +81,7 @@ pub use ending::finish;
 pub use error::JobError;
 #[cfg(feature = "testing")]
 pub(crate) use failure::VOTE_LEASES;
-pub(crate) use progress::register_progress;
+pub(crate) use progress::progress_provider;
 #[cfg(feature = "job")]
 pub use settings::Settings;
 pub use tasks::{ContextError, Map, Results, Stored, Task, TaskError};

@@ -14,8 +14,8 @@ use crate::job::scheduler_actor::{self, ReportProgress};
 use crate::job::{Job, JobError};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
+use crate::peer::Peer;
 use crate::peer::job_host::{KnownProgress, ProgressProvider};
-use crate::peer::{Builder, Peer};
 use crate::report::JobReport;
 
 /// How long a status request waits for the scheduler.
@@ -38,8 +38,8 @@ impl ProgressProvider for ProgressCache {
 }
 
 /// Makes a peer include the job's progress in its status.
-pub(crate) fn register_progress(builder: Builder) -> Builder {
-    builder.progress_provider(|| Box::new(ProgressCache::default()))
+pub(crate) fn progress_provider() -> Box<dyn ProgressProvider> {
+    Box::new(ProgressCache::default())
 }
 
 impl Job {

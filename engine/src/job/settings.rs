@@ -198,7 +198,8 @@ pub struct Settings {
     /// stands for `never`.
     #[arg(help = "Time after which a lost cluster is recovered from its newest savepoint; by default 1m")]
     #[arg(id = "job_recover_after", long = "job-recover-after", env = unless_blank("STANDIN_RECOVER_AFTER"))]
-    #[arg(value_name = "TIME|never", allow_hyphen_values = true, value_parser = savepoints::delay_in_flag)]
+    #[arg(value_name = "TIME|never", allow_hyphen_values = true)]
+    #[arg(value_parser = savepoints::delay_in_flag("STANDIN_RECOVER_AFTER"))]
     #[serde(deserialize_with = "savepoints::delay_in_file")]
     pub recover_after: Option<Duration>,
     /// Continue a job, and reuse its results, even if it was started with other arguments; false by default
@@ -206,6 +207,14 @@ pub struct Settings {
     #[arg(value_name = "true|false", value_parser = or_variable::<bool>("STANDIN_IGNORE_ARGUMENTS"))]
     #[serde(deserialize_with = "values::in_file")]
     pub ignore_arguments: Option<bool>,
+    /// Time after which a process exits with status 69 if it is [blocked](crate::report::Blocker) and the job makes no
+    /// progress. The default is never, which [`Duration::MAX`] also stands for.
+    #[arg(help = "Exit with status 69 after being blocked without progress for this long; by default never")]
+    #[arg(id = "job_give_up_after", long = "job-give-up-after", env = unless_blank("STANDIN_GIVE_UP_AFTER"))]
+    #[arg(value_name = "TIME|never", allow_hyphen_values = true)]
+    #[arg(value_parser = savepoints::delay_in_flag("STANDIN_GIVE_UP_AFTER"))]
+    #[serde(deserialize_with = "savepoints::delay_in_file")]
+    pub give_up_after: Option<Duration>,
 }
 
 // The whole command line of a program that has no other arguments. (A doc comment would be shown to users.)
@@ -217,6 +226,11 @@ struct CommandLine {
 }
 
 impl Settings {
+    /// The value of `give-up-after`, unless it is `never`.
+    fn give_up_limit(&self) -> Option<Duration> {
+        self.give_up_after.filter(|limit| *limit != Duration::MAX)
+    }
+
     /// Parses the settings from the command line and the environment. If an argument is invalid or `--help` is given,
     /// prints a message and exits the process, as clap does.
     pub fn parse() -> Self {

@@ -16,7 +16,7 @@ use crate::lock::lock;
 
 /// How long a program may continue after a signal if its peer had already stopped without a result. Supervisors send
 /// SIGTERM as soon as a drain has completed, while `main` is still cleaning up.
-const CLEANUP_GRACE: Duration = Duration::from_secs(5);
+pub(super) const CLEANUP_GRACE: Duration = Duration::from_secs(5);
 
 /// A repeated SIGTERM within this time is the same request: `timeout` and Slurm signal both a process and its group.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);

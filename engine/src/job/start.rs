@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::actor::Actor;
 use crate::job::ending::JobEnding;
 use crate::job::exit::exit_with_runtime;
+use crate::job::give_up::Watchdog;
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, progress_bar, restart, signals};
 use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
@@ -92,11 +93,20 @@ impl Job {
 
 fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Result<Job, JobError>> {
     async move {
-        let Described { mut builder, peers, slot, sets_exit_status, shows_progress, leave_within, arguments } =
-            described;
+        let Described {
+            mut builder,
+            peers,
+            slot,
+            sets_exit_status,
+            shows_progress,
+            leave_within,
+            give_up_after,
+            arguments,
+        } = described;
         let is_refused = builder.claim_with_arguments((!arguments.is_ignored).then_some(arguments.digest));
         let builder = builder.on_superseded(restart::prepare()).print_delays_without_logger();
-        let peer = match builder.start().await {
+        let watchdog = Watchdog::start(give_up_after, thread);
+        let peer = match watchdog.watch_peers(builder).start().await {
             // A peer without a name of its own joins while it starts.
             Err(_) if is_refused() => {
                 if sets_exit_status {
@@ -113,6 +123,7 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         let state = JobState { _slot: slot, leave_within, arguments: Some(arguments), ..JobState::new(peer) };
         let job = Job::unowned(Arc::new(state));
         signals::leave_on_signal(&job);
+        watchdog.watch_job(&job);
         let job = job.owned_by_program(thread, sets_exit_status);
         if let Err(why) = gather(&job, peers).await {
             if is_refused() {

@@ -96,7 +96,9 @@ pub struct Builder {
     timing: Timing,
     max_voters: usize,
     pub(super) kinds: Vec<Kind>,
-    pub(super) job_progress: Option<ProviderFactory>,
+    job_progress: ProviderFactory,
+    /// Receives each peer that is started, including those with a provisional name.
+    pub(super) on_begin: Arc<dyn Fn(Peer) + Send + Sync>,
     defaults: PolicyChoices,
     resources: Resources,
     clock: Arc<dyn Clock>,
@@ -113,7 +115,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    pub(crate) fn new(node: NodeId) -> Self {
+    pub(crate) fn new(node: NodeId, job_progress: ProviderFactory) -> Self {
         Self {
             node,
             identity: None,
@@ -135,7 +137,8 @@ impl Builder {
             timing: Timing::default(),
             max_voters: DEFAULT_MAX_VOTERS,
             kinds: vec![],
-            job_progress: None,
+            job_progress,
+            on_begin: Arc::new(drop),
             defaults: PolicyChoices::default(),
             resources: Resources::default(),
             clock: Arc::new(BootClock),
@@ -526,7 +529,7 @@ impl Builder {
                 unknown_since: Mutex::default(),
                 obstacle: Mutex::default(),
                 newest_report: Mutex::default(),
-                job_progress: self.job_progress.map(|create| create()),
+                job_progress: (self.job_progress)(),
                 session_watchers: ActorWatchers::default(),
                 dropped: Dropped::default(),
                 own_disk: Mutex::default(),
@@ -563,6 +566,7 @@ impl Builder {
         shared.own.spawn(end_dropped(shared.clone()));
         shared.own.spawn(adopt_unclaimed(shared.clone()));
         shared.own.spawn(shared.clone().enter());
+        (self.on_begin)(Peer { shared: shared.clone() });
         Ok(Peer { shared })
     }
 }

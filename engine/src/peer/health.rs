@@ -10,10 +10,14 @@ use tokio::sync::oneshot;
 use crate::clock::millis;
 use crate::id::ActorId;
 use crate::limits::MAX_LINES_PER_LOOK;
+use crate::peer::blockers::BlockerLog;
+use crate::peer::own_process::cpu_meter::CpuMeter;
 use crate::peer::own_process::disk_health::DiskWatch;
+use crate::peer::own_process::waits::WaitCause;
 use crate::peer::shared::Shared;
 use crate::protocol::event::Event;
 use crate::protocol::state::State;
+use crate::report::BlockerKind;
 
 /// How often a task is started on the runtime of the actors, to see whether it runs.
 const ACTOR_PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,9 +25,12 @@ const ACTOR_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const ACTORS_BLOCKED: Duration = Duration::from_secs(10);
 
 impl Shared {
-    /// Keeps this peer's own problem up to date. Its lease says nothing about actors, which run on other threads.
+    /// Keeps this peer's own problem and waits up to date, and logs blockers. Its lease says nothing about actors,
+    /// which run on other threads.
     pub(super) async fn watch_actors(self: Arc<Self>) {
         let (mut probe, mut blocked) = (self.actors.spawn(async {}), Duration::ZERO);
+        let (lease_wait, runtime_wait) = (self.own.waits.track(), self.own.waits.track());
+        let (mut log, mut cpu) = (BlockerLog::default(), None);
         while self.own.pause(ACTOR_PROBE_INTERVAL).await {
             if probe.is_finished() {
                 (probe, blocked) = (self.actors.spawn(async {}), Duration::ZERO);
@@ -40,7 +47,24 @@ impl Shared {
                 self.fence_problem().or_else(|| self.restore_problem())
             };
             self.own.problems.set_own(problem, blocked);
+            cpu = (!blocked.is_zero()).then(|| cpu.unwrap_or_else(CpuMeter::start));
+            // Threads that compute are probably advancing.
+            if cpu.as_ref().is_some_and(|cpu| !cpu.is_busy()) {
+                runtime_wait.set_since(self.runtime_wait(), self.own.now() - blocked);
+            } else {
+                runtime_wait.set(None);
+            }
+            lease_wait.set(self.lease_wait());
+            self.log_blockers(&mut log);
         }
+    }
+
+    fn runtime_wait(&self) -> WaitCause {
+        WaitCause::new(
+            BlockerKind::Program,
+            "a thread of the program's tokio runtime: all of them are blocked, and use little CPU",
+            "If the program is deadlocked, restart it. Move blocking calls into `tokio::task::spawn_blocking`.",
+        )
     }
 
     /// Why this peer could not restore an actor that no other peer runs either.

@@ -25,6 +25,7 @@
 
 mod access;
 mod ask_all;
+mod blockers;
 mod builder;
 mod calls;
 mod certificate;

@@ -92,7 +92,7 @@ pub(crate) struct Shared {
     pub(crate) obstacle: Mutex<Option<String>>,
     /// Who asks meanwhile waits for it, instead of walking through the directory as well.
     pub(crate) newest_report: Mutex<Option<CachedReport>>,
-    pub(crate) job_progress: Option<Box<dyn ProgressProvider>>,
+    pub(crate) job_progress: Box<dyn ProgressProvider>,
     /// Clients here whose sessions may be closed, or taken over.
     pub(crate) session_watchers: ActorWatchers<u64>,
     /// Sessions that were dropped here.

@@ -83,12 +83,18 @@ impl fmt::Display for StageReport {
             Some(rate) => write!(f, ", {:.1}/h", rate * 3600.0)?,
             None => {}
         }
-        match self.remaining_ms.filter(|_| !self.is_finished).map(|ms| ms.div_ceil(1000)) {
-            Some(s @ ..60) => write!(f, ", {s}s left"),
-            Some(s @ 60..3600) => write!(f, ", {}m {}s left", s / 60, s % 60),
-            Some(s) => write!(f, ", {}h {}m left", s / 3600, s / 60 % 60),
-            None => Ok(()),
-        }
+        let Some(ms) = self.remaining_ms.filter(|_| !self.is_finished) else { return Ok(()) };
+        f.write_str(", ")?;
+        write_seconds(f, ms.div_ceil(1000))?;
+        f.write_str(" left")
+    }
+}
+
+pub(super) fn write_seconds(f: &mut fmt::Formatter<'_>, seconds: u64) -> fmt::Result {
+    match seconds {
+        ..60 => write!(f, "{seconds}s"),
+        60..3600 => write!(f, "{}m {}s", seconds / 60, seconds % 60),
+        _ => write!(f, "{}h {}m", seconds / 3600, seconds / 60 % 60),
     }
 }
 

@@ -43,7 +43,8 @@ pub struct Report {
     /// A description of the problem that prevents the reporting peer from working, if any, and how to fix it.
     #[serde(default)]
     pub obstacle: Option<String>,
-    /// The waits that may not end unless a person acts, with causes before their symptoms.
+    /// The waits that may not end unless a person acts, with causes before their symptoms. There is at most one of
+    /// each kind. The waits of other members are included while the reporting peer holds its lease.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blockers: Vec<Blocker>,
     /// The current leader, if the reporting peer knows of one.

@@ -10,7 +10,7 @@ use super::*;
 use crate::actor::{LateCall, Mode};
 use crate::call_head::CallHead;
 use crate::error::{Outcome, Reason};
-use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_CA39C9C, Samples, actor, node};
+use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_CA39C9C, Samples, actor, blocker, node};
 use crate::id::ActorName;
 use crate::protocol::command::{Command, CommandRefused};
 use crate::protocol::golden::checkpoint;
@@ -82,6 +82,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.frames("answer with unsaved changes", [None, Some("a text".to_owned())].map(Answer::UnsavedChanges));
     blocked_links(to);
     problems(to);
+    blockers(to);
     barriers(to);
     unnamed(to);
     to.frames("request to finalize", [Request::Finalize]);
@@ -146,6 +147,32 @@ fn problems(to: &mut Samples) {
     let extension = HeartbeatAnswerExtension { problems, ..Default::default() };
     let answer = HeartbeatAnswer { lease: Err(GrantRefusal::NotReady), probe: None, extension };
     to.frames("answer with problems", [Answer::Heartbeat(answer)]);
+}
+
+fn blockers(to: &mut Samples) {
+    use crate::report::BlockerKind::*;
+    to.without_level("extension fields that are harmless to lose");
+    let kinds = [
+        Startup,
+        Majority,
+        SavepointStore,
+        Disk,
+        Link,
+        LostActor,
+        StalledActor,
+        Capacity,
+        Program,
+        SlowTask,
+        Call,
+        Other,
+    ];
+    to.values("kinds of blockers", [kinds]);
+    let [heartbeat, _] = heartbeats();
+    let extension = HeartbeatExtension { blockers: vec![blocker(Disk)], ..Default::default() };
+    to.frames("heartbeat with a blocker", [Request::Heartbeat(Heartbeat { extension, ..heartbeat })]);
+    let extension = HeartbeatAnswerExtension { blockers: vec![blocker(Disk)], ..Default::default() };
+    let answer = HeartbeatAnswer { lease: Err(GrantRefusal::NotReady), probe: None, extension };
+    to.frames("answer with a blocker", [Answer::Heartbeat(answer)]);
 }
 
 fn barriers(to: &mut Samples) {

@@ -369,7 +369,7 @@ function show(report, now) {
   const all = Object.values(report.members), actors = report.actors, up = all.filter(isUp).length;
   const isBad = report.spare_machines === null || !report.holds_lease || report.savepoints?.problem
     || all.some((member) => member.problem || member.cannot_reach?.length)
-    || actors.lost + actors.waiting + actors.failed > 0;
+    || report.blockers?.length || actors.lost + actors.waiting + actors.failed > 0;
   const tone = isBad ? "bad" : all.some(isNeeded) ? "careful" : "good";
   document.title = `${tone === "bad" ? "! " : ""}${report.cluster}`;
   refresh(title, report.cluster, () => report.cluster);

@@ -13,6 +13,7 @@ use crate::id::NodeId;
 use crate::identity::{Identity, Token};
 use crate::job::arguments::ProcessArguments;
 use crate::job::development::{self, DevelopmentSlot};
+use crate::job::give_up::limit_lookups;
 use crate::job::start::print_without_logger;
 use crate::job::{JobError, kinds};
 use crate::limits::MAX_CONTACT_NAMES;
@@ -26,6 +27,7 @@ pub(in crate::job) struct Described {
     pub(in crate::job) sets_exit_status: bool,
     pub(in crate::job) shows_progress: bool,
     pub(in crate::job) leave_within: Option<Duration>,
+    pub(in crate::job) give_up_after: Option<Duration>,
     pub(in crate::job) arguments: ProcessArguments,
 }
 
@@ -40,8 +42,9 @@ impl Settings {
     pub(in crate::job) async fn describe(self) -> Result<Described, JobError> {
         sources::warn_of_unknown_variables();
         let digest = self.digest_of_arguments(std::env::args_os().skip(1));
-        let described = async { self.merged()?.describe(digest).await };
-        described.await.map_err(|why| JobError::Settings(Token::redact(&why)))
+        let invalid = |why: String| JobError::Settings(Token::redact(&why));
+        let merged = self.merged().map_err(invalid)?;
+        limit_lookups(merged.settings.give_up_limit(), merged.describe(digest)).await.map_err(invalid)
     }
 
     /// Applies the settings that development clusters have too.
@@ -119,6 +122,7 @@ impl MergedSettings {
             sets_exit_status: settings.job_exit_status.unwrap_or(false),
             shows_progress: settings.job_progress.unwrap_or(true),
             leave_within: settings.leave_within,
+            give_up_after: settings.give_up_limit(),
             arguments,
         })
     }

@@ -244,6 +244,7 @@ impl Settings {
             savepoint_every: self.savepoint_every.or(file.savepoint_every),
             recover_after: self.recover_after.or(file.recover_after),
             ignore_arguments: self.ignore_arguments.or(file.ignore_arguments),
+            give_up_after: self.give_up_after.or(file.give_up_after),
         }
     }
 
@@ -263,6 +264,7 @@ impl Settings {
             ("failover-after", self.failover_after, Duration::ZERO, DAY * 30),
             ("leave-within", self.leave_within, Duration::from_secs(1), DAY),
             ("savepoint-every", self.savepoint_every, Duration::from_secs(1), DAY * 30),
+            ("give-up-after", self.give_up_limit(), Duration::from_secs(1), DAY * 30),
             ("recover-after", self.recovery_delay(), Duration::from_secs(1), DAY),
         ] {
             if let Some(time) = time.filter(|time| !(least..=most).contains(time)) {

@@ -196,6 +196,8 @@ async fn an_invalid_value_in_the_file_is_refused_with_its_key_and_cause() {
         ("http = '127.0.0.1:80800'", "invalid port"),
         ("node = 'a b'", "node id"),
         ("savepoint-every = '0s'", "between 1s and 30days"),
+        ("give-up-after = 'soon'", "or never"),
+        ("give-up-after = '0s'", "between 1s and 30days"),
         ("recover-after = 'soon'", "or never"),
         ("recover-after = '2days'", "between 1s and 1day"),
         ("identity = 'x'", "either a token or a certificate"),

@@ -13,7 +13,12 @@ use crate::id::NodeId;
 use crate::identity::Token;
 use crate::peer::membership::joining::{NameSource, Rename};
 use crate::peer::own_process::Phase;
+use crate::peer::own_process::waits::WaitCause;
 use crate::peer::{Builder, Peer, Shared, StartError};
+use crate::report::BlockerKind;
+
+/// The number of peers that a process starts if it loses its name three times.
+const USUAL_ATTEMPTS: u64 = 8;
 
 impl Peer {
     /// Returns a [`Builder`] for a peer that gets its node id from the cluster, so that all machines can run with the
@@ -75,8 +80,18 @@ impl Builder {
             let record = DiskRecord::read(store.as_ref()).map_err(|e| StartError::Join(e.to_string()))?;
             let mut next = record.map_or(Rename::Taken, |record| Rename::To(record.node, NameSource::Disk));
             self.store = Some(store);
+            let (started, mut attempts) = (self.clock.now(), 0_u64);
             loop {
                 let peer = self.renamed(next)?.begin()?;
+                // The waits of one peer end with it, so they cannot show that there are too many peers.
+                let wait = peer.shared.own.waits.track();
+                attempts += 1;
+                if attempts > USUAL_ATTEMPTS {
+                    let awaited = "a node id: other machines keep taking the one that it is given";
+                    let advice =
+                        "Check the machine's load and disk, and that the members can reach its address.";
+                    wait.set_since(WaitCause::new(BlockerKind::Startup, awaited, advice), started);
+                }
                 if self.listen.port() == 0 && self.advertise.is_none() {
                     // The cluster is told this port.
                     self.listen.set_port(peer.shared.own_addr().port());

@@ -3,8 +3,12 @@
 use tokio::runtime::Handle;
 
 use crate::id::{ActorId, NodeId};
-use crate::peer::Builder;
+use crate::limits::MAX_LINES_PER_LOOK;
+use crate::peer::health::ACTORS_BLOCKED;
 use crate::peer::job_host::JobHost;
+use crate::peer::{Builder, Peer};
+use crate::protocol::state::State;
+use crate::report::Blocker;
 use crate::task::Spawner;
 use crate::transport::Lane;
 use crate::wire::{Answer, Request};
@@ -36,6 +40,12 @@ impl Builder {
         self
     }
 
+    /// Passes each peer to `observe` when it starts. An unnamed process runs several before `start` returns.
+    pub(crate) fn on_begin(mut self, observe: impl Fn(Peer) + Send + Sync + 'static) -> Self {
+        self.on_begin = std::sync::Arc::new(observe);
+        self
+    }
+
     /// Keeps this peer from restoring a job that has never had the arguments with this digest. The returned function
     /// tells whether the peer has failed for that reason.
     pub(crate) fn claim_with_arguments(&mut self, digest: Option<u64>) -> impl Fn() -> bool + use<> {
@@ -56,6 +66,28 @@ impl JobHost<'_> {
             && consensus
                 .applied()
                 .read(|state| state.members.len() >= peers && state.has_expected_voters(voters))
+    }
+
+    pub(crate) fn blockers(self) -> Vec<Blocker> {
+        self.shared.blockers()
+    }
+
+    pub(crate) fn is_runtime_blocked(self) -> bool {
+        self.shared.own.problems.actors_blocked() >= ACTORS_BLOCKED
+    }
+
+    /// The log index of the newest checkpoint of the program's own actors. Scans the actor directory.
+    pub(crate) fn newest_checkpoint(self) -> u64 {
+        let (mut newest, mut cursor) = (0, None);
+        let mut scan = |state: &State| {
+            let page = Vec::from_iter(state.actors.after(cursor.as_ref()).take(MAX_LINES_PER_LOOK));
+            let own = page.iter().filter(|line| !line.name.kind.starts_with("standin."));
+            newest = own.map(|line| line.actor().saved_at).fold(newest, u64::max);
+            cursor = page.last().map(|line| line.id());
+            cursor.is_some()
+        };
+        while self.shared.own.state(&mut scan) == Some(true) {}
+        newest
     }
 
     /// Whether an actor exists or is being created.

@@ -2,8 +2,8 @@
 
 use futures_util::future::BoxFuture;
 
+use crate::peer::Peer;
 use crate::peer::job_host::JobHost;
-use crate::peer::{Builder, Peer};
 use crate::report::{JobReport, Report};
 
 pub(crate) trait ProgressProvider: Send + Sync {
@@ -28,16 +28,8 @@ impl KnownProgress {
     }
 }
 
-impl Builder {
-    pub(crate) fn progress_provider(mut self, create: ProviderFactory) -> Self {
-        self.job_progress = Some(create);
-        self
-    }
-}
-
 impl JobHost<'_> {
     pub(crate) async fn known_progress(self) -> KnownProgress {
-        let Some(provider) = &self.shared.job_progress else { return KnownProgress::default() };
-        provider.progress(&Peer { shared: self.shared.clone() }).await
+        self.shared.job_progress.progress(&Peer { shared: self.shared.clone() }).await
     }
 }

@@ -9,9 +9,21 @@ use crate::clock::{Clock, Mono, millis};
 use crate::id::NodeId;
 use crate::lock::lock;
 use crate::report::{Blocker, BlockerKind};
+use crate::text::escape;
 
 /// An ordinary election or failover is shorter than this.
-const BLOCKED_AFTER: Duration = Duration::from_secs(10);
+pub(crate) const BLOCKED_AFTER: Duration = Duration::from_secs(10);
+/// The limit of each text of a blocker. Blockers travel in heartbeats.
+const MAX_TEXT_BYTES: usize = 480;
+
+/// Makes a text safe to show and to send. It may contain actor keys and errors of the program.
+pub(super) fn bounded(text: &str) -> String {
+    let text = escape(text);
+    if text.len() <= MAX_TEXT_BYTES {
+        return text.into_owned();
+    }
+    format!("{}…", &text[..text.floor_char_boundary(MAX_TEXT_BYTES - '…'.len_utf8())])
+}
 
 /// Why a wait continues. The fields are those of [`Blocker`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +35,7 @@ pub(crate) struct WaitCause {
 
 impl WaitCause {
     pub(crate) fn new(kind: BlockerKind, awaited: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { kind, awaited: awaited.into(), advice: advice.into() }
+        Self { kind, awaited: bounded(&awaited.into()), advice: bounded(&advice.into()) }
     }
 }
 
@@ -59,6 +71,7 @@ impl WaitRegistry {
         let describe = |wait: &ActiveWait| Blocker {
             kind: wait.cause.kind,
             node: node.clone(),
+            other_nodes: 0,
             awaited: wait.cause.awaited.clone(),
             waited_ms: millis(now.since(wait.since)),
             advice: wait.cause.advice.clone(),
@@ -74,6 +87,11 @@ pub(crate) struct TrackedWait {
 }
 
 impl TrackedWait {
+    /// Like [`TrackedWait::set`], for a wait that started earlier.
+    pub(crate) fn set_since(&self, cause: WaitCause, since: Mono) {
+        lock(&self.registry.active).insert(self.id, ActiveWait { cause, since });
+    }
+
     /// Starts the wait, or changes its cause and keeps its start time. `None` ends it.
     pub(crate) fn set(&self, cause: impl Into<Option<WaitCause>>) {
         let mut active = lock(&self.registry.active);
@@ -88,5 +106,39 @@ impl TrackedWait {
 impl Drop for TrackedWait {
     fn drop(&mut self) {
         self.set(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::HandClock;
+
+    #[test]
+    fn a_wait_becomes_a_blocker_keeps_its_age_and_ends_with_its_owner() {
+        let clock = Arc::new(HandClock::default());
+        let (waits, node) = (WaitRegistry::new(clock.clone()), NodeId::new("w1").unwrap());
+        let shown = || Vec::from_iter(waits.blockers(&node).iter().map(Blocker::to_string));
+        let (call, disk) = (waits.track(), waits.track());
+        call.set(WaitCause::new(BlockerKind::Call, "a call", "Wait."));
+        clock.advance(BLOCKED_AFTER / 2);
+        assert!(shown().is_empty());
+        call.set(WaitCause::new(BlockerKind::Call, "a\nb", "Wait."));
+        disk.set(WaitCause::new(BlockerKind::Disk, "space", "Free some."));
+        clock.advance(BLOCKED_AFTER);
+        assert_eq!(
+            shown(),
+            ["w1 has waited 10s for space. Free some.", r"w1 has waited 15s for a\nb. Wait."]
+        );
+        call.set(None);
+        drop(disk);
+        assert!(shown().is_empty());
+    }
+
+    #[test]
+    fn a_long_text_is_truncated_once() {
+        let text = bounded(&"漢\x1b".repeat(1000));
+        assert!(text.len() <= MAX_TEXT_BYTES && text.ends_with('…') && !text.contains('\x1b'));
+        assert_eq!(bounded(&text), text);
     }
 }

@@ -16,7 +16,7 @@ use crate::job_process::{Process, Sandbox, Signal, child_test_arguments, eventua
 use crate::support::PATIENCE;
 
 /// Names the program that a child runs.
-const PROGRAM: &str = "STANDIN_TEST_PROGRAM";
+pub(super) const PROGRAM: &str = "STANDIN_TEST_PROGRAM";
 pub(super) const JOB_EXIT_STATUS: &str = "job-exit-status = true";
 /// The suffix of a program's name that marks its machine as stable.
 pub(super) const ON_STABLE_MACHINE: &str = " on a stable machine";
@@ -64,6 +64,9 @@ async fn program(name: &str) -> Result<(), AnyError> {
             stage.await?;
             job.finish(()).await?;
         }
+        "deadlocks on one thread" => loop {
+            std::thread::park()
+        },
         "ignores the job" => std::future::pending().await,
         _ => super::tasks::program(&job, name).await?,
     }

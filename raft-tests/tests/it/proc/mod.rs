@@ -8,6 +8,7 @@ mod clocks;
 mod evidence;
 mod fleet;
 mod frozen;
+mod give_up;
 mod jobs;
 mod killed;
 mod links;
