@@ -55,6 +55,23 @@ fn a_later_run_with_the_same_token_continues_from_the_savepoints() {
 }
 
 #[test]
+fn a_blocked_job_gives_up_keeps_its_data_and_resumes() {
+    let desk = Desk::new();
+    desk.write("go", "");
+    desk.write("block", "");
+    let run = desk.start(&["-n", "3", "--env", "STANDIN_GIVE_UP_AFTER=2s"]);
+    let output = run.exits(69, &["standin: blocked (capacity): ", "standin: the job gave up"]);
+    assert!(!output.contains("restarting"), "{output}");
+    let dir = output.lines().find_map(|line| line.split_once("again with --dir ")).unwrap().1;
+    // Without `go`, the first stage can only be completed from its stored results.
+    for gate in ["go", "block"] {
+        fs::remove_file(desk.path(gate)).unwrap();
+    }
+    desk.start(&["-n", "2", "--dir", dir]).exits(1, &["pass its original -n"]);
+    desk.start(&["-n", "3", "--dir", dir]).exits(0, &["] sum 285\n"]);
+}
+
+#[test]
 fn a_program_that_cannot_run_a_job_is_explained() {
     let desk = Desk::new();
     let run = |program: &str| Launcher::start(desk.command(&["-n", "2"]).arg(program));

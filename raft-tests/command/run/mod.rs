@@ -66,6 +66,9 @@ async fn job(settings: Settings, gates: PathBuf) -> Result<(), JobError> {
         }
     });
     let sum: u64 = squares.await?.iter().sum();
+    if gates.join("block").exists() {
+        job.run("render", [0u64], |n, _| Ok(*n)).needs("gpu", 1).await?;
+    }
     if gates.join("fail").exists() {
         return Err(job.fail("as requested").await);
     }

@@ -57,8 +57,8 @@ Exit status:
   1  no peer answered, or the request failed
   2  invalid arguments
   3  losing a machine now could lose data or the majority
-  4  actors are waiting, failed or lost, a peer is impaired, an upgrade is blocked, a savepoint has a problem,
-     or the state is unknown";
+  4  a process or an upgrade is blocked, actors are waiting, failed or lost, a peer is impaired, a savepoint
+     has a problem, or the state is unknown";
 
 #[derive(Subcommand)]
 enum Subcommands {

@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
@@ -21,7 +21,9 @@ use tokio::time::sleep;
 
 use super::console::{Console, PrefixedOutput, StdStream};
 use super::driver::{ProcessLauncher, supervise};
-use super::program::{DeathWatch, JobProgram, OWNED_VARIABLES, SETTINGS_FILE, cluster_variables};
+use super::program::{
+    DeathWatch, JobProgram, OWNED_VARIABLES, RUN_DIR_PREFIX, SETTINGS_FILE, cluster_variables,
+};
 use super::supervisor::{JobSupervisor, ProcessExit, RunEnd, RunEvent};
 use super::{DEFAULT_PORT, LauncherSignals};
 use crate::screen::count;
@@ -65,7 +67,33 @@ impl ChildSlot {
     }
 }
 
+/// The directory of an earlier run that gave up.
+pub struct KeptRun {
+    dir: PathBuf,
+    pub token: Token,
+}
+
+/// Returns the run to resume, if `--dir` names the directory of one.
+pub fn kept_run(dir: Option<&Path>, processes: u16) -> Result<Option<KeptRun>, String> {
+    let is_run = |dir: &PathBuf| {
+        let name = dir.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with(RUN_DIR_PREFIX) && data_dir(dir, 0).exists()
+    };
+    let Some(dir) = dir.and_then(|dir| dir.canonicalize().ok()).filter(is_run) else { return Ok(None) };
+    if data_dir(&dir, processes.into()).exists() {
+        return Err(format!("the job in {} had more processes; pass its original -n", dir.display()));
+    }
+    let token = Token::load(dir.join("token")).map_err(|e| format!("cannot resume the job: {e}"))?;
+    Ok(Some(KeptRun { dir, token }))
+}
+
+fn data_dir(run_dir: &Path, slot: usize) -> PathBuf {
+    run_dir.join(format!("data-{}", label(slot)))
+}
+
 struct LocalLauncher {
+    /// Contains the data directories.
+    run_dir: PathBuf,
     program: JobProgram,
     token_file: PathBuf,
     settings_file: PathBuf,
@@ -77,6 +105,7 @@ struct LocalLauncher {
 pub async fn run(
     program: JobProgram,
     token: Token,
+    kept: Option<KeptRun>,
     processes: u16,
     port: Option<u16>,
     console: &Console,
@@ -95,6 +124,7 @@ pub async fn run(
     console.notify(&format!("starting {}; {hint}", count(processes.into(), "process", "processes")));
     let (slots, has_fixed_ports) = (RefCell::new(slots), port.is_some());
     let launcher = LocalLauncher {
+        run_dir: kept.as_ref().map_or(program.dir(), |kept| &kept.dir).to_owned(),
         program,
         token_file,
         settings_file,
@@ -103,7 +133,23 @@ pub async fn run(
         console: console.clone(),
     };
     let mut supervisor = JobSupervisor::new((0..processes.into()).map(label).collect(), false, None);
-    Ok(supervise(&mut supervisor, &Rc::new(launcher), &token, console, async || signals.next().await).await)
+    let launcher = Rc::new(launcher);
+    let end = supervise(&mut supervisor, &launcher, &token, console, async || signals.next().await).await;
+    let dir = launcher.run_dir.to_string_lossy();
+    match (end == RunEnd::Finished, kept) {
+        (true, Some(_)) => console.notify(&format!("the job has finished, so you can delete {dir}")),
+        (false, kept) if kept.is_some() || supervisor.has_given_up() => {
+            if kept.is_none() {
+                launcher.program.keep_dir();
+            }
+            let dir = shlex::try_quote(&dir).unwrap_or_default();
+            console.notify(&format!(
+                "the job's data is kept; to resume it, run the command again with --dir {dir}"
+            ));
+        }
+        _ => {}
+    }
+    Ok(end)
 }
 
 fn label(slot: usize) -> String {
@@ -112,7 +158,7 @@ fn label(slot: usize) -> String {
 
 impl LocalLauncher {
     fn data_dir(&self, slot: usize) -> PathBuf {
-        self.program.dir().join(format!("data-{}", label(slot)))
+        data_dir(&self.run_dir, slot)
     }
 
     fn spawn(&self, slot: usize) -> io::Result<tokio::process::Child> {

@@ -49,6 +49,7 @@ Exit status:
   0         the job has finished, or --roll has updated every host
   1         the job could not start or continue, another command stopped it, or --roll stopped early
   2         the arguments are invalid
+  69        the job was blocked for too long, and its data is kept
   70        the job has failed
   75        every process was drained
   130, 143  SIGINT or SIGTERM: a local job is stopped, and a job on hosts continues";
@@ -135,8 +136,8 @@ fn job_token(file: Option<&Path>, existing: Option<Token>) -> Result<Token, Stri
     let token = Token::load(kept).map_err(|e| format!("--token-file: {e}"))?;
     if existing.is_some_and(|existing| existing.expose() != token.expose()) {
         return Err(format!(
-            "the job on the hosts has a different token than {}. Omit --token-file, or add --discard to delete that \
-             job",
+            "the existing job has a different token than {}. Omit --token-file, or add --discard to delete a job on \
+             hosts",
             kept.display()
         ));
     }
@@ -176,6 +177,7 @@ impl RunArguments {
                 Ok(RunEnd::Drained) => {
                     console.notify("every process was drained before the job had finished")
                 }
+                Ok(RunEnd::GaveUp) => console.notify("the job gave up, because it was blocked for too long"),
                 Ok(RunEnd::Stopped) => console.notify("another command has stopped the job"),
                 Ok(RunEnd::Aborted(why)) => console.notify(&format!("the job cannot run: {why}")),
                 Err(why) => console.notify(why),
@@ -203,10 +205,11 @@ impl RunArguments {
         };
         let token_file = self.token_file.as_deref();
         let Some(file) = &self.hosts else {
+            let processes = self.processes.unwrap_or(1);
+            let kept = local::kept_run(self.dir.as_deref(), processes)?;
             let program = prepare(&self.dir.clone().unwrap_or_else(std::env::temp_dir))?;
-            let token = job_token(token_file, None)?;
-            return local::run(program, token, self.processes.unwrap_or(1), self.port, console, signals)
-                .await;
+            let token = job_token(token_file, kept.as_ref().map(|kept| kept.token.clone()))?;
+            return local::run(program, token, kept, processes, self.port, console, signals).await;
         };
         let fleet = Fleet {
             hosts: hosts::read(file)?,

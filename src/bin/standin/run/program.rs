@@ -1,5 +1,6 @@
 //! The program of a run: its private copy, its arguments and its environment.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Permissions};
@@ -18,6 +19,11 @@ use tempfile::TempDir;
 const DIGEST_VARIABLE: &str = "STANDIN_RUN_VARIABLES";
 /// Lets a job continue with other arguments, so it does not identify the job itself.
 const IGNORE_VARIABLE: &str = "STANDIN_IGNORE_ARGUMENTS";
+/// Does not identify the job either, so that a job which gave up can resume with another limit.
+const GIVE_UP_VARIABLE: &str = "STANDIN_GIVE_UP_AFTER";
+const DEFAULT_GIVE_UP_AFTER: &str = "30m";
+/// The start of the name of a run's directory.
+pub const RUN_DIR_PREFIX: &str = "standin-run-";
 
 /// The variables that describe a process's place in a cluster. The launcher sets or removes each of them.
 pub const OWNED_VARIABLES: [&str; 15] = [
@@ -39,7 +45,7 @@ pub const OWNED_VARIABLES: [&str; 15] = [
 ];
 
 /// The settings that are passed from the launcher's environment to hosts.
-const FORWARDED_VARIABLES: [&str; 12] = [
+const FORWARDED_VARIABLES: [&str; 13] = [
     "STANDIN_TIMING",
     "STANDIN_COPIES",
     "STANDIN_FAILOVER_AFTER",
@@ -52,6 +58,7 @@ const FORWARDED_VARIABLES: [&str; 12] = [
     "STANDIN_SAVEPOINT_EVERY",
     "STANDIN_RECOVER_AFTER",
     IGNORE_VARIABLE,
+    GIVE_UP_VARIABLE,
 ];
 
 /// The settings file of every process. Naming one keeps a standin.toml from filling in an identity or a node id.
@@ -170,8 +177,9 @@ pub struct JobProgram {
     pub variables: BTreeMap<String, String>,
     /// The variables whose values may change between runs of one job, as credentials do.
     secrets: Vec<String>,
-    dir: TempDir,
-    _cleanup: DeathWatch,
+    dir: PathBuf,
+    /// They delete `dir` when the launcher exits, and when it is killed.
+    cleanup: Cell<Option<(TempDir, DeathWatch)>>,
 }
 
 impl JobProgram {
@@ -188,7 +196,7 @@ impl JobProgram {
         fs::create_dir_all(parent).map_err(failed)?;
         let mut builder = tempfile::Builder::new();
         let dir =
-            builder.prefix("standin-run-").permissions(Permissions::from_mode(0o700)).tempdir_in(parent);
+            builder.prefix(RUN_DIR_PREFIX).permissions(Permissions::from_mode(0o700)).tempdir_in(parent);
         let dir = dir.map_err(failed)?;
         // The delay lets the processes die before their files are removed.
         let cleanup =
@@ -199,16 +207,25 @@ impl JobProgram {
         let inherited =
             |name: &str| Some((name.to_owned(), std::env::var(name).ok().filter(|v| !v.is_empty())?));
         let mut all: BTreeMap<_, _> = FORWARDED_VARIABLES.into_iter().filter_map(inherited).collect();
+        all.entry(GIVE_UP_VARIABLE.into()).or_insert_with(|| DEFAULT_GIVE_UP_AFTER.into());
         // Color codes would be shown as escapes.
         all.insert("NO_COLOR".into(), "1".into());
         all.extend(variables.iter().map(|variable| (variable.name.clone(), variable.value.clone())));
         all.extend(digest_of(variables).map(|digest| (DIGEST_VARIABLE.into(), digest)));
         let secrets = variables.iter().filter(|v| v.is_secret).map(|v| v.name.clone()).collect();
-        Ok(Self { path, arguments: arguments.to_vec(), variables: all, secrets, dir, _cleanup: cleanup })
+        let (dir, cleanup) = (dir.path().to_owned(), Cell::new(Some((dir, cleanup))));
+        Ok(Self { path, arguments: arguments.to_vec(), variables: all, secrets, dir, cleanup })
     }
 
     pub fn dir(&self) -> &Path {
-        self.dir.path()
+        &self.dir
+    }
+
+    /// Makes the directory outlast the run.
+    pub fn keep_dir(&self) {
+        if let Some((mut dir, _watch)) = self.cleanup.take() {
+            dir.disable_cleanup(true);
+        }
     }
 
     /// Saves the token. Returns its file, and a notice that says how to use other commands with the job.
@@ -230,7 +247,8 @@ impl JobProgram {
         let arguments: Vec<&[u8]> = self.arguments.iter().map(|argument| argument.as_bytes()).collect();
         let mut variables = self.variables.clone();
         variables.retain(|name, _| {
-            !self.secrets.contains(name) && ![DIGEST_VARIABLE, IGNORE_VARIABLE].contains(&name.as_str())
+            !self.secrets.contains(name)
+                && ![DIGEST_VARIABLE, IGNORE_VARIABLE, GIVE_UP_VARIABLE].contains(&name.as_str())
         });
         let rest = serde_json::to_vec(&(arguments, variables, port)).map_err(|e| e.to_string())?;
         Ok(format!("{:.32}.{:.32}", hasher.finalize().to_hex(), blake3::hash(&rest).to_hex()))

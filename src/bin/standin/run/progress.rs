@@ -1,4 +1,4 @@
-//! Polls the cluster as a viewer, to show the job's progress.
+//! Polls the cluster as a viewer, to show the job's progress and its blockers.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,6 +28,7 @@ pub async fn watch(
     events: mpsc::Sender<RunEvent>,
 ) {
     let Ok(name) = NodeId::new("standin-run") else { return };
+    let mut shown = vec![];
     loop {
         sleep(POLL_INTERVAL).await;
         let Ok(identity) = token.issue(Role::Looker, &name) else { continue };
@@ -35,6 +36,16 @@ pub async fn watch(
         while let Ok(Ok(report)) = timeout(REPORT_TIMEOUT, client.report()).await {
             if report.holds_lease {
                 drop(events.send(RunEvent::ClusterAnswered(report.members.len())).await);
+            }
+            for blocker in report.blockers.iter().filter(|blocker| !shown.contains(&blocker.kind)) {
+                console.notify(&format!("blocked ({}): {blocker}", blocker.kind));
+            }
+            // A peer without a lease does not know the blockers of the others.
+            if report.holds_lease || !report.blockers.is_empty() {
+                if report.blockers.is_empty() && !shown.is_empty() {
+                    console.notify("no blocker is reported any more");
+                }
+                shown = report.blockers.iter().map(|blocker| blocker.kind).collect();
             }
             console.show_progress(current_stage(&report));
             sleep(POLL_INTERVAL).await;

@@ -378,7 +378,7 @@ impl HostLauncher {
         match end {
             RunEnd::Finished => self.on_reachable_hosts(&["discard"]).await,
             RunEnd::Aborted(_) if !has_begun => self.on_reachable_hosts(&["discard"]).await,
-            RunEnd::Failed | RunEnd::Drained | RunEnd::Aborted(_) => {
+            RunEnd::Failed | RunEnd::Drained | RunEnd::GaveUp | RunEnd::Aborted(_) => {
                 self.on_reachable_hosts(&["stop", "TERM"]).await;
                 self.fleet.console.notify(
                     "the job's data stays on the hosts; run the command again to continue with it, or add --discard \

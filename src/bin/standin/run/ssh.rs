@@ -35,6 +35,8 @@ const MAX_REPLY_BYTES: u64 = 8 * 1024;
 const MAX_REPLIES: usize = 64;
 /// A shared connection (`ControlPersist`) can keep the standard error of ssh open after it has exited.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
+/// A host can keep its connection alive and still hang, for example on a network file system.
+const HOST_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SshError {
@@ -73,7 +75,7 @@ impl SshClient {
 
     /// Runs one function for the job with this id, and returns its replies.
     pub async fn call(&self, host: &HostEntry, id: &str, words: &[&str]) -> Result<Vec<String>, SshError> {
-        self.open(host, id, &shell_line(words)?).await?.finish().await
+        in_time(self.open(host, id, &shell_line(words)?).await?.finish()).await?
     }
 
     /// Logs in, and starts to run `calls` for the job with this id.
@@ -91,12 +93,18 @@ impl SshClient {
         let mut session =
             SshSession::new(child).ok_or_else(|| SshError::Failed("ssh has no pipes".into()))?;
         session.send(&[format!("{}\n", script.len()).as_bytes(), &script].concat()[..]).await;
-        if session.next_reply().await.is_some() {
+        if in_time(session.next_reply()).await?.is_some() {
             return Ok(session);
         }
         session.finish().await?;
         Err(SshError::Failed("the login did not run the command; does the account have a shell?".into()))
     }
+}
+
+async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, SshError> {
+    let late =
+        |_| SshError::Unreachable(format!("the host has not answered for {} s", HOST_TIMEOUT.as_secs()));
+    timeout(HOST_TIMEOUT, step).await.map_err(late)
 }
 
 pub struct SshSession {

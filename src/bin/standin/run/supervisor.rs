@@ -23,6 +23,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The user is notified when the cluster has not answered for this long.
 const SILENCE_NOTICE: Duration = Duration::from_secs(30);
 
+const GAVE_UP: i32 = 69;
 const FAILED: i32 = 70;
 pub const DRAINED: i32 = 75;
 const OTHER_ARGUMENTS: i32 = 78;
@@ -75,6 +76,8 @@ pub enum RunEnd {
     Failed,
     /// Every process was drained.
     Drained,
+    /// Processes were blocked for too long, and no other has finished the job.
+    GaveUp,
     /// The launcher received this signal.
     Interrupted(u8),
     /// Another command stopped the job.
@@ -87,6 +90,7 @@ impl RunEnd {
     pub fn exit_status(&self) -> u8 {
         match self {
             Self::Finished => 0,
+            Self::GaveUp => 69,
             Self::Failed => 70,
             Self::Drained => 75,
             Self::Interrupted(signal) => 128 + signal,
@@ -139,12 +143,19 @@ struct LiveProcess {
     peer_since: Option<Duration>,
 }
 
+impl LiveProcess {
+    fn is_long_unreachable(&self, now: Duration) -> bool {
+        self.outage.as_ref().is_some_and(|(since, _)| now >= *since + STRAGGLER_TIMEOUT)
+    }
+}
+
 #[derive(Debug)]
 enum SlotPhase {
     StartsAt(Duration),
     Running(LiveProcess),
     Drained,
     Abandoned,
+    GaveUp,
     Done,
 }
 
@@ -179,6 +190,10 @@ impl JobSupervisor {
         self.has_begun
     }
 
+    pub fn has_given_up(&self) -> bool {
+        self.count(|phase| matches!(phase, SlotPhase::GaveUp)) > 0
+    }
+
     /// How the run has ended, once there is no process left to wait for.
     pub fn end(&self) -> Option<RunEnd> {
         let is_over =
@@ -203,6 +218,7 @@ impl JobSupervisor {
             }
             RunEvent::Signal(signal) => self.interrupt(signal),
         }
+        self.check_given_up(now);
         (0..self.slots.len()).for_each(|slot| self.advance(slot, now));
         std::mem::take(&mut self.actions)
     }
@@ -276,6 +292,13 @@ impl JobSupervisor {
                     self.notify(slot, "was drained, and is not restarted");
                     self.check_majority();
                 }
+                // The others may be advancing, so each decides for itself.
+                ProcessExit::Status { code: GAVE_UP, had_peer: true } => {
+                    self.slots[slot].phase = SlotPhase::GaveUp;
+                    // The data of a job that has not begun would be discarded.
+                    self.has_begun = true;
+                    self.notify(slot, "gave up because it was blocked, and is not restarted");
+                }
                 ProcessExit::Status { code: OTHER_ARGUMENTS, had_peer: true } => {
                     let why = "the stored job was started with other arguments or --env values";
                     self.end = Some(RunEnd::Aborted(why.into()));
@@ -312,6 +335,17 @@ impl JobSupervisor {
         }
     }
 
+    /// Once a process has given up, the run does not wait for unreachable hosts alone: they are the likely cause.
+    fn check_given_up(&mut self, now: Duration) {
+        let active = self.count(|phase| match phase {
+            SlotPhase::Running(process) => !process.is_long_unreachable(now),
+            phase => matches!(phase, SlotPhase::StartsAt(_)),
+        });
+        if active == 0 && self.has_given_up() {
+            self.end.get_or_insert(RunEnd::GaveUp);
+        }
+    }
+
     /// Drained members have left the cluster, but abandoned ones may still count as voters.
     fn check_majority(&mut self) {
         let abandoned = self.count(|phase| matches!(phase, SlotPhase::Abandoned));
@@ -345,6 +379,9 @@ impl JobSupervisor {
             Some(_) => return,
         };
         process.signalled = Some(now);
+        if action == RunAction::Kill(slot) {
+            self.notify(slot, "has not exited yet; sending SIGKILL");
+        }
         self.actions.push(action);
     }
 
@@ -358,7 +395,7 @@ impl JobSupervisor {
                 self.actions.push(RunAction::Start(slot));
             }
             (SlotPhase::Running(process), Some(end)) => {
-                if process.outage.as_ref().is_some_and(|(since, _)| now >= *since + STRAGGLER_TIMEOUT) {
+                if process.is_long_unreachable(now) {
                     *phase = SlotPhase::Done;
                     self.notify(
                         slot,

@@ -218,3 +218,23 @@ fn a_job_that_another_command_stops_is_left_alone() {
     run.exit(1, 143);
     assert_eq!(run.supervisor.end(), Some(RunEnd::Stopped));
 }
+
+#[test]
+fn a_process_that_gives_up_is_not_restarted_and_does_not_stop_the_others() {
+    for (last, status) in [(69, 69), (75, 69), (0, 0), (70, 70)] {
+        let mut run = Scenario::new(2);
+        assert_eq!(run.exit(0, 69), []);
+        assert_eq!((run.wait(60_000), run.status()), (vec![], None));
+        run.exit(1, last);
+        assert_eq!(run.status(), Some(status));
+    }
+}
+
+#[test]
+fn a_run_gives_up_without_its_unreachable_hosts() {
+    let mut run = Scenario::begun(2);
+    run.send(RunEvent::Unreachable(1, "timed out".into()));
+    run.wait(60_000);
+    run.exit(0, 69);
+    assert_eq!(run.status(), Some(69));
+}
