@@ -202,7 +202,7 @@ impl Builder {
     }
 
     /// Sets the directory in which the peer stores the Raft log and checkpoints. This setting is required. The
-    /// directory is created if it does not exist.
+    /// directory is created if it does not exist. A relative path is resolved once, when the peer starts.
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(dir.into());

@@ -4,3 +4,4 @@ mod calls;
 mod harness;
 mod hosting;
 mod leader;
+mod relative_paths;

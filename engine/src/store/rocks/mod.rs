@@ -114,6 +114,8 @@ impl RocksStore {
     /// `db`, `packs` or `snapshots`. The store reserves these names.
     pub fn open(dir: &Path) -> Result<RocksStore, StoreError> {
         warn_of_few_files();
+        // Files are opened by name later, when the program may have changed its working directory.
+        let dir = &std::path::absolute(dir).map_err(|source| StoreError::Io { dir: dir.into(), source })?;
         format::check(dir).map_err(|source| StoreError::Io { dir: dir.into(), source })?;
         let disk = Arc::new(Disk::open(dir)?);
         let found = |source: io::Error| match source.kind() {
