@@ -265,6 +265,9 @@ impl Job {
     /// [`Job::why`], for an error of any kind. Records an error that determines the exit status.
     fn explain(&self, error: JobError) -> JobError {
         match error {
+            JobError::Call(_) if self.is_finished() => JobError::Stage(
+                "the job has finished and this process has left it; fetch values and run stages before `finish`".into(),
+            ),
             JobError::Call(error) => self.why(error),
             refusal @ JobError::Finished { .. } => {
                 drop(self.inner.end.refusal.set(refusal.clone()));

@@ -181,7 +181,7 @@ impl Job {
 
     async fn current_round(&self, name: &InProgress) -> Result<u64, JobError> {
         let (turn, question) = (self.inner.stages.turns.enter_first(), CurrentRound(name.0.key.clone()));
-        turn.awaiting(ask(self.peer(), &question)).await.map_err(|error| self.why(error))
+        turn.awaiting(ask(self.peer(), &question)).await.map_err(|error| self.explain(error.into()))
     }
 
     /// Whether other processes have completed this round.

@@ -15,7 +15,7 @@ use crate::clock::millis;
 use crate::job::scheduler::messages::RetryPolicy;
 use crate::job::tasks::attempt::TaskAttempt;
 use crate::job::tasks::context::{Task, TaskError};
-use crate::job::tasks::inputs::{AnyInputs, DecodeInput, StageInputs};
+use crate::job::tasks::inputs::{AnyInputs, DecodeInput, StageInputs, collect_inputs};
 use crate::job::tasks::plan::{StagePlan, TaskBody, TaskOutput};
 use crate::job::tasks::results::{OutcomeStream, Results, with_remedy};
 use crate::job::tasks::scope::InProgress;
@@ -196,13 +196,13 @@ impl Job {
         self.inner.scope.current()?.named(name)
     }
 
-    /// A stage with one task.
+    /// A stage with one task, which does not wait for a core.
     pub(super) fn single(
         &self,
         name: Result<InProgress, JobError>,
         compute: Box<dyn Fn() -> TaskOutput + Send + Sync>,
     ) -> Map<()> {
-        self.stage(name, [()], None, |_| TaskBody::Blocking(Box::new(move |_| compute())))
+        self.stage(name, [()], None, |_| TaskBody::Blocking(Box::new(move |_| compute()))).concurrency(1)
     }
 
     fn stage<T: Serialize + Send + Sync + 'static, R>(
@@ -212,9 +212,10 @@ impl Job {
         decode: Option<DecodeInput<T>>,
         body: impl FnOnce(Arc<StageInputs<T>>) -> TaskBody,
     ) -> Map<R> {
-        let (inputs, digest) = StageInputs::new(inputs.into_iter().collect(), decode);
-        let inputs = Arc::new(inputs);
+        let inputs = collect_inputs(inputs.into_iter());
         let plan = name.and_then(|name| {
+            let (inputs, digest) = StageInputs::new(inputs?, decode);
+            let inputs = Arc::new(inputs);
             let plan = StagePlan {
                 name: name.0.clone(),
                 digest: digest?,
@@ -273,6 +274,9 @@ impl<R> Map<R> {
 impl<R: DeserializeOwned> Map<R> {
     /// Sets how many of this stage's tasks this process runs concurrently. With 0, it runs none. The default is the
     /// number of CPU cores, or as many as fit if the stage [needs](Map::needs) resources.
+    ///
+    /// Concurrent stages of [`Job::run`] and [`Job::map`] share the cores, unless they set this option or need
+    /// resources. Set it for tasks that wait for tasks of another stage.
     pub fn concurrency(self, tasks: usize) -> Self {
         self.with(|plan| plan.concurrency = Some(tasks))
     }
