@@ -111,6 +111,12 @@ pub(crate) fn cores() -> usize {
     if is_simulated() { 2 } else { std::thread::available_parallelism().map_or(1, usize::from) }
 }
 
+/// The CPU time that all threads of this process have used. A simulated process uses none.
+pub(crate) fn cpu_time() -> std::time::Duration {
+    let used = || rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    (!is_simulated()).then(used).and_then(|time| time.try_into().ok()).unwrap_or_default()
+}
+
 /// Does what may take long on a thread of its own, so that nothing else waits for it. In a simulation, where only the
 /// clock says how long something takes, at once.
 ///

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -14,10 +14,11 @@ use crate::actor::{begin_caught, poll_caught};
 use crate::clock::Mono;
 use crate::job::scheduler::TaskSet;
 use crate::job::scheduler::messages::{Assignment, ValueRef};
+use crate::job::tasks::allocation::{LaneDemand, LaneSupply};
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::context::TaskError;
 use crate::job::tasks::plan::{ActiveStage, TaskBody, TaskOutput};
-use crate::job::tasks::resources::ResourceLease;
+use crate::job::tasks::resources::{ResourceLease, ResourceShare};
 use crate::job::tasks::runner::{LaneLoad, ProcessLoad, RunningAttempt};
 use crate::job::tasks::scope::IN_TASK;
 use crate::job::tasks::stored::GONE;
@@ -75,8 +76,8 @@ pub(super) struct LaneTable {
     next_lane: u64,
     pub(super) ended: Vec<EndedAttempt>,
     pub(super) pending_bytes: usize,
-    /// Attempts whose threads were abandoned. They keep their resources until they return.
-    abandoned: Vec<(Weak<TaskAttempt>, ResourceLease)>,
+    /// Whether a last attempt is among the tasks that are queued, or that were returned for lack of a lane.
+    has_last_attempt: bool,
 }
 
 impl LaneTable {
@@ -92,6 +93,7 @@ impl LaneTable {
 pub(super) struct TaskLanes {
     pub(super) stage: Arc<ActiveStage>,
     pub(super) concurrency: usize,
+    pub(super) share: ResourceShare,
     key_prefix: Arc<str>,
     table: Mutex<LaneTable>,
     /// Wakes the runner.
@@ -101,13 +103,10 @@ pub(super) struct TaskLanes {
 impl TaskLanes {
     pub(super) fn new(stage: Arc<ActiveStage>, changed: Arc<Notify>) -> Arc<Self> {
         let key_prefix = format!("{}/{}", stage.plan.name.key, stage.worker.incarnation.0).into();
-        Arc::new(Self {
-            concurrency: stage.concurrency(),
-            stage,
-            key_prefix,
-            table: Mutex::default(),
-            changed,
-        })
+        let concurrency = stage.concurrency();
+        let share =
+            stage.resources.join(&stage.plan.needs, stage.plan.needs_core(), concurrency, changed.clone());
+        Arc::new(Self { concurrency, share, stage, key_prefix, table: Mutex::default(), changed })
     }
 
     pub(super) fn table(&self) -> MutexGuard<'_, LaneTable> {
@@ -123,19 +122,20 @@ impl TaskLanes {
     }
 
     fn load_of(&self, table: &LaneTable) -> LaneLoad {
+        let LaneSupply { available, is_contended, is_exhausted } = self.share.supply();
         LaneLoad {
             busy: table.lanes.len(),
-            available: self.stage.resources.available(&self.stage.plan.needs),
+            available,
+            is_contended,
+            is_exhausted,
             queued: table.queue.len(),
             queued_since: table.queue.front().map(|first| first.since),
             is_backlogged: table.is_backlogged(),
         }
     }
 
-    /// First frees the resources of abandoned threads that have returned.
     pub(super) fn process_load(&self) -> ProcessLoad {
-        let mut table = self.table();
-        table.abandoned.retain(|(attempt, _)| attempt.strong_count() > 0);
+        let table = self.table();
         let running = table.running().map(|attempt| RunningAttempt {
             id: attempt.id(),
             started: attempt.started,
@@ -144,7 +144,7 @@ impl TaskLanes {
         ProcessLoad {
             lanes: self.load_of(&table),
             running: running.collect(),
-            abandoned: table.abandoned.len(),
+            abandoned: self.share.abandoned().len(),
             known: self.stage.plan.inputs.count(),
         }
     }
@@ -170,17 +170,23 @@ impl TaskLanes {
     pub(super) fn cancel_all(&self) {
         let (now, mut table) = (self.now(), self.table());
         table.queue.clear();
+        self.share.leave();
         table.running().for_each(|attempt| attempt.cancel(Cancellation::Closing, now));
     }
 
     /// Opens lanes for queued tasks, as far as the concurrency limit and the resources allow.
-    pub(super) fn fill(self: &Arc<Self>) {
+    /// If the stage `awaits_lane`, the scheduler has further tasks for it.
+    pub(super) fn fill(self: &Arc<Self>, awaits_lane: bool) {
         let mut table = self.table();
-        while table.lanes.len() < self.concurrency
-            && !table.queue.is_empty()
-            && !table.is_backlogged()
-            && let Some(resources) = self.stage.resources.take(&self.stage.plan.needs)
-        {
+        if !table.queue.is_empty() || !awaits_lane {
+            let errors_before_last = self.stage.plan.retry.attempts.saturating_sub(1).max(1);
+            table.has_last_attempt =
+                table.queue.iter().any(|queued| queued.assignment.errors >= errors_before_last);
+        }
+        let waiting = if awaits_lane { usize::MAX } else { table.queue.len() };
+        let tasks = if table.is_backlogged() { 0 } else { waiting };
+        let demand = LaneDemand { tasks, has_last_attempt: table.has_last_attempt };
+        for resources in self.share.request(demand, table.queue.len()) {
             let id = table.next_lane;
             table.next_lane += 1;
             table.lanes.insert(id, TaskLane { current: None, resources, task: None });
@@ -194,7 +200,12 @@ impl TaskLanes {
     fn start_next(&self, table: &mut LaneTable, id: u64) -> Option<Arc<TaskAttempt>> {
         let is_backlogged = table.is_backlogged();
         let lane = table.lanes.get_mut(&id)?;
-        let next = if is_backlogged { None } else { table.queue.pop_front() };
+        let is_new = lane.task.is_none();
+        let next = if is_backlogged || !(is_new || lane.resources.may_continue()) {
+            None
+        } else {
+            table.queue.pop_front()
+        };
         let Some(QueuedTask { assignment, grant, .. }) = next else {
             table.lanes.remove(&id);
             self.changed.notify_one();
@@ -207,6 +218,7 @@ impl TaskLanes {
             key_prefix: self.key_prefix.clone(),
             started: self.now(),
             slots: lane.resources.slots.clone(),
+            abandoned_lease: Default::default(),
             cancelled: Default::default(),
             on_cancel: Notify::new(),
             has_seen_cancellation: false.into(),
@@ -219,7 +231,8 @@ impl TaskLanes {
 
     /// Records how a lane's attempt ended. There is no output if the function did not return.
     fn end(&self, table: &mut LaneTable, id: u64, output: Option<TaskOutput>) {
-        let Some(attempt) = table.lanes.get_mut(&id).and_then(|lane| lane.current.take()) else { return };
+        let Some(lane) = table.lanes.get_mut(&id) else { return };
+        let Some(attempt) = lane.current.take() else { return };
         let is_complete = !attempt.has_seen_cancellation.load(Ordering::Acquire);
         let end = match (attempt.cancellation(), output) {
             (Some(Cancellation::TimedOut), _) => {
@@ -230,6 +243,11 @@ impl TaskLanes {
             (None, Some(Err(error))) => AttemptEnd::Failed(error),
             _ => AttemptEnd::Stopped,
         };
+        match &end {
+            AttemptEnd::Done(_) => lane.resources.note_success(),
+            AttemptEnd::Failed(error) if !error.is_permanent => lane.resources.note_failure(),
+            AttemptEnd::Failed(_) | AttemptEnd::Stopped => {}
+        }
         let mut data = lock(&attempt.data);
         data.fetched.clear();
         let bytes = match &end {
@@ -383,7 +401,8 @@ impl TaskLanes {
                     self.end(&mut table, id, None);
                     if let Some(TaskLane { task, resources, .. }) = table.lanes.remove(&id) {
                         task.iter().for_each(AbortHandle::abort);
-                        table.abandoned.push((Arc::downgrade(&attempt), resources));
+                        resources.abandon(attempt.task());
+                        drop(attempt.abandoned_lease.set(resources));
                     }
                 }
                 _ => next = next.into_iter().chain(deadline).min(),

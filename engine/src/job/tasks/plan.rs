@@ -55,6 +55,12 @@ pub(super) struct StagePlan {
 }
 
 impl StagePlan {
+    /// Whether each task takes one of the cores that the process's stages share. Async tasks mostly wait, and a
+    /// program that sets a limit or needs resources has chosen how many tasks run.
+    pub(super) fn needs_core(&self) -> bool {
+        matches!(self.body, TaskBody::Blocking(_)) && self.concurrency.is_none() && self.needs.is_empty()
+    }
+
     /// Equal for stages that the same code starts, as in the rounds of a loop.
     pub(super) fn family(&self) -> (u64, Option<String>) {
         (self.site.load(Ordering::Relaxed), self.name.name.clone())

@@ -12,6 +12,8 @@ mod lifecycle;
 mod long_tasks;
 mod losses;
 mod progress;
+mod refusals;
+mod resources;
 mod restarts;
 mod revisions;
 mod scheduling;

@@ -75,7 +75,8 @@ const NARROW_IMPORTS: [(&str, &str, &[&str]); 6] = [
     ("job/tasks/runner/state_machine/", "peer", &[]),
 ];
 
-const PURE: [&str; 3] = ["protocol/", "job/scheduler/", "job/tasks/runner/state_machine/"];
+const PURE: [&str; 4] =
+    ["protocol/", "job/scheduler/", "job/tasks/allocation/", "job/tasks/runner/state_machine/"];
 
 /// The parts of a peer, from the bottom up. Each knows those before it, and nothing of the peer as a whole: so each can
 /// be tested by itself.

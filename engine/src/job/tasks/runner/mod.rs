@@ -99,11 +99,11 @@ impl RunnerAdapter {
 
     /// Returns when the runner is closed and all lanes have ended.
     async fn work(&mut self) -> Result<(), JobError> {
-        let (changed, mut resources) = (self.lanes.changed.clone(), self.stage.resources.changes());
+        let changed = self.lanes.changed.clone();
         loop {
             let (checked_at, deadline) = (self.now(), self.lanes.enforce_deadlines(self.runner.is_closing()));
             self.feed([RunnerInput::CheckQueue(self.lanes.load())]);
-            self.lanes.fill();
+            self.lanes.fill(self.runner.awaits_lane());
             if self.runner.is_closed() {
                 self.in_flight.clear();
                 if self.lanes.load().busy == 0 {
@@ -121,7 +121,6 @@ impl RunnerAdapter {
                 biased;
                 Some(inputs) = self.in_flight.next() => self.feed(inputs?),
                 () = changed.notified() => {}
-                _ = resources.changed() => {}
                 () = sleep(wake_at.since(now)) => {}
             }
         }

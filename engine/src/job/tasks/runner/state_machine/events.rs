@@ -29,6 +29,10 @@ pub(crate) struct LaneLoad {
     pub(crate) busy: usize,
     /// For how many more tasks the machine has free resources.
     pub(crate) available: usize,
+    /// Whether other stages or broken units reduce that number.
+    pub(crate) is_contended: bool,
+    /// Whether abandoned threads of any stage leave too few resources for a single task.
+    pub(crate) is_exhausted: bool,
     pub(crate) queued: usize,
     /// When the first task in the queue arrived.
     pub(crate) queued_since: Option<Mono>,

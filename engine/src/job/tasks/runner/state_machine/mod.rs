@@ -44,6 +44,7 @@ struct HeldTask {
 struct ReportInFlight {
     updates: TaskUpdates,
     sent_at: Mono,
+    asks_for_tasks: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -77,6 +78,8 @@ pub(super) struct StageRunner<A> {
     publications_in_flight: usize,
     reports: ReportState,
     prefetch: TaskPrefetch,
+    /// When tasks were returned for lack of a lane, unless the scheduler has been asked for tasks since.
+    returned_at: Option<Mono>,
 }
 
 type RunnerEffects<A> = Vec<RunnerEffect<A>>;
@@ -92,6 +95,7 @@ impl<A> StageRunner<A> {
             publications_in_flight: 0,
             reports: ReportState::default(),
             prefetch: TaskPrefetch::new(had_short_tasks),
+            returned_at: None,
         }
     }
 
@@ -101,7 +105,10 @@ impl<A> StageRunner<A> {
             RunnerInput::CheckQueue(lanes) => effects.extend(self.trim_queue(now, lanes)),
             RunnerInput::CheckOutcomes { is_leaving } => effects.extend(self.publish(now, is_leaving)),
             RunnerInput::CheckReport(load) => self.check_report(now, &load, &mut effects),
-            RunnerInput::Dequeued(tasks) => self.reports.unsent.released.extend(tasks),
+            RunnerInput::Dequeued(tasks) => {
+                self.returned_at = (!tasks.is_empty()).then_some(now).or(self.returned_at);
+                self.reports.unsent.released.extend(tasks);
+            }
             RunnerInput::Ended { took, is_success } => self.prefetch.note_attempt(took, is_success),
             RunnerInput::Confirmed(outcome) => self.unpublished.push(outcome),
             RunnerInput::SaveStarted(id) => _ = self.saving.insert(id),
@@ -109,7 +116,10 @@ impl<A> StageRunner<A> {
             RunnerInput::Updated(id, update) => self.queue_update(id, update, &mut effects),
             RunnerInput::Published => self.publications_in_flight -= 1,
             RunnerInput::Replied(Some(orders)) => self.obey(now, orders, &mut effects),
-            RunnerInput::Replied(None) => self.reports.requeue(),
+            RunnerInput::Replied(None) => {
+                self.returned_at = None;
+                self.reports.requeue();
+            }
             RunnerInput::TasksAvailable => {
                 self.reports.is_awaiting_tasks = false;
                 self.reports.last = None;
@@ -129,6 +139,11 @@ impl<A> StageRunner<A> {
         self.phase == RunnerPhase::Closed
     }
 
+    /// Whether this stage keeps its turn for a lane, although it has returned the tasks that waited for one.
+    pub(super) fn awaits_lane(&self) -> bool {
+        self.returned_at.is_some() && !self.is_closing()
+    }
+
     /// Whether [`RunnerInput::CheckReport`] can have an effect. At most one report is in flight.
     pub(super) fn can_report(&self) -> bool {
         self.reports.in_flight.is_none() && !self.is_closed()
@@ -136,7 +151,7 @@ impl<A> StageRunner<A> {
 
     /// When to repeat the checks that began at `checked_at`, if nothing happens before.
     pub(super) fn next_check(&self, checked_at: Mono, now: Mono) -> Mono {
-        let is_idle = self.held.is_empty() && self.reports.recheck_at.is_none();
+        let is_idle = self.held.is_empty() && self.reports.recheck_at.is_none() && !self.awaits_lane();
         let latest = now + if is_idle { IDLE_INTERVAL } else { PROGRESS_INTERVAL };
         let settling = self.unpublished.iter().map(|outcome| outcome.settles_at);
         settling.filter(|at| *at > checked_at).fold(latest, Mono::min)
@@ -180,11 +195,14 @@ impl<A> StageRunner<A> {
 
     fn demand(&mut self, now: Mono, load: &ProcessLoad, effects: &mut RunnerEffects<A>) -> TaskDemand {
         let ProcessLoad { lanes, abandoned, known, .. } = *load;
-        let free = self.free_lanes(lanes);
+        // Only an assignment shows that tasks wait, and that the stage should compete with others for a lane.
+        let probes = lanes.is_contended && self.returned_at.is_none_or(|at| now.since(at) >= IDLE_INTERVAL);
+        let free = self.free_lanes(lanes).max(probes.into());
         let has_no_lane = lanes.busy + free == 0;
-        let is_stuck = abandoned >= MAX_ABANDONED || (abandoned > 0 && has_no_lane);
+        let is_stuck = abandoned >= MAX_ABANDONED || lanes.is_exhausted;
         let is_able = self.concurrency > 0 && !self.is_closing() && !is_stuck;
         if !is_able || lanes.is_backlogged {
+            self.returned_at = None;
             return TaskDemand { is_able, known, idle: 0, ahead: 0 };
         }
         effects.extend(self.prefetch.adapt(self.concurrency).map(RunnerEffect::NoteShortTasks));
@@ -229,7 +247,8 @@ impl<A> StageRunner<A> {
         let updates = std::mem::take(&mut self.reports.unsent);
         // Based on the clock, so that it also exceeds those of an earlier runner of this stage in this process.
         self.reports.sequence = now.0.max(self.reports.sequence + 1);
-        self.reports.in_flight = Some(ReportInFlight { updates: updates.clone(), sent_at: now });
+        self.reports.in_flight =
+            Some(ReportInFlight { updates: updates.clone(), sent_at: now, asks_for_tasks: demand.idle > 0 });
         self.reports.last = Some(ReportedDemand { demand, at: now });
         self.prefetch.start_batch();
         let running = || load.running.iter().filter(|attempt| self.holds(attempt.id));
@@ -263,6 +282,7 @@ impl<A> StageRunner<A> {
         let ReportState { unsent, in_flight, sequence: grant, last, recheck_at, .. } = &mut self.reports;
         if let Some(report) = in_flight.take() {
             self.prefetch.note_round_trip(now.since(report.sent_at));
+            self.returned_at.take_if(|_| is_over || (report.asks_for_tasks && unsent.released.is_empty()));
         }
         *recheck_at = is_over.then_some(now + BUSY_INTERVAL);
         effects.extend((!is_over).then_some(RunnerEffect::NoteOpenStage));

@@ -231,10 +231,24 @@ fn a_backlog_or_stuck_threads_stop_the_demand() {
     ];
     for (abandoned, available, is_backlogged, expected) in cases {
         it.load.abandoned = abandoned;
-        it.load.lanes = LaneLoad { available, is_backlogged, ..LaneLoad::default() };
+        it.load.lanes =
+            LaneLoad { available, is_exhausted: available == 0, is_backlogged, ..LaneLoad::default() };
         let demand = it.demand();
         assert_eq!((demand.is_able, demand.idle), expected);
     }
+}
+
+#[test]
+fn a_stage_without_a_lane_asks_for_one_task_and_keeps_its_turn_while_tasks_wait() {
+    let (mut it, []) = Scenario::running([]);
+    it.load.lanes = LaneLoad { is_contended: true, ..LaneLoad::default() };
+    assert_eq!((it.demand().idle, it.runner.awaits_lane()), (1, false));
+    it.step(Dequeued(vec![0]));
+    assert_eq!((it.after(9999).demand().idle, it.runner.awaits_lane()), (0, true));
+    assert_eq!(it.runner.next_check(it.now, it.now), it.now + MS * 250);
+    assert_eq!((it.after(1).report().demand.idle, it.runner.awaits_lane()), (1, true));
+    it.reply(TaskOrders::default());
+    assert!(!it.runner.awaits_lane());
 }
 
 #[test]
