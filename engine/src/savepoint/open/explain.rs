@@ -59,7 +59,10 @@ impl StoreResponse {
             (_, "RequestTimeTooSkewed") => {
                 (ErrorKind::Other, "the store rejected the time of the request", "set this machine's clock")
             }
-            (401 | 403, _) | (_, "ExpiredToken" | "InvalidToken") => (
+            (_, "ExpiredToken") => {
+                (ErrorKind::PermissionDenied, "the store denied access", "renew the expired credentials")
+            }
+            (401 | 403, _) | (_, "InvalidToken") => (
                 ErrorKind::PermissionDenied,
                 "the store denied access",
                 "check that the credentials are valid, and may list, read, write and delete objects",
