@@ -103,7 +103,7 @@ impl Shared {
             self.fail(why);
             return false;
         }
-        self.disks.is_full.store(condition.is_full, Ordering::Relaxed);
+        self.disks.is_full.store(self.checkpoints.is_disk_full(&condition), Ordering::Relaxed);
         let hangs = disk.hangs(self.own.now(), self.own.timing.heartbeat, condition);
         if self.disks.hangs.swap(hangs, Ordering::Relaxed) == hangs {
             return !hangs;

@@ -32,6 +32,7 @@ mod certificate;
 mod checkpoint_cluster;
 mod detached_operation;
 mod directory;
+mod disk_space;
 #[cfg(test)]
 pub(crate) mod golden;
 mod handle;

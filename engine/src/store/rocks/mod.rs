@@ -388,7 +388,8 @@ impl Store for RocksStore {
     }
 
     fn condition(&self) -> Condition {
-        Condition { is_full: self.room.is_short(), ..self.flusher.condition() }
+        let available = self.room.available();
+        Condition { is_full: available == Some(0), available, ..self.flusher.condition() }
     }
 
     fn drop_caches(&self) {
