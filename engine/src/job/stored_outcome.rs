@@ -54,6 +54,9 @@ impl Job {
             Err(JobError::Call(error)) if matches!(error.reason, Reason::NotHandled(_)) => None,
             outcome => outcome?,
         };
+        if let Some(outcome) = outcome {
+            self.host().note_finished_at(outcome.index);
+        }
         if outcome.is_some_and(|outcome| self.inner.stages.outcome.set(outcome).is_ok()) {
             tracing::warn!(
                 node = %self.peer().node_id(),

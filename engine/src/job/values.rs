@@ -88,10 +88,11 @@ pub(super) fn put<'a>(
 
 pub(super) async fn put_part(peer: &Peer, key: &str, number: u64, bytes: &[u8]) -> Result<(), CallError> {
     let name = part(key, number)?;
-    // Keeping the part here saves a transfer. If that fails, this peer's disk may be full.
-    let mut placement = Placement::Here;
+    let mut is_first = true;
     retrying(peer, || {
-        let placement = std::mem::replace(&mut placement, Placement::Spread);
+        // Keeping the part here saves a transfer. If that fails, another peer may do better, unless its disk is full.
+        let stays = std::mem::take(&mut is_first) || !peer.job_host().has_space_elsewhere();
+        let placement = if stays { Placement::Here } else { Placement::Spread };
         peer.create_if_absent(name.key(), ValuePart(ByteBuf::from(bytes)), placement).boxed()
     })
     .await

@@ -114,6 +114,16 @@ impl JobHost<'_> {
         self.shared.calls.scopes.note_main_flow();
     }
 
+    /// Whether any other member is up and has disk space.
+    pub(crate) fn has_space_elsewhere(self) -> bool {
+        self.shared.has_space_elsewhere()
+    }
+
+    /// Tells the savepoints that the job has finished at this log index.
+    pub(crate) fn note_finished_at(self, index: u64) {
+        self.shared.note_finished_at(index);
+    }
+
     /// The savepoint barrier: waits until no automatic recovery can undo an actor's committed state.
     pub(crate) async fn until_in_savepoint(self, actor: &ActorId) -> Result<(), String> {
         self.shared.until_in_savepoint(actor).await

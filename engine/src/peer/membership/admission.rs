@@ -106,7 +106,8 @@ impl Shared {
         let (first, known) = consensus.applied().read(|s| {
             // A new leader knows from the log how long it was already silent when it was marked down.
             let down_ms = |m: &Member| if m.standing == Standing::Down { m.silent_ms } else { 0 };
-            let first = first_answer(s, &join).or_else(|| no_place(s, &join));
+            let unfenced = || s.lacks_fence(&join.labels).then(|| JoinAnswer::Refused(self.fence_refusal()));
+            let first = first_answer(s, &join).or_else(|| no_place(s, &join)).or_else(unfenced);
             (first, s.members.get(&join.node).map(down_ms))
         });
         if first.is_some() {
@@ -231,14 +232,6 @@ fn no_place(state: &State, join: &Join) -> Option<JoinAnswer> {
     }
     if let Some(why) = state.refuses(&Software::declared_in(&join.labels)) {
         return Some(JoinAnswer::Refused(why));
-    }
-    if state.lacks_fence(&join.labels) {
-        return Some(JoinAnswer::Refused(
-            "this cluster recovers from savepoints automatically: give this process the same `savepoints` and \
-             `recover-after` with which the cluster took its savepoints. Only `standin savepoint restore` changes \
-             them"
-                .into(),
-        ));
     }
     if state.members.contains_key(&join.node) {
         return None;

@@ -79,7 +79,7 @@ impl Shared {
                     self.note_own_disk(disk);
                     continue;
                 }
-                JoinRound::Refused(why) => return Err(why.into()),
+                JoinRound::Refused(why) => return Err(self.complete_refusal(why).into()),
                 JoinRound::Rename(rename) => {
                     self.ask_for_restart(rename);
                     return Ok(());

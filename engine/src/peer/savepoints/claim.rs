@@ -4,13 +4,14 @@ use std::io;
 
 use crate::archive::{
     Catalog, Generation, GenerationKind, GenerationRecords, SavepointHead, SavepointReader, is_damage,
-    is_permanent,
+    is_permanent, within,
 };
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis};
 use crate::id::ClusterId;
 use crate::lock::lock;
 use crate::peer::savepoints::PeerSavepoints;
+use crate::peer::savepoints::fencing::READING_POLLS;
 use crate::peer::shared::Shared;
 use crate::protocol::fence::{ClaimInput, ClaimStep, Claimant};
 use crate::protocol::state::State;
@@ -83,13 +84,7 @@ impl Shared {
             newest if newest == own => {
                 ClaimInput::Won { generation, longest_lease: records.longest_lease_before(generation) }
             }
-            Some(_) => {
-                let sign = savepoints.generations.sign_of_life(generation).await?;
-                if let Some(sign) = &sign {
-                    *lock(&self.joining.last_decider) = Some(sign.addr);
-                }
-                ClaimInput::Open { generation, sign_of_life: sign.map_or(0, |sign| sign.value) }
-            }
+            Some(_) => self.observe_leader(savepoints, claimant, generation).await?,
         };
         if std::mem::take(&mut lock(&savepoints.claim).has_leader_answered) {
             claimant.step(self.own.now(), ClaimInput::LeaderAnswered);
@@ -107,6 +102,28 @@ impl Shared {
             }
             ClaimStep::Found => self.load_savepoint(savepoints, records).await.map(|()| None),
         }
+    }
+
+    /// Reads a generation's sign of life. An unchanged one means nothing unless the leader could have rewritten it, so
+    /// this fails if the store does not accept writes within the leader's time limit.
+    async fn observe_leader(
+        &self,
+        savepoints: &PeerSavepoints,
+        claimant: &Claimant,
+        generation: u64,
+    ) -> io::Result<ClaimInput> {
+        let limit = savepoints.poll_interval() * READING_POLLS;
+        let sign = within(limit, savepoints.generations.sign_of_life(generation)).await?;
+        if let Some(sign) = &sign {
+            *lock(&self.joining.last_decider) = Some(sign.addr);
+        }
+        let sign_of_life = sign.map_or(0, |sign| sign.value);
+        if claimant.is_silence(generation, sign_of_life) {
+            // The error is never permanent, because joining a living cluster needs no writes.
+            let written = savepoints.archive.probe_write(self.nonce as u64, limit).await;
+            written.map_err(|e| io::Error::other(format!("cannot write to it: {e}")))?;
+        }
+        Ok(ClaimInput::Open { generation, sign_of_life })
     }
 
     /// Keeps the machines of another job from taking over this location.

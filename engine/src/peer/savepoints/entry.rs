@@ -157,11 +157,8 @@ impl Shared {
         let Some(savepoints) = self.savepoints.as_ref().filter(|_| self.own.consensus().is_none()) else {
             return;
         };
-        let (own, problem) = {
-            let claim = lock(&savepoints.claim);
-            (claim.cluster, claim.problem.clone())
-        };
-        let problem = lock(&savepoints.contact).problem.clone().or(problem);
+        let own = lock(&savepoints.claim).cluster;
+        let problem = savepoints.entry_problem();
         let (count, newest) = savepoints.generations.known(|all| (all.count(), all.newest_cluster()));
         let why = match (problem, savepoints.recover_after) {
             (Some(problem), _) => format!("it cannot use the {problem}"),

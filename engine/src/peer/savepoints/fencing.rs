@@ -13,10 +13,11 @@ use crate::peer::membership::joining::NameSource;
 use crate::peer::savepoints::{EMPTIED, PeerSavepoints};
 use crate::peer::shared::Shared;
 use crate::protocol::fence::{Claimant, Fence, FenceReading, fence_lease};
+use crate::protocol::savepoint::describe_recovery;
 use crate::protocol::state::State;
 
 /// A reading of the store may take this many poll intervals. A slower one would leave no time for another.
-const READING_POLLS: u32 = 5;
+pub(super) const READING_POLLS: u32 = 5;
 /// A store counts as reachable for this many poll intervals after a reading.
 const FRESH_POLLS: u32 = 3;
 
@@ -81,12 +82,16 @@ impl Shared {
 
     /// Says that the fence keeps this member's actors from running, as a phrase that follows its name.
     pub(crate) fn fence_problem(&self) -> Option<String> {
+        self.pausing_problem().map(|why| format!("runs no actors until it can read the {why}"))
+    }
+
+    /// The problem of the location, if it has lasted for so long that the fence pauses this member's actors.
+    pub(super) fn pausing_problem(&self) -> Option<String> {
         let savepoints = self.savepoints.as_ref().filter(|_| self.own.admission().is_some())?;
         self.fence_end().filter(|end| *end <= self.own.now())?;
         let contact = lock(&savepoints.contact);
         let is_empty = contact.fence.is_some_and(|(of, _)| of.is_none()) && self.relies_on_record(savepoints);
-        let why = contact.problem.clone().or_else(|| is_empty.then(|| savepoints.describe(EMPTIED)))?;
-        Some(format!("runs no actors until it can read the {why}"))
+        contact.problem.clone().or_else(|| is_empty.then(|| savepoints.describe(EMPTIED)))
     }
 
     /// Whether this peer has recently read the store, and has automatic recovery.
@@ -201,9 +206,10 @@ impl Shared {
                 && newest.recover_after().map(millis) != savepoints.recover_after.map(millis) =>
             {
                 let mode = newest.recover_after().map_or("never".to_owned(), |after| format!("{after:?}"));
+let own = describe_recovery(&savepoints.settings);
                 self.fail(savepoints.describe(format!(
-                    "its cluster has `recover-after` = {mode}, and this peer has a different value: use the same \
-                     one, or change it with `standin savepoint restore`"
+                    "its cluster has `recover-after` = {mode}, and this peer has {own}: use the same \
+                     value, or change it with `standin savepoint restore`"
                 )));
             }
             _ => {}

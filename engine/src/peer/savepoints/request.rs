@@ -19,6 +19,9 @@ use crate::wire::{Answer, Request};
 /// How many failed attempts a departing peer waits for. The departure of another peer can make one fail.
 const ATTEMPTS_BEFORE_LEAVING: usize = 2;
 
+/// After a recovery, a checkpoint that is not downloaded for this long counts as a failure of the savepoints.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// Why a request was not satisfied.
 enum NoSavepoint {
     /// Asking again does not help.
@@ -133,11 +136,18 @@ impl Shared {
         let index =
             self.own.state(|s| s.actors.get(actor).map(|actor| actor.saved_at)).flatten().unwrap_or(0);
         let mut first_failure = None;
+        let mut download: Option<(String, Instant)> = None;
+        // The reason names the awaited actor, so it changes while the downloads make progress.
+        let mut is_downloading = |why: &String| {
+            download.take_if(|(before, _)| before != why);
+            let (_, since) = download.get_or_insert_with(|| (why.clone(), Instant::now()));
+            why.ends_with(NOT_DOWNLOADED) && since.elapsed() < DOWNLOAD_TIMEOUT
+        };
         loop {
             match self.savepoint_from(savepoints, index, false).await {
                 Ok(_) => return Ok(()),
                 Err(NoSavepoint::Impossible(why)) => return Err(why),
-                Err(NoSavepoint::AttemptFailed(why)) if why.ends_with(NOT_DOWNLOADED) => {}
+                Err(NoSavepoint::AttemptFailed(why)) if is_downloading(&why) => {}
                 Err(NoSavepoint::AttemptFailed(why)) => {
                     // A recovery that is on its way would undo it.
                     let is_overdue =

@@ -1,6 +1,7 @@
 //! When the leader takes savepoints, and what it does with their outcome.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::archive::Catalog;
@@ -43,7 +44,9 @@ impl Shared {
             let schedule = current.get_or_insert_with(|| self.first_schedule(&savepoints, term, newest));
             let began = self.own.now();
             let is_wanted = |index: Option<u64>| began >= schedule.requested_at && index > newest;
-            let is_for_departure = began < schedule.periodic_at && !is_wanted(requested.others);
+            let is_periodic =
+                began >= schedule.periodic_at && !savepoints.is_finished.load(Ordering::Relaxed);
+            let is_for_departure = !is_periodic && !is_wanted(requested.others);
             if is_for_departure && !is_wanted(requested.for_departures) {
                 continue;
             }

@@ -6,6 +6,7 @@ mod checkpoint_cost;
 mod crew;
 mod failures;
 mod finishing;
+mod full_disks;
 mod identity;
 mod last_saves;
 mod lifecycle;

@@ -9,3 +9,4 @@ mod sessions;
 mod site;
 mod stores;
 mod taking;
+mod waits;
