@@ -4,7 +4,7 @@ mod call;
 #[cfg(test)]
 pub(crate) mod golden;
 
-pub(crate) use call::{CallFrame, LateMessage, Rare, answer, begin_call, read_answer};
+pub(crate) use call::{CallFrame, ForwardedRequest, LateMessage, Rare, answer, begin_call, read_answer};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
@@ -369,6 +369,8 @@ pub(crate) enum StreamHeader {
     PutCopies,
     /// One copy, please: a [`CopyHead`] or nothing, then its manifest, and those of its chunks that are asked for.
     GetCopy(CopyKey),
+    /// A stream with this header, for a process that the sender cannot reach.
+    Forward { to: Incarnation, header: ByteBuf },
 }
 
 /// Stands in front of a copy's manifest.

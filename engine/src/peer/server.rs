@@ -299,6 +299,9 @@ impl Shared {
                 let (sink, source) = halves(stream.beside(Lane::Control));
                 consensus.serve_stream(&header, sink, source).await
             }
+            StreamHeader::Forward { to, header } if member => {
+                self.rpc.forward_stream(to, header, stream).await
+            }
             StreamHeader::PutCopies if member => self.checkpoints.serve_put(stream).await,
             StreamHeader::GetCopy(key) if member => self.checkpoints.serve_get(&key, stream).await,
             _ => Err(std::io::Error::other("the sender has not been admitted")),
@@ -314,6 +317,7 @@ impl Shared {
             Ok(CallFrame::Call(call)) => call,
             Ok(CallFrame::Rare(Rare::Parcels(batch))) => return self.calls.on_reliable_batch(batch, reply),
             Ok(CallFrame::Rare(Rare::Late(late))) => return self.calls.on_late_call(&late, reply),
+            Ok(CallFrame::Rare(Rare::Forward(request))) => return self.rpc.forward_request(request, reply),
             Ok(CallFrame::Rare(Rare::Copy(key))) => {
                 let shared = self.clone();
                 return self.own.spawn(async move {

@@ -90,6 +90,11 @@ pub struct Way {
 }
 
 impl Way {
+    #[cfg(feature = "peer")]
+    pub(crate) fn dest(&self) -> &Dest {
+        &self.to
+    }
+
     /// Whether there is a connection that a request would use.
     pub(crate) fn is_connected(&self) -> bool {
         self.link.upgrade().is_some_and(|link| link.session().is_some())

@@ -92,6 +92,10 @@ pub(crate) fn samples(to: &mut Samples) {
     savepoints(to);
     to.without_level("the sender handles a peer that does not know this request");
     to.frames("request to stop actors", [Request::MayStopActors]);
+    let body = ByteBuf::from([7; 3]);
+    to.frames("forwarded stream", [StreamHeader::Forward { to: LIFE, header: body.clone() }]);
+    let request = ForwardedRequest { to: LIFE, is_control: false, is_deferred: true, left_ms: 300, body };
+    to.frames("forwarded request", [Rare::Forward(request)]);
 }
 
 fn savepoints(to: &mut Samples) {

@@ -7,12 +7,14 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
+use crate::clock::moment;
 use crate::error::{CallError, unavailable};
 use crate::id::{NodeId, RaftId};
 use crate::limits::MAX_DEADLINE;
 use crate::peer::own_process::OwnProcess;
 use crate::peer::rpc::address_hints::AddressHints;
 use crate::peer::rpc::blocked_links::BlockedLinks;
+use crate::peer::rpc::forward::is_forwardable;
 use crate::peer::rpc::relay::Relays;
 use crate::protocol::state::{Standing, State};
 use crate::raft::{FrameSink, FrameSource, LinkError, RaftLink};
@@ -127,12 +129,14 @@ impl RpcClient {
         lane: Lane,
         deadline: Duration,
     ) -> Result<Answer, RequestError> {
-        let reply = match request {
-            // A creation is a user's call, which must end by its deadline.
-            Request::Create(_) | Request::CreateMany(_) => {
-                self.send_within(to, lane, encode(request), deadline).await?
-            }
-            _ => self.send(to, lane, encode(request), deadline).await?,
+        let reply = if is_forwardable(request) {
+            // These serve a user's call, so the deadline includes the transfer.
+            let way = self.started()?.way(to.clone());
+            let reply = self.queue_on(&way, (lane, encode(request), None), moment(deadline))?.in_time().await;
+            self.handle_refusal(&reply);
+            reply?
+        } else {
+            self.send(to, lane, encode(request), deadline).await?
         };
         decode(&reply).map_err(|e| RequestError::Unknown(e.to_string()))
     }
@@ -242,9 +246,16 @@ impl RpcClient {
         body: Vec<u8>,
         deadline: Duration,
     ) -> Result<Bytes, RequestError> {
-        let send = |dest| {
+        let send = |dest: Dest| {
             let body = body.clone();
-            async move { self.send(&dest, lane, body, deadline).await }
+            async move {
+                match self.blocked_links.detour(&dest) {
+                    Some(detour) => {
+                        detour.queue(self.started()?, (lane, body, None), moment(deadline)).in_time().await
+                    }
+                    None => self.send(&dest, lane, body, deadline).await,
+                }
+            }
         };
         self.wherever(disk, send).await
     }
@@ -271,7 +282,11 @@ impl RpcClient {
         request: (Lane, Vec<u8>, Option<RequestGuard>),
         until: Instant,
     ) -> Result<Waiting, RequestError> {
-        Ok(self.started()?.queue_call(way, request, until))
+        let transport = self.started()?;
+        Ok(match self.blocked_links.detour_for_call(way.dest()) {
+            Some(detour) => detour.queue(transport, request, until),
+            None => transport.queue_call(way, request, until),
+        })
     }
 
     fn started(&self) -> Result<&Transport, RequestError> {
@@ -293,7 +308,14 @@ impl RpcClient {
         lane: Lane,
         deadline: Duration,
     ) -> Result<FramedStream, RequestError> {
-        self.started()?.open_stream_beside(lane, to, encode(header), deadline).await
+        let transport = self.started()?;
+        // Raft relays its log entries one request at a time instead.
+        match self.blocked_links.detour(to).filter(|_| lane == Lane::Heavy) {
+            Some(detour) => {
+                transport.open_stream(&detour.relay, detour.stream_header(header), deadline).await
+            }
+            None => transport.open_stream_beside(lane, to, encode(header), deadline).await,
+        }
     }
 
     /// Opens a stream of its own to the process that runs a given disk, wherever that may be.

@@ -3,5 +3,6 @@
 pub(crate) mod address_hints;
 pub(crate) mod blocked_links;
 pub(crate) mod client;
+mod forward;
 pub(crate) mod propose;
 pub(crate) mod relay;
