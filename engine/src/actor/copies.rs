@@ -79,3 +79,20 @@ impl PolicyChoices {
         Self { copies: self.copies.or(other.copies), failover: self.failover.or(other.failover) }
     }
 }
+
+/// What a peer applies to the parts of a policy that a kind has not chosen.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct PolicyDefaults {
+    /// Set by the program or the operator.
+    pub(crate) settings: PolicyChoices,
+    /// The library's choices for a peer that runs a job.
+    pub(crate) of_job: PolicyChoices,
+}
+
+impl PolicyDefaults {
+    /// A setting overrides a policy that names [`FailoverPolicy::Wait`], but a job's default does not.
+    pub(crate) fn fill(self, chosen: PolicyChoices, names_failover: bool) -> PolicyChoices {
+        let failover = self.of_job.failover.filter(|_| !names_failover);
+        chosen.or(self.settings).or(PolicyChoices { failover, ..self.of_job })
+    }
+}

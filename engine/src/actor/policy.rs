@@ -1,5 +1,6 @@
 //! When an actor's state is written down, and how often it is copied.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use crate::limits::{DEFAULT_CHECKPOINT_INTERVAL, DEFAULT_COPIES};
@@ -86,13 +87,14 @@ pub struct Policy {
     /// The number of other peers that store a copy of each checkpoint. The default is 2. A cluster with too few peers
     /// stores fewer copies. If this field is left at 2, [`Builder::default_copies`](crate::Builder::default_copies)
     /// overrides it. [`KindOf::copies`](super::KindOf::copies) overrides both settings, and also accepts
-    /// [`Copies::Majority`](super::Copies::Majority).
+    /// [`Copies::Majority`](super::Copies::Majority). In a job, a field that is left at 2 means majority copies.
     pub copies: u8,
     /// When reliable messages are sent. By default they wait for a durable checkpoint.
     pub outbox: Outbox,
     /// What happens to an actor while its home node is unavailable. By default it waits. The
     /// [creation options](crate::CreateOptions) can override this for an individual actor. If this field is
-    /// [`FailoverPolicy::Wait`], [`Builder::default_failover`](crate::Builder::default_failover) applies.
+    /// [`FailoverPolicy::Wait`], [`Builder::default_failover`](crate::Builder::default_failover) applies. In a job whose
+    /// machines get their node ids from the cluster, actors fail over after 10 s unless the policy sets this field.
     pub down: FailoverPolicy,
     /// The maximum number of times that the actor is restarted after consecutive panics. The default, `None`, restarts
     /// it indefinitely.
@@ -104,6 +106,24 @@ pub struct Policy {
     pub max_restarts: Option<u32>,
 }
 
+thread_local! {
+    /// It differs from `Wait` only inside [`Policy::names_failover`].
+    static DEFAULT_FAILOVER: Cell<FailoverPolicy> = const { Cell::new(FailoverPolicy::Wait) };
+}
+
+impl Policy {
+    /// Whether a function sets `down` itself. `down: Wait` and `..Policy::default()` produce equal values, and released
+    /// programs write both, so the function is evaluated once more with another default.
+    pub(crate) fn names_failover(policy: fn() -> Self) -> bool {
+        // This comes first, in case the function caches its result.
+        let declared = policy().down;
+        let default = DEFAULT_FAILOVER.replace(FailoverPolicy::StandIn { after: Duration::MAX });
+        let probed = std::panic::catch_unwind(policy);
+        DEFAULT_FAILOVER.set(default);
+        !probed.is_ok_and(|probed| probed.down != declared)
+    }
+}
+
 impl Default for Policy {
     /// Returns the default policy. A checkpoint is taken one second after a change and is copied to two other peers.
     /// Reliable messages trigger a checkpoint immediately and wait for it. The actor waits while its home node is
@@ -113,7 +133,7 @@ impl Default for Policy {
             checkpoint: CheckpointPolicy::Every(DEFAULT_CHECKPOINT_INTERVAL),
             copies: DEFAULT_COPIES,
             outbox: Outbox::Held,
-            down: FailoverPolicy::Wait,
+            down: DEFAULT_FAILOVER.get(),
             max_restarts: None,
         }
     }

@@ -148,14 +148,18 @@ impl std::fmt::Debug for Job {
     }
 }
 
-/// Registers the actor kinds that jobs use internally.
+/// Registers the actor kinds that jobs use internally, and applies a job's defaults to all kinds.
+///
+/// Actors get [majority copies](crate::actor::Copies::Majority). On an [unnamed](Peer::unnamed) peer, they also fail
+/// over when their home has been away for 10 s. A kind's own choice takes precedence, as do
+/// [`Builder::default_copies`] and [`Builder::default_failover`].
 ///
 /// [`Job::start`] does this automatically. A program that configures its peers with a [`Builder`] must call this
 /// function before it uses [`Job::on`].
 #[must_use]
 pub fn kinds(builder: Builder) -> Builder {
     let tasks = builder.kind(scheduler_actor::kind()).kind(values::kind()).kind(page::kind());
-    tasks.kind(ending::kind()).kind(topic::kind())
+    tasks.kind(ending::kind()).kind(topic::kind()).job_defaults()
 }
 
 impl Job {

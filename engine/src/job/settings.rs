@@ -155,13 +155,13 @@ pub struct Settings {
     #[arg(value_name = "lan|wan", value_parser = or_variable::<Timing>("STANDIN_TIMING"))]
     #[serde(deserialize_with = "values::in_file")]
     pub timing: Option<Timing>,
-    /// Number of other machines that store each checkpoint; by default 2 for actors, and a majority for task results
+    /// Number of other machines that store each checkpoint; by default a majority
     #[arg(id = "job_copies", long = "job-copies", env = unless_blank("STANDIN_COPIES"))]
     #[arg(value_name = "N|majority", allow_negative_numbers = true)]
     #[arg(value_parser = or_variable::<Copies>("STANDIN_COPIES"))]
     #[serde(deserialize_with = "values::in_file")]
     pub copies: Option<Copies>,
-    /// Time after which a dead machine's actors resume on other machines; by default they wait for a replacement
+    /// Time after which a dead machine's actors resume elsewhere; by default 10s, or never with fixed node ids
     #[arg(id = "job_failover_after", long = "job-failover-after", env = unless_blank("STANDIN_FAILOVER_AFTER"))]
     #[arg(value_name = "TIME", allow_hyphen_values = true)]
     #[arg(value_parser = or_variable::<Duration>("STANDIN_FAILOVER_AFTER"))]

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use crate::Placement;
 use crate::actor::{
-    Actor, ActorRef, CheckpointPolicy, Context, Copies, FailoverPolicy, Handler, Kind, KindOf, Message,
-    Policy,
+    Actor, ActorRef, CheckpointPolicy, Context, FailoverPolicy, Handler, Kind, KindOf, Message, Policy,
 };
 use crate::error::{CallError, Reason};
 use crate::job::ending::is_missing;
@@ -41,7 +40,7 @@ impl Actor for ValuePart {
 }
 
 pub(super) fn kind() -> KindOf<ValuePart> {
-    Kind::of::<ValuePart>().fallback_copies(Copies::Majority).handles::<ReadPart>()
+    Kind::of::<ValuePart>().handles::<ReadPart>()
 }
 
 /// Reads the bytes from the first offset to the second, or to the end of the part.

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use crate::actor::{Gate, Kind, KindError, Kinds, Observer, PolicyChoices, Resources};
+use crate::actor::{Gate, Kind, KindError, Kinds, Observer, PolicyDefaults, Resources};
 use crate::checkpoint::{CheckpointSettings, Cutting};
 use crate::clock::{BootClock, Clock};
 use crate::id::NodeId;
@@ -99,7 +99,7 @@ pub struct Builder {
     job_progress: ProviderFactory,
     /// Receives each peer that is started, including those with a provisional name.
     pub(super) on_begin: Arc<dyn Fn(Peer) + Send + Sync>,
-    defaults: PolicyChoices,
+    defaults: PolicyDefaults,
     resources: Resources,
     clock: Arc<dyn Clock>,
     observer: Option<Arc<dyn Observer>>,
@@ -139,7 +139,7 @@ impl Builder {
             kinds: vec![],
             job_progress,
             on_begin: Arc::new(drop),
-            defaults: PolicyChoices::default(),
+            defaults: PolicyDefaults::default(),
             resources: Resources::default(),
             clock: Arc::new(BootClock),
             observer: None,

@@ -1,10 +1,26 @@
 //! Settings that decide which failures a cluster and its actors survive.
 
+use std::time::Duration;
+
 use crate::actor::{Copies, FailoverPolicy};
 use crate::peer::builder::Builder;
+use crate::peer::membership::joining::NameSource;
 use crate::protocol::stable::STABLE_LABEL;
 
+/// Longer than the restart of a process, and short enough for a waiting call to succeed within its default deadline.
+const VACANT_ID_FAILOVER: Duration = Duration::from_secs(10);
+
 impl Builder {
+    /// Makes the actors survive what a job survives, unless their kind or a setting says otherwise.
+    pub(crate) fn job_defaults(mut self) -> Self {
+        self.defaults.of_job.copies = Some(Copies::Majority);
+        // No machine may ever take an id that the cluster has chosen.
+        let is_unnamed = self.joining.name != NameSource::Program;
+        self.defaults.of_job.failover =
+            is_unnamed.then_some(FailoverPolicy::StandIn { after: VACANT_ID_FAILOVER });
+        self
+    }
+
     /// Marks this machine as stable, which means that it is expected to stay available, like an on-demand machine among
     /// spot machines. The default is `false`.
     ///
@@ -30,11 +46,11 @@ impl Builder {
     /// A kind has its own setting if it calls [`KindOf::copies`](crate::actor::KindOf::copies), or if its
     /// [`Policy::copies`](crate::actor::Policy::copies) is not the default of 2.
     ///
-    /// The setting also applies to a job's task results, saved progress and topics, which otherwise use
-    /// [`Copies::Majority`]. A job's scheduler and final result always use a majority.
+    /// In a job the default is [`Copies::Majority`], and the setting also applies to task results, saved progress and
+    /// topics. A job's scheduler and final result always use a majority.
     #[must_use]
     pub fn default_copies(mut self, copies: Copies) -> Self {
-        self.defaults.copies = Some(copies);
+        self.defaults.settings.copies = Some(copies);
         self
     }
 
@@ -46,7 +62,7 @@ impl Builder {
     /// options](crate::CreateOptions) override both.
     #[must_use]
     pub fn default_failover(mut self, failover: FailoverPolicy) -> Self {
-        self.defaults.failover = Some(failover);
+        self.defaults.settings.failover = Some(failover);
         self
     }
 }
