@@ -52,7 +52,10 @@ pub enum Reason {
     #[error("an actor with that name already exists")]
     AlreadyExists,
     /// Every copy of the actor's last checkpoint is permanently lost.
-    #[error("the actor is lost: no copy of its checkpoint is left; stop it and create it again")]
+    #[error(
+        "the actor is lost: no copy of its checkpoint is left; restore a savepoint, or recreate the actor if it \
+         is one of your own"
+    )]
     Lost,
     /// The actor's handlers panicked more often than its policy allows, so it is no longer restarted.
     #[error("the actor has failed: it panicked too often; fix its handler, then revive it")]

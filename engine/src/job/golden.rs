@@ -8,9 +8,10 @@ use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, Samples, actor, node};
 use crate::id::Incarnation;
 use crate::job::arguments::{ArgumentVerdict, DeclareArguments, JobArguments};
 use crate::job::ending::{Finish, IsKnown, JobEnding, Know};
+use crate::job::failure::AreFailuresCurrent;
 use crate::job::page::{ListResults, ReadResults, ResultsPage, TaskOutcome, TaskPage};
 use crate::job::revision::ProgramVersion;
-use crate::job::scheduler::messages::ValueRef;
+use crate::job::scheduler::messages::{ConfirmFailures, ValueRef};
 use crate::job::scheduler_actor::{
     CountDecisions, CurrentRound, FinishOrder, NextChores, ReportProgress, SchedulerActor, SchedulerTick,
 };
@@ -130,6 +131,8 @@ pub(crate) fn samples(to: &mut Samples) {
     to.named("job with arguments", [JobEnding { arguments, ..JobEnding::default() }]);
 
     to.without_level("the sender handles a peer that does not know this message");
+    let received = ConfirmFailures { process: Incarnation(300), program: 300, handled: vec!["map0".into()] };
+    to.named("failures are checked", [AreFailuresCurrent(received)]);
     to.named(
         "process's arguments",
         [DeclareArguments { worker: worker(), digest: 1 << 60, may_differ: true }],

@@ -89,7 +89,6 @@ pub use topic::Topic;
 
 use crate::error::CallError;
 use crate::id::{Incarnation, NodeId};
-use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
 use crate::peer::job_host::JobHost;
 use crate::peer::{Builder, Peer};
 
@@ -198,7 +197,8 @@ impl Job {
     }
 
     /// Repeats a call for as long as it times out or the cluster is unavailable, so that a slow cluster does not make
-    /// the program fail. The call must be idempotent, because an attempt that failed may have taken effect.
+    /// the program fail. The call must be idempotent, because an attempt that failed may have taken effect. A call
+    /// that keeps failing is reported as a [blocker](crate::report::Blocker).
     ///
     /// ```
     /// # use standin_engine as standin;
@@ -211,26 +211,11 @@ impl Job {
     /// # Errors
     /// Returns [`JobError::Call`] for any other error of the call. Returns [`JobError::Signal`], [`JobError::Drained`]
     /// or [`JobError::Failed`] if this process's part in the job has ended.
-    pub async fn retry<T, F>(&self, mut call: impl FnMut() -> F) -> Result<T, JobError>
+    pub async fn retry<T, F>(&self, call: impl FnMut() -> F) -> Result<T, JobError>
     where
         F: Future<Output = Result<T, CallError>>,
     {
-        let (mut logged, mut pause) = (tokio::time::Instant::now(), JOB_POLL.0);
-        loop {
-            let error = match call().await {
-                Ok(value) => return Ok(value),
-                Err(error) => error,
-            };
-            if !error.reason.is_transient() || !self.host().is_usable() {
-                return Err(self.why(error));
-            }
-            if logged.elapsed() >= JOB_WAIT_TOLD {
-                logged = tokio::time::Instant::now();
-                tracing::info!(node = %self.peer().node_id(), %error, "retrying a call");
-            }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(JOB_POLL.1);
-        }
+        retry::retrying_as(self.peer(), "a call in `Job::retry`", call).await.map_err(|error| self.why(error))
     }
 
     /// Returns this process's peer. Use it to create and call actors, or to subscribe to events.

@@ -1,23 +1,57 @@
-//! Retries of idempotent calls. A job waits for as long as its cluster is unavailable.
+//! The retry loop for idempotent calls. A job waits for as long as its cluster is unavailable.
 
-use futures_util::future::BoxFuture;
-use tokio::time::sleep;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 use crate::error::CallError;
-use crate::job::ending::is_passing;
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
+use crate::peer::job_host::WaitCause;
+use crate::report::BlockerKind;
 
-/// Repeats a call until it succeeds, or fails for a reason that is not transient.
-pub(super) async fn retrying<'a, T>(
+/// Failures must span this time to count as a wait. Isolated ones between two long polls of the scheduler do not.
+const PERSISTENT_AFTER: Duration = Duration::from_secs(15);
+
+/// Whether the same call may succeed later.
+pub(super) fn may_retry(peer: &Peer, error: &CallError) -> bool {
+    error.reason.is_transient() && peer.job_host().is_usable()
+}
+
+/// Repeats a call until it succeeds, or fails for a reason that is not transient. Failures that persist are a blocker.
+pub(super) async fn retrying<T, F>(peer: &Peer, call: impl FnMut() -> F) -> Result<T, CallError>
+where
+    F: Future<Output = Result<T, CallError>>,
+{
+    retrying_as(peer, "a call to the job's stored data", call).await
+}
+
+/// [`retrying`], where `what` names the call in the blocker.
+pub(super) async fn retrying_as<T, F>(
     peer: &Peer,
-    mut call: impl FnMut() -> BoxFuture<'a, Result<T, CallError>>,
-) -> Result<T, CallError> {
-    let mut delay = JOB_POLL.0;
+    what: &str,
+    mut call: impl FnMut() -> F,
+) -> Result<T, CallError>
+where
+    F: Future<Output = Result<T, CallError>>,
+{
+    let (mut delay, mut failing) = (JOB_POLL.0, None);
     loop {
-        match call().await {
-            Err(error) if is_passing(peer, &error) => tracing::debug!(%error, "a job's call will be retried"),
+        let error = match call().await {
+            Err(error) if may_retry(peer, &error) => error,
             outcome => return outcome,
+        };
+        tracing::debug!(%error, what, "a job's call will be retried");
+        let (since, wait) = failing.get_or_insert_with(|| (Instant::now(), peer.job_host().track_wait()));
+        if !peer.job_host().holds_lease() {
+            // The peer reports why it has no lease, which is the cause.
+            failing = None;
+        } else if since.elapsed() >= PERSISTENT_AFTER {
+            wait.set(WaitCause::new(
+                BlockerKind::Call,
+                format!("{what}, which keeps failing: {}", error.reason),
+                "Resolve other blockers first. Otherwise check the log of the actor's host, which `standin actors` \
+                 names, and restart it if it hangs.",
+            ));
         }
         sleep(delay).await;
         delay = (delay * 2).min(JOB_POLL.1);

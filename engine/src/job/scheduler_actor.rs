@@ -9,10 +9,11 @@ use crate::actor::{
     Restored,
 };
 use crate::clock::Mono;
-use crate::error::CallError;
+use crate::error::{CallError, Reason};
 use crate::id::Incarnation;
 use crate::job::ending::is_missing;
-use crate::job::retry::retrying;
+use crate::job::failure::AreFailuresCurrent;
+use crate::job::retry::retrying_as;
 use crate::job::scheduler::messages::{
     AwaitTasks, ConfirmFailures, ReadStage, StageNews, SyncTasks, TaskOrders, archive_key,
 };
@@ -20,6 +21,7 @@ use crate::job::scheduler::{
     ChoreReceipt, MemberViews, Notice, Presence, ProcessView, Scheduler, Step, TICK, TaskChore,
 };
 use crate::job::{janitor, values};
+use crate::limits::JOB_POLL;
 use crate::peer::Peer;
 use crate::report::JobReport;
 use crate::{Placement, Standing};
@@ -68,6 +70,7 @@ pub(super) fn kind() -> KindOf<SchedulerActor> {
         .handles::<AwaitTasks>()
         .handles::<ReadStage>()
         .handles::<ConfirmFailures>()
+        .handles::<AreFailuresCurrent>()
         .handles::<SchedulerTick>()
         .handles::<NextChores>()
         .handles::<CurrentRound>()
@@ -87,12 +90,18 @@ where
 {
     let name = name()?;
     loop {
-        match retrying(peer, || peer.ask(&name, message.clone()).boxed()).await {
+        match retrying_as(peer, "a call to the scheduler", || peer.ask(&name, message.clone()).boxed()).await
+        {
+            // The scheduler keeps neither waiting callers nor their replies across a failover.
+            Err(error) if matches!(error.reason, Reason::ReplyGone | Reason::NotAnswered) => {
+                tokio::time::sleep(JOB_POLL.0).await;
+                continue;
+            }
             Err(error) if is_missing(&error) => {}
             outcome => return outcome,
         }
         let create = || peer.create_if_absent(KEY, SchedulerActor::default(), Placement::Spread).boxed();
-        retrying(peer, create).await?;
+        retrying_as(peer, "the creation of the scheduler", create).await?;
     }
 }
 

@@ -32,6 +32,9 @@ impl Shared {
                 self.note_members(&mut seen);
                 self.note_gone();
             }
+            if let Some(me) = self.own.incarnation() {
+                self.calls.dead_actors.note_events(&changes.events, me);
+            }
             for (at, event) in changes.events {
                 // What happened before this process came is no news to its user.
                 if self.own.incarnation().is_some_and(|mine| at >= mine.0) {

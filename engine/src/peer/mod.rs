@@ -24,6 +24,7 @@
 //! - `checkpoint_cluster`: what checkpoints see of their peer; `job_host`: what the job layer sees
 
 mod access;
+mod actor_blockers;
 mod ask_all;
 mod blockers;
 mod builder;

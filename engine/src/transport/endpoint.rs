@@ -90,7 +90,6 @@ pub struct Way {
 }
 
 impl Way {
-    #[cfg(feature = "peer")]
     pub(crate) fn dest(&self) -> &Dest {
         &self.to
     }

@@ -2,7 +2,7 @@
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::{ArgumentVerdict, DeclareArguments, has_work};
 use crate::Standing;
@@ -10,7 +10,7 @@ use crate::error::Reason;
 use crate::job::ending::workers;
 use crate::job::start::print_without_logger;
 use crate::job::{Job, JobError, Worker};
-use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
+use crate::limits::JOB_POLL;
 use crate::peer::job_host::Departure;
 use crate::protocol::level::Level;
 
@@ -111,7 +111,6 @@ impl Job {
     /// Waits until one of these processes answers, or none of them is up. The member table alone is not enough: after
     /// all processes were killed, it lists them as up until their leases have expired.
     async fn is_any_alive(&self, processes: &[Worker]) -> Result<bool, JobError> {
-        let mut logged = Instant::now();
         loop {
             self.host().check_usable().map_err(|e| self.why(e))?;
             let up = self.which_are_up(processes);
@@ -122,12 +121,7 @@ impl Job {
             if answers.any(std::future::ready).await {
                 return Ok(true);
             }
-            if logged.elapsed() >= JOB_WAIT_TOLD {
-                logged = Instant::now();
-                let nodes = Vec::from_iter(up.iter().map(|process| process.node.as_str())).join(" ");
-                tracing::info!(node = %self.peer().node_id(), nodes,
-                    "waiting for a process with the job's arguments to answer");
-            }
+            // If this lasts, the peer reports a blocked link or a missing majority.
             sleep(JOB_POLL.1).await;
         }
     }

@@ -58,7 +58,7 @@ impl Scheduler {
     }
 
     /// Whether a later run has retried one of the stages whose failures this process has received.
-    pub(super) fn is_from_ended_run(&self, process: Incarnation, handled: &[String]) -> bool {
+    pub(crate) fn is_from_ended_run(&self, process: Incarnation, handled: &[String]) -> bool {
         let mut retried = handled.iter().filter_map(|key| self.retried.get(key));
         retried.any(|retried| process.0 <= retried.extension.ended_run)
             && !made(Mistake::OutdatedFailureAccepted)

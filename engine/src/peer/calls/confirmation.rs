@@ -21,8 +21,10 @@ use crate::lock::lock;
 use crate::peer::calls::Calls;
 use crate::peer::calls::escalation::EscalationCause;
 use crate::peer::calls::scope::{CallLog, CallLossCause, LostCalls};
+use crate::peer::own_process::waits::WaitCause;
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::protocol::state::State;
+use crate::report::BlockerKind;
 use crate::watch;
 
 /// Calls that no scope waits for yet are confirmed too, because a failure puts all unconfirmed calls in doubt. The
@@ -62,6 +64,17 @@ impl CallGroup {
 
     pub(super) fn lost(&self, cause: CallLossCause) -> LostCalls {
         LostCalls { actor: self.actor.clone(), cause, is_suspect: false }
+    }
+
+    /// `None` if the work that made the calls has ended.
+    fn wait_cause(&self) -> Option<WaitCause> {
+        lock(&self.logs).iter().any(|log| log.strong_count() > 0).then(|| {
+            WaitCause::new(
+                BlockerKind::Call,
+                format!("a checkpoint of {}, which tasks have called", self.actor),
+                "Check the log of the actor's host, which `standin actors` names. Restart it if a handler hangs.",
+            )
+        })
     }
 
     fn resolve(&self, outcome: Result<(), LostCalls>) {
@@ -233,8 +246,10 @@ impl Calls {
             self.confirmations.close_group(&activation);
             let started = Instant::now();
             let warn = async {
+                let wait = self.own.waits.track();
                 loop {
                     sleep(WARNING_INTERVAL).await;
+                    wait.set(group.wait_cause());
                     self.confirmations.warn_of_wait(&group.actor, started.elapsed());
                 }
             };

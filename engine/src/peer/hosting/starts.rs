@@ -197,6 +197,7 @@ impl Hosting {
                 self.decline(restore).await;
             }
             Err(why) => {
+                self.restores.note_failure(&restore.actor, why.to_string(), self.own.now());
                 // It may be so for hours: each line says as much as all before it.
                 if !matches!(why, FetchError::Gone) && (restore.failures + 1).is_power_of_two() {
                     tracing::warn!(actor = %restore.actor, e = %why, "cannot restore the actor yet; retrying");

@@ -2,6 +2,7 @@
 //!
 //! - This file: the clock, spawning, the signals for stopping and leaving, labels, and the savepoint barrier.
 //! - `members`: the cluster as a job sees it.
+//! - `stalled`: actors that do not run.
 //! - `process`: what only `Job::start` needs, because it owns the whole process.
 //! - `progress`: the one call in the other direction, from the peer to the job.
 
@@ -9,6 +10,7 @@ mod members;
 #[cfg(feature = "job")]
 mod process;
 mod progress;
+mod stalled;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

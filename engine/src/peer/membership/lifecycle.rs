@@ -280,6 +280,7 @@ impl Shared {
         self.own.spawn(self.clone().keep_lease());
         self.own.spawn(self.rpc.clone().watch_links(self.gate.clone()));
         self.own.spawn(self.hosting.clone().call_home());
+        self.own.spawn(self.clone().watch_stalled_actors());
         self.own.spawn(self.clone().greet_absent_contacts());
         if self.joining.options.peers.is_some() {
             self.own.spawn(self.clone().announce_cluster(consensus.clone()));

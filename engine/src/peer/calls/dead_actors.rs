@@ -1,0 +1,42 @@
+//! Remembers calls to actors that are lost or have failed, because they may be why a job's program has ended.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::id::{ActorId, Incarnation};
+use crate::lock::lock;
+use crate::protocol::event::Event;
+
+#[derive(Default)]
+pub(crate) struct DeadActors {
+    last_called: Mutex<Option<ActorId>>,
+    /// Whether an actor was lost or has failed since this process joined.
+    has_seen_death: AtomicBool,
+}
+
+impl DeadActors {
+    pub(super) fn note_call(&self, actor: &ActorId) {
+        *lock(&self.last_called) = Some(actor.clone());
+    }
+
+    /// Takes the events of newly applied log entries, each with its index, and logs the losses among them.
+    pub(crate) fn note_events(&self, events: &[(u64, Event)], me: Incarnation) {
+        let is_death = |event: &Event| matches!(event, Event::ActorLost { .. } | Event::ActorFailed { .. });
+        if events.iter().any(|(at, event)| *at > me.0 && is_death(event)) {
+            self.has_seen_death.store(true, Ordering::Relaxed);
+        }
+        let mut lost = events.iter().filter_map(|(at, event)| match event {
+            Event::ActorLost { actor } if *at >= me.0 => Some(actor),
+            _ => None,
+        });
+        if let Some(actor) = lost.next() {
+            let others = lost.count();
+            tracing::warn!(%actor, others, "an actor is lost: no member has a copy of its state");
+        }
+    }
+
+    /// The last such actor that this process has called, if it was already dead when the process started.
+    pub(crate) fn called_after_restart(&self) -> Option<ActorId> {
+        lock(&self.last_called).clone().filter(|_| !self.has_seen_death.load(Ordering::Relaxed))
+    }
+}
