@@ -1,6 +1,8 @@
 //! Jobs: tasks, topics and the shared result.
 
 mod actor_calls;
+mod actor_defaults;
+mod blocked_links;
 mod broken_actors;
 mod checkpoint_cost;
 mod crew;
@@ -18,6 +20,7 @@ mod resources;
 mod restarts;
 mod revisions;
 mod scheduling;
+mod stalls;
 mod swaps;
 mod task_failures;
 mod topics;

@@ -96,6 +96,41 @@ fn a_process_that_returns_after_its_failure_was_retried_gets_an_error() {
     });
 }
 
+#[test]
+fn a_frozen_process_cannot_fail_the_job_after_its_failure_was_retried() {
+    on_simulated_ground(async {
+        let is_fixed = Arc::new(AtomicBool::new(false));
+        let mut crew = Crew::start(3, {
+            let is_fixed = is_fixed.clone();
+            move |job, _| {
+                let is_fixed = is_fixed.load(Ordering::Relaxed);
+                let task =
+                    move |(): &(), _: &_| if is_fixed { Ok(()) } else { Err(TaskError::permanent("no")) };
+                async move {
+                    let loaded = job.run("load", [()], task).await;
+                    sleep(Duration::from_secs(20)).await;
+                    match loaded {
+                        Ok(_) => job.run("use", [()], task).await,
+                        Err(error) => Err(job.fail(error).await),
+                    }
+                }
+            }
+        })
+        .await;
+        sleep(Duration::from_secs(2)).await;
+        is_fixed.store(true, Ordering::Relaxed);
+        crew.cluster.process(0).freeze();
+        (1..3).for_each(|at| crew.kill(at));
+        for at in 1..3 {
+            crew.restart(at).await.unwrap();
+        }
+        sleep(Duration::from_secs(42)).await;
+        crew.cluster.process(0).thaw();
+        let outcomes = crew.outcomes().await;
+        assert!(matches!(outcomes[..], [Err(JobError::Stage(_)), Ok(_), Ok(_)]), "{outcomes:?}");
+    });
+}
+
 /// Task 2 fails in the first run. Returns the tasks that have failed.
 async fn pay(job: Job, diary: TaskDiary, is_first: bool, revises: bool) -> Result<Vec<usize>, JobError> {
     job.revise(u64::from(revises && !is_first))?;

@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::support::{
-    Journal, Note, PATIENCE, Read, counter, counters, on_simulated_ground, other_than, start, sum, until,
+    Add, AddSlowly, Journal, Note, PATIENCE, Read, Tally, counter, counters, on_simulated_ground, other_than,
+    start, sum, until,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -104,5 +105,45 @@ fn a_dead_peer_is_not_reported_as_a_blocked_link() {
             assert_eq!(reporters(&cluster, alive, dead), 0);
             sleep(Duration::from_millis(200)).await;
         }
+    });
+}
+
+#[test]
+fn plain_calls_run_at_most_once_while_their_relays_die() {
+    on_simulated_ground(async {
+        let mut cluster = start(5, counters).await;
+        let apples = counter(&cluster, 4, "apples", 0).await;
+        cluster.cut(3, 4);
+        let (caller, mut tally) = (cluster.peer(3).clone(), Tally::default());
+        tally.count(&caller.ask(&apples, Add(1)).await);
+        for relay in 0..3 {
+            let before = caller.ask(&apples, Add(0)).await.unwrap();
+            assert!(tally.explains(before), "{before} after {tally:?}");
+            let kill = async {
+                sleep(Duration::from_millis(100)).await;
+                cluster.kill(relay);
+            };
+            tally.count(&tokio::join!(caller.ask(&apples, AddSlowly(1, 200)), kill).0);
+            assert_eq!(sum(&cluster, 3, &apples).await, before + 1);
+            cluster.restart(relay).await.unwrap();
+            cluster.everything_lives_again().await.unwrap();
+        }
+        assert!(tally.unknown > 0 && tally.not_executed == 0, "{tally:?}");
+    });
+}
+
+#[test]
+fn a_snapshot_gets_around_a_blocked_link_to_the_leader() {
+    on_simulated_ground(async {
+        let cluster = start(3, |peer| counters(peer).snapshots(10, 2)).await;
+        let leader = cluster.leader().await.unwrap();
+        let behind = other_than(&cluster, &[leader]);
+        cluster.isolate(behind);
+        for key in 0..30 {
+            counter(&cluster, leader, &key.to_string(), 0).await;
+        }
+        sleep(Duration::from_secs(10)).await;
+        cluster.heal(behind, other_than(&cluster, &[leader, behind]));
+        until("the follower catches up", || cluster.peer(behind).actors().len() == 30).await;
     });
 }

@@ -13,7 +13,7 @@ use tokio::runtime::Builder;
 use tokio::time::{Instant, sleep};
 
 use crate::job_process::{Process, Sandbox, Signal, child_test_arguments, eventually, unique_host};
-use crate::support::PATIENCE;
+use crate::support::{Add, Counter, PATIENCE, counters};
 
 /// Names the program that a child runs.
 pub(super) const PROGRAM: &str = "STANDIN_TEST_PROGRAM";
@@ -30,8 +30,8 @@ async fn broken_map(job: &Job) -> Result<Vec<u32>, JobError> {
 /// The body of `main`.
 async fn program(name: &str) -> Result<(), AnyError> {
     let (name, is_stable) = name.strip_suffix(ON_STABLE_MACHINE).map_or((name, false), |name| (name, true));
-    let job =
-        Job::start_with(Settings::default(), |peer| if is_stable { peer.stable(true) } else { peer }).await?;
+    let setup = |peer: standin::Builder| counters(if is_stable { peer.stable(true) } else { peer });
+    let job = Job::start_with(Settings::default(), setup).await?;
     eprintln!("started as process {}", std::process::id());
     match name {
         "propagates" | "propagates on one thread" => drop(broken_map(&job).await?),
@@ -67,6 +67,15 @@ async fn program(name: &str) -> Result<(), AnyError> {
         "deadlocks on one thread" => loop {
             std::thread::park()
         },
+        "calls an actor" => {
+            let home = standin::Placement::On(node(2));
+            let actor = job.peer().create_if_absent("c", Counter { n: 0 }, home).await?;
+            eprintln!("the actor exists");
+            loop {
+                job.retry(|| job.peer().ask(&actor, Add(0))).await?;
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
         "ignores the job" => std::future::pending().await,
         _ => super::tasks::program(&job, name).await?,
     }
@@ -166,6 +175,20 @@ impl Site {
 /// The error that the process printed last.
 fn error_in(log: &str) -> &str {
     log.lines().rev().find_map(|line| line.strip_prefix("Error: ")).unwrap_or_default()
+}
+
+#[test]
+fn a_program_that_ends_on_a_lost_actor_is_restarted_once_and_then_fails_the_job() {
+    let site = Site::new(3, &format!("{JOB_EXIT_STATUS}\ncopies = 0"));
+    let [caller, waiter, home] = site.start_all(["calls an actor", "waits", "waits"]);
+    caller.wait_for_text("the actor exists");
+    drop(home);
+    fs::remove_dir_all(site.dir(2).join("data")).unwrap();
+    let replacement = site.start(2, "waits");
+    caller.exits(1, "the actor is lost");
+    for process in [site.start(0, "calls an actor"), waiter, replacement] {
+        process.exits(70, "it needs the actor counter/c, which is lost");
+    }
 }
 
 fn fails_everywhere_and_is_retried(settings: &str, programs: [&str; 3], status: i32) {
