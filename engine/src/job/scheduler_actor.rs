@@ -2,6 +2,7 @@
 
 use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 use std::time::Duration;
 
 use crate::actor::{
@@ -23,6 +24,7 @@ use crate::job::scheduler::{
 use crate::job::{janitor, values};
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
+use crate::peer::job_host::{TrackedWait, WaitCause};
 use crate::report::JobReport;
 use crate::{Placement, Standing};
 
@@ -48,6 +50,40 @@ pub(super) struct SchedulerActivation {
     cluster: Option<(MemberViews, Mono)>,
     is_ticking: bool,
     has_janitor: bool,
+    waits: StageWaits,
+}
+
+/// A wait for each stage that does not advance, with the stage's key. They end with the activation.
+#[derive(Default)]
+struct StageWaits(Vec<(String, TrackedWait)>);
+
+impl StageWaits {
+    fn update(&mut self, peer: &Peer, scheduler: &Scheduler, step: &Step<'_>) {
+        let mut earlier = std::mem::take(&mut self.0);
+        for (key, obstacle) in scheduler.obstacles(step) {
+            let known = earlier.extract_if(.., |(other, _)| *other == key).next();
+            let wait = known.map_or_else(|| peer.job_host().track_wait(), |(_, wait)| wait);
+            let awaited = format!("stage {:?}: {}", obstacle.stage, obstacle.why);
+            wait.set(WaitCause::new(obstacle.kind, awaited, obstacle.advice));
+            self.0.push((key, wait));
+        }
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &String> {
+        self.0.iter().map(|(key, _)| key)
+    }
+}
+
+impl fmt::Debug for StageWaits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.keys()).finish()
+    }
+}
+
+impl PartialEq for StageWaits {
+    fn eq(&self, other: &Self) -> bool {
+        self.keys().eq(other.keys())
+    }
 }
 
 impl Actor for SchedulerActor {
@@ -120,7 +156,14 @@ fn cluster_view(peer: &Peer, with_risks: bool) -> MemberViews {
         let is_expendable = reported.is_some_and(|reported| !reported.if_it_dies.is_forbidding());
         (
             member.incarnation,
-            ProcessView { presence, votes: member.votes, program: member.program, is_expendable },
+            ProcessView {
+                node: member.node,
+                disk: member.disk,
+                presence,
+                votes: member.votes,
+                program: member.program,
+                is_expendable,
+            },
         )
     });
     MemberViews {
@@ -144,6 +187,15 @@ fn log(notice: Notice) {
                 task,
                 machines,
                 "a task may be killing its processes; it now runs in isolation"
+            );
+        }
+        Notice::Crowded { stage, tasks } => {
+            let (count, first) = (tasks.count(), Vec::from_iter(tasks.iter().take(TASKS_LOGGED)));
+            tracing::warn!(
+                stage,
+                count,
+                ?first,
+                "a process with several tasks crashed; fewer now run together, in case they ran out of memory"
             );
         }
         Notice::Failed { stage, task, why } => tracing::warn!(stage, task, why, "a task has failed"),
@@ -186,9 +238,13 @@ impl SchedulerActor {
         if step.needs_checkpoint {
             ctx.request_checkpoint();
         }
+        if is_tick {
+            activation.waits.update(&peer, scheduler, &step);
+        }
         step.notices.into_iter().for_each(log);
         let has_callers = !activation.readers.is_empty() || !activation.workers.is_empty();
-        if !activation.is_ticking && (has_callers || scheduler.is_active()) {
+        if !activation.is_ticking && (has_callers || !activation.waits.0.is_empty() || scheduler.is_active())
+        {
             activation.is_ticking = ctx.schedule(TICK, SchedulerTick).is_ok();
         }
         if !activation.has_janitor && scheduler.has_chores(now) {

@@ -306,8 +306,7 @@ pub const TASKS_PER_PAGE: (usize, usize) = (128, 4096);
 pub const MAX_MAP_PAGES: usize = 4096;
 /// The default number of attempts of a task.
 pub const TASK_ATTEMPTS: u32 = 3;
-/// The upper bound on the number of process deaths, without saved progress in between, after which a task fails. The
-/// limit starts at 3, and rises by one for each other machine that dies in the meantime.
+/// The number of processes that a task may lose without saving progress before it is reported as blocking its stage.
 pub const MAX_TASK_LOSSES: u32 = 10;
 /// Unused. It remains because release 2a3b924 exported it.
 pub const MAX_TASK_RESULT_BYTES: usize = 8 << 20;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::id::Incarnation;
+use crate::id::{Incarnation, NodeId, RaftId};
+use crate::job::Worker;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
@@ -17,8 +18,10 @@ pub(crate) enum Presence {
     Gone,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ProcessView {
+    pub(crate) node: NodeId,
+    pub(crate) disk: RaftId,
     pub(crate) presence: Presence,
     pub(crate) votes: bool,
     pub(crate) program: u64,
@@ -51,6 +54,20 @@ impl MemberViews {
 
     pub(super) fn is_up(&self, process: Incarnation) -> bool {
         self.presence(process) == Presence::Up
+    }
+
+    pub(super) fn is_lost(&self, process: Incarnation) -> bool {
+        matches!(self.presence(process), Presence::Down | Presence::Gone)
+    }
+
+    /// Whether a process's node still has the same data directory. A directory's id is its first incarnation.
+    pub(super) fn has_disk_of(&self, worker: &Worker) -> bool {
+        self.processes.values().any(|known| known.node == worker.node && known.disk.0 <= worker.incarnation.0)
+    }
+
+    /// Whether a process has a successor on its data directory, which shows that its machine has survived.
+    pub(super) fn has_restarted(&self, worker: &Worker) -> bool {
+        self.presence(worker.incarnation) == Presence::Gone && self.has_disk_of(worker)
     }
 
     /// Whether a process is up, and has this program number.

@@ -2,15 +2,20 @@
 
 use serde_bytes::ByteBuf;
 
+use super::history::{CrashRecord, ErrorRecord, Suspicion, TaskHistory};
 use super::log::ResultLog;
+use super::machines::MachineThrottle;
 use super::messages::{
     Assignment, AwaitTasks, ConfirmFailures, FailedAttempt, LogSegment, LogSlice, Payload, ReadStage,
     RetryPolicy, SpecExtension, StageHeader, StageNews, StageSpec, SyncTasks, TaskDemand, TaskOrders,
     TaskRecord, TaskResult, TaskUpdates, ValueRef,
 };
 use super::programs::{RetriedFailures, RetryExtension};
-use super::stage::{Stage, Suspicion, TaskHistory};
-use super::{ChoreReceipt, ConcurrentStarts, Scheduler, StartContext, StreamItem, TaskChore, TaskSet};
+use super::stage::{Stage, StageTimes};
+use super::{
+    ChoreReceipt, ConcurrentStarts, Scheduler, SchedulerExtension, StartContext, StreamItem, TaskChore,
+    TaskSet,
+};
 use crate::golden::{LEVEL_3, Samples};
 use crate::job::Worker;
 use crate::report::{JobReport, RunningTask, StageReport, TaskFailure};
@@ -163,11 +168,48 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
         during_loop,
         needs_check: true,
         is_overtaken: true,
+        ..SpecExtension::default()
     };
+    failure_records(to, &spec);
     to.named("header with concurrent starts", [StageHeader { concurrent, ..Stage::new(&spec, 300).header }]);
     to.named("stage with concurrent starts", [StageSpec { extension, ..spec }]);
     let extension = RetryExtension { ended_run: 300 };
     to.named("failures of an ended run", [RetriedFailures { extension, ..Default::default() }]);
     to.without_level("its sender handles a scheduler that does not know it");
     to.named("failures are confirmed", [ConfirmFailures { process, program: 300, handled: vec![key] }]);
+}
+
+fn failure_records(to: &mut Samples, spec: &StageSpec) {
+    let extension = SpecExtension {
+        max_crashes: Some(7),
+        has_timeout: true,
+        is_closing: true,
+        is_stuck: true,
+        hung: TaskSet::from_iter([1]),
+        ..SpecExtension::default()
+    };
+    to.named("stage with limits", [StageSpec { extension, ..spec.clone() }]);
+    let extension = CrashRecord {
+        losses: 4,
+        crashes: 3,
+        max_load: 1,
+        strikes: 2,
+        is_presumed: true,
+        was_quick: true,
+        program: 300,
+        deaths_at_start: 7,
+    };
+    let history = TaskHistory {
+        suspicion: Some(Suspicion { extension, ..Suspicion::default() }),
+        extension: ErrorRecord { forgiven: 2, progress: Some(Payload::Inline(ByteBuf::from([7; 3]))) },
+        ..TaskHistory::default()
+    };
+    let extension = StageTimes { quiet_ms: 1500, longest_step_ms: Some(300), retry_wait_ms: 7 };
+    let stage =
+        Stage { history: [(1, history)].into(), extension, has_changed: false, ..Stage::new(spec, 300) };
+    let throttle =
+        |limit| MachineThrottle { crashed: spec.worker.clone(), family: "map0".into(), age_ms: 1500, limit };
+    let extension = SchedulerExtension { throttles: vec![throttle(None), throttle(Some(2))] };
+    let stages = [(spec.key.clone(), stage)].into();
+    to.named("scheduler with crashes", [Scheduler { stages, extension, ..Scheduler::default() }]);
 }

@@ -108,6 +108,15 @@ extension! {
         pub(crate) needs_check: bool,
         /// Whether a stage has returned in this process that should have waited for this one's start.
         pub(crate) is_overtaken: bool,
+        /// The number of crashes that fails a task, unless it is the default.
+        pub(crate) max_crashes: Option<u32>,
+        pub(crate) has_timeout: bool,
+        /// In a report: whether the process is leaving the stage.
+        pub(crate) is_closing: bool,
+        /// In a report: whether abandoned attempts keep the process from running the stage's tasks.
+        pub(crate) is_stuck: bool,
+        /// In a report: the stage's tasks whose attempts have timed out there, and still hold resources.
+        pub(crate) hung: TaskSet,
     }
 }
 

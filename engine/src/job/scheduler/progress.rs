@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::clock::{Mono, millis};
+use crate::clock::millis;
 use crate::job::scheduler::stage::Stage;
 use crate::job::scheduler::{Scheduler, Step};
 use crate::report::{JobReport, RunningTask, StageReport};
@@ -27,14 +27,12 @@ impl Scheduler {
                 }
                 let is_paused = stage.finished.is_none() && self.is_paused(stage, *process, step);
                 if let Some(health) = self.health.get(process).filter(|_| is_paused) {
-                    paused_ms.insert(health.node.clone(), millis(health.paused_until.since(step.now)));
+                    paused_ms.insert(offer.node.clone(), millis(health.paused_until.since(step.now)));
                 }
             }
         }
-        let report = |stage: &Stage| {
-            let report = stage.report(step);
-            StageReport { blocked: self.retry_obstacle(stage, step).or(report.blocked), ..report }
-        };
+        let report =
+            |stage: &Stage| stage.report(self.obstacle(stage, step).map(|obstacle| obstacle.why), step);
         JobReport {
             stages: stages.into_iter().map(report).collect(),
             earlier_stages: self.earlier_stages + omitted.len() as u64,
@@ -48,7 +46,7 @@ impl Scheduler {
 }
 
 impl Stage {
-    fn report(&self, step: &Step<'_>) -> StageReport {
+    fn report(&self, blocked: Option<String>, step: &Step<'_>) -> StageReport {
         let assigned: u32 = self.holders.values().map(|holder| holder.tasks.count()).sum();
         let open = self.fresh.count() + self.again.count() + assigned;
         let done = self.total.saturating_sub(open).saturating_sub(self.failures);
@@ -77,38 +75,8 @@ impl Stage {
             remaining_ms: ms_per_task.map(|ms| (ms * f64::from(open)) as u64),
             oldest: running.into_iter().max_by_key(|task| task.age_ms),
             errors: self.errors.iter().cloned().collect(),
-            blocked: self.obstacle(step),
+            blocked,
             programs: self.log.programs.to_vec(),
         }
-    }
-
-    /// Why waiting tasks cannot start, unless the machines are only busy.
-    pub(super) fn obstacle(&self, step: &Step<'_>) -> Option<String> {
-        if self.fresh.is_empty() && self.again.is_empty() {
-            return None;
-        }
-        if self.able(step).next().is_none() {
-            return Some(match self.needs.as_str() {
-                "" => "no process runs this stage's tasks".into(),
-                needs => format!("no process that has reached this stage has {needs}"),
-            });
-        }
-        if self.able(step).any(|(process, _)| step.cluster.can_risk(process)) {
-            return None;
-        }
-        let histories = self.again.iter().filter_map(|task| Some((task, self.history.get(&task)?)));
-        let (task, history) =
-            histories.max_by_key(|(task, h)| (h.needs_spare_until(), std::cmp::Reverse(*task)))?;
-        let suspicion = history.suspicion.as_ref()?;
-        let until = match history.needs_spare_until() {
-            Mono(u64::MAX) => "until a machine is replaced".to_owned(),
-            end if end <= step.now => return None,
-            end => format!("up to {} s for a replacement", end.since(step.now).as_secs() + 1),
-        };
-        Some(format!(
-            "task {task} was running when {} died, and the cluster cannot lose another machine; the task may have \
-             been the cause, so it waits {until}",
-            suspicion.machines()
-        ))
     }
 }

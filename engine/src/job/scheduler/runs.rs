@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::canary::{Mistake, made};
+use crate::clock::millis;
 use crate::id::Incarnation;
 use crate::job::scheduler::cluster::Presence;
 use crate::job::scheduler::messages::{ConfirmFailures, StageSpec};
@@ -37,15 +38,15 @@ impl Scheduler {
                 && process.0 > cluster.restored_at
                 && cluster.presence(*process) == Presence::Down
         };
-        let left = UNREACHABLE_WAIT.checked_sub(step.now.since(self.resumed_at))?;
-        let waits = stage.has_retryable_failures()
+        let waits = stage.extension.retry_wait_ms < millis(UNREACHABLE_WAIT)
+            && stage.has_retryable_failures()
             && cluster.processes.keys().any(may_return)
             && self.has_survivor(run_end, step) == Some(false);
         (waits && !made(Mistake::OutdatedFailureAccepted)).then(|| {
             format!(
-                "failed tasks are retried when all machines have restarted, or in {} s: a process that is down may \
-                 only be unreachable, and may have handled the failures",
-                left.as_secs() + 1
+                "failed tasks are retried when all machines have restarted, or after {} s: a process that is down \
+                 may only be unreachable, and may have handled the failures",
+                UNREACHABLE_WAIT.as_secs()
             )
         })
     }
@@ -54,6 +55,7 @@ impl Scheduler {
     pub(super) fn start_new_run(&mut self, spec: &StageSpec) {
         let Some(stage) = self.stages.get_mut(&spec.key) else { return };
         self.retried.entry(spec.key.clone()).or_default().extension.ended_run = stage.failures_seen_at;
+        stage.extension.retry_wait_ms = 0;
         stage.retry_failures(spec.program);
     }
 
@@ -77,17 +79,18 @@ impl Scheduler {
     }
 
     /// Processes that overlap with one that has seen a failure belong to the same run, which does not retry it.
-    pub(super) fn extend_runs(&mut self, step: &Step<'_>) {
-        let continues = |stage: &Stage| {
-            stage.has_retryable_failures() && self.has_survivor(stage.failures_seen_at, step) == Some(true)
-        };
-        let keys = Vec::from_iter(
-            self.stages.iter().filter(|(_, stage)| continues(stage)).map(|(key, _)| key.clone()),
-        );
-        for key in keys {
-            self.stages
-                .entry(key)
-                .and_modify(|stage| stage.failures_seen_at = stage.failures_seen_at.max(step.cluster.index));
+    pub(super) fn extend_runs(&mut self, passed: Duration, step: &Step<'_>) {
+        let failed = self.stages.iter().filter(|(_, stage)| stage.has_retryable_failures());
+        let runs = failed
+            .filter_map(|(key, stage)| Some((key.clone(), self.has_survivor(stage.failures_seen_at, step)?)));
+        for (key, continues) in Vec::from_iter(runs) {
+            let Some(stage) = self.stages.get_mut(&key) else { continue };
+            if continues {
+                stage.failures_seen_at = stage.failures_seen_at.max(step.cluster.index);
+                stage.extension.retry_wait_ms = 0;
+            } else {
+                stage.extension.retry_wait_ms += millis(passed);
+            }
         }
     }
 }

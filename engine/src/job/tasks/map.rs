@@ -226,6 +226,7 @@ impl Job {
                 body: body(inputs.clone()),
                 inputs,
                 retry: RetryPolicy { attempts: TASK_ATTEMPTS, backoff_ms: millis(DEFAULT_BACKOFF) },
+                max_crashes: None,
                 timeout: None,
                 grace: None,
                 concurrency: None,
@@ -288,8 +289,19 @@ impl<R: DeserializeOwned> Map<R> {
 
     /// Sets how many attempts of a task may end in an error, a panic or a timeout before the task fails. The default is
     /// 3. Attempts that a machine's death or shutdown interrupts do not count. Use the same value in all processes.
+    ///
+    /// The count starts again when the task has saved new progress, up to ten times this number in total.
     pub fn attempts(self, attempts: u32) -> Self {
         self.with(|plan| plan.retry.attempts = attempts.max(1))
+    }
+
+    /// Sets how many processes in a row may crash while they run a task before the task fails. The default is 3, and
+    /// the minimum is 2. Use the same value in all processes.
+    ///
+    /// After the first, a crash counts only if the task ran alone. The limit is 4 higher if the job has lost other
+    /// processes too, and 1 lower if the cluster cannot lose another machine. Saved progress resets the count.
+    pub fn crashes(self, crashes: u32) -> Self {
+        self.with(|plan| plan.max_crashes = Some(crashes))
     }
 
     /// Sets the delay before a task's first retry. The default is 2 seconds. It doubles with each retry, up to a

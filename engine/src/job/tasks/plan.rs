@@ -47,6 +47,7 @@ pub(super) struct StagePlan {
     pub(super) step_calls: Option<Arc<CallScope>>,
     pub(super) body: TaskBody,
     pub(super) retry: RetryPolicy,
+    pub(super) max_crashes: Option<u32>,
     pub(super) timeout: Option<Duration>,
     pub(super) grace: Option<Duration>,
     pub(super) concurrency: Option<usize>,
@@ -150,6 +151,8 @@ impl ActiveStage {
                 ends_at_failure: name.map.is_none() && !self.is_streamed,
                 needs_check: name.claim.needs_check(),
                 is_overtaken: name.claim.start.overtaken.is_some(),
+                max_crashes: self.plan.max_crashes,
+                has_timeout: self.plan.timeout.is_some(),
                 ..name.origin.clone()
             },
         }

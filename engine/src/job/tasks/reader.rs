@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use crate::Standing;
+use crate::actor::Actor;
 use crate::error::CallError;
 use crate::job::page::{OldMap, TaskOutcome};
 use crate::job::scheduler::messages::{
     LogSlice, Payload, ReadStage, StageHeader, StageNews, TaskRecord, TaskResult, ValueRef, archive_key,
 };
 use crate::job::scheduler::{ProgramSet, UNDECIDED};
-use crate::job::scheduler_actor::{FinishOrder, ask};
+use crate::job::scheduler_actor::{FinishOrder, SchedulerActor, ask};
 use crate::job::tasks::delivery::{DeliveredOutcomes, DeliveryFault};
 use crate::job::tasks::finished::{finished_error, permit_tasks};
 use crate::job::tasks::plan::ActiveStage;
@@ -120,13 +122,29 @@ fn is_from_earlier_run(peer: &Peer, header: &StageHeader) -> bool {
     peer.job_host().has_survivor_of(header.opened_at) == Some(false)
 }
 
+/// Warns once if the job was started again. A process that joins running ones is an ordinary replacement.
 fn announce_reuse(stage: &ActiveStage) {
-    if !stage.memory.has_announced_reuse.swap(true, Ordering::Relaxed) {
-        tracing::warn!(
-            node = %stage.peer.node_id(),
-            stage = stage.plan.name.title,
-            "reusing stored results from before this process started; a changed program does not recompute them"
-        );
+    if stage.memory.has_announced_reuse.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    let (peer, own, title) = (stage.peer.clone(), stage.worker.incarnation, stage.plan.name.title.clone());
+    let warn_if_oldest = move || {
+        let workers = peer.job_host().members(Some(SchedulerActor::KIND)).members;
+        let is_oldest =
+            !workers.iter().any(|other| other.standing == Standing::Up && other.incarnation < own);
+        if is_oldest {
+            tracing::warn!(node = %peer.node_id(), stage = title,
+                "reusing stored results from before this process started; a changed program does not recompute them");
+        }
+        is_oldest
+    };
+    if !warn_if_oldest() {
+        // The processes of the earlier run count as up until their leases have expired.
+        let expiry = stage.peer.job_host().timing().lease * 3;
+        stage.peer.job_host().spawn_control(async move {
+            tokio::time::sleep(expiry).await;
+            warn_if_oldest();
+        });
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::actor::ReliableLink;
 use crate::clock::moment;
-use crate::id::{ActorId, Incarnation, NodeId};
+use crate::id::{ActorId, Incarnation, NodeId, RaftId};
 use crate::peer::calls::delivery::ReliableDelivery;
 use crate::peer::job_host::JobHost;
 use crate::protocol::state::{Member, Standing};
@@ -14,6 +14,7 @@ use crate::protocol::state::{Member, Standing};
 pub(crate) struct JobMember {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
+    pub(crate) disk: RaftId,
     pub(crate) standing: Standing,
     pub(crate) is_draining: bool,
     pub(crate) votes: bool,
@@ -48,6 +49,7 @@ impl JobHost<'_> {
                 JobMember {
                     node: node.clone(),
                     incarnation: member.incarnation,
+                    disk: member.raft_id,
                     standing: member.standing,
                     is_draining: state.extension.draining.contains(&member.incarnation),
                     votes: configuration.votes(member.raft_id),

@@ -9,6 +9,7 @@ mod crew;
 mod failures;
 mod finishing;
 mod full_disks;
+mod harmless_tasks;
 mod identity;
 mod last_saves;
 mod lifecycle;

@@ -1,5 +1,7 @@
 //! The scheduler with modelled processes. Its state goes through the codec, and rolls back when its host dies.
 
+mod failures;
+mod fleet;
 mod scenarios;
 mod ten_hours;
 
@@ -8,12 +10,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::messages::{
-    Assignment, Payload, ReadStage, RetryPolicy, StageNews, StageSpec, SyncTasks, TaskDemand, TaskOrders,
-    TaskRecord, TaskUpdates,
+    Assignment, Payload, ReadStage, RetryPolicy, SpecExtension, StageNews, StageSpec, SyncTasks, TaskDemand,
+    TaskOrders, TaskRecord, TaskUpdates,
 };
 use super::{MemberViews, Presence, ProcessView, Scheduler, Step, TaskSet};
-use crate::clock::Mono;
-use crate::id::{Incarnation, NodeId};
+use crate::clock::{Mono, millis};
+use crate::id::{Incarnation, NodeId, RaftId};
 use crate::job::Worker;
 
 struct SchedulerBench {
@@ -25,6 +27,13 @@ struct SchedulerBench {
     sequence: u64,
     /// What each process believes it has: the tasks, each with its fence.
     held: BTreeMap<u64, BTreeMap<u32, u32>>,
+    /// When each process received each task.
+    started: BTreeMap<(u64, u32), Mono>,
+    extension: SpecExtension,
+}
+
+fn node(process: u64) -> NodeId {
+    NodeId::new(format!("w{process}")).unwrap()
 }
 
 fn number(value: u64) -> Payload {
@@ -39,7 +48,17 @@ impl SchedulerBench {
             MemberViews { index: 0, host: Incarnation(1), lease, processes: BTreeMap::new(), restored_at: 0 };
         let (scheduler, held) = (Scheduler::default(), BTreeMap::new());
         let checkpoint = rmp_serde::to_vec_named(&scheduler).unwrap();
-        let mut bench = Self { scheduler, checkpoint, cluster, now: Mono(0), count, sequence: 0, held };
+        let mut bench = Self {
+            scheduler,
+            checkpoint,
+            cluster,
+            now: Mono(0),
+            count,
+            sequence: 0,
+            held,
+            started: BTreeMap::new(),
+            extension: SpecExtension::default(),
+        };
         for _ in 0..processes {
             bench.admit();
         }
@@ -48,9 +67,19 @@ impl SchedulerBench {
 
     fn admit(&mut self) -> u64 {
         self.cluster.index += 1;
-        let view = ProcessView { presence: Presence::Up, votes: true, program: 0, is_expendable: true };
+        let (node, disk) = (node(self.cluster.index), RaftId(self.cluster.index));
+        let view =
+            ProcessView { node, disk, presence: Presence::Up, votes: true, program: 0, is_expendable: true };
         self.cluster.processes.insert(Incarnation(self.cluster.index), view);
         self.cluster.index
+    }
+
+    /// Starts a successor on the same disk.
+    fn restart(&mut self, process: u64) -> u64 {
+        let old = self.cluster.processes.remove(&Incarnation(process)).unwrap();
+        let successor = self.admit();
+        *self.view(successor) = ProcessView { presence: Presence::Up, ..old };
+        successor
     }
 
     fn view(&mut self, process: u64) -> &mut ProcessView {
@@ -62,7 +91,11 @@ impl SchedulerBench {
             key: "map0".into(),
             name: "map 1".into(),
             worker: Worker {
-                node: NodeId::new(format!("w{process}")).unwrap(),
+                node: self
+                    .cluster
+                    .processes
+                    .get(&Incarnation(process))
+                    .map_or(node(process), |view| view.node.clone()),
                 incarnation: Incarnation(process),
             },
             digest: ByteBuf::new(),
@@ -75,7 +108,7 @@ impl SchedulerBench {
             inherited: TaskSet::default(),
             needs: String::new(),
             program: 0,
-            extension: Default::default(),
+            extension: self.extension.clone(),
         }
     }
 
@@ -110,7 +143,10 @@ impl SchedulerBench {
             sequence: self.sequence,
             held: held.keys().copied().collect(),
             fences: held.iter().map(|(task, fence)| (*task, *fence)).collect(),
-            running: held.keys().map(|task| (*task, 1000)).collect(),
+            running: held
+                .keys()
+                .map(|task| (*task, millis(self.now.since(self.started[&(process, *task)]))))
+                .collect(),
             unsaved_ms: 0,
             updates,
             demand: TaskDemand { is_able: true, known: self.count, idle, ahead: 0 },
@@ -126,6 +162,7 @@ impl SchedulerBench {
         let held = self.held.entry(process).or_default();
         held.retain(|task, _| !revoked.contains(*task));
         held.extend(resumed.iter().map(|assignment| (assignment.task, assignment.fence)));
+        self.started.extend(resumed.iter().map(|assignment| ((process, assignment.task), self.now)));
         (revoked, resumed)
     }
 

@@ -186,7 +186,9 @@ impl RunnerAdapter {
                 updates,
                 demand,
             }) => {
-                let spec = stage.spec();
+                let mut spec = stage.spec();
+                spec.extension.is_closing = self.runner.is_closing();
+                spec.extension.is_stuck = !demand.is_able && self.lanes.concurrency > 0;
                 let sync = SyncTasks { spec, sequence, held, fences, running, unsaved_ms, updates, demand };
                 self.start(async move {
                     let orders = ask(&stage.peer, &sync).await?;

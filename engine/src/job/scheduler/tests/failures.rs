@@ -1,0 +1,153 @@
+//! Limits on errors and crashes, and the reasons that the scheduler gives for a stage that does not advance.
+
+use super::scenarios::{done, saved};
+use super::{Presence, SchedulerBench, TaskUpdates};
+use crate::job::scheduler::messages::FailedAttempt;
+use crate::report::BlockerKind;
+
+fn failed(updates: TaskUpdates, is_permanent: bool) -> TaskUpdates {
+    TaskUpdates { errors: vec![FailedAttempt { task: 0, why: "no".into(), is_permanent }], ..updates }
+}
+
+impl SchedulerBench {
+    /// The reason of the stage's blocker. The report must agree.
+    pub(super) fn reason(&mut self) -> Option<String> {
+        let obstacle = self.step(|scheduler, step| scheduler.obstacles(step)).pop().map(|(_, found)| found);
+        let blocked = self.step(|scheduler, step| scheduler.report(step)).stages.remove(0).blocked;
+        assert_eq!(blocked, obstacle.clone().filter(|o| o.kind == BlockerKind::Capacity).map(|o| o.why));
+        obstacle.map(|obstacle| obstacle.why)
+    }
+
+    fn report_unable(&mut self, process: u64) {
+        let mut report = self.message(process, 0, TaskUpdates::default());
+        report.demand.is_able = false;
+        self.step(|scheduler, step| scheduler.sync(report, step));
+    }
+
+    fn move_scheduler(&mut self, to: u64) {
+        self.step(|_, step| step.needs_checkpoint = true);
+        self.fail_over(to);
+    }
+}
+
+#[test]
+fn only_new_progress_renews_the_attempts_and_not_without_limit() {
+    for (stride, attempts) in [(0, 3), (1, 30)] {
+        let mut bench = SchedulerBench::new(1, 1);
+        for attempt in 0..attempts {
+            assert_eq!(bench.take(1, 1), [0]);
+            bench.sync(1, 0, saved(0, 1000));
+            bench.sync(1, 0, failed(saved(0, attempt * stride), false));
+        }
+        assert!(bench.read().1);
+    }
+}
+
+#[test]
+fn a_last_attempt_does_not_wait_for_a_machine_that_will_never_be_free() {
+    let mut bench = SchedulerBench::new(2, 1);
+    bench.take(2, 0);
+    bench.take(1, 1);
+    for _ in 0..2 {
+        assert_eq!(bench.sync(1, 1, failed(TaskUpdates::default(), false)).1.len(), 1);
+    }
+}
+
+#[test]
+fn a_task_that_hangs_goes_last_and_fails_when_it_has_used_up_the_resources() {
+    let mut bench = SchedulerBench::new(1, 2);
+    bench.take(1, 1);
+    bench.extension.hung.add(0);
+    assert_eq!(bench.sync(1, 1, failed(TaskUpdates::default(), false)).1[0].task, 1);
+    assert_eq!(bench.sync(1, 1, done(1, 1)).1[0].task, 0);
+    bench.sync(1, 0, failed(TaskUpdates::default(), false));
+    for _ in 0..3 {
+        assert!(!bench.read().1);
+        bench.report_unable(1);
+        bench.pass(10);
+    }
+    assert!(bench.read().1);
+}
+
+#[test]
+fn the_limit_on_crashes_is_a_setting() {
+    let mut bench = SchedulerBench::new(9, 1);
+    bench.extension.max_crashes = Some(5);
+    for victim in 2..=6 {
+        assert_eq!(bench.take(victim, 1), [0]);
+        bench.lose(victim);
+    }
+    assert!(bench.take(1, 1).is_empty());
+    assert!(bench.reason().unwrap().contains("about to fail"));
+    bench.attend(1, 30);
+    assert!(bench.read().1);
+}
+
+#[test]
+fn a_stage_without_a_process_names_the_real_cause_or_none() {
+    let mut bench = SchedulerBench::new(1, 1);
+    bench.report_unable(1);
+    assert!(bench.reason().unwrap().contains("concurrency of 0"));
+    bench.extension.is_stuck = true;
+    bench.report_unable(1);
+    assert!(bench.reason().unwrap().ends_with("hold the resources of w1"));
+    bench.view(1).presence = Presence::Leaving;
+    assert_eq!(bench.reason(), None, "its processes are being replaced");
+    bench.view(1).presence = Presence::Up;
+    bench.extension.is_closing = true;
+    bench.report_unable(1);
+    assert_eq!(bench.reason(), None, "the program has dropped it");
+}
+
+#[test]
+fn a_task_is_slow_compared_with_the_others_even_if_the_scheduler_moves() {
+    let mut bench = SchedulerBench::new(2, 2);
+    bench.take(2, 2);
+    bench.attend(2, 700);
+    assert_eq!(bench.reason(), None);
+    bench.sync(2, 0, done(0, 0));
+    bench.attend(2, 6990);
+    assert_eq!(bench.reason(), None);
+    bench.move_scheduler(2);
+    bench.attend(2, 10);
+    assert_eq!(bench.reason().unwrap(), "task 1 on w2 has shown no progress for over 116 minutes");
+    for has_timeout in [true, false] {
+        bench.extension.has_timeout = has_timeout;
+        bench.take(2, 0);
+        assert_eq!(bench.reason().is_none(), has_timeout);
+    }
+    bench.sync(2, 0, saved(1, 1));
+    assert_eq!(bench.reason(), None);
+}
+
+#[test]
+fn the_wait_for_an_unreachable_process_continues_when_the_scheduler_moves() {
+    let mut bench = SchedulerBench::new(1, 1);
+    bench.take(1, 1);
+    bench.sync(1, 0, failed(TaskUpdates::default(), true));
+    bench.view(1).presence = Presence::Down;
+    let successor = bench.admit();
+    for _ in 0..2 {
+        bench.move_scheduler(successor);
+        assert!(bench.reason().unwrap().starts_with("failed tasks are retried"));
+        bench.pass(16);
+    }
+    assert_eq!(bench.take(successor, 1), [0]);
+}
+
+#[test]
+fn a_suspect_of_the_previous_release_still_needs_a_spare_machine() {
+    let mut bench = SchedulerBench::new(5, 1);
+    for victim in [2, 3] {
+        bench.take(victim, 1);
+        bench.lose(victim);
+    }
+    let history = bench.scheduler.stages.get_mut("map0").unwrap().history.get_mut(&0).unwrap();
+    history.suspicion.as_mut().unwrap().extension = Default::default();
+    bench.move_scheduler(1);
+    bench.view(4).is_expendable = false;
+    bench.attend(4, 60);
+    assert!(bench.take(4, 1).is_empty());
+    assert!(bench.reason().unwrap().contains("cannot lose another machine"));
+    assert_eq!(bench.take(5, 1), [0]);
+}
