@@ -8,6 +8,7 @@ use crate::actor::{CodecError, MARK, decode_value, encode_unchecked_value, encod
 use crate::job::JobError;
 use crate::limits::MAX_PANIC_TEXT_BYTES;
 use crate::msgpack::{DecodeError, Input, MAX_DEPTH, MsgpackToken};
+use crate::text::escape;
 
 /// The length at which the description of an input is cut off, in bytes.
 const DESCRIPTION_BYTES: usize = 200;
@@ -133,10 +134,7 @@ pub(super) fn one_line(message: &str) -> String {
         if line.len() >= MAX_PANIC_TEXT_BYTES {
             return line + "...";
         }
-        match character.is_control() {
-            true => line.extend(character.escape_debug()),
-            false => line.push(character),
-        }
+        line.push_str(&escape(character.encode_utf8(&mut [0; 4])));
     }
     line
 }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::error::CallError;
 use crate::peer::{StartError, WaitError};
+use crate::text::escape;
 
 /// The reason why a job cannot continue in this process.
 ///
@@ -25,7 +26,7 @@ pub enum JobError {
     #[error(transparent)]
     Call(#[from] CallError),
     /// A task has failed, and is not retried in this run.
-    #[error("task {index} failed: {why}")]
+    #[error("task {index} failed: {}", escape(.why))]
     Task {
         /// The index of the task's input, counted from 0.
         index: usize,
@@ -44,7 +45,7 @@ pub enum JobError {
         map: u64,
     },
     /// A value could not be encoded or decoded.
-    #[error("encoding: {0}")]
+    #[error("encoding: {}", escape(.0))]
     Codec(String),
     /// This process received the named signal before the job ended, and has left the cluster gracefully.
     #[error("stopped by {0}")]
@@ -54,10 +55,10 @@ pub enum JobError {
     Drained,
     /// The job has failed on every machine, for the reason in the text. Starting it again on its data directories
     /// retries it.
-    #[error("the job failed: {0}")]
+    #[error("the job failed: {}", escape(.0))]
     Failed(String),
     /// A stage or loop cannot run as the program defines it. The text says why, and what to change.
-    #[error("{0}")]
+    #[error("{}", escape(.0))]
     Stage(String),
     /// A newer program with [revised](super::Job::revise) stages has finished the job, so this process has left it.
     #[error("program {program} has finished the job with revised stages; this process runs an older program")]

@@ -7,7 +7,6 @@
 //! the actors have stopped by then, without a final checkpoint. So the first event is used if it follows a failure.
 
 use std::convert::Infallible;
-use std::io::Write;
 use std::sync::{Arc, mpsc};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
@@ -49,6 +48,7 @@ struct RuntimeGuard {
 impl Drop for RuntimeGuard {
     fn drop(&mut self) {
         progress_bar::clear();
+        self.job.exit_if_panicked();
         let job = self.job.clone();
         job.host().note_runtime_ended();
         block_on(self.thread, async move {
@@ -60,6 +60,7 @@ impl Drop for RuntimeGuard {
         if let Some(cause) = cause.filter(|_| sets_exit_status && !self.job.is_finished()) {
             drop(ExitOnDrop(cause));
         }
+        crate::log::flush();
     }
 }
 
@@ -67,7 +68,8 @@ struct ExitOnDrop(JobError);
 
 impl Drop for ExitOnDrop {
     fn drop(&mut self) {
-        drop(writeln!(std::io::stderr(), "Error: {}", self.0));
+        crate::log::flush();
+        crate::log::print(format_args!("Error: {}", self.0));
         exit(&self.0);
     }
 }
@@ -111,5 +113,6 @@ fn block_on(thread: &Handle, work: impl Future<Output = ()> + Send + 'static) {
     reason = "a job takes over its process's signals, and must provide their exit"
 )]
 pub(super) fn exit(cause: &JobError) -> ! {
+    crate::log::flush();
     std::process::exit(cause.exit_status().into())
 }

@@ -52,6 +52,8 @@ mod give_up;
 pub(crate) mod golden;
 mod janitor;
 mod page;
+#[cfg(feature = "job")]
+mod panic_exit;
 mod progress;
 #[cfg(feature = "job")]
 mod progress_bar;
@@ -123,8 +125,6 @@ struct JobState {
 impl JobState {
     fn new(peer: Peer) -> Self {
         peer.job_host().note_main_flow();
-        #[cfg(feature = "job")]
-        peer.job_host().print_warnings_with(start::print_without_logger);
         Self {
             scope: Arc::default(),
             resources: tasks::ResourcePool::of(&peer),

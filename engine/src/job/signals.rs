@@ -11,6 +11,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, timeout};
 
 use crate::job::exit::exit;
+use crate::job::panic_exit::run_essential;
 use crate::job::{Job, JobError, JobState};
 use crate::lock::lock;
 
@@ -48,7 +49,7 @@ fn start_thread() -> io::Result<Handle> {
         match prepared {
             Ok((runtime, signals)) => {
                 drop(report.send(Ok(runtime.handle().clone())));
-                runtime.block_on(signals.handle());
+                run_essential(|| runtime.block_on(signals.handle()));
             }
             Err(e) => drop(report.send(Err(e))),
         }

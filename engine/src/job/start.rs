@@ -2,7 +2,6 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -29,6 +28,9 @@ impl Job {
     /// From then on, SIGTERM or Ctrl-C makes the peer leave gracefully: its actors write a final checkpoint, and the
     /// pending job calls in `main` return an error. A second signal, or a signal after [`Job::finish`], exits the
     /// process.
+    ///
+    /// If the program has no `tracing` subscriber, the library's warnings and errors are printed on standard error. A
+    /// panic inside the library exits the process with status 1, so that its supervisor restarts it.
     ///
     /// If the cluster is restored from a [savepoint](crate::savepoint), the process restarts itself by executing the
     /// same program again.
@@ -83,6 +85,7 @@ impl Job {
         settings: Settings,
         setup: impl FnOnce(Builder) -> Builder,
     ) -> Result<Self, JobError> {
+        crate::log::print_warnings(progress_bar::erase);
         let thread = signals::listen()?;
         let mut described = settings.describe().boxed().await?;
         // The job's outcome must still be decided when the runtimes of all programs have ended.
@@ -104,7 +107,7 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
             arguments,
         } = described;
         let is_refused = builder.claim_with_arguments((!arguments.is_ignored).then_some(arguments.digest));
-        let builder = builder.on_superseded(restart::prepare()).print_delays_without_logger();
+        let builder = builder.on_superseded(restart::prepare());
         let watchdog = Watchdog::start(give_up_after, thread);
         let peer = match watchdog.watch_peers(builder).start().await {
             // A peer without a name of its own joins while it starts.
@@ -122,6 +125,7 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         }
         let state = JobState { _slot: slot, leave_within, arguments: Some(arguments), ..JobState::new(peer) };
         let job = Job::unowned(Arc::new(state));
+        job.exit_on_panic(thread);
         signals::leave_on_signal(&job);
         watchdog.watch_job(&job);
         let job = job.owned_by_program(thread, sets_exit_status);
@@ -134,28 +138,17 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         }
         job.check_arguments().await?;
         job.begin_run().await?;
-        if job.inner.stages.outcome.get().is_some() {
-            print_without_logger("this job has already finished; the program receives its stored results");
-        }
         let (node, run) = (job.peer().node_id(), job.run_number());
         if run > 0 {
             tracing::info!(%node, failed_runs = run, "an earlier run of this job failed");
         }
         tracing::info!(%node, "the job begins");
         if shows_progress {
-            crate::task::spawn(progress_bar::show(job.peer().clone()).boxed());
+            job.host().spawn(progress_bar::show(job.peer().clone()).boxed());
         }
         Ok(job)
     }
     .boxed()
-}
-
-/// Shows a warning that the user must not miss, if the program has no logger that would show it.
-pub(super) fn print_without_logger(warning: &str) {
-    if !tracing::enabled!(tracing::Level::WARN) {
-        progress_bar::clear();
-        drop(writeln!(std::io::stderr(), "standin: {warning}"));
-    }
 }
 
 /// Waits until this peer has joined. Unless the job has begun, also waits until `peers` machines have joined and vote.

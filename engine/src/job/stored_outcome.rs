@@ -63,7 +63,7 @@ impl Job {
             self.host().note_finished_at(outcome.index);
         }
         if outcome.is_some_and(|outcome| self.inner.stages.outcome.set(outcome).is_ok()) {
-            tracing::warn!(
+            crate::alert!(
                 node = %self.peer().node_id(),
                 "this job has already finished; the program receives its stored results"
             );

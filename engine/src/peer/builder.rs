@@ -45,7 +45,7 @@ use crate::protocol::lease::PeerLease;
 use crate::protocol::upgrade::Software;
 use crate::raft::SnapshotSchedule;
 use crate::store::{Closable, RocksStore, Store, StoreError};
-use crate::task::Spawner;
+use crate::task::{PanicMonitor, Spawner};
 use crate::transport::{Network, Transport, TransportError};
 use crate::watch;
 
@@ -447,6 +447,10 @@ impl Builder {
     }
 
     fn begin(self) -> Result<Peer, StartError> {
+        PanicMonitor::new().run(|| self.assemble())
+    }
+
+    fn assemble(self) -> Result<Peer, StartError> {
         let (identity, identity_dir) = self.check()?;
         let mut kinds = Kinds::with_defaults(self.defaults);
         for kind in &self.kinds {
@@ -545,6 +549,7 @@ impl Builder {
                 last_thread: Mutex::default(),
             }
         });
+        shared.fail_on_panic();
         {
             let _inside = shared.own.control.runtime().enter();
             let server = Arc::new(RpcServer(Arc::downgrade(&shared)));

@@ -3,6 +3,7 @@
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -198,6 +199,17 @@ impl Shared {
         }
     }
 
+    /// Makes a panic in any task of this peer fail it.
+    pub(super) fn fail_on_panic(self: &Arc<Self>) {
+        let shared = Arc::downgrade(self);
+        self.own.control.panics().on_panic(move |why| {
+            let Some(shared) = shared.upgrade() else { return };
+            shared.fail(why);
+            // A leader that has lost one of its tasks must not stay in office.
+            shared.clone().spawn_to_the_end(async move { shared.stop_consensus().await });
+        });
+    }
+
     /// Ends this peer, and waits until its threads, its port and its directory are free: others may have handles to it
     /// for as long as they like. It ends whether anybody waits or not.
     pub(super) async fn shutdown(self: &Arc<Self>) {
@@ -216,8 +228,13 @@ impl Shared {
             let shared = self.clone();
             // What has to end lives on the control runtime; the caller may be on any.
             self.spawn_to_the_end(async move {
-                shared.cease().await;
+                // Callers wait for the release, even if an earlier panic has left a part unusable.
+                let ceased = AssertUnwindSafe(shared.cease()).catch_unwind().await;
+                if ceased.is_err() {
+                    shared.own.stop.send_replace(true);
+                }
                 shared.release();
+                ceased.unwrap_or_else(|panic| resume_unwind(panic));
             });
         }
     }
@@ -242,14 +259,15 @@ impl Shared {
                 runtime.shutdown_timeout(SHUTDOWN_LINGER);
             }
             let (disk, (closing, closed)) = (shared.disk.clone(), std::sync::mpsc::channel::<Infallible>());
-            let closes = thread::spawn(move || {
+            let closes = thread::Builder::new().spawn(move || {
                 disk.close();
                 drop(closing);
             });
             // A disk that hangs keeps what it has.
             if closed.recv_timeout(HUNG_DISK) == Err(RecvTimeoutError::Disconnected) {
-                let _ = closes.join();
+                drop(closes.map(thread::JoinHandle::join));
             }
+            crate::log::flush();
             shared.say_released();
         };
         // Whoever is told that it has ended waits for this.

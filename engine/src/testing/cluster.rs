@@ -587,6 +587,7 @@ impl Drop for Cluster {
         for at in 0..self.seats.len() {
             self.kill(at);
         }
+        crate::task::simulation::propagate_panic();
     }
 }
 

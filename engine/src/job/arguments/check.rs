@@ -8,7 +8,6 @@ use super::{ArgumentVerdict, DeclareArguments, has_work};
 use crate::Standing;
 use crate::error::Reason;
 use crate::job::ending::workers;
-use crate::job::start::print_without_logger;
 use crate::job::{Job, JobError, Worker};
 use crate::limits::JOB_POLL;
 use crate::peer::job_host::Departure;
@@ -99,11 +98,8 @@ impl Job {
         };
         if verdict == ArgumentVerdict::Mixed && !own.is_ignored {
             let node = self.peer().node_id();
-            tracing::warn!(%node, "this job uses the results of processes with other arguments");
-            print_without_logger(
-                "this job uses the results of processes with other arguments; if that is intended, set \
-                 STANDIN_IGNORE_ARGUMENTS=true",
-            );
+            crate::alert!(%node, "this job uses the results of processes with other arguments; if that is intended, \
+                set STANDIN_IGNORE_ARGUMENTS=true");
         }
         Ok(verdict)
     }

@@ -14,7 +14,6 @@ use crate::identity::{Identity, Token};
 use crate::job::arguments::ProcessArguments;
 use crate::job::development::{self, DevelopmentSlot};
 use crate::job::give_up::limit_lookups;
-use crate::job::start::print_without_logger;
 use crate::job::{JobError, kinds};
 use crate::limits::MAX_CONTACT_NAMES;
 use crate::peer::{Builder, Peer};
@@ -312,13 +311,8 @@ impl MergedSettings {
 
 /// Several jobs may share a token, so only the user knows which directory has the job that should continue.
 fn warn_of_new_directory(dir: &Path) {
-    tracing::warn!(dir = %dir.display(),
+    crate::alert!(dir = %dir.display(),
         "these arguments have a new data directory; set data-dir to use an earlier one");
-    print_without_logger(&format!(
-        "these arguments have a new data directory, {}; to continue a job that had other arguments, set \
-         STANDIN_DATA_DIR to its directory",
-        dir.display()
-    ));
 }
 
 fn certified(dir: &Path, expected: Option<NodeId>) -> Result<Builder, String> {

@@ -53,11 +53,6 @@ pub(super) async fn permit_tasks(
     let title = &stage.plan.name.title;
     tracing::warn!(node = %stage.peer.node_id(), stage = title,
         "the job has finished without the rest of this stage; waiting for the program to abandon it again");
-    #[cfg(feature = "job")]
-    crate::job::start::print_without_logger(&format!(
-        "the job has finished without the rest of stage {title:?}; waiting for the program to abandon it again; \
-         to compute the rest, start a new job"
-    ));
     let wait = host.track_wait();
     wait.set(WaitCause::new(
         BlockerKind::Program,

@@ -10,6 +10,7 @@ use crate::job::scheduler::messages::ValueRef;
 use crate::job::tasks::stored::collect_handles;
 use crate::job::{JobError, codec};
 use crate::lock::lock;
+use crate::task::drop_caught;
 
 /// The maximum number of tasks in a stage.
 const MAX_TASKS: usize = 100_000_000;
@@ -22,6 +23,14 @@ pub(super) struct StageInputs<T> {
     /// Absent for a stage whose tasks cannot add tasks.
     decode: Option<DecodeInput<T>>,
     has_handles: AtomicBool,
+}
+
+impl<T> Drop for StageInputs<T> {
+    /// A library task may be the last owner of the inputs.
+    fn drop(&mut self) {
+        self.initial.drain(..).for_each(drop_caught);
+        lock(&self.added).inputs.drain(..).for_each(drop_caught);
+    }
 }
 
 struct AddedInputs<T> {

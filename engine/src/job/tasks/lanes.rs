@@ -284,11 +284,14 @@ impl TaskLanes {
                         Ok(future) => {
                             let mut future = pin!(Some(future));
                             let function = attempt.calls.run(poll_fn(|cx| poll_caught(future.as_mut(), cx)));
-                            tokio::select! {
+                            let output = tokio::select! {
                                 biased;
                                 output = function => Some(output),
                                 () = self.until_dropped(&attempt) => None,
-                            }
+                            };
+                            // The destructors of a cancelled future are the user's code too.
+                            drop(begin_caught(|| future.set(None)));
+                            output
                         }
                         Err(panic) => Some(Err(panic)),
                     };

@@ -21,6 +21,7 @@ use crate::job::tasks::turns::TurnTable;
 use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::job_host::CallScope;
+use crate::task::drop_caught;
 
 /// A task's encoded result.
 pub(super) type TaskOutput = Result<Vec<u8>, TaskError>;
@@ -32,6 +33,18 @@ type AsyncBody = dyn Fn(&Arc<TaskAttempt>) -> BoxFuture<'static, TaskOutput> + S
 pub(super) enum TaskBody {
     Blocking(Box<BlockingBody>),
     Async(Box<AsyncBody>),
+}
+
+impl Drop for TaskBody {
+    /// A library task may be the last owner of what the function has captured.
+    fn drop(&mut self) {
+        match self {
+            Self::Blocking(body) => drop_caught(std::mem::replace(body, Box::new(|_| Ok(Vec::new())))),
+            Self::Async(body) => {
+                drop_caught(std::mem::replace(body, Box::new(|_| Box::pin(std::future::pending()))))
+            }
+        }
+    }
 }
 
 pub(super) struct StagePlan {

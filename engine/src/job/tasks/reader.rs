@@ -157,13 +157,8 @@ fn announce_other_site(stage: &ActiveStage, header: &StageHeader, programs: &Pro
         && programs.to_vec().iter().all(|program| *program == own)
         && !stage.memory.has_announced_site.swap(true, Ordering::Relaxed)
     {
-        tracing::warn!(node = %stage.peer.node_id(), stage = name.title,
+        crate::alert!(node = %stage.peer.node_id(), stage = name.title,
             "a map receives results from another source line; they are wrong if this process has skipped a map");
-        #[cfg(feature = "job")]
-        crate::job::start::print_without_logger(&format!(
-            "{} receives results from another source line; they are wrong if this process has skipped a map",
-            name.title
-        ));
     }
 }
 

@@ -95,15 +95,13 @@ pub(crate) struct Confirmations {
     barriers: Semaphore,
     wait_warned_at: Mutex<Option<Instant>>,
     unsaved_warned_at: Mutex<Option<Instant>>,
-    /// Shows a warning if the program has no logger.
-    pub(crate) print_warning: OnceLock<fn(&str)>,
 }
 
 impl Confirmations {
     pub(crate) fn new(calls: Weak<Calls>) -> Self {
-        let (open, next_id, wait_warned_at, unsaved_warned_at, print_warning) = Default::default();
+        let (open, next_id, wait_warned_at, unsaved_warned_at) = Default::default();
         let barriers = Semaphore::new(BARRIERS_IN_FLIGHT);
-        Self { calls, open, next_id, barriers, wait_warned_at, unsaved_warned_at, print_warning }
+        Self { calls, open, next_id, barriers, wait_warned_at, unsaved_warned_at }
     }
 
     /// Records a call whose effect is not known to be durable. `epoch` must have been read before the call was sent.
@@ -150,32 +148,26 @@ impl Confirmations {
         lock(&self.open).get_mut(activation).and_then(Option::take);
     }
 
-    /// Returns whether a warning is due. If so, shows this text to a program without a logger.
-    fn announce(&self, warned_at: &Mutex<Option<Instant>>, text: &str) -> bool {
+    /// Returns whether a warning is due.
+    fn is_warning_due(warned_at: &Mutex<Option<Instant>>) -> bool {
         let mut warned_at = lock(warned_at);
         if warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
             return false;
         }
         *warned_at = Some(Instant::now());
-        drop(warned_at);
-        if let Some(print) = self.print_warning.get() {
-            print(text);
-        }
         true
     }
 
     fn warn_of_wait(&self, actor: &ActorId, waited: Duration) {
-        let text = format!("tasks are waiting for a checkpoint of {actor}, which they called");
-        if self.announce(&self.wait_warned_at, &text) {
-            tracing::warn!(%actor, ?waited, "tasks are waiting for a checkpoint of an actor that they called");
+        if Self::is_warning_due(&self.wait_warned_at) {
+            crate::warn!(%actor, ?waited, "tasks are waiting for a checkpoint of an actor that they called");
         }
     }
 
     fn warn_of_unsaved_state(&self, actor: &ActorId, why: &CallError) {
         let why = &why.reason;
-        let text = format!("{actor} cannot be saved, so a failure would undo tasks' calls: {why}");
-        if self.announce(&self.unsaved_warned_at, &text) {
-            tracing::warn!(%actor, %why, "an actor cannot be saved, so a failure would undo tasks' calls");
+        if Self::is_warning_due(&self.unsaved_warned_at) {
+            crate::alert!(%actor, %why, "an actor cannot be saved, so a failure would undo tasks' calls");
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::id::{ActorId, NodeId};
 use crate::limits::MAX_LINES_PER_LOOK;
 use crate::peer::health::ACTORS_BLOCKED;
 use crate::peer::job_host::JobHost;
+use crate::peer::own_process::Phase;
 use crate::peer::{Builder, Peer};
 use crate::protocol::state::State;
 use crate::report::Blocker;
@@ -25,12 +26,6 @@ impl Builder {
     /// Makes a cluster with another lease duration refuse this peer.
     pub(crate) fn require_same_lease(mut self) -> Self {
         self.joining.requires_same_lease = true;
-        self
-    }
-
-    /// Makes the peer report on standard error why it has not joined, unless a logger shows warnings.
-    pub(crate) fn print_delays_without_logger(mut self) -> Self {
-        self.joining.prints_delays = !tracing::enabled!(tracing::Level::WARN);
         self
     }
 
@@ -109,9 +104,16 @@ impl JobHost<'_> {
         self.spawn_control(self.shared.clone().mark_arguments(digest, has_work));
     }
 
-    /// Sets how warnings about the calls of tasks reach a program that has no logger.
-    pub(crate) fn print_warnings_with(self, print: fn(&str)) {
-        self.shared.calls.confirmations.print_warning.get_or_init(|| print);
+    /// Completes when the peer has failed, retired or stopped. The future does not keep the peer alive.
+    pub(crate) fn membership_ended(self) -> impl Future<Output = ()> + Send + use<> {
+        let mut phase = self.shared.own.phase.subscribe();
+        async move { drop(phase.wait_for(Phase::is_over).await) }
+    }
+
+    /// Describes the panic of a library task, unless the peer had already been shut down.
+    pub(crate) fn fatal_panic(self) -> Option<String> {
+        let why = self.shared.own.control.panics().first_panic()?;
+        (*self.shared.own.phase.borrow() != Phase::Stopped).then(|| why.to_owned())
     }
 
     /// Whether a departure would have to wait for a [`DepartureDelay`](super::DepartureDelay).

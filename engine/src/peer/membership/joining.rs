@@ -43,8 +43,6 @@ pub(crate) struct JoinOptions {
     pub(crate) name: NameSource,
     /// Whether a cluster with another lease duration must refuse it. Programs of earlier releases may differ.
     pub(crate) requires_same_lease: bool,
-    /// Whether it writes to standard error what it waits for, because the program has no logger.
-    pub(crate) prints_delays: bool,
 }
 
 /// Why a peer with an automatic name must be started again under another one.

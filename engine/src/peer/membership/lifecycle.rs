@@ -1,6 +1,5 @@
 //! From a disk to a member: founding, joining, coming back.
 
-use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -121,11 +120,7 @@ impl Shared {
     /// Says whom this process waits for.
     fn tell_no_leader(&self, silent: Vec<SocketAddr>) {
         let why = self.obstacle().or_else(|| self.contacts.unknown());
-        tracing::warn!(node = %self.own.node, ?silent, why, "still looking for a leader");
-        if self.joining.options.prints_delays {
-            let why = why.as_deref().unwrap_or("no leader has answered").replace(char::is_control, " ");
-            drop(writeln!(std::io::stderr(), "standin: waiting to join the cluster: {why}"));
-        }
+        crate::warn!(node = %self.own.node, ?silent, why, "still looking for a leader");
         self.own.emit(Event::NoLeaderFound { silent });
     }
 

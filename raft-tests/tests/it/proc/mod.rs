@@ -23,4 +23,5 @@ mod stable;
 mod stand_in;
 mod store;
 mod tasks;
+mod unattended;
 pub mod words;
