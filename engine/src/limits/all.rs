@@ -445,7 +445,8 @@ pub const TAKE_OVER_LOOK_SHARE: u32 = 20;
 pub const RESTORE_RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// How long the last peers to leave a cluster wait for a member that is down.
 pub const RETURN_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a voter can be unresponsive before another peer replaces it as a voter.
+/// How long a voter can be unresponsive before another peer replaces it as a voter. A job waits only 5 seconds,
+/// unless it has stable machines.
 pub const DOWN_LONG: Duration = Duration::from_secs(60);
 /// The time until a node is forgotten after it left (first value) or died (second value), unless an actor needs it.
 pub const FORGOTTEN_AFTER: (Duration, Duration) = (Duration::from_secs(3600), Duration::from_secs(24 * 3600));

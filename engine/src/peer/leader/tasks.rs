@@ -25,7 +25,8 @@ use crate::protocol::voters::{self, Config, FAULT_TOLERANT_VOTERS, Situation, Vo
 use crate::raft::{Consensus, View};
 use crate::task::run_blocking;
 
-/// For how many lease durations a restored cluster waits for the next of its machines.
+/// For how many lease durations a cluster waits for a machine that it expects: a new member, or the next one after a
+/// restore.
 pub(crate) const ARRIVAL_LEASES: u32 = 10;
 
 /// What one leader remembers between two looks.
@@ -203,14 +204,14 @@ impl LeaderTasks {
         downtime: &Downtime,
         now: Mono,
     ) -> VecMap<NodeId, voters::VotingMember> {
-        let mut members = VecMap::new();
+        let (mut members, down_long) = (VecMap::new(), voters::down_long_after(state));
         for (node, m) in &state.members {
             self.owners.insert(m.raft_id, node.clone());
             let health = match m.standing {
                 Standing::Up if at_work.contains(node) => VoterHealth::Up,
                 Standing::Up => VoterHealth::Coming,
                 Standing::Left => continue,
-                Standing::Down if downtime.away_for(node, now) >= Some(DOWN_LONG) => VoterHealth::DownLong,
+                Standing::Down if downtime.away_for(node, now) >= Some(down_long) => VoterHealth::DownLong,
                 Standing::Down => VoterHealth::Down,
             };
             let zone = m.zone().unwrap_or_default().to_owned();
