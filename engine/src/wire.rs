@@ -18,7 +18,7 @@ use crate::id::{ActorId, ClusterId, Epoch, Incarnation, NodeId, RaftId};
 use crate::protocol::apply_times::ApplyAges;
 use crate::protocol::command::{Admission, Checkpoint, HeldCopy, Response};
 use crate::protocol::lease::{Grant, GrantRefusal};
-use crate::protocol::pledge::{Ballot, PledgeStatus};
+use crate::protocol::pledge::{Ballot, FounderRequest, FounderStatus, PledgeStatus};
 use crate::protocol::proposal::Proposal;
 use crate::protocol::state::LastRun;
 use crate::report::Blocker;
@@ -85,6 +85,8 @@ pub(crate) enum Request {
     SavepointPart(u64),
     /// Asks whether the receiver's tasks can spare the departing sender's actors. The answer is [`Answer::MayStop`].
     MayStopActors,
+    /// Like [`Request::Pledge`], for a bootstrap with a charter. An unadmitted peer may send this.
+    Founder(FounderRequest),
 }
 
 /// Whose consensus is meant, and which process ran there last as far as the sender knows: an older copy of
@@ -129,6 +131,8 @@ pub(crate) enum Answer {
     UnsavedChanges(Option<String>),
     Pledge(PledgeStatus),
     SavepointPart(PartProgress),
+    /// `None` if the peer cannot read its disk.
+    Founder(Option<FounderStatus>),
 }
 
 /// See [`Request::SavepointPart`].
@@ -243,7 +247,8 @@ pub(crate) struct Hints {
     pub(crate) node: NodeId,
     /// Whether a cluster is known there.
     pub(crate) founded: bool,
-    /// Whom it asks before it founds a cluster; none if it would not found any.
+    /// Whom it asks before it founds a cluster; none if it would not found any. Together with `founded`, it means that
+    /// the cluster is only a charter so far.
     pub(crate) founds_after: Option<Vec<SocketAddr>>,
     /// Some of the processes that it has heard from, and itself.
     pub(crate) places: Vec<ProcessAddress>,

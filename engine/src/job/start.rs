@@ -3,18 +3,16 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep};
 
 use crate::actor::Actor;
 use crate::job::ending::JobEnding;
 use crate::job::exit::exit_with_runtime;
 use crate::job::give_up::Watchdog;
+use crate::job::gather::gather;
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, progress_bar, restart, signals};
-use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
-use crate::peer::{Builder, WaitError};
+use crate::peer::Builder;
 
 impl Job {
     /// Starts this process's part in a job, with [`Settings`] from the command line, the environment or a file.
@@ -23,7 +21,8 @@ impl Job {
     ///
     /// This method returns when the cluster has [`Settings::peers`] members (one by default) and the members that are
     /// up have become voters. Set `peers` to at least 3 if the job must tolerate a failure from the start. If the job
-    /// is already running, the method returns as soon as this process has joined.
+    /// is already running, the method returns as soon as this process has joined. If some machines have not arrived
+    /// after a minute, the job can [start without them](Builder::bootstrap_expect), except in a development cluster.
     ///
     /// From then on, SIGTERM or Ctrl-C makes the peer leave gracefully: its actors write a final checkpoint, and the
     /// pending job calls in `main` return an error. A second signal, or a signal after [`Job::finish`], exits the
@@ -149,30 +148,4 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         Ok(job)
     }
     .boxed()
-}
-
-/// Waits until this peer has joined. Unless the job has begun, also waits until `peers` machines have joined and vote.
-async fn gather(job: &Job, peers: usize) -> Result<(), WaitError> {
-    let (peer, mut told) = (job.peer(), Instant::now());
-    while let Err(why) = peer.joined(JOB_WAIT_TOLD).await {
-        match why {
-            // Its log says what it waits for.
-            WaitError::Deadline(_) => {}
-            why => return Err(why),
-        }
-    }
-    while !job.has_begun() && !job.host().has_gathered(peers) {
-        peer.wait_until(|_| true, Duration::ZERO).await?;
-        if !peer.job_host().is_usable() {
-            return Err(WaitError::NotMember);
-        }
-        if told.elapsed() >= JOB_WAIT_TOLD {
-            let here =
-                Vec::from_iter(job.host().members(None).members.iter().map(|member| member.node.to_string()));
-            tracing::info!(node = %peer.node_id(), here = here.join(" "), "waiting until {peers} peers have joined");
-            told = Instant::now();
-        }
-        sleep(JOB_POLL.0).await;
-    }
-    Ok(())
 }

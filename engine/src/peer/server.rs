@@ -26,10 +26,7 @@ pub(crate) struct RpcServer(pub(crate) Weak<Shared>);
 impl RequestHandler for RpcServer {
     fn on_hello(&self, hello: &Hello) -> Result<(), Refusal> {
         let Some(shared) = self.0.upgrade() else { return Err(Refusal::Overloaded) };
-        let ours = shared.own.state(|s| s.cluster.as_ref().map(|(id, _)| *id)).flatten();
-        if let (Some(ours), Some(theirs)) = (ours, hello.cluster_id)
-            && ours != theirs
-        {
+        if is_of_other_cluster(&shared, hello) {
             return Err(Refusal::WrongCluster);
         }
         if let Some(theirs) = hello.incarnation
@@ -38,7 +35,7 @@ impl RequestHandler for RpcServer {
             return Err(Refusal::Retired { by });
         }
         if hello.cluster_id.is_some() {
-            shared.note_cluster();
+            shared.note_cluster(hello.incarnation.is_some());
         }
         if let Some(disk) = hello.raft_id {
             shared.rpc.address_hints.learn(&hello.node_id, disk, hello.listen);
@@ -50,6 +47,12 @@ impl RequestHandler for RpcServer {
         let Some(shared) = self.0.upgrade() else { return };
         match lane {
             Lane::Call | Lane::Heavy => shared.on_call(from, lane, &body, reply),
+            // The connection may date from before this process signed another charter, with the same Raft ids.
+            Lane::Control
+                if from.hello.incarnation.is_none() && is_of_other_cluster(&shared, &from.hello) =>
+            {
+                reply.refuse(&Refusal::WrongCluster);
+            }
             Lane::Control => match decode::<Request>(&body) {
                 Ok(request) if may_send(&shared, from, &request) => {
                     let from = from.clone();
@@ -80,13 +83,18 @@ impl RequestHandler for RpcServer {
     }
 }
 
+fn is_of_other_cluster(shared: &Shared, hello: &Hello) -> bool {
+    let ours = shared.own.state(|s| s.cluster.as_ref().map(|(id, _)| *id)).flatten();
+    ours.zip(hello.cluster_id).is_some_and(|(ours, theirs)| ours != theirs)
+}
+
 /// An unadmitted process may ask to join; and if it runs a member's disk, its vote may be needed.
 fn may_send(shared: &Shared, from: &Remote, request: &Request) -> bool {
     match request {
         Request::Join(join) | Request::JoinUnnamed(join, _) => {
             join.forwarded || join.node == from.hello.node_id
         }
-        Request::Hints | Request::Pledge(_) => true,
+        Request::Hints | Request::Pledge(_) | Request::Founder(_) => true,
         _ if from.hello.incarnation.is_some() => true,
         Request::Raft { .. } | Request::Probe(_) => runs_members_disk(shared, from),
         _ => false,
@@ -94,7 +102,9 @@ fn may_send(shared: &Shared, from: &Remote, request: &Request) -> bool {
 }
 
 fn runs_members_disk(shared: &Shared, from: &Remote) -> bool {
-    from.hello.raft_id.is_some() && from.hello.raft_id == shared.own.disk_of(&from.hello.node_id)
+    from.hello.raft_id.is_some()
+        && from.hello.raft_id == shared.own.disk_of(&from.hello.node_id)
+        && !is_of_other_cluster(shared, &from.hello)
 }
 
 impl Shared {
@@ -103,6 +113,7 @@ impl Shared {
             Request::Join(join) => Answer::Join(self.on_join(join, None).await),
             Request::JoinUnnamed(join, request) => Answer::Join(self.on_join(join, Some(request)).await),
             Request::Pledge(ballot) => Answer::Pledge(self.on_pledge(ballot)),
+            Request::Founder(request) => Answer::Founder(self.on_founder_request(request)),
             Request::Finalize => self.on_finalize().await,
             Request::Hints => Answer::Hints(self.hints()),
             Request::Relay { to, request } => self.relay(from, to, request).await,

@@ -171,6 +171,8 @@ impl Shared {
     pub(super) fn on_refusal(&self, refusal: &Refusal) {
         match refusal {
             Refusal::Retired { by } => self.retire(*by),
+            // One of the two may have signed a charter that failed.
+            Refusal::WrongCluster if self.has_unclaimed_seat() => {}
             Refusal::WrongCluster if self.own.admission().is_none() && !self.may_meet_other_generations() => {
                 self.fail("a contact belongs to another cluster; check the contacts and the data directory");
             }

@@ -12,6 +12,7 @@ use crate::call_head::CallHead;
 use crate::error::{Outcome, Reason};
 use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_CA39C9C, Samples, actor, blocker, node};
 use crate::id::ActorName;
+use crate::protocol::charter::Charter;
 use crate::protocol::command::{Command, CommandRefused};
 use crate::protocol::golden::checkpoint;
 use crate::protocol::reliable::{BatchExtension, MessageSource, ReliableBatch};
@@ -96,6 +97,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.frames("forwarded stream", [StreamHeader::Forward { to: LIFE, header: body.clone() }]);
     let request = ForwardedRequest { to: LIFE, is_control: false, is_deferred: true, left_ms: 300, body };
     to.frames("forwarded request", [Rare::Forward(request)]);
+    charters(to);
 }
 
 fn savepoints(to: &mut Samples) {
@@ -126,6 +128,24 @@ fn unnamed(to: &mut Samples) {
         callers: vec![addr],
     };
     to.frames("answer with a pledge", ballots.map(status).map(Answer::Pledge));
+}
+
+fn charters(to: &mut Samples) {
+    let addr = SocketAddr::from(([10, 0, 0, 7], 7400));
+    let status =
+        PledgeStatus { nonce: 7, knows_cluster: false, has_listened: true, pledge: None, callers: vec![] };
+    to.without_level("the sender falls back to a request for a pledge");
+    let pledge = FounderRequest::Pledge(Ballot { candidate: 7, attempt: 3, addr }, Charter(Box::default()));
+    let requests = [FounderRequest::Status, pledge, FounderRequest::Revoke(1 << 90)];
+    to.frames("request to a founder", requests.map(Request::Founder));
+    let founder = FounderStatus {
+        node: Some(node("node-7")),
+        ticket: Some(8),
+        cluster: Some(ClusterId([0xc1; 16])),
+        waited_ms: 1500,
+        ..FounderStatus::without_seat(status, addr)
+    };
+    to.frames("answer of a founder", [None, Some(founder)].map(Answer::Founder));
 }
 
 fn blocked_links(to: &mut Samples) {

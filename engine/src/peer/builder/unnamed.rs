@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use crate::disk_identity::DiskRecord;
 use crate::id::NodeId;
 use crate::identity::Token;
+use crate::lock::lock;
 use crate::peer::membership::joining::{NameSource, Rename};
 use crate::peer::own_process::Phase;
 use crate::peer::own_process::waits::WaitCause;
@@ -63,12 +64,22 @@ impl Builder {
     /// to the number of machines: as long as only some of them are replaced, the replacements cannot bootstrap a second
     /// cluster.
     ///
-    /// In addition, all contacts must have answered, and the machines must have seen no sign of an existing cluster for
-    /// four lease durations. A single peer without contacts does not wait.
+    /// In addition, the machines must have seen no sign of an existing cluster for four lease durations, or for 20 if a
+    /// contact does not answer. A single peer without contacts does not wait.
+    ///
+    /// For the peers of a [job](crate::job), more than half of `peers` suffice after a minute, provided that at most
+    /// one contact does not answer. The contacts should then include all machines: a cluster that is cut off from that
+    /// many replacements is protected only if two of its machines are among their contacts.
     #[must_use]
     pub fn bootstrap_expect(mut self, peers: usize) -> Self {
         self.joining.peers = Some(peers);
         self.bootstrap(true)
+    }
+
+    /// Lets a majority of the expected machines bootstrap a cluster if the others do not arrive.
+    pub(crate) fn allow_short_start(mut self) -> Self {
+        self.joining.may_start_short = true;
+        self
     }
 
     /// Starts peers until one of them is a member.
@@ -98,6 +109,7 @@ impl Builder {
                 }
                 let Some(rename) = next_name(&peer.shared).await? else { return Ok(peer) };
                 next = rename;
+                self.joining.pledger = Some(Box::new(lock(&peer.shared.joining.pledger).clone()));
                 self.network = self.network.map(|network| network.for_successor());
                 self.client_network = self.client_network.map(|network| network.for_successor());
             }

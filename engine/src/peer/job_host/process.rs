@@ -5,6 +5,7 @@ use tokio::runtime::Handle;
 use crate::id::{ActorId, NodeId};
 use crate::limits::MAX_LINES_PER_LOOK;
 use crate::peer::health::ACTORS_BLOCKED;
+use crate::lock::lock;
 use crate::peer::job_host::JobHost;
 use crate::peer::own_process::Phase;
 use crate::peer::{Builder, Peer};
@@ -51,16 +52,28 @@ impl Builder {
 }
 
 impl JobHost<'_> {
-    /// Whether this many machines have joined, and the expected ones vote. Members that have died since count.
-    pub(crate) fn has_gathered(self, peers: usize) -> bool {
+    /// The number of machines that have joined. Members that have died since count.
+    pub(crate) fn arrivals(self) -> usize {
+        self.shared
+            .own
+            .state(|state| state.members.values().filter(|m| !m.is_unclaimed_seat()).count())
+            .unwrap_or(0)
+    }
+
+    /// Whether this process has waited long enough for the other machines. A development cluster waits for all.
+    pub(crate) fn may_start_short(self) -> bool {
+        let waited = lock(&self.shared.joining.pledger).waited(self.now());
+        self.shared.bootstrap_quorum().is_some_and(|quorum| waited >= quorum.short_start_after())
+    }
+
+    /// Whether the members that are up have the votes that the leader is going to give them.
+    pub(crate) fn has_expected_voters(self) -> bool {
         let Some(consensus) = self.shared.own.consensus() else { return false };
         let view = consensus.view();
         let [voters] = view.configuration.voters.as_slice() else { return false };
         // An uncommitted change of the voters could be lost with the leader.
         view.configuration.since.map(|id| id.index) <= view.committed
-            && consensus
-                .applied()
-                .read(|state| state.members.len() >= peers && state.has_expected_voters(voters))
+            && consensus.applied().read(|state| state.has_expected_voters(voters))
     }
 
     pub(crate) fn blockers(self) -> Vec<Blocker> {

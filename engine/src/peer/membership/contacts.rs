@@ -61,6 +61,12 @@ impl Contacts {
         self.told.iter().chain(behind_names).copied().collect()
     }
 
+    /// The number of names behind which no address is known.
+    pub(crate) fn unresolved(&self) -> usize {
+        let found = lock(&self.found);
+        self.names.iter().filter(|name| !found.get(*name).is_some_and(Result::is_ok)).count()
+    }
+
     /// The names behind which no address is known, in words. None if there is no such name.
     pub(crate) fn unknown(&self) -> Option<String> {
         let found = lock(&self.found);

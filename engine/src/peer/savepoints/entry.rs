@@ -125,7 +125,7 @@ impl Shared {
             is_old: true,
         };
         disk.renew(self.store.as_ref()).await?;
-        write_first_snapshot(self.store.clone(), &state, disk.raft_id).await?;
+        write_first_snapshot(self.store.clone(), &state, base, &[disk.raft_id].into()).await?;
         disk.is_old = false;
         disk.write(self.store.as_ref()).await?;
         self.note_own_disk(&disk);
