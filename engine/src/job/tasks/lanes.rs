@@ -243,12 +243,15 @@ impl TaskLanes {
             (None, Some(Err(error))) => AttemptEnd::Failed(error),
             _ => AttemptEnd::Stopped,
         };
+        let mut data = lock(&attempt.data);
+        let has_advanced = data.sent.or(data.unsent).is_some();
         match &end {
             AttemptEnd::Done(_) => lane.resources.note_success(),
-            AttemptEnd::Failed(error) if !error.is_permanent => lane.resources.note_failure(),
+            AttemptEnd::Failed(error) if !error.is_permanent && !has_advanced => {
+                lane.resources.note_failure()
+            }
             AttemptEnd::Failed(_) | AttemptEnd::Stopped => {}
         }
-        let mut data = lock(&attempt.data);
         data.fetched.clear();
         let bytes = match &end {
             AttemptEnd::Done(result) => result.len() + data.stored.len() + data.spawned_bytes,

@@ -4,8 +4,8 @@ use tokio::runtime::Handle;
 
 use crate::id::{ActorId, NodeId};
 use crate::limits::MAX_LINES_PER_LOOK;
-use crate::peer::health::ACTORS_BLOCKED;
 use crate::lock::lock;
+use crate::peer::health::ACTORS_BLOCKED;
 use crate::peer::job_host::JobHost;
 use crate::peer::own_process::Phase;
 use crate::peer::{Builder, Peer};

@@ -189,6 +189,9 @@ impl RunnerAdapter {
                 let mut spec = stage.spec();
                 spec.extension.is_closing = self.runner.is_closing();
                 spec.extension.is_stuck = !demand.is_able && self.lanes.concurrency > 0;
+                if !stage.plan.needs.is_empty() {
+                    spec.extension.hung = self.lanes.share.abandoned().into_iter().collect();
+                }
                 let sync = SyncTasks { spec, sequence, held, fences, running, unsaved_ms, updates, demand };
                 self.start(async move {
                     let orders = ask(&stage.peer, &sync).await?;
