@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::canary::{self, Mistake};
 use crate::clock::{Clock, Mono, millis};
 use crate::id::NodeId;
 use crate::lock::lock;
@@ -94,9 +95,13 @@ impl TrackedWait {
 
     /// Starts the wait, or changes its cause and keeps its start time. `None` ends it.
     pub(crate) fn set(&self, cause: impl Into<Option<WaitCause>>) {
+        let cause = cause.into().filter(|_| !canary::made(Mistake::BlockerNeverReported));
+        if cause.is_none() && canary::made(Mistake::BlockerNeverCleared) {
+            return;
+        }
         let mut active = lock(&self.registry.active);
         let previous = active.remove(&self.id);
-        if let Some(cause) = cause.into() {
+        if let Some(cause) = cause {
             let since = previous.map_or_else(|| self.registry.clock.now(), |wait| wait.since);
             active.insert(self.id, ActiveWait { cause, since });
         }
