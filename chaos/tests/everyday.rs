@@ -117,10 +117,21 @@ fn random_programs_have_the_results_of_a_sequential_evaluation() {
 }
 
 #[test]
+fn degraded_jobs_finish_or_report_a_true_blocker() {
+    let situations = ["blocked links", "full disks", "slow syncs", "attempts that hung", "broken logs"];
+    assert_covers(&["stalls", "--seeds", if is_thorough() { "0..300" } else { "0..12" }], &situations);
+}
+
+#[test]
 fn injected_bugs_in_jobs_are_detected() {
     // Each search starts at a seed that has detected the bug, and continues if events have been reordered since.
-    let cheap =
-        [("ReleaseCountsAsError", "10"), ("StaleErrorCounted", "17"), ("OutdatedFailureAccepted", "698")];
+    let cheap = [
+        ("ReleaseCountsAsError", "10"),
+        ("StaleErrorCounted", "17"),
+        ("OutdatedFailureAccepted", "698"),
+        ("BlockerNeverReported", "0"),
+        ("BlockerNeverCleared", "0"),
+    ];
     let costly = [
         ("SecondResultLogged", "0"),
         ("ConcurrentStagesUnordered", "10"),

@@ -1,0 +1,14 @@
+//! A subscriber that panics, as the usual one does when standard error is a closed pipe.
+
+use standin::testing::Process;
+use tracing::subscriber::DefaultGuard;
+
+/// Breaks the log of all simulated processes until the guard is dropped.
+pub fn break_log() -> DefaultGuard {
+    let writer = || {
+        assert!(Process::current().is_none(), "an injected failure of the log");
+        std::io::sink()
+    };
+    let subscriber = tracing_subscriber::fmt().with_env_filter("info,chaos=off").without_time();
+    tracing::subscriber::set_default(subscriber.with_writer(writer).finish())
+}
