@@ -132,7 +132,7 @@ fn supervise<A: Actor>(
         let end = end.unwrap_or_else(|panic| End::Panicked(panic_text(&*panic)));
         activation.end();
         if let Some((wait, text)) = conclude(end, running, &activation, &*saver) {
-            tracing::debug!(actor = %activation.id, epoch = %activation.epoch, ?wait, "restarts");
+            crate::debug!(actor = %activation.id, epoch = %activation.epoch, ?wait, "restarts");
             tokio::time::sleep(wait).await;
             saver.restart(&activation.id, activation.epoch, text);
         }

@@ -283,7 +283,7 @@ impl Checkpoints {
     /// Gives a copy again to those that lacked a part of it, or all. Whoever does not take it is reported.
     async fn mend(&self, key: CopyKey, copy: EncodedCheckpoint, mut without: BTreeSet<RaftId>) {
         let nodes = self.nodes_of(&without);
-        tracing::warn!(actor = %key.actor, seq = key.seq, ?nodes, "copies are missing or corrupt");
+        crate::warn!(actor = %key.actor, seq = key.seq, ?nodes, "copies are missing or corrupt");
         let own = self.cluster.admission().map(|a| a.raft_id);
         for disk in without.clone() {
             let mended = match Some(disk) == own {
@@ -334,7 +334,7 @@ impl Checkpoints {
         match read {
             Err(e) if is_damage(&e) => {
                 let why = format!("{e} (the state of {})", fetch.key.actor);
-                tracing::error!(savepoint = %name, why, "the savepoint from which the cluster was restored is damaged");
+                crate::error!(savepoint = %name, why, "the savepoint from which the cluster was restored is damaged");
                 // First, or the recovery that follows the actor's loss would use the same savepoint again.
                 archive.set_damage(name, Some(why)).await.map_err(other)
             }
@@ -445,10 +445,10 @@ impl Checkpoints {
         match self.cluster.propose(removal, SAVE_DEADLINE).await {
             Ok(_) if !self.is_newest(key) => {}
             Ok(_) => {
-                tracing::warn!(actor = %key.actor, seq = key.seq, ?nodes,
+                crate::warn!(actor = %key.actor, seq = key.seq, ?nodes,
                     "disks without a valid copy no longer count as holders");
             }
-            Err(e) => tracing::warn!(%e, "could not report a missing copy; the next restore will report it"),
+            Err(e) => crate::warn!(%e, "could not report a missing copy; the next restore will report it"),
         }
     }
 

@@ -130,7 +130,7 @@ impl Checkpoints {
             // With what is around the content.
             Ok(Some(copy)) => (copy.len() <= 2 * MAX_SHORT_COPY_BYTES).then(|| copy.into()),
             Err(e) => {
-                tracing::debug!(actor = %key.actor, %e, "a copy on this disk is temporarily unreadable");
+                crate::debug!(actor = %key.actor, %e, "a copy on this disk is temporarily unreadable");
                 None
             }
         }

@@ -211,7 +211,7 @@ impl Checkpoints {
             (made, bytes) = (made + copies, bytes - of);
         }
         if made > 0 {
-            tracing::info!(copies = made, "restored lost copies");
+            crate::info!(copies = made, "restored lost copies");
         }
         match (found, made) {
             (false, _) if !is_replaced() => Walk::Whole(begun_at),
@@ -363,7 +363,7 @@ impl Checkpoints {
             while let Some(items) = self.unnamed(&applied, some, place.raft_id).await {
                 let command = Command::AddHolders { items, repair: false };
                 let Err(e) = self.cluster.propose(command, SAVE_DEADLINE).await else { break };
-                tracing::warn!(node = %self.settings.node, %e,
+                crate::warn!(node = %self.settings.node, %e,
                     "could not register the copies that are already on this disk");
                 if !self.cluster.pause(self.settings.retry_pause).await {
                     return;

@@ -178,7 +178,7 @@ impl Replication<'_> {
                 self.holders[*at].insert(disk);
             }),
             Err(e) => {
-                tracing::debug!(disk = disk.0, %e, "a peer did not store copies");
+                crate::debug!(disk = disk.0, %e, "a peer did not store copies");
                 self.failed.insert(disk);
                 self.full.extend(is_no_space(&e).then_some(disk));
                 let holder = self.to.others.iter().find(|candidate| candidate.raft_id == disk);

@@ -200,7 +200,7 @@ impl Checkpoints {
         let outcome = outcome.unwrap_or_else(|_| Err(SaveError::Failed("no quorum in time".into())));
         match outcome {
             Ok(answers) => {
-                tracing::debug!(count = batch.len(), "checkpoints are committed");
+                crate::debug!(count = batch.len(), "checkpoints are committed");
                 for (order, answer) in batch.into_iter().zip(answers) {
                     if answer.is_ok() {
                         self.cluster.note_saved(&order.key.actor, order.encoded.length);

@@ -65,7 +65,7 @@ impl SpaceTracker {
         shortage.note_refusal(now, bytes, available);
         drop(shortage);
         if is_first {
-            tracing::error!(needed = bytes, "the disk is nearly full: it accepts no more copies");
+            crate::error!(needed = bytes, "the disk is nearly full: it accepts no more copies");
         }
     }
 

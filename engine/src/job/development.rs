@@ -206,7 +206,7 @@ fn enter(dir: &Path, peers: usize, cluster: usize) -> io::Result<Option<(Builder
     let own = addrs.get(index).copied().ok_or(ErrorKind::InvalidData)?;
     let data = dir.join(node.as_str());
     remove(&data)?;
-    tracing::info!(
+    crate::info!(
         %node, %peers, dir = %dir.display(),
         "no settings: this process joins a development cluster on this machine, whose data does not persist"
     );

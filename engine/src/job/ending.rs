@@ -236,7 +236,7 @@ impl Job {
             match self.declare(stance.clone()).await? {
                 RunVerdict::Deferred if Instant::now() >= log_at => {
                     log_at = Instant::now() + JOB_WAIT_TOLD;
-                    tracing::info!(node = %self.peer().node_id(), "waiting for a newer program to end the job");
+                    crate::info!(node = %self.peer().node_id(), "waiting for a newer program to end the job");
                 }
                 RunVerdict::Deferred => {}
                 verdict => return Ok(verdict),
@@ -352,7 +352,7 @@ impl Job {
             if !self.host().is_usable() {
                 return Err(self.why(CallError::not_executed(Reason::Unavailable(why))));
             }
-            tracing::warn!(node = %self.peer().node_id(), why, "no savepoint contains the job's result");
+            crate::warn!(node = %self.peer().node_id(), why, "no savepoint contains the job's result");
         }
         Ok(())
     }
@@ -409,7 +409,7 @@ impl Job {
                 // A process that leaves has seen that all are about to end.
                 Err(_) if left_before.is_some_and(|before| count_left() > before) => break,
                 Err(e) if answered.elapsed() >= JOB_LINGER => {
-                    tracing::info!(%node, %e, "cannot tell whether all processes know the job's outcome; leaving");
+                    crate::info!(%node, %e, "cannot tell whether all processes know the job's outcome; leaving");
                     break;
                 }
                 Err(_) => {}
@@ -454,7 +454,7 @@ impl Job {
                 return peer.shutdown().await;
             }
             if let Err(why) = job.host().depart(departure, job.leave_deadline()).await {
-                tracing::info!(node = %peer.node_id(), %why, "this peer could not leave gracefully");
+                crate::info!(node = %peer.node_id(), %why, "this peer could not leave gracefully");
             }
         });
     }

@@ -184,7 +184,7 @@ impl Job {
     pub(super) async fn end_failed(&self, why: String) -> JobError {
         let error = JobError::Failed(why.clone());
         if self.inner.end.cause.set(error.clone()).is_ok() {
-            tracing::error!(node = %self.peer().node_id(), %why, "the job has failed");
+            crate::error!(node = %self.peer().node_id(), %why, "the job has failed");
         }
         self.leave_together(Some(why)).await;
         error

@@ -33,7 +33,7 @@ pub(super) async fn gather(job: &Job, peers: usize) -> Result<(), WaitError> {
         let are_enough = arrived >= peers || (is_quiet && host.may_start_short());
         if are_enough && host.has_expected_voters() {
             if arrived < peers {
-                tracing::warn!(node = %peer.node_id(), arrived, peers,
+                crate::warn!(node = %peer.node_id(), arrived, peers,
                     "the job starts with fewer machines than `peers`; the others can join later");
             }
             break;

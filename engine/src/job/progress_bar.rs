@@ -151,7 +151,7 @@ fn draw(progress: &KnownProgress) {
 
 fn log(progress: &KnownProgress) {
     if progress.is_stale {
-        tracing::info!("the job's progress is unknown: the task scheduler does not answer");
+        crate::info!("the job's progress is unknown: the task scheduler does not answer");
         return;
     }
     for stage in unfinished(progress).take(STAGES_LOGGED) {

@@ -35,12 +35,12 @@ pub(super) fn prepare() -> impl Fn() + Send + Sync + 'static {
         match replacement_input() {
             Ok(Some(input)) => _ = command.stdin(input),
             Ok(None) => {}
-            Err(error) => return tracing::error!(%error, "cannot restart the program"),
+            Err(error) => return crate::error!(%error, "cannot restart the program"),
         }
         log::print("standin: the cluster is being restored from a savepoint; restarting");
         log::flush();
         let error = command.exec();
-        tracing::error!(%error, "cannot restart the program");
+        crate::error!(%error, "cannot restart the program");
     }
 }
 

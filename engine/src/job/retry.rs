@@ -40,7 +40,7 @@ where
             Err(error) if may_retry(peer, &error) => error,
             outcome => return outcome,
         };
-        tracing::debug!(%error, what, "a job's call will be retried");
+        crate::debug!(%error, what, "a job's call will be retried");
         let (since, wait) = failing.get_or_insert_with(|| (Instant::now(), peer.job_host().track_wait()));
         if !peer.job_host().holds_lease() {
             // The peer reports why it has no lease, which is the cause.

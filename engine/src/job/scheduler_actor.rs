@@ -179,10 +179,10 @@ fn log(notice: Notice) {
     match notice {
         Notice::Interrupted { stage, tasks, node } => {
             let (count, first) = (tasks.count(), Vec::from_iter(tasks.iter().take(TASKS_LOGGED)));
-            tracing::info!(stage, %node, count, ?first, "a process was lost; its tasks will run again");
+            crate::info!(stage, %node, count, ?first, "a process was lost; its tasks will run again");
         }
         Notice::Suspect { stage, task, machines } => {
-            tracing::warn!(
+            crate::warn!(
                 stage,
                 task,
                 machines,
@@ -191,21 +191,21 @@ fn log(notice: Notice) {
         }
         Notice::Crowded { stage, tasks } => {
             let (count, first) = (tasks.count(), Vec::from_iter(tasks.iter().take(TASKS_LOGGED)));
-            tracing::warn!(
+            crate::warn!(
                 stage,
                 count,
                 ?first,
                 "a process with several tasks crashed; fewer now run together, in case they ran out of memory"
             );
         }
-        Notice::Failed { stage, task, why } => tracing::warn!(stage, task, why, "a task has failed"),
+        Notice::Failed { stage, task, why } => crate::warn!(stage, task, why, "a task has failed"),
         Notice::Paused { node, pause } => {
-            tracing::warn!(%node, ?pause, "tasks keep failing on one machine; it gets no tasks for a while");
+            crate::warn!(%node, ?pause, "tasks keep failing on one machine; it gets no tasks for a while");
         }
-        Notice::Blocked { stage, why } => tracing::warn!(stage, why, "some tasks cannot start"),
+        Notice::Blocked { stage, why } => crate::warn!(stage, why, "some tasks cannot start"),
         Notice::Retried { stage, tasks, program } => {
             let (count, first) = (tasks.count(), Vec::from_iter(tasks.iter().take(TASKS_LOGGED)));
-            tracing::info!(stage, program, count, ?first, "retrying failed tasks on a newer program");
+            crate::info!(stage, program, count, ?first, "retrying failed tasks on a newer program");
         }
     }
 }

@@ -93,7 +93,7 @@ impl StopSignals {
             jobs.into_iter().partition(|job| job.host().is_usable());
         for job in &running {
             let node = job.peer().node_id();
-            tracing::info!(%node, "{first}: leaving the cluster; a second signal stops this process immediately");
+            crate::info!(%node, "{first}: leaving the cluster; a second signal stops this process immediately");
             job.interrupt(first);
         }
         let last = if !running.is_empty() {

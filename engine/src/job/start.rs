@@ -120,7 +120,7 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         };
         #[cfg(feature = "http")]
         if let Some(addr) = peer.http_addr() {
-            tracing::info!(node = %peer.node_id(), "http://{addr}/ shows the cluster");
+            crate::info!(node = %peer.node_id(), "http://{addr}/ shows the cluster");
         }
         let state = JobState { _slot: slot, leave_within, arguments: Some(arguments), ..JobState::new(peer) };
         let job = Job::unowned(Arc::new(state));
@@ -139,9 +139,9 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         job.begin_run().await?;
         let (node, run) = (job.peer().node_id(), job.run_number());
         if run > 0 {
-            tracing::info!(%node, failed_runs = run, "an earlier run of this job failed");
+            crate::info!(%node, failed_runs = run, "an earlier run of this job failed");
         }
-        tracing::info!(%node, "the job begins");
+        crate::info!(%node, "the job begins");
         if shows_progress {
             job.host().spawn(progress_bar::show(job.peer().clone()).boxed());
         }

@@ -71,10 +71,10 @@ impl Shared {
     pub(super) fn log_blockers(&self, log: &mut BlockerLog) {
         let (node, now) = (&self.own.node, self.own.now());
         for blocker in self.blockers().iter().filter(|blocker| log.is_due(blocker, now)) {
-            tracing::warn!(%node, kind = %blocker.kind, why = %blocker, "blocked");
+            crate::warn!(%node, kind = %blocker.kind, why = %blocker, "blocked");
         }
         for kind in log.take_cleared(now).filter(|_| self.own.over().is_none()) {
-            tracing::info!(%node, %kind, "a blocker has cleared");
+            crate::info!(%node, %kind, "a blocker has cleared");
         }
     }
 }

@@ -39,7 +39,7 @@ impl Shared {
                 blocked += ACTOR_PROBE_INTERVAL;
             }
             if blocked == ACTORS_BLOCKED {
-                tracing::warn!(node = %self.own.node, "all actor threads are blocked; no actor runs on this peer");
+                crate::warn!(node = %self.own.node, "all actor threads are blocked; no actor runs on this peer");
             }
             let problem = if blocked >= ACTORS_BLOCKED {
                 Some("runs no actors: all threads of its tokio runtime are blocked".to_owned())
@@ -110,11 +110,11 @@ impl Shared {
         }
         if hangs {
             let silent_ms = millis(disk.silent);
-            tracing::warn!(node = %self.own.node, silent_ms,
+            crate::warn!(node = %self.own.node, silent_ms,
                 "the disk is not responding: this peer is giving up its lease");
             self.own.emit(Event::DiskHangs { silent_ms });
         } else {
-            tracing::info!(node = %self.own.node, "the disk is responding again");
+            crate::info!(node = %self.own.node, "the disk is responding again");
         }
         !hangs
     }

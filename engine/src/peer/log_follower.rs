@@ -71,7 +71,7 @@ impl Shared {
         before.clone_from(&leader);
         // That there is none is known soon, or told by who looks whether there can be one.
         if let Some(leader) = &leader {
-            tracing::info!(node = %self.own.node, %leader, term = view.term, "leader changed");
+            crate::info!(node = %self.own.node, %leader, term = view.term, "leader changed");
         }
         self.own.emit(Event::LeaderChanged { leader, term: view.term });
     }

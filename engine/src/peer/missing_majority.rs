@@ -136,7 +136,7 @@ impl Shared {
                 && let Some(why) = why
             {
                 let advice = RecoveryPath::of(self.savepoint_report().as_ref()).without_majority();
-                tracing::warn!(node = %self.own.node, %why, %advice, "the cluster has no majority of voters");
+                crate::warn!(node = %self.own.node, %why, %advice, "the cluster has no majority of voters");
             }
         }
     }

@@ -71,7 +71,7 @@ impl RequestHandler for RpcServer {
         let from = from.clone();
         shared.clone().own.spawn(async move {
             if let Err(e) = shared.serve_stream(&from, header, stream).await {
-                tracing::debug!(from = %from.hello.node_id, %e, "a stream ended early");
+                crate::debug!(from = %from.hello.node_id, %e, "a stream ended early");
             }
         });
     }

@@ -159,7 +159,7 @@ impl Shared {
         self.gate.retire();
         lock(&self.lease).step(PeerInput::Retired);
         if self.end_as(Phase::Retired { by }) {
-            tracing::error!(node = %self.own.node, by = by.0,
+            crate::error!(node = %self.own.node, by = by.0,
                 "retired: a newer process took over this node id; this process has stopped its actors and \
                  must be shut down");
             self.hosting.host.stop_all();
@@ -196,7 +196,7 @@ impl Shared {
     pub(crate) fn fail(&self, why: impl std::fmt::Display) {
         self.revoke_lease();
         if self.end_as(Phase::Failed(why.to_string())) {
-            tracing::error!(node = %self.own.node, %why, "this peer cannot continue");
+            crate::error!(node = %self.own.node, %why, "this peer cannot continue");
             self.own.emit(Event::Failed { why: why.to_string() });
         }
     }
@@ -277,7 +277,7 @@ impl Shared {
         match thread::Builder::new().name(format!("standin-{}", self.own.node)).spawn(end) {
             Ok(thread) => *last = Some(thread),
             Err(e) => {
-                tracing::debug!(node = %self.own.node, %e, "cannot start a thread to shut this peer down");
+                crate::debug!(node = %self.own.node, %e, "cannot start a thread to shut this peer down");
                 if let Some(runtime) = lock(&self.runtime).take() {
                     self.own.time.end();
                     runtime.shutdown_background();

@@ -147,7 +147,7 @@ async fn welcome(shared: Arc<EndpointState>, incoming: Incoming, permit: OwnedSe
             bump(&shared.counters.silent);
             if shared.port == Port::Clients {
                 // A client dials several peers, and may exit as soon as one of them has answered.
-                return tracing::debug!(%from, "a client abandoned its handshake");
+                return crate::debug!(%from, "a client abandoned its handshake");
             }
             return shared.complain(from, "it did not send its hello message in time");
         }

@@ -177,7 +177,7 @@ impl EndpointState {
     /// Says once in a while that somebody was turned away.
     pub(super) fn complain(&self, from: SocketAddr, why: &str) {
         if let Some(kept_back) = self.complaints.pass() {
-            tracing::warn!(%from, kept_back, "rejected a connection: {why}");
+            crate::warn!(%from, kept_back, "rejected a connection: {why}");
         }
     }
 

@@ -72,7 +72,7 @@ pub(super) async fn limit_lookups<T>(limit: Option<Duration>, lookups: impl Futu
 async fn watch(mut process: WatchReceiver<WatchedProcess>, limit: Option<Duration>) {
     // Until the data directory is open, there is no peer that could report a blocker.
     if timeout(BLOCKED_AFTER, process.changed()).await.is_err() {
-        tracing::warn!("the data directory has not opened yet; unless it is large, check its disk");
+        crate::warn!("the data directory has not opened yet; unless it is large, check its disk");
         if timeout(limit.unwrap_or(Duration::MAX), process.changed()).await.is_err() {
             exit(&announce("the data directory does not open. Check its disk.".into()));
         }
@@ -124,7 +124,7 @@ async fn sample(peer: &Peer, is_cpu_busy: bool) -> JobSample {
 }
 
 fn announce(why: String) -> JobError {
-    tracing::error!(%why, "giving up, because give-up-after has passed without progress");
+    crate::error!(%why, "giving up, because give-up-after has passed without progress");
     JobError::GaveUp(why)
 }
 
@@ -135,7 +135,7 @@ impl Job {
         if host.holds_lease() {
             // A departure waits only a few seconds for its savepoint.
             let outcome = peer.savepoint(SAVEPOINT_DEADLINE).await.map_err(|e| e.to_string());
-            tracing::info!(node = %peer.node_id(), ?outcome, "requested a savepoint before giving up");
+            crate::info!(node = %peer.node_id(), ?outcome, "requested a savepoint before giving up");
         }
         // A process with a cause does not vote to fail the job when its program ends.
         let cause = self.ended_by().unwrap_or(cause);

@@ -107,7 +107,7 @@ impl MergedSettings {
             ));
         } else {
             if self.empty_file.is_some() {
-                tracing::warn!("standin.toml contains no settings; starting a development cluster");
+                crate::warn!("standin.toml contains no settings; starting a development cluster");
             }
             let (builder, slot) = development::describe(self.peers(), arguments)?;
             http = http.map(|first| slot.own_port(first));
@@ -201,7 +201,7 @@ impl MergedSettings {
             |text: &String| HostPort::parse("contacts", text, 0).is_ok_and(|host| host.port() == 0);
         let public_port = advertise.as_ref().map_or(port, HostPort::port);
         if ![PEER_PORT, 0].contains(&public_port) && self.settings.contacts.iter().any(omits_port) {
-            tracing::warn!(
+            crate::warn!(
                 port = public_port,
                 "contacts without a port use port 7400, but this peer uses another"
             );
@@ -254,7 +254,7 @@ impl MergedSettings {
             ));
         }
         // Programs with certificates may rely on this to run all peers on one machine.
-        tracing::warn!(address = %own, "advertising a loopback address, which other machines cannot reach");
+        crate::warn!(address = %own, "advertising a loopback address, which other machines cannot reach");
         Ok(())
     }
 

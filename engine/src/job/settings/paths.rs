@@ -22,7 +22,7 @@ pub(super) fn expand(
     let expanded = expand_text(bare(text), base, home);
     // Such a directory may hold the data of an earlier run.
     if expanded.as_ref() != Ok(&literal) && literal.exists() {
-        tracing::warn!(setting, path = %literal.display(), "using a path literally, because it exists");
+        crate::warn!(setting, path = %literal.display(), "using a path literally, because it exists");
         return Ok(literal);
     }
     expanded.map_err(|why| format!("setting `{setting}`: {text:?} {why}"))
@@ -113,7 +113,7 @@ fn first_usable(own: &[PathBuf], shared: &Path, name: &Path) -> Result<PathBuf, 
         match created {
             Ok(()) => {
                 let state = if is_new { "a new" } else { "the existing" };
-                tracing::info!(dir = %dir.display(), "`data-dir` is not set; using {state} directory for this job");
+                crate::info!(dir = %dir.display(), "`data-dir` is not set; using {state} directory for this job");
                 return Ok(dir);
             }
             Err(e) => failures.push(format!("{} ({e})", dir.display())),

@@ -54,7 +54,7 @@ async fn refuse_variable(location: &Location) -> Result<(), String> {
     match location.list().await {
         Ok(savepoints) if savepoints.is_empty() => Err(refusal),
         Ok(_) => {
-            tracing::warn!(setting = "savepoints", path = %location, "using a path literally, because it exists");
+            crate::warn!(setting = "savepoints", path = %location, "using a path literally, because it exists");
             Ok(())
         }
         Err(e) => {

@@ -70,7 +70,7 @@ pub(super) fn warn_of_unknown_variables() {
         let is_ours = name.to_ascii_uppercase().starts_with("STANDIN_") && !bare(&value).is_empty();
         let is_known = is_setting(&name) || OTHER_VARIABLES.contains(&&*name);
         if is_ours && !is_known && !describes_service(&name, &value) {
-            tracing::warn!(variable = %Token::redact(&name), "ignoring an unknown environment variable");
+            crate::warn!(variable = %Token::redact(&name), "ignoring an unknown environment variable");
         }
     }
 }

@@ -51,7 +51,7 @@ pub(super) async fn permit_tasks(
         return Err(finished_error(stage));
     }
     let title = &stage.plan.name.title;
-    tracing::warn!(node = %stage.peer.node_id(), stage = title,
+    crate::warn!(node = %stage.peer.node_id(), stage = title,
         "the job has finished without the rest of this stage; waiting for the program to abandon it again");
     let wait = host.track_wait();
     wait.set(WaitCause::new(

@@ -119,7 +119,7 @@ impl Job {
                         self.note_failure(&error);
                         return Err(error);
                     }
-                    tracing::warn!(name, round, why = %lost,
+                    crate::warn!(name, round, why = %lost,
                         "a loop's step runs again because its calls may have been rolled back");
                     continue;
                 }

@@ -351,7 +351,7 @@ impl TaskLanes {
                 Ok(bytes) => lock(&attempt.data).progress = Some(Arc::new(bytes)),
                 Err(error) if values::is_gone(&error) => {
                     let (stage, task) = (&plan.name.title, attempt.task());
-                    tracing::warn!(
+                    crate::warn!(
                         stage,
                         task,
                         "a task's saved progress is lost; it starts from the beginning"
@@ -397,7 +397,7 @@ impl TaskLanes {
                 Some(deadline) if now >= deadline => {
                     if attempt.has_unencoded_progress() {
                         let (stage, task, grace) = (&self.stage.plan.name.title, attempt.task(), grace());
-                        tracing::warn!(
+                        crate::warn!(
                             stage,
                             task,
                             ?grace,

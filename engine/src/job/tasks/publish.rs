@@ -105,7 +105,7 @@ pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttem
         _ if is_failure => AttemptEnd::Failed(lost.to_string().into()),
         _ => {
             let (stage, task) = (&stage.plan.name.title, ended.attempt.task());
-            tracing::warn!(stage, task, why = %lost, "a task runs again because its calls may have been rolled back");
+            crate::warn!(stage, task, why = %lost, "a task runs again because its calls may have been rolled back");
             AttemptEnd::Stopped
         }
     };
@@ -167,7 +167,7 @@ pub(super) async fn ended(
             AttemptEnd::Failed(error) => {
                 let (why, input) = (codec::one_line(&error.message), stage.plan.inputs.describe(task));
                 let (node, stage) = (stage.peer.node_id(), &stage.plan.name.title);
-                tracing::warn!(%node, stage, task, %input, why, "a task attempt failed");
+                crate::warn!(%node, stage, task, %input, why, "a task attempt failed");
                 AttemptUpdate::Failed(FailedAttempt { task, why, is_permanent: error.is_permanent })
             }
             AttemptEnd::Done(result) => {

@@ -133,7 +133,7 @@ fn announce_reuse(stage: &ActiveStage) {
         let is_oldest =
             !workers.iter().any(|other| other.standing == Standing::Up && other.incarnation < own);
         if is_oldest {
-            tracing::warn!(node = %peer.node_id(), stage = title,
+            crate::warn!(node = %peer.node_id(), stage = title,
                 "reusing stored results from before this process started; a changed program does not recompute them");
         }
         is_oldest
@@ -168,7 +168,7 @@ fn announce_programs(stage: &ActiveStage, programs: &ProgramSet) {
     for program in programs.to_vec() {
         if lock(&stage.memory.programs).insert(program) && program != own {
             let stage = &stage.plan.name.title;
-            tracing::warn!(%node, stage, program, own, "using results that another program version has computed");
+            crate::warn!(%node, stage, program, own, "using results that another program version has computed");
         }
     }
 }

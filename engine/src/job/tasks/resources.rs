@@ -141,7 +141,7 @@ impl ResourceLease {
     pub(super) fn note_failure(&self) {
         for (resource, mut units) in self.pool.update(|allocator, now| allocator.note_failure(self.id, now)) {
             units.truncate(UNITS_SHOWN);
-            tracing::warn!(node = %self.pool.peer.node_id(), resource, ?units,
+            crate::warn!(node = %self.pool.peer.node_id(), resource, ?units,
                 "tasks keep failing on some units of a resource; those units get no tasks for a while");
         }
     }

@@ -31,7 +31,7 @@ impl DeadActors {
         });
         if let Some(actor) = lost.next() {
             let others = lost.count();
-            tracing::warn!(%actor, others, "an actor is lost: no member has a copy of its state");
+            crate::warn!(%actor, others, "an actor is lost: no member has a copy of its state");
         }
     }
 

@@ -100,10 +100,10 @@ impl ReliableLink for ReliableDelivery {
         let Some(calls) = self.0.upgrade() else { return };
         match &event {
             Event::DeadLetter { actor, from, message, why } => {
-                tracing::error!(%actor, %from, message, why, "a reliable message became a dead letter");
+                crate::error!(%actor, %from, message, why, "a reliable message became a dead letter");
             }
             Event::Undelivered { from, to, messages } => {
-                tracing::warn!(%from, %to, messages,
+                crate::warn!(%from, %to, messages,
                     "reliable messages were not delivered; the receiver or the sender was stopped");
             }
             Event::Postponed { actor, why } => return calls.report_postponed(actor.clone(), why.clone()),

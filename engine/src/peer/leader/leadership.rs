@@ -168,7 +168,7 @@ impl Leadership {
         let lapse = |effect| match effect {
             Effect::Lapsed { node, incarnation, term, silent } => {
                 let silent_ms = millis(silent);
-                tracing::warn!(%node, incarnation = incarnation.0, silent_ms,
+                crate::warn!(%node, incarnation = incarnation.0, silent_ms,
                     "a peer's lease has expired: marking it down");
                 let command = Command::MarkDown { node: node.clone(), incarnation, term, silent_ms };
                 Some(Lapse { node, term, command })

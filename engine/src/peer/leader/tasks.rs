@@ -145,7 +145,7 @@ impl LeaderTasks {
         }
         let Some(changing) = leader.leadership.begin_voter_change() else { return };
         if self.last_step.as_ref() != Some(&step) {
-            tracing::info!(step = self.in_words(&step), "changing the voters");
+            crate::info!(step = self.in_words(&step), "changing the voters");
             self.last_step = Some(step.clone());
         }
         let (consensus, seen) = (consensus.clone(), view.configuration.clone());
@@ -162,7 +162,7 @@ impl LeaderTasks {
                 VoterStep::Nothing => Ok(()),
             };
             if let Err(e) = done {
-                tracing::debug!(%e, "the change of voters will be retried");
+                crate::debug!(%e, "the change of voters will be retried");
             }
             drop(changing);
         });
@@ -322,7 +322,7 @@ impl LeaderTasks {
                     .max_by_key(|(_, m)| **m);
                 if let Some((to, _)) = best {
                     let node = self.owners.get(to).map(NodeId::as_str);
-                    tracing::warn!(to = node, "the leader cannot commit; transferring leadership");
+                    crate::warn!(to = node, "the leader cannot commit; transferring leadership");
                     let (consensus, to) = (consensus.clone(), *to);
                     leader.own.spawn(async move { consensus.hand_over(to).await });
                 }

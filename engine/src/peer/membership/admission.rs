@@ -174,7 +174,7 @@ impl Shared {
         match outcome.ok()?.1 {
             Response::Admitted(admission) => Some(JoinAnswer::admitted(admission, cluster_id)),
             Response::Refused(why) => {
-                tracing::info!(node = %join.node, %why, "an admission failed; the joining peer will retry");
+                crate::info!(node = %join.node, %why, "an admission failed; the joining peer will retry");
                 Some(JoinAnswer::Wait { retry_after_ms: millis(self.own.timing.heartbeat) })
             }
             _ => None,

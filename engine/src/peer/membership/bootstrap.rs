@@ -67,7 +67,7 @@ impl Shared {
                 if objection.is_none()
                     && let Some(disk) = self.sign_charter(Some(cluster_id)).await?
                 {
-                    tracing::info!(node = %disk.node, %cluster_id, "bootstrapped a cluster");
+                    crate::info!(node = %disk.node, %cluster_id, "bootstrapped a cluster");
                     return Ok(Some(disk));
                 }
                 objection

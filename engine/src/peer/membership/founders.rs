@@ -118,7 +118,7 @@ impl Shared {
         if let Some(transport) = self.rpc.transport() {
             transport.set_hello(None, None, None);
         }
-        tracing::info!(node = %self.own.node, "a bootstrap failed before its first log entry; starting again");
+        crate::info!(node = %self.own.node, "a bootstrap failed before its first log entry; starting again");
         Ok(true)
     }
 

@@ -45,7 +45,7 @@ impl Shared {
                 return;
             }
             if let Some([recovered, moved]) = self.hosting.start_summary.news(&mut told, self.own.now()) {
-                tracing::info!(node = %self.own.node, recovered, moved, "started more actors on this peer");
+                crate::info!(node = %self.own.node, recovered, moved, "started more actors on this peer");
             }
             self.gate.note();
             // What an actor does here could not be saved: better another peer runs it, and another disk has the copies.
@@ -118,7 +118,7 @@ impl Shared {
             Ok(Answer::Heartbeat(answer)) => Some(answer),
             Ok(_) => None,
             Err(e) => {
-                tracing::debug!(node = %self.own.node, %e, "no answer to a heartbeat");
+                crate::debug!(node = %self.own.node, %e, "no answer to a heartbeat");
                 None
             }
         };
@@ -181,7 +181,7 @@ impl Shared {
                     // machine was paused.
                     self.gate.close();
                 }
-                tracing::debug!(node = %self.own.node, ?why, "the lease was not granted");
+                crate::debug!(node = %self.own.node, ?why, "the lease was not granted");
             }
         }
     }

@@ -134,7 +134,7 @@ impl Shared {
             told = self.own.now();
             self.own.emit(Event::Unreached { addr });
             if self.finds_leader().await && is_alone() {
-                tracing::warn!(node = %self.own.node, %addr,
+                crate::warn!(node = %self.own.node, %addr,
                     "joined the cluster, but the leader cannot connect to this peer; check `advertise` and the \
                      firewall");
             }

@@ -239,7 +239,7 @@ impl Shared {
             Err(e) => Err(e.to_string()),
         };
         if let Err(why) = &answer {
-            tracing::debug!(node = %self.own.node, %addr, %why, "a contact does not answer");
+            crate::debug!(node = %self.own.node, %addr, %why, "a contact does not answer");
         }
         (addr, answer.ok())
     }
@@ -369,7 +369,7 @@ impl Shared {
 
     /// Tells the user and the log that a namesake lives.
     fn note_in_use(&self, addr: SocketAddr, incarnation: crate::id::Incarnation, retry_after_ms: u64) {
-        tracing::warn!(node = %self.own.node, %addr, incarnation = incarnation.0, retry_after_ms,
+        crate::warn!(node = %self.own.node, %addr, incarnation = incarnation.0, retry_after_ms,
             "another process has this node id; waiting for its lease to expire. If that process should keep \
              running, stop this one");
         self.own.emit(Event::NodeIdInUse { addr, incarnation, retry_after_ms });

@@ -143,7 +143,7 @@ impl Shared {
             let left = shared.leave(departure, deadline).await;
             // Nobody in this process receives the outcome of an operator's drain.
             if let (Departure::OperatorDrain, Err(WaitError::Undecided(why))) = (departure, &left) {
-                tracing::warn!(node = %shared.own.node, why, "the drain did not complete; this peer stops anyway");
+                crate::warn!(node = %shared.own.node, why, "the drain did not complete; this peer stops anyway");
             }
             drop(tell.send(left));
             if departure == Departure::OperatorDrain {
@@ -165,7 +165,7 @@ impl Shared {
         self.is_leaving.send_replace(true);
         let tasks_end = half();
         if tokio::time::timeout_at(tasks_end, self.is_leaving.closed()).await.is_err() {
-            tracing::warn!(node = %self.own.node, "leaving before the progress of all tasks is durable");
+            crate::warn!(node = %self.own.node, "leaving before the progress of all tasks is durable");
         }
         if departure != Departure::End {
             drop(tokio::time::timeout_at(tasks_end, self.serve_remote_tasks()).await);
@@ -173,7 +173,7 @@ impl Shared {
         }
         let drains = matches!(departure, Departure::Drain | Departure::OperatorDrain);
         if drains && tokio::time::timeout_at(half(), self.drain()).await.is_err() {
-            tracing::warn!(node = %self.own.node, "leaving before every actor could move");
+            crate::warn!(node = %self.own.node, "leaving before every actor could move");
         }
         let saved_by = if made(Mistake::BusyActorBlocksDeparture) { end } else { half() };
         drop(tokio::time::timeout_at(saved_by, self.save_all()).await);
@@ -182,7 +182,7 @@ impl Shared {
         self.leavers.note_unsaved(&unsaved);
         if let Some((actor, why)) = unsaved.first() {
             let (node, count) = (&self.own.node, unsaved.len());
-            tracing::warn!(%node, count, %actor, why, "leaving without saving the latest changes of some actors");
+            crate::warn!(%node, count, %actor, why, "leaving without saving the latest changes of some actors");
         }
         let Some(incarnation) = self.own.incarnation() else { return Err(WaitError::NotMember) };
         // Its lease ends for good before others may count on that.

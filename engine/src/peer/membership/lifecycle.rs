@@ -172,7 +172,7 @@ impl Shared {
     /// Ends this peer's attempt to join; `Builder::start` starts another peer in its place.
     fn ask_for_restart(&self, rename: Rename) {
         if rename == Rename::Taken {
-            tracing::info!(node = %self.own.node, "another machine has taken this node id; asking for another one");
+            crate::info!(node = %self.own.node, "another machine has taken this node id; asking for another one");
         }
         self.joining.rename.send_replace(Some(rename));
     }
@@ -197,9 +197,9 @@ impl Shared {
         consensus.found().await?;
         let command = Command::Found { cluster_id, settings: self.settings.clone() };
         match self.rpc.propose(command, FOUNDING_DEADLINE).await {
-            Ok(_) => tracing::info!(node = %self.own.node, %cluster_id, "bootstrapped a cluster"),
+            Ok(_) => crate::info!(node = %self.own.node, %cluster_id, "bootstrapped a cluster"),
             // It was done before, and others whose votes count by now are away.
-            Err(e) => tracing::info!(node = %self.own.node, %e, "could not bootstrap a cluster yet"),
+            Err(e) => crate::info!(node = %self.own.node, %e, "could not bootstrap a cluster yet"),
         }
         // A new cluster has no older release to go back to. Its first member is admitted after this.
         let next = |s: &State| {
@@ -274,7 +274,7 @@ impl Shared {
             fresh.write(self.store.as_ref()).await?;
         } else {
             if self.own.consensus().is_some() {
-                tracing::warn!(node = %self.own.node,
+                crate::warn!(node = %self.own.node,
                     "this disk is not the node's most recent one; discarding its log");
                 self.stop_consensus().await;
             }
@@ -299,9 +299,9 @@ impl Shared {
             joining
         });
         let incarnation = admission.incarnation.0;
-        tracing::info!(node = %self.own.node, incarnation, fresh_disk = !same_disk, "admitted");
+        crate::info!(node = %self.own.node, incarnation, fresh_disk = !same_disk, "admitted");
         if lock(&self.joining.pledger).is_starting_over(cluster_id) {
-            tracing::warn!(node = %self.own.node,
+            crate::warn!(node = %self.own.node,
                 "the cluster that answered earlier is gone, and a new one starts from the beginning; set \
                  `savepoints` to keep the work of a lost cluster");
         }

@@ -178,7 +178,7 @@ impl RpcClient {
             let known = own.remove(to).filter(|link| link.incarnation == dest.incarnation);
             let Some(why) = error else {
                 if known.is_some_and(|link| link.is_reported) {
-                    tracing::info!(node = %self.own.node, %to, "a blocked link is working again");
+                    crate::info!(node = %self.own.node, %to, "a blocked link is working again");
                 }
                 continue;
             };
@@ -194,7 +194,7 @@ impl RpcClient {
             if !link.is_reported && failing_for >= self.own.timing.lease * REPORTED_AFTER_LEASES {
                 link.is_reported = true;
                 let (node, seconds, relayed) = (&self.own.node, failing_for.as_secs(), self.relays.has(to));
-                tracing::warn!(%node, %to, seconds, relayed, %why, "cannot connect to a peer that is up");
+                crate::warn!(%node, %to, seconds, relayed, %why, "cannot connect to a peer that is up");
             }
             failing.insert(to.clone(), link);
         }

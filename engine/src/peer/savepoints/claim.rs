@@ -169,7 +169,7 @@ impl Shared {
         let has_won = savepoints.generations.append(records, &record).await?;
         if has_won {
             let (generation, wait) = (records.count() + 1, records.longest_lease_before(records.count() + 1));
-            tracing::info!(node = %self.own.node, generation, ?wait,
+            crate::info!(node = %self.own.node, generation, ?wait,
                 "claimed the next generation; waiting until the old cluster is guaranteed to have stopped");
         }
         Ok(has_won)
@@ -198,7 +198,7 @@ impl Shared {
         let Some((cluster_id, &Generation { base, .. })) = newest else { return Ok(()) };
         let (head, skipped) = Catalog::read(&savepoints.archive).await?.best(records).await?;
         for why in skipped {
-            tracing::warn!(node = %self.own.node, why, "recovering from an older savepoint");
+            crate::warn!(node = %self.own.node, why, "recovering from an older savepoint");
         }
         self.check_software(&head)?;
         let (state, reader) = match savepoints.archive.load(&head).await {

@@ -58,7 +58,7 @@ impl Shared {
         let Some(savepoints) = &self.savepoints else { return Ok(EntryStep::AskToJoin) };
         if disk.take_if(|_| self.is_superseded()).is_some() {
             // The disk is overwritten only once there is a new cluster. Until then, it is of use to a rescue.
-            tracing::info!(node = %self.own.node,
+            crate::info!(node = %self.own.node,
                 "the data directory belongs to an earlier generation, and is treated as empty");
             self.stop_consensus().await;
             (*lock(&self.own_disk), *greets_as) = Default::default();
@@ -129,7 +129,7 @@ impl Shared {
         disk.is_old = false;
         disk.write(self.store.as_ref()).await?;
         self.note_own_disk(&disk);
-        tracing::warn!(node = %disk.node, savepoint = name, age = ?age_by_date(head.taken_at_ms),
+        crate::warn!(node = %disk.node, savepoint = name, age = ?age_by_date(head.taken_at_ms),
             "restored the cluster from a savepoint; all later work is rolled back");
         Ok(disk)
     }

@@ -178,10 +178,10 @@ impl Shared {
         let problem = read.as_ref().err().map(|e| savepoints.describe(e));
         match (&problem, &contact.problem) {
             (Some(why), None) => {
-                tracing::warn!(node = %self.own.node, why, "cannot read the savepoint location");
+                crate::warn!(node = %self.own.node, why, "cannot read the savepoint location");
             }
             (None, Some(_)) => {
-                tracing::info!(node = %self.own.node, "the savepoint location is reachable again")
+                crate::info!(node = %self.own.node, "the savepoint location is reachable again")
             }
             _ => {}
         }
@@ -221,7 +221,7 @@ let own = describe_recovery(&savepoints.settings);
             return;
         }
         self.revoke_lease();
-        tracing::warn!(node = %self.own.node, generation,
+        crate::warn!(node = %self.own.node, generation,
             "the cluster is being restored from a savepoint; this process must start again");
         if let Some(restart) = savepoints.on_superseded.as_ref().filter(|_| !*self.is_leaving.borrow()) {
             restart();

@@ -78,7 +78,7 @@ impl Shared {
                 let cause = (!is_damage(&e))
                     .then(|| store_wait(&why, "Lost actors are restored once this is fixed."));
                 watch.store_wait.get_or_insert_with(|| self.own.waits.track()).set(cause);
-                tracing::error!(node = %self.own.node, why,
+                crate::error!(node = %self.own.node, why,
                     "actors are lost, and the cluster cannot be restored from a savepoint");
             }
         }
@@ -122,7 +122,7 @@ impl Shared {
             base: records.next_base(head.index),
             kind: GenerationKind::Closed { savepoint: None },
         };
-        tracing::warn!(node = %self.own.node, savepoint = %head.name(),
+        crate::warn!(node = %self.own.node, savepoint = %head.name(),
             "all copies of some actors are lost; rolling the cluster back to a savepoint");
         savepoints.generations.append(&records, &record).await.map(drop)
     }

@@ -111,12 +111,12 @@ impl Shared {
             match &mut outcome {
                 Ok(taken) => {
                     let took = self.own.now().since(began);
-                    tracing::info!(%node, name = taken.name, bytes = taken.bytes, ?took, "took a savepoint");
+                    crate::info!(%node, name = taken.name, bytes = taken.bytes, ?took, "took a savepoint");
                 }
                 Err(why) => {
                     why.truncate(why.floor_char_boundary(MAX_OBSTACLE_BYTES));
                     if before.is_none_or(|(_, before)| before != *why) {
-                        tracing::warn!(%node, why = why.as_str(), "could not take a savepoint");
+                        crate::warn!(%node, why = why.as_str(), "could not take a savepoint");
                     }
                 }
             }
@@ -144,7 +144,7 @@ impl Shared {
         let problem =
             prune.await.err().map(|e| savepoints.describe(format!("cannot delete old savepoints: {e}")));
         if let Some(why) = &problem {
-            tracing::warn!(node = %self.own.node, why, "could not delete old savepoints");
+            crate::warn!(node = %self.own.node, why, "could not delete old savepoints");
         }
         lock(&savepoints.contact).prune_problem = problem;
     }

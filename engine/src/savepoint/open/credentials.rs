@@ -151,7 +151,7 @@ impl RenewableClient {
             self.file.as_ref()?.read().filter(|it| Some(it.digest) != lock(&self.current).digest)?;
         let client = self.settings.client(&credentials.options).ok()?;
         *lock(&self.current) = CurrentClient { client, digest: Some(credentials.digest) };
-        tracing::info!("read new credentials for the savepoint location");
+        crate::info!("read new credentials for the savepoint location");
         Some(())
     }
 }

@@ -179,7 +179,7 @@ impl FlusherState {
         drop(work);
         self.pulse.paid(owed);
         done.map_err(|e| {
-            tracing::error!(error = %e, "the store could not sync and rejects further writes");
+            crate::error!(error = %e, "the store could not sync and rejects further writes");
             lock(&self.queue).failure.get_or_insert_with(|| FirstFailure::new(&e)).clone()
         })
     }

@@ -159,7 +159,7 @@ impl RocksStore {
     }
 
     fn stop(&self, e: &io::Error) {
-        tracing::error!(error = %e, "the store could not write and rejects further writes");
+        crate::error!(error = %e, "the store could not write and rejects further writes");
         self.flusher.fail(e);
     }
 
@@ -234,11 +234,7 @@ impl RocksStore {
 fn warn_of_few_files() {
     let allowed = getrlimit(Resource::Nofile).current;
     if let Some(allowed) = allowed.filter(|allowed| *allowed < OPEN_FILES) {
-        tracing::warn!(
-            allowed,
-            wanted = OPEN_FILES,
-            "the limit on open files is too low: the store may fail"
-        );
+        crate::warn!(allowed, wanted = OPEN_FILES, "the limit on open files is too low: the store may fail");
     }
 }
 

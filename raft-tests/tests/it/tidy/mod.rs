@@ -7,6 +7,7 @@ use std::process::Command;
 
 mod ignored;
 mod layers;
+mod logging;
 mod packages;
 mod pages;
 mod randomness;
@@ -258,7 +259,7 @@ fn nothing_was_left_behind() {
 /// The texts of a file's warnings and errors, each up to its first value or clause.
 fn log_lines(source: &Source) -> Vec<(usize, String)> {
     let code: String = source.shipped().flat_map(|(_, line)| [line.trim_start(), "\n"]).collect();
-    let calls = ["tracing::warn!(", "tracing::error!(", "crate::warn!(", "crate::error!(", "crate::alert!("];
+    let calls = ["crate::warn!(", "crate::error!(", "crate::alert!("];
     let calls = calls.iter().flat_map(|call| code.match_indices(call).map(|(at, _)| at));
     let text = |at: usize| {
         let call = code[at..].split(");\n").next().unwrap_or_default().replace("\\\n", "");
