@@ -1,5 +1,6 @@
 //! Remembers calls to actors that are lost or have failed, because they may be why a job's program has ended.
 
+use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -20,7 +21,7 @@ impl DeadActors {
     }
 
     /// Takes the events of newly applied log entries, each with its index, and logs the losses among them.
-    pub(crate) fn note_events(&self, events: &[(u64, Event)], me: Incarnation) {
+    pub(crate) fn note_events(&self, events: &VecDeque<(u64, Event)>, me: Incarnation) {
         let is_death = |event: &Event| matches!(event, Event::ActorLost { .. } | Event::ActorFailed { .. });
         if events.iter().any(|(at, event)| *at > me.0 && is_death(event)) {
             self.has_seen_death.store(true, Ordering::Relaxed);
