@@ -171,7 +171,8 @@ impl Pledger {
     /// Pledges to `ballot`, if one is given and this process is free to do so, and describes this process.
     pub fn answer(&mut self, ballot: Option<Ballot>, has_data: bool, now: Mono) -> PledgeStatus {
         self.forget_old_callers(now);
-        let is_recent = |heard: Mono| now.since(heard) < self.lease * LISTEN_LEASES;
+        let listen_for = self.lease * LISTEN_LEASES;
+        let is_recent = |heard: Mono| now.since(heard) < listen_for;
         let knows_cluster = has_data || self.has_signed || self.heard_of_cluster.is_some_and(is_recent);
         let supersedes = |new: &Ballot| {
             self.pledge().is_none_or(|old| old.candidate == new.candidate && old.attempt < new.attempt)
