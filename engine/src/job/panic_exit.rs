@@ -3,7 +3,6 @@
 //! The process does not wait for `main`, which may be busy or waiting for the task that panicked. It does not leave
 //! gracefully either, so the cluster sees an ordinary crash and no vote to fail the job.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use tokio::runtime::Handle;
 
@@ -11,7 +10,7 @@ use crate::error::unavailable;
 use crate::job::exit::exit;
 use crate::job::{Job, JobError};
 use crate::lock::lock;
-use crate::task::describe_library_panic;
+use crate::task::PanicMonitor;
 
 impl Job {
     /// Calls [`Job::exit_if_panicked`] on `thread` when the peer fails or stops.
@@ -33,11 +32,11 @@ impl Job {
     }
 }
 
-/// Runs the body of a thread without which the process cannot continue.
-pub(super) fn run_essential(body: impl FnOnce()) {
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(body)) {
-        exit_after_panic(&describe_library_panic(&*panic), None);
-    }
+/// Runs code that belongs to no peer. A panic in it, or in a task that it spawns, ends the process.
+pub(super) fn run_essential<T>(body: impl FnOnce() -> T) -> T {
+    let mut panics = PanicMonitor::new();
+    panics.on_panic(|why| exit_after_panic(why, None));
+    panics.run(body)
 }
 
 /// A process that was already stopping keeps the status of that cause, so a drained one is not restarted.

@@ -10,6 +10,7 @@ use crate::job::ending::JobEnding;
 use crate::job::exit::exit_with_runtime;
 use crate::job::gather::gather;
 use crate::job::give_up::Watchdog;
+use crate::job::panic_exit::run_essential;
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, progress_bar, restart, signals};
 use crate::peer::Builder;
@@ -107,7 +108,7 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         } = described;
         let is_refused = builder.claim_with_arguments((!arguments.is_ignored).then_some(arguments.digest));
         let builder = builder.on_superseded(restart::prepare());
-        let watchdog = Watchdog::start(give_up_after, thread);
+        let watchdog = run_essential(|| Watchdog::start(give_up_after, thread));
         let peer = match watchdog.watch_peers(builder).start().await {
             // A peer without a name of its own joins while it starts.
             Err(_) if is_refused() => {
