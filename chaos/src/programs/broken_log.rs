@@ -6,7 +6,10 @@ use tracing::subscriber::DefaultGuard;
 /// Breaks the log of all simulated processes until the guard is dropped.
 pub fn break_log() -> DefaultGuard {
     let writer = || {
-        assert!(Process::current().is_none(), "an injected failure of the log");
+        if Process::current().is_some() {
+            // Unlike `panic!`, this prints no backtrace for each event.
+            std::panic::resume_unwind(Box::new("an injected failure of the log"));
+        }
         std::io::sink()
     };
     let subscriber = tracing_subscriber::fmt().with_env_filter("info,chaos=off").without_time();

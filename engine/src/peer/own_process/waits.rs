@@ -63,6 +63,9 @@ impl WaitRegistry {
 
     /// The oldest wait of each kind, with causes before their symptoms.
     pub(crate) fn blockers(&self, node: &NodeId) -> Vec<Blocker> {
+        if canary::made(Mistake::BlockerNeverReported) {
+            return vec![];
+        }
         let now = self.clock.now();
         let active = lock(&self.active);
         let mut overdue =
@@ -95,7 +98,7 @@ impl TrackedWait {
 
     /// Starts the wait, or changes its cause and keeps its start time. `None` ends it.
     pub(crate) fn set(&self, cause: impl Into<Option<WaitCause>>) {
-        let cause = cause.into().filter(|_| !canary::made(Mistake::BlockerNeverReported));
+        let cause = cause.into();
         if cause.is_none() && canary::made(Mistake::BlockerNeverCleared) {
             return;
         }
