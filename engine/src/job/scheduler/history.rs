@@ -124,7 +124,9 @@ impl Suspicion {
 
     /// Whether only one such task should run at a time, so that their crashes do not excuse each other.
     pub(super) fn is_prime_suspect(&self) -> bool {
-        self.was_alone && self.extension.crashes.min(self.extension.losses) >= 2
+        let CrashRecord { crashes, losses, .. } = self.extension;
+        // Such tasks on all machines look like outages, and differ only in that they keep recurring.
+        self.was_alone && crashes >= if losses >= 2 { 2 } else { 4 }
     }
 }
 

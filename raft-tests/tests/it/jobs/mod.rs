@@ -21,6 +21,7 @@ mod resources;
 mod restarts;
 mod revisions;
 mod scheduling;
+mod stalled_stages;
 mod stalls;
 mod swaps;
 mod task_failures;

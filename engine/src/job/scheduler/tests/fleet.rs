@@ -134,7 +134,7 @@ impl RandomFleet {
         let finished = self.tasks_older_than(process, self.plan.task_seconds);
         let busy = self.tasks_older_than(process, 0).len() - finished.len();
         let results = finished.into_iter().flat_map(|task| done(task, 0).results).collect();
-        self.bench.sync(
+        self.bench.try_sync(
             process,
             self.plan.lanes - busy as u32,
             TaskUpdates { results, ..TaskUpdates::default() },
@@ -157,7 +157,7 @@ impl RandomFleet {
     /// Runs the stage to its end. Exactly the poisonous tasks must fail.
     fn finish(&mut self) {
         while !self.bench.read().1 {
-            assert!(self.bench.now.0 < 200_000 * 1_000_000_000, "no end: {:?}", self.bench.reason());
+            assert!(self.bench.now.0 < 50_000 * 1_000_000_000, "no end: {:?}", self.bench.reason());
             (0..20).for_each(|_| self.advance());
         }
         for record in self.bench.read().0 {
@@ -252,7 +252,7 @@ fn a_task_that_outlasts_every_machine_is_reported_until_one_lasts() {
 #[test]
 #[ignore = "make test-long"]
 fn soak_random_fleets_fail_exactly_the_poisonous_tasks() {
-    for scenario in [poisonous_tasks, large_tasks, broken_machine, harmless_tasks] {
-        (0..400).for_each(scenario);
-    }
+    let scenarios: [fn(u64); 4] = [poisonous_tasks, large_tasks, broken_machine, harmless_tasks];
+    let fails = |seed: &u64| std::panic::catch_unwind(|| scenarios.map(|scenario| scenario(*seed))).is_err();
+    assert_eq!(Vec::from_iter((0..400).filter(fails)), [0_u64; 0]);
 }

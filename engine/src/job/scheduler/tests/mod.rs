@@ -155,15 +155,24 @@ impl SchedulerBench {
 
     /// Sends a report and obeys the reply. Returns the revoked tasks and the new ones.
     fn sync(&mut self, process: u64, idle: u32, updates: TaskUpdates) -> (TaskSet, Vec<Assignment>) {
+        self.try_sync(process, idle, updates).unwrap()
+    }
+
+    /// Returns nothing if the process must send the report again.
+    fn try_sync(
+        &mut self,
+        process: u64,
+        idle: u32,
+        updates: TaskUpdates,
+    ) -> Option<(TaskSet, Vec<Assignment>)> {
         let message = self.message(process, idle, updates);
-        let TaskOrders { revoked, mut resumed, fresh, .. } =
-            self.step(|s, step| s.sync(message, step)).unwrap();
+        let TaskOrders { revoked, mut resumed, fresh, .. } = self.step(|s, step| s.sync(message, step))?;
         resumed.extend(fresh.iter().map(|task| Assignment { task, ..Assignment::default() }));
         let held = self.held.entry(process).or_default();
         held.retain(|task, _| !revoked.contains(*task));
         held.extend(resumed.iter().map(|assignment| (assignment.task, assignment.fence)));
         self.started.extend(resumed.iter().map(|assignment| ((process, assignment.task), self.now)));
-        (revoked, resumed)
+        Some((revoked, resumed))
     }
 
     fn take(&mut self, process: u64, idle: u32) -> Vec<u32> {
