@@ -124,7 +124,11 @@ impl<A> StageRunner<A> {
                 self.reports.is_awaiting_tasks = false;
                 self.reports.last = None;
             }
-            RunnerInput::Close => self.phase = RunnerPhase::Closing,
+            RunnerInput::Close => {
+                self.phase = RunnerPhase::Closing;
+                // Without another report, the scheduler would keep showing the stage as blocked.
+                self.reports.last.take_if(|last| !last.demand.is_able);
+            }
             RunnerInput::Abort => self.phase = RunnerPhase::Closed,
         }
         effects
