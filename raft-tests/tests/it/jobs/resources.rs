@@ -2,6 +2,7 @@
 
 use futures_util::future::{try_join, try_join_all};
 use standin::job::{self, Job, Map, Task};
+use standin::testing::Cluster;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};

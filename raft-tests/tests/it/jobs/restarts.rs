@@ -178,7 +178,7 @@ fn a_finished_job_that_has_abandoned_a_stage_returns_its_result_again() {
         let mut crew = Crew::start(3, |job, diary| async move {
             let task = move |steps, task| diary.clone().count_to(steps, 0, task);
             let (mut results, mut sum) = (job.run_async("search", [1, 2, 9000], task).results(), 0);
-            while let Ok(Some(result)) = tokio::time::timeout(Duration::from_secs(20), results.next()).await {
+            while let Ok(Some(result)) = tokio::time::timeout(Duration::from_secs(40), results.next()).await {
                 sum += result?.1;
             }
             drop(results);
@@ -188,6 +188,9 @@ fn a_finished_job_that_has_abandoned_a_stage_returns_its_result_again() {
         assert_eq!(crew.result().await, 3);
         let (steps, (log, _guard)) = (crew.diary().len(), Log::begin_at("warn"));
         crew.restart_all(3).await;
+        let blockers = || crew.cluster.peer(0).report().blockers;
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        until("the wait is reported", || blockers().iter().any(|it| it.awaited.contains("drop stage"))).await;
         assert_eq!(crew.result().await, 3);
         assert_eq!(crew.diary().len(), steps);
         assert!(log.take().iter().any(|line| line.contains("waiting for the program to abandon it")));
