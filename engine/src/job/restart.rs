@@ -35,7 +35,10 @@ pub(super) fn prepare() -> impl Fn() + Send + Sync + 'static {
         match replacement_input() {
             Ok(Some(input)) => _ = command.stdin(input),
             Ok(None) => {}
-            Err(error) => return crate::error!(%error, "cannot restart the program"),
+            Err(error) => {
+                crate::error!(%error, "cannot restart the program");
+                return;
+            }
         }
         log::print("standin: the cluster is being restored from a savepoint; restarting");
         log::flush();

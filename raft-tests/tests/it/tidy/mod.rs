@@ -304,7 +304,7 @@ fn each_rule_finds_what_it_forbids() {
     );
     assert_eq!(found("engine/src/a.rs", "/// The same.\npub(super) fn a()", documentation), 0);
     let (warning, error) =
-        ("tracing::warn!(a = %b, \"it is {x}; so\")", "tracing::error!(%e, \"one \\\n line: {e}\")");
+        ("crate::warn!(a = %b, \"it is {x}; so\")", "crate::error!(%e, \"one \\\n line: {e}\")");
     let logs = log_lines(&Source::new("engine/src/a.rs".to_owned(), format!("f();\n{warning};\n{error};\n")));
     assert_eq!(logs, [(2, "it is".to_owned()), (3, "one line".to_owned())]);
     let parent = Source::new(
