@@ -24,7 +24,7 @@ use crate::error::{CallError, Reason};
 use crate::id::{Incarnation, NodeId};
 use crate::job::arguments::{DeclareArguments, JobArguments};
 use crate::job::codec::{decode, encode, encode_unchecked};
-use crate::job::retry::{may_retry, retrying_as};
+use crate::job::retry::{may_retry, retrying};
 use crate::job::stored_outcome::FindOutcome;
 use crate::job::verdict::{CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
 use crate::job::{Job, JobError, Worker};
@@ -258,7 +258,7 @@ impl Job {
         let mut ask = move || peer.ask(name, message.clone()).boxed();
         let create = || peer.create_if_absent(KEY, JobEnding::default(), Placement::Spread).boxed();
         loop {
-            let error = match retrying_as(peer, what, &mut ask).await {
+            let error = match retrying(peer, what, &mut ask).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
@@ -269,7 +269,7 @@ impl Job {
             if !is_missing(&error) {
                 return Err(self.why(error));
             }
-            retrying_as(peer, what, create).await.map_err(|error| self.why(error))?;
+            retrying(peer, what, create).await.map_err(|error| self.why(error))?;
             sleep(JOB_POLL.0).await;
         }
     }
@@ -309,7 +309,7 @@ impl Job {
         self.inner.end.awaits_outcome.store(true, Ordering::Release);
         loop {
             let has_handled_failure = lock(&self.inner.end.failure).is_some();
-            let has_handled_failure = has_handled_failure || self.host().unrepaired_actor().is_some();
+            let has_handled_failure = has_handled_failure || self.host().unrepaired_actor().await.is_some();
             let waits = ProcessStance::Waits { has_handled_failure };
             match self.propose(result.take().map_or(waits, ProcessStance::Finishes)).await? {
                 RunVerdict::Finished(agreed, by) => {

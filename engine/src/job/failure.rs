@@ -130,8 +130,8 @@ impl Job {
         let is_outdated = self.inner.stages.is_outdated.load(Ordering::Acquire);
         let noted = lock(&self.inner.end.failure).take().filter(|_| !is_outdated);
         // Supervisors restart such processes at different times, so their votes need the full time to overlap.
-        let dead_actor = || Some((self.host().unrepaired_actor()?, VOTE_LEASES));
-        let failure = match (self.ended_by(), noted.map(|why| (why, leases)).or_else(dead_actor)) {
+        let dead_actor = self.host().unrepaired_actor().await.map(|why| (why, VOTE_LEASES));
+        let failure = match (self.ended_by(), noted.map(|why| (why, leases)).or(dead_actor)) {
             (Some(JobError::Failed(why)), _) => Some(why),
             (None, Some((why, leases))) if !self.is_finished() => {
                 let wait = self.host().timing().lease * leases;

@@ -18,15 +18,8 @@ pub(super) fn may_retry(peer: &Peer, error: &CallError) -> bool {
 }
 
 /// Repeats a call until it succeeds, or fails for a reason that is not transient. Failures that persist are a blocker.
-pub(super) async fn retrying<T, F>(peer: &Peer, call: impl FnMut() -> F) -> Result<T, CallError>
-where
-    F: Future<Output = Result<T, CallError>>,
-{
-    retrying_as(peer, "a call to the job's stored data", call).await
-}
-
-/// [`retrying`], where `what` names the call in the blocker.
-pub(super) async fn retrying_as<T, F>(
+/// `what` names the call in that blocker.
+pub(super) async fn retrying<T, F>(
     peer: &Peer,
     what: &str,
     mut call: impl FnMut() -> F,

@@ -14,7 +14,7 @@ use crate::error::{CallError, Reason};
 use crate::id::Incarnation;
 use crate::job::ending::is_missing;
 use crate::job::failure::AreFailuresCurrent;
-use crate::job::retry::retrying_as;
+use crate::job::retry::retrying;
 use crate::job::scheduler::messages::{
     AwaitTasks, ConfirmFailures, ReadStage, StageNews, SyncTasks, TaskOrders, archive_key,
 };
@@ -126,8 +126,7 @@ where
 {
     let name = name()?;
     loop {
-        match retrying_as(peer, "a call to the scheduler", || peer.ask(&name, message.clone()).boxed()).await
-        {
+        match retrying(peer, "a call to the scheduler", || peer.ask(&name, message.clone()).boxed()).await {
             // The scheduler keeps neither waiting callers nor their replies across a failover.
             Err(error) if matches!(error.reason, Reason::ReplyGone | Reason::NotAnswered) => {
                 tokio::time::sleep(JOB_POLL.0).await;
@@ -137,7 +136,7 @@ where
             outcome => return outcome,
         }
         let create = || peer.create_if_absent(KEY, SchedulerActor::default(), Placement::Spread).boxed();
-        retrying_as(peer, "the creation of the scheduler", create).await?;
+        retrying(peer, "the creation of the scheduler", create).await?;
     }
 }
 

@@ -88,7 +88,7 @@ pub(super) fn put<'a>(
 pub(super) async fn put_part(peer: &Peer, key: &str, number: u64, bytes: &[u8]) -> Result<(), CallError> {
     let name = part(key, number)?;
     let mut is_first = true;
-    retrying(peer, || {
+    retrying(peer, "a write of the job's data", || {
         // Keeping the part here saves a transfer. If that fails, another peer may do better, unless its disk is full.
         let stays = std::mem::take(&mut is_first) || !peer.job_host().has_space_elsewhere();
         let placement = if stays { Placement::Here } else { Placement::Spread };
@@ -124,7 +124,7 @@ pub(super) async fn get_part(
     range: ReadPart,
 ) -> Result<Vec<u8>, CallError> {
     let name = part(key, number)?;
-    retrying(peer, || peer.ask(&name, range).boxed()).await.map(ByteBuf::into_vec)
+    retrying(peer, "a read of the job's data", || peer.ask(&name, range).boxed()).await.map(ByteBuf::into_vec)
 }
 
 pub(super) async fn resolve(peer: &Peer, payload: Payload) -> Result<Vec<u8>, CallError> {
@@ -153,7 +153,7 @@ pub(super) async fn delete(peer: &Peer, values: &[ValueRef]) -> Result<(), CallE
 pub(super) async fn delete_parts(peer: &Peer, names: Vec<ActorRef<ValuePart>>) -> Result<(), CallError> {
     let stop = |name: ActorRef<ValuePart>| {
         async move {
-            match retrying(peer, || peer.stop(&name).boxed()).await {
+            match retrying(peer, "the deletion of unused data", || peer.stop(&name).boxed()).await {
                 Err(error) if !is_missing(&error) => Err(error),
                 _ => Ok(()),
             }

@@ -33,7 +33,7 @@ impl Shared {
                 self.note_gone();
             }
             if let Some(me) = self.own.incarnation() {
-                self.calls.dead_actors.note_events(&changes.events, me);
+                self.calls.dead_actors.note_events(&changes.events, index, me);
             }
             for (at, event) in changes.events {
                 // What happened before this process came is no news to its user.

@@ -95,7 +95,7 @@ impl Calls {
         let found = |s: &State| s.actors.line(actor).map(|line| LocatedActor::new(s, &line, me));
         let (found, index) = self.own.applied()?.read_at(|s, index, _| (found(s), index));
         if let Some(LocatedActor { obstacle: Some(Route::Lost | Route::Failed), .. }) = found {
-            self.dead_actors.note_call(actor);
+            self.dead_actors.note_call(actor, index);
         }
         Some((found, index))
     }

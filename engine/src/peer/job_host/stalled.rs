@@ -27,8 +27,9 @@ impl JobHost<'_> {
 
     /// Describes an actor that this process has called, and that has been lost or failed since before it started. A
     /// program that repairs its actors when it starts thus gets one restart to do so.
-    pub(crate) fn unrepaired_actor(self) -> Option<String> {
-        self.describe_dead_actor(&self.shared.calls.dead_actors.called_after_restart()?)
+    pub(crate) async fn unrepaired_actor(self) -> Option<String> {
+        let called = self.shared.calls.dead_actors.called_after_restart();
+        self.describe_dead_actor(&tokio::time::timeout(self.timing().lease, called).await.ok()??)
     }
 
     /// Starts the actors here that wait for a member that left at least `away` ago.

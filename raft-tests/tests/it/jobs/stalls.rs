@@ -170,6 +170,9 @@ fn a_member_that_misses_the_end_says_that_the_job_may_have_finished() {
         cluster.heal_all();
         expect_blocker(cluster.peer(2), Some((BlockerKind::Majority, ""))).await;
         let blockers = cluster.peer(2).report().blockers;
-        assert!(matches!(&blockers[..], [only] if only.advice.contains("may have finished")), "{blockers:?}");
+        assert!(
+            matches!(&blockers[..], [only] if only.advice.contains("result, stop this process")),
+            "{blockers:?}"
+        );
     });
 }
