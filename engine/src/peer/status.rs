@@ -279,6 +279,8 @@ fn note_members(status: &mut Status, state: &State, view: &crate::raft::View) {
     status.members = state
         .members
         .iter()
+        // Programs count the members to learn how many machines have joined.
+        .filter(|(_, m)| !m.is_unclaimed_seat())
         .map(|(node, m)| {
             let member = MemberStatus {
                 incarnation: m.incarnation,

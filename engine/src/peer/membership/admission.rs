@@ -114,7 +114,7 @@ impl Shared {
             return first;
         }
         if consensus.applied().read(|s| kept_disk(s, &join).is_some()) {
-            self.note_restart(&join.node);
+            self.note_restart(&join);
         }
         let LeaseVerdict { admission, was_heard, silent } = self.leader.leadership.admit(&join.node)?;
         let silent_ms = known.map_or(0, |down_ms| down_ms.max(millis(silent)));

@@ -81,8 +81,9 @@ pub(crate) struct JoinState {
     pub(crate) objection: Mutex<Option<Objection>>,
     pub(crate) seat_offered: Notify,
     pub(crate) rename: watch::WatchSender<Option<Rename>>,
-    /// Until when the leader reserves the names of members that are restarting on their disks.
-    pub(crate) restarts: Mutex<VecMap<NodeId, Mono>>,
+    /// Until when the leader reserves the names of members that are restarting on their disks, and the nonces
+    /// of the new processes.
+    pub(crate) restarts: Mutex<VecMap<NodeId, (Mono, u128)>>,
     /// The leader assigns one name at a time, so that a process that asks through two contacts gets only one.
     pub(crate) assigning: tokio::sync::Mutex<()>,
     /// Each admission that the leader decides shares this lock, and finalizing an upgrade takes it exclusively.

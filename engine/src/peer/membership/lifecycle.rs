@@ -301,7 +301,7 @@ impl Shared {
         let incarnation = admission.incarnation.0;
         crate::info!(node = %self.own.node, incarnation, fresh_disk = !same_disk, "admitted");
         if lock(&self.joining.pledger).is_starting_over(cluster_id) {
-            crate::warn!(node = %self.own.node,
+            crate::alert!(node = %self.own.node,
                 "the cluster that answered earlier is gone, and a new one starts from the beginning; set \
                  `savepoints` to keep the work of a lost cluster");
         }

@@ -77,7 +77,7 @@ impl Shared {
                     || self.may_not_have_asked(node));
             *tenure = match leadership.admission(node)? {
                 _ if is_handing_over => Tenure::Departing,
-                _ if self.is_restarting(node) => Tenure::Silent,
+                _ if self.is_restarting(node, member) => Tenure::Silent,
                 AdmissionDecision::Free { .. } if self.is_arriving(node, member) => Tenure::Silent,
                 AdmissionDecision::Free { .. } if *node != self.own.node => Tenure::Vacant,
                 AdmissionDecision::Wait { retry_after, .. } | AdmissionDecision::NotReady { retry_after }
@@ -93,10 +93,10 @@ impl Shared {
     }
 
     /// Records that a member's own disk waits for the lease of its previous process to expire.
-    pub(super) fn note_restart(&self, node: &NodeId) {
+    pub(super) fn note_restart(&self, join: &Join) {
         let (mut restarts, now) = (lock(&self.joining.restarts), self.own.now());
-        restarts.retain(|_, until| now < *until);
-        restarts.insert(node.clone(), now + self.own.timing.lease * 2);
+        restarts.retain(|_, (until, _)| now < *until);
+        restarts.insert(join.node.clone(), (now + self.own.timing.lease * 2, join.nonce));
     }
 
     /// Whether a member has just been given its name, and has not shown yet that it works. Before its first heartbeat
@@ -119,8 +119,10 @@ impl Shared {
             && (!has_worked() || self.own.state(is_restored) == Some(true))
     }
 
-    fn is_restarting(&self, node: &NodeId) -> bool {
-        lock(&self.joining.restarts).get(node).is_some_and(|until| self.own.now() < *until)
+    fn is_restarting(&self, node: &NodeId, member: &Member) -> bool {
+        let has_restarted = |nonce| member.nonce == nonce && self.leader.leadership.at_work().contains(node);
+        let restart = lock(&self.joining.restarts).get(node).copied();
+        restart.is_some_and(|(until, nonce)| self.own.now() < until && !has_restarted(nonce))
     }
 
     /// Whether a member has left so recently that it may not have asked for permission to stop yet.

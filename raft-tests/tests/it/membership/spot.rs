@@ -2,6 +2,7 @@
 
 use standin::id::NodeId;
 use standin::job::{self, Job, JobError, TaskError};
+use standin::report::BlockerKind;
 use standin::testing::{IdenticalMachines, World};
 use standin::{Builder, Peer, Placement, Standing, Status};
 use std::collections::BTreeSet;
@@ -132,6 +133,26 @@ fn a_job_starts_short_after_a_minute_and_only_on_the_larger_side_of_a_partition(
         assert_eq!(group.machines.clusters(), 1);
         group.world.network().heal_all();
         group.all_vote(PATIENCE, "healed").await;
+    });
+}
+
+#[test]
+fn a_machine_that_finds_no_cluster_has_a_blocker_until_it_joins() {
+    on_simulated_ground(async {
+        let mut group = SpotGroup::new(World::new(9), 3);
+        group.are_named = true;
+        group.start(0..1).await;
+        sleep(PAST_WAITING).await;
+        let peer = group.peer(0);
+        let blocker = peer.report().blockers.remove(0);
+        assert_eq!(blocker.kind, BlockerKind::Startup);
+        assert!(blocker.awaited.ends_with("expects 3 empty machines, and it has found 1"), "{blocker:?}");
+        assert!(blocker.advice.ends_with("exited with its result, stop this process."), "{blocker:?}");
+        group.start(1..3).await;
+        until("three members are listed", || peer.status().members.len() == 3).await;
+        assert!(peer.status().members.values().all(|member| member.standing == Standing::Up));
+        group.all_vote(PATIENCE, "complete").await;
+        until("the blocker is gone", || peer.report().blockers.is_empty()).await;
     });
 }
 
