@@ -75,8 +75,8 @@ impl Shared {
             Some(why) if why.contains(BRING_BACK) => {
                 let recovery = RecoveryPath::of(self.savepoint_report().as_ref()).without_majority();
                 let advice = format!(
-                    "Restart the missing machines, or repair the network to them. {recovery} If they have exited \
-                     with a job's result, stop this process."
+                    "Restart the missing machines, or repair the network to them. {recovery} If the machines have \
+                     exited with a job's result, stop this process."
                 );
                 (format!("a majority of the voters: {why}"), advice)
             }

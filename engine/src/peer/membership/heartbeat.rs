@@ -64,8 +64,9 @@ impl Shared {
         let disk_is_full = level >= Level::DEPARTURES && self.disks.is_full.load(Ordering::Relaxed);
         let unreachable = if level >= Level::DEPARTURES { self.rpc.blocked_links.own() } else { vec![] };
         let problem = self.own.problems.own().filter(|_| level >= Level::DEPARTURES);
-        let blockers =
-            if level >= Level::DEPARTURES && carries_blockers(seq) { self.own_blockers() } else { vec![] };
+        // A wait for the lease is over by the time the leader accepts this heartbeat.
+        let shares_blockers = level >= Level::DEPARTURES && carries_blockers(seq) && self.gate.is_open();
+        let blockers = if shares_blockers { self.own_blockers() } else { vec![] };
         let heartbeat = Heartbeat {
             node: self.own.node.clone(),
             incarnation: admission.incarnation,
