@@ -74,7 +74,7 @@ fn tasks_that_run_out_of_memory_together_are_named_and_finish() {
         })
         .await;
         let (mut crashes, begun) = ([0; 3], Instant::now());
-        while !crew.is_done() {
+        while !crew.is_done() || (0..3).any(|at| crew.has_crashed(at)) {
             let crashed = Vec::from_iter((0..3).filter(|at| crew.has_crashed(*at)));
             crashed.iter().for_each(|at| crew.kill(*at));
             for at in crashed {
