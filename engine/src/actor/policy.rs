@@ -93,8 +93,8 @@ pub struct Policy {
     pub outbox: Outbox,
     /// What happens to an actor while its home node is unavailable. By default it waits. The
     /// [creation options](crate::CreateOptions) can override this for an individual actor. If this field is
-    /// [`FailoverPolicy::Wait`], [`Builder::default_failover`](crate::Builder::default_failover) applies. In a job whose
-    /// machines get their node ids from the cluster, actors fail over after 10 s unless the policy sets this field.
+    /// [`FailoverPolicy::Wait`], [`Builder::default_failover`](crate::Builder::default_failover) applies. In a job
+    /// with automatic node ids, actors fail over after 10 s unless the policy sets this field.
     pub down: FailoverPolicy,
     /// The maximum number of times that the actor is restarted after consecutive panics. The default, `None`, restarts
     /// it indefinitely.

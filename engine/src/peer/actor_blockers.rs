@@ -55,28 +55,34 @@ fn blocker_kind(actor_kind: &str, stall: &ActorStall<'_>) -> Option<BlockerKind>
 /// What is awaited, and what a person can do.
 pub(super) fn describe_stall(actor: &ActorId, stall: &ActorStall<'_>) -> (String, String) {
     match stall {
-        ActorStall::Lost => (
-            format!("the actor {actor}, which is lost: no member has a copy of its state"),
-            format!(
-                "Restart a replaced machine with its old data directory, restore a savepoint, or start again with \
-                 empty data directories.{}",
-                if actor.kind().starts_with("standin.") { "" } else { " The program can also stop the actor and create it again." }
-            ),
-        ),
+        ActorStall::Lost => {
+            let is_internal = actor.kind().starts_with("standin.");
+            let repair =
+                if is_internal { "" } else { " The program can also stop the actor and create it again." };
+            (
+                format!("the actor {actor}, which is lost: no member has a copy of its state"),
+                format!(
+                    "Restart a replaced machine with its old data directory, restore a savepoint, or start \
+                     again with empty data directories.{repair}"
+                ),
+            )
+        }
         ActorStall::Failed => (
             format!("the actor {actor}, which has panicked too often"),
-            "Its host has logged the panic. Fix the handler, and make the program revive or stop the actor.".into(),
+            "Its host has logged why. Fix the handler, and make the program revive or stop the actor.".into(),
         ),
         ActorStall::CopiesAway(holders) => (
             format!(
                 "the actor {actor}, whose only copies are on absent machines: {}",
                 Vec::from_iter(holders.iter().map(|node| node.as_str())).join(", ")
             ),
-            "Restart one of them with its data directory. If empty machines replace them all, the actor is lost.".into(),
+            "Restart one of them with its data directory. Replacing them all loses the actor.".into(),
         ),
         ActorStall::Unreadable(node) => (
             format!("a program that can restore the actor {actor}"),
-            format!("The log of {node} has the error. Restart it with a program that can read the actor's state."),
+            format!(
+                "The log of {node} has the error. Restart it with a program that can read the actor's state."
+            ),
         ),
         ActorStall::AwaitsMachine(node) => (
             format!("{node} to return, because its actor {actor} does not fail over"),

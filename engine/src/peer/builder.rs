@@ -99,7 +99,7 @@ pub struct Builder {
     job_progress: ProviderFactory,
     /// Receives each peer that is started, including those with a provisional name.
     pub(super) on_begin: Arc<dyn Fn(Peer) + Send + Sync>,
-    defaults: PolicyDefaults,
+    pub(super) defaults: PolicyDefaults,
     resources: Resources,
     clock: Arc<dyn Clock>,
     observer: Option<Arc<dyn Observer>>,

@@ -1,11 +1,13 @@
 //! Everything that the job layer needs from its peer, beyond the public API. It uses no other part of `peer`.
 //!
 //! - This file: the clock, spawning, the signals for stopping and leaving, labels, and the savepoint barrier.
+//! - `defaults`: the policy that a job gives to its actors.
 //! - `members`: the cluster as a job sees it.
 //! - `stalled`: actors that do not run.
 //! - `process`: what only `Job::start` needs, because it owns the whole process.
 //! - `progress`: the one call in the other direction, from the peer to the job.
 
+mod defaults;
 mod members;
 #[cfg(feature = "job")]
 mod process;
