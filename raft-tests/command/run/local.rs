@@ -55,7 +55,8 @@ fn a_later_run_with_the_same_token_continues_from_the_savepoints() {
 }
 
 #[test]
-fn a_blocked_job_gives_up_keeps_its_data_and_resumes() {
+#[ignore = "make test-long"]
+fn soak_a_blocked_job_gives_up_keeps_its_data_and_resumes() {
     let desk = Desk::new();
     desk.write("go", "");
     desk.write("block", "");
