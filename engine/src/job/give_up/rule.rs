@@ -74,6 +74,10 @@ impl GiveUpRule {
             self.unblocked = Duration::ZERO;
         } else {
             self.unblocked += interval;
+            // Each exit may move the blocker to another process. Those gaps must not extend the grace period.
+            if self.blocked >= self.limit {
+                self.blocked += interval;
+            }
         }
         if self.has_advanced(sample) || self.unblocked >= UNBLOCKED_AFTER.min(self.limit) {
             self.blocked = Duration::ZERO;
@@ -137,6 +141,14 @@ mod tests {
         assert_eq!(end(|second| running(LostActor, 0, second)), None);
         assert_eq!(end(|_| JobSample { is_cpu_busy: true, ..idle(LostActor) }), None);
         assert_eq!(end(|_| idle(SlowTask)), None);
+    }
+
+    #[test]
+    fn processes_do_not_give_up_one_by_one() {
+        let other = JobSample { other_blockers: vec![blocker(Disk)], ..JobSample::default() };
+        let moving =
+            |second| if second <= 600 || second % 20 == 0 { other.clone() } else { JobSample::default() };
+        assert_eq!(end(moving), Some(720));
     }
 
     #[test]
