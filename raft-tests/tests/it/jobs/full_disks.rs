@@ -41,7 +41,7 @@ fn store_values(cluster: Cluster) -> RunningJob {
         let stage = job.run_async("store", 0..TASKS, |n, task| async move {
             // Every machine gets a task.
             sleep(Duration::from_secs(2)).await;
-            task.store(&incompressible(n))
+            Ok(task.store(&incompressible(n))?)
         });
         Ok(job.fetch(&stage.concurrency(1).await?[0]).await?.len())
     })
