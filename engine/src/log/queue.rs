@@ -66,10 +66,7 @@ impl OutputQueue {
             return drop(catch_unwind(AssertUnwindSafe(write)));
         }
         let mut state = lock(&self.state);
-        if !state.has_thread {
-            state.has_thread =
-                std::thread::Builder::new().name(self.thread_name.into()).spawn(|| self.run()).is_ok();
-        }
+        state.has_thread = state.has_thread || self.start_thread();
         if state.bytes >= CAPACITY_BYTES {
             state.dropped += 1;
             return;
@@ -105,15 +102,23 @@ impl OutputQueue {
         state.is_behind |= result.timed_out();
     }
 
-    fn run(&self) {
+    fn start_thread(&'static self) -> bool {
+        std::thread::Builder::new().name(self.thread_name.into()).spawn(|| self.run()).is_ok()
+    }
+
+    fn run(&'static self) {
         mark_library_thread();
         loop {
             let waited = self.on_submitted.wait_while(lock(&self.state), |state| state.writes.is_empty());
             let next = waited.unwrap_or_else(PoisonError::into_inner).writes.pop_front();
             let Some(QueuedOutput { bytes, write }) = next else { continue };
-            drop(catch_unwind(AssertUnwindSafe(write)));
+            let has_panicked = catch_unwind(AssertUnwindSafe(write)).is_err();
             if let count @ 1.. = self.complete(bytes) {
                 crate::warn!(count, "log messages were dropped because the log was blocked or too slow");
+            }
+            // A panic leaves the line in a thread-local buffer of tracing-subscriber, which would grow without limit.
+            if has_panicked && self.start_thread() {
+                return;
             }
         }
     }

@@ -9,11 +9,22 @@ use std::future::poll_fn;
 use std::pin::pin;
 
 use crate::log::ForwardScope;
+use crate::store::Durable;
+use crate::task::PanicMonitor;
 
 const TARGET: &str = "openraft";
 
 fn enter_scope() -> Option<ForwardScope> {
     ForwardScope::enter((!tracing::enabled!(target: TARGET, tracing::Level::DEBUG)).then_some(TARGET))
+}
+
+/// Wraps a callback into openraft that the store calls on its own thread.
+pub(super) fn store_callback(callback: impl FnOnce(std::io::Result<()>) + Send + 'static) -> Durable {
+    let mut panics = PanicMonitor::current();
+    Box::new(move |result| {
+        let _scope = enter_scope();
+        panics.run(|| callback(result));
+    })
 }
 
 /// Runs a part of openraft.

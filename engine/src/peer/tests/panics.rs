@@ -41,6 +41,7 @@ async fn a_panic_in_any_kind_of_task_fails_the_peer() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_panics_is_succeeded_and_its_simulation_fails() {
     let cluster = Cluster::simulated(World::new(1), 3, |peer| peer).await.unwrap();
+    cluster.everything_lives_again().await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let (failed, other) = (&cluster.peer(leader).shared, &cluster.peer((leader + 1) % 3).shared);
     failed.own.spawn(async { bug() });
