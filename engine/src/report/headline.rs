@@ -136,8 +136,10 @@ impl Report {
             // The least harmful pair of machines has as few voters as possible.
             let voters_left = up_voters.min(up.len().saturating_sub(2));
             return match spare {
-                0 | 1 if voters_left * 2 <= voters => "Any one machine may die now, but not two at the same time.".into(),
-                0 | 1 => "Any one machine may die now. Whether several may depends on which: check with `standin what-if`.".into(),
+                0 | 1 if voters_left * 2 <= voters => {
+                    "Any one machine may die now, but not two at the same time.".into()
+                }
+                0 | 1 => "Any one machine may die now. For several, check `standin what-if`.".into(),
                 _ => format!("Any {spare} machines may die now, even at once."),
             };
         }
@@ -348,7 +350,7 @@ mod tests {
         let mut report =
             report(Some(1), &["a", "b", "c", "spot-1", "spot-2"].map(|name| (name, UP, false, 0)));
         report.members.values_mut().skip(3).for_each(|member| member.votes = false);
-        assert!(report.headline().starts_with("Any one machine may die now. Whether several may depends"));
+        assert!(report.headline().starts_with("Any one machine may die now. For several, check"));
     }
 
     #[test]
