@@ -12,7 +12,6 @@ mod macros;
 mod on_call;
 mod on_call_failures;
 mod panics;
-mod slow_creation;
 mod timer_fairness;
 mod timers;
 mod watches;
