@@ -135,15 +135,16 @@ fn plain_calls_run_at_most_once_while_their_relays_die() {
 #[test]
 fn a_snapshot_gets_around_a_blocked_link_to_the_leader() {
     on_simulated_ground(async {
-        let cluster = start(3, |peer| counters(peer).snapshots(10, 2)).await;
+        let mut cluster = start(3, |peer| counters(peer).snapshots(10, 2)).await;
         let leader = cluster.leader().await.unwrap();
         let behind = other_than(&cluster, &[leader]);
-        cluster.isolate(behind);
-        for key in 0..30 {
+        // The log is purged in batches of 256 entries.
+        for key in 0..150 {
             counter(&cluster, leader, &key.to_string(), 0).await;
         }
-        sleep(Duration::from_secs(10)).await;
-        cluster.heal(behind, other_than(&cluster, &[leader, behind]));
-        until("the follower catches up", || cluster.peer(behind).actors().len() == 30).await;
+        cluster.kill(behind);
+        cluster.replace_unjoined(behind).await.unwrap();
+        cluster.cut(behind, leader);
+        until("the replacement catches up", || cluster.peer(behind).actors().len() == 150).await;
     });
 }
