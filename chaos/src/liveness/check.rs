@@ -186,6 +186,7 @@ impl LivenessChecker {
         let lacks_majority = 2 * absent.len() >= self.machines
             || absent.contains(&machine)
             || faults.contains(&(machine, BlockedLink));
+        let lacks_spare = !absent.is_empty() && 2 * (absent.len() + 1) >= self.machines;
         let mut of_machines = faults.clone();
         of_machines.retain(|(_, fault)| !matches!(fault, LongTasks | TasksHang));
         let may_wait = lacks_majority || !self.tolerates(&of_machines);
@@ -197,7 +198,9 @@ impl LivenessChecker {
             BlockerKind::Link => any(&[BlockedLink, CutOff]),
             // Every actor has at least three copies, unless disks have refused them.
             BlockerKind::LostActor => absent.len() >= if any(&[NoSpace]) { 1 } else { 3 },
-            BlockerKind::StalledActor | BlockerKind::Capacity | BlockerKind::Call => may_wait,
+            BlockerKind::StalledActor | BlockerKind::Call => may_wait,
+            // A task whose machine has died waits for a replacement if the cluster cannot lose another one.
+            BlockerKind::Capacity => may_wait || lacks_spare,
             BlockerKind::SlowTask => any(&[LongTasks, TasksHang, TasksTimeOut]),
             // No run injects a fault into `main`.
             _ => false,

@@ -245,6 +245,8 @@ impl ProgramRun {
             }
             Some(MachineFault::ExhaustedDisk) => vec![Impediment::Down, Impediment::NoSpace],
             _ if !self.supervisor.is_supervised(at) => vec![Impediment::Finished],
+            // A store whose write has failed stays unusable until its process restarts.
+            _ if self.disk(at).condition().failure.is_some() => vec![Impediment::Down, Impediment::NoSpace],
             Some(MachineFault::NearlyFullDisk { .. } | MachineFault::FullDisk) => vec![Impediment::NoSpace],
             Some(MachineFault::SlowSyncs(_)) => vec![Impediment::SlowDisk],
             Some(MachineFault::HungTasks) if record.has_timeouts => vec![Impediment::TasksTimeOut],
