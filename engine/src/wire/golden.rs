@@ -138,14 +138,15 @@ fn charters(to: &mut Samples) {
     let pledge = FounderRequest::Pledge(Ballot { candidate: 7, attempt: 3, addr }, Charter(Box::default()));
     let requests = [FounderRequest::Status, pledge, FounderRequest::Revoke(1 << 90)];
     to.frames("request to a founder", requests.map(Request::Founder));
+    let seatless = FounderStatus::without_seat(status, addr);
     let founder = FounderStatus {
         node: Some(node("node-7")),
         ticket: Some(8),
         cluster: Some(ClusterId([0xc1; 16])),
         waited_ms: 1500,
-        ..FounderStatus::without_seat(status, addr)
+        ..seatless.clone()
     };
-    to.frames("answer of a founder", [None, Some(founder)].map(Answer::Founder));
+    to.frames("answer of a founder", [None, Some(founder), Some(seatless)].map(Answer::Founder));
 }
 
 fn blocked_links(to: &mut Samples) {
