@@ -30,10 +30,10 @@ impl Stage {
         offers.filter(|(process, offer)| offer.demand.is_able && step.cluster.is_up(*process))
     }
 
-    /// Whether processes can run this stage's tasks, but the cluster can lose none of them.
+    /// Whether processes can run this stage's tasks, but the cluster should lose none of them.
     pub(super) fn lacks_spare(&self, step: &Step<'_>) -> bool {
-        self.able(step).next().is_some()
-            && !self.able(step).any(|(process, _)| step.cluster.can_risk(process))
+        let has_spare = self.able(step).any(|(process, _)| step.cluster.can_risk(process));
+        self.able(step).next().is_some() && (!has_spare || step.cluster.is_depleted())
     }
 
     /// The assigned tasks that have yet to outlive their earlier crashes, each with its process.

@@ -79,10 +79,19 @@ impl MemberViews {
         self.processes.get(&process).is_some_and(|known| known.votes)
     }
 
+    fn members(&self) -> usize {
+        self.processes.values().filter(|known| known.presence != Presence::Left).count()
+    }
+
+    /// Whether one more death would leave no majority of the members, even if the dead ones no longer vote.
+    pub(super) fn is_depleted(&self) -> bool {
+        let down = self.processes.values().filter(|known| known.presence == Presence::Down).count();
+        self.members() >= 3 && (down + 1) * 2 >= self.members()
+    }
+
     /// Whether to risk this process on a suspect task. A cluster of one or two members never has a machine to spare, so
     /// waiting for one would be pointless.
     pub(super) fn can_risk(&self, process: Incarnation) -> bool {
-        let members = self.processes.values().filter(|known| known.presence != Presence::Left).count();
-        members < 3 || self.processes.get(&process).is_some_and(|known| known.is_expendable)
+        self.members() < 3 || self.processes.get(&process).is_some_and(|known| known.is_expendable)
     }
 }

@@ -70,8 +70,20 @@ fn a_task_that_hangs_goes_last_and_fails_when_it_has_used_up_the_resources() {
 }
 
 #[test]
+fn a_task_does_not_take_most_machines_although_the_dead_ones_lose_their_votes() {
+    let mut bench = SchedulerBench::new(5, 1);
+    for victim in [2, 3] {
+        assert_eq!(bench.take(victim, 1), [0]);
+        bench.lose(victim);
+    }
+    assert!(bench.take(4, 1).is_empty());
+    bench.attend(4, 30);
+    assert!(bench.read().1);
+}
+
+#[test]
 fn the_limit_on_crashes_is_a_setting() {
-    let mut bench = SchedulerBench::new(9, 1);
+    let mut bench = SchedulerBench::new(11, 1);
     bench.extension.max_crashes = Some(5);
     for victim in 2..=6 {
         assert_eq!(bench.take(victim, 1), [0]);

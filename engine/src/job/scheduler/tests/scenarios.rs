@@ -136,7 +136,7 @@ fn recoveries_from_savepoints_count_against_no_task_even_on_a_single_machine() {
 
 #[test]
 fn a_task_with_two_deaths_runs_only_on_an_expendable_machine_and_prefers_a_non_voter() {
-    let mut bench = SchedulerBench::new(6, 1);
+    let mut bench = SchedulerBench::new(7, 1);
     for victim in [2, 3] {
         assert_eq!(bench.take(victim, 1), [0]);
         bench.lose(victim);
@@ -152,7 +152,7 @@ fn a_task_with_two_deaths_runs_only_on_an_expendable_machine_and_prefers_a_non_v
 
 #[test]
 fn deaths_of_other_machines_make_a_suspect_less_suspicious() {
-    let mut bench = SchedulerBench::new(10, 2);
+    let mut bench = SchedulerBench::new(17, 2);
     assert_eq!((bench.take(2, 1), bench.take(3, 1)), (vec![0], vec![1]));
     bench.lose(2);
     assert_eq!(bench.take(4, 1), [0]);
