@@ -64,6 +64,8 @@ impl Shared {
         let mut all = self.own_blockers();
         if self.gate.is_open() {
             all.extend_from_slice(lock(&self.own.shared_blockers).of_others(self.own.now()));
+            // A returning member sends this before it regains its lease. This peer's lease proves a majority.
+            all.retain(|blocker| blocker.kind != BlockerKind::Majority);
         }
         merged(all)
     }
