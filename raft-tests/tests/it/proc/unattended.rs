@@ -124,8 +124,10 @@ fn a_job_finishes_if_its_log_is_never_read() {
 #[test]
 fn a_healthy_job_prints_only_the_warning_about_a_setting_unless_a_subscriber_hides_it() {
     let (sandbox, misspelled) = (Sandbox::new(), ("STANDIN_SAVEPOINT", "saved"));
+    // An overloaded test machine lets shorter leases expire, which is a valid warning.
+    let settings = [("STANDIN_PEERS", "3"), ("STANDIN_TIMING", "wan")];
     let processes = [vec![], vec![misspelled], vec![misspelled, ("LOG_FILTER", "off")]]
-        .map(|variables| start(command(&sandbox, "").env("STANDIN_PEERS", "3").envs(variables)));
+        .map(|variables| start(command(&sandbox, "").envs(settings).envs(variables)));
     let printed = processes.map(|process| {
         process.exits(0, "the result is 14");
         process.stderr()
