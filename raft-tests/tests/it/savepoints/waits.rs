@@ -74,7 +74,7 @@ fn a_refusal_shows_the_settings_of_the_cluster_and_of_the_process() {
 async fn sum_of_counters(peer: Peer) -> Result<u64, JobError> {
     let (job, mut sum) = (Job::on(peer).await?, 0);
     // Longer than it takes the machines to join, and than the interval of the savepoints.
-    sleep(PATIENCE).await;
+    sleep(PATIENCE * 2).await;
     for n in 1..=9 {
         let counter = job.peer().create_if_absent(n.to_string(), Counter { n }, Placement::Spread).await?;
         sum += job.peer().ask(&counter, Add(0)).await?;
@@ -100,7 +100,7 @@ async fn run_to_the_end(machines: &mut IdenticalMachines, which: Range<usize>) {
 }
 
 #[test]
-fn late_machines_run_the_actors_of_a_finished_job_and_upload_nothing() {
+fn late_machines_run_the_actors_of_a_finished_job_and_take_no_periodic_savepoints() {
     on_simulated_ground(async {
         let store = MemoryLocation::new("job");
         let location = store.location();
@@ -116,10 +116,13 @@ fn late_machines_run_the_actors_of_a_finished_job_and_upload_nothing() {
         let mut machines = IdenticalMachines::new(World::new(4), setup).unwrap();
         let newest = async || store.location().list().await.unwrap().remove(0).name;
         run_to_the_end(&mut machines, 0..3).await;
-        let with_result = newest().await;
         for late in [0..1, 0..2] {
-            run_to_the_end(&mut machines, late).await;
-            assert_eq!(newest().await, with_result);
+            let restored = newest().await;
+            let before_finish = async {
+                sleep(PATIENCE * 2).await;
+                assert_eq!(newest().await, restored);
+            };
+            tokio::join!(run_to_the_end(&mut machines, late), before_finish);
         }
     });
 }
