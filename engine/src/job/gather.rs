@@ -3,11 +3,11 @@
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+use crate::Standing;
 use crate::job::Job;
 use crate::limits::JOB_POLL;
 use crate::peer::WaitError;
 use crate::peer::job_host::WaitCause;
-use crate::protocol::state::Standing;
 use crate::report::BlockerKind;
 
 /// A job does not start short while machines keep joining at intervals of up to this many lease durations.
@@ -34,7 +34,7 @@ pub(super) async fn gather(job: &Job, peers: usize) -> Result<(), WaitError> {
         if are_enough && host.has_expected_voters() {
             if arrived < peers {
                 crate::warn!(node = %peer.node_id(), arrived, peers,
-                    "the job starts with fewer machines than `peers`; the others can join later");
+                    "the job starts with fewer machines than expected; the others can join later");
             }
             break;
         }

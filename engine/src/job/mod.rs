@@ -159,7 +159,6 @@ impl std::fmt::Debug for Job {
 /// function before it uses [`Job::on`].
 #[must_use]
 pub fn kinds(builder: Builder) -> Builder {
-    let builder = builder.allow_short_start();
     let tasks = builder.kind(scheduler_actor::kind()).kind(values::kind()).kind(page::kind());
     tasks.kind(ending::kind()).kind(topic::kind()).job_defaults()
 }

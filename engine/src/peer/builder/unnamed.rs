@@ -76,12 +76,6 @@ impl Builder {
         self.bootstrap(true)
     }
 
-    /// Lets a majority of the expected machines bootstrap a cluster if the others do not arrive.
-    pub(crate) fn allow_short_start(mut self) -> Self {
-        self.joining.may_start_short = true;
-        self
-    }
-
     /// Starts peers until one of them is a member.
     pub(super) fn start_unnamed(mut self) -> BoxFuture<'static, Result<Peer, StartError>> {
         async move {

@@ -1,4 +1,4 @@
-//! The policy that a job gives to its actors.
+//! The defaults in which a job's peers differ from other peers.
 
 use std::time::Duration;
 
@@ -10,8 +10,10 @@ use crate::peer::membership::joining::NameSource;
 const VACANT_ID_FAILOVER: Duration = Duration::from_secs(10);
 
 impl Builder {
-    /// Makes the actors survive what a job survives, unless their kind or a setting says otherwise.
+    /// Makes the actors survive what a job survives, unless their kind or a setting says otherwise. Also lets a
+    /// majority of the expected machines bootstrap a cluster if the others do not arrive.
     pub(crate) fn job_defaults(mut self) -> Self {
+        self.joining.may_start_short = true;
         self.defaults.of_job.copies = Some(Copies::Majority);
         // No machine may ever take an id that the cluster has chosen.
         let is_unnamed = self.joining.name != NameSource::Program;
