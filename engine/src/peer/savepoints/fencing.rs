@@ -61,10 +61,12 @@ impl Shared {
         lock(&self.own_disk).claim().map(|claim| claim.cluster_id)
     }
 
-    /// Whether a later generation than this process's is known to exist.
+    /// Whether a later generation than this process's is known to exist. Any other cluster's generation supersedes a
+    /// charter on which this disk was never admitted.
     pub(crate) fn is_superseded(&self) -> bool {
         let (Some(savepoints), Some(own)) = (&self.savepoints, self.own_cluster()) else { return false };
-        savepoints.generations.known(|all| all.number_of(own).is_some_and(|own| own < all.count()))
+        let (number, count) = savepoints.generations.known(|all| (all.number_of(own), all.count()));
+        number.map_or_else(|| count > 0 && self.has_unclaimed_seat(), |number| number < count)
     }
 
     /// Until when the fence lets this peer run actors. It is `None` without automatic recovery.
@@ -195,7 +197,7 @@ impl Shared {
     fn check_generation(&self, savepoints: &PeerSavepoints, records: &GenerationRecords) {
         let Some(newest) = records.newest() else { return };
         match self.own_cluster().map(|own| records.number_of(own)) {
-            Some(None) => self.fail(savepoints.describe(
+            Some(None) if !self.has_unclaimed_seat() => self.fail(savepoints.describe(
                 "it belongs to another cluster, not to the one in this peer's data directory: give each cluster its \
                  own location, or start with an empty data directory",
             )),

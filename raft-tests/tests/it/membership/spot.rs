@@ -3,7 +3,7 @@
 use standin::id::NodeId;
 use standin::job::{self, Job, JobError, TaskError};
 use standin::report::BlockerKind;
-use standin::testing::{IdenticalMachines, World};
+use standin::testing::{IdenticalMachines, MemoryLocation, World};
 use standin::{Builder, Peer, Placement, Standing, Status};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -33,13 +33,17 @@ struct SpotGroup {
 
 impl SpotGroup {
     fn new(world: World, peers: usize) -> Self {
+        Self::with(world, peers, |peer| peer)
+    }
+
+    fn with(world: World, peers: usize, more: impl Fn(Builder) -> Builder + Send + Sync + 'static) -> Self {
         logs();
         let dns = Arc::<Mutex<BTreeSet<usize>>>::default();
         let records = dns.clone();
         let setup = move |peer: Builder| {
             let records = records.clone();
             let peer = job::kinds(counters(peer)).bootstrap_expect(peers).contact_names(["workers:7400"]);
-            peer.resolver(move |_| {
+            more(peer).resolver(move |_| {
                 Ok(records.lock().unwrap().iter().copied().map(IdenticalMachines::addr).collect())
             })
         };
@@ -231,6 +235,34 @@ fn the_bootstrap_survives_the_death_of_any_machine_at_any_time() {
     for (ms, n) in cases {
         on_simulated_ground(strike_bootstrap([3, 6][n / 16], n & 8 > 0, n / 4 % 2, ms, fates[n % 4]));
     }
+}
+
+/// Forms a cluster without the machine that it returns, which died as the only one that had signed an earlier charter.
+async fn outlive_first_signer(group: &mut SpotGroup) -> usize {
+    group.start(0..3).await;
+    let writer = || (0..3).find(|n| group.world.disk(format!("machine-{n}/0").as_ref()).unsynced() > 0);
+    until("the bootstrap begins", || writer().is_some()).await;
+    let signer = writer().unwrap();
+    group.partition(signer..signer + 1, 0..3);
+    sleep(secs(1)).await;
+    group.machines.kill(signer);
+    group.running.remove(&signer);
+    group.world.network().heal_all();
+    group.start(3..4).await;
+    group.all_vote(PAST_WAITING, "without the signer").await;
+    signer
+}
+
+#[test]
+fn the_signer_of_a_failed_charter_joins_a_cluster_with_savepoints() {
+    on_simulated_ground(async {
+        let (world, store) = (World::new(4).with_sync(Duration::from_millis(10)), MemoryLocation::new("job"));
+        let mut group = SpotGroup::with(world, 3, move |peer| peer.savepoints(store.location()));
+        let signer = outlive_first_signer(&mut group).await;
+        sleep(secs(5)).await;
+        group.start(signer..signer + 1).await;
+        group.all_vote(secs(40), "with the signer").await;
+    });
 }
 
 /// Destroys the leader at each interval until two machines are left. Each is replaced after `boot`, and the job runs
