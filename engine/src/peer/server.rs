@@ -43,6 +43,10 @@ impl RequestHandler for RpcServer {
         Ok(())
     }
 
+    fn is_cluster_tentative(&self) -> bool {
+        self.0.upgrade().is_none_or(|shared| shared.has_unclaimed_seat())
+    }
+
     fn on_request(&self, from: &Arc<Remote>, lane: Lane, body: Bytes, reply: Reply) {
         let Some(shared) = self.0.upgrade() else { return };
         match lane {

@@ -112,12 +112,12 @@ impl Shared {
         if self.has_entries(&consensus)? {
             return Ok(false);
         }
-        DiskRecord { is_old: true, ..disk.clone() }.renew(self.store.as_ref()).await?;
-        lock(&self.joining.pledger).give_up_seat();
-        *lock(&self.own_disk) = OwnDisk::default();
         if let Some(transport) = self.rpc.transport() {
             transport.set_hello(None, None, None);
         }
+        DiskRecord { is_old: true, ..disk.clone() }.renew(self.store.as_ref()).await?;
+        lock(&self.joining.pledger).give_up_seat();
+        *lock(&self.own_disk) = OwnDisk::default();
         crate::info!(node = %self.own.node, "a bootstrap failed before its first log entry; starting again");
         Ok(true)
     }

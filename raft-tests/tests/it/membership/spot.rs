@@ -265,6 +265,17 @@ fn the_signer_of_a_failed_charter_joins_a_cluster_with_savepoints() {
     });
 }
 
+#[test]
+fn the_signer_of_a_failed_charter_does_not_fail_members_that_restart() {
+    on_simulated_ground(async {
+        let mut group = SpotGroup::new(World::new(4).with_sync(Duration::from_millis(10)), 3);
+        outlive_first_signer(&mut group).await;
+        (0..4).for_each(|machine| group.machines.kill(machine));
+        group.start(0..4).await;
+        group.all_vote(secs(40), "restarted").await;
+    });
+}
+
 /// Destroys the leader at each interval until two machines are left. Each is replaced after `boot`, and the job runs
 /// until all replacements have arrived.
 async fn attrition(peers: usize, interval: u64, boot: u64) {
