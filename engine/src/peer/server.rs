@@ -332,6 +332,10 @@ impl Shared {
             Ok(CallFrame::Call(call)) => call,
             Ok(CallFrame::Rare(Rare::Parcels(batch))) => return self.calls.on_reliable_batch(batch, reply),
             Ok(CallFrame::Rare(Rare::Late(late))) => return self.calls.on_late_call(&late, reply),
+            // This process may have been frozen, while later calls of the sender have taken another route.
+            Ok(CallFrame::Rare(Rare::Forward(_))) if !self.gate.is_open() => {
+                return reply.refuse(&Refusal::Overloaded);
+            }
             Ok(CallFrame::Rare(Rare::Forward(request))) => return self.rpc.forward_request(request, reply),
             Ok(CallFrame::Rare(Rare::Copy(key))) => {
                 let shared = self.clone();

@@ -72,13 +72,17 @@ impl Calls {
         let left = end.saturating_duration_since(Instant::now());
         let again =
             |why| Sent::Again(why, left.saturating_sub(end.saturating_duration_since(Instant::now())));
+        let Ok(detour) = self.rpc.route_call(far.way.dest()) else {
+            return again(CallError::not_executed(Reason::HostGone));
+        };
         let is_alone = credit.is_alone();
         // A deferred call keeps its credit only until it is sent, because its reply may depend on later calls.
         let (guard, _credit) = match is_deferred {
             true => (Some(Box::new(credit) as RequestGuard), None),
             false => (None, Some(credit)),
         };
-        let queue = || self.rpc.queue_on(&far.way, (Lane::of_message(call.len()), call, guard), end);
+        let queue =
+            || self.rpc.queue_on(&far.way, detour.as_ref(), (Lane::of_message(call.len()), call, guard), end);
         // Nothing else could go along: so it leaves from here, and no other thread is woken for it.
         let queued = if is_alone { at_once(queue) } else { queue() };
         let reply = match queued {
@@ -93,6 +97,9 @@ impl Calls {
             Err(e) => Err(e),
         };
         self.rpc.handle_refusal(&reply);
+        if let Some(detour) = detour.filter(|_| reply.as_ref().is_err_and(|e| !e.is_not_handled())) {
+            self.rpc.note_unanswered(detour);
+        }
         match reply {
             Ok(frame) => match read_answer(frame) {
                 Ok(Ok(payload)) => Sent::Reply(payload),

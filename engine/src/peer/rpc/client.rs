@@ -14,7 +14,7 @@ use crate::limits::MAX_DEADLINE;
 use crate::peer::own_process::OwnProcess;
 use crate::peer::rpc::address_hints::AddressHints;
 use crate::peer::rpc::blocked_links::BlockedLinks;
-use crate::peer::rpc::forward::is_forwardable;
+use crate::peer::rpc::forward::{Detour, UnsettledDetours, is_forwardable};
 use crate::peer::rpc::relay::Relays;
 use crate::protocol::state::{Standing, State};
 use crate::raft::{FrameSink, FrameSource, LinkError, RaftLink};
@@ -35,14 +35,15 @@ pub(crate) struct RpcClient {
     /// Peers that are reached around a cut link.
     pub(crate) relays: Relays,
     pub(crate) blocked_links: BlockedLinks,
+    pub(super) unsettled: UnsettledDetours,
     /// Told of each refusal: one may mean that this process is retired.
     on_refusal: Box<dyn Fn(&Refusal) + Send + Sync>,
 }
 
 impl RpcClient {
     pub(crate) fn new(own: Arc<OwnProcess>, on_refusal: Box<dyn Fn(&Refusal) + Send + Sync>) -> Self {
-        let (transport, address_hints, relays, blocked_links) = <_>::default();
-        Self { own, transport, address_hints, relays, blocked_links, on_refusal }
+        let (transport, address_hints, relays, blocked_links, unsettled) = <_>::default();
+        Self { own, transport, address_hints, relays, blocked_links, unsettled, on_refusal }
     }
 
     pub(crate) fn transport(&self) -> Option<&Transport> {
@@ -132,7 +133,8 @@ impl RpcClient {
         let reply = if is_forwardable(request) {
             // These serve a user's call, so the deadline includes the transfer.
             let way = self.started()?.way(to.clone());
-            let reply = self.queue_on(&way, (lane, encode(request), None), moment(deadline))?.in_time().await;
+            let (detour, request) = (self.blocked_links.detour_for_call(to), (lane, encode(request), None));
+            let reply = self.queue_on(&way, detour.as_ref(), request, moment(deadline))?.in_time().await;
             self.handle_refusal(&reply);
             reply?
         } else {
@@ -279,11 +281,12 @@ impl RpcClient {
     pub(crate) fn queue_on(
         &self,
         way: &Way,
+        detour: Option<&Detour>,
         request: (Lane, Vec<u8>, Option<RequestGuard>),
         until: Instant,
     ) -> Result<Waiting, RequestError> {
         let transport = self.started()?;
-        Ok(match self.blocked_links.detour_for_call(way.dest()) {
+        Ok(match detour {
             Some(detour) => detour.queue(transport, request, until),
             None => transport.queue_call(way, request, until),
         })

@@ -148,3 +148,28 @@ fn a_snapshot_gets_around_a_blocked_link_to_the_leader() {
         until("the replacement catches up", || cluster.peer(behind).actors().len() == 150).await;
     });
 }
+
+#[test]
+fn a_call_that_timed_out_on_a_relay_does_not_run_after_a_later_call() {
+    on_simulated_ground(async {
+        let cluster = start(3, counters).await;
+        let relay = cluster.leader().await.unwrap();
+        let [from, to] = [1, 2].map(|n| (relay + n) % 3);
+        let apples = counter(&cluster, to, "apples", 0).await;
+        let add = |n| cluster.peer(from).ask_within(&apples, Add(n), Duration::from_millis(300));
+        let read = async || loop {
+            if let Ok(sum) = add(0).await {
+                break sum;
+            }
+        };
+        cluster.cut(from, to);
+        tokio::time::timeout(PATIENCE, read()).await.unwrap();
+        cluster.heal_all();
+        cluster.cut(relay, to);
+        assert!(!add(1).await.unwrap_err().is_retry_safe());
+        let seen = tokio::time::timeout(PATIENCE, read()).await.unwrap();
+        cluster.heal_all();
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(sum(&cluster, from, &apples).await, seen);
+    });
+}
