@@ -90,9 +90,7 @@ pub(crate) struct PolicyDefaults {
 }
 
 impl PolicyDefaults {
-    /// A setting overrides a policy that names [`FailoverPolicy::Wait`], but a job's default does not.
-    pub(crate) fn fill(self, chosen: PolicyChoices, names_failover: bool) -> PolicyChoices {
-        let failover = self.of_job.failover.filter(|_| !names_failover);
-        chosen.or(self.settings).or(PolicyChoices { failover, ..self.of_job })
+    pub(crate) fn fill(self, chosen: PolicyChoices) -> PolicyChoices {
+        chosen.or(self.settings).or(self.of_job)
     }
 }

@@ -189,8 +189,6 @@ pub struct Kind {
     is_private: bool,
     /// What overrides `policy`. Registration adds the peer's defaults.
     chosen: PolicyChoices,
-    /// Whether `policy` names its failover policy, even if that is the default.
-    names_failover: bool,
     reader: Arc<dyn StateReader>,
     counters: Arc<KindCounters>,
     /// Where its actors run, if not on the runtime that started the peer.
@@ -294,7 +292,6 @@ impl<A: Actor> From<KindOf<A>> for Kind {
             on_call,
             is_private,
             chosen,
-            names_failover: Policy::names_failover(A::policy),
             reader,
             counters,
             runtime: None,
@@ -351,10 +348,9 @@ impl Kinds {
     }
 
     /// The failover policy of new actors of a kind that declares this policy. It need not be registered here.
-    pub(crate) fn failover_of(&self, name: &str, policy: fn() -> Policy) -> FailoverPolicy {
-        let unregistered =
-            || self.defaults.fill(PolicyChoices::declared_in(policy()), Policy::names_failover(policy));
-        self.get(name).map_or_else(unregistered, |kind| kind.chosen).failover.unwrap_or(FailoverPolicy::Wait)
+    pub(crate) fn failover_of(&self, name: &str, declared: Policy) -> FailoverPolicy {
+        let unregistered = self.defaults.fill(PolicyChoices::declared_in(declared));
+        self.get(name).map_or(unregistered, |kind| kind.chosen).failover.unwrap_or(declared.down)
     }
 
     /// Registers a kind.
@@ -373,7 +369,7 @@ impl Kinds {
             return Err(KindError::ManyKinds);
         }
         // Another peer may have it as well.
-        let chosen = self.defaults.fill(kind.chosen, kind.names_failover);
+        let chosen = self.defaults.fill(kind.chosen);
         self.by_name.insert(kind.name, Kind { counters: Arc::default(), chosen, ..kind });
         Ok(())
     }

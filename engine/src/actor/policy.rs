@@ -1,6 +1,5 @@
 //! When an actor's state is written down, and how often it is copied.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use crate::limits::{DEFAULT_CHECKPOINT_INTERVAL, DEFAULT_COPIES};
@@ -94,7 +93,8 @@ pub struct Policy {
     /// What happens to an actor while its home node is unavailable. By default it waits. The
     /// [creation options](crate::CreateOptions) can override this for an individual actor. If this field is
     /// [`FailoverPolicy::Wait`], [`Builder::default_failover`](crate::Builder::default_failover) applies. In a job
-    /// with automatic node ids, actors fail over after 10 s unless the policy sets this field.
+    /// with automatic node ids, that default is to fail over after 10 s. To make a kind wait regardless, use
+    /// [`KindOf::failover`](super::KindOf::failover).
     pub down: FailoverPolicy,
     /// The maximum number of times that the actor is restarted after consecutive panics. The default, `None`, restarts
     /// it indefinitely.
@@ -106,24 +106,6 @@ pub struct Policy {
     pub max_restarts: Option<u32>,
 }
 
-thread_local! {
-    /// It differs from `Wait` only inside [`Policy::names_failover`].
-    static DEFAULT_FAILOVER: Cell<FailoverPolicy> = const { Cell::new(FailoverPolicy::Wait) };
-}
-
-impl Policy {
-    /// Whether a function sets `down` itself. `down: Wait` and `..Policy::default()` produce equal values, and released
-    /// programs write both, so the function is evaluated once more with another default.
-    pub(crate) fn names_failover(policy: fn() -> Self) -> bool {
-        // This comes first, in case the function caches its result.
-        let declared = policy().down;
-        let default = DEFAULT_FAILOVER.replace(FailoverPolicy::StandIn { after: Duration::MAX });
-        let probed = std::panic::catch_unwind(policy);
-        DEFAULT_FAILOVER.set(default);
-        !probed.is_ok_and(|probed| probed.down != declared)
-    }
-}
-
 impl Default for Policy {
     /// Returns the default policy. A checkpoint is taken one second after a change and is copied to two other peers.
     /// Reliable messages trigger a checkpoint immediately and wait for it. The actor waits while its home node is
@@ -133,7 +115,7 @@ impl Default for Policy {
             checkpoint: CheckpointPolicy::Every(DEFAULT_CHECKPOINT_INTERVAL),
             copies: DEFAULT_COPIES,
             outbox: Outbox::Held,
-            down: DEFAULT_FAILOVER.get(),
+            down: FailoverPolicy::Wait,
             max_restarts: None,
         }
     }

@@ -117,7 +117,7 @@ impl Peer {
         options: &CreateOptions,
     ) -> Result<NewActor, CallError> {
         let policy = A::policy();
-        let down = options.down.unwrap_or_else(|| self.shared.kinds.failover_of(A::KIND, A::policy));
+        let down = options.down.unwrap_or_else(|| self.shared.kinds.failover_of(A::KIND, policy));
         let state = encode_new(state, self.shared.checkpoints.longest_state()).await;
         let state = state.map_err(|e| CallError::not_executed(Reason::Codec(e.to_string())))?;
         Ok(NewActor {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use standin::actor::{Actor, Copies, FailoverPolicy, Kind, Policy};
 use standin::testing::{IdenticalMachines, World};
 use standin::{Builder, Placement, job};
+use std::sync::LazyLock;
 use tokio::time::sleep;
 
 use crate::support::stable::all_holders;
@@ -38,8 +39,17 @@ struct Pinned;
 
 impl Actor for Pinned {
     const KIND: &'static str = "pinned";
+}
+
+/// Its policy equals the default one.
+#[derive(Serialize, Deserialize)]
+struct CachedPolicy;
+
+impl Actor for CachedPolicy {
+    const KIND: &'static str = "cached";
     fn policy() -> Policy {
-        Policy { down: FailoverPolicy::Wait, ..Policy::default() }
+        static POLICY: LazyLock<Policy> = LazyLock::new(Policy::default);
+        *POLICY
     }
 }
 
@@ -49,7 +59,9 @@ fn the_actors_of_a_vacant_automatic_id_fail_over_unless_they_choose_to_wait() {
         for is_graceful in [false, true] {
             let setup = |peer: Builder| {
                 let peer = peer.contacts((0..3).map(IdenticalMachines::addr)).bootstrap_expect(3);
-                counters(job::kinds(peer)).kind(Kind::of::<Pinned>())
+                counters(job::kinds(peer))
+                    .kind(Kind::of::<Pinned>().failover(FailoverPolicy::Wait))
+                    .kind(Kind::of::<CachedPolicy>())
             };
             let mut machines = IdenticalMachines::new(World::new(1), setup).unwrap();
             for at in 0..3 {
@@ -65,12 +77,15 @@ fn the_actors_of_a_vacant_automatic_id_fail_over_unless_they_choose_to_wait() {
                 .await
                 .unwrap();
             going.create("waits", Pinned, Placement::Here).await.unwrap();
+            going.create("moves", CachedPolicy, Placement::Here).await.unwrap();
             if is_graceful {
                 going.leave(PATIENCE).await.unwrap();
             }
             machines.kill(2);
             sleep(PAST_LEASES).await;
             assert_eq!(staying.ask(&moves, Add(0)).await, Ok(7));
+            let cached = || staying.actor_reports("cached/moves", None, 1).remove(0);
+            until("it fails over", || cached().host.is_some_and(|host| host != *going.node_id())).await;
             let waiting = staying.actor_reports("*/waits", None, 9);
             let has_stayed =
                 waiting.iter().map(|actor| actor.host.iter().all(|host| host == going.node_id()));
