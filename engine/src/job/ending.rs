@@ -309,7 +309,7 @@ impl Job {
         self.inner.end.awaits_outcome.store(true, Ordering::Release);
         loop {
             let has_handled_failure = lock(&self.inner.end.failure).is_some();
-            let has_handled_failure = has_handled_failure || self.host().unrepaired_actor().await.is_some();
+            let has_handled_failure = has_handled_failure || self.host().called_dead_actor().is_some();
             let waits = ProcessStance::Waits { has_handled_failure };
             match self.propose(result.take().map_or(waits, ProcessStance::Finishes)).await? {
                 RunVerdict::Finished(agreed, by) => {

@@ -41,6 +41,10 @@ impl DeadActors {
         }
     }
 
+    pub(crate) fn last_called(&self) -> Option<ActorId> {
+        lock(&self.last_called).as_ref().map(|(actor, _)| actor.clone())
+    }
+
     /// The last such actor that this process has called, if it was already dead when the process started.
     pub(crate) async fn called_after_restart(&self) -> Option<ActorId> {
         let (actor, applied) = lock(&self.last_called).clone()?;

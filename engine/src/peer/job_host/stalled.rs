@@ -25,6 +25,11 @@ impl JobHost<'_> {
         })?
     }
 
+    /// Describes an actor that a call of this process has found lost or failed, if it still is.
+    pub(crate) fn called_dead_actor(self) -> Option<String> {
+        self.describe_dead_actor(&self.shared.calls.dead_actors.last_called()?)
+    }
+
     /// Describes an actor that this process has called, and that has been lost or failed since before it started. A
     /// program that repairs its actors when it starts thus gets one restart to do so.
     pub(crate) async fn unrepaired_actor(self) -> Option<String> {

@@ -76,6 +76,16 @@ async fn program(name: &str) -> Result<(), AnyError> {
                 sleep(Duration::from_millis(100)).await;
             }
         }
+        "outlives an actor" => {
+            let home = standin::Placement::On(node(2));
+            let actor = job.peer().create_if_absent("c", Counter { n: 0 }, home).await?;
+            eprintln!("the actor exists");
+            while job.retry(|| job.peer().ask(&actor, Add(0))).await.is_ok() {
+                sleep(Duration::from_millis(100)).await;
+            }
+            eprintln!("continuing without the actor");
+            job.result::<()>().await?;
+        }
         "ignores the job" => std::future::pending().await,
         _ => super::tasks::program(&job, name).await?,
     }
@@ -189,6 +199,21 @@ fn a_program_that_ends_on_a_lost_actor_is_restarted_once_and_then_fails_the_job(
     for process in [site.start(0, "calls an actor"), waiter, replacement] {
         process.exits(70, "it needs the actor counter/c, which is lost");
     }
+}
+
+#[test]
+fn one_process_cannot_fail_a_job_whose_other_processes_have_handled_a_lost_actor() {
+    let site = Site::new(3, &format!("{JOB_EXIT_STATUS}\ncopies = 0"));
+    let [first, second, home] = site.start_all(["outlives an actor", "outlives an actor", "waits"]);
+    first.wait_for_text("the actor exists");
+    second.wait_for_text("the actor exists");
+    drop(home);
+    fs::remove_dir_all(site.dir(2).join("data")).unwrap();
+    let replacement = site.start(2, "waits");
+    first.wait_for_text("continuing without the actor");
+    second.wait_for_text("continuing without the actor");
+    drop(replacement);
+    site.start(2, "calls an actor").exits(1, "the actor is lost");
 }
 
 fn fails_everywhere_and_is_retried(settings: &str, programs: [&str; 3], status: i32) {
