@@ -73,6 +73,10 @@ impl Scheduler {
         if !may_start_fresh && stage.again.is_empty() {
             return Selection::default();
         }
+        // Another crash of the scheduler's process would restart the wait for the verdict.
+        if process == step.cluster.host && stage.again.iter().any(|task| self.is_culprit(stage, task, step)) {
+            return Selection::default();
+        }
         let rivals =
             Vec::from_iter(self.usable(stage, step).filter(|(p, _)| !self.is_paused(stage, *p, step)));
         let Some((_, offer)) = rivals.iter().find(|(rival, _)| *rival == process) else {

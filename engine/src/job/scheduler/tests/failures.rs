@@ -28,6 +28,13 @@ impl SchedulerBench {
         self.step(|_, step| step.needs_checkpoint = true);
         self.fail_over(to);
     }
+
+    /// The scheduler's process dies, and restarts on its disk.
+    fn crash_host(&mut self) {
+        let successor = self.restart(self.cluster.host.0);
+        self.move_scheduler(successor);
+        self.pass(1);
+    }
 }
 
 #[test]
@@ -162,4 +169,19 @@ fn a_suspect_of_the_previous_release_still_needs_a_spare_machine() {
     assert!(bench.take(4, 1).is_empty());
     assert!(bench.reason().unwrap().contains("cannot lose another machine"));
     assert_eq!(bench.take(5, 1), [0]);
+}
+
+#[test]
+fn other_crashing_tasks_do_not_postpone_a_verdict() {
+    let (mut bench, mut crashes) = (SchedulerBench::new(1, 20), 0);
+    while bench.read().0.is_empty() {
+        assert!(bench.now.0 < 1000 * 1_000_000_000, "no verdict");
+        if bench.take(bench.cluster.host.0, 8).is_empty() {
+            bench.pass(1);
+        } else {
+            bench.crash_host();
+            crashes += 1;
+        }
+    }
+    assert_eq!(crashes, 4);
 }
