@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use crate::clock::millis;
 use crate::id::Incarnation;
 use crate::job::scheduler::history::{Suspicion, TaskHistory};
-use crate::job::scheduler::stage::{Offer, Stage};
+use crate::job::scheduler::obstacles::stall_limit_ms;
+use crate::job::scheduler::stage::{Offer, Stage, TaskHolder};
 use crate::job::scheduler::{Scheduler, Step, TaskSet};
 
 /// No new tasks start while this many wait for a retry. This bounds the state when every task fails.
@@ -105,18 +107,39 @@ impl Scheduler {
             if !places.contains(&process) || self.is_culprit(stage, task, step) {
                 continue;
             }
-            if history.tolerates(load, step.now) {
+            let is_emptiest = || places.iter().min_by_key(|place| self.load(**place)) == Some(&process);
+            let is_overdue = || again.is_empty() && self.waits_in_vain(stage, history, process, step);
+            if history.tolerates(load, step.now) || (is_overdue() && is_emptiest()) {
                 again.push(task);
                 load += 1;
                 has_prime_suspect |= is_prime_suspect;
                 max_load = history.crashed().map_or(max_load, |s| max_load.min(s.extension.max_load));
-            } else if places.into_iter().min_by_key(|place| self.load(*place)) == Some(process) {
+            } else if is_emptiest() {
                 // This process makes room for the task.
                 max_load = 0;
             }
         }
         let room = if may_start_fresh { max_load.saturating_sub(load) } else { 0 };
         Selection { again, fresh: stage.fresh.lowest(room, offer.demand.known) }
+    }
+
+    /// Whether a process makes no room for a task, perhaps because its tasks wait for that one.
+    fn waits_in_vain(
+        &self,
+        stage: &Stage,
+        history: &TaskHistory,
+        process: Incarnation,
+        step: &Step<'_>,
+    ) -> bool {
+        let is_outlasted = |holder: &TaskHolder, of: &Stage, task| {
+            let died_after = of.history.get(&task).and_then(TaskHistory::crashed).map(|s| s.longest_ms);
+            let usual_ms = died_after.max(stage.extension.longest_step_ms).unwrap_or(0);
+            millis(holder.age(task).min(step.now.since(history.died_at))) >= stall_limit_ms(usual_ms)
+        };
+        let mut holders = self.stages.values().filter_map(|of| Some((of.holders.get(&process)?, of)));
+        // A task that has crashed alone would only take its new neighbours with it.
+        history.crashed().is_some_and(|suspicion| suspicion.extension.strikes < 2)
+            && holders.all(|(holder, of)| holder.tasks.iter().all(|task| is_outlasted(holder, of, task)))
     }
 
     fn wanted(&self, stage: &Stage, (process, offer): ProcessOffer<'_>, step: &Step<'_>) -> u32 {

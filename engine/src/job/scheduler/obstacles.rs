@@ -25,6 +25,10 @@ pub(crate) struct StageObstacle {
     pub(crate) advice: &'static str,
 }
 
+pub(super) fn stall_limit_ms(usual_ms: u64) -> u64 {
+    usual_ms.saturating_mul(STALL_FACTOR).max(MIN_STALL_MS)
+}
+
 fn machines<'a>(offers: impl Iterator<Item = &'a Offer>) -> Option<String> {
     let names = Vec::from_iter(offers.take(MACHINES_NAMED).map(|offer| offer.node.as_str()));
     (!names.is_empty()).then(|| names.join(", "))
@@ -136,7 +140,7 @@ impl Stage {
 
     fn slow_task(&self) -> Option<StageObstacle> {
         let usual = self.extension.longest_step_ms;
-        let limit = usual.map_or(FIRST_STALL_MS, |ms| ms.saturating_mul(STALL_FACTOR).max(MIN_STALL_MS));
+        let limit = usual.map_or(FIRST_STALL_MS, stall_limit_ms);
         if self.has_timeout || self.extension.quiet_ms < limit {
             return None;
         }

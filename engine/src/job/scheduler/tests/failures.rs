@@ -185,3 +185,19 @@ fn other_crashing_tasks_do_not_postpone_a_verdict() {
     }
     assert_eq!(crashes, 4);
 }
+
+#[test]
+fn tasks_that_wait_for_each_other_are_not_kept_apart_forever() {
+    let mut bench = SchedulerBench::new(1, 2);
+    // The last crash follows their reunion, as if they had run out of memory together.
+    for (process, apart) in [(1, 0..1), (2, 10..30), (3, 590..610), (4, 5900..6200)] {
+        let (mut running, mut seconds) = (bench.take(process, 2).len(), 0);
+        while running < 2 && seconds < apart.end {
+            bench.pass(1);
+            seconds += 1;
+            running += bench.take(process, 1).len();
+        }
+        assert!(apart.contains(&seconds), "{seconds} s in process {process}");
+        bench.crash_host();
+    }
+}
