@@ -41,3 +41,9 @@ fn a_process_that_never_gets_a_name_gives_up() {
     ]);
     Process::spawn(&mut sandbox.child_test("it::proc::jobs")).exits(69, "kind=startup");
 }
+
+#[test]
+fn a_process_that_waits_for_its_subprocess_does_not_give_up() {
+    let site = Site::new(1, "give-up-after = '1s'");
+    site.start(0, "runs a subprocess on one thread").exits_with(0);
+}

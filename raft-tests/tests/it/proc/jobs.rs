@@ -67,6 +67,10 @@ async fn program(name: &str) -> Result<(), AnyError> {
         "deadlocks on one thread" => loop {
             std::thread::park()
         },
+        "runs a subprocess on one thread" => {
+            assert!(Command::new("sleep").arg("16").status()?.success());
+            job.finish(()).await?;
+        }
         "calls an actor" => {
             let home = standin::Placement::On(node(2));
             let actor = job.peer().create_if_absent("c", Counter { n: 0 }, home).await?;
