@@ -23,6 +23,8 @@ use crate::report::BlockerKind;
 const ACTOR_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A runtime that has not run that task for this long counts as blocked.
 pub(super) const ACTORS_BLOCKED: Duration = Duration::from_secs(10);
+/// The problem that such a peer reports to the other members.
+pub(super) const RUNTIME_BLOCKED: &str = "runs no actors: all threads of its tokio runtime are blocked";
 
 impl Shared {
     /// Keeps this peer's own problem and waits up to date, and logs blockers. Its lease says nothing about actors,
@@ -42,7 +44,7 @@ impl Shared {
                 crate::warn!(node = %self.own.node, "all actor threads are blocked; no actor runs on this peer");
             }
             let problem = if blocked >= ACTORS_BLOCKED {
-                Some("runs no actors: all threads of its tokio runtime are blocked".to_owned())
+                Some(RUNTIME_BLOCKED.to_owned())
             } else {
                 self.fence_problem().or_else(|| self.restore_problem())
             };

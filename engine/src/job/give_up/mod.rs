@@ -120,6 +120,7 @@ async fn sample(peer: &Peer, is_cpu_busy: bool) -> JobSample {
         newest_checkpoint: host.newest_checkpoint(),
         is_cpu_busy,
         is_runtime_blocked: host.is_runtime_blocked(),
+        is_any_runtime_blocked: host.is_any_runtime_blocked(),
     }
 }
 

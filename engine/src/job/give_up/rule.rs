@@ -25,6 +25,7 @@ pub(super) struct JobSample {
     pub(super) job: Option<JobReport>,
     pub(super) newest_checkpoint: u64,
     pub(super) is_cpu_busy: bool,
+    pub(super) is_any_runtime_blocked: bool,
     pub(super) is_runtime_blocked: bool,
 }
 
@@ -44,7 +45,9 @@ impl JobSample {
         use BlockerKind::{Call, Disk, Majority, Other, SavepointStore, SlowTask, Startup};
         match blocker.kind {
             SlowTask | Other => false,
-            Startup | Majority | SavepointStore | Disk | Call => true,
+            Startup | Majority | SavepointStore | Disk => true,
+            // A member that computes on all its threads answers no calls. If it is idle, it has its own blocker.
+            Call => !self.is_any_runtime_blocked,
             _ => !self.is_computing(),
         }
     }
@@ -103,7 +106,7 @@ impl GiveUpRule {
 mod tests {
     use super::*;
     use crate::golden::{blocker, node};
-    use crate::report::BlockerKind::{Disk, LostActor, Majority, Program, SlowTask};
+    use crate::report::BlockerKind::{Call, Disk, LostActor, Majority, Program, SlowTask};
     use crate::report::StageReport;
 
     /// The second at which a process with a limit of 600 s gives up.
@@ -141,6 +144,17 @@ mod tests {
         assert_eq!(end(|second| running(LostActor, 0, second)), None);
         assert_eq!(end(|_| JobSample { is_cpu_busy: true, ..idle(LostActor) }), None);
         assert_eq!(end(|_| idle(SlowTask)), None);
+    }
+
+    #[test]
+    fn calls_to_a_member_that_computes_on_all_threads_do_not_count() {
+        assert_eq!(end(|_| idle(Call)), Some(600));
+        let caller = JobSample { is_any_runtime_blocked: true, ..idle(Call) };
+        assert_eq!(end(|_| caller.clone()), None);
+        assert_eq!(
+            end(|_| JobSample { other_blockers: vec![blocker(Program)], ..caller.clone() }),
+            Some(720)
+        );
     }
 
     #[test]

@@ -5,7 +5,7 @@ use tokio::runtime::Handle;
 use crate::id::{ActorId, NodeId};
 use crate::limits::MAX_LINES_PER_LOOK;
 use crate::lock::lock;
-use crate::peer::health::ACTORS_BLOCKED;
+use crate::peer::health::{ACTORS_BLOCKED, RUNTIME_BLOCKED};
 use crate::peer::job_host::JobHost;
 use crate::peer::own_process::Phase;
 use crate::peer::{Builder, Peer};
@@ -82,6 +82,10 @@ impl JobHost<'_> {
 
     pub(crate) fn is_runtime_blocked(self) -> bool {
         self.shared.own.problems.actors_blocked() >= ACTORS_BLOCKED
+    }
+
+    pub(crate) fn is_any_runtime_blocked(self) -> bool {
+        self.shared.own.problems.of_members().values().any(|problem| problem == RUNTIME_BLOCKED)
     }
 
     /// The log index of the newest checkpoint of the program's own actors. Scans the actor directory.
