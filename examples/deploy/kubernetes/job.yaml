@@ -66,8 +66,8 @@ spec:
             - { name: STANDIN_FAILOVER_AFTER, value: "30s" } # actors continue if no replacement arrives
             # To survive the loss of all pods, with the Cargo feature `savepoints`; see docs/savepoints.md:
             # - { name: STANDIN_SAVEPOINTS, value: "s3://your-bucket/your-job" }
-            # A blocked job uses up backoffLimit in five such periods. Kubernetes then deletes the pods and their data.
-            - { name: STANDIN_GIVE_UP_AFTER, value: "30m" }
+            # With savepoints, set 30m. Giving up uses up backoffLimit, and Kubernetes then deletes the pods' data.
+            - { name: STANDIN_GIVE_UP_AFTER, value: "never" }
             - { name: STANDIN_JOB_EXIT_STATUS, value: "true" }
           ports:
             - { name: peers, containerPort: 7400, protocol: UDP }

@@ -55,6 +55,7 @@ fn check_pods(
     let value = |name: &str| env.iter().find(|v| v.name == name).and_then(|v| v.value.clone()).unwrap();
     assert_eq!(value("STANDIN_CONTACTS"), name);
     assert_eq!(value("STANDIN_PEERS"), peers.to_string());
+    assert_eq!(value("STANDIN_GIVE_UP_AFTER"), "never", "a Job that gives up loses its data directories");
 
     let mounts = container.volume_mounts.as_ref().unwrap();
     assert_eq!([&mounts[0].name, &mounts[1].name], ["token", "data"]);
