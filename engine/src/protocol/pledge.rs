@@ -13,11 +13,12 @@
 //!    bootstrap two clusters, however they are partitioned. Pledges are not stored: a process that is restarted on an
 //!    empty disk counts as another process.
 //! 4. Replacements are further processes, so 3 does not stop them. Fewer than `peers` are therefore a quorum only if
-//!    none of them has ever met a cluster, and at most one contact is silent. A running cluster with two machines
-//!    among the contacts either answers or is silent twice, however short it has started or far it has shrunk.
+//!    none of them has ever met a cluster, and no contact is silent. One machine can be a whole cluster: it may be
+//!    stable, or the others may have left. If it is cut off, it looks exactly like a machine that never arrived.
+//! 5. One silent contact is excused by other evidence: a savepoint location in which no cluster has registered, or a
+//!    seat in the previous charter, for which that contact was empty.
 //!
-//! No rule can do without the condition in 4: a cluster that is cut off and is not among the contacts looks exactly
-//! like machines that never arrived.
+//! A cluster that is cut off and is not among the contacts can be detected only through a savepoint location.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -123,6 +124,8 @@ pub struct Pledger {
     /// It differs from the nonce, so that a process that has given its seat up is never admitted on that Raft id.
     ticket: u128,
     has_signed: bool,
+    /// The seats of the last charter that this process has pledged to.
+    last_seats: Vec<(SocketAddr, u128)>,
     attempts: u64,
     callers: VecMap<SocketAddr, Mono>,
 }
@@ -138,6 +141,7 @@ impl Pledger {
             pledge: None,
             ticket: nonce.wrapping_add(1),
             has_signed: false,
+            last_seats: vec![],
             attempts: 0,
             callers: VecMap::new(),
         }
@@ -203,6 +207,7 @@ impl Pledger {
         let status = self.answer(request.ballot(), cluster.is_some(), now);
         match (request, &mut self.pledge) {
             (FounderRequest::Pledge(ballot, charter), Some(given)) if given.ballot == ballot => {
+                self.last_seats = charter.seats();
                 given.charter = Some(charter);
             }
             (FounderRequest::Revoke(ticket), _) if ticket == self.ticket && !self.has_signed => {
@@ -228,6 +233,7 @@ impl Pledger {
         if self.pledge.is_some() {
             return None;
         }
+        self.last_seats = charter.seats();
         self.attempts += 1;
         self.give_pledge(
             Ballot { candidate: self.nonce, attempt: self.attempts, addr },
@@ -293,6 +299,10 @@ impl Pledger {
         let has_failed = self.charter().is_some_and(|charter| charter.has_failed(outcomes));
         self.pledge.take_if(|given| given.ballot == ballot && has_failed);
     }
+
+    pub(crate) fn was_founder(&self, addr: SocketAddr) -> bool {
+        self.last_seats.iter().any(|(seat, _)| *seat == addr)
+    }
 }
 
 /// Why a candidate may not bootstrap a cluster yet.
@@ -315,6 +325,8 @@ pub(crate) struct BootstrapQuorum {
     pub(crate) peers: usize,
     pub(crate) lease: Duration,
     pub(crate) may_start_short: bool,
+    /// Whether there is evidence that a single silent contact is not a cluster.
+    pub(crate) excuses_silence: bool,
 }
 
 impl BootstrapQuorum {
@@ -351,7 +363,9 @@ impl BootstrapQuorum {
         let have_waited =
             |time| may_disregard && count(&|status| status.waited_ms >= millis(time)) > self.peers / 2;
         if met < self.peers {
-            let starts_short = self.may_start_short && silent <= 1 && have_waited(self.short_start_after());
+            let starts_short = self.may_start_short
+                && silent <= usize::from(self.excuses_silence)
+                && have_waited(self.short_start_after());
             return if starts_short { Ok(()) } else { Err(Objection::TooFew(met)) };
         }
         if silent > 0 && !have_waited(self.lease * SILENT_CONTACT_LEASES) {

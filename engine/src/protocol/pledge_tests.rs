@@ -17,7 +17,7 @@ fn addr(n: usize) -> SocketAddr {
 }
 
 fn quorum(peers: usize) -> BootstrapQuorum {
-    BootstrapQuorum { peers, lease: LEASE, may_start_short: true }
+    BootstrapQuorum { peers, lease: LEASE, may_start_short: true, excuses_silence: false }
 }
 
 struct TestFounder {
@@ -125,7 +125,9 @@ fn fewer_than_peers_need_a_job_a_minute_a_majority_and_no_sign_of_a_cluster() {
         assert!(TestFounders::new(met, 59).tally(&which, job, 0).is_err());
         let mut founders = TestFounders::new(met, 60);
         for silent in 0..peers {
-            assert_eq!(founders.tally(&which, job, silent).is_ok(), met * 2 > peers && silent < 2);
+            assert_eq!(founders.tally(&which, job, silent).is_ok(), met * 2 > peers && silent == 0);
+            let excused = BootstrapQuorum { excuses_silence: true, ..job };
+            assert_eq!(founders.tally(&which, excused, silent).is_ok(), met * 2 > peers && silent < 2);
         }
         assert!(founders.tally(&which, BootstrapQuorum { may_start_short: false, ..job }, 0).is_err());
         founders.all[met - 1].pledger.note_cluster(true, at(0));

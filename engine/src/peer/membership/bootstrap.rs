@@ -23,6 +23,8 @@ pub(crate) struct Candidacy {
     pub(super) answered: BTreeSet<SocketAddr>,
     /// The number of addresses that did not answer, and of names that did not resolve.
     pub(super) silent: usize,
+    /// Whether a silent address had a seat in the previous charter.
+    pub(super) misses_founder: bool,
 }
 
 impl Shared {
@@ -61,7 +63,8 @@ impl Shared {
         let objection = match (pledge, candidacy, self.bootstrap_quorum()) {
             (Some(ballot), ..) => Some(Objection::OtherCandidate(ballot.addr)),
             (None, None, _) => None,
-            (None, Some(candidacy), Some(quorum)) if quorum.peers > 1 || !self.contacts.is_empty() => {
+            (None, Some(candidacy), Some(mut quorum)) if quorum.peers > 1 || !self.contacts.is_empty() => {
+                quorum.excuses_silence |= candidacy.misses_founder;
                 let cluster_id = new_cluster_id()?;
                 let objection = self.collect_pledges(cluster_id, &candidacy, quorum).await.err();
                 if objection.is_none()
@@ -83,7 +86,13 @@ impl Shared {
 
     pub(crate) fn bootstrap_quorum(&self) -> Option<BootstrapQuorum> {
         let (peers, lease) = (self.joining.options.peers?, self.own.timing.lease);
-        Some(BootstrapQuorum { peers, lease, may_start_short: self.joining.options.may_start_short })
+        Some(BootstrapQuorum {
+            peers,
+            lease,
+            may_start_short: self.joining.options.may_start_short,
+            // A process with a location is a candidate only while no cluster has registered there.
+            excuses_silence: self.savepoints.is_some(),
+        })
     }
 
     async fn become_sole_founder(&self) -> Result<DiskRecord, Failure> {

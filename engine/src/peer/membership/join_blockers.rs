@@ -95,9 +95,7 @@ impl Shared {
             )
         } else if fewest < peers {
             let wait = quorum.short_start_after().as_secs();
-            format!(
-                "Start {start}. After {wait} s, {fewest} machines suffice if at most one contact is silent."
-            )
+            format!("Start {start}. After {wait} s, {fewest} machines suffice if all contacts answer.")
         } else {
             format!("Start {start}.")
         }

@@ -200,8 +200,12 @@ impl Shared {
         }
         let may_found = is_founder_to_be && !survey.founded;
         let is_candidate = may_found && is_founder(&self.own.node, &survey.founders());
-        let candidacy =
-            Candidacy { answered: answered.into_iter().collect(), silent: silent.len() + unresolved };
+        let misses_founder = silent.iter().any(|addr| lock(&self.joining.pledger).was_founder(*addr));
+        let candidacy = Candidacy {
+            answered: answered.into_iter().collect(),
+            silent: silent.len() + unresolved,
+            misses_founder,
+        };
         JoinRound::Nobody { silent, candidacy: is_candidate.then_some(candidacy) }
     }
 

@@ -126,9 +126,10 @@ impl SpotGroup {
 }
 
 #[test]
-fn a_job_starts_short_after_a_minute_and_only_on_the_larger_side_of_a_partition() {
+fn a_job_with_savepoints_starts_short_after_a_minute_and_only_on_the_larger_side_of_a_partition() {
     on_simulated_ground(async {
-        let mut group = SpotGroup::new(World::new(1), 3);
+        let store = MemoryLocation::new("job");
+        let mut group = SpotGroup::with(World::new(1), 3, move |peer| peer.savepoints(store.location()));
         group.partition(0..2, 2..3);
         group.start(0..3).await;
         sleep(secs(55)).await;
@@ -181,6 +182,40 @@ fn a_majority_of_replacements_that_is_cut_off_from_a_shrunken_cluster_waits() {
         group.partition(0..2, 5..8);
         group.start(5..8).await;
         sleep(PAST_WAITING).await;
+        group.world.network().heal_all();
+        group.all_vote(PATIENCE, "healed").await;
+    });
+}
+
+#[test]
+fn a_short_start_waits_until_a_silent_contact_is_removed() {
+    on_simulated_ground(async {
+        let mut group = SpotGroup::new(World::new(1), 3);
+        group.are_named = true;
+        group.dns.lock().unwrap().insert(2);
+        group.start(0..2).await;
+        sleep(PAST_WAITING).await;
+        assert_eq!(group.machines.clusters(), 0);
+        let blocker = group.peer(0).report().blockers.remove(0);
+        assert!(blocker.awaited.contains(&IdenticalMachines::addr(2).to_string()), "{blocker:?}");
+        group.dns.lock().unwrap().remove(&2);
+        group.all_vote(PATIENCE, "removed").await;
+    });
+}
+
+#[test]
+fn replacements_that_are_cut_off_from_a_cluster_of_one_wait() {
+    on_simulated_ground(async {
+        let mut group = SpotGroup::formed(3, 3).await;
+        for machine in 1..3 {
+            group.peer(machine).drain(PATIENCE).await.unwrap();
+            group.lose(machine);
+        }
+        group.all_vote(PATIENCE, "alone").await;
+        group.partition(0..1, 3..5);
+        group.start(3..5).await;
+        sleep(PAST_WAITING).await;
+        assert_eq!(group.machines.clusters(), 1);
         group.world.network().heal_all();
         group.all_vote(PATIENCE, "healed").await;
     });
