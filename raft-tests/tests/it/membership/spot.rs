@@ -221,6 +221,21 @@ fn replacements_that_are_cut_off_from_a_cluster_of_one_wait() {
     });
 }
 
+#[test]
+fn two_clusters_that_meet_through_their_contacts_say_so() {
+    on_simulated_ground(async {
+        let mut group = SpotGroup::formed(3, 2).await;
+        group.partition(0..2, 2..5);
+        group.start(2..5).await;
+        sleep(secs(40)).await;
+        assert_eq!(group.machines.clusters(), 2);
+        let (log, _guard) = Log::begin_at("warn");
+        group.world.network().heal_all();
+        until("a warning", || log.take().iter().any(|line| line.contains("belongs to a second cluster")))
+            .await;
+    });
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Fate {
     Replaced,
