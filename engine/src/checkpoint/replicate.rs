@@ -41,7 +41,7 @@ type CopyTransfers<'a> = FuturesUnordered<BoxFuture<'a, TransferOutcome<'a>>>;
 /// What the name of a copy takes in a frame, about.
 const NAME_BYTES: usize = 100;
 
-/// The most bytes that are sent to a full disk without asking it first. Chunks are only sent on request.
+/// A full disk is offered checkpoints up to this size, and batches whose manifests are. Chunks are sent on request.
 const LAST_RESORT_BYTES: usize = 64 << 10;
 
 /// The most full disks that are named as the cause of a failure.
@@ -101,9 +101,17 @@ pub(super) struct Destinations {
     /// This peer's disk, unless it turned out to be full.
     own: Option<RaftId>,
     rules: CopyRules,
+    /// The rules before any full disk was excluded.
+    complete_rules: CopyRules,
+    /// Longer checkpoints are not sent.
+    max_length: u64,
 }
 
 impl Destinations {
+    fn new(others: Vec<Candidate>, own: Option<RaftId>, rules: CopyRules, max_length: u64) -> Self {
+        Self { others, full: vec![], own, complete_rules: rules.clone(), rules, max_length }
+    }
+
     /// Records that this peer's disk did not store the batch.
     pub(super) fn exclude_own(&mut self) {
         if let Some(own) = self.own.take() {
@@ -155,7 +163,8 @@ impl Destinations {
     }
 
     fn is_short(&self, order: &SaveOrder, has: &Disks) -> bool {
-        has.len() < self.wanted(order.copies) || self.shortfall(order, has) > 0
+        order.encoded.length <= self.max_length
+            && (has.len() < self.wanted(order.copies) || self.shortfall(order, has) > 0)
     }
 }
 
@@ -225,7 +234,7 @@ impl Checkpoints {
             let others: Vec<Candidate> = s.living().filter(is_other).map(candidate).collect();
             (others, CopyRules::among(s, voters, |_, m| m.raft_id == own || m.standing == Standing::Up))
         });
-        let mut to = Destinations { others, full: vec![], own: Some(own), rules };
+        let mut to = Destinations::new(others, Some(own), rules, u64::MAX);
         to.exclude_full(|candidate| self.cluster.has_full_disk(&candidate.node));
         Some(to)
     }
@@ -252,21 +261,25 @@ impl Checkpoints {
         }
     }
 
-    /// Asks the full disks if no other is left. A small checkpoint may still fit, and may be the one that frees space.
+    /// Asks the full disks for the copies that are still missing. They may only have refused a much larger checkpoint.
     pub(super) async fn replicate_to_full(
         &self,
         batch: &[SaveOrder],
         to: &Destinations,
         holders: Vec<Disks>,
     ) -> Vec<Disks> {
-        if to.full.is_empty()
-            || !batch.iter().zip(&holders).any(|(order, has)| to.is_exhausted(order, has))
+        if to.full.is_empty() {
+            return holders;
+        }
+        let up_to = |length| Destinations::new(to.full.clone(), to.own, to.complete_rules.clone(), length);
+        // A disk refuses a transfer as a whole, so the small checkpoints travel separately.
+        let holders = self.replicate(batch, &mut up_to(LAST_RESORT_BYTES as u64), holders).await.0;
+        if batch.iter().all(|order| order.encoded.length <= LAST_RESORT_BYTES as u64)
             || batch.iter().map(|order| order.encoded.manifest.len()).sum::<usize>() > LAST_RESORT_BYTES
         {
             return holders;
         }
-        let (others, rules) = (to.full.clone(), CopyRules::default());
-        self.replicate(batch, &mut Destinations { others, full: vec![], own: to.own, rules }, holders).await.0
+        self.replicate(batch, &mut up_to(u64::MAX), holders).await.0
     }
 
     async fn replicate_once<'a>(
@@ -341,6 +354,9 @@ impl Checkpoints {
         let best = placement::holders(&self.settings.node, &usable, &self.settings.zone, most);
         let (mut targets, mut by_rules) = (Targets::new(), VecMap::new());
         for (at, (order, has)) in batch.iter().zip(&done.holders).enumerate() {
+            if order.encoded.length > done.to.max_length {
+                continue;
+            }
             if done.to.rules.apply_to(order.copies) {
                 let choose = || self.choose_by_rules(order.copies, has, done.to, &usable);
                 for disk in by_rules.entry((order.copies, has)).or_insert_with(choose).iter() {

@@ -10,7 +10,7 @@ use standin::testing::{Cluster, Supervisor, World};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{Counter, PATIENCE, counters, logs, on_simulated_ground};
+use crate::support::{Counter, PATIENCE, counters, holders, logs, on_simulated_ground};
 
 const TASKS: u64 = 3;
 /// Large enough to be stored in chunks.
@@ -101,5 +101,22 @@ fn a_job_on_full_disks_states_its_blocker_resends_nothing_and_continues_with_spa
         sleep(Duration::from_secs(8)).await;
         assert!(reported_full(&job.cluster).is_empty());
         assert!(job.cluster.peers().all(|peer| peer.report().blockers.is_empty()));
+    });
+}
+
+#[test]
+fn disks_that_refuse_a_large_value_still_store_a_majority_of_small_copies() {
+    on_simulated_ground(async {
+        let world = World::new(2);
+        let setup = |peer| job::kinds(counters(peer)).default_copies(Copies::Majority);
+        let cluster = Cluster::simulated(world.clone(), 7, setup).await.unwrap();
+        cluster.everything_lives_again().await.unwrap();
+        (0..7).for_each(|at| world.disk(cluster.dir(at)).set_capacity(SMALL_DISK));
+        let job = store_values(cluster);
+        sleep(Duration::from_secs(20)).await;
+        let peer = job.cluster.peer(0);
+        assert!(peer.report().members.values().all(|member| member.disk_is_full));
+        let name = peer.create("small", Counter { n: 1 }, Placement::Here).await.unwrap();
+        assert_eq!(holders(&job.cluster, 0, &name).await.len(), 3, "with the host, four of seven");
     });
 }
