@@ -17,8 +17,8 @@ use crate::lock::lock;
 use crate::peer::rpc::client::RpcClient;
 use crate::task::join_all;
 use crate::transport::{
-    Dest, FramedRecv, FramedSend, FramedStream, Lane, Refusal, Reply, RequestError, RequestGuard, Transport,
-    Waiting,
+    Dest, FramedRecv, FramedSend, FramedStream, Lane, Refusal, Reply, RequestError, RequestGuard,
+    ResetReason, Transport, Waiting,
 };
 use crate::wire::{ForwardedRequest, Rare, Request, StreamHeader, decode, encode};
 
@@ -200,8 +200,16 @@ impl RpcClient {
 }
 
 async fn copy_frames(mut from: FramedRecv, mut to: FramedSend) -> io::Result<()> {
-    while let Some(frame) = from.recv().await.map_err(io::Error::other)? {
-        to.send(frame).await.map_err(io::Error::other)?;
+    loop {
+        match from.recv().await {
+            Ok(Some(frame)) => to.send(frame).await.map_err(io::Error::other)?,
+            Ok(None) => return to.finish().map_err(io::Error::other),
+            Err(e) => {
+                if from.reset_reason() == Some(ResetReason::NoSpace) {
+                    to.refuse_for_space();
+                }
+                return Err(io::Error::other(e));
+            }
+        }
     }
-    to.finish().map_err(io::Error::other)
 }
