@@ -17,6 +17,18 @@ pub(super) fn may_retry(peer: &Peer, error: &CallError) -> bool {
     error.reason.is_transient() && peer.job_host().is_usable()
 }
 
+/// Ends a call when its peer fails. It would otherwise wait for its deadline, and report only that.
+async fn unless_failed<T>(
+    peer: &Peer,
+    call: impl Future<Output = Result<T, CallError>>,
+) -> Result<T, CallError> {
+    tokio::select! {
+        biased;
+        outcome = call => outcome,
+        Some(reason) = peer.job_host().until_failed() => Err(CallError::unknown(reason)),
+    }
+}
+
 /// Repeats a call until it succeeds, or fails for a reason that is not transient. Failures that persist are a blocker.
 /// `what` names the call in that blocker.
 pub(super) async fn retrying<T, F>(
@@ -29,7 +41,7 @@ where
 {
     let (mut delay, mut failing) = (JOB_POLL.0, None);
     loop {
-        let error = match call().await {
+        let error = match unless_failed(peer, call()).await {
             Err(error) if may_retry(peer, &error) => error,
             outcome => return outcome,
         };

@@ -145,6 +145,12 @@ impl JobHost<'_> {
         self.check_usable().is_ok()
     }
 
+    /// Completes when this process's membership ends. Returns the reason, unless that is a shutdown.
+    pub(crate) async fn until_failed(self) -> Option<crate::error::Reason> {
+        drop(self.shared.own.phase.subscribe().wait_for(|phase| phase.is_over()).await);
+        self.shared.own.over().filter(|reason| *reason != crate::error::Reason::Shutdown)
+    }
+
     pub(crate) fn is_stopped(self) -> bool {
         self.shared.own.is_stopped()
     }
