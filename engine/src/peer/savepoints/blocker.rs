@@ -12,7 +12,8 @@ use crate::report::BlockerKind;
 pub(super) fn store_wait(problem: &str, consequence: &str) -> WaitCause {
     let advice = format!(
         "{consequence} A renewed credentials file is read automatically. To replace credentials in environment \
-         variables, stop all processes and start them with the same data directories."
+         variables, stop all processes and start them with the same data directories. Do not interrupt a local \
+         `standin run`, which deletes them: let it give up, and resume it with `--dir`."
     );
     WaitCause::new(BlockerKind::SavepointStore, format!("the {problem}"), advice)
 }
