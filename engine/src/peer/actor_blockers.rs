@@ -10,6 +10,7 @@ use crate::id::ActorId;
 use crate::limits::MAX_LINES_PER_LOOK;
 use crate::peer::own_process::waits::{TrackedWait, WaitCause};
 use crate::peer::shared::Shared;
+use crate::protocol::packed_entry::PackedEntry;
 use crate::protocol::stalled_actors::{ActorStall, StallCheck};
 use crate::protocol::state::{Standing, State};
 use crate::report::BlockerKind;
@@ -27,9 +28,11 @@ struct StallExample {
 
 impl StallExample {
     /// Updates the blocker. Returns true if it has just ended, so that another example is needed.
-    fn review(&mut self, state: &State) -> bool {
+    fn review(&mut self, peer: &Shared, state: &State) -> bool {
         let Some(actor) = &self.actor else { return false };
-        let stall = state.actors.line(actor).and_then(|line| stall_check(state).of(&line));
+        let stall = state.actors.line(actor).and_then(|line| {
+            stall_check(state).of(&line).filter(|stall| peer.can_confirm(state, &line, stall))
+        });
         let stall = stall.filter(|stall| blocker_kind(actor.kind(), stall) == Some(self.kind));
         self.wait.set(stall.as_ref().map(|stall| {
             let (awaited, advice) = describe_stall(actor, stall);
@@ -116,10 +119,10 @@ impl Shared {
             let must_search = cursor.is_some() || std::mem::replace(&mut searched, version) != version;
             applied.read(|state| {
                 if must_search {
-                    cursor = find_examples(state, cursor.as_ref(), &mut examples);
+                    cursor = find_examples(&self, state, cursor.as_ref(), &mut examples);
                 }
                 for example in &mut examples {
-                    if example.review(state) {
+                    if example.review(&self, state) {
                         searched = None;
                     }
                 }
@@ -127,6 +130,13 @@ impl Shared {
             let is_explained = examples.iter().any(|example| example.actor.is_some());
             restore_wait.set(self.failing_restore().filter(|_| !is_explained));
         }
+    }
+
+    /// A host with a full disk runs actors of which it has no copy. Only the host knows whether it waits for one.
+    fn can_confirm(&self, state: &State, line: &PackedEntry<'_>, stall: &ActorStall<'_>) -> bool {
+        let is_hosted = || line.host.is_some_and(|host| state.is_up(host));
+        !(matches!(stall, ActorStall::CopiesAway(_)) && is_hosted())
+            || (line.host == self.own.incarnation() && self.hosting.host.running(&line.id()).is_none())
     }
 
     fn failing_restore(&self) -> Option<WaitCause> {
@@ -140,9 +150,14 @@ impl Shared {
 }
 
 /// Searches one part of the directory, and returns where to continue.
-fn find_examples(state: &State, after: Option<&ActorId>, examples: &mut [StallExample]) -> Option<ActorId> {
+fn find_examples(
+    peer: &Shared,
+    state: &State,
+    after: Option<&ActorId>,
+    examples: &mut [StallExample],
+) -> Option<ActorId> {
     stall_check(state).scan(after, MAX_LINES_PER_LOOK, |line, stall| {
-        let kind = blocker_kind(line.name.kind, &stall);
+        let kind = blocker_kind(line.name.kind, &stall).filter(|_| peer.can_confirm(state, line, &stall));
         if let Some(example) = examples.iter_mut().find(|example| Some(example.kind) == kind) {
             example.actor.get_or_insert_with(|| line.id());
         }

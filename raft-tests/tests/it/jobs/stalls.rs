@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use standin::actor::{Actor, Context, Handler, Kind, Policy};
 use standin::job::{self, Job};
 use standin::report::BlockerKind;
+use standin::testing::{Cluster, World};
 use standin::{CallError, Peer, Placement, Reason};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -174,5 +175,21 @@ fn a_member_that_misses_the_end_says_that_the_job_may_have_finished() {
             matches!(&blockers[..], [only] if only.advice.contains("result, stop this process")),
             "{blockers:?}"
         );
+    });
+}
+
+#[test]
+fn an_actor_that_runs_without_a_local_copy_does_not_wait_for_absent_ones() {
+    on_simulated_ground(async {
+        let world = World::new(1);
+        let mut cluster = Cluster::simulated(world.clone(), 5, counters).await.unwrap();
+        cluster.everything_lives_again().await.unwrap();
+        let name = counter(&cluster, 0, "c", 1).await;
+        world.disk(cluster.dir(0)).set_short_of_room(true);
+        add(&cluster, 0, &name, 1).await;
+        holders(&cluster, 0, &name).await.into_iter().for_each(|at| cluster.kill(at));
+        sleep(Duration::from_secs(60)).await;
+        let blockers = cluster.peer(0).report().blockers;
+        assert!(blockers.is_empty(), "{blockers:?}");
     });
 }
