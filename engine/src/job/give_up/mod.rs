@@ -15,6 +15,7 @@ use crate::job::signals::CLEANUP_GRACE;
 use crate::job::{Job, JobError, JobState};
 use crate::peer::job_host::{BLOCKED_AFTER, CpuMeter, Departure};
 use crate::peer::{Builder, Peer};
+use crate::report::{Blocker, BlockerKind};
 use crate::task::Spawner;
 use crate::watch::{WatchReceiver, WatchSender};
 
@@ -107,7 +108,11 @@ async fn watch(mut process: WatchReceiver<WatchedProcess>, limit: Option<Duratio
 
 async fn sample(peer: &Peer, is_cpu_busy: bool) -> JobSample {
     let host = peer.job_host();
-    let blockers = host.blockers();
+    let mut blockers = host.blockers();
+    let is_about_actor = |it: &Blocker| matches!(it.kind, BlockerKind::LostActor | BlockerKind::StalledActor);
+    if blockers.iter().any(is_about_actor) && host.has_only_unused_dead_actors() {
+        blockers.retain(|it| !is_about_actor(it));
+    }
     if blockers.is_empty() {
         return JobSample::default();
     }

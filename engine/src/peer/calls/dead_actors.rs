@@ -13,6 +13,8 @@ use crate::watch::WatchSender;
 pub(crate) struct DeadActors {
     /// The actor, and the applied log index at the time of the call.
     last_called: Mutex<Option<(ActorId, u64)>>,
+    /// The last such actor for which this process had a call or a reliable message.
+    last_needed: Mutex<Option<ActorId>>,
     /// The log index up to which events have been noted.
     noted: WatchSender<u64>,
     /// Whether an actor was lost or has failed since this process joined.
@@ -22,6 +24,14 @@ pub(crate) struct DeadActors {
 impl DeadActors {
     pub(super) fn note_call(&self, actor: &ActorId, applied: u64) {
         *lock(&self.last_called) = Some((actor.clone(), applied));
+    }
+
+    pub(super) fn note_need(&self, actor: &ActorId) {
+        *lock(&self.last_needed) = Some(actor.clone());
+    }
+
+    pub(crate) fn last_needed(&self) -> Option<ActorId> {
+        lock(&self.last_needed).clone()
     }
 
     /// Takes the events of newly applied log entries, each with its index, and logs the losses among them.

@@ -93,7 +93,11 @@ impl Calls {
     pub(super) fn locate(&self, actor: &ActorId) -> Option<(Option<LocatedActor>, u64)> {
         let me = self.own.incarnation();
         let found = |s: &State| s.actors.line(actor).map(|line| LocatedActor::new(s, &line, me));
-        Some(self.own.applied()?.read_at(|s, index, _| (found(s), index)))
+        let (found, index) = self.own.applied()?.read_at(|s, index, _| (found(s), index));
+        if matches!(found, Some(LocatedActor { obstacle: Some(Route::Lost | Route::Failed), .. })) {
+            self.dead_actors.note_need(actor);
+        }
+        Some((found, index))
     }
 
     fn find_far(&self, actor: &ActorId) -> Result<RemoteRoute, Route> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::id::ActorId;
+use crate::limits::MAX_LINES_PER_LOOK;
 use crate::peer::actor_blockers::{describe_stall, stall_check};
 use crate::peer::job_host::JobHost;
 use crate::protocol::command::Command;
@@ -35,6 +36,29 @@ impl JobHost<'_> {
     pub(crate) async fn unrepaired_actor(self) -> Option<String> {
         let called = self.shared.calls.dead_actors.called_after_restart();
         self.describe_dead_actor(&tokio::time::timeout(self.timing().lease, called).await.ok()??)
+    }
+
+    /// Whether the only actors that do not run are lost or failed ones of the program, and this process has sent them
+    /// nothing. Scans the actor directory.
+    pub(crate) fn has_only_unused_dead_actors(self) -> bool {
+        let needed = self.shared.calls.dead_actors.last_needed();
+        let mut may_wait = needed.is_some_and(|actor| self.describe_dead_actor(&actor).is_some())
+            || self.shared.hosting.restores.is_busy();
+        let (mut cursor, mut has_more, mut has_unused) = (None, true, false);
+        while has_more && !may_wait {
+            let next = self.shared.own.state(|state| {
+                stall_check(state).scan(cursor.as_ref(), MAX_LINES_PER_LOOK, |line, stall| match stall {
+                    ActorStall::Lost if line.name.kind == "standin.value" => {}
+                    ActorStall::Lost | ActorStall::Failed if !line.name.kind.starts_with("standin.") => {
+                        has_unused = true;
+                    }
+                    _ => may_wait = true,
+                })
+            });
+            cursor = next.flatten();
+            has_more = cursor.is_some();
+        }
+        has_unused && !may_wait
     }
 
     /// Starts the actors here that wait for a member that left at least `away` ago.
