@@ -73,6 +73,10 @@ impl Scheduler {
 
     pub(super) fn throttle(&mut self, crashed: &Worker, stage: &Stage, tasks: u32) {
         let throttles = &mut self.extension.throttles;
+        // Several stages of one family report the same death.
+        if throttles.iter().any(|known| known.crashed == *crashed && known.family == stage.family) {
+            return;
+        }
         let earlier = throttles.extract_if(.., |throttle| throttle.covers(&crashed.node, stage)).next();
         let (crashed, family) = (crashed.clone(), stage.family.clone());
         throttles.push(MachineThrottle { crashed, family, age_ms: 0, limit: earlier.map(|_| tasks / 2) });

@@ -201,3 +201,14 @@ fn tasks_that_wait_for_each_other_are_not_kept_apart_forever() {
         bench.crash_host();
     }
 }
+
+#[test]
+fn one_death_in_two_stages_of_a_family_throttles_no_machine() {
+    let mut bench = SchedulerBench::new(3, 4);
+    bench.take(2, 4);
+    let stage = bench.scheduler.stages["map0"].clone();
+    bench.scheduler.stages.insert("other/map0".into(), stage.clone());
+    bench.lose(2);
+    let node = bench.view(2).node.clone();
+    assert_eq!(bench.scheduler.throttled_to(&node, &stage), None);
+}
