@@ -174,12 +174,14 @@ impl Stage {
     fn confirm_crashes(&mut self, step: &mut Step<'_>) {
         let mut crowded = TaskSet::default();
         for (task, history) in &mut self.history {
-            let Some(suspicion) = history.suspicion.as_mut().filter(|s| s.extension.is_presumed) else {
+            let Some(suspicion) = history.suspicion.as_mut() else { continue };
+            suspicion.extension.review_overdue(step.cluster);
+            if !suspicion.extension.is_presumed {
                 continue;
-            };
+            }
             let has_restarted = suspicion.deaths.last().is_some_and(|last| step.cluster.has_restarted(last));
             if has_restarted || step.now.since(history.died_at) >= EVIDENCE_WAIT {
-                suspicion.extension.settle(has_restarted);
+                suspicion.settle(has_restarted);
                 if suspicion.extension.strikes >= 2 {
                     let (stage, machines) = (self.name.clone(), suspicion.machines());
                     step.notices.push(Notice::Suspect { stage, task: *task, machines });

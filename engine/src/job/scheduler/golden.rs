@@ -198,6 +198,7 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
         was_quick: true,
         program: 300,
         deaths_at_start: 7,
+        ..CrashRecord::default()
     };
     let history = TaskHistory {
         suspicion: Some(Suspicion { extension, ..Suspicion::default() }),

@@ -7,10 +7,13 @@ use crate::clock::Mono;
 use crate::extension::extension;
 use crate::id::{Incarnation, NodeId};
 use crate::job::Worker;
+use crate::job::scheduler::cluster::MemberViews;
 use crate::job::scheduler::messages::Payload;
 
 /// The number of machines that a task remembers having failed or died on.
 const MACHINES_KEPT: usize = 8;
+/// Enough for a task that kills a process every ten seconds, if a restart takes five minutes.
+const OVERDUE_KEPT: usize = 32;
 /// A death this soon after a task's start counts as a crash even if the machine never returns.
 const QUICK_DEATH_MS: u64 = 10_000;
 /// Deaths that are closer together than this count as a series, even if the task saved progress in between.
@@ -88,6 +91,8 @@ extension! {
         pub(super) program: u64,
         /// The job's number of deaths when the latest attempt started.
         pub(super) deaths_at_start: u64,
+        /// The dead processes that count as crashes if they restart, and whether each is then also a strike.
+        pub(super) overdue: Vec<(Worker, bool)>,
     }
 }
 
@@ -104,15 +109,30 @@ pub(super) struct DeathEvidence {
 }
 
 impl CrashRecord {
-    /// Decides whether the last death was a crash, or the loss of a machine.
-    pub(super) fn settle(&mut self, has_restarted: bool) {
-        if std::mem::take(&mut self.is_presumed) && !has_restarted && !self.was_quick {
+    /// Counts the overdue processes that have restarted. A machine that is gone for good ends the series.
+    pub(super) fn review_overdue(&mut self, cluster: &MemberViews) {
+        for (_, is_strike) in self.overdue.extract_if(.., |(worker, _)| cluster.has_restarted(worker)) {
+            self.crashes = self.crashes.saturating_add(1);
+            self.strikes = self.strikes.saturating_add(is_strike.into());
+        }
+        if self.overdue.iter().any(|(worker, _)| !cluster.has_disk_of(worker)) {
             *self = Self { losses: self.losses, ..Self::default() };
         }
     }
 }
 
 impl Suspicion {
+    /// Stops presuming that the last death was a crash. Without evidence, it does not count until there is some.
+    pub(super) fn settle(&mut self, has_restarted: bool) {
+        let record = &mut self.extension;
+        if std::mem::take(&mut record.is_presumed) && !has_restarted && !record.was_quick {
+            record.crashes = record.crashes.saturating_sub(1);
+            record.strikes = record.strikes.saturating_sub(1);
+            record.overdue.extend(self.deaths.last().map(|last| (last.clone(), true)));
+            record.overdue.drain(..record.overdue.len().saturating_sub(OVERDUE_KEPT));
+        }
+    }
+
     pub(super) fn machines(&self) -> String {
         self.deaths.iter().map(|worker| worker.node.as_str()).collect::<Vec<_>>().join(", ")
     }
@@ -161,6 +181,7 @@ impl TaskHistory {
         self.last = Some(death.worker.incarnation);
         self.died_at = now;
         let suspicion = self.suspicion.get_or_insert_default();
+        suspicion.settle(false);
         suspicion.deaths.push(death.worker.clone());
         suspicion.deaths.drain(..suspicion.deaths.len().saturating_sub(MACHINES_KEPT));
         suspicion.longest_ms = suspicion.longest_ms.max(age_ms);
@@ -170,7 +191,6 @@ impl TaskHistory {
         if self.has_advanced {
             return;
         }
-        record.settle(false);
         record.is_presumed = true;
         record.was_quick = age_ms < QUICK_DEATH_MS;
         record.program = death.program;
@@ -179,7 +199,8 @@ impl TaskHistory {
         let is_only_death = death.number.saturating_sub(record.deaths_at_start) <= 1;
         let has_no_excuse = suspicion.was_alone && !death.is_outage && (record.was_quick || is_only_death);
         record.strikes = if has_no_excuse { record.strikes.saturating_add(1) } else { 1 };
-        if record.strikes > 1 {
+        record.overdue.iter_mut().for_each(|(_, is_strike)| *is_strike &= has_no_excuse);
+        if record.strikes > 1 || record.overdue.iter().any(|(_, is_strike)| *is_strike) {
             self.avoid(&death.worker.node);
             self.not_before = now;
         }

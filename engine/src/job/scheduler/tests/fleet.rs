@@ -256,3 +256,15 @@ fn soak_random_fleets_fail_exactly_the_poisonous_tasks() {
     let fails = |seed: &u64| std::panic::catch_unwind(|| scenarios.map(|scenario| scenario(*seed))).is_err();
     assert_eq!(Vec::from_iter((0..400).filter(fails)), [0_u64; 0]);
 }
+
+#[test]
+fn a_task_that_crashes_late_fails_although_restarts_are_slow() {
+    for seed in 0..12 {
+        let mut fleet = RandomFleet::new(seed, |plan, random| {
+            (plan.poisonous, plan.fatal_second) = (1, *random.pick(&[15, 40]));
+            plan.downtime = *random.pick(&[45, 300]);
+        });
+        fleet.finish();
+        assert!(fleet.crashes <= 15, "{} crashes", fleet.crashes);
+    }
+}
