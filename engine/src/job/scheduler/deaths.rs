@@ -18,6 +18,8 @@ const EVIDENCE_WAIT: Duration = Duration::from_secs(30);
 const DEFAULT_STRIKES: u32 = 3;
 /// A job that loses processes for other reasons too needs this many more strikes to rule out a coincidence.
 const EXTRA_STRIKES: u32 = 4;
+/// After this long without a death, the job no longer counts as one that loses processes.
+const DEATH_MEMORY_MS: u64 = 3_600_000;
 
 impl Scheduler {
     /// Counts the new deaths, including those of idle processes. Returns how many tasks each lost process has.
@@ -28,8 +30,21 @@ impl Scheduler {
         let lost = processes.filter(|process| step.cluster.is_lost(*process));
         let loads = BTreeMap::from_iter(lost.map(|process| (process, self.load(process))));
         self.presumed_dead.retain(|p| loads.contains_key(p) || step.cluster.presence(*p) != Presence::Gone);
-        self.deaths += loads.keys().filter(|process| self.presumed_dead.insert(**process)).count() as u64;
+        for _ in loads.keys().filter(|process| self.presumed_dead.insert(**process)) {
+            self.deaths += 1;
+            self.extension.last_death_index = step.cluster.index;
+            self.extension.death_memory_ms = DEATH_MEMORY_MS;
+        }
         loads
+    }
+
+    /// Forgets old deaths and those of an earlier run, unless they may still excuse a task.
+    pub(super) fn forget_deaths(&mut self, passed: Duration, step: &Step<'_>) {
+        self.extension.death_memory_ms = self.extension.death_memory_ms.saturating_sub(millis(passed));
+        let is_new_run = || self.has_survivor(self.extension.last_death_index, step) == Some(false);
+        if self.deaths > 0 && (self.extension.death_memory_ms == 0 || is_new_run()) && !self.has_suspects() {
+            self.deaths = 0;
+        }
     }
 
     /// Takes back the tasks of processes that have died, left or stopped reporting.

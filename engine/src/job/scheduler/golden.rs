@@ -210,7 +210,10 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
         Stage { history: [(1, history)].into(), extension, has_changed: false, ..Stage::new(spec, 300) };
     let throttle =
         |limit| MachineThrottle { crashed: spec.worker.clone(), family: "map0".into(), age_ms: 1500, limit };
-    let extension = SchedulerExtension { throttles: vec![throttle(None), throttle(Some(2))] };
+    let extension = SchedulerExtension {
+        throttles: vec![throttle(None), throttle(Some(2))],
+        ..SchedulerExtension::default()
+    };
     let stages = [(spec.key.clone(), stage)].into();
     to.named("scheduler with crashes", [Scheduler { stages, extension, ..Scheduler::default() }]);
 }

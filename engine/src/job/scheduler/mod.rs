@@ -93,7 +93,7 @@ pub(crate) struct Scheduler {
     /// Stages that were archived or discarded, and their tasks.
     earlier_stages: u64,
     earlier_tasks: u64,
-    /// The number of times that a process was lost during a stage.
+    /// The number of times that a process was lost during a stage, since they were last forgotten.
     #[serde(rename = "unexplained_deaths")]
     deaths: u64,
     presumed_dead: BTreeSet<Incarnation>,
@@ -122,6 +122,10 @@ extension! {
     /// The fields that release ca39c9c does not know.
     struct SchedulerExtension {
         throttles: Vec<MachineThrottle>,
+        /// The log index at which the last death was noticed.
+        last_death_index: u64,
+        /// The working time until the deaths are forgotten.
+        death_memory_ms: u64,
     }
 }
 
@@ -407,6 +411,7 @@ impl Scheduler {
         self.health.retain(|process, _| step.cluster.presence(*process) != Presence::Gone);
         self.relax_throttles(passed, step);
         self.extend_runs(passed, step);
+        self.forget_deaths(passed, step);
         let loads = self.note_deaths(step);
         let unfinished = self.stages.iter().filter(|(_, stage)| stage.finished.is_none());
         for key in Vec::from_iter(unfinished.map(|(key, _)| key.clone())) {

@@ -212,3 +212,22 @@ fn one_death_in_two_stages_of_a_family_throttles_no_machine() {
     let node = bench.view(2).node.clone();
     assert_eq!(bench.scheduler.throttled_to(&node, &stage), None);
 }
+
+#[test]
+fn only_recent_deaths_of_this_run_raise_the_limit() {
+    for (seconds, is_new_run, fails) in [(60, false, false), (3601, false, true), (60, true, true)] {
+        let mut bench = SchedulerBench::new(11, 1);
+        bench.take(11, 0);
+        bench.lose(11);
+        bench.pass(seconds);
+        let processes = Vec::from_iter((1..=10).map(|p| if is_new_run { bench.restart(p) } else { p }));
+        bench.move_scheduler(processes[0]);
+        bench.pass(1);
+        for victim in &processes[1..4] {
+            assert_eq!(bench.take(*victim, 1), [0]);
+            bench.lose(*victim);
+        }
+        bench.attend(processes[0], 30);
+        assert_eq!(bench.read().1, fails, "{seconds} s, new run: {is_new_run}");
+    }
+}
