@@ -85,8 +85,13 @@ impl MemberViews {
 
     /// Whether one more death would leave no majority of the members, even if the dead ones no longer vote.
     pub(super) fn is_depleted(&self) -> bool {
+        self.members() >= 3 && self.spares() == 0
+    }
+
+    /// The number of further deaths that would leave a majority of the members.
+    pub(super) fn spares(&self) -> usize {
         let down = self.processes.values().filter(|known| known.presence == Presence::Down).count();
-        self.members() >= 3 && (down + 1) * 2 >= self.members()
+        (self.members().saturating_sub(1) / 2).saturating_sub(down)
     }
 
     /// Whether to risk this process on a suspect task. A cluster of one or two members never has a machine to spare, so

@@ -71,6 +71,7 @@ impl Scheduler {
                     program: holder.program,
                     load: loads.get(&process).copied().unwrap_or_default(),
                     is_outage: !has_survivor && step.cluster.processes.len() > 1,
+                    leaves_one_spare: presence == Presence::Down && step.cluster.spares() == 1,
                     number: self.deaths,
                 };
                 self.count_death(stage, &holder, &death, step);

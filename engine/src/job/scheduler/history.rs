@@ -16,6 +16,8 @@ const MACHINES_KEPT: usize = 8;
 const OVERDUE_KEPT: usize = 32;
 /// A death this soon after a task's start counts as a crash even if the machine never returns.
 const QUICK_DEATH_MS: u64 = 10_000;
+/// Separates up to 31 tasks in one step. Running a long queue of tiny tasks singly would take too long.
+const URGENT_HALVINGS: u32 = 4;
 /// Deaths that are closer together than this count as a series, even if the task saved progress in between.
 const SERIES_GAP: Duration = Duration::from_secs(60);
 /// If a task kills its process, this much time is left for a replacement before it can kill another.
@@ -104,6 +106,8 @@ pub(super) struct DeathEvidence {
     pub(super) load: u32,
     /// Whether all other processes died too.
     pub(super) is_outage: bool,
+    /// Whether its machine is still down, and the cluster can lose exactly one more.
+    pub(super) leaves_one_spare: bool,
     /// The job's number of deaths, including this one.
     pub(super) number: u64,
 }
@@ -195,7 +199,9 @@ impl TaskHistory {
         record.was_quick = age_ms < QUICK_DEATH_MS;
         record.program = death.program;
         record.crashes = record.crashes.saturating_add(1);
-        record.max_load = death.load.checked_shr(record.crashes).unwrap_or(0).max(1);
+        // The last crash that the cluster can afford must identify the task.
+        let haste = if record.was_quick && death.leaves_one_spare { URGENT_HALVINGS } else { 0 };
+        record.max_load = death.load.checked_shr(record.crashes.max(haste)).unwrap_or(0).max(1);
         let is_only_death = death.number.saturating_sub(record.deaths_at_start) <= 1;
         let has_no_excuse = suspicion.was_alone && !death.is_outage && (record.was_quick || is_only_death);
         record.strikes = if has_no_excuse { record.strikes.saturating_add(1) } else { 1 };

@@ -268,3 +268,15 @@ fn a_task_that_crashes_late_fails_although_restarts_are_slow() {
         assert!(fleet.crashes <= 15, "{} crashes", fleet.crashes);
     }
 }
+
+#[test]
+fn five_machines_without_replacements_identify_a_quick_crash_among_short_tasks() {
+    for seed in 0..12 {
+        let mut fleet = RandomFleet::new(seed, |plan, random| {
+            (plan.machines, plan.lanes, plan.fitting) = (5, *random.pick(&[4, 8]), 8);
+            (plan.poisonous, plan.fatal_second, plan.task_seconds, plan.downtime) = (1, 1, 3, u64::MAX);
+        });
+        fleet.finish();
+        assert_eq!(fleet.crashes, 2);
+    }
+}
