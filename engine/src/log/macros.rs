@@ -43,6 +43,7 @@ macro_rules! debug {
     ($($event:tt)+) => { $crate::log::emit!(DEBUG, [], $($event)+) };
 }
 
+#[cfg_attr(not(feature = "peer"), allow(unused_macros, reason = "only peers log at this level"))]
 macro_rules! info {
     ($($event:tt)+) => { $crate::log::emit!(INFO, [], $($event)+) };
 }
@@ -52,6 +53,7 @@ macro_rules! warning {
     ($($event:tt)+) => { $crate::log::emit!(WARN, [$crate::log::prints_warnings()], $($event)+) };
 }
 
+#[cfg_attr(not(feature = "peer"), allow(unused_macros, reason = "only peers log at this level"))]
 macro_rules! error {
     ($($event:tt)+) => { $crate::log::emit!(ERROR, [$crate::log::prints_warnings()], $($event)+) };
 }

@@ -10,7 +10,7 @@ use crate::id::ActorId;
 use crate::limits::MAX_LINES_PER_LOOK;
 use crate::peer::own_process::waits::{TrackedWait, WaitCause};
 use crate::peer::shared::Shared;
-use crate::protocol::packed_entry::PackedEntry;
+use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::stalled_actors::{ActorStall, StallCheck};
 use crate::protocol::state::{Standing, State};
 use crate::report::BlockerKind;
