@@ -206,7 +206,6 @@ impl Job {
     }
 
     /// Whether this process has received the job's result.
-    #[cfg(any(feature = "job", feature = "testing"))]
     pub(super) fn is_finished(&self) -> bool {
         self.inner.end.is_finished.load(Ordering::Acquire)
     }
