@@ -33,6 +33,7 @@ impl JobHost<'_> {
 
     /// Describes an actor that this process has called, and that has been lost or failed since before it started. A
     /// program that repairs its actors when it starts thus gets one restart to do so.
+    #[cfg_attr(not(feature = "job"), allow(dead_code, reason = "only `Job::start` ends its process"))]
     pub(crate) async fn unrepaired_actor(self) -> Option<String> {
         let called = self.shared.calls.dead_actors.called_after_restart();
         self.describe_dead_actor(&tokio::time::timeout(self.timing().lease, called).await.ok()??)
@@ -40,6 +41,7 @@ impl JobHost<'_> {
 
     /// Whether the only actors that do not run are lost or failed ones of the program, and this process has sent them
     /// nothing. Scans the actor directory.
+    #[cfg_attr(not(feature = "job"), allow(dead_code, reason = "only `Job::start` ends its process"))]
     pub(crate) fn has_only_unused_dead_actors(self) -> bool {
         let needed = self.shared.calls.dead_actors.last_needed();
         let mut may_wait = needed.is_some_and(|actor| self.describe_dead_actor(&actor).is_some())
