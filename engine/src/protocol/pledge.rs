@@ -15,8 +15,9 @@
 //! 4. Replacements are further processes, so 3 does not stop them. Fewer than `peers` are therefore a quorum only if
 //!    none of them has ever met a cluster, and no contact is silent. One machine can be a whole cluster: it may be
 //!    stable, or the others may have left. If it is cut off, it looks exactly like a machine that never arrived.
-//! 5. One silent contact is excused by other evidence: a savepoint location in which no cluster has registered, or a
-//!    seat in the previous charter, for which that contact was empty.
+//! 5. A silent contact is excused by a savepoint location in which no cluster has registered, or if more than half of
+//!    `peers` have seen it empty. Those witnesses are still empty, so the rest of `peers` have been too few to
+//!    bootstrap since. One witness is not enough: it may have been cut off while all others started.
 //!
 //! A cluster that is cut off and is not among the contacts can be detected only through a savepoint location.
 
@@ -93,12 +94,23 @@ pub(crate) struct FounderStatus {
     pub(crate) waited_ms: u64,
     /// Whether it has ever heard from a cluster that had started.
     pub(crate) has_met_cluster: bool,
+    /// The contacts that have answered it with an empty disk, but not recently.
+    pub(crate) seen_empty: Vec<SocketAddr>,
 }
 
 impl FounderStatus {
     /// The status of a process whose release knows no charters.
     pub(crate) fn without_seat(pledger: PledgeStatus, addr: SocketAddr) -> Self {
-        Self { pledger, addr, node: None, ticket: None, cluster: None, waited_ms: 0, has_met_cluster: false }
+        Self {
+            pledger,
+            addr,
+            node: None,
+            ticket: None,
+            cluster: None,
+            waited_ms: 0,
+            has_met_cluster: false,
+            seen_empty: vec![],
+        }
     }
 }
 
@@ -124,8 +136,8 @@ pub struct Pledger {
     /// It differs from the nonce, so that a process that has given its seat up is never admitted on that Raft id.
     ticket: u128,
     has_signed: bool,
-    /// The seats of the last charter that this process has pledged to.
-    last_seats: Vec<(SocketAddr, u128)>,
+    /// When each contact last answered with an empty disk.
+    empty_contacts: VecMap<SocketAddr, Mono>,
     attempts: u64,
     callers: VecMap<SocketAddr, Mono>,
 }
@@ -141,7 +153,7 @@ impl Pledger {
             pledge: None,
             ticket: nonce.wrapping_add(1),
             has_signed: false,
-            last_seats: vec![],
+            empty_contacts: VecMap::new(),
             attempts: 0,
             callers: VecMap::new(),
         }
@@ -165,6 +177,18 @@ impl Pledger {
         if self.callers.len() < MAX_MEMBERS || self.callers.contains_key(&addr) {
             self.callers.insert(addr, now);
         }
+    }
+
+    pub(crate) fn note_empty_contact(&mut self, addr: SocketAddr, now: Mono) {
+        if self.empty_contacts.len() < MAX_MEMBERS || self.empty_contacts.contains_key(&addr) {
+            self.empty_contacts.insert(addr, now);
+        }
+    }
+
+    fn seen_empty(&self, now: Mono) -> Vec<SocketAddr> {
+        let listen_for = self.lease * LISTEN_LEASES;
+        let absent = self.empty_contacts.iter().filter(|(_, answered)| now.since(**answered) > listen_for);
+        absent.map(|(addr, _)| *addr).collect()
     }
 
     fn forget_old_callers(&mut self, now: Mono) {
@@ -207,7 +231,6 @@ impl Pledger {
         let status = self.answer(request.ballot(), cluster.is_some(), now);
         match (request, &mut self.pledge) {
             (FounderRequest::Pledge(ballot, charter), Some(given)) if given.ballot == ballot => {
-                self.last_seats = charter.seats();
                 given.charter = Some(charter);
             }
             (FounderRequest::Revoke(ticket), _) if ticket == self.ticket && !self.has_signed => {
@@ -220,6 +243,7 @@ impl Pledger {
             cluster,
             waited_ms: millis(self.waited(now)),
             has_met_cluster: self.has_met_cluster,
+            seen_empty: self.seen_empty(now),
             ..FounderStatus::without_seat(status, addr)
         }
     }
@@ -233,7 +257,6 @@ impl Pledger {
         if self.pledge.is_some() {
             return None;
         }
-        self.last_seats = charter.seats();
         self.attempts += 1;
         self.give_pledge(
             Ballot { candidate: self.nonce, attempt: self.attempts, addr },
@@ -299,10 +322,6 @@ impl Pledger {
         let has_failed = self.charter().is_some_and(|charter| charter.has_failed(outcomes));
         self.pledge.take_if(|given| given.ballot == ballot && has_failed);
     }
-
-    pub(crate) fn was_founder(&self, addr: SocketAddr) -> bool {
-        self.last_seats.iter().any(|(seat, _)| *seat == addr)
-    }
 }
 
 /// Why a candidate may not bootstrap a cluster yet.
@@ -325,7 +344,7 @@ pub(crate) struct BootstrapQuorum {
     pub(crate) peers: usize,
     pub(crate) lease: Duration,
     pub(crate) may_start_short: bool,
-    /// Whether there is evidence that a single silent contact is not a cluster.
+    /// Whether there is evidence that no silent contact is a cluster.
     pub(crate) excuses_silence: bool,
 }
 
@@ -336,6 +355,12 @@ impl BootstrapQuorum {
 
     pub(crate) fn short_start_after(self) -> Duration {
         SHORT_START_AFTER.max(self.lease * SILENT_CONTACT_LEASES)
+    }
+
+    /// Whether enough of these processes have seen a silent contact empty to excuse it.
+    pub(crate) fn has_witnesses(self, statuses: &[FounderStatus], contact: SocketAddr) -> bool {
+        let witnesses = statuses.iter().filter(|status| status.seen_empty.contains(&contact));
+        witnesses.map(|status| status.pledger.nonce).collect::<BTreeSet<_>>().len() > self.peers / 2
     }
 
     /// Judges the statuses of all processes that answered, including the candidate, and the number of contacts that
@@ -364,7 +389,7 @@ impl BootstrapQuorum {
             |time| may_disregard && count(&|status| status.waited_ms >= millis(time)) > self.peers / 2;
         if met < self.peers {
             let starts_short = self.may_start_short
-                && silent <= usize::from(self.excuses_silence)
+                && (silent == 0 || self.excuses_silence)
                 && have_waited(self.short_start_after());
             return if starts_short { Ok(()) } else { Err(Objection::TooFew(met)) };
         }

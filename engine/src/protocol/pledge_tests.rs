@@ -127,13 +127,24 @@ fn fewer_than_peers_need_a_job_a_minute_a_majority_and_no_sign_of_a_cluster() {
         for silent in 0..peers {
             assert_eq!(founders.tally(&which, job, silent).is_ok(), met * 2 > peers && silent == 0);
             let excused = BootstrapQuorum { excuses_silence: true, ..job };
-            assert_eq!(founders.tally(&which, excused, silent).is_ok(), met * 2 > peers && silent < 2);
+            assert_eq!(founders.tally(&which, excused, silent).is_ok(), met * 2 > peers && silent < met);
         }
         assert!(founders.tally(&which, BootstrapQuorum { may_start_short: false, ..job }, 0).is_err());
         founders.all[met - 1].pledger.note_cluster(true, at(0));
         assert!(founders.tally(&which, job, 0).is_err());
     }
     assert!(TestFounders::new(1, 600).tally(&[0], quorum(1), 1).is_err());
+}
+
+#[test]
+fn a_silent_contact_is_excused_only_if_a_majority_has_seen_it_empty() {
+    let mut founders = TestFounders::new(3, 60);
+    for witness in 0..3 {
+        founders.all[witness].pledger.note_empty_contact(addr(4), at(1));
+        let statuses = founders.ask(&[0, 0, 1, 2], &FounderRequest::Status);
+        assert_eq!(quorum(5).has_witnesses(&statuses, addr(4)), witness == 2);
+        assert!(!quorum(5).has_witnesses(&statuses, addr(3)));
+    }
 }
 
 #[test]

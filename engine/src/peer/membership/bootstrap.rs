@@ -21,10 +21,16 @@ use crate::wire::{Answer, Request};
 /// What the candidate for bootstrapping has found among its contacts and theirs.
 pub(crate) struct Candidacy {
     pub(super) answered: BTreeSet<SocketAddr>,
-    /// The number of addresses that did not answer, and of names that did not resolve.
-    pub(super) silent: usize,
-    /// Whether a silent address had a seat in the previous charter.
-    pub(super) misses_founder: bool,
+    /// The addresses that did not answer.
+    pub(super) unanswered: Vec<SocketAddr>,
+    /// The number of names that did not resolve.
+    pub(super) unresolved: usize,
+}
+
+impl Candidacy {
+    fn silent(&self) -> usize {
+        self.unanswered.len() + self.unresolved
+    }
 }
 
 impl Shared {
@@ -63,8 +69,7 @@ impl Shared {
         let objection = match (pledge, candidacy, self.bootstrap_quorum()) {
             (Some(ballot), ..) => Some(Objection::OtherCandidate(ballot.addr)),
             (None, None, _) => None,
-            (None, Some(candidacy), Some(mut quorum)) if quorum.peers > 1 || !self.contacts.is_empty() => {
-                quorum.excuses_silence |= candidacy.misses_founder;
+            (None, Some(candidacy), Some(quorum)) if quorum.peers > 1 || !self.contacts.is_empty() => {
                 let cluster_id = new_cluster_id()?;
                 let objection = self.collect_pledges(cluster_id, &candidacy, quorum).await.err();
                 if objection.is_none()
@@ -75,7 +80,7 @@ impl Shared {
                 }
                 objection
             }
-            (None, Some(Candidacy { silent: 0, .. }), _) => {
+            (None, Some(candidacy), _) if candidacy.silent() == 0 => {
                 return self.become_sole_founder().await.map(Some);
             }
             (None, Some(_), _) => None,
@@ -113,19 +118,21 @@ impl Shared {
         &self,
         cluster_id: ClusterId,
         candidacy: &Candidacy,
-        quorum: BootstrapQuorum,
+        mut quorum: BootstrapQuorum,
     ) -> Result<(), Objection> {
         // A pledge to a candidate that dies delays the next attempt, so pledges are requested only when this one is
         // expected to succeed.
         let found = self.canvass(&candidacy.answered, &FounderRequest::Status).await;
-        quorum.tally(&found, candidacy.silent, None)?;
+        let were_empty = candidacy.unanswered.iter().all(|addr| quorum.has_witnesses(&found, *addr));
+        quorum.excuses_silence |= were_empty && candidacy.unresolved == 0;
+        quorum.tally(&found, candidacy.silent(), None)?;
         let labels = self.with_reserved_labels(BTreeMap::new());
         let charter = Charter::draft(cluster_id, self.settings.clone(), labels, &found);
         let ballot = lock(&self.joining.pledger).begin_attempt(self.own_addr(), &charter, self.own.now());
         let ballot = ballot.ok_or(Objection::Listening)?;
         let pledged =
             self.canvass(&candidacy.answered, &FounderRequest::Pledge(ballot, charter.clone())).await;
-        let outcome = quorum.ratify(&pledged, candidacy.silent, ballot, &charter);
+        let outcome = quorum.ratify(&pledged, candidacy.silent(), ballot, &charter);
         if outcome.is_err() {
             lock(&self.joining.pledger).abandon_attempt();
         }

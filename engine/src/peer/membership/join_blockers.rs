@@ -86,8 +86,10 @@ impl Shared {
             return "Start all contacts. For a new cluster, one of them must be allowed to bootstrap.".into();
         };
         let (peers, fewest) = (quorum.peers, quorum.fewest());
-        let start =
-            format!("all {peers} machines with the same `peers`, and remove dead addresses from `contacts`");
+        let start = format!(
+            "all {peers} machines with the same `peers`, and remove machines that do not exist from the `contacts` \
+             of every machine, or from the DNS name"
+        );
         if lock(&self.joining.pledger).has_met_cluster() {
             format!(
                 "A cluster answered earlier: start its machines with their data directories. To start from the \

@@ -200,12 +200,8 @@ impl Shared {
         }
         let may_found = is_founder_to_be && !survey.founded;
         let is_candidate = may_found && is_founder(&self.own.node, &survey.founders());
-        let misses_founder = silent.iter().any(|addr| lock(&self.joining.pledger).was_founder(*addr));
-        let candidacy = Candidacy {
-            answered: answered.into_iter().collect(),
-            silent: silent.len() + unresolved,
-            misses_founder,
-        };
+        let candidacy =
+            Candidacy { answered: answered.into_iter().collect(), unanswered: silent.clone(), unresolved };
         JoinRound::Nobody { silent, candidacy: is_candidate.then_some(candidacy) }
     }
 
@@ -242,6 +238,9 @@ impl Shared {
             Ok(_) => Err("unexpected response type".to_owned()),
             Err(e) => Err(e.to_string()),
         };
+        if matches!(answer, Ok((JoinAnswer::NoLeader { founded: false, .. }, _))) {
+            lock(&self.joining.pledger).note_empty_contact(addr, self.own.now());
+        }
         if let Err(why) = &answer {
             crate::debug!(node = %self.own.node, %addr, %why, "a contact does not answer");
         }

@@ -204,6 +204,30 @@ fn a_short_start_waits_until_a_silent_contact_is_removed() {
 }
 
 #[test]
+fn listed_machines_that_die_before_the_bootstrap_do_not_block_it() {
+    on_simulated_ground(async {
+        let mut group = SpotGroup::new(World::new(1), 5);
+        group.dns.lock().unwrap().extend(0..5);
+        group.start(0..5).await;
+        sleep(secs(3)).await;
+        (3..5).for_each(|machine| group.lose(machine));
+        group.dns.lock().unwrap().extend(3..5);
+        group.all_vote(PAST_WAITING, "without two machines").await;
+    });
+}
+
+#[test]
+fn a_job_with_savepoints_starts_although_several_listed_machines_never_boot() {
+    on_simulated_ground(async {
+        let store = MemoryLocation::new("job");
+        let mut group = SpotGroup::with(World::new(1), 5, move |peer| peer.savepoints(store.location()));
+        group.dns.lock().unwrap().extend(0..5);
+        group.start(0..3).await;
+        group.all_vote(PAST_WAITING, "without two machines").await;
+    });
+}
+
+#[test]
 fn replacements_that_are_cut_off_from_a_cluster_of_one_wait() {
     on_simulated_ground(async {
         let mut group = SpotGroup::formed(3, 3).await;
