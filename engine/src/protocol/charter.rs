@@ -35,7 +35,10 @@ pub(crate) enum SeatOutcome {
     /// It may still sign, or has not answered.
     Open,
     Signed,
+    /// Its founder has given it up without having stored an entry, or another cluster has its address.
     Void,
+    /// It is void because another process, with an empty disk, has its address. The lost disk may have had entries.
+    Replaced,
 }
 
 impl Member {
@@ -112,7 +115,7 @@ impl Charter {
         if status.cluster == self.cluster_id() {
             SeatOutcome::Signed
         } else if status.ticket.is_some_and(|current| current != ticket) {
-            SeatOutcome::Void
+            if status.has_issued(ticket) { SeatOutcome::Void } else { SeatOutcome::Replaced }
         } else {
             SeatOutcome::Open
         }
@@ -120,14 +123,19 @@ impl Charter {
 
     /// Whether the cluster can never commit an entry.
     pub(crate) fn has_failed(&self, outcomes: &[SeatOutcome]) -> bool {
-        count(outcomes, SeatOutcome::Void) * 2 >= self.0.members.len()
+        (count(outcomes, SeatOutcome::Void) + count(outcomes, SeatOutcome::Replaced)) * 2
+            >= self.0.members.len()
     }
 
     /// Whether a founder that has signed, and whose log is empty, gives its seat up. It does so if the charter then
     /// fails, unless enough have signed to elect a leader. `others` is about the other seats.
+    ///
+    /// A replaced founder and a silent one may have committed entries, and the silent one then needs this vote.
+    /// Replaced seats therefore count only if the charter has failed regardless of this seat.
     pub(crate) fn calls_for_withdrawal(&self, others: &[SeatOutcome]) -> bool {
         let can_elect = (count(others, SeatOutcome::Signed) + 1) * 2 > self.0.members.len();
-        !can_elect && self.has_failed(&[others, &[SeatOutcome::Void]].concat())
+        let has_committed_nothing = (count(others, SeatOutcome::Void) + 1) * 2 >= self.0.members.len();
+        !can_elect && (has_committed_nothing || self.has_failed(others))
     }
 }
 

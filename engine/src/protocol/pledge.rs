@@ -99,6 +99,12 @@ pub(crate) struct FounderStatus {
 }
 
 impl FounderStatus {
+    /// Whether this very process has had `ticket`. Its tickets count up from its random nonce.
+    pub(crate) fn has_issued(&self, ticket: u128) -> bool {
+        let serial = |ticket: u128| ticket.wrapping_sub(self.pledger.nonce);
+        self.ticket.is_some_and(|current| serial(ticket) <= serial(current))
+    }
+
     /// The status of a process whose release knows no charters.
     pub(crate) fn without_seat(pledger: PledgeStatus, addr: SocketAddr) -> Self {
         Self {

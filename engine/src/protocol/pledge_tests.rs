@@ -148,6 +148,20 @@ fn a_silent_contact_is_excused_only_if_a_majority_has_seen_it_empty() {
 }
 
 #[test]
+fn a_signer_keeps_a_vote_that_a_silent_founder_may_need() {
+    let mut founders = TestFounders::new(3, 60);
+    founders.attempt(&[0, 1, 2], 5).unwrap();
+    let charter = founders.attempts[0].1.clone();
+    let ticket = founders.ask(&[1], &FounderRequest::Status)[0].ticket.unwrap();
+    let revoked = charter.outcome(ticket, &founders.ask(&[1], &FounderRequest::Revoke(ticket))[0]);
+    assert!(charter.calls_for_withdrawal(&[revoked, SeatOutcome::Open]));
+    founders.all[1].pledger = Pledger::new(9 << 64, at(60), LEASE);
+    let replaced = charter.outcome(ticket, &founders.ask(&[1], &FounderRequest::Status)[0]);
+    assert!(!charter.calls_for_withdrawal(&[replaced, SeatOutcome::Open]));
+    assert!(charter.calls_for_withdrawal(&[replaced, replaced]));
+}
+
+#[test]
 fn two_candidates_cannot_both_count_one_process() {
     let mut founders = TestFounders::new(5, 60);
     founders.attempt(&[0, 1, 2], 5).unwrap();

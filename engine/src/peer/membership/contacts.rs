@@ -143,7 +143,8 @@ impl Shared {
         }
     }
 
-    async fn greet_absent(&self) -> Option<SocketAddr> {
+    /// Returns the address of a contact that belongs to another cluster, if any.
+    pub(super) async fn greet_absent(&self) -> Option<SocketAddr> {
         let present: BTreeSet<SocketAddr> =
             self.addrs_of(|member| member.standing == Standing::Up).into_iter().collect();
         let is_absent = |addr: &SocketAddr| !present.contains(addr) && *addr != self.own_addr();

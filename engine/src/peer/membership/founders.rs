@@ -92,7 +92,7 @@ impl Shared {
         Ok(Some(disk))
     }
 
-    /// Empties a disk that holds nothing but a charter that cannot succeed. Returns whether it did.
+    /// Empties a disk that holds nothing but a failed or superseded charter. Returns whether it did.
     pub(super) async fn withdraw_signature(&self, disk: &DiskRecord) -> Result<bool, Failure> {
         let Some(consensus) = self.own.consensus().filter(|_| disk.is_unclaimed_seat()) else {
             return Ok(false);
@@ -104,7 +104,11 @@ impl Shared {
         let charter = consensus.applied().read(|state| Charter(Box::new(state.clone())));
         let others = charter.seats().into_iter().filter(|(_, ticket)| !disk.asked.contains(ticket));
         let checks = Vec::from_iter(others.map(|(addr, ticket)| self.check_seat(&charter, addr, ticket)));
-        if !charter.calls_for_withdrawal(&join_all(checks).await) {
+        let outcomes = join_all(checks).await;
+        // The other founders may all have been replaced since they bootstrapped another cluster.
+        let is_obsolete = charter.calls_for_withdrawal(&outcomes)
+            || (!outcomes.contains(&SeatOutcome::Signed) && self.greet_absent().await.is_some());
+        if !is_obsolete {
             return Ok(false);
         }
         self.stop_consensus().await;

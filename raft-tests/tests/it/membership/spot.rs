@@ -350,6 +350,21 @@ fn the_signer_of_a_failed_charter_does_not_fail_members_that_restart() {
     });
 }
 
+#[test]
+fn the_signer_of_a_failed_charter_joins_after_the_other_founders_were_replaced() {
+    on_simulated_ground(async {
+        let mut group = SpotGroup::new(World::new(4).with_sync(Duration::from_millis(10)), 3);
+        let signer = outlive_first_signer(&mut group).await;
+        for founder in (0..3).filter(|machine| *machine != signer) {
+            group.lose(founder);
+            group.start(founder + 4..founder + 5).await;
+            group.all_vote(PATIENCE, "replaced").await;
+        }
+        group.start(signer..signer + 1).await;
+        group.all_vote(secs(40), "with the signer").await;
+    });
+}
+
 /// Destroys the leader at each interval until two machines are left. Each is replaced after `boot`, and the job runs
 /// until all replacements have arrived.
 async fn attrition(peers: usize, interval: u64, boot: u64) {
