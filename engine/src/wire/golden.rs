@@ -144,6 +144,7 @@ fn charters(to: &mut Samples) {
         ticket: Some(8),
         cluster: Some(ClusterId([0xc1; 16])),
         waited_ms: 1500,
+        seen_empty: vec![addr],
         ..seatless.clone()
     };
     to.frames("answer of a founder", [None, Some(founder), Some(seatless)].map(Answer::Founder));
