@@ -14,7 +14,8 @@ use crate::limits::MAX_DEADLINE;
 use crate::peer::own_process::OwnProcess;
 use crate::peer::rpc::address_hints::AddressHints;
 use crate::peer::rpc::blocked_links::BlockedLinks;
-use crate::peer::rpc::forward::{Detour, UnsettledDetours, is_forwardable};
+use crate::peer::rpc::call_order::UnsettledCalls;
+use crate::peer::rpc::forward::{Detour, is_forwardable};
 use crate::peer::rpc::relay::Relays;
 use crate::protocol::state::{Standing, State};
 use crate::raft::{FrameSink, FrameSource, LinkError, RaftLink};
@@ -35,7 +36,7 @@ pub(crate) struct RpcClient {
     /// Peers that are reached around a cut link.
     pub(crate) relays: Relays,
     pub(crate) blocked_links: BlockedLinks,
-    pub(super) unsettled: UnsettledDetours,
+    pub(super) unsettled: UnsettledCalls,
     /// Told of each refusal: one may mean that this process is retired.
     on_refusal: Box<dyn Fn(&Refusal) + Send + Sync>,
 }

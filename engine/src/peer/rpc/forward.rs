@@ -5,20 +5,17 @@
 
 use serde_bytes::ByteBuf;
 use std::io;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-use crate::clock::{Mono, millis, moment};
+use crate::clock::{millis, moment};
 use crate::id::Incarnation;
 use crate::limits::MAX_DEADLINE;
-use crate::lock::lock;
 use crate::peer::rpc::client::RpcClient;
 use crate::task::join_all;
 use crate::transport::{
-    Dest, FramedRecv, FramedSend, FramedStream, Lane, Refusal, Reply, RequestError, RequestGuard,
-    ResetReason, Transport, Waiting,
+    Dest, FramedRecv, FramedSend, FramedStream, Lane, Refusal, Reply, RequestGuard, ResetReason, Transport,
+    Waiting,
 };
 use crate::wire::{ForwardedRequest, Rare, Request, StreamHeader, decode, encode};
 
@@ -26,7 +23,7 @@ use crate::wire::{ForwardedRequest, Rare, Request, StreamHeader, decode, encode}
 const RELAYS_PROBED: usize = 4;
 
 /// A route to a process through a third peer.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(crate) struct Detour {
     pub(super) relay: Dest,
     pub(super) target: Incarnation,
@@ -51,21 +48,15 @@ impl Detour {
         .frame();
         // The first hop is always deferred, so that it takes no slot from calls to the relay's own actors.
         let guard = guard.unwrap_or_else(|| Box::new(()));
-        let request = (Lane::of_message(frame.len()), frame, Some(guard));
+        // A call takes the same lane on both hops, so that calls of one lane keep their order.
+        let lane = if lane == Lane::Control { Lane::of_message(frame.len()) } else { lane };
+        let request = (lane, frame, Some(guard));
         transport.queue_call(&transport.way(self.relay.clone()), request, until)
     }
 
     pub(super) fn stream_header(&self, header: &StreamHeader) -> Vec<u8> {
         encode(&StreamHeader::Forward { to: self.target, header: ByteBuf::from(encode(header)) })
     }
-}
-
-/// The routes that may still deliver a call which has already returned to its caller, and until when.
-#[derive(Default)]
-pub(super) struct UnsettledDetours {
-    /// Whether there are any, so that calls normally take no lock.
-    is_any: AtomicBool,
-    routes: Mutex<Vec<(Detour, Mono)>>,
 }
 
 /// Whether the answer to a request is the same whichever member sends it. Others use `Request::Relay`.
@@ -85,37 +76,6 @@ pub(super) fn is_forwardable(request: &Request) -> bool {
 }
 
 impl RpcClient {
-    /// The detour for a call to an actor, if it needs one. Fails while it could overtake a call on another route.
-    pub(crate) fn route_call(&self, to: &Dest) -> Result<Option<Detour>, RequestError> {
-        let detour = self.blocked_links.detour_for_call(to);
-        if self.unsettled.is_any.load(Ordering::Relaxed) {
-            let (now, mut routes) = (self.own.now(), lock(&self.unsettled.routes));
-            routes.retain(|(_, until)| now < *until);
-            self.unsettled.is_any.store(!routes.is_empty(), Ordering::Relaxed);
-            let relay = detour.as_ref().and_then(|detour| detour.relay.incarnation);
-            if routes
-                .iter()
-                .any(|(old, _)| Some(old.target) == to.incarnation && old.relay.incarnation != relay)
-            {
-                return Err(RequestError::NotSent("an earlier call may still be on another route".into()));
-            }
-        }
-        Ok(detour)
-    }
-
-    /// Records that a forwarded call has an unknown outcome. Its relay retransmits it until the connection times out.
-    pub(crate) fn note_unanswered(&self, detour: Detour) {
-        let Some(transport) = self.transport() else { return };
-        // A keep-alive can restart the idle timer once.
-        let until = self.own.now() + transport.idle_timeout() * 3 / 2;
-        let mut routes = lock(&self.unsettled.routes);
-        routes.retain(|(old, _)| {
-            old.target != detour.target || old.relay.incarnation != detour.relay.incarnation
-        });
-        routes.push((detour, until));
-        self.unsettled.is_any.store(true, Ordering::Relaxed);
-    }
-
     /// Finds a route that reaches `target` now. It prefers `current`, so that requests keep their order. `round`
     /// selects the other candidates.
     pub(super) async fn find_detour(

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use standin::actor::{Actor, ActorRef, Context, Handler, Kind, Message};
-use standin::testing::Cluster;
+use standin::testing::{Cluster, World};
 use standin::{Builder, Placement};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -172,4 +172,40 @@ fn a_call_that_timed_out_on_a_relay_does_not_run_after_a_later_call() {
         sleep(Duration::from_secs(15)).await;
         assert_eq!(sum(&cluster, from, &apples).await, seen);
     });
+}
+
+#[test]
+fn a_call_that_timed_out_on_a_slow_path_is_not_overtaken() {
+    // The second call takes another route, another lane, or both.
+    for (is_relayed, bytes) in [(true, 200_000), (false, 300_000), (true, 300_000)] {
+        on_simulated_ground(async {
+            let world = World::new(1);
+            let cluster = Cluster::simulated(world.clone(), 3, counters).await.unwrap();
+            cluster.everything_lives_again().await.unwrap();
+            let from = cluster.leader().await.unwrap();
+            let [relay, to] = [1, 2].map(|n| (from + n) % 3);
+            let journal = cluster.peer(to).create("j", Journal::default(), Placement::Here).await.unwrap();
+            let caller = cluster.peer(from);
+            if is_relayed {
+                cluster.cut(from, to);
+                until("the link is reported", || reporters(&cluster, from, to) > 0).await;
+            }
+            caller.ask(&journal, Read).await.unwrap();
+            let last_hop = if is_relayed { relay } else { from };
+            world.network().set_rate(cluster.host(last_hop), cluster.host(to), Some(15_000));
+            let first = caller.ask_within(&journal, Note("x".repeat(bytes), 1), Duration::from_millis(300));
+            assert!(!first.await.unwrap_err().is_retry_safe());
+            world.network().heal(cluster.host(from), cluster.host(to));
+            world.network().heal(cluster.host(to), cluster.host(from));
+            sleep(Duration::from_secs(4)).await;
+            caller.ask_within(&journal, Note(String::new(), 2), PATIENCE * 4).await.unwrap();
+            sleep(PATIENCE * 2).await;
+            let notes = cluster.peer(to).ask(&journal, Read).await.unwrap();
+            assert_eq!(
+                Vec::from_iter(notes.iter().map(|(_, number)| *number)),
+                [1, 2],
+                "{is_relayed} {bytes}"
+            );
+        });
+    }
 }
