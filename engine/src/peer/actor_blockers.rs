@@ -1,4 +1,4 @@
-//! Reports the actors that do not run as blockers.
+//! Reports the actors that do not run, or whose handlers do not return, as blockers.
 //!
 //! Every peer does so, because any of them may be the one that waits. It follows one example of each kind of blocker
 //! until that actor runs again. It searches for examples only after the directory has changed, and at a limited rate.
@@ -18,6 +18,9 @@ use crate::report::BlockerKind;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after each part of a search. A search through a million actors takes 25 s.
 const SEARCH_PAUSE: Duration = Duration::from_millis(250);
+/// A handler that has run for this long is reported.
+const SLOW_HANDLER: Duration = Duration::from_secs(600);
+const HANDLER_SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One kind of blocker, and the actor that it names.
 struct StallExample {
@@ -103,6 +106,7 @@ impl Shared {
     pub(super) async fn watch_stalled_actors(self: Arc<Self>) {
         let example = |kind| StallExample { kind, actor: None, wait: self.own.waits.track() };
         let mut examples = [BlockerKind::LostActor, BlockerKind::StalledActor].map(example);
+        self.own.spawn(self.clone().watch_slow_handlers());
         let restore_wait = self.own.waits.track();
         // The version of the directory at the start of the last search, and where that search continues.
         let (mut searched, mut cursor) = (None, None);
@@ -129,6 +133,27 @@ impl Shared {
             });
             let is_explained = examples.iter().any(|example| example.actor.is_some());
             restore_wait.set(self.failing_restore().filter(|_| !is_explained));
+        }
+    }
+
+    /// A hung handler looks like a long one, so its blocker has the kind that never makes a process give up.
+    async fn watch_slow_handlers(self: Arc<Self>) {
+        let host = &self.hosting.host;
+        while self.own.pause(HANDLER_SEARCH_INTERVAL).await && self.own.over().is_none() {
+            let Some(actor) = host.longest_handler().await else { continue };
+            let wait = self.own.waits.track();
+            while let Some(since) = host.handling_since(&actor)
+                && self.own.now().since(since) >= SLOW_HANDLER
+                && self.gate.is_open()
+            {
+                let cause = WaitCause::new(
+                    BlockerKind::SlowTask,
+                    format!("a handler of the actor {actor} to return"),
+                    "If it hangs, restart that process. Otherwise split its work into several messages.",
+                );
+                wait.set_since(cause, since);
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
         }
     }
 

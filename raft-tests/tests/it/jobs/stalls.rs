@@ -193,3 +193,18 @@ fn an_actor_that_runs_without_a_local_copy_does_not_wait_for_absent_ones() {
         assert!(blockers.is_empty(), "{blockers:?}");
     });
 }
+
+#[test]
+fn a_handler_that_does_not_return_is_reported_as_a_slow_task() {
+    on_simulated_ground(async {
+        let cluster = cluster(1).await;
+        let (peer, name) = (cluster.peer(0), counter(&cluster, 0, "c", 0).await);
+        peer.tell(&name, AddSlowly(1, 700_000)).await.unwrap();
+        let returned = sleep(Duration::from_secs(700));
+        sleep(Duration::from_secs(590)).await;
+        assert!(peer.report().blockers.is_empty());
+        expect_blocker(peer, Some((BlockerKind::SlowTask, "a handler of the actor counter/c"))).await;
+        returned.await;
+        expect_blocker(peer, None).await;
+    });
+}
