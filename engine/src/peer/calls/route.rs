@@ -95,7 +95,10 @@ impl Calls {
         let found = |s: &State| s.actors.line(actor).map(|line| LocatedActor::new(s, &line, me));
         let (found, index) = self.own.applied()?.read_at(|s, index, _| (found(s), index));
         if matches!(found, Some(LocatedActor { obstacle: Some(Route::Lost | Route::Failed), .. })) {
-            self.dead_actors.note_need(actor);
+            self.dead_actors.note_need(actor, |other| {
+                self.own.state(|s| s.actors.line(other).is_some_and(|line| line.lost() || line.failed()))
+                    == Some(true)
+            });
         }
         Some((found, index))
     }

@@ -26,9 +26,13 @@ impl JobHost<'_> {
         })?
     }
 
+    fn describe_first_dead(self, actors: &[ActorId]) -> Option<String> {
+        actors.iter().find_map(|actor| self.describe_dead_actor(actor))
+    }
+
     /// Describes an actor that a call of this process has found lost or failed, if it still is.
     pub(crate) fn called_dead_actor(self) -> Option<String> {
-        self.describe_dead_actor(&self.shared.calls.dead_actors.last_called()?)
+        self.describe_first_dead(&self.shared.calls.dead_actors.called())
     }
 
     /// Describes an actor that this process has called, and that has been lost or failed since before it started. A
@@ -36,16 +40,16 @@ impl JobHost<'_> {
     #[cfg_attr(not(feature = "job"), allow(dead_code, reason = "only `Job::start` ends its process"))]
     pub(crate) async fn unrepaired_actor(self) -> Option<String> {
         let called = self.shared.calls.dead_actors.called_after_restart();
-        self.describe_dead_actor(&tokio::time::timeout(self.timing().lease, called).await.ok()??)
+        self.describe_first_dead(&tokio::time::timeout(self.timing().lease, called).await.ok()??)
     }
 
     /// Whether the only actors that do not run are lost or failed ones of the program, and this process has sent them
     /// nothing. Scans the actor directory.
     #[cfg_attr(not(feature = "job"), allow(dead_code, reason = "only `Job::start` ends its process"))]
     pub(crate) fn has_only_unused_dead_actors(self) -> bool {
-        let needed = self.shared.calls.dead_actors.last_needed();
-        let mut may_wait = needed.is_some_and(|actor| self.describe_dead_actor(&actor).is_some())
-            || self.shared.hosting.restores.is_busy();
+        let needed = self.shared.calls.dead_actors.needed();
+        let mut may_wait =
+            self.describe_first_dead(&needed).is_some() || self.shared.hosting.restores.is_busy();
         let (mut cursor, mut has_more, mut has_unused) = (None, true, false);
         while has_more && !may_wait {
             let next = self.shared.own.state(|state| {
