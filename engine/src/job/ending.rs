@@ -26,7 +26,7 @@ use crate::job::arguments::{DeclareArguments, JobArguments};
 use crate::job::codec::{decode, encode, encode_unchecked};
 use crate::job::retry::{may_retry, retrying};
 use crate::job::stored_outcome::FindOutcome;
-use crate::job::verdict::{CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
+use crate::job::verdict::{AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
 use crate::job::{Job, JobError, Worker};
 use crate::limits::{JOB_LEAVE_DEADLINE, JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD};
 use crate::lock::lock;
@@ -94,6 +94,7 @@ pub(super) fn kind() -> KindOf<JobEnding> {
         .handles::<Finish>()
         .handles::<Know>()
         .handles::<IsKnown>()
+        .handles::<AreAllWaiting>()
         .handles::<FindOutcome>()
         .handles::<DeclareStance>()
         .handles::<DeclareArguments>()

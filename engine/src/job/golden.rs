@@ -18,7 +18,7 @@ use crate::job::scheduler_actor::{
 use crate::job::stored_outcome::{FindOutcome, StoredOutcome};
 use crate::job::topic::{Publish, Retry, Subscribers, SubscriptionChange, Topic, WaitingMessage};
 use crate::job::values::{ReadPart, ValuePart};
-use crate::job::verdict::{CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
+use crate::job::verdict::{AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
 use crate::job::{Stored, Worker};
 
 pub(crate) fn samples(to: &mut Samples) {
@@ -114,6 +114,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.without_level(
         "an extension field that is harmless to lose, and a message whose sender handles a refusal",
     );
+    to.named("whether all processes wait for the result", [AreAllWaiting]);
     to.named("runs of a finished job", [JobRuns { finished_at: 300, ..JobRuns::default() }]);
     to.named("decisions wanted", [CountDecisions]);
     to.named("stored outcome wanted", [FindOutcome]);

@@ -160,6 +160,23 @@ impl RunVerdict {
     }
 }
 
+/// Asks whether every process that is up waits for the result, so that only an actor can finish the job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AreAllWaiting;
+
+impl Message for AreAllWaiting {
+    const NAME: &'static str = "are-all-waiting";
+    type Reply = bool;
+    const READS: bool = true;
+}
+
+impl Handler<AreAllWaiting> for JobEnding {
+    async fn read(&self, AreAllWaiting: AreAllWaiting, ctx: &Context<Self>) -> bool {
+        let up = workers(ctx.peer(), |member| member.standing == Standing::Up);
+        up.iter().all(|worker| self.waiting.contains_key(worker))
+    }
+}
+
 impl JobEnding {
     /// Whether a process with a newer program may still end the job. One that has just left counts, because it may
     /// be restarting. One that only waits for the result does not, provided that it has the same revisions.

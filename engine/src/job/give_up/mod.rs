@@ -10,8 +10,11 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 use self::rule::{GiveUpRule, JobSample};
+use crate::actor::ActorRef;
+use crate::job::ending::{self, JobEnding};
 use crate::job::exit::exit;
 use crate::job::signals::CLEANUP_GRACE;
+use crate::job::verdict::AreAllWaiting;
 use crate::job::{Job, JobError, JobState};
 use crate::peer::job_host::{BLOCKED_AFTER, CpuMeter, Departure};
 use crate::peer::{Builder, Peer};
@@ -24,6 +27,7 @@ const SAMPLES: u32 = 20;
 /// A sample can take a second.
 const MIN_INTERVAL: Duration = Duration::from_millis(1500);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
+const QUERY_DEADLINE: Duration = Duration::from_secs(1);
 const SAVEPOINT_DEADLINE: Duration = Duration::from_secs(60);
 
 /// How far `Job::start` has come.
@@ -110,7 +114,10 @@ async fn sample(peer: &Peer, is_cpu_busy: bool) -> JobSample {
     let host = peer.job_host();
     let mut blockers = host.blockers();
     let is_about_actor = |it: &Blocker| matches!(it.kind, BlockerKind::LostActor | BlockerKind::StalledActor);
-    if blockers.iter().any(is_about_actor) && host.has_only_unused_dead_actors() {
+    if blockers.iter().any(is_about_actor)
+        && host.has_only_unused_dead_actors()
+        && !waits_for_actors(peer).await
+    {
         blockers.retain(|it| !is_about_actor(it));
     }
     if blockers.is_empty() {
@@ -127,6 +134,12 @@ async fn sample(peer: &Peer, is_cpu_busy: bool) -> JobSample {
         is_runtime_blocked: host.is_runtime_blocked(),
         is_any_runtime_blocked: host.is_any_runtime_blocked(),
     }
+}
+
+/// Whether only an actor can finish the job. It may be a dead one, even if it receives no messages.
+async fn waits_for_actors(peer: &Peer) -> bool {
+    let Ok(name) = ActorRef::<JobEnding>::new(ending::KEY) else { return false };
+    matches!(peer.ask_within(&name, AreAllWaiting, QUERY_DEADLINE).await, Ok(true))
 }
 
 fn announce(why: String) -> JobError {

@@ -90,6 +90,17 @@ async fn program(name: &str) -> Result<(), AnyError> {
             eprintln!("continuing without the actor");
             job.result::<()>().await?;
         }
+        "leaves an actor unused" => {
+            job.peer().create_if_absent("c", Counter { n: 0 }, standin::Placement::On(node(2))).await?;
+            eprintln!("the actor exists");
+            while !job.peer().report().blockers.iter().any(|blocker| blocker.awaited.contains("is lost")) {
+                sleep(Duration::from_millis(100)).await;
+            }
+            // This exceeds `give-up-after` by several samples.
+            sleep(Duration::from_secs(5)).await;
+            eprintln!("only an actor can finish the job now");
+            job.result::<()>().await?;
+        }
         "ignores the job" => std::future::pending().await,
         _ => super::tasks::program(&job, name).await?,
     }
@@ -218,6 +229,19 @@ fn one_process_cannot_fail_a_job_whose_other_processes_have_handled_a_lost_actor
     second.wait_for_text("continuing without the actor");
     drop(replacement);
     site.start(2, "calls an actor").exits(1, "the actor is lost");
+}
+
+#[test]
+fn an_unused_lost_actor_makes_a_job_give_up_only_when_all_processes_wait_for_the_result() {
+    let site = Site::new(3, "give-up-after = '1s'\ncopies = 0");
+    let [driver, _waiter, home] = site.start_all(["leaves an actor unused", "waits", "waits"]);
+    driver.wait_for_text("the actor exists");
+    drop(home);
+    fs::remove_dir_all(site.dir(2).join("data")).unwrap();
+    let _replacement = site.start(2, "waits");
+    driver.wait_for_text("only an actor can finish");
+    let log = driver.exits(69, "giving up, because");
+    assert!(log.find("only an actor can finish") < log.find("giving up, because"), "{log}");
 }
 
 fn fails_everywhere_and_is_retried(settings: &str, programs: [&str; 3], status: i32) {
