@@ -256,9 +256,10 @@ impl Job {
     /// [`Job::why`], for an error of any kind. Records an error that determines the exit status.
     fn explain(&self, error: JobError) -> JobError {
         match error {
-            JobError::Call(_) if self.is_finished() => JobError::Stage(
-                "the job has finished and this process has left it; fetch values and run stages before `finish`".into(),
-            ),
+            JobError::Call(error) if self.is_finished() => {
+                crate::warn!("the job has finished; fetch values and run stages before finishing it");
+                self.why(CallError::not_executed(error.reason))
+            }
             JobError::Call(error) => self.why(error),
             refusal @ JobError::Finished { .. } => {
                 drop(self.inner.end.refusal.set(refusal.clone()));

@@ -3,6 +3,7 @@
 use standin::job::JobError;
 
 use crate::jobs::crew::Crew;
+use crate::operations::logs::Log;
 use crate::support::*;
 
 #[test]
@@ -30,6 +31,7 @@ fn a_stage_with_too_many_inputs_is_refused_before_they_are_collected() {
 #[test]
 fn a_fetch_or_a_stage_after_finish_says_that_the_job_has_finished() {
     on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("warn");
         let mut crew = Crew::start(1, |job, _| async move {
             let handles = job.run("store", [7_u8], |n, task| Ok(task.store(n)?)).await?;
             let handles = job.finish(handles).await?;
@@ -37,7 +39,8 @@ fn a_fetch_or_a_stage_after_finish_says_that_the_job_has_finished() {
         })
         .await;
         for error in crew.outcomes().await.remove(0).unwrap() {
-            assert!(matches!(&error, JobError::Stage(why) if why.contains("before `finish`")), "{error}");
+            assert!(matches!(&error, JobError::Call(why) if why.is_retry_safe()), "{error}");
         }
+        assert!(log.take().iter().any(|line| line.contains("before finishing it")));
     });
 }
