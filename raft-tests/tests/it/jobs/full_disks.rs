@@ -10,6 +10,7 @@ use standin::testing::{Cluster, Supervisor, World};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
+use crate::operations::logs::Log;
 use crate::support::{Counter, PATIENCE, counters, holders, logs, on_simulated_ground};
 
 const TASKS: u64 = 3;
@@ -118,5 +119,23 @@ fn disks_that_refuse_a_large_value_still_store_a_majority_of_small_copies() {
         assert!(peer.report().members.values().all(|member| member.disk_is_full));
         let name = peer.create("small", Counter { n: 1 }, Placement::Here).await.unwrap();
         assert_eq!(holders(&job.cluster, 0, &name).await.len(), 3, "with the host, four of seven");
+    });
+}
+
+#[test]
+fn a_refusal_for_lack_of_space_passes_through_a_relay() {
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("standin_engine::checkpoint=debug");
+        let (cluster, disks) = three_machines(&World::new(1), Copies::Count(2)).await;
+        let from = cluster.leader().await.unwrap();
+        let (peer, full) = (cluster.peer(from), (from + 1) % 3);
+        cluster.cut(from, full);
+        sleep(PATIENCE).await;
+        log.take();
+        disks[full].set_capacity(Some(0));
+        peer.create("c", Counter { n: 1 }, Placement::Here).await.unwrap();
+        let lines = log.take();
+        let refusal = lines.iter().find(|line| line.contains("a peer did not store copies"));
+        assert!(refusal.is_some_and(|line| line.contains("full")), "{lines:?}");
     });
 }
