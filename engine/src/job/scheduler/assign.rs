@@ -21,6 +21,8 @@ const BUSY_WAIT: Duration = Duration::from_secs(5);
 pub(super) struct Selection {
     pub(super) again: Vec<u32>,
     pub(super) fresh: TaskSet,
+    /// The tasks for which the process must first finish others.
+    awaiting_room: Vec<u32>,
 }
 
 type ProcessOffer<'a> = (Incarnation, &'a Offer);
@@ -71,6 +73,29 @@ impl Scheduler {
         limit: u32,
         step: &Step<'_>,
     ) -> Selection {
+        let mut selection = self.select_within(stage, process, limit, step);
+        let mut others = self.stages.values().filter(|other| !std::ptr::eq(*other, stage));
+        if !selection.fresh.is_empty() && others.any(|other| self.is_reserved_by(other, process, step)) {
+            selection.fresh = TaskSet::default();
+        }
+        selection
+    }
+
+    /// Whether other stages must leave a process to a task of this stage that has crashed repeatedly.
+    fn is_reserved_by(&self, stage: &Stage, process: Incarnation, step: &Step<'_>) -> bool {
+        let suspect =
+            |task| stage.history.get(&task).filter(|h| h.crashed().is_some_and(|s| s.extension.crashes >= 2));
+        if stage.again.iter().all(|task| suspect(task).is_none()) {
+            return false;
+        }
+        let Selection { again, awaiting_room, .. } = self.select_within(stage, process, u32::MAX, step);
+        let mut waiting = awaiting_room.into_iter().filter_map(suspect);
+        again.into_iter().any(|task| suspect(task).is_some())
+            || waiting.any(|history| !self.waits_in_vain(stage, history, process, step))
+    }
+
+    /// Chooses tasks without regard to those that wait in other stages.
+    fn select_within(&self, stage: &Stage, process: Incarnation, limit: u32, step: &Step<'_>) -> Selection {
         let may_start_fresh = !stage.fresh.is_empty() && stage.again.count() < MAX_RETRIES_WAITING;
         if !may_start_fresh && stage.again.is_empty() {
             return Selection::default();
@@ -93,6 +118,7 @@ impl Scheduler {
             }
         }
         let mut again = vec![];
+        let mut awaiting_room = vec![];
         for (task, history) in stage.again.iter().filter_map(|task| Some((task, stage.history.get(&task)?))) {
             if load >= max_load {
                 break;
@@ -108,22 +134,25 @@ impl Scheduler {
                 continue;
             }
             let is_emptiest = || places.iter().min_by_key(|place| self.load(**place)) == Some(&process);
-            let is_overdue = || again.is_empty() && self.waits_in_vain(stage, history, process, step);
+            // A task that has crashed alone would only take its new neighbours with it.
+            let may_share = history.crashed().is_some_and(|suspicion| suspicion.extension.strikes < 2);
+            let is_overdue =
+                || may_share && again.is_empty() && self.waits_in_vain(stage, history, process, step);
             if history.tolerates(load, step.now) || (is_overdue() && is_emptiest()) {
                 again.push(task);
                 load += 1;
                 has_prime_suspect |= is_prime_suspect;
                 max_load = history.crashed().map_or(max_load, |s| max_load.min(s.extension.max_load));
             } else if is_emptiest() {
-                // This process makes room for the task.
+                awaiting_room.push(task);
                 max_load = 0;
             }
         }
         let room = if may_start_fresh { max_load.saturating_sub(load) } else { 0 };
-        Selection { again, fresh: stage.fresh.lowest(room, offer.demand.known) }
+        Selection { again, fresh: stage.fresh.lowest(room, offer.demand.known), awaiting_room }
     }
 
-    /// Whether a process makes no room for a task, perhaps because its tasks wait for that one.
+    /// Whether a process makes no room for a task, perhaps because its tasks wait for one that has not started.
     fn waits_in_vain(
         &self,
         stage: &Stage,
@@ -137,9 +166,7 @@ impl Scheduler {
             millis(holder.age(task).min(step.now.since(history.died_at))) >= stall_limit_ms(usual_ms)
         };
         let mut holders = self.stages.values().filter_map(|of| Some((of.holders.get(&process)?, of)));
-        // A task that has crashed alone would only take its new neighbours with it.
-        history.crashed().is_some_and(|suspicion| suspicion.extension.strikes < 2)
-            && holders.all(|(holder, of)| holder.tasks.iter().all(|task| is_outlasted(holder, of, task)))
+        holders.all(|(holder, of)| holder.tasks.iter().all(|task| is_outlasted(holder, of, task)))
     }
 
     fn wanted(&self, stage: &Stage, (process, offer): ProcessOffer<'_>, step: &Step<'_>) -> u32 {

@@ -16,7 +16,7 @@ const TASK_LEASE: Duration = Duration::from_secs(30);
 /// The time in which a lost process may restart or turn out to be alive, and in which other deaths may excuse a task.
 const EVIDENCE_WAIT: Duration = Duration::from_secs(30);
 const DEFAULT_STRIKES: u32 = 3;
-/// A job that loses processes for other reasons too needs this many more strikes to rule out a coincidence.
+/// This many more strikes rule out a coincidence, if they are irregular or the job loses other processes too.
 const EXTRA_STRIKES: u32 = 4;
 /// After this long without a death, the job no longer counts as one that loses processes.
 const DEATH_MEMORY_MS: u64 = 3_600_000;
@@ -124,7 +124,8 @@ impl Scheduler {
     pub(super) fn is_culprit(&self, stage: &Stage, task: u32, step: &Step<'_>) -> bool {
         let Some(suspicion) = stage.history.get(&task).and_then(TaskHistory::crashed) else { return false };
         let CrashRecord { losses, strikes, .. } = suspicion.extension;
-        let extra = if self.deaths > losses.into() { EXTRA_STRIKES } else { 0 };
+        let may_be_coincidence = self.deaths > losses.into() || suspicion.extension.is_irregular();
+        let extra = if may_be_coincidence { EXTRA_STRIKES } else { 0 };
         let limit = stage.max_crashes.unwrap_or(DEFAULT_STRIKES).saturating_add(extra);
         // Two crashes on the same machine may be that machine's fault.
         let has_moved = matches!(&suspicion.deaths[..], [.., before, last] if before.node != last.node);

@@ -198,7 +198,9 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
         was_quick: true,
         program: 300,
         deaths_at_start: 7,
-        ..CrashRecord::default()
+        overdue: vec![(spec.worker.clone(), true)],
+        earliest_strike_ms: 300,
+        latest_strike_ms: 1500,
     };
     let history = TaskHistory {
         suspicion: Some(Suspicion { extension, ..Suspicion::default() }),
@@ -212,7 +214,8 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
         |limit| MachineThrottle { crashed: spec.worker.clone(), family: "map0".into(), age_ms: 1500, limit };
     let extension = SchedulerExtension {
         throttles: vec![throttle(None), throttle(Some(2))],
-        ..SchedulerExtension::default()
+        last_death_index: 300,
+        death_memory_ms: 1500,
     };
     let stages = [(spec.key.clone(), stage)].into();
     to.named("scheduler with crashes", [Scheduler { stages, extension, ..Scheduler::default() }]);

@@ -95,6 +95,9 @@ extension! {
         pub(super) deaths_at_start: u64,
         /// The dead processes that count as crashes if they restart, and whether each is then also a strike.
         pub(super) overdue: Vec<(Worker, bool)>,
+        /// The task's lowest and highest age at the strikes, including the overdue ones.
+        pub(super) earliest_strike_ms: u64,
+        pub(super) latest_strike_ms: u64,
     }
 }
 
@@ -112,7 +115,17 @@ pub(super) struct DeathEvidence {
     pub(super) number: u64,
 }
 
+/// The age at which an attempt is well past the point at which another one died.
+fn well_past_ms(age_ms: u64) -> u64 {
+    age_ms.saturating_mul(2).saturating_add(QUICK_DEATH_MS)
+}
+
 impl CrashRecord {
+    /// Whether the strikes came at very different ages. A task usually crashes at the same point of each attempt.
+    pub(super) fn is_irregular(&self) -> bool {
+        self.latest_strike_ms >= well_past_ms(self.earliest_strike_ms)
+    }
+
     /// Counts the overdue processes that have restarted. A machine that is gone for good ends the series.
     pub(super) fn review_overdue(&mut self, cluster: &MemberViews) {
         for (_, is_strike) in self.overdue.extract_if(.., |(worker, _)| cluster.has_restarted(worker)) {
@@ -143,7 +156,7 @@ impl Suspicion {
 
     /// Whether an attempt of this age is well past the point at which the earlier ones died.
     pub(super) fn is_outlived(&self, age: Duration) -> bool {
-        age >= Duration::from_millis(self.longest_ms.saturating_mul(2).saturating_add(QUICK_DEATH_MS))
+        age >= Duration::from_millis(well_past_ms(self.longest_ms))
     }
 
     /// Whether only one such task should run at a time, so that their crashes do not excuse each other.
@@ -207,8 +220,13 @@ impl TaskHistory {
         record.strikes = if has_no_excuse { record.strikes.saturating_add(1) } else { 1 };
         record.overdue.iter_mut().for_each(|(_, is_strike)| *is_strike &= has_no_excuse);
         if record.strikes > 1 || record.overdue.iter().any(|(_, is_strike)| *is_strike) {
+            record.earliest_strike_ms = record.earliest_strike_ms.min(age_ms);
+            record.latest_strike_ms = record.latest_strike_ms.max(age_ms);
             self.avoid(&death.worker.node);
             self.not_before = now;
+        } else {
+            record.earliest_strike_ms = age_ms;
+            record.latest_strike_ms = age_ms;
         }
     }
 

@@ -65,7 +65,7 @@ impl Scheduler {
             let why = |rest: &str| format!("task {task} was running when {} died, and {rest}", suspicion.machines());
             if self.is_culprit(stage, task, step) {
                 let why = why("it is about to fail unless another cause appears");
-stage.blocked(why, "Check whether the task aborts or runs out of memory.")
+                stage.blocked(why, "Check whether the task aborts or runs out of memory.")
             } else if history.needs_spare(step.now) && !has_spare {
                 stage.blocked(
                     why("the cluster cannot lose another machine that can run it"),

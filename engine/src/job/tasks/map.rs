@@ -299,7 +299,8 @@ impl<R: DeserializeOwned> Map<R> {
     /// the minimum is 2. Use the same value in all processes.
     ///
     /// After the first, a crash counts only if the task ran alone. The limit is 4 higher if the job has lost other
-    /// processes too, and 1 lower if the cluster cannot lose another machine. Saved progress resets the count.
+    /// processes too, or if the attempts ran for very different times. It is 1 lower if the cluster cannot lose another
+    /// machine. Saved progress resets the count.
     pub fn crashes(self, crashes: u32) -> Self {
         self.with(|plan| plan.max_crashes = Some(crashes))
     }

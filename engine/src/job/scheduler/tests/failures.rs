@@ -24,6 +24,17 @@ impl SchedulerBench {
         self.step(|scheduler, step| scheduler.sync(report, step));
     }
 
+    /// The scheduler's process reports on a second stage, whose tasks have run since the start.
+    fn take_from_other_stage(&mut self, held: &[u32], idle: u32, updates: TaskUpdates) -> Vec<u32> {
+        let mut report = self.message(self.cluster.host.0, idle, updates);
+        report.spec.key = "map1".into();
+        report.spec.count = 100;
+        report.demand.known = 100;
+        report.held = held.iter().copied().collect();
+        report.running = held.iter().map(|task| (*task, self.now.0 / 1_000_000)).collect();
+        self.step(|scheduler, step| scheduler.sync(report, step)).unwrap().fresh.iter().collect()
+    }
+
     fn move_scheduler(&mut self, to: u64) {
         self.step(|_, step| step.needs_checkpoint = true);
         self.fail_over(to);
@@ -230,4 +241,51 @@ fn only_recent_deaths_of_this_run_raise_the_limit() {
         bench.attend(processes[0], 30);
         assert_eq!(bench.read().1, fails, "{seconds} s, new run: {is_new_run}");
     }
+}
+
+#[test]
+fn crashes_at_very_different_ages_raise_the_limit() {
+    for (ages, limit) in [([100, 70, 120], 3), ([100, 400, 300], 7), ([400, 300, 20], 7)] {
+        let mut bench = SchedulerBench::new(1, 1);
+        for seconds in ages.into_iter().cycle().take(limit) {
+            assert_eq!(bench.take(bench.cluster.host.0, 1), [0], "{ages:?}");
+            bench.attend(bench.cluster.host.0, seconds);
+            bench.crash_host();
+        }
+        bench.attend(bench.cluster.host.0, 30);
+        assert!(bench.read().1, "{ages:?}");
+    }
+}
+
+/// Task 0 has crashed twice, and the only process has since taken tasks 0 and 1 of another stage.
+fn suspect_behind_another_stage() -> SchedulerBench {
+    let mut bench = SchedulerBench::new(1, 1);
+    for process in [1, 2] {
+        bench.take(process, 1);
+        bench.crash_host();
+    }
+    assert_eq!(bench.take_from_other_stage(&[], 2, TaskUpdates::default()), [0, 1]);
+    assert!(bench.take(3, 1).is_empty());
+    bench
+}
+
+#[test]
+fn a_concurrent_stage_makes_room_for_a_task_that_must_run_alone() {
+    let mut bench = suspect_behind_another_stage();
+    assert!(bench.take_from_other_stage(&[0, 1], 1, done(0, 0)).is_empty());
+    assert!(bench.take_from_other_stage(&[1], 2, done(1, 0)).is_empty());
+    assert_eq!(bench.take(3, 1), [0]);
+    bench.sync(3, 1, done(0, 0));
+    assert_eq!(bench.take_from_other_stage(&[], 2, TaskUpdates::default()), [2, 3]);
+}
+
+#[test]
+fn a_concurrent_stage_continues_if_its_running_tasks_never_make_room() {
+    let (mut bench, mut seconds) = (suspect_behind_another_stage(), 0);
+    while seconds < 700 && bench.take_from_other_stage(&[0, 1], 1, TaskUpdates::default()).is_empty() {
+        assert!(bench.take(3, 1).is_empty());
+        bench.pass(1);
+        seconds += 1;
+    }
+    assert!((590..610).contains(&seconds), "{seconds} s");
 }
