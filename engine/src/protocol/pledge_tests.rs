@@ -184,6 +184,20 @@ fn a_pledge_without_a_charter_ends_only_with_an_attempt_that_made_no_cluster() {
     }
 }
 
+#[test]
+fn a_late_request_does_not_revive_an_abandoned_attempt() {
+    let mut founders = TestFounders::new(2, 5);
+    founders.attempt(&[0, 1], 5).unwrap();
+    let (ballot, charter) = founders.attempts[0].clone();
+    let request = FounderRequest::Pledge(ballot, charter);
+    for pledge in [Some(ballot), None] {
+        let status = founders.ask(&[0], &request).remove(0);
+        founders.all[1].pledger.review(ballot, &status.pledger);
+        assert_eq!(founders.all[1].pledger.pledge(), pledge);
+        founders.all[0].pledger.abandon_attempt();
+    }
+}
+
 /// Each step has its own partition, and timeouts expire at arbitrary times.
 #[test]
 fn no_interleaving_of_peers_processes_makes_two_clusters() {
