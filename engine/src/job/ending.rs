@@ -305,14 +305,22 @@ impl Job {
 
     /// Proposes a result if there is one, and waits for the job's outcome.
     async fn end_with(&self, mut result: Option<ByteBuf>) -> Result<ByteBuf, JobError> {
+        let mut idleness = self.report_idleness().boxed();
         let mut rest = JOB_POLL.0;
         self.inner.end.awaits_outcome.store(true, Ordering::Release);
         loop {
             let has_handled_failure = lock(&self.inner.end.failure).is_some();
             let has_handled_failure = has_handled_failure || self.host().called_dead_actor().is_some();
             let waits = ProcessStance::Waits { has_handled_failure };
-            match self.propose(result.take().map_or(waits, ProcessStance::Finishes)).await? {
+            let stance = result.take().map_or(waits, ProcessStance::Finishes);
+            let verdict = tokio::select! {
+                biased;
+                never = &mut idleness => match never {},
+                verdict = self.propose(stance) => verdict?,
+            };
+            match verdict {
                 RunVerdict::Finished(agreed, by) => {
+                    drop(idleness);
                     self.save_result().await?;
                     self.announce_versions(by);
                     // This only logs a warning, which must not hold back the result if the cluster is gone.
@@ -325,10 +333,12 @@ impl Job {
                     return Ok(agreed);
                 }
                 RunVerdict::Failed { why, .. } | RunVerdict::Superseded(why) => {
+                    drop(idleness);
                     return Err(self.end_failed(why).await);
                 }
-                RunVerdict::Running(_) | RunVerdict::Undecided | RunVerdict::Deferred => sleep(rest).await,
+                RunVerdict::Running(_) | RunVerdict::Undecided | RunVerdict::Deferred => {}
             }
+            let _ = tokio::time::timeout(rest, &mut idleness).await;
             rest = (rest * 2).min(JOB_POLL.1);
         }
     }

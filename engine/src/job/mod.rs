@@ -52,6 +52,7 @@ mod gather;
 mod give_up;
 #[cfg(test)]
 pub(crate) mod golden;
+mod idle;
 mod janitor;
 mod page;
 #[cfg(feature = "job")]

@@ -62,7 +62,7 @@ pub enum BlockerKind {
     Capacity,
     /// The program does not reach a step that the job needs, or blocks all threads of its runtime.
     Program,
-    /// A stage waits only for tasks that have shown no progress for unusually long, or an actor's handler has not
+    /// The job waits only for tasks or actors that have shown no progress for unusually long, or a handler has not
     /// returned for ten minutes.
     SlowTask,
     /// A call keeps failing and is being retried.

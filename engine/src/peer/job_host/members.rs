@@ -6,9 +6,10 @@ use std::time::Duration;
 use crate::actor::ReliableLink;
 use crate::clock::moment;
 use crate::id::{ActorId, Incarnation, NodeId, RaftId};
+use crate::limits::MAX_LINES_PER_LOOK;
 use crate::peer::calls::delivery::ReliableDelivery;
 use crate::peer::job_host::JobHost;
-use crate::protocol::state::{Member, Standing};
+use crate::protocol::state::{Member, Standing, State};
 
 /// The newest process of a member.
 pub(crate) struct JobMember {
@@ -101,6 +102,20 @@ impl JobHost<'_> {
     /// `None` if this peer follows no log.
     pub(crate) fn actor_count(self) -> Option<usize> {
         self.shared.own.state(|state| state.actors.len())
+    }
+
+    /// The log index of the newest checkpoint of the program's own actors. Scans the actor directory.
+    pub(crate) fn newest_checkpoint(self) -> u64 {
+        let (mut newest, mut cursor) = (0, None);
+        let mut scan = |state: &State| {
+            let page = Vec::from_iter(state.actors.after(cursor.as_ref()).take(MAX_LINES_PER_LOOK));
+            let own = page.iter().filter(|line| !line.name.kind.starts_with("standin."));
+            newest = own.map(|line| line.actor().saved_at).fold(newest, u64::max);
+            cursor = page.last().map(|line| line.id());
+            cursor.is_some()
+        };
+        while self.shared.own.state(&mut scan) == Some(true) {}
+        newest
     }
 
     /// Waits for up to a lease until this peer has applied everything that is committed. Returns whether it has.

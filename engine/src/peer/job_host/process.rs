@@ -3,13 +3,11 @@
 use tokio::runtime::Handle;
 
 use crate::id::{ActorId, NodeId};
-use crate::limits::MAX_LINES_PER_LOOK;
 use crate::lock::lock;
 use crate::peer::health::{ACTORS_BLOCKED, RUNTIME_BLOCKED};
 use crate::peer::job_host::JobHost;
 use crate::peer::own_process::Phase;
 use crate::peer::{Builder, Peer};
-use crate::protocol::state::State;
 use crate::report::Blocker;
 use crate::task::Spawner;
 use crate::transport::Lane;
@@ -86,20 +84,6 @@ impl JobHost<'_> {
 
     pub(crate) fn is_any_runtime_blocked(self) -> bool {
         self.shared.own.problems.of_members().values().any(|problem| problem == RUNTIME_BLOCKED)
-    }
-
-    /// The log index of the newest checkpoint of the program's own actors. Scans the actor directory.
-    pub(crate) fn newest_checkpoint(self) -> u64 {
-        let (mut newest, mut cursor) = (0, None);
-        let mut scan = |state: &State| {
-            let page = Vec::from_iter(state.actors.after(cursor.as_ref()).take(MAX_LINES_PER_LOOK));
-            let own = page.iter().filter(|line| !line.name.kind.starts_with("standin."));
-            newest = own.map(|line| line.actor().saved_at).fold(newest, u64::max);
-            cursor = page.last().map(|line| line.id());
-            cursor.is_some()
-        };
-        while self.shared.own.state(&mut scan) == Some(true) {}
-        newest
     }
 
     /// Whether an actor exists or is being created.

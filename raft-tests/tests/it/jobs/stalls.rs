@@ -148,6 +148,26 @@ fn a_call_that_keeps_failing_blocks_with_its_error() {
 }
 
 #[test]
+fn a_job_is_blocked_while_all_processes_wait_for_a_result_that_nothing_computes() {
+    on_simulated_ground(async {
+        let cluster = start(2, |peer| counters(job::kinds(peer))).await;
+        let peer = cluster.peer(0);
+        let _first = run(&cluster, 0, async |job| job.result::<u8>().await);
+        sleep(PATIENCE * 3).await;
+        expect_blocker(peer, None).await;
+        let _second = run(&cluster, 1, async |job| job.result::<u8>().await);
+        expect_blocker(peer, Some((BlockerKind::Program, "a call of `job.finish`"))).await;
+
+        let name = counter(&cluster, 0, "c", 0).await;
+        expect_blocker(peer, None).await;
+        sleep(Duration::from_secs(600)).await;
+        expect_blocker(peer, Some((BlockerKind::SlowTask, "an actor to finish"))).await;
+        add(&cluster, 0, &name, 1).await;
+        expect_blocker(peer, None).await;
+    });
+}
+
+#[test]
 fn a_finished_job_names_the_process_that_it_waits_for() {
     on_simulated_ground(async {
         let mut cluster = start(2, job::kinds).await;
