@@ -218,7 +218,7 @@ impl Job {
     where
         F: Future<Output = Result<T, CallError>>,
     {
-        retry::retrying(self.peer(), "a call in `Job::retry`", call).await.map_err(|error| self.why(error))
+        retry::retrying(self.peer(), retry::PROGRAM_CALL, call).await.map_err(|error| self.why(error))
     }
 
     /// Returns this process's peer. Use it to create and call actors, or to subscribe to events.

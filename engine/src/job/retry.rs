@@ -3,14 +3,17 @@
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use crate::error::CallError;
+use crate::error::{CallError, Reason};
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
-use crate::peer::job_host::WaitCause;
+use crate::peer::job_host::{LONG_HANDLER_ADVICE, WaitCause};
 use crate::report::BlockerKind;
 
 /// Failures must span this time to count as a wait. Isolated ones between two long polls of the scheduler do not.
 const PERSISTENT_AFTER: Duration = Duration::from_secs(15);
+
+/// Names the program's own calls. Unlike the library's, their handlers may take any time.
+pub(super) const PROGRAM_CALL: &str = "a call in `Job::retry`";
 
 /// Whether the same call may succeed later.
 pub(super) fn may_retry(peer: &Peer, error: &CallError) -> bool {
@@ -54,11 +57,18 @@ where
             wait.set(WaitCause::new(
                 BlockerKind::Call,
                 format!("{what}, which keeps failing: {}", error.reason),
-                "Resolve other blockers first. Otherwise check the log of the actor's host, which `standin actors` \
-                 names, and restart it if it hangs.",
+                advice(what, &error.reason),
             ));
         }
         sleep(delay).await;
         delay = (delay * 2).min(JOB_POLL.1);
     }
+}
+
+fn advice(what: &str, reason: &Reason) -> &'static str {
+    if what == PROGRAM_CALL && matches!(reason, Reason::Deadline | Reason::Full) {
+        return LONG_HANDLER_ADVICE;
+    }
+    "Resolve other blockers first. Otherwise check the log of the actor's host, which `standin actors` names, and \
+     restart it if it hangs."
 }

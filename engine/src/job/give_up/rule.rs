@@ -1,6 +1,6 @@
 //! When a blocked process gives up. This module has no I/O and no clock.
 //!
-//! 1. Time counts while there is a blocker. A slow task is not enough, because it may only be a long one.
+//! 1. Time counts while there is a blocker. A slow task or handler is not enough, because it may only be a long one.
 //! 2. Progress restarts the count: a task's result or saved progress, or a checkpoint of one of the program's actors.
 //! 3. Time does not count while the program computes, unless the blocker keeps that work from completing.
 
@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::id::NodeId;
+use crate::peer::job_host::LONG_HANDLER_ADVICE;
 use crate::report::{Blocker, BlockerKind, JobReport};
 
 /// A shorter time without a blocker does not restart the count. The next cause needs time to become a blocker, for
@@ -46,6 +47,7 @@ impl JobSample {
         match blocker.kind {
             SlowTask | Other => false,
             Startup | Majority | SavepointStore | Disk => true,
+            Call if blocker.advice == LONG_HANDLER_ADVICE => false,
             // A member that computes on all its threads answers no calls. If it is idle, it has its own blocker.
             Call => !self.is_any_runtime_blocked,
             _ => !self.is_computing(),
@@ -155,6 +157,12 @@ mod tests {
             end(|_| JobSample { other_blockers: vec![blocker(Program)], ..caller.clone() }),
             Some(720)
         );
+    }
+
+    #[test]
+    fn a_call_that_may_wait_for_a_long_handler_does_not_count() {
+        let call = Blocker { advice: LONG_HANDLER_ADVICE.into(), ..blocker(Call) };
+        assert_eq!(end(|_| JobSample { own_blockers: vec![call.clone()], ..JobSample::default() }), None);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::lock::lock;
 use crate::peer::calls::Calls;
 use crate::peer::calls::escalation::EscalationCause;
 use crate::peer::calls::scope::{CallLog, CallLossCause, LostCalls};
-use crate::peer::own_process::waits::WaitCause;
+use crate::peer::own_process::waits::{LONG_HANDLER_ADVICE, WaitCause};
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::protocol::state::State;
 use crate::report::BlockerKind;
@@ -72,7 +72,7 @@ impl CallGroup {
             WaitCause::new(
                 BlockerKind::Call,
                 format!("a checkpoint of {}, which tasks have called", self.actor),
-                "Check the log of the actor's host, which `standin actors` names. Restart it if a handler hangs.",
+                LONG_HANDLER_ADVICE,
             )
         })
     }

@@ -27,7 +27,7 @@ use crate::error::CallError;
 use crate::id::{ActorId, Incarnation};
 pub(crate) use crate::peer::calls::scope::{CallScope, LostCalls, ProgramTask};
 pub(crate) use crate::peer::membership::leave::Departure;
-pub(crate) use crate::peer::own_process::waits::{TrackedWait, WaitCause};
+pub(crate) use crate::peer::own_process::waits::{LONG_HANDLER_ADVICE, TrackedWait, WaitCause};
 #[cfg(feature = "job")]
 pub(crate) use crate::peer::own_process::{cpu_meter::CpuMeter, waits::BLOCKED_AFTER};
 use crate::peer::{Peer, Session, Shared, Timing, WaitError};

@@ -14,6 +14,10 @@ use crate::text::escape;
 
 /// An ordinary election or failover is shorter than this.
 pub(crate) const BLOCKED_AFTER: Duration = Duration::from_secs(10);
+/// The advice for a call that may only be waiting for a long handler. `give-up-after` recognizes such a blocker by this
+/// text, also in the heartbeats of other members.
+pub(crate) const LONG_HANDLER_ADVICE: &str = "Resolve other blockers first. Otherwise a handler is slow or hangs: \
+    check the log of the actor's host, which `standin actors` names, and restart it if it hangs.";
 /// The limit of each text of a blocker. Blockers travel in heartbeats.
 const MAX_TEXT_BYTES: usize = 480;
 

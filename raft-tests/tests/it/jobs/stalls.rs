@@ -168,6 +168,35 @@ fn a_job_is_blocked_while_all_processes_wait_for_a_result_that_nothing_computes(
 }
 
 #[test]
+fn a_call_behind_a_long_handler_says_that_the_handler_may_be_slow() {
+    on_simulated_ground(async {
+        let cluster = start(2, |peer| counters(job::kinds(peer))).await;
+        let job = Job::on(cluster.peer(0).clone()).await.unwrap();
+        let (peer, name) = (job.peer(), counter(&cluster, 1, "c", 0).await);
+        peer.ask(&name, AddSlowly(1, 150_000)).await.unwrap_err();
+        let (sum, advice) = tokio::join!(job.retry(|| peer.ask(&name, Add(0))), async {
+            expect_blocker(peer, Some((BlockerKind::Call, "Job::retry"))).await;
+            peer.report().blockers[0].advice.clone()
+        });
+        assert_eq!(sum.unwrap(), 1);
+        assert!(advice.contains("a handler is slow"), "{advice}");
+    });
+}
+
+#[test]
+fn a_retried_call_ends_when_its_peer_fails() {
+    on_simulated_ground(async {
+        let world = World::new(1);
+        let cluster = Cluster::simulated(world.clone(), 1, |peer| counters(job::kinds(peer))).await.unwrap();
+        let job = Job::on(cluster.peer(0).clone()).await.unwrap();
+        world.disk(cluster.dir(0)).fail_next_sync();
+        let call = timeout(PATIENCE, job.retry(std::future::pending::<Result<(), CallError>>));
+        let (ended, _) = tokio::join!(call, job.peer().create("c", Counter { n: 0 }, Placement::Here));
+        assert!(matches!(ended, Ok(Err(job::JobError::Call(_)))), "{ended:?}");
+    });
+}
+
+#[test]
 fn a_finished_job_names_the_process_that_it_waits_for() {
     on_simulated_ground(async {
         let mut cluster = start(2, job::kinds).await;
