@@ -46,3 +46,10 @@ pub(crate) fn flush() {
     EVENTS.flush();
     STDERR.flush();
 }
+
+/// Starts a new thread for each burst of events from now on. Under `cargo test`, a thread's output belongs to the test
+/// that has started it, so a permanent thread would hide the events of all tests but the first.
+#[cfg(feature = "testing")]
+pub(crate) fn follow_test_capture() {
+    EVENTS.stop_thread_when_idle();
+}

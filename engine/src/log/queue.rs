@@ -32,6 +32,8 @@ struct OutputState {
     completed: u64,
     dropped: u64,
     has_thread: bool,
+    /// Whether the thread stays when the queue is empty.
+    keeps_thread: bool,
     /// Set when a wait times out, until the queue is empty. Writers do not wait meanwhile.
     is_behind: bool,
 }
@@ -50,6 +52,7 @@ impl OutputQueue {
             completed: 0,
             dropped: 0,
             has_thread: false,
+            keeps_thread: true,
             is_behind: false,
         };
         Self {
@@ -89,6 +92,16 @@ impl OutputQueue {
         state.completed == state.submitted
     }
 
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn stop_thread_when_idle(&self) {
+        lock(&self.state).keeps_thread = false;
+    }
+
+    #[cfg(test)]
+    pub(super) fn has_thread(&self) -> bool {
+        lock(&self.state).has_thread
+    }
+
     pub(super) fn flush(&self) {
         self.wait(FLUSH_TIMEOUT);
     }
@@ -109,7 +122,12 @@ impl OutputQueue {
     fn run(&'static self) {
         mark_library_thread();
         loop {
-            let waited = self.on_submitted.wait_while(lock(&self.state), |state| state.writes.is_empty());
+            let mut state = lock(&self.state);
+            if state.writes.is_empty() && !state.keeps_thread {
+                state.has_thread = false;
+                return;
+            }
+            let waited = self.on_submitted.wait_while(state, |state| state.writes.is_empty());
             let next = waited.unwrap_or_else(PoisonError::into_inner).writes.pop_front();
             let Some(QueuedOutput { bytes, write }) = next else { continue };
             let has_panicked = catch_unwind(AssertUnwindSafe(write)).is_err();

@@ -9,7 +9,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{EnvFilter, Layer, registry};
 
-use super::{EVENTS, WarningSite, flush, forwarded};
+use super::{EVENTS, OutputQueue, WarningSite, flush, forwarded};
 use crate::isolated::in_own_process;
 
 /// A log that blocks while it is locked, and panics at the word "unwritable".
@@ -101,4 +101,21 @@ fn a_statement_prints_ten_lines_a_minute_and_counts_the_rest() {
     let at = |seconds| site.admit(start + Duration::from_secs(seconds));
     assert_eq!((0..60).filter_map(at).count(), 10);
     assert_eq!([at(60), at(61)], [Some(50), Some(0)]);
+}
+
+#[test]
+fn a_later_test_does_not_write_on_the_thread_of_an_earlier_one() {
+    static QUEUE: OutputQueue = OutputQueue::new("test");
+    QUEUE.stop_thread_when_idle();
+    let writer = || {
+        let (done, thread) = std::sync::mpsc::channel();
+        QUEUE.submit(0, Box::new(move || done.send(std::thread::current().id()).unwrap()));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while QUEUE.has_thread() {
+            assert!(Instant::now() < deadline);
+            std::thread::yield_now();
+        }
+        thread.try_recv().unwrap()
+    };
+    assert_ne!(writer(), writer());
 }
