@@ -1,13 +1,14 @@
 //! Everything that a run prints. One thread does the writing, so that a blocked output does not stop the supervision.
 
 use std::io::{self, Write};
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use standin::identity::Token;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::screen::{self, plain, plain_lines};
 
@@ -18,6 +19,8 @@ const QUEUED_WRITES: usize = 16;
 const QUEUE_CAPACITY: usize = 4096;
 /// Without a terminal, the progress is printed at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// The user is notified when the output has been blocked for this long.
+const BLOCKED_NOTICE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StdStream {
@@ -41,13 +44,18 @@ enum PrintRequest {
 pub struct Console {
     queue: mpsc::Sender<PrintRequest>,
     writes: Arc<Semaphore>,
+    blocked_notice: Arc<Once>,
 }
 
 impl Console {
     pub fn start() -> io::Result<Self> {
         let (queue, requests) = mpsc::channel(QUEUE_CAPACITY);
         std::thread::Builder::new().name("console".into()).spawn(|| Printer::default().serve(requests))?;
-        Ok(Self { queue, writes: Arc::new(Semaphore::new(QUEUED_WRITES)) })
+        Ok(Self {
+            queue,
+            writes: Arc::new(Semaphore::new(QUEUED_WRITES)),
+            blocked_notice: Arc::new(Once::new()),
+        })
     }
 
     /// Prints a message of the launcher on standard error.
@@ -65,8 +73,22 @@ impl Console {
     /// Waits until everything has been written. Fails if standard output has lost some of it.
     pub async fn flush(&self) -> Result<(), String> {
         let (done, result) = oneshot::channel();
-        drop(self.queue.send(PrintRequest::Flush(done)).await);
-        result.await.map_err(|_| "cannot write the output".to_owned())?
+        drop(self.wait_for_printer(self.queue.send(PrintRequest::Flush(done))).await);
+        self.wait_for_printer(result).await.map_err(|_| "cannot write the output".to_owned())?
+    }
+
+    /// Has no time limit, which would lose the job's output. The notice bypasses the printer, and may block too.
+    async fn wait_for_printer<T>(&self, step: impl Future<Output = T>) -> T {
+        let mut step = pin!(step);
+        if let Ok(done) = timeout(BLOCKED_NOTICE, &mut step).await {
+            return done;
+        }
+        self.blocked_notice.call_once(|| {
+            let text =
+                b"standin: waiting for this command's output to be read; check the program that reads it\n";
+            drop(std::thread::Builder::new().spawn(move || io::stderr().write_all(text)));
+        });
+        step.await
     }
 
     /// A writer for one output stream of the process with this label.
@@ -85,7 +107,8 @@ impl PrefixedOutput {
     pub async fn write(&mut self, bytes: &[u8]) {
         let text = self.lines.push(bytes);
         if !text.is_empty() {
-            let permit = self.console.writes.clone().acquire_owned().await.ok();
+            let permit =
+                self.console.wait_for_printer(self.console.writes.clone().acquire_owned()).await.ok();
             drop(self.console.queue.send(PrintRequest::Text(self.stream, text, permit)).await);
         }
     }
@@ -191,6 +214,14 @@ impl Printer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_blocked_output_is_reported_and_waited_for() {
+        let (queue, _unread) = mpsc::channel(1);
+        let console = Console { queue, ..Console::start().unwrap() };
+        assert!(timeout(BLOCKED_NOTICE * 2, console.flush()).await.is_err());
+        assert!(console.blocked_notice.is_completed());
+    }
 
     #[test]
     fn output_is_prefixed_by_line_and_stays_text() {

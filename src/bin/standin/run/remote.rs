@@ -250,8 +250,8 @@ impl HostLauncher {
             &size,
         ])?;
         let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.job.id, &call).await?;
-        session.send(format!("{}\n", self.job.token).as_bytes()).await;
-        session.send(tokio::io::BufReader::with_capacity(READ_BYTES, file)).await;
+        session.send(format!("{}\n", self.job.token).as_bytes()).await?;
+        session.send(tokio::io::BufReader::with_capacity(READ_BYTES, file)).await?;
         session.finish().await.map(drop)
     }
 
@@ -335,14 +335,14 @@ impl HostLauncher {
         let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.job.id, &script).await?;
         self.slots.borrow_mut()[slot].is_reachable = true;
         drop(events.send(RunEvent::Reached(slot)).await);
-        while let Some(reply) = session.next_reply().await {
+        while let Some(reply) = session.next_reply().await? {
             calls.clear();
             match reply.split_once(' ') {
                 Some(("stdout", range)) => {
-                    self.print(slot, StdStream::Out, range, &mut session, outputs).await
+                    self.print(slot, StdStream::Out, range, &mut session, outputs).await?;
                 }
                 Some(("stderr", range)) => {
-                    self.print(slot, StdStream::Err, range, &mut session, outputs).await
+                    self.print(slot, StdStream::Err, range, &mut session, outputs).await?;
                 }
                 Some(("exit", why)) => return Ok(parse_exit(why)),
                 _ => {}
@@ -360,17 +360,18 @@ impl HostLauncher {
         range: &str,
         session: &mut SshSession,
         outputs: &mut [PrefixedOutput; 2],
-    ) {
+    ) -> Result<(), SshError> {
         let numbers = |(offset, length): (&str, &str)| Some((offset.parse().ok()?, length.parse().ok()?));
         let (mut offset, mut left): (u64, usize) =
             range.split_once(' ').and_then(numbers).unwrap_or_default();
         let mut buffer = vec![0; left.min(READ_BYTES)];
         while left > 0 {
-            let length @ 1.. = session.read(&mut buffer[..left.min(READ_BYTES)]).await else { return };
+            let length @ 1.. = session.read(&mut buffer[..left.min(READ_BYTES)]).await? else { break };
             outputs[stream as usize].write(&buffer[..length]).await;
             (offset, left) = (offset.saturating_add(length as u64), left - length);
             self.slots.borrow_mut()[slot].offsets.get_or_insert_default()[stream as usize] = offset;
         }
+        Ok(())
     }
 
     /// Leaves the hosts in the state from which the next run should start.

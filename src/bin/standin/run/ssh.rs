@@ -5,7 +5,7 @@ use std::fmt;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -32,6 +32,7 @@ const OPTIONS: [&str; 6] = [
 /// By default, sshd drops connections while ten are logging in. All hosts may be behind one jump host.
 const CONCURRENT_LOGINS: usize = 8;
 const MAX_REPLY_BYTES: u64 = 8 * 1024;
+const SEND_BYTES: u64 = 64 * 1024;
 const MAX_REPLIES: usize = 64;
 /// A shared connection (`ControlPersist`) can keep the standard error of ssh open after it has exited.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,7 +76,7 @@ impl SshClient {
 
     /// Runs one function for the job with this id, and returns its replies.
     pub async fn call(&self, host: &HostEntry, id: &str, words: &[&str]) -> Result<Vec<String>, SshError> {
-        in_time(self.open(host, id, &shell_line(words)?).await?.finish()).await?
+        self.open(host, id, &shell_line(words)?).await?.finish().await
     }
 
     /// Logs in, and starts to run `calls` for the job with this id.
@@ -92,8 +93,8 @@ impl SshClient {
         let child = command.spawn().map_err(|e| SshError::Failed(format!("cannot run ssh: {e}")))?;
         let mut session =
             SshSession::new(child).ok_or_else(|| SshError::Failed("ssh has no pipes".into()))?;
-        session.send(&[format!("{}\n", script.len()).as_bytes(), &script].concat()[..]).await;
-        if in_time(session.next_reply()).await?.is_some() {
+        session.send(&[format!("{}\n", script.len()).as_bytes(), &script].concat()[..]).await?;
+        if session.next_reply().await?.is_some() {
             return Ok(session);
         }
         session.finish().await?;
@@ -107,6 +108,7 @@ async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, SshError> {
     timeout(HOST_TIMEOUT, step).await.map_err(late)
 }
 
+/// Every method fails if the host makes no progress for [`HOST_TIMEOUT`].
 pub struct SshSession {
     child: Child,
     input: ChildStdin,
@@ -124,23 +126,29 @@ impl SshSession {
         Some(Self { child, input, output, last_error, _stderr_reader: reader })
     }
 
-    /// Sends input to the script. If that fails, so does [`Self::finish`], with a better explanation.
-    pub async fn send(&mut self, mut bytes: impl AsyncRead + Unpin) {
-        drop(tokio::io::copy(&mut bytes, &mut self.input).await);
-        drop(self.input.flush().await);
+    /// Sends input to the script. I/O errors are left to [`Self::finish`], which has a better explanation.
+    pub async fn send(&mut self, mut bytes: impl AsyncRead + Unpin) -> Result<(), SshError> {
+        loop {
+            let mut chunk = (&mut bytes).take(SEND_BYTES);
+            let Ok(1..) = in_time(tokio::io::copy(&mut chunk, &mut self.input)).await? else { return Ok(()) };
+        }
     }
 
-    pub async fn next_reply(&mut self) -> Option<String> {
-        next_reply(&mut self.output).await
+    pub async fn next_reply(&mut self) -> Result<Option<String>, SshError> {
+        in_time(next_reply(&mut self.output)).await
     }
 
     /// Reads the raw bytes that a reply has announced. Returns 0 if the connection has ended.
-    pub async fn read(&mut self, buffer: &mut [u8]) -> usize {
-        self.output.read(buffer).await.unwrap_or(0)
+    pub async fn read(&mut self, buffer: &mut [u8]) -> Result<usize, SshError> {
+        Ok(in_time(self.output.read(buffer)).await?.unwrap_or(0))
     }
 
     /// Closes the input, waits for the script, and returns its remaining replies.
     pub async fn finish(self) -> Result<Vec<String>, SshError> {
+        in_time(self.wait_for_exit()).await?
+    }
+
+    async fn wait_for_exit(self) -> Result<Vec<String>, SshError> {
         let Self { mut child, input, mut output, mut last_error, _stderr_reader } = self;
         drop(input);
         let mut replies = vec![];
@@ -186,5 +194,24 @@ async fn keep_last_line(stderr: ChildStderr, last: watch::Sender<String>) {
         if !line.is_empty() {
             last.send_replace(line);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn no_step_waits_forever_for_a_host_that_hangs() {
+        let steps = async {
+            let mut command = Command::new("sleep");
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+            let mut session = SshSession::new(command.arg("60").spawn().unwrap()).unwrap();
+            assert!(session.send(tokio::io::repeat(0)).await.is_err());
+            assert!(session.next_reply().await.is_err());
+            assert!(session.read(&mut [0]).await.is_err());
+            assert!(matches!(session.finish().await, Err(SshError::Unreachable(_))));
+        };
+        tokio::task::LocalSet::new().run_until(steps).await;
     }
 }

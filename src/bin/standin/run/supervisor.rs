@@ -22,6 +22,8 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The user is notified when the cluster has not answered for this long.
 const SILENCE_NOTICE: Duration = Duration::from_secs(30);
+/// While no host is reachable, the user is reminded at this interval.
+const OUTAGE_NOTICE: Duration = Duration::from_secs(600);
 
 const GAVE_UP: i32 = 69;
 const FAILED: i32 = 70;
@@ -174,6 +176,8 @@ pub struct JobSupervisor {
     has_begun: bool,
     answered: Option<Duration>,
     has_noted_silence: bool,
+    /// When a host was last reachable, or the user was last notified that none is.
+    outage_noted: Duration,
     actions: Vec<RunAction>,
 }
 
@@ -183,7 +187,15 @@ impl JobSupervisor {
         let actions = (0..labels.len()).map(RunAction::Start).collect();
         let slot = |label| SupervisedSlot { label, phase: running(Duration::ZERO), crashes: 0 };
         let slots = labels.into_iter().map(slot).collect();
-        Self { slots, end: outcome, has_begun, answered: None, has_noted_silence: false, actions }
+        Self {
+            slots,
+            end: outcome,
+            has_begun,
+            answered: None,
+            has_noted_silence: false,
+            outage_noted: Duration::ZERO,
+            actions,
+        }
     }
 
     pub fn has_begun(&self) -> bool {
@@ -219,6 +231,7 @@ impl JobSupervisor {
             RunEvent::Signal(signal) => self.interrupt(signal),
         }
         self.check_given_up(now);
+        self.note_outage(now);
         (0..self.slots.len()).for_each(|slot| self.advance(slot, now));
         std::mem::take(&mut self.actions)
     }
@@ -248,6 +261,25 @@ impl JobSupervisor {
             let text = format!("the cluster does not answer, so the job's progress is unknown: {causes}");
             self.actions.push(RunAction::Notify(text));
         }
+    }
+
+    /// The run continues, because the fault may be in this machine's network, and the hosts may return.
+    fn note_outage(&mut self, now: Duration) {
+        if self.end.is_some() || self.has_active_slot(now) {
+            self.outage_noted = now;
+        } else if now >= self.outage_noted + OUTAGE_NOTICE {
+            self.outage_noted = now;
+            let text = "still waiting for any host to be reachable; the job may be running. Check the network and \
+                        the hosts, or detach with Ctrl-C";
+            self.actions.push(RunAction::Notify(text.into()));
+        }
+    }
+
+    fn has_active_slot(&self, now: Duration) -> bool {
+        self.slots.iter().any(|slot| match &slot.phase {
+            SlotPhase::Running(process) => !process.is_long_unreachable(now),
+            phase => matches!(phase, SlotPhase::StartsAt(_)),
+        })
     }
 
     /// A new reason is reported too: a replaced host first does not answer, and then has an unknown host key.
@@ -337,11 +369,7 @@ impl JobSupervisor {
 
     /// Once a process has given up, the run does not wait for unreachable hosts alone: they are the likely cause.
     fn check_given_up(&mut self, now: Duration) {
-        let active = self.count(|phase| match phase {
-            SlotPhase::Running(process) => !process.is_long_unreachable(now),
-            phase => matches!(phase, SlotPhase::StartsAt(_)),
-        });
-        if active == 0 && self.has_given_up() {
+        if !self.has_active_slot(now) && self.has_given_up() {
             self.end.get_or_insert(RunEnd::GaveUp);
         }
     }

@@ -33,7 +33,7 @@ impl Fleet {
     /// Takes one of a host's locks, until the session is dropped.
     async fn hold(&self, slot: usize, function: &str) -> Result<SshSession, SshError> {
         let mut session = self.ssh.open(&self.hosts[slot], "", &shell_line([function])?).await?;
-        if session.next_reply().await.is_some() {
+        if session.next_reply().await?.is_some() {
             return Ok(session);
         }
         session.finish().await?;

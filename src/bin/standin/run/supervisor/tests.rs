@@ -238,3 +238,15 @@ fn a_run_gives_up_without_its_unreachable_hosts() {
     run.exit(0, 69);
     assert_eq!(run.status(), Some(69));
 }
+
+#[test]
+fn the_user_is_reminded_while_no_host_is_reachable() {
+    let mut run = Scenario::begun(2);
+    for (slot, reminders) in [(0, 0), (1, 2)] {
+        run.send(RunEvent::Unreachable(slot, "timed out".into()));
+        for _ in 0..25 {
+            run.wait(60_000);
+        }
+        assert_eq!((run.notices.matches("any host").count(), run.status()), (reminders, None));
+    }
+}
