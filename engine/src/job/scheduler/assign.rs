@@ -194,7 +194,9 @@ impl Scheduler {
         let allowed = rivals.iter().filter(|(process, offer)| {
             // A newer process that has just opened the stage needs a moment to ask for tasks.
             let awaits_newer = is_early && offer.program < history.oldest_program;
-            task < offer.demand.known && !awaits_newer && (!needs_spare || step.cluster.can_risk(*process))
+            task < offer.demand.known
+                && !awaits_newer
+                && (!needs_spare || self.is_spare_for(stage, task, *process, step))
         });
         // Lower is better.
         let rank = |(process, offer): &ProcessOffer<'_>| {

@@ -20,6 +20,8 @@ const DEFAULT_STRIKES: u32 = 3;
 const EXTRA_STRIKES: u32 = 4;
 /// After this long without a death, the job no longer counts as one that loses processes.
 const DEATH_MEMORY_MS: u64 = 3_600_000;
+/// If a job has lost this many processes, and one task was in all of them, chance is an unlikely explanation.
+const SUSPICIOUS_LOSSES: u32 = 4;
 
 impl Scheduler {
     /// Counts the new deaths, including those of idle processes. Returns how many tasks each lost process has.
@@ -130,6 +132,25 @@ impl Scheduler {
         // Two crashes on the same machine may be that machine's fault.
         let has_moved = matches!(&suspicion.deaths[..], [.., before, last] if before.node != last.node);
         strikes >= 2 && strikes.saturating_add((has_moved && stage.lacks_spare(step)).into()) >= limit
+    }
+
+    /// Whether a task that needs a spare machine may run in a process.
+    ///
+    /// Dead machines lose their votes, so a task could destroy almost all machines one by one without ever costing the
+    /// majority. A task that seems to do so gets only new processes once the cluster is depleted.
+    pub(super) fn is_spare_for(
+        &self,
+        stage: &Stage,
+        task: u32,
+        process: Incarnation,
+        step: &Step<'_>,
+    ) -> bool {
+        let suspicion = stage.history.get(&task).and_then(|history| history.suspicion.as_ref());
+        let losses = suspicion.map_or(0, |suspicion| suspicion.extension.losses);
+        let is_destructive = losses >= SUSPICIOUS_LOSSES && self.deaths <= u64::from(losses);
+        let is_protected =
+            is_destructive && process.0 <= stage.header.opened_at && step.cluster.is_depleted();
+        step.cluster.can_risk(process) && !is_protected
     }
 
     fn fail_culprits(&self, stage: &mut Stage, step: &mut Step<'_>) {

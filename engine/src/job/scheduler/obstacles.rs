@@ -56,9 +56,9 @@ impl Scheduler {
     }
 
     fn held_suspect(&self, stage: &Stage, step: &Step<'_>) -> Option<StageObstacle> {
-        let mut places = self.usable(stage, step).map(|(process, _)| process);
-        let has_spare =
-            places.any(|place| step.cluster.can_risk(place) && !self.is_paused(stage, place, step));
+        let usable = self.usable(stage, step).map(|(process, _)| process);
+        let places = Vec::from_iter(usable.filter(|place| !self.is_paused(stage, *place, step)));
+        let has_spare = |task| places.iter().any(|place| self.is_spare_for(stage, task, *place, step));
         stage.again.iter().find_map(|task| {
             let history = stage.history.get(&task)?;
             let suspicion = history.suspicion.as_ref()?;
@@ -66,7 +66,7 @@ impl Scheduler {
             if self.is_culprit(stage, task, step) {
                 let why = why("it is about to fail unless another cause appears");
                 stage.blocked(why, "Check whether the task aborts or runs out of memory.")
-            } else if history.needs_spare(step.now) && !has_spare {
+            } else if history.needs_spare(step.now) && !has_spare(task) {
                 stage.blocked(
                     why("the cluster cannot lose another machine that can run it"),
                     "Restart or replace the dead machines, and check whether the task aborts or runs out of memory.",

@@ -289,3 +289,25 @@ fn a_concurrent_stage_continues_if_its_running_tasks_never_make_room() {
     }
     assert!((590..610).contains(&seconds), "{seconds} s");
 }
+
+#[test]
+fn a_task_that_alone_has_lost_all_spare_machines_waits_for_a_new_one() {
+    for has_other_death in [false, true] {
+        let mut bench = SchedulerBench::new(11, 1);
+        for victim in 2..=6 {
+            assert_eq!(bench.take(victim, 1), [0]);
+            bench.attend(victim, 40);
+            bench.lose(victim);
+        }
+        bench.attend(7, 60);
+        assert!(bench.take(7, 1).is_empty());
+        assert!(bench.reason().unwrap().contains("cannot lose another machine"));
+        let place = if has_other_death {
+            bench.lose(7);
+            8
+        } else {
+            bench.admit()
+        };
+        assert_eq!(bench.take(place, 1), [0]);
+    }
+}
