@@ -402,6 +402,39 @@ fn attrition_of_nine_of_eleven_machines_does_not_end_a_job() {
     on_simulated_ground(attrition(11, 15, 180));
 }
 
+/// The last machine is lost before the first replacement arrives, so only a savepoint can carry the work over.
+#[test]
+fn attrition_of_all_eleven_machines_does_not_end_a_job_with_savepoints() {
+    on_simulated_ground(async {
+        let store = MemoryLocation::new("job");
+        let mut group = SpotGroup::with(World::new(5), 11, move |peer| {
+            peer.savepoints(store.location()).recover_after(secs(60))
+        });
+        group.start(0..11).await;
+        group.all_vote(PATIENCE, "at the start").await;
+        for machine in 0..11 {
+            drop(group.run_job(machine, 36).await);
+        }
+        for tick in 0..23 {
+            sleep(secs(15)).await;
+            if tick < 11 {
+                group.lose(tick);
+            } else if tick >= 12 {
+                group.start(tick..tick + 1).await;
+            }
+        }
+        let mut mains = vec![];
+        for machine in 12..23 {
+            mains.push(group.run_job(machine, 36).await);
+        }
+        for main in mains {
+            // A start from the beginning would take 180 s.
+            assert_eq!(timeout(secs(150), main).await.unwrap().unwrap().unwrap(), [36; 2]);
+        }
+        group.all_vote(PATIENCE, "at the end").await;
+    });
+}
+
 #[test]
 fn replacements_that_met_a_cluster_start_over_only_as_a_full_set_and_say_so() {
     on_simulated_ground(async {
