@@ -87,6 +87,8 @@ enum What {
     Programs(Seeds),
     /// Simulates random programs with full or slow disks, blocked links, hung tasks and a broken log.
     Stalls(Seeds),
+    /// Simulates a fixed program under faults that few seeds of `programs` and `stalls` have.
+    Scripted(Seeds),
     /// Simulates fixed sequences of faults that need exact timing.
     Directed(Seeds),
     /// Injects each known bug in turn, and runs seeds until a check detects it.
@@ -258,6 +260,9 @@ fn main() -> ExitCode {
         }
         What::Stalls(Seeds { seeds, jobs, mistake }) => {
             programs::STALLS.campaign(seeds, jobs, mistake.as_deref())
+        }
+        What::Scripted(Seeds { seeds, jobs, mistake }) => {
+            programs::SCRIPTED.campaign(seeds, jobs, mistake.as_deref())
         }
         What::Directed(Seeds { seeds, jobs, mistake }) => {
             directed::SCENARIO.campaign(seeds, jobs, mistake.as_deref())

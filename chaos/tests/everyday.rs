@@ -123,16 +123,37 @@ fn degraded_jobs_finish_or_report_a_true_blocker() {
 }
 
 #[test]
+fn scripted_faults_have_their_effects_and_blockers() {
+    let effects = [
+        "failures handled",
+        "panics of the log",
+        "blockers of kind Disk",
+        "processes that failed with their disk",
+        "blockers of kind SlowTask",
+    ];
+    assert_covers(&["scripted", "--seeds", if is_thorough() { "0..25" } else { "0..5" }], &effects);
+}
+
+#[test]
+fn scripted_faults_detect_their_injected_bugs() {
+    for (mistake, seeds, invariant) in [
+        ("OutdatedFailureAccepted", "0..1", "tasks_have_one_outcome"),
+        ("BlockerNeverReported", "1..2", "stalls_have_blockers"),
+        ("BlockerNeverCleared", "1..2", "blockers_are_true"),
+    ] {
+        let trace = text(&chaos(&["scripted", "--seeds", seeds, "--mistake", mistake]));
+        assert!(trace.contains(&format!("VIOLATION {invariant}")), "{mistake}: {trace}");
+    }
+}
+
+#[test]
 fn injected_bugs_in_jobs_are_detected() {
     // Each search starts at a seed that has detected the bug, and continues if events have been reordered since.
-    let cheap = [
-        ("ReleaseCountsAsError", "10"),
-        ("StaleErrorCounted", "17"),
+    let cheap = [("ReleaseCountsAsError", "10"), ("StaleErrorCounted", "17")];
+    let costly = [
         ("OutdatedFailureAccepted", "698"),
         ("BlockerNeverReported", "0"),
         ("BlockerNeverCleared", "0"),
-    ];
-    let costly = [
         ("SecondResultLogged", "0"),
         ("ConcurrentStagesUnordered", "10"),
         ("LostAssignmentKept", "0"),

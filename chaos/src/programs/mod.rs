@@ -11,6 +11,7 @@ mod execute;
 mod generate;
 mod record;
 mod run;
+mod scripts;
 
 use standin::canary::Mistake;
 
@@ -21,6 +22,8 @@ pub const SCENARIO: Scenario =
     Scenario { command: "programs", play: |seed, trace| Box::pin(run::play(seed, FaultMix::Outages, trace)) };
 pub const STALLS: Scenario =
     Scenario { command: "stalls", play: |seed, trace| Box::pin(run::play(seed, FaultMix::Stalls, trace)) };
+pub const SCRIPTED: Scenario =
+    Scenario { command: "scripted", play: |seed, trace| Box::pin(run::play_script(seed, trace)) };
 
 /// The campaign and the invariant that detect an injected bug, if one of these two campaigns does.
 pub fn detector_of(mistake: Mistake) -> Option<(Scenario, &'static str)> {

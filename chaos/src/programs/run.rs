@@ -11,12 +11,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::subscriber::DefaultGuard;
 
-use super::broken_log::break_log;
+use super::broken_log::{break_log, has_log_panicked};
 use super::episodes::{Episode, FaultMix, MachineFault, draw_episode};
 use super::evaluate::{Flow, ProgramEvent, evaluate};
 use super::execute;
 use super::generate::{Statement, generate};
 use super::record::{Impairment, ProgramRecord, Trigger};
+use super::scripts::{SCRIPTED_MACHINES, script};
 use crate::liveness::{Failover, Impediment, LivenessMonitor, MachineSample};
 use crate::scenario::{COVERED, Checked};
 use crate::trace::Trace;
@@ -53,41 +54,60 @@ struct ProgramRun {
 pub async fn play(seed: u64, mix: FaultMix, trace: Trace) -> Checked {
     let mut random = Prng::new(seed);
     let machines = *random.pick(&[3, 3, 3, 4, 5]);
-    let program: Arc<[Statement]> = generate(&mut random).into();
-    trace.say(format_args!("{machines} machines run {program:?}"));
-    let world = World::new(seed);
-    let cluster = Cluster::simulated(world.clone(), machines, execute::register).await?;
-    cluster.everything_lives_again().await?;
+    let program = generate(&mut random);
     let has_timeouts = mix == FaultMix::Stalls && random.chance(60);
-    let record = Arc::new(Mutex::new(ProgramRecord { mix, has_timeouts, ..ProgramRecord::default() }));
-    let (statements, shared) = (program.clone(), record.clone());
-    let supervisor = Supervisor::start(cluster, move |at, peer| {
-        let process = lock(&shared).note_start(at);
-        execute::main(peer, statements.clone(), shared.clone(), process, !lock(&shared).is_corrected)
-    });
-    let liveness = LivenessMonitor::new(machines, Failover::AllActors, world.clone(), trace.clone());
-    let mut run = ProgramRun {
-        supervisor,
-        world,
-        trace,
-        machines,
-        program,
-        record,
-        faults: BTreeMap::new(),
-        broken_log: None,
-        liveness,
-    };
+    let record = ProgramRecord { mix, has_timeouts, ..ProgramRecord::default() };
+    let mut run = ProgramRun::start(seed, machines, program.into(), record, trace).await?;
     let ended = run.scenes(&mut random).await;
-    run.broken_log = None;
-    let record = run.record();
-    record.covered.iter().for_each(|situation| run.trace.say(format_args!("{COVERED}{situation}")));
-    record.check_outcomes()?;
-    record.check_values(&run.program)?;
-    run.supervisor.cluster.nothing_was_violated()?;
-    ended
+    run.judge().and(ended)
+}
+
+pub async fn play_script(seed: u64, trace: Trace) -> Checked {
+    let (program, episode) = script(seed);
+    let record = ProgramRecord { mix: FaultMix::Stalls, ..ProgramRecord::default() };
+    let mut run = ProgramRun::start(seed, SCRIPTED_MACHINES, program.into(), record, trace).await?;
+    let scenes = async {
+        run.play_episode(episode).await?;
+        run.await_end().await
+    };
+    let ended = scenes.await;
+    run.judge().and(ended)
 }
 
 impl ProgramRun {
+    async fn start(
+        seed: u64,
+        machines: usize,
+        program: Arc<[Statement]>,
+        mut record: ProgramRecord,
+        trace: Trace,
+    ) -> Checked<Self> {
+        trace.say(format_args!("{machines} machines run {program:?}"));
+        let world = World::new(seed);
+        let cluster = Cluster::simulated(world.clone(), machines, execute::register).await?;
+        cluster.everything_lives_again().await?;
+        record.pending = evaluate(&program, &BTreeSet::new()).events;
+        let record = Arc::new(Mutex::new(record));
+        let (statements, shared) = (program.clone(), record.clone());
+        let supervisor = Supervisor::start(cluster, move |at, peer| {
+            let process = lock(&shared).note_start(at);
+            execute::main(peer, statements.clone(), shared.clone(), process, !lock(&shared).is_corrected)
+        });
+        let liveness = LivenessMonitor::new(machines, Failover::AllActors, world.clone(), trace.clone());
+        let (faults, broken_log) = Default::default();
+        Ok(Self { supervisor, world, trace, machines, program, record, faults, broken_log, liveness })
+    }
+
+    fn judge(&mut self) -> Checked {
+        self.broken_log = None;
+        let mut record = self.record();
+        record.covered.extend(has_log_panicked().then_some("panics of the log"));
+        record.covered.iter().for_each(|situation| self.trace.say(format_args!("{COVERED}{situation}")));
+        record.check_outcomes()?;
+        record.check_values(&self.program)?;
+        Ok(self.supervisor.cluster.nothing_was_violated()?)
+    }
+
     fn record(&self) -> MutexGuard<'_, ProgramRecord> {
         lock(&self.record)
     }
@@ -107,7 +127,6 @@ impl ProgramRun {
 
     async fn scenes(&mut self, random: &mut Prng) -> Checked {
         let runs_again = random.chance(30);
-        self.record().pending = evaluate(&self.program, &BTreeSet::new()).events;
         for _ in 0..2 + random.below(2) {
             let Some(episode) = draw_episode(random, self.machines, &self.record()) else { break };
             self.play_episode(episode).await?;
@@ -245,8 +264,6 @@ impl ProgramRun {
             }
             Some(MachineFault::ExhaustedDisk) => vec![Impediment::Down, Impediment::NoSpace],
             _ if !self.supervisor.is_supervised(at) => vec![Impediment::Finished],
-            // A store whose write has failed stays unusable until its process restarts.
-            _ if self.disk(at).condition().failure.is_some() => vec![Impediment::Down, Impediment::NoSpace],
             Some(MachineFault::NearlyFullDisk { .. } | MachineFault::FullDisk) => vec![Impediment::NoSpace],
             Some(MachineFault::SlowSyncs(_)) => vec![Impediment::SlowDisk],
             Some(MachineFault::HungTasks) if record.has_timeouts => vec![Impediment::TasksTimeOut],
