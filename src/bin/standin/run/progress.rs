@@ -36,6 +36,8 @@ pub async fn watch(
         while let Ok(Ok(report)) = timeout(REPORT_TIMEOUT, client.report()).await {
             if report.holds_lease {
                 drop(events.send(RunEvent::ClusterAnswered(report.members.len())).await);
+            } else if !report.blockers.is_empty() {
+                drop(events.send(RunEvent::SilenceExplained).await);
             }
             for blocker in report.blockers.iter().filter(|blocker| !shown.contains(&blocker.kind)) {
                 console.notify(&format!("blocked ({}): {blocker}", blocker.kind));

@@ -119,6 +119,8 @@ pub enum RunEvent {
     },
     /// A peer with a lease has reported this number of members.
     ClusterAnswered(usize),
+    /// A peer without a lease has reported why it waits, so the user needs no guess.
+    SilenceExplained,
     Signal(u8),
 }
 
@@ -228,6 +230,7 @@ impl JobSupervisor {
                 (self.answered, self.has_noted_silence) = (Some(now), false);
                 self.has_begun |= members >= self.slots.len();
             }
+            RunEvent::SilenceExplained => self.has_noted_silence = true,
             RunEvent::Signal(signal) => self.interrupt(signal),
         }
         self.check_given_up(now);

@@ -250,3 +250,11 @@ fn the_user_is_reminded_while_no_host_is_reachable() {
         assert_eq!((run.notices.matches("any host").count(), run.status()), (reminders, None));
     }
 }
+
+#[test]
+fn the_cause_of_a_silence_is_not_guessed_if_a_blocker_states_it() {
+    let mut run = Scenario::begun(2);
+    run.send(RunEvent::SilenceExplained);
+    run.wait(60_000);
+    assert_eq!(run.notices, "");
+}
