@@ -4,6 +4,7 @@ mod credentials;
 mod deployment;
 #[path = "../tests/it/job_process.rs"]
 mod job_process;
+mod jobs;
 mod rescue;
 mod run;
 mod runbook;

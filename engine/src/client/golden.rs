@@ -119,6 +119,11 @@ pub(crate) fn samples(to: &mut Samples) {
     to.note(&asked);
     let reads = |frame: &[u8]| matches!(Asked::read(frame), Ok(Asked::Question(read)) if read == asked);
     to.bytes("question of a client that takes a savepoint", question(&asked), reads);
+    to.without_level("the client handles a peer that does not know this question");
+    let asked = Question::CancelJob;
+    to.note(&asked);
+    let reads = |frame: &[u8]| matches!(Asked::read(frame), Ok(Asked::Question(read)) if read == asked);
+    to.bytes("question of a client that cancels a job", question(&asked), reads);
     to.since(R_2A3B924);
 }
 

@@ -23,6 +23,7 @@ use crate::actor::{
 use crate::error::{CallError, Reason};
 use crate::id::{Incarnation, NodeId};
 use crate::job::arguments::{DeclareArguments, JobArguments};
+use crate::job::cancel::CancelRun;
 use crate::job::codec::{decode, encode, encode_unchecked};
 use crate::job::retry::{may_retry, retrying};
 use crate::job::stored_outcome::FindOutcome;
@@ -99,6 +100,7 @@ pub(super) fn kind() -> KindOf<JobEnding> {
         .handles::<DeclareStance>()
         .handles::<DeclareArguments>()
         .handles::<CheckFailure>()
+        .handles::<CancelRun>()
 }
 
 /// Makes this the result, if there is none. The reply is the result.
@@ -373,6 +375,8 @@ impl Job {
 
     /// Reports that this process knows the outcome, stays while others need it to learn of that, and leaves.
     pub(super) async fn leave_together(&self, failure: Option<String>) {
+        #[cfg(feature = "job")]
+        self.record_end(failure.as_deref()).boxed().await;
         let departure = self.until_all_know(failure).await;
         self.inner.is_ending.store(true, Ordering::Release);
         self.leave(departure).await;

@@ -7,6 +7,7 @@ use crate::actor::ActorRef;
 use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, Samples, actor, node};
 use crate::id::Incarnation;
 use crate::job::arguments::{ArgumentVerdict, DeclareArguments, JobArguments};
+use crate::job::cancel::CancelRun;
 use crate::job::ending::{Finish, IsKnown, JobEnding, Know};
 use crate::job::failure::AreFailuresCurrent;
 use crate::job::page::{ListResults, ReadResults, ResultsPage, TaskOutcome, TaskPage};
@@ -133,6 +134,7 @@ pub(crate) fn samples(to: &mut Samples) {
 
     to.without_level("the sender handles a peer that does not know this message");
     let received = ConfirmFailures { process: Incarnation(300), program: 300, handled: vec!["map0".into()] };
+    to.named("run is cancelled", [CancelRun { by: node("ann") }]);
     to.named("failures are checked", [AreFailuresCurrent(received)]);
     to.named(
         "process's arguments",

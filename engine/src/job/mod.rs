@@ -28,6 +28,7 @@
 //   `failure` implements one process's part in that decision, and `exit` acts when `main` returns without a result.
 // - `tasks` runs stages of tasks in one process. `scheduler` assigns tasks to processes, `scheduler_actor` and
 //   `janitor` connect it to the cluster, `values` stores large values, and `page` reads the maps of release 2a3b924.
+// - `cancel` fails a run for an operator. `record` describes the job in the data directory, for the command.
 // - `give_up` ends a process that has been blocked for too long.
 // - `stored_outcome` tells a new process that the job has already finished.
 // - `restart` starts the program again after a recovery from a savepoint.
@@ -38,6 +39,7 @@
 // All of them reach the peer only through its public API and `peer::job_host`.
 
 mod arguments;
+mod cancel;
 mod codec;
 #[cfg(feature = "job")]
 mod development;
@@ -60,6 +62,8 @@ mod panic_exit;
 mod progress;
 #[cfg(feature = "job")]
 mod progress_bar;
+#[cfg(feature = "job")]
+mod record;
 #[cfg(feature = "job")]
 mod restart;
 mod retry;
@@ -120,6 +124,8 @@ struct JobState {
     /// The program's arguments, if the job was started with [`Job::start`].
     #[cfg(feature = "job")]
     arguments: Option<arguments::ProcessArguments>,
+    #[cfg(feature = "job")]
+    record: Option<Arc<record::ProcessRecord>>,
     /// A place among the processes of a development cluster.
     #[cfg(feature = "job")]
     _slot: Option<development::DevelopmentSlot>,
@@ -138,6 +144,8 @@ impl JobState {
             leave_within: None,
             #[cfg(feature = "job")]
             arguments: None,
+            #[cfg(feature = "job")]
+            record: None,
             #[cfg(feature = "job")]
             _slot: None,
         }
@@ -264,6 +272,10 @@ impl Job {
             JobError::Call(error) => self.why(error),
             refusal @ JobError::Finished { .. } => {
                 drop(self.inner.end.refusal.set(refusal.clone()));
+                #[cfg(feature = "job")]
+                if let Some(files) = &self.inner.record {
+                    files.set_outcome(record::RecordedOutcome::Finished);
+                }
                 refusal
             }
             other => other,

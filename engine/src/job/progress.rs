@@ -9,6 +9,8 @@ use tokio::time::timeout;
 use crate::actor::ActorRef;
 use crate::clock::{Mono, millis};
 use crate::error::CallError;
+use crate::id::NodeId;
+use crate::job::cancel::cancel;
 use crate::job::ending::{self, JobEnding, is_missing};
 use crate::job::scheduler_actor::{self, ReportProgress};
 use crate::job::{Job, JobError};
@@ -34,6 +36,10 @@ struct ProgressCache {
 impl ProgressProvider for ProgressCache {
     fn progress<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, KnownProgress> {
         known_progress(self, peer).boxed()
+    }
+
+    fn cancel<'a>(&self, peer: &'a Peer, by: NodeId) -> BoxFuture<'a, Result<(), CallError>> {
+        cancel(peer, by).boxed()
     }
 }
 

@@ -22,6 +22,7 @@ use std::time::Duration;
 use crate::actor::Copies;
 use crate::peer::Timing;
 pub(super) use describe::Described;
+pub(super) use paths::host_name;
 use sources::{or_variable, unless_blank};
 
 const ABOUT: &str = "Runs one process of a job. Start the same program on every machine, with the same secret in \

@@ -11,9 +11,11 @@ use crate::job::exit::exit_with_runtime;
 use crate::job::gather::gather;
 use crate::job::give_up::Watchdog;
 use crate::job::panic_exit::run_essential;
+use crate::job::record::{ProcessRecord, RecordedOutcome};
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, progress_bar, restart, signals};
 use crate::peer::Builder;
+use crate::peer::job_host::JobHost;
 
 impl Job {
     /// Starts this process's part in a job, with [`Settings`] from the command line, the environment or a file.
@@ -90,11 +92,24 @@ impl Job {
         let mut described = settings.describe().boxed().await?;
         // The job's outcome must still be decided when the runtimes of all programs have ended.
         described.builder = setup(described.builder).run_kind_on(JobEnding::KIND, thread);
-        begin(described, thread).await
+        let record =
+            described.builder.chosen_data_dir().and_then(|dir| ProcessRecord::open(&dir).ok()).map(Arc::new);
+        let begun = begin(described, record.clone(), thread).await;
+        if let (Some(record), Err(error @ (JobError::Start(_) | JobError::Wait(_) | JobError::Call(_)))) =
+            (record, &begun)
+            && JobHost::is_location_error(&error.to_string())
+        {
+            record.set_outcome(RecordedOutcome::Refused);
+        }
+        begun
     }
 }
 
-fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Result<Job, JobError>> {
+fn begin(
+    described: Described,
+    record: Option<Arc<ProcessRecord>>,
+    thread: &'static Handle,
+) -> BoxFuture<'static, Result<Job, JobError>> {
     async move {
         let Described {
             mut builder,
@@ -105,6 +120,7 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
             leave_within,
             give_up_after,
             arguments,
+            credentials,
         } = described;
         let is_refused = builder.claim_with_arguments((!arguments.is_ignored).then_some(arguments.digest));
         let builder = builder.on_superseded(restart::prepare());
@@ -123,7 +139,11 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         if let Some(addr) = peer.http_addr() {
             crate::info!(node = %peer.node_id(), "http://{addr}/ shows the cluster");
         }
-        let state = JobState { _slot: slot, leave_within, arguments: Some(arguments), ..JobState::new(peer) };
+        if let Some(record) = &record {
+            record.describe(&peer, &credentials);
+        }
+        let state =
+            JobState { _slot: slot, record, leave_within, arguments: Some(arguments), ..JobState::new(peer) };
         let job = Job::unowned(Arc::new(state));
         job.exit_on_panic(thread);
         signals::leave_on_signal(&job);

@@ -55,6 +55,14 @@ impl JobRuns {
         (!self.failed.is_empty()).then_some(RunVerdict::Failed { run, why })
     }
 
+    /// Fails the run of these processes, even if they have yet to begin it. A run that is failing keeps its reason.
+    pub(super) fn cancel(&mut self, why: String, up: &[Worker]) {
+        if !up.iter().any(|worker| self.has_failed_in(worker)) {
+            self.last_failure = Some(why);
+        }
+        self.fail_in(up);
+    }
+
     /// Marks the current run as failed, and counts these processes as part of it.
     fn fail_in(&mut self, up: &[Worker]) {
         self.failed.extend(up.iter().map(|worker| (worker.node.clone(), worker.incarnation)));

@@ -1,6 +1,6 @@
 //! Configures a peer from the merged settings.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use crate::identity::{Identity, Token};
 use crate::job::arguments::ProcessArguments;
 use crate::job::development::{self, DevelopmentSlot};
 use crate::job::give_up::limit_lookups;
+use crate::job::record::CredentialPaths;
 use crate::job::{JobError, kinds};
 use crate::limits::MAX_CONTACT_NAMES;
 use crate::peer::{Builder, Peer};
@@ -28,6 +29,7 @@ pub(in crate::job) struct Described {
     pub(in crate::job) leave_within: Option<Duration>,
     pub(in crate::job) give_up_after: Option<Duration>,
     pub(in crate::job) arguments: ProcessArguments,
+    pub(in crate::job) credentials: CredentialPaths,
 }
 
 /// The resolved addresses of a peer.
@@ -109,7 +111,10 @@ impl MergedSettings {
             if self.empty_file.is_some() {
                 crate::warn!("standin.toml contains no settings; starting a development cluster");
             }
-            let (builder, slot) = development::describe(self.peers(), arguments)?;
+            let (mut builder, slot) = development::describe(self.peers(), arguments)?;
+            if settings.clients.is_none() {
+                builder = builder.clients((Ipv4Addr::LOCALHOST, 0).into());
+            }
             http = http.map(|first| slot.own_port(first));
             (builder, Some(slot))
         };
@@ -123,7 +128,21 @@ impl MergedSettings {
             leave_within: settings.leave_within,
             give_up_after: settings.give_up_limit(),
             arguments,
+            credentials: self.credential_paths(),
         })
+    }
+
+    fn credential_paths(&self) -> CredentialPaths {
+        // STANDIN_TOKEN may have taken precedence over the file. A pipe cannot be read twice.
+        let is_used = |file: &PathBuf| {
+            file.is_file()
+                && Token::load(file).ok().map(|token| token.expose())
+                    == self.token.as_ref().map(Token::expose)
+        };
+        CredentialPaths {
+            token_file: self.settings.token_file.clone().filter(is_used),
+            identity: self.settings.identity.clone(),
+        }
     }
 
     /// Configures a peer that is not part of a development cluster. Everything is parsed before the first wait for DNS.

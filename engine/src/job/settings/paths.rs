@@ -74,7 +74,7 @@ pub(super) fn job_name(token: &str, contacts: &[String], arguments: &[OsString])
 }
 
 /// This machine's host name, unless it is one that every machine has.
-pub(super) fn host_name() -> Option<String> {
+pub(in crate::job) fn host_name() -> Option<String> {
     #[cfg(target_os = "linux")]
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     #[cfg(not(target_os = "linux"))]

@@ -116,6 +116,12 @@ impl Shared {
                 crate::info!(by = %from.name, "an operator has asked to finalize an upgrade");
                 Peer { shared: self }.finalize_upgrade().await.map(|()| encode(&()))
             }
+            Question::CancelJob => {
+                allow(&from, Role::Operator, "cancelling a job")?;
+                crate::info!(by = %from.name, "an operator is cancelling the job");
+                let peer = Peer { shared: self.clone() };
+                self.job_progress.cancel(&peer, from.name.clone()).await.map(|()| encode(&()))
+            }
             Question::Savepoint { within_ms } => {
                 allow(&from, Role::Operator, "taking a savepoint")?;
                 crate::info!(by = %from.name, "an operator has asked for a savepoint");

@@ -1,5 +1,6 @@
 //! What `Job::start` needs in addition: it starts the peer, checks the program's arguments, and handles the exit.
 
+use std::path::PathBuf;
 use tokio::runtime::Handle;
 
 use crate::id::{ActorId, NodeId};
@@ -7,6 +8,7 @@ use crate::lock::lock;
 use crate::peer::health::{ACTORS_BLOCKED, RUNTIME_BLOCKED};
 use crate::peer::job_host::JobHost;
 use crate::peer::own_process::Phase;
+use crate::peer::savepoints::LOCATION_PROBLEM;
 use crate::peer::{Builder, Peer};
 use crate::report::Blocker;
 use crate::task::Spawner;
@@ -14,6 +16,10 @@ use crate::transport::Lane;
 use crate::wire::{Answer, Request};
 
 impl Builder {
+    pub(crate) fn chosen_data_dir(&self) -> Option<PathBuf> {
+        self.data_dir.clone()
+    }
+
     /// Runs the actors of a registered kind on another runtime than the one that starts the peer.
     pub(crate) fn run_kind_on(mut self, name: &str, runtime: &Handle) -> Self {
         for kind in self.kinds.iter_mut().filter(|kind| kind.name() == name) {
@@ -50,6 +56,11 @@ impl Builder {
 }
 
 impl JobHost<'_> {
+    /// Whether the error with which a peer has failed comes from its savepoint location.
+    pub(crate) fn is_location_error(error: &str) -> bool {
+        error.contains(LOCATION_PROBLEM)
+    }
+
     /// The number of machines that have joined. Members that have died since count.
     pub(crate) fn arrivals(self) -> usize {
         self.shared

@@ -1,7 +1,9 @@
-//! How a peer adds the progress of a job to its status, without knowing the job layer.
+//! How a peer adds the progress of a job to its status, and cancels the job, without knowing the job layer.
 
 use futures_util::future::BoxFuture;
 
+use crate::error::CallError;
+use crate::id::NodeId;
 use crate::peer::Peer;
 use crate::peer::job_host::JobHost;
 use crate::report::{JobReport, Report};
@@ -9,6 +11,9 @@ use crate::report::{JobReport, Report};
 pub(crate) trait ProgressProvider: Send + Sync {
     /// A status request waits for this, so it must return soon even if the cluster is unavailable.
     fn progress<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, KnownProgress>;
+
+    /// Cancels the job for an operator whose role has been checked.
+    fn cancel<'a>(&self, peer: &'a Peer, by: NodeId) -> BoxFuture<'a, Result<(), CallError>>;
 }
 
 /// The clones of a builder start different peers, and each needs its own provider.

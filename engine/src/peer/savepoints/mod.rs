@@ -127,9 +127,12 @@ impl PeerSavepoints {
 
     /// Names the location in an error of its store.
     fn describe(&self, error: impl std::fmt::Display) -> String {
-        format!("savepoint location {}: {error}", self.archive)
+        format!("{LOCATION_PROBLEM} {}: {error}", self.archive)
     }
 }
+
+/// Starts the description of each error of the location.
+pub(in crate::peer) const LOCATION_PROBLEM: &str = "savepoint location";
 
 fn age_by_date(taken_at_ms: u64) -> Duration {
     Duration::from_millis(wall_clock_ms().saturating_sub(taken_at_ms))

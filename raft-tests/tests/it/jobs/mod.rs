@@ -4,6 +4,7 @@ mod actor_calls;
 mod actor_defaults;
 mod blocked_links;
 mod broken_actors;
+mod cancelling;
 mod checkpoint_cost;
 mod crew;
 mod failures;
