@@ -49,7 +49,7 @@ pub fn read(path: &Path) -> Result<Vec<HostEntry>, String> {
 }
 
 /// Decodes UTF-8 or UTF-16. Invalid bytes are tolerated here, because they do no harm in comments.
-fn decode(bytes: &[u8]) -> Result<String, String> {
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] | [1..=255, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, 1..=255, ..] => u16::from_be_bytes,

@@ -1,6 +1,5 @@
 //! The program of a run: its private copy, its arguments and its environment.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Permissions};
@@ -14,6 +13,8 @@ use std::process::{Child, Command, Stdio};
 
 use standin::identity::Token;
 use tempfile::TempDir;
+
+use super::plan::{RunIntent, WantedJob};
 
 /// Passes a digest of the program's own variables to the job, which treats it as one of the program's arguments.
 const DIGEST_VARIABLE: &str = "STANDIN_RUN_VARIABLES";
@@ -44,8 +45,8 @@ pub const OWNED_VARIABLES: [&str; 15] = [
     DIGEST_VARIABLE,
 ];
 
-/// The settings that are passed from the launcher's environment to hosts.
-const FORWARDED_VARIABLES: [&str; 13] = [
+/// The settings that are passed from the launcher's environment and settings file to the processes.
+pub const FORWARDED_VARIABLES: [&str; 13] = [
     "STANDIN_TIMING",
     "STANDIN_COPIES",
     "STANDIN_FAILOVER_AFTER",
@@ -84,18 +85,10 @@ pub fn cluster_variables(
     ]
 }
 
-/// Describes the user's settings that this run does not use.
-pub fn ignored_settings() -> Option<String> {
-    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    let mut ignored: Vec<&str> = OWNED_VARIABLES.into_iter().filter(is_set).collect();
-    ignored.extend(Some("standin.toml").filter(|file| Path::new(file).exists()));
-    (!ignored.is_empty()).then(|| {
-        format!(
-            "ignoring {}, because this command sets up its own cluster; pass other settings as variables, such as \
-             --env STANDIN_TIMING=wan",
-            ignored.join(", ")
-        )
-    })
+/// The settings in the launcher's environment.
+pub fn inherited_settings() -> impl Iterator<Item = (String, String)> {
+    let inherited = |name: &str| Some((name.to_owned(), std::env::var(name).ok().filter(|v| !v.is_empty())?));
+    FORWARDED_VARIABLES.into_iter().filter_map(inherited)
 }
 
 /// A value of `--env`.
@@ -175,11 +168,11 @@ pub struct JobProgram {
     pub path: PathBuf,
     pub arguments: Vec<OsString>,
     pub variables: BTreeMap<String, String>,
-    /// The variables whose values may change between runs of one job, as credentials do.
-    secrets: Vec<String>,
-    dir: PathBuf,
-    /// They delete `dir` when the launcher exits, and when it is killed.
-    cleanup: Cell<Option<(TempDir, DeathWatch)>>,
+    /// The variables that the fingerprint omits: secrets, and the settings from the file.
+    unpinned: Vec<String>,
+    dir: TempDir,
+    /// Deletes `dir` if the launcher is killed.
+    _cleanup: DeathWatch,
 }
 
 impl JobProgram {
@@ -204,28 +197,47 @@ impl JobProgram {
         let bin = dir.path().join("bin");
         let path = bin.join(source.file_name().unwrap_or("program".as_ref()));
         fs::create_dir(&bin).and_then(|()| fs::copy(&source, &path)).map_err(failed)?;
-        let inherited =
-            |name: &str| Some((name.to_owned(), std::env::var(name).ok().filter(|v| !v.is_empty())?));
-        let mut all: BTreeMap<_, _> = FORWARDED_VARIABLES.into_iter().filter_map(inherited).collect();
-        all.entry(GIVE_UP_VARIABLE.into()).or_insert_with(|| DEFAULT_GIVE_UP_AFTER.into());
+        let mut all: BTreeMap<_, _> = inherited_settings().collect();
         // Color codes would be shown as escapes.
         all.insert("NO_COLOR".into(), "1".into());
         all.extend(variables.iter().map(|variable| (variable.name.clone(), variable.value.clone())));
         all.extend(digest_of(variables).map(|digest| (DIGEST_VARIABLE.into(), digest)));
-        let secrets = variables.iter().filter(|v| v.is_secret).map(|v| v.name.clone()).collect();
-        let (dir, cleanup) = (dir.path().to_owned(), Cell::new(Some((dir, cleanup))));
-        Ok(Self { path, arguments: arguments.to_vec(), variables: all, secrets, dir, cleanup })
+        let unpinned = variables.iter().filter(|v| v.is_secret).map(|v| v.name.clone()).collect();
+        Ok(Self { path, arguments: arguments.to_vec(), variables: all, unpinned, dir, _cleanup: cleanup })
+    }
+
+    /// Adds the settings from the file and the launcher's defaults, unless a variable overrides them.
+    pub fn add_settings(&mut self, file: BTreeMap<String, String>) {
+        for (name, value) in file.into_iter().chain([(GIVE_UP_VARIABLE.into(), DEFAULT_GIVE_UP_AFTER.into())])
+        {
+            self.variables.entry(name).or_insert_with_key(|name| {
+                self.unpinned.push(name.clone());
+                value
+            });
+        }
     }
 
     pub fn dir(&self) -> &Path {
-        &self.dir
+        self.dir.path()
     }
 
-    /// Makes the directory outlast the run.
-    pub fn keep_dir(&self) {
-        if let Some((mut dir, _watch)) = self.cleanup.take() {
-            dir.disable_cleanup(true);
-        }
+    /// Identifies the arguments and variables that the job's results depend on. Kept jobs store it.
+    pub fn identity(&self) -> String {
+        let variables = self.variables.get(DIGEST_VARIABLE).map_or(&b""[..], String::as_bytes);
+        hash_of(self.arguments.iter().map(|argument| argument.as_bytes()).chain([variables]))
+    }
+
+    /// Identifies the variables of a process, including secrets. `own` are those of its host.
+    pub fn environment(&self, own: &BTreeMap<&str, String>) -> String {
+        let common = self.variables.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
+        hash_of(common.chain(own.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()])))
+    }
+
+    pub fn wanted(&self, intent: RunIntent) -> WantedJob {
+        let is_true =
+            |value: &String| ["true", "1", "yes", "on"].contains(&&*value.trim().to_ascii_lowercase());
+        let ignores_arguments = self.variables.get(IGNORE_VARIABLE).is_some_and(is_true);
+        WantedJob { intent, identity: self.identity(), ignores_arguments }
     }
 
     /// Saves the token. Returns its file, and a notice that says how to use other commands with the job.
@@ -247,12 +259,20 @@ impl JobProgram {
         let arguments: Vec<&[u8]> = self.arguments.iter().map(|argument| argument.as_bytes()).collect();
         let mut variables = self.variables.clone();
         variables.retain(|name, _| {
-            !self.secrets.contains(name)
+            !self.unpinned.contains(name)
                 && ![DIGEST_VARIABLE, IGNORE_VARIABLE, GIVE_UP_VARIABLE].contains(&name.as_str())
         });
         let rest = serde_json::to_vec(&(arguments, variables, port)).map_err(|e| e.to_string())?;
         Ok(format!("{:.32}.{:.32}", hasher.finalize().to_hex(), blake3::hash(&rest).to_hex()))
     }
+}
+
+fn hash_of<'a>(parts: impl Iterator<Item = &'a [u8]>) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        hasher.update(part).update(&[0]);
+    }
+    format!("{:.32}", hasher.finalize().to_hex())
 }
 
 /// Finds a program as a shell does.

@@ -6,20 +6,22 @@ use std::time::Duration;
 use standin::Client;
 use standin::id::NodeId;
 use standin::identity::{Role, Token};
-use standin::report::Report;
+use standin::report::{BlockerKind, JobReport, Report};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::console::{Console, StageProgress};
 use super::driver::ProcessLauncher;
 use super::supervisor::RunEvent;
-use crate::screen::plain;
+use crate::screen::{count, plain};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this time without a report, the launcher connects again, to the addresses that the peers have by then.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Shorter stages are not shown, in milliseconds.
 const MIN_STAGE_MS: u64 = 1000;
+/// Without progress, blockers are over only after this time: a process needs a while to report a new wait.
+const UNBLOCKED_AFTER: Duration = Duration::from_secs(120);
 
 pub async fn watch(
     launcher: Rc<impl ProcessLauncher>,
@@ -28,7 +30,7 @@ pub async fn watch(
     events: mpsc::Sender<RunEvent>,
 ) {
     let Ok(name) = NodeId::new("standin-run") else { return };
-    let mut shown = vec![];
+    let (mut notices, started) = (ReportNotices::default(), Instant::now());
     loop {
         sleep(POLL_INTERVAL).await;
         let Ok(identity) = token.issue(Role::Looker, &name) else { continue };
@@ -39,20 +41,46 @@ pub async fn watch(
             } else if !report.blockers.is_empty() {
                 drop(events.send(RunEvent::SilenceExplained).await);
             }
-            for blocker in report.blockers.iter().filter(|blocker| !shown.contains(&blocker.kind)) {
-                console.notify(&format!("blocked ({}): {blocker}", blocker.kind));
-            }
-            // A peer without a lease does not know the blockers of the others.
-            if report.holds_lease || !report.blockers.is_empty() {
-                if report.blockers.is_empty() && !shown.is_empty() {
-                    console.notify("no blocker is reported any more");
-                }
-                shown = report.blockers.iter().map(|blocker| blocker.kind).collect();
-            }
+            notices.update(&report, started.elapsed()).iter().for_each(|notice| console.notify(notice));
             console.show_progress(current_stage(&report));
             sleep(POLL_INTERVAL).await;
         }
         console.show_progress(None);
+    }
+}
+
+/// Decides what to tell the user about each report.
+#[derive(Default)]
+struct ReportNotices {
+    shown: Vec<BlockerKind>,
+    /// When the job was last blocked or without a lease.
+    blocked_at: Duration,
+    /// The highest number of finished tasks so far.
+    done: u64,
+    has_shown_reuse: bool,
+}
+
+impl ReportNotices {
+    fn update(&mut self, report: &Report, now: Duration) -> Vec<String> {
+        let new =
+            Vec::from_iter(report.blockers.iter().filter(|blocker| !self.shown.contains(&blocker.kind)));
+        let mut notices =
+            Vec::from_iter(new.iter().map(|blocker| format!("blocked ({}): {blocker}", blocker.kind)));
+        self.shown.extend(new.iter().map(|blocker| blocker.kind));
+        let done = report.job.as_ref().map_or(0, JobReport::done_tasks);
+        // A blocker also disappears when its process gives up, and a peer without a lease knows only its own.
+        if !report.holds_lease || !report.blockers.is_empty() {
+            self.blocked_at = now;
+        } else if !self.shown.is_empty() && (done > self.done || now >= self.blocked_at + UNBLOCKED_AFTER) {
+            self.shown.clear();
+            notices.push("no blocker is reported any more".into());
+        }
+        self.done = self.done.max(done);
+        let reused = report.job.as_ref().map_or(0, |job| job.reused_tasks);
+        if reused > 0 && !std::mem::replace(&mut self.has_shown_reuse, true) {
+            notices.push(format!("reusing the stored results of {}", count(reused, "task", "tasks")));
+        }
+        notices
     }
 }
 
@@ -62,6 +90,9 @@ fn current_stage(report: &Report) -> Option<StageProgress> {
     let stage = stages.max_by_key(|stage| stage.running > 0)?;
     let text = if report.job_is_stale {
         format!("{}: progress is unknown; it was {}/{} done", stage.name, stage.done, stage.total)
+    } else if let Some(blocker) = report.blockers.first() {
+        // The estimate of the time left assumes that the job advances.
+        format!("{}: {}/{} done, blocked ({})", stage.name, stage.done, stage.total, blocker.kind)
     } else {
         format!("{}: {stage}", stage.name)
     };
@@ -74,6 +105,22 @@ fn current_stage(report: &Report) -> Option<StageProgress> {
 mod tests {
     use super::*;
     use crate::fixtures::{sample, sample_with_job};
+
+    #[test]
+    fn a_blocker_is_over_only_when_the_job_advances_or_after_a_long_time() {
+        let mut free = sample_with_job();
+        free.job.iter_mut().flat_map(|job| &mut job.stages).for_each(|stage| stage.elapsed_ms = 5000);
+        let (mut blocked, mut advanced) = (free.clone(), free.clone());
+        let blocker = r#"{"kind":"disk","node":"a","other_nodes":0,"awaited":"x","waited_ms":1,"advice":""}"#;
+        blocked.blockers.push(serde_json::from_str(blocker).unwrap());
+        advanced.job.as_mut().unwrap().stages[0].done += 1;
+        let mut notices = ReportNotices::default();
+        let reports =
+            [(&blocked, 0), (&free, 1), (&blocked, 30), (&advanced, 31), (&blocked, 32), (&free, 152)];
+        let counts = reports.map(|(report, at)| notices.update(report, Duration::from_secs(at)).len());
+        assert_eq!(counts, [1, 0, 0, 1, 1, 1]);
+        assert!(current_stage(&blocked).unwrap().text.ends_with("30/100 done, blocked (disk)"));
+    }
 
     #[test]
     fn the_running_stage_is_shown_as_text_and_old_figures_are_marked() {

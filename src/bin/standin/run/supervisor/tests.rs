@@ -111,7 +111,7 @@ fn a_job_that_has_not_begun_needs_every_process() {
     let mut run = Scenario::new(3);
     run.send(RunEvent::ClusterAnswered(2));
     assert_eq!(run.crash_until_abandoned(0), [Terminate(1), Terminate(2)]);
-    assert!(!run.supervisor.has_begun());
+    assert!(!run.supervisor.has_begun);
 }
 
 #[test]
@@ -257,4 +257,58 @@ fn the_cause_of_a_silence_is_not_guessed_if_a_blocker_states_it() {
     run.send(RunEvent::SilenceExplained);
     run.wait(60_000);
     assert_eq!(run.notices, "");
+}
+
+#[test]
+fn a_job_is_deleted_only_after_a_recorded_result_successful_exits_and_delivered_output() {
+    let records = ["", "running", "returned", "finished", "failed", "cancelled", "refused"];
+    let exits = Vec::from_iter(
+        records.iter().flat_map(|record| [0, 1, 69, 70, 75, 78, 137].map(|code| (code, *record))),
+    );
+    for pair in exits.iter().flat_map(|first| exits.iter().map(|second| [*first, *second])) {
+        let mut run = Scenario::begun(2);
+        for (slot, (code, record)) in pair.into_iter().enumerate() {
+            run.send(RunEvent::Exited(slot, ProcessExit::new(code, true, record)));
+        }
+        let finished = pair.iter().filter(|exit| **exit == (0, "finished")).count();
+        let drained = pair
+            .iter()
+            .filter(|(code, record)| *code == 75 && !["finished", "refused"].contains(record))
+            .count();
+        assert_eq!(
+            run.supervisor.reason_to_keep(true).is_none(),
+            finished > 0 && finished + drained == 2,
+            "{pair:?}"
+        );
+        assert!(run.supervisor.reason_to_keep(false).is_some(), "{pair:?}");
+    }
+}
+
+#[test]
+fn the_record_of_a_process_decides_what_its_status_means() {
+    for (code, record, status) in [
+        (0, "running", None),
+        (0, "", Some(0)),
+        (0, "failed", Some(70)),
+        (1, "finished", Some(1)),
+        (137, "finished", None),
+        (1, "refused", Some(1)),
+    ] {
+        let mut run = Scenario::begun(1);
+        run.send(RunEvent::Exited(0, ProcessExit::new(code, true, record)));
+        assert_eq!(run.status(), status, "{code} {record}");
+        if status.is_none() {
+            assert_eq!(run.wait(250), [Start(0)]);
+            run.exit(0, 0);
+            assert_eq!((run.status(), run.supervisor.reason_to_keep(true)), (Some(0), None));
+        }
+    }
+}
+
+#[test]
+fn the_launchers_own_outage_is_not_blamed_on_the_job() {
+    let mut run = Scenario::begun(1);
+    run.send(RunEvent::Unreachable(0, "no route".into()));
+    run.wait(30_000);
+    assert!(run.notices.contains("this machine reaches no host"), "{}", run.notices);
 }
