@@ -200,7 +200,7 @@ impl Scrape {
             out.gauge("job_progress_known", "Whether this peer knows the job's progress", !*job_is_stale)?;
         }
         let Some(job) = job.as_ref().filter(|_| !*job_is_stale) else { return Ok(()) };
-        let done = job.stages.iter().map(|stage| stage.done).fold(job.earlier_tasks, u64::saturating_add);
+        let done = job.done_tasks();
         out.gauge("job_tasks_done", "Tasks that are done, in all stages so far", done)?;
         let paused = job.paused_ms.len() as u64;
         out.gauge("job_machines_paused", "Machines that get no tasks because tasks fail there", paused)?;

@@ -129,12 +129,17 @@ fn write_value(input: &mut Input<'_>, text: &mut String) -> Option<()> {
 
 /// A user's error message as one line of bounded length, without terminal control characters.
 pub(super) fn one_line(message: &str) -> String {
-    let mut line = String::new();
-    for character in message.chars() {
-        if line.len() >= MAX_PANIC_TEXT_BYTES {
-            return line + "...";
-        }
-        line.push_str(&escape(character.encode_utf8(&mut [0; 4])));
+    abridge(&escape(&abridge(message, 2 * MAX_PANIC_TEXT_BYTES)), MAX_PANIC_TEXT_BYTES)
+}
+
+/// Omits the middle of a text of more than `limit` bytes. The cause of an error is often in its last line.
+pub(super) fn abridge(text: &str, limit: usize) -> String {
+    const GAP: &str = " [...] ";
+    if text.len() <= limit {
+        return text.to_owned();
     }
-    line
+    let half = limit.saturating_sub(GAP.len()) / 2;
+    let (start, _) = text.split_at(text.floor_char_boundary(half));
+    let (_, end) = text.split_at(text.ceil_char_boundary(text.len() - half));
+    [start, GAP, end].concat()
 }

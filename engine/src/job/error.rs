@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::error::CallError;
+use crate::id::InvalidName;
 use crate::peer::{StartError, WaitError};
 use crate::text::escape;
 
@@ -126,5 +127,11 @@ impl fmt::Debug for JobError {
 impl From<StartError> for JobError {
     fn from(why: StartError) -> Self {
         Self::Start(std::sync::Arc::new(why))
+    }
+}
+
+impl From<InvalidName> for JobError {
+    fn from(why: InvalidName) -> Self {
+        Self::Call(why.into())
     }
 }

@@ -24,6 +24,8 @@ const LOG_INTERVAL: (Duration, Duration) = (Duration::from_secs(10), Duration::f
 const STAGES_LOGGED: usize = 8;
 /// It must fit one line, because the program's output moves the cursor between two draws.
 const TEMPLATE: &str = "[{bar:15}] {wide_msg}";
+/// The resolution of the bar's position.
+const BAR_STEPS: u64 = 1_000_000;
 
 /// A process has one standard error, so it has one bar. Only the thread of [`STDERR`] uses it, because writes to a
 /// terminal block while the user has suspended its output.
@@ -137,16 +139,13 @@ fn draw(progress: &KnownProgress) {
     if let others @ 1.. = unfinished(progress).count() - 1 {
         text += &format!(" (and {others} more)");
     }
-    let ended = stage.done.saturating_add(stage.failed);
+    let ended = (stage.fraction_done() * BAR_STEPS as f64) as u64;
     let bar = terminal.bar.get_or_insert_with(|| {
         let style = ProgressStyle::with_template(TEMPLATE).unwrap_or_else(|_| ProgressStyle::default_bar());
-        ProgressBar::new(stage.total).with_style(style.progress_chars("=> ")).with_position(ended)
+        ProgressBar::new(BAR_STEPS).with_style(style.progress_chars("=> ")).with_position(ended)
     });
     bar.set_message(escape(&text).into_owned());
-    bar.update(|state| {
-        state.set_len(stage.total);
-        state.set_pos(ended);
-    });
+    bar.update(|state| state.set_pos(ended));
 }
 
 fn log(progress: &KnownProgress) {

@@ -9,6 +9,7 @@ mod headline;
 mod job;
 mod phase;
 mod savepoints;
+mod task;
 mod upgrade;
 
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,7 @@ pub use job::{JobReport, RunningTask, StageReport, TaskFailure};
 pub use phase::PhaseStatus;
 pub use savepoints::SavepointReport;
 pub(crate) use savepoints::{BRING_BACK, RecoveryPath};
+pub use task::{AttemptOutcome, AttemptReport, TaskReport};
 pub use upgrade::{SoftwareReport, UpgradeReport};
 
 /// The state of a cluster, as seen by one peer.

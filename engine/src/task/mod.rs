@@ -18,7 +18,9 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 pub(crate) use inline_task::{InlineTask, at_once};
-pub(crate) use panic_monitor::{PanicMonitor, describe_library_panic, drop_caught, panic_text};
+pub(crate) use panic_monitor::{
+    PanicMonitor, describe_library_panic, drop_caught, panic_text, whole_panic_text,
+};
 #[cfg(feature = "testing")]
 pub use process::Process;
 pub(crate) use spawn_mark::SpawnMark;

@@ -117,13 +117,17 @@ pub(crate) fn describe_library_panic(panic: &(dyn Any + Send)) -> String {
     )
 }
 
-/// A panic's text, cut to its bound.
-pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
-    let text = match (panic.downcast_ref::<&'static str>(), panic.downcast_ref::<String>()) {
+pub(crate) fn whole_panic_text(panic: &(dyn Any + Send)) -> &str {
+    match (panic.downcast_ref::<&'static str>(), panic.downcast_ref::<String>()) {
         (Some(text), _) => text,
         (_, Some(text)) => text.as_str(),
         _ => "a panic without a message",
-    };
+    }
+}
+
+/// A panic's text, cut to its bound.
+pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
+    let text = whole_panic_text(panic);
     let end = text.floor_char_boundary(MAX_PANIC_TEXT_BYTES);
     text.get(..end).unwrap_or_default().to_owned()
 }

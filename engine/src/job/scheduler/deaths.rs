@@ -52,6 +52,7 @@ impl Scheduler {
     /// Takes back the tasks of processes that have died, left or stopped reporting.
     pub(super) fn recall(
         &mut self,
+        key: &str,
         stage: &mut Stage,
         loads: &BTreeMap<Incarnation, u32>,
         step: &mut Step<'_>,
@@ -76,16 +77,20 @@ impl Scheduler {
                     leaves_one_spare: presence == Presence::Down && step.cluster.spares() == 1,
                     number: self.deaths,
                 };
+                self.extension.journal.record_loss(key, stage, &holder);
                 self.count_death(stage, &holder, &death, step);
             } else if (is_lost || is_silent || presence == Presence::Left)
                 && let Some(holder) = stage.holders.remove(&process)
             {
+                self.extension.journal.record_loss(key, stage, &holder);
                 stage.requeue(&holder.tasks);
             }
         }
         stage.confirm_crashes(step);
+        let logged = stage.log.end();
         self.fail_culprits(stage, step);
         stage.fail_hung(self.resumed_at, step);
+        self.extension.journal.record_verdicts(key, stage, logged);
     }
 
     /// Whether a process that was admitted up to a log index is still running. Returns nothing while that is unclear.

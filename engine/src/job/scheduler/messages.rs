@@ -2,11 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use std::collections::BTreeMap;
 
 use crate::extension::extension;
 use crate::id::Incarnation;
 use crate::job::Worker;
 use crate::job::scheduler::{ConcurrentStarts, ProgramSet, TaskSet};
+
+/// The maximum length of an error in a task's record.
+pub(crate) const RECORDED_ERROR_BYTES: usize = 8 << 10;
 
 /// A range of bytes in the value store.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -117,6 +121,21 @@ extension! {
         pub(crate) is_stuck: bool,
         /// In a report: the stage's tasks whose attempts have timed out there, and still hold resources.
         pub(crate) hung: TaskSet,
+        /// In a report: how far the running tasks say they are.
+        pub(crate) fractions: BTreeMap<u32, TaskFraction>,
+    }
+}
+
+/// How much of its work a running task has done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TaskFraction {
+    pub(crate) millionths: u32,
+    pub(crate) remaining_ms: Option<u64>,
+}
+
+impl TaskFraction {
+    pub(crate) fn value(self) -> f64 {
+        (f64::from(self.millionths) / 1e6).min(1.0)
     }
 }
 
@@ -132,6 +151,9 @@ pub(crate) struct StageHeader {
     pub(crate) site_of: Incarnation,
     #[serde(default, skip_serializing_if = "ConcurrentStarts::is_empty")]
     pub(crate) concurrent: ConcurrentStarts,
+    /// Set once the failures are final. A process that was admitted after this log index only replays them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) final_since: Option<u64>,
 }
 
 impl StageHeader {
@@ -155,6 +177,16 @@ pub(crate) struct FailedAttempt {
     pub(crate) is_permanent: bool,
 }
 
+/// What a task's record says about an attempt, in addition to its outcome.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AttemptNote {
+    pub(crate) task: u32,
+    pub(crate) took_ms: u64,
+    pub(crate) earlier_errors: u32,
+    /// Empty if [`FailedAttempt::why`] must suffice.
+    pub(crate) error: String,
+}
+
 /// What has happened to a process's tasks since its last acknowledged report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TaskUpdates {
@@ -163,6 +195,9 @@ pub(crate) struct TaskUpdates {
     pub(crate) errors: Vec<FailedAttempt>,
     /// Tasks that the process gives back.
     pub(crate) released: Vec<u32>,
+    /// Details of some of those outcomes. Release ca39c9c ignores them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) notes: Vec<AttemptNote>,
 }
 
 impl TaskUpdates {

@@ -11,6 +11,7 @@ mod deaths;
 #[cfg(test)]
 pub(crate) mod golden;
 mod history;
+mod journal;
 mod log;
 mod machines;
 pub(crate) mod messages;
@@ -33,6 +34,7 @@ pub(crate) use self::cluster::{MemberViews, Presence, ProcessView};
 pub(crate) use self::concurrent::{
     ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, StartContext, StreamItem, note_use,
 };
+use self::journal::{AttemptNotes, TaskJournal, note_of};
 use self::machines::{MachineHealth, MachineThrottle};
 use self::messages::{
     AwaitTasks, FailedAttempt, ReadStage, StageNews, StageSpec, SyncTasks, TaskOrders, ValueRef,
@@ -40,12 +42,14 @@ use self::messages::{
 pub(crate) use self::programs::ProgramSet;
 use self::programs::RetriedFailures;
 pub(crate) use self::rounds::LoopRounds;
+use self::runs::RestoredWork;
 use self::stage::{Offer, Stage};
 pub(crate) use self::task_set::TaskSet;
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis};
 use crate::extension::extension;
 use crate::id::{Incarnation, NodeId};
+use crate::report::AttemptOutcome;
 
 /// The interval between calls of [`Scheduler::tick`] while the scheduler [is active](Scheduler::is_active).
 pub(crate) const TICK: Duration = Duration::from_millis(100);
@@ -81,6 +85,7 @@ pub(crate) enum Notice {
     Failed { stage: String, task: u32, why: String },
     Paused { node: NodeId, pause: Duration },
     Blocked { stage: String, why: String },
+    Reused { tasks: u64 },
     Retried { stage: String, tasks: TaskSet, program: u64 },
 }
 
@@ -126,6 +131,11 @@ extension! {
         last_death_index: u64,
         /// The working time until the deaths are forgotten.
         death_memory_ms: u64,
+        journal: TaskJournal,
+        /// Set from a restore until it is known whether all processes were restarted.
+        restored: RestoredWork,
+        /// The number of tasks that were done when that last happened.
+        reused_tasks: u64,
     }
 }
 
@@ -137,6 +147,7 @@ impl Scheduler {
     /// The state was read from a checkpoint.
     pub(crate) fn restore(&mut self, now: Mono) {
         (self.resumed_at, self.ticked_at) = (now, now);
+        self.note_restored_work();
         for history in self.stages.values_mut().flat_map(|stage| stage.history.values_mut()) {
             history.died_at = now;
             // Release ca39c9c records no evidence, so the task needs a spare machine, but has no strikes.
@@ -148,7 +159,7 @@ impl Scheduler {
     }
 
     pub(crate) fn is_active(&self) -> bool {
-        self.needs_sweep || self.stages.values().any(Stage::is_active)
+        self.needs_sweep || !self.extension.restored.is_empty() || self.stages.values().any(Stage::is_active)
     }
 
     /// Whether decisions depend on [`ProcessView::is_expendable`], which is expensive to compute.
@@ -248,6 +259,7 @@ impl Scheduler {
             return None;
         }
         self.acquit(worker.incarnation);
+        self.announce_reuse(step);
         let mut revoked = sync.held.clone();
         let stage = match self.open(&sync.spec, step) {
             Ok(stage) => stage,
@@ -310,6 +322,7 @@ impl Scheduler {
                 is_closing: extension.is_closing,
                 is_stuck: extension.is_stuck,
                 hung: extension.hung,
+                fractions: extension.fractions,
                 unsaved_ms,
                 program,
             },
@@ -324,10 +337,13 @@ impl Scheduler {
             has_saved |= is_current;
             self.garbage.extend(stage.save(task, progress, is_current.then_some(process)));
         }
+        let journal = &mut self.extension.journal;
+        let notes: AttemptNotes = updates.notes.into_iter().map(|note| (note.task, note)).collect();
         let has_succeeded = !updates.results.is_empty();
         if has_succeeded {
             self.health.remove(&process);
             stage.complete(updates.results, &mut self.garbage);
+            journal.record_results(&key, stage, logged, &node, &notes);
             held = stage.held_by(process);
         }
         if has_saved || stage.log.end() > logged {
@@ -341,10 +357,15 @@ impl Scheduler {
                 let health = self.health.entry(process).or_default();
                 pause = pause.or(health.count_failure(error.task, step.now));
             }
+            let note = note_of(&notes, error.task, &error.why);
             stage.count_error(error, &node, program, step);
+            journal.record(&key, stage, &node, AttemptOutcome::Failed, &note);
         }
         let released = held.common(&updates.released.into_iter().collect());
         stage.release(&released);
+        for note in notes.values().filter(|note| released.contains(note.task)) {
+            journal.record(&key, stage, &node, AttemptOutcome::Stopped, note);
+        }
         for task in released.iter().filter(|_| made(Mistake::ReleaseCountsAsError)) {
             stage.count_error(
                 FailedAttempt { task, why: "released".into(), is_permanent: false },
@@ -410,6 +431,7 @@ impl Scheduler {
         }
         self.health.retain(|process, _| step.cluster.presence(*process) != Presence::Gone);
         self.relax_throttles(passed, step);
+        self.announce_reuse(step);
         self.extend_runs(passed, step);
         self.forget_deaths(passed, step);
         let loads = self.note_deaths(step);
@@ -420,7 +442,7 @@ impl Scheduler {
                 stage.active_ms += millis(passed);
                 stage.extension.quiet_ms += millis(passed);
             }
-            self.recall(&mut stage, &loads, step);
+            self.recall(&key, &mut stage, &loads, step);
             self.stages.insert(key.clone(), stage);
             self.finish_if_complete(&key);
             self.warn_if_blocked(&key, step);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::canary::{Mistake, made};
 use crate::clock::millis;
+use crate::extension::extension;
 use crate::id::Incarnation;
 use crate::job::scheduler::cluster::Presence;
 use crate::job::scheduler::messages::{ConfirmFailures, StageSpec};
@@ -13,7 +14,41 @@ use crate::job::scheduler::{Notice, Scheduler, Step};
 /// How long a retry waits for a process that may have received the failure, and is unreachable but not replaced.
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(30);
 
+extension! {
+    /// The work that the scheduler's state held when it was restored.
+    pub(super) struct RestoredWork {
+        pub(super) tasks: u64,
+        /// The processes that took part in it were admitted up to this Raft log index.
+        pub(super) run_end: u64,
+    }
+}
+
 impl Scheduler {
+    pub(super) fn note_restored_work(&mut self) {
+        let tasks =
+            self.earlier_tasks + self.stages.values().map(|stage| u64::from(stage.done())).sum::<u64>();
+        if let Some(run_end) = self.stages.values().map(|stage| stage.failures_seen_at).max()
+            && tasks > 0
+            && self.extension.restored.is_empty()
+        {
+            self.extension.restored = RestoredWork { tasks, run_end };
+        }
+    }
+
+    /// Reports the restored work, unless the scheduler has only moved within one run.
+    pub(super) fn announce_reuse(&mut self, step: &mut Step<'_>) {
+        let RestoredWork { tasks, run_end } = self.extension.restored;
+        if tasks > 0
+            && let Some(has_survivor) = self.has_survivor(run_end, step)
+        {
+            self.extension.restored = RestoredWork::default();
+            if !has_survivor {
+                self.extension.reused_tasks = tasks;
+                step.notices.push(Notice::Reused { tasks });
+            }
+        }
+    }
+
     /// Whether this process opens a stage with failures whose run has ended. Returns nothing while that is unclear.
     pub(super) fn starts_new_run(&mut self, spec: &StageSpec, step: &mut Step<'_>) -> Option<bool> {
         let is_unseen = |stage: &&Stage| {

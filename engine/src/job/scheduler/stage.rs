@@ -13,7 +13,7 @@ use crate::job::scheduler::history::{ErrorRecord, TaskHistory};
 use crate::job::scheduler::log::ResultLog;
 use crate::job::scheduler::messages::{
     Assignment, FailedAttempt, Payload, RetryPolicy, StageHeader, StageSpec, SyncTasks, TaskDemand,
-    TaskRecord, TaskResult, ValueRef,
+    TaskFraction, TaskRecord, TaskResult, ValueRef,
 };
 use crate::job::scheduler::{ConcurrentStarts, Notice, Step, TaskSet};
 use crate::report::TaskFailure;
@@ -120,6 +120,7 @@ pub(super) struct Offer {
     pub(super) is_closing: bool,
     pub(super) is_stuck: bool,
     pub(super) hung: TaskSet,
+    pub(super) fractions: BTreeMap<u32, TaskFraction>,
     pub(super) unsaved_ms: u64,
     pub(super) program: u64,
 }
@@ -138,6 +139,7 @@ impl Stage {
                 site: spec.site,
                 overlaps: spec.overlaps,
                 site_of,
+                final_since: None,
                 concurrent: ConcurrentStarts {
                     context: spec.extension.own_start.context.clone(),
                     ..ConcurrentStarts::default()
@@ -394,6 +396,7 @@ impl Stage {
     /// The program has continued after this stage's failures.
     pub(super) fn mark_handled(&mut self, garbage: &mut Vec<ValueRef>) {
         self.is_handled = true;
+        self.header.final_since.get_or_insert(self.failures_seen_at);
         self.errors.drain(..self.errors.len().saturating_sub(1));
         let failed = self.history.extract_if(.., |task, _| self.failed.contains(*task));
         garbage.extend(failed.filter_map(|(_, history)| stored(history.progress)));

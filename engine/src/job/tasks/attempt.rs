@@ -10,6 +10,7 @@ use serde_bytes::ByteBuf;
 
 use crate::clock::Mono;
 use crate::job::scheduler::messages::{Assignment, ValueRef};
+use crate::job::tasks::fraction::FractionTrend;
 use crate::job::tasks::grace::SaveActivity;
 use crate::job::tasks::resources::ResourceLease;
 use crate::job::tasks::runner::AttemptId;
@@ -66,6 +67,7 @@ pub(super) struct AttemptData {
     pub(super) has_skipped: bool,
     /// Until when no progress is sent. Infinite while large progress is being stored.
     pub(super) next_send: Mono,
+    pub(super) fraction: Option<FractionTrend>,
     /// The values of the handles in the task's input.
     pub(super) fetched: BTreeMap<ValueRef, Arc<Vec<u8>>>,
     /// The values that the task has stored, one after the other.

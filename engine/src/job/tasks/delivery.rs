@@ -76,8 +76,15 @@ mod tests {
 
     fn slice(opened_at: u64, from: u64, entries: u64) -> LogSlice {
         let (digest, concurrent) = Default::default();
-        let header =
-            StageHeader { digest, opened_at, site: 0, overlaps: false, site_of: Incarnation(1), concurrent };
+        let header = StageHeader {
+            digest,
+            opened_at,
+            site: 0,
+            overlaps: false,
+            site_of: Incarnation(1),
+            concurrent,
+            final_since: None,
+        };
         let (segments, programs) = (vec![LogSegment(entries, 100)], Default::default());
         LogSlice { header, from, segments, records: vec![], retried_before: 0, finished: None, programs }
     }

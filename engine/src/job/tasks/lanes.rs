@@ -1,8 +1,10 @@
 //! Executes the tasks that this process was assigned. Each lane runs one task at a time from a shared queue.
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,7 +15,7 @@ use tokio::task::AbortHandle;
 use crate::actor::{begin_caught, poll_caught};
 use crate::clock::Mono;
 use crate::job::scheduler::TaskSet;
-use crate::job::scheduler::messages::{Assignment, ValueRef};
+use crate::job::scheduler::messages::{Assignment, TaskFraction, ValueRef};
 use crate::job::tasks::allocation::{LaneDemand, LaneSupply};
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::context::TaskError;
@@ -24,7 +26,7 @@ use crate::job::tasks::scope::IN_TASK;
 use crate::job::tasks::stored::GONE;
 use crate::job::values;
 use crate::lock::lock;
-use crate::task::run_detached;
+use crate::task::{run_detached, whole_panic_text};
 
 /// The outcome of a task that ran for at least the first duration is held back for at most the second.
 const SETTLING: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(50));
@@ -147,6 +149,14 @@ impl TaskLanes {
             abandoned: self.share.abandoned().len(),
             known: self.stage.plan.inputs.count(),
         }
+    }
+
+    pub(super) fn fractions(&self) -> BTreeMap<u32, TaskFraction> {
+        let table = self.table();
+        let current = table.running().filter(|attempt| attempt.cancellation().is_none());
+        current
+            .filter_map(|attempt| Some((attempt.task(), lock(&attempt.data).fraction?.estimate())))
+            .collect()
     }
 
     pub(super) fn reassign(&self, revoked: &TaskSet, assigned: Vec<Assignment>, grant: u64) {
@@ -285,11 +295,11 @@ impl TaskLanes {
                 (Some(Ok(())), TaskBody::Async(body)) => {
                     let output = match attempt.calls.run_blocking(|| begin_caught(|| body(&attempt))) {
                         Ok(future) => {
-                            let mut future = pin!(Some(future));
+                            let mut future = pin!(Some(AssertUnwindSafe(future).catch_unwind()));
                             let function = attempt.calls.run(poll_fn(|cx| poll_caught(future.as_mut(), cx)));
                             let output = tokio::select! {
                                 biased;
-                                output = function => Some(output),
+                                output = function => Some(output.map(with_whole_panic)),
                                 () = self.until_dropped(&attempt) => None,
                             };
                             // The destructors of a cancelled future are the user's code too.
@@ -334,7 +344,9 @@ impl TaskLanes {
     fn run_blocking(&self, id: u64, mut attempt: Arc<TaskAttempt>) {
         let TaskBody::Blocking(body) = &self.stage.plan.body else { return };
         loop {
-            let output = unwound(attempt.calls.run_blocking(|| begin_caught(|| body(&attempt))));
+            let output = with_whole_panic(
+                attempt.calls.run_blocking(|| catch_unwind(AssertUnwindSafe(|| body(&attempt)))),
+            );
             let is_ready = |next: &Arc<TaskAttempt>| {
                 next.assignment.progress.is_none() && !self.stage.plan.inputs.has_handles()
             };
@@ -420,4 +432,9 @@ impl TaskLanes {
 
 fn unwound(output: Result<TaskOutput, String>) -> TaskOutput {
     output.unwrap_or_else(|panic| Err(format!("it panicked: {panic}").into()))
+}
+
+/// Unlike [`poll_caught`], this keeps the end of a long message, such as that of a subprocess's traceback.
+fn with_whole_panic(output: Result<TaskOutput, Box<dyn Any + Send>>) -> TaskOutput {
+    unwound(output.map_err(|panic| whole_panic_text(&*panic).to_owned()))
 }

@@ -7,7 +7,7 @@
 //!   `starts`, `claim` and `delegation` detect the cases in which that fails.
 //! - `reader` follows a stage's result log, and `delivery` verifies it. `finished` keeps a finished job from running.
 //! - `runner` exchanges tasks with the scheduler, `lanes` executes them, and `attempt` is what a running task shares
-//!   with both. `grace` says how long a cancelled task may continue.
+//!   with both. `grace` says how long a cancelled task may continue, and `fraction` estimates a task's time left.
 
 mod allocation;
 mod attempt;
@@ -17,6 +17,7 @@ mod context;
 mod delegation;
 mod delivery;
 mod finished;
+mod fraction;
 mod grace;
 mod inputs;
 mod iterate;

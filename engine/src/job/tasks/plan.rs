@@ -88,6 +88,7 @@ pub(crate) struct StageMemory {
     /// Until this is set, the process has only replayed finished stages.
     pub(super) has_joined_open_stage: AtomicBool,
     pub(super) has_announced_site: AtomicBool,
+    pub(super) has_announced_final_failure: AtomicBool,
     /// The keys of the stages whose failures the program has received, until the scheduler has made them final.
     pub(in crate::job) failed: Mutex<BTreeSet<String>>,
     /// Whether this process was refused because one of those failures has been retried.

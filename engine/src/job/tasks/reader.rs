@@ -39,6 +39,8 @@ pub(super) type ReadOutcome = (u32, Result<Vec<u8>, String>);
 
 pub(super) enum ReaderEvent {
     Outcomes(Vec<ReadOutcome>),
+    /// The stage's failures had become final before this process started.
+    FinalFailures,
     /// All outcomes were sent. The number says how many stages had finished before this one.
     Finished(u64),
     Failed(JobError),
@@ -324,6 +326,10 @@ impl StageReader {
             announce_other_site(&stage, &header, &programs);
         }
         announce_programs(&stage, &programs);
+        let is_final = header.final_since.is_some_and(|index| index < stage.worker.incarnation.0);
+        if self.cursor == 0 && is_final && stage.memory.outcome.get().is_none() {
+            drop(self.out.send(ReaderEvent::FinalFailures).await);
+        }
         self.is_upgrade =
             programs.to_vec().last().is_some_and(|newest| *newest > stage.peer.job_host().program());
         stage.plan.name.learn_concurrent(&header.concurrent);

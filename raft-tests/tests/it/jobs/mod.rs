@@ -17,6 +17,7 @@ mod lifecycle;
 mod long_tasks;
 mod losses;
 mod progress;
+mod records;
 mod refusals;
 mod resources;
 mod restarts;

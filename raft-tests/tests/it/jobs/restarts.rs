@@ -3,7 +3,7 @@
 use serde_bytes::ByteBuf;
 use standin::job::{Job, JobError, TaskError};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -128,6 +128,71 @@ fn a_frozen_process_cannot_fail_the_job_after_its_failure_was_retried() {
         crew.cluster.process(0).thaw();
         let outcomes = crew.outcomes().await;
         assert!(matches!(outcomes[..], [Err(JobError::Stage(_)), Ok(_), Ok(_)]), "{outcomes:?}");
+    });
+}
+
+/// Input 2 fails in run 0. Run 2 follows the advice to repeat it in a new stage. Returns the sum of the loaded inputs,
+/// and whether each stage of a second branch has seen the failure, which the library cannot observe.
+async fn load_beside_branch(job: Job, diary: TaskDiary, run: u32) -> Result<(usize, Vec<bool>), JobError> {
+    let task = move |n: &usize, _: &_| {
+        diary.note(*n, 0);
+        if run == 0 && *n == 2 { Err(TaskError::permanent("no such file")) } else { Ok(*n) }
+    };
+    let has_failed = AtomicBool::new(false);
+    let load = async {
+        let (mut results, mut outcomes) = (job.run("load", 0..4, task.clone()).results(), vec![]);
+        while let Some(outcome) = results.next().await {
+            has_failed.fetch_or(outcome.is_err(), Ordering::Relaxed);
+            outcomes.push(outcome);
+        }
+        outcomes
+    };
+    let branch = async {
+        let mut seen = vec![];
+        for _ in 0..2 {
+            let has_failed = has_failed.load(Ordering::Relaxed);
+            let echo = move |(), _| async move {
+                sleep(Duration::from_secs(5)).await;
+                Ok(has_failed)
+            };
+            seen.extend(job.run_async("branch", [()], echo).await?);
+        }
+        Ok::<_, JobError>(seen)
+    };
+    let (outcomes, seen) = tokio::join!(biased; load, branch);
+    let mut sum = 0;
+    for outcome in outcomes {
+        sum += match outcome {
+            Err(JobError::Task { index, .. }) if run == 2 => {
+                job.run("load again", [index], task.clone()).await?[0]
+            }
+            other => other?.1,
+        };
+    }
+    Ok((sum, seen?))
+}
+
+#[test]
+fn a_failure_that_a_branch_has_made_final_says_so_and_its_remedy_repeats_only_that_task() {
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("warn");
+        let is_explained = || log.take().iter().any(|line| line.contains("a task's failure is final"));
+        let run = Arc::new(AtomicU32::new(0));
+        let mut crew = Crew::start(3, {
+            let run = run.clone();
+            move |job, diary| load_beside_branch(job, diary, run.load(Ordering::Relaxed))
+        })
+        .await;
+        let error = crew.error().await;
+        assert!(!is_explained());
+        run.store(1, Ordering::Relaxed);
+        crew.restart_all(3).await;
+        assert_eq!(crew.error().await, error);
+        assert!(is_explained());
+        run.store(2, Ordering::Relaxed);
+        crew.restart_all(3).await;
+        assert_eq!(crew.result().await, (6, vec![false, true]));
+        assert_eq!(Vec::from_iter(crew.diary()[4..].iter().map(|entry| entry.task)), [2]);
     });
 }
 

@@ -189,6 +189,7 @@ impl RunnerAdapter {
                 let mut spec = stage.spec();
                 spec.extension.is_closing = self.runner.is_closing();
                 spec.extension.is_stuck = !demand.is_able && self.lanes.concurrency > 0;
+                spec.extension.fractions = self.lanes.fractions();
                 if !stage.plan.needs.is_empty() {
                     spec.extension.hung = self.lanes.share.abandoned().into_iter().collect();
                 }

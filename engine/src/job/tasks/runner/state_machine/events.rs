@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::clock::Mono;
 use crate::job::scheduler::TaskSet;
 use crate::job::scheduler::messages::{
-    Assignment, FailedAttempt, Payload, TaskDemand, TaskOrders, TaskRecord, TaskUpdates, ValueRef,
+    Assignment, AttemptNote, FailedAttempt, Payload, TaskDemand, TaskOrders, TaskRecord, TaskUpdates,
+    ValueRef,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +19,8 @@ pub(crate) struct AttemptId {
 /// One thing to tell the scheduler about an attempt.
 pub(crate) enum AttemptUpdate {
     Saved(Payload),
+    /// Directly precedes the outcome that it describes.
+    Noted(AttemptNote),
     Done(TaskRecord),
     Failed(FailedAttempt),
     Stopped,

@@ -14,7 +14,9 @@ use self::events::{
 };
 use self::prefetch::TaskPrefetch;
 use crate::clock::{Mono, millis};
-use crate::job::scheduler::messages::{Assignment, Payload, TaskDemand, TaskOrders, TaskUpdates};
+use crate::job::scheduler::messages::{
+    Assignment, AttemptNote, Payload, TaskDemand, TaskOrders, TaskUpdates,
+};
 
 /// The interval between reports of a process that has tasks. A report renews its lease on them.
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,6 +28,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 const PUBLICATIONS_IN_FLIGHT: usize = 3;
 /// A process takes no more tasks of a stage while this many of its threads ignore their timeouts.
 const MAX_ABANDONED: usize = 256;
+/// The number of errors in one report that are sent in full. The scheduler could not keep more.
+const WHOLE_ERRORS: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RunnerPhase {
@@ -277,7 +281,8 @@ impl<A> StageRunner<A> {
             AttemptUpdate::Saved(progress) => effects.extend(discard(progress)),
             AttemptUpdate::Failed(error) if is_held => self.reports.unsent.errors.push(error),
             AttemptUpdate::Stopped if is_held => self.reports.unsent.released.push(id.task),
-            AttemptUpdate::Failed(_) | AttemptUpdate::Stopped => {}
+            AttemptUpdate::Noted(note) if is_held => self.reports.queue_note(note),
+            AttemptUpdate::Noted(_) | AttemptUpdate::Failed(_) | AttemptUpdate::Stopped => {}
         }
     }
 
@@ -293,6 +298,7 @@ impl<A> StageRunner<A> {
 
         self.held.retain(|task, _| !revoked.contains(*task));
         unsent.errors.retain(|error| !revoked.contains(error.task));
+        unsent.notes.retain(|note| !revoked.contains(note.task));
         unsent.released.retain(|task| !revoked.contains(*task));
         let obsolete = unsent.saves.extract_if(.., |(task, _)| revoked.contains(*task));
         effects.extend(obsolete.filter_map(|(_, progress)| discard(progress)));
@@ -314,12 +320,20 @@ impl ReportState {
         self.unsent.saves.push((task, progress));
     }
 
+    fn queue_note(&mut self, mut note: AttemptNote) {
+        if self.unsent.errors.len() >= WHOLE_ERRORS {
+            note.error = String::new();
+        }
+        self.unsent.notes.push(note);
+    }
+
     /// Puts the updates of a refused report back in front of the newer ones.
     fn requeue(&mut self) {
         let refused = self.in_flight.take().map(|report| report.updates).unwrap_or_default();
         let newer = std::mem::replace(&mut self.unsent, refused);
         newer.saves.into_iter().for_each(|(task, progress)| self.queue_save(task, progress));
         self.unsent.results.extend(newer.results);
+        newer.notes.into_iter().for_each(|note| self.queue_note(note));
         self.unsent.errors.extend(newer.errors);
         self.unsent.released.extend(newer.released);
         self.last = None;

@@ -151,7 +151,7 @@ fn a_refused_report_is_repeated_with_the_newer_updates() {
         (vec![(1, Payload::Stored(value("large"))), (1, inline(2))], vec![result(0), result(2)]);
     assert_eq!(
         it.report().updates,
-        TaskUpdates { saves, results, errors: vec![error(1)], released: vec![3] }
+        TaskUpdates { saves, results, errors: vec![error(1)], released: vec![3], notes: vec![] }
     );
 }
 
