@@ -20,6 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Shorter stages are not shown, in milliseconds.
 const MIN_STAGE_MS: u64 = 1000;
+/// The bar shows a percentage, so that it also advances within long tasks.
+const BAR_STEPS: u64 = 100;
 /// Without progress, blockers are over only after this time: a process needs a while to report a new wait.
 const UNBLOCKED_AFTER: Duration = Duration::from_secs(120);
 
@@ -96,9 +98,9 @@ fn current_stage(report: &Report) -> Option<StageProgress> {
     } else {
         format!("{}: {stage}", stage.name)
     };
-    let ended = stage.done.saturating_add(stage.failed);
+    let ended = (stage.fraction_done() * BAR_STEPS as f64).round() as u64;
     let is_shown = stage.elapsed_ms >= MIN_STAGE_MS || stage.blocked.is_some();
-    is_shown.then(|| StageProgress { ended, total: stage.total, text: plain(&Token::redact(&text)) })
+    is_shown.then(|| StageProgress { ended, total: BAR_STEPS, text: plain(&Token::redact(&text)) })
 }
 
 #[cfg(test)]
