@@ -235,7 +235,9 @@ impl Settings {
     /// Parses the settings from the command line and the environment. If an argument is invalid or `--help` is given,
     /// prints a message and exits the process, as clap does.
     pub fn parse() -> Self {
-        CommandLine::try_parse().unwrap_or_else(|e| sources::without_tokens(e).exit()).settings
+        CommandLine::try_parse()
+            .unwrap_or_else(|e| sources::without_tokens(sources::with_hint(e)).exit())
+            .settings
     }
 }
 

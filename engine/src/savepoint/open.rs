@@ -89,7 +89,11 @@ impl Location {
 /// An error does not quote a malformed URL, because it may contain a secret.
 fn open(text: &str, options: &OptionSource) -> Result<Location, String> {
     let Some((scheme, rest)) = text.split_once("://") else {
-        return open_directory(Path::new(text), options);
+        let scheme = text.split_once(':').map(|(scheme, _)| scheme.to_ascii_lowercase());
+        return open_directory(Path::new(text), options).map_err(|why| match scheme.as_deref() {
+            Some(scheme @ ("s3" | "gs" | "az" | "file")) => format!("the URL must start with {scheme}://"),
+            _ => why,
+        });
     };
     let scheme = scheme.to_ascii_lowercase();
     let provider = match scheme.as_str() {

@@ -1,5 +1,6 @@
 //! Merges the command line, the environment and the settings file, and reads the token.
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{Args, FromArgMatches};
 use std::env;
 use std::ffi::OsString;
@@ -54,6 +55,24 @@ pub(super) fn without_tokens(error: clap::Error) -> clap::Error {
         return error;
     }
     clap::Error::raw(kind, format!("an argument or a setting's variable contains a token; {TOKEN_PLACES}\n"))
+}
+
+/// Suggests `--job-zone` for `--zone`, and likewise for every flag that has a prefix which its setting lacks.
+/// Any other unknown argument may be meant for the program.
+pub(super) fn with_hint(mut error: clap::Error) -> clap::Error {
+    if error.kind() != clap::error::ErrorKind::UnknownArgument {
+        return error;
+    }
+    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidArg) else { return error };
+    let is_meant = |long: &&str| long.split_once('-').is_some_and(|(_, name)| *typed == format!("--{name}"));
+    let flags = flags();
+    if let Some(long) = flags.get_arguments().filter_map(clap::Arg::get_long).find(is_meant) {
+        error.insert(ContextKind::SuggestedArg, ContextValue::String(format!("--{long}")));
+    } else {
+        let hint = "a program with its own arguments calls `Job::start_with`";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
+    }
+    error
 }
 
 fn flags() -> clap::Command {
