@@ -140,10 +140,17 @@ resume() {
 }
 
 # Runs in its own session, so that it outlives the connection. Finally it kills what the program has left behind.
+# It rotates the standard error at 16 MiB. The standard output stays whole, because it may be the job's result.
 # shellcheck disable=SC2016 # The inner shell expands these variables.
 runner='dir=$1 program=$2
 shift 2
 trap : HUP INT TERM
+while sleep 2 && kill -0 $$; do
+    [ "$(wc -c <"$dir/stderr")" -gt 16777216 ] || continue
+    tail -c 16777216 "$dir/stderr" >"$dir/stderr.old"
+    true >"$dir/stderr"
+    echo "standin: this log was rotated; the preceding lines are in $dir/stderr.old" >>"$dir/stderr"
+done 9>&- 2>/dev/null &
 (
     export STANDIN_TOKEN_FILE="$dir/token" STANDIN_SETTINGS="$dir/settings.toml" STANDIN_DATA_DIR="$dir/data"
     export STANDIN_PROGRAM="$program"
@@ -160,6 +167,7 @@ kill -s KILL 0'
 start() {
     lock && is_ours && [ ! -e "$dir/stopped" ] && ! is_running || return 0
     ! is_final "$(exit_status)" || return 0
+    enter_work
     rm -f "$dir/running" "$dir/status" "$dir/draining" "$dir/data/outcome" || exit 1
     exec 9>"$dir/running"
     flock 9 && : >>"$dir/stdout" && : >>"$dir/stderr" || exit 1
@@ -260,7 +268,7 @@ discard() {
     kib=$(du -sk "$dir/data" 2>/dev/null | cut -f 1)
     reply deleted "${kib:-0}" "$dir"
     cd "$dir" && { content ended | tail -n 31 && echo "$id"; } >ended.new && mv ended.new ended &&
-        rm -rf job token settings.toml bin data numbers previous draining identity started reported
+        rm -rf job token settings.toml bin data numbers previous draining identity started reported && remove_files
 }
 
 # hold FILE: keeps a lock until the launcher is gone. An earlier launcher's lock may take a moment to be released.

@@ -26,7 +26,7 @@ use super::next_command::quoted;
 use super::plan;
 use super::program::{DeathWatch, JobProgram, OWNED_VARIABLES, SETTINGS_FILE, cluster_variables};
 use super::supervisor::{JobSupervisor, ProcessExit, RunEnd, RunEvent};
-use super::{DEFAULT_PORT, LauncherSignals, RunOrder, job_token, read_bounded};
+use super::{DEFAULT_PORT, LauncherSignals, RunOrder, job_token, local_resources, read_bounded};
 use crate::screen::count;
 
 /// A daemon that a process has started may keep its pipes open. After the exit, reading therefore ends when a pipe has
@@ -145,6 +145,7 @@ pub async fn run(
     fs::write(&settings_file, SETTINGS_FILE)
         .map_err(|e| format!("cannot write {}: {e}", settings_file.display()))?;
     console.notify(&format!("starting {}; {hint}", count(processes.into(), "process", "processes")));
+    local_resources::notice(&program, processes).inspect(|notice| console.notify(notice));
     let (slots, has_fixed_ports) = (RefCell::new(slots), port.is_some());
     let launcher = LocalLauncher {
         run_dir: job.path.clone(),
@@ -209,9 +210,8 @@ impl LocalLauncher {
             command.env_remove(name);
         }
         let http = self.program.variables.get("STANDIN_HTTP").and_then(|first| http_address(first, slot));
+        local_resources::configure(&mut command, &self.program, slot);
         command
-            .args(&self.program.arguments)
-            .envs(&self.program.variables)
             .envs(http.map(|addr| ("STANDIN_HTTP", addr.to_string())))
             .envs(cluster_variables(listen, listen, clients, &contacts, contacts.len()))
             .env("STANDIN_TOKEN_FILE", &self.token_file)

@@ -4,14 +4,17 @@
 //!   to do with a job that a `survey` finds on the hosts, or that is `kept` on this machine. Neither has I/O.
 //! - `driver` performs the supervisor's actions, through `local` or `remote`.
 //! - `remote` reaches the `hosts` through `ssh`, which runs the functions of `host.sh` there.
+//! - `files` sends the inputs to the hosts, and fetches the output.
 //! - `roll_plan` decides how `remote::roll` replaces the program of a running job.
 //! - `program` prepares the program and its environment, `console` prints, and `progress` polls the cluster.
 
 mod console;
 mod driver;
+mod files;
 mod hosts;
 mod kept;
 mod local;
+mod local_resources;
 mod next_command;
 mod plan;
 mod program;
@@ -36,6 +39,7 @@ use tokio::task::LocalSet;
 use tokio::time::timeout;
 
 use console::Console;
+use files::FileArguments;
 use next_command::NextCommand;
 use plan::RunIntent;
 use program::{JobProgram, ProgramVariable};
@@ -94,6 +98,8 @@ pub struct RunArguments {
     /// First delete the job of an earlier run, with all its results
     #[arg(long)]
     discard: bool,
+    #[command(flatten)]
+    files: FileArguments,
     #[command(flatten)]
     remote: HostArguments,
     /// The program and its arguments
@@ -245,6 +251,11 @@ impl RunArguments {
         };
         let Some(file) = &self.hosts else {
             let program = prepare(&self.dir.as_deref().map_or_else(std::env::temp_dir, kept::parent_for))?;
+            let _setup = tokio::select! {
+                biased;
+                signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),
+                setup = self.files.set_up_locally(&program.variables, console) => setup?,
+            };
             let dir = self.dir.clone().unwrap_or_else(kept::default_parent);
             return local::run(
                 program,
@@ -267,7 +278,8 @@ impl RunArguments {
             if stop {
                 return fleet.stop(self.discard).await.map(|()| RunEnd::Finished);
             }
-            let (program, port) = (prepare(&std::env::temp_dir())?, self.port.unwrap_or(DEFAULT_PORT));
+            let (mut program, port) = (prepare(&std::env::temp_dir())?, self.port.unwrap_or(DEFAULT_PORT));
+            program.files = self.files.pack(program.dir(), console)?;
             if roll {
                 return fleet.roll(program, port, roll_within).await.map(|()| RunEnd::Finished);
             }

@@ -14,6 +14,7 @@ use std::process::{Child, Command, Stdio};
 use standin::identity::Token;
 use tempfile::TempDir;
 
+use super::files::PackedFiles;
 use super::plan::{RunIntent, WantedJob};
 
 /// Passes a digest of the program's own variables to the job, which treats it as one of the program's arguments.
@@ -168,6 +169,8 @@ pub struct JobProgram {
     pub path: PathBuf,
     pub arguments: Vec<OsString>,
     pub variables: BTreeMap<String, String>,
+    /// The working directory on hosts, which counts as part of the program file.
+    pub files: Option<PackedFiles>,
     /// The variables that the fingerprint omits: secrets, and the settings from the file.
     unpinned: Vec<String>,
     dir: TempDir,
@@ -203,7 +206,15 @@ impl JobProgram {
         all.extend(variables.iter().map(|variable| (variable.name.clone(), variable.value.clone())));
         all.extend(digest_of(variables).map(|digest| (DIGEST_VARIABLE.into(), digest)));
         let unpinned = variables.iter().filter(|v| v.is_secret).map(|v| v.name.clone()).collect();
-        Ok(Self { path, arguments: arguments.to_vec(), variables: all, unpinned, dir, _cleanup: cleanup })
+        Ok(Self {
+            path,
+            arguments: arguments.to_vec(),
+            variables: all,
+            files: None,
+            unpinned,
+            dir,
+            _cleanup: cleanup,
+        })
     }
 
     /// Adds the settings from the file and the launcher's defaults, unless a variable overrides them.
@@ -256,6 +267,9 @@ impl JobProgram {
         let mut hasher = blake3::Hasher::new();
         let read = File::open(&self.path).and_then(|file| hasher.update_reader(file).map(drop));
         read.map_err(|e| format!("cannot read {}: {e}", self.path.display()))?;
+        if let Some(files) = &self.files {
+            hasher.update(files.digest.as_bytes());
+        }
         let arguments: Vec<&[u8]> = self.arguments.iter().map(|argument| argument.as_bytes()).collect();
         let mut variables = self.variables.clone();
         variables.retain(|name, _| {

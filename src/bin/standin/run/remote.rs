@@ -161,8 +161,9 @@ impl HostLauncher {
         self.upload(slot, "install").await
     }
 
-    /// Sends the token and the program to this function of `host.sh`.
+    /// Sends the files, and then the token and the program to this function of `host.sh`.
     async fn upload(&self, slot: usize, function: &str) -> Result<(), SshError> {
+        self.fleet.send_files(slot, &self.job, &self.program).await?;
         let unreadable = |e: std::io::Error| SshError::Failed(format!("cannot read the program: {e}"));
         let file = tokio::fs::File::open(&self.program.path).await.map_err(unreadable)?;
         let size = file.metadata().await.map_err(unreadable)?.len().to_string();

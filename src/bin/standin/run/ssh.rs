@@ -1,4 +1,4 @@
-//! Calls the functions of `host.sh` on a host, through the system's `ssh`.
+//! Calls the functions of `host.sh` and `files.sh` on a host, through the system's `ssh`.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::hosts::HostEntry;
 
-const FUNCTIONS: &str = include_str!("host.sh");
+const FUNCTIONS: &str = concat!(include_str!("host.sh"), include_str!("files.sh"));
 
 /// The remote command. It reads the script from its input, preceded by its length, and leaves the rest of the input to
 /// that script. It is constant, so it contains no secret, and every login shell parses it in the same way.
@@ -97,7 +97,10 @@ impl SshClient {
         if session.next_reply().await?.is_some() {
             return Ok(session);
         }
-        session.finish().await?;
+        session.finish().await.map_err(|error| match error {
+            SshError::Unreachable(why) => SshError::Unreachable(why + host.port_hint()),
+            SshError::Failed(_) => error,
+        })?;
         Err(SshError::Failed("the login did not run the command; does the account have a shell?".into()))
     }
 }
@@ -111,7 +114,7 @@ async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, SshError> {
 /// Every method fails if the host makes no progress for [`HOST_TIMEOUT`].
 pub struct SshSession {
     child: Child,
-    input: ChildStdin,
+    input: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
     last_error: watch::Receiver<String>,
     _stderr_reader: JoinSet<()>,
@@ -119,7 +122,7 @@ pub struct SshSession {
 
 impl SshSession {
     fn new(mut child: Child) -> Option<Self> {
-        let (input, output) = (child.stdin.take()?, BufReader::new(child.stdout.take()?));
+        let (input, output) = (child.stdin.take(), BufReader::new(child.stdout.take()?));
         let (errors, last_error) = watch::channel(String::new());
         let mut reader = JoinSet::new();
         reader.spawn_local(keep_last_line(child.stderr.take()?, errors));
@@ -128,10 +131,15 @@ impl SshSession {
 
     /// Sends input to the script. I/O errors are left to [`Self::finish`], which has a better explanation.
     pub async fn send(&mut self, mut bytes: impl AsyncRead + Unpin) -> Result<(), SshError> {
+        let Some(input) = &mut self.input else { return Ok(()) };
         loop {
             let mut chunk = (&mut bytes).take(SEND_BYTES);
-            let Ok(1..) = in_time(tokio::io::copy(&mut chunk, &mut self.input)).await? else { return Ok(()) };
+            let Ok(1..) = in_time(tokio::io::copy(&mut chunk, input)).await? else { return Ok(()) };
         }
+    }
+
+    pub fn close_input(&mut self) {
+        self.input = None;
     }
 
     pub async fn next_reply(&mut self) -> Result<Option<String>, SshError> {

@@ -73,7 +73,7 @@ impl Fleet {
         let mut supervisor = JobSupervisor::new(labels, plan != HostPlan::StartNew, outcome);
         let console = &launcher.fleet.console;
         let end = supervise(&mut supervisor, &launcher, &token, console, std::future::pending).await;
-        let delivered: Result<(), String> = console.flush().await;
+        let delivered = console.flush().await.and(launcher.fetch_output(&end).await);
         match supervisor.reason_to_keep(delivered.is_ok()) {
             Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => {
                 match end {
@@ -156,6 +156,14 @@ impl HostLauncher {
             self.on_reachable_hosts(&["stop", "TERM"]).await;
         }
         Ok(())
+    }
+
+    async fn fetch_output(&self, end: &RunEnd) -> Result<(), String> {
+        if !matches!(end, RunEnd::Finished | RunEnd::FailedAfterFinish) {
+            return Ok(());
+        }
+        let is_reachable = |slot: usize| self.slots.borrow()[slot].is_reachable;
+        self.fleet.fetch_output(&self.job.id, self.program.files.as_ref(), is_reachable).await
     }
 
     /// False only if every host shows that no peer has opened its data directory.
