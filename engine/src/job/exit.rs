@@ -11,6 +11,7 @@ use std::sync::{Arc, mpsc};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::job::failure::VOTE_LEASES;
+use crate::job::record::RecordedOutcome;
 use crate::job::{Job, JobError, progress_bar};
 use crate::lock::lock;
 use crate::peer::job_host::Departure;
@@ -56,6 +57,9 @@ impl Drop for RuntimeGuard {
             job.leave(Departure::Leave).await;
         });
         let cause = self.job.ended_by().or_else(|| self.job.inner.end.refusal.get().cloned());
+        if let (Some(record), None) = (&self.job.inner.record, &cause) {
+            record.set_outcome(RecordedOutcome::Returned);
+        }
         let sets_exit_status = self.sets_exit_status || matches!(cause, Some(JobError::GaveUp(_)));
         if let Some(cause) = cause.filter(|_| sets_exit_status && !self.job.is_finished()) {
             drop(ExitOnDrop(cause));

@@ -9,6 +9,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
@@ -41,12 +42,15 @@ pub(super) enum RecordedOutcome {
     Cancelled,
     /// The savepoint location does not accept this process.
     Refused,
+    /// `main` has returned without an outcome, as opposed to a task that has exited the process.
+    Returned,
 }
 
 pub(super) struct ProcessRecord {
     dir: PathBuf,
     /// Keeps the command from deleting the job, also while the store is closed. The mutex serializes writes.
     in_use: Mutex<File>,
+    has_outcome: AtomicBool,
     has_ended: OnceCell<()>,
 }
 
@@ -65,7 +69,12 @@ impl ProcessRecord {
         if file.metadata()?.nlink() == 0 {
             file = take_lock()?;
         }
-        let record = Self { dir, in_use: Mutex::new(file), has_ended: OnceCell::new() };
+        let record = Self {
+            dir,
+            in_use: Mutex::new(file),
+            has_outcome: AtomicBool::new(false),
+            has_ended: OnceCell::new(),
+        };
         record.set_outcome(RecordedOutcome::Running);
         Ok(record)
     }
@@ -85,13 +94,18 @@ impl ProcessRecord {
         drop(fs::remove_file(self.dir.join(REPORT)));
     }
 
+    /// The first outcome of a process is final.
     pub(super) fn set_outcome(&self, outcome: RecordedOutcome) {
+        if self.has_outcome.fetch_or(!matches!(outcome, RecordedOutcome::Running), Ordering::AcqRel) {
+            return;
+        }
         let word = match outcome {
             RecordedOutcome::Running => "running",
             RecordedOutcome::Finished => "finished",
             RecordedOutcome::Failed => "failed",
             RecordedOutcome::Cancelled => "cancelled",
             RecordedOutcome::Refused => "refused",
+            RecordedOutcome::Returned => "returned",
         };
         self.write(OUTCOME, word);
     }

@@ -3,7 +3,7 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use super::directory::{JobDirectory, LocalState, is_own_directory, is_store, subdirectories};
+use super::directory::{JobDirectory, JobLayout, LocalState, is_own_directory, is_store, subdirectories};
 
 /// How far a job's directory can be below the directory that is searched.
 const DEPTH: usize = 2;
@@ -23,7 +23,14 @@ fn default_roots() -> Vec<PathBuf> {
     let name = format!("standin-{}", rustix::process::getuid().as_raw());
     // Another user could have created these.
     let shared = [env::temp_dir().join(&name), Path::new("/var/tmp").join(&name)];
-    own.into_iter().flatten().chain(shared.into_iter().filter(|dir| is_own_directory(dir))).collect()
+    // The launcher uses the temporary directory if there is no home directory, and earlier releases always did.
+    let mut runs = subdirectories(&env::temp_dir());
+    runs.retain(|dir| JobDirectory::at(dir).is_some_and(|job| job.layout == JobLayout::LocalRun));
+    own.into_iter()
+        .flatten()
+        .chain(runs)
+        .chain(shared.into_iter().filter(|dir| is_own_directory(dir)))
+        .collect()
 }
 
 /// The jobs in `dir`, or else in the default directories. The most recently used job is last.

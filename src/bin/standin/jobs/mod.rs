@@ -176,7 +176,7 @@ fn protection(layout: JobLayout, state: LocalState, includes_unfinished: bool) -
     match (layout, state) {
         (_, LocalState::Running) => Some(RUNNING),
         (JobLayout::Host, _) => Some(
-            "it may be running on other hosts; delete it with `standin run --hosts FILE --name NAME --discard`",
+            "it may be running on other hosts; to delete it, add --stop --discard to its `standin run` command",
         ),
         (_, LocalState::Elsewhere) => Some(
             "another machine may be using it; if the job has stopped everywhere, remove the directory yourself",

@@ -89,7 +89,7 @@ inspect() {
 exit_status() {
     [ -e "$dir/status" ] || return 0
     [ ! -e "$dir/draining" ] || [ "$(content status)" != "75 true" ] || return 0
-    echo "$(content status) $(content data/outcome)"
+    echo "$(content status) $(content data/standin-outcome)"
 }
 
 # is_final STATUS: whether the process has ended its part in the job. A task's `exit(0)` has not.
@@ -168,7 +168,7 @@ start() {
     lock && is_ours && [ ! -e "$dir/stopped" ] && ! is_running || return 0
     ! is_final "$(exit_status)" || return 0
     enter_work
-    rm -f "$dir/running" "$dir/status" "$dir/draining" "$dir/data/outcome" || exit 1
+    rm -f "$dir/running" "$dir/status" "$dir/draining" "$dir/data/standin-outcome" || exit 1
     exec 9>"$dir/running"
     flock 9 && : >>"$dir/stdout" && : >>"$dir/stderr" || exit 1
     setup=$1

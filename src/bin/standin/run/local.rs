@@ -227,7 +227,7 @@ impl LocalLauncher {
 impl ProcessLauncher for LocalLauncher {
     async fn run(&self, slot: usize, _: &mpsc::Sender<RunEvent>) -> ProcessExit {
         // The record of an earlier process must not count for this one.
-        let record = self.data_dir(slot).join("outcome");
+        let record = self.data_dir(slot).join("standin-outcome");
         if let Some(e) = fs::remove_file(&record).err().filter(|e| e.kind() != io::ErrorKind::NotFound) {
             return ProcessExit::Unstartable(format!("cannot remove {}: {e}", record.display()));
         }
