@@ -24,21 +24,56 @@ fn a_job_survives_a_crash_a_rebuild_foreign_settings_and_a_concurrent_run() {
     desk.write("go", "");
     run.expect("] sum 285\n", 3);
     assert_eq!(run.stdout().matches("] sum 285\n").count(), 3);
-    let notices =
-        ["[2] was killed by signal 9; restarting", "ignoring STANDIN_NODE, STANDIN_TOKEN, standin.toml"];
+    let notices = [
+        "[2] was killed by signal 9; restarting",
+        "ignoring STANDIN_NODE, STANDIN_TOKEN, `identity` in standin.toml",
+    ];
     run.exits(0, &[notices[0], notices[1], &echoed_arguments("3"), "[1] token 600 <token>\n"]);
     let output = failing.exits(70, &["as requested", "standin: the job has failed"]);
     assert!(!output.contains("restarting"), "{output}");
     assert_eq!(fs::read_dir(desk.path("tmp")).unwrap().count(), 0);
+    assert_eq!([desk.kept_jobs().len(), other_desk.kept_jobs().len()], [0, 1]);
+
+    let kept = other_desk.kept_jobs();
+    other_desk.write_program("exit 2");
+    other_desk.start(&["-n", "1"]).exits(1, &["The results of 1 earlier run stay unused"]);
+    assert_eq!(other_desk.kept_jobs(), kept);
+    other_desk.start(&["-n", "1", "--discard"]).exits(1, &["deleted the job in "]);
+    assert!(other_desk.kept_jobs().is_empty());
+}
+
+#[test]
+fn finished_tasks_survive_ctrl_c_a_task_that_exits_and_a_failure_to_write_the_result() {
+    let desk = Desk::new();
+    desk.start(&["-n", "1", "--resume"]).exits(1, &["no job of this program", "omit --resume"]);
+    let run = desk.start(&["-n", "1"]);
+    run.expect("squares: 9/10 done", 1);
+    desk.start(&["-n", "1", "--resume"]).exits(1, &["is running this job"]);
+    run.signal(Signal::INT);
+    let interrupted = run.exits(130, &[]);
+    desk.take_started_tasks();
+
+    desk.write_program(&format!("export TEST_RESULT_FILE=out/sum\n{}", desk.read(PROGRAM)));
+    desk.write("exit", "");
+    desk.write("go", "");
+    let texts = ["status 0 before the job had finished", "status 101 after the job had finished"];
+    desk.continue_after(&interrupted).exits(1, &texts);
+    assert_eq!(desk.take_started_tasks(), [9]);
+
+    fs::create_dir(desk.path("out")).unwrap();
+    desk.start(&["-n", "1", "--resume"]).exits(0, &["resuming the job in "]);
+    assert_eq!(desk.read("out/sum"), "285");
+    assert!(desk.take_started_tasks().is_empty() && desk.kept_jobs().is_empty());
 }
 
 #[test]
 fn a_later_run_with_the_same_token_continues_from_the_savepoints() {
     let desk = Desk::new();
     fs::create_dir(desk.path("saved")).unwrap();
+    desk.write("standin.toml", "savepoints = 'saved'\nrecover-after = '1h'\n");
     let start = |options: &[&str]| {
         let mut command = desk.command(options);
-        command.env("STANDIN_SAVEPOINTS", "saved").env("STANDIN_RECOVER_AFTER", "4s");
+        command.env("STANDIN_RECOVER_AFTER", "4s");
         Launcher::start(command.arg(PROGRAM))
     };
     desk.write("go", "");
@@ -52,6 +87,8 @@ fn a_later_run_with_the_same_token_continues_from_the_savepoints() {
     let other = start(&["-n", "1"]);
     other.expect("add --token-file FILE", 1);
     other.expect("belongs to another job", 1);
+    let output = other.exits(1, &["was refused by the savepoint location"]);
+    assert!(!output.contains("restarting it"), "{output}");
 }
 
 #[test]
@@ -63,7 +100,10 @@ fn soak_a_blocked_job_gives_up_keeps_its_data_and_resumes() {
     let run = desk.start(&["-n", "3", "--env", "STANDIN_GIVE_UP_AFTER=2s"]);
     let output = run.exits(69, &["standin: blocked (capacity): ", "standin: the job gave up"]);
     assert!(!output.contains("restarting"), "{output}");
-    let dir = output.lines().find_map(|line| line.split_once("again with --dir ")).unwrap().1;
+    assert!(!output.contains("no blocker is reported any more"), "{output}");
+    let kept = desk.kept_jobs();
+    let dir = kept[0].to_str().unwrap();
+    assert!(output.contains(&format!("--resume --dir {dir}")), "{output}");
     // Without `go`, the first stage can only be completed from its stored results.
     for gate in ["go", "block"] {
         fs::remove_file(desk.path(gate)).unwrap();
@@ -104,7 +144,7 @@ fn neither_processes_nor_files_outlive_the_launcher() {
         if signal == Signal::INT {
             run.exits(130, &["stopping the job"]);
         }
-        let is_clean = || fs::read_dir(desk.path("tmp")).unwrap().count() == 0;
+        let is_clean = || fs::read_dir(desk.path("tmp")).unwrap().count() == 0 && desk.kept_jobs().is_empty();
         wait_until(&format!("nothing remains after {signal:?}"), || {
             !pids.into_iter().any(is_alive) && is_clean()
         });

@@ -12,8 +12,8 @@ use crate::report::BlockerKind;
 pub(super) fn store_wait(problem: &str, consequence: &str) -> WaitCause {
     let advice = format!(
         "{consequence} A renewed credentials file is read automatically. To replace credentials in environment \
-         variables, stop all processes and start them with the same data directories. Do not interrupt a local \
-         `standin run`, which deletes them: let it give up, and resume it with `--dir`."
+         variables, stop all processes and start them with the same data directories. Under `standin run`, press \
+         Ctrl-C, and run it again with the new values and `--resume`."
     );
     WaitCause::new(BlockerKind::SavepointStore, format!("the {problem}"), advice)
 }
