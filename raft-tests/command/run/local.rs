@@ -37,6 +37,7 @@ fn a_job_survives_a_crash_a_rebuild_foreign_settings_and_a_concurrent_run() {
     let kept = other_desk.kept_jobs();
     other_desk.write_program("exit 2");
     other_desk.start(&["-n", "1"]).exits(1, &["The results of 1 earlier run stay unused"]);
+    other_desk.start(&["-n", "1", "--resume"]).exits(1, &["exited with status 2\n", "data is kept"]);
     assert_eq!(other_desk.kept_jobs(), kept);
     other_desk.start(&["-n", "1", "--discard"]).exits(1, &["deleted the job in "]);
     assert!(other_desk.kept_jobs().is_empty());

@@ -3,6 +3,7 @@
 //! - `data-1` and so on: the data directories of the processes
 //! - `token`
 //! - `run.json`: a [`KeptRunRecord`]
+//! - `resumed`: exists if a later run has continued the job
 //! - `launcher`: locked while a launcher uses the directory
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
@@ -21,9 +22,10 @@ use super::read_bounded;
 /// Other commands hold the lock for an instant in order to test it.
 const LOCK_ATTEMPTS: usize = 10;
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
-/// Removes a new directory after the launcher was killed, unless a peer has started. The delay lets the processes die.
-const REMOVE_IF_UNUSED: &str =
-    "sleep 1; for lock in \"$1\"/data-*/lock; do [ ! -e \"$lock\" ] || exit; done; rm -rf -- \"$1\"";
+/// Removes a new directory after the launcher was killed, unless a peer has started or another launcher has resumed
+/// the job. The delay lets the processes die.
+const REMOVE_IF_UNUSED: &str = "sleep 1; for sign in \"$1\"/data-*/lock \"$1/resumed\"; do \
+                                [ ! -e \"$sign\" ] || exit; done; rm -rf -- \"$1\"";
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -139,6 +141,14 @@ impl LockedRunDir {
             file.persist(self.path.join("run.json")).map(drop).map_err(|e| e.error)
         };
         write().map_err(|e: io::Error| format!("cannot write to {}: {e}", self.path.display()))
+    }
+
+    /// Removes the lock files of earlier peers, so that each exit shows whether this run's program has started one.
+    pub fn prepare_resume(&self) -> io::Result<()> {
+        File::create(self.path.join("resumed"))?;
+        let locks = slots().map(|slot| data_dir(&self.path, slot.into()).join("lock"));
+        locks.filter(|lock| !is_locked(lock)).for_each(|lock| drop(fs::remove_file(lock)));
+        Ok(())
     }
 
     /// Whether the directory is new, and no peer has opened a data directory in it.

@@ -94,6 +94,7 @@ async fn open_job(
         let job = LockedRunDir::open(&run.dir).await?;
         let token = Token::load(run.dir.join("token")).map_err(|e| format!("cannot resume the job: {e}"))?;
         let token = job_token(order.token_file, Some(token))?;
+        job.prepare_resume().map_err(|e| format!("cannot write to {}: {e}", run.dir.display()))?;
         console.notify(&format!("resuming the job in {}, with its stored results", run.dir.display()));
         (job, token)
     } else {

@@ -292,8 +292,8 @@ impl RunArguments {
                 console.show_progress(None);
                 let detached = format!(
                     "detached; the job's processes continue, but are not restarted if they crash. To stop them, use \
-                     --stop. To continue, run:\n  {}",
-                    order.next.resume(None)
+                     --stop. To reattach, run:\n  {}",
+                    order.next.reattach()
                 );
                 console.notify(if stop {
                     "interrupted; the job may still be running"

@@ -46,6 +46,15 @@ impl NextCommand {
             options.retain(|word| !word.as_encoded_bytes().starts_with(b"--dir="));
             options.extend(["--dir".into(), dir.into()]);
         }
+        self.line(options)
+    }
+
+    /// Unlike `--resume`, this command does not install a program that has been rebuilt in the meantime.
+    pub fn reattach(&self) -> String {
+        self.line(self.launcher.clone())
+    }
+
+    fn line(&self, mut options: Vec<OsString>) -> String {
         options.push("--".into());
         let words = options.iter().chain(&self.program).map(|word| quoted(word));
         Vec::from_iter(self.settings.iter().cloned().chain(words)).join(" ")

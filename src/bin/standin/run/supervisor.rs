@@ -54,10 +54,10 @@ pub enum ProcessExit {
 }
 
 impl ProcessExit {
-    /// `record` is the content of the file `outcome` in the process's data directory.
+    /// `record` is the content of the file `standin-outcome` in the process's data directory.
     pub fn new(code: i32, had_peer: bool, record: &str) -> Self {
         match (code, record) {
-            (0, "finished") => Self::Status { code, had_peer: true },
+            (0 | FAILED, "finished") => Self::Status { code, had_peer: true },
             (_, "finished") => Self::AfterFinish(code),
             (_, "refused") => Self::Refused,
             (0, "failed" | "cancelled") => Self::Status { code: FAILED, had_peer: true },
@@ -96,7 +96,7 @@ impl fmt::Display for ProcessExit {
             Self::Status { code, .. } => write!(f, "exited with status {code}"),
             Self::Premature => f.write_str("exited with status 0 before the job had finished (does a task call exit?)"),
             Self::Unconfirmed => f.write_str(
-                "exited without recording a result (the program does not call job.finish, or uses an earlier release)",
+                "exited without recording a result (the program never calls job.finish, or uses an earlier release)",
             ),
             Self::AfterFinish(code) => write!(f, "{} after the job had finished", Self::Status { code: *code, had_peer: true }),
             Self::Refused => f.write_str("was refused by the savepoint location"),

@@ -152,7 +152,7 @@ impl HostLauncher {
         let needs_contacts = has_unknown_host(&Vec::from_iter(surveys.iter().flatten()))
             && ClusterLink::new(token, self.client_addresses())?.report().await.is_none();
         if *plan == HostPlan::Restart || needs_contacts {
-            console.notify("restarting the processes, so that they get this command's hosts and settings");
+            console.notify("restarting the processes, so that they match this command");
             self.on_reachable_hosts(&["stop", "TERM"]).await;
         }
         Ok(())

@@ -290,6 +290,7 @@ fn the_record_of_a_process_decides_what_its_status_means() {
         (0, "running", None),
         (0, "", Some(0)),
         (0, "failed", Some(70)),
+        (70, "finished", Some(70)),
         (1, "finished", Some(1)),
         (137, "finished", None),
         (1, "refused", Some(1)),
