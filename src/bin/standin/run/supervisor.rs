@@ -94,11 +94,15 @@ impl fmt::Display for ProcessExit {
             }
             Self::Status { code: code @ 129..=192, .. } => write!(f, "was killed by signal {}", code - 128),
             Self::Status { code, .. } => write!(f, "exited with status {code}"),
-            Self::Premature => f.write_str("exited with status 0 before the job had finished (does a task call exit?)"),
+            Self::Premature => {
+                f.write_str("exited with status 0 before the job had finished (does a task call exit?)")
+            }
             Self::Unconfirmed => f.write_str(
-                "exited without recording a result (the program never calls job.finish, or uses an earlier release)",
+                "exited without recording a result (it never calls job.finish, or uses an earlier release)",
             ),
-            Self::AfterFinish(code) => write!(f, "{} after the job had finished", Self::Status { code: *code, had_peer: true }),
+            Self::AfterFinish(code) => {
+                write!(f, "{} after the job had finished", Self::Status { code: *code, had_peer: true })
+            }
             Self::Refused => f.write_str("was refused by the savepoint location"),
             Self::Vanished => f.write_str("disappeared without an exit status"),
             Self::Stopped => f.write_str("was stopped"),
