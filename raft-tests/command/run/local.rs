@@ -176,3 +176,18 @@ fn soak_only_a_process_that_missed_the_end_of_the_job_is_stopped() {
     let desk = Desk::new();
     check_straggler(&desk, desk.start(&["-n", "3"]), ["1", "2", "3"]);
 }
+
+#[test]
+fn the_setup_runs_once_and_only_one_process_gets_the_resources() {
+    let desk = Desk::new();
+    desk.start(&["-n", "1", "--send", "missing"]).exits(1, &["--send missing: "]);
+    desk.start(&["-n", "1", "--setup", "false; true"]).exits(1, &["the setup command failed"]);
+    desk.prepend_to_program("echo \"resources <$STANDIN_RESOURCES> <$*>\"");
+    desk.write("go", "");
+    let mut command = desk.command(&["-n", "2", "--output", "out", "--setup", "echo once >>out/log"]);
+    command.env("STANDIN_RESOURCES", "gpu=2").args(["--", PROGRAM, "--task-resources", "gpu=4", "x"]);
+    let texts =
+        ["[1] resources <gpu=2> <--task-resources gpu=4 x>", "[2] resources <> <x>", "only process 1 gets"];
+    Launcher::start(&mut command).exits(0, &texts);
+    assert_eq!(desk.read("out/log"), "once\n");
+}

@@ -144,6 +144,10 @@ impl Desk {
         Launcher::start(self.0.command("sh").args(["-c", &format!("exec env {line}")]))
     }
 
+    fn prepend_to_program(&self, script: &str) {
+        self.write_program(&format!("{script}\n{}", self.read(PROGRAM)));
+    }
+
     fn write_program(&self, script: &str) {
         self.write(PROGRAM, &format!("#!/bin/sh\n{script}\n"));
         fs::set_permissions(self.path(PROGRAM), Permissions::from_mode(0o755)).unwrap();

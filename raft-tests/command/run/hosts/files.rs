@@ -1,0 +1,55 @@
+//! `--send`, `--setup`, `--output`, and the rotation of logs.
+
+use std::fs;
+
+use super::{Lab, pids};
+use crate::job_process::{Signal, wait_until};
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_files_reach_a_replaced_host_and_the_job_is_kept_until_its_output_has_arrived() {
+    let lab = Lab::new();
+    let read = |name: &str| lab.desk.read(name);
+    fs::create_dir(lab.desk.path("in put")).unwrap();
+    lab.desk.write("in put/it's", "first\n");
+    lab.desk.prepend_to_program(
+        "cp prepared out/same; cp prepared \"out/${HOME##* }\nä\"; echo \"$HOME\" >out/differs\n\
+         echo note >stray",
+    );
+    let options = |setup| ["--send", "./in put/", "--output", "out", "--setup", setup];
+    let failing = lab.start(&options("echo no such package; exit 3"));
+    failing.exits(1, &["[a] setup: no such package", "exited with status 3"]);
+
+    let options = options("cat 'in put'/* >>prepared");
+    let run = lab.start(&options);
+    let before = pids(&run);
+    lab.desk.write("in put/it's", "edited during the run\n");
+    fs::rename(lab.home(2).join(".standin"), lab.desk.path("lost disk")).unwrap();
+    Signal::KILL.send_to(before[2]);
+    run.pid("c", 2);
+    fs::create_dir(lab.desk.path("out/same")).unwrap();
+    lab.desk.write("go", "");
+    let output = run.exits(1, &["cannot write out/same"]);
+    assert_eq!(output.matches("running the setup command").count(), 4, "{output}");
+    assert!((0..3).all(|at| lab.holds_job(at)));
+
+    fs::remove_dir_all(lab.desk.path("out")).unwrap();
+    lab.start(&[]).exits(1, &["add --output DIR"]);
+    lab.start(&options).exits(0, &["fetched 7 files into out", "differs between hosts", "such as ./stray"]);
+    assert_eq!(["out/same", "out/a\nä", "out/b\nä", "out/c\nä"].map(read), ["first\n"; 4]);
+    assert_eq!(fs::read_dir(lab.desk.path("out")).unwrap().count(), 7);
+    assert!(!(0..3).any(|at| lab.holds_job(at) || lab.job_dir(at).join("work").exists()));
+    assert!(lab.job_dir(0).join("kept/stray").exists());
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_the_error_log_is_rotated_without_a_launcher() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a");
+    lab.start(&[]).pid("a", 1);
+    let [log, old] = ["stderr", "stderr.old"].map(|name| lab.job_dir(0).join(name));
+    fs::File::options().append(true).open(&log).unwrap().set_len(20 << 20).unwrap();
+    wait_until("the log is rotated", || fs::metadata(&log).unwrap().len() < 1 << 20);
+    assert_eq!(fs::metadata(old).unwrap().len(), 16 << 20);
+}
