@@ -125,7 +125,7 @@ struct JobState {
     #[cfg(feature = "job")]
     arguments: Option<arguments::ProcessArguments>,
     #[cfg(feature = "job")]
-    record: Option<Arc<record::ProcessRecord>>,
+    record: Option<Arc<record::RecordFiles>>,
     /// A place among the processes of a development cluster.
     #[cfg(feature = "job")]
     _slot: Option<development::DevelopmentSlot>,

@@ -46,7 +46,7 @@ pub(super) enum RecordedOutcome {
     Returned,
 }
 
-pub(super) struct ProcessRecord {
+pub(super) struct RecordFiles {
     dir: PathBuf,
     /// Keeps the command from deleting the job, also while the store is closed. The mutex serializes writes.
     in_use: Mutex<File>,
@@ -54,7 +54,7 @@ pub(super) struct ProcessRecord {
     has_ended: OnceCell<()>,
 }
 
-impl ProcessRecord {
+impl RecordFiles {
     /// Marks the directory as in use. If that fails, the store is about to report the cause.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         // The program may change its working directory.

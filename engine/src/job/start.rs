@@ -11,7 +11,7 @@ use crate::job::exit::exit_with_runtime;
 use crate::job::gather::gather;
 use crate::job::give_up::Watchdog;
 use crate::job::panic_exit::run_essential;
-use crate::job::record::{ProcessRecord, RecordedOutcome};
+use crate::job::record::{RecordFiles, RecordedOutcome};
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, progress_bar, restart, signals};
 use crate::peer::Builder;
@@ -93,7 +93,7 @@ impl Job {
         // The job's outcome must still be decided when the runtimes of all programs have ended.
         described.builder = setup(described.builder).run_kind_on(JobEnding::KIND, thread);
         let record =
-            described.builder.chosen_data_dir().and_then(|dir| ProcessRecord::open(&dir).ok()).map(Arc::new);
+            described.builder.chosen_data_dir().and_then(|dir| RecordFiles::open(&dir).ok()).map(Arc::new);
         let begun = begin(described, record.clone(), thread).await;
         if let (Some(record), Err(error @ (JobError::Start(_) | JobError::Wait(_) | JobError::Call(_)))) =
             (record, &begun)
@@ -107,7 +107,7 @@ impl Job {
 
 fn begin(
     described: Described,
-    record: Option<Arc<ProcessRecord>>,
+    record: Option<Arc<RecordFiles>>,
     thread: &'static Handle,
 ) -> BoxFuture<'static, Result<Job, JobError>> {
     async move {
