@@ -17,6 +17,8 @@ const LONGEST_TASK: Duration = Duration::from_secs(6 * 3600 + 60);
 pub const REPORTED_WITHIN: Duration = Duration::from_secs(30);
 /// A blocker may outlast its cause by this long, while the cluster recovers.
 pub const CLEARED_WITHIN: Duration = Duration::from_secs(30);
+/// A task that has timed out is not tried again for up to this long, even if the fault has healed.
+pub const LONGEST_BACKOFF: Duration = Duration::from_secs(60);
 
 /// What a run has done to one machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,6 +92,8 @@ pub struct LivenessChecker {
     progress: Option<usize>,
     /// When each recent fault was last observed.
     recent: BTreeMap<(usize, Impediment), Duration>,
+    /// When tasks were last made to time out, if their retries may still be pending.
+    timed_out_at: Option<Duration>,
     /// Since when the job has stalled although it should tolerate its faults.
     needless_since: Duration,
     /// Since when it has stalled without any blocker.
@@ -101,13 +105,26 @@ pub struct LivenessChecker {
 impl LivenessChecker {
     pub fn new(machines: usize, failover: Failover) -> Self {
         let (progress, recent, needless_since, unexplained_since, silent_since) = Default::default();
-        Self { machines, failover, progress, recent, needless_since, unexplained_since, silent_since }
+        Self {
+            machines,
+            failover,
+            progress,
+            recent,
+            timed_out_at: None,
+            needless_since,
+            unexplained_since,
+            silent_since,
+        }
     }
 
     /// Takes the observations in the order of time. An error starts with the name of the violated invariant.
     pub fn check(&mut self, now: &Observation) -> Result<(), String> {
         self.recent.extend(now.faults.iter().map(|fault| (*fault, now.at)));
         self.recent.retain(|_, seen| now.at - *seen <= CLEARED_WITHIN);
+        self.timed_out_at.take_if(|seen| now.at - *seen > LONGEST_BACKOFF + CLEARED_WITHIN);
+        if now.faults.iter().any(|(_, fault)| *fault == Impediment::TasksTimeOut) {
+            self.timed_out_at = Some(now.at);
+        }
         let recent = self.recent.keys().copied().collect();
         for (machine, kinds) in &now.blockers {
             if let Some(kind) = kinds.iter().find(|kind| !self.explains(&recent, *machine, **kind)) {
@@ -178,9 +195,7 @@ impl LivenessChecker {
 
     /// Whether these faults can cause a blocker of this kind on a machine.
     fn explains(&self, faults: &Impediments, machine: usize, kind: BlockerKind) -> bool {
-        use Impediment::{
-            BlockedLink, CutOff, LongTasks, NoSpace, NoStore, SlowDisk, TasksHang, TasksTimeOut,
-        };
+        use Impediment::{BlockedLink, CutOff, LongTasks, NoSpace, NoStore, SlowDisk, TasksHang};
         let any = |causes: &[Impediment]| faults.iter().any(|(_, fault)| causes.contains(fault));
         let absent = machines_with(faults, Impediment::is_outage);
         let lacks_majority = 2 * absent.len() >= self.machines
@@ -201,7 +216,7 @@ impl LivenessChecker {
             BlockerKind::StalledActor | BlockerKind::Call => may_wait,
             // A task whose machine has died waits for a replacement if the cluster cannot lose another one.
             BlockerKind::Capacity => may_wait || lacks_spare,
-            BlockerKind::SlowTask => any(&[LongTasks, TasksHang, TasksTimeOut]),
+            BlockerKind::SlowTask => any(&[LongTasks, TasksHang]) || self.timed_out_at.is_some(),
             // No run injects a fault into `main`.
             _ => false,
         }

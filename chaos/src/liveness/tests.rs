@@ -7,8 +7,8 @@ use super::check::Impediment::{
     BlockedLink, CutOff, Down, LongTasks, NoSpace, SlowDisk, TasksHang, TasksTimeOut,
 };
 use super::check::{
-    CLEARED_WITHIN, Failover, Impediment, LONGEST_SILENT_TASK, LONGEST_STALL, LivenessChecker, Observation,
-    REPORTED_WITHIN, link_faults,
+    CLEARED_WITHIN, Failover, Impediment, LONGEST_BACKOFF, LONGEST_SILENT_TASK, LONGEST_STALL,
+    LivenessChecker, Observation, REPORTED_WITHIN, link_faults,
 };
 
 const MOMENT: Duration = Duration::from_secs(3);
@@ -92,6 +92,14 @@ fn a_blocker_does_not_excuse_a_stall_under_a_single_fault() {
         assert_eq!(Script::stalled().run(HOUR, faults, &[kind]), "jobs_make_progress");
     }
     assert_eq!(Script::stalled().run(HOUR, &[(0, NoSpace), (1, NoSpace), (2, NoSpace)], &[Disk]), "ok");
+}
+
+#[test]
+fn tasks_that_timed_out_may_be_reported_until_their_backoff_ends() {
+    let mut script = Script::advancing();
+    assert_eq!(script.run(MOMENT, &[(1, TasksTimeOut)], &[SlowTask]), "ok");
+    assert_eq!(script.run(LONGEST_BACKOFF, &[], &[SlowTask]), "ok");
+    assert_eq!(script.run(CLEARED_WITHIN + MOMENT, &[], &[SlowTask]), "blockers_are_true");
 }
 
 #[test]

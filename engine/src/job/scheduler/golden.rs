@@ -11,7 +11,7 @@ use super::messages::{
     TaskRecord, TaskResult, TaskUpdates, ValueRef,
 };
 use super::programs::{RetriedFailures, RetryExtension};
-use super::stage::{Stage, StageTimes};
+use super::stage::{FailureSeries, Stage, StageTimes};
 use super::{
     ChoreReceipt, ConcurrentStarts, Scheduler, SchedulerExtension, StartContext, StreamItem, TaskChore,
     TaskSet,
@@ -207,7 +207,8 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
         extension: ErrorRecord { forgiven: 2, progress: Some(Payload::Inline(ByteBuf::from([7; 3]))) },
         ..TaskHistory::default()
     };
-    let extension = StageTimes { quiet_ms: 1500, longest_step_ms: Some(300), retry_wait_ms: 7 };
+    let failing = Some(FailureSeries { attempts: 2, elapsed_ms: 900, longest_ms: 400 });
+    let extension = StageTimes { quiet_ms: 1500, longest_step_ms: Some(300), retry_wait_ms: 7, failing };
     let stage =
         Stage { history: [(1, history)].into(), extension, has_changed: false, ..Stage::new(spec, 300) };
     let throttle =

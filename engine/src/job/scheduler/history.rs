@@ -116,7 +116,7 @@ pub(super) struct DeathEvidence {
 }
 
 /// The age at which an attempt is well past the point at which another one died.
-fn well_past_ms(age_ms: u64) -> u64 {
+pub(super) fn well_past_ms(age_ms: u64) -> u64 {
     age_ms.saturating_mul(2).saturating_add(QUICK_DEATH_MS)
 }
 

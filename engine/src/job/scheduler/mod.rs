@@ -420,6 +420,9 @@ impl Scheduler {
                 stage.active_ms += millis(passed);
                 stage.extension.quiet_ms += millis(passed);
             }
+            if let Some(series) = &mut stage.extension.failing {
+                series.elapsed_ms = series.elapsed_ms.saturating_add(millis(passed));
+            }
             self.recall(&mut stage, &loads, step);
             self.stages.insert(key.clone(), stage);
             self.finish_if_complete(&key);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::job::scheduler::history::well_past_ms;
 use crate::job::scheduler::stage::{Offer, Stage};
 use crate::job::scheduler::{Notice, Scheduler, Step};
 use crate::limits::MAX_TASK_LOSSES;
@@ -14,6 +15,8 @@ const STALL_FACTOR: u64 = 10;
 const MIN_STALL_MS: u64 = 600_000;
 /// The limit for a stage that has no step to compare with.
 const FIRST_STALL_MS: u64 = 6 * 3_600_000;
+/// A stage is reported once its attempts have only failed for this long.
+const FAILING_MS: u64 = 45_000;
 /// The number of machines that one reason names.
 const MACHINES_NAMED: usize = 8;
 
@@ -37,7 +40,9 @@ fn machines<'a>(offers: impl Iterator<Item = &'a Offer>) -> Option<String> {
 impl Scheduler {
     /// The reason for each stage that does not advance, with the stage's key.
     pub(crate) fn obstacles(&self, step: &Step<'_>) -> Vec<(String, StageObstacle)> {
-        let reason = |stage| self.obstacle(stage, step).or_else(|| stage.slow_task());
+        let reason = |stage| {
+            self.obstacle(stage, step).or_else(|| stage.failing_attempts(step)).or_else(|| stage.slow_task())
+        };
         self.stages.iter().filter_map(|(key, stage)| Some((key.clone(), reason(stage)?))).collect()
     }
 
@@ -138,6 +143,20 @@ impl Stage {
         })
     }
 
+    /// The number of attempts bounds this wait, but many attempts with their timeouts and backoffs take hours.
+    fn failing_attempts(&self, step: &Step<'_>) -> Option<StageObstacle> {
+        let series = self.extension.failing.filter(|it| it.attempts > 1 && it.elapsed_ms >= FAILING_MS)?;
+        self.participants(step).next()?;
+        let (task, _) = self.history.iter().find(|(_, history)| history.errors > 0)?;
+        let mut ages = self.holders.values().flat_map(|holder| holder.running.values());
+        ages.all(|age| *age < well_past_ms(series.longest_ms)).then(|| StageObstacle {
+            kind: BlockerKind::SlowTask,
+            stage: self.name.clone(),
+            why: format!("all recent attempts have failed or timed out, and task {task} is being retried"),
+            advice: "Remove the cause of the errors, which `standin tasks` shows, or raise the stage's `timeout`.",
+        })
+    }
+
     fn slow_task(&self) -> Option<StageObstacle> {
         let usual = self.extension.longest_step_ms;
         let limit = usual.map_or(FIRST_STALL_MS, stall_limit_ms);
@@ -157,8 +176,16 @@ impl Stage {
         })
     }
 
+    pub(super) fn note_failure(&mut self, task: u32) {
+        let age_ms = self.holders.values().find_map(|holder| holder.running.get(&task).copied());
+        let series = self.extension.failing.get_or_insert_default();
+        series.attempts = series.attempts.saturating_add(1);
+        series.longest_ms = series.longest_ms.max(age_ms.unwrap_or(0));
+    }
+
     /// A task has saved progress or finished, after running for `step_ms` without either.
     pub(super) fn note_progress(&mut self, step_ms: u64) {
+        self.extension.failing = None;
         let step_ms = step_ms.max(std::mem::take(&mut self.extension.quiet_ms));
         self.extension.longest_step_ms = self.extension.longest_step_ms.max(Some(step_ms));
     }

@@ -88,7 +88,18 @@ extension! {
         pub(super) longest_step_ms: Option<u64>,
         /// For how long the failed tasks have waited for unreachable processes of their run.
         pub(super) retry_wait_ms: u64,
+        pub(super) failing: Option<FailureSeries>,
     }
+}
+
+/// The attempts that have failed since a stage's last result or new progress.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FailureSeries {
+    pub(super) attempts: u32,
+    /// The time since the first failure.
+    pub(super) elapsed_ms: u64,
+    /// The longest time that one of the attempts ran.
+    pub(super) longest_ms: u64,
 }
 
 /// A process that has tasks.
@@ -186,6 +197,7 @@ impl Stage {
     /// The job was started again or upgraded: failed tasks get new attempts, and keep their saved progress.
     pub(super) fn retry_failures(&mut self, program: u64) {
         self.tried_program = program;
+        self.extension.failing = None;
         for history in self.history.values_mut() {
             (history.errors, history.failed_on, history.not_before) = (0, vec![], Mono(0));
             history.extension = ErrorRecord::default();
@@ -350,6 +362,7 @@ impl Stage {
         step: &mut Step<'_>,
     ) {
         let FailedAttempt { task, why, is_permanent } = error;
+        self.note_failure(task);
         let history = self.history.entry(task).or_default();
         let (in_a_row, first) = (history.count_error(node), Duration::from_millis(self.retry.backoff_ms));
         let backoff = first

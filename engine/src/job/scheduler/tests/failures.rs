@@ -151,6 +151,28 @@ fn a_task_is_slow_compared_with_the_others_even_if_the_scheduler_moves() {
 }
 
 #[test]
+fn a_stage_whose_attempts_only_fail_is_reported_until_one_gets_further() {
+    for saves_progress in [true, false] {
+        let mut bench = SchedulerBench::new(1, 1);
+        for _ in 0..2 {
+            assert_eq!(bench.take(1, 1), [0]);
+            bench.attend(1, 50);
+            assert_eq!(bench.reason(), None, "a single failure is ordinary");
+            bench.sync(1, 0, failed(TaskUpdates::default(), false));
+        }
+        assert_eq!(bench.take(1, 1), [0]);
+        bench.attend(1, 50);
+        assert!(bench.reason().unwrap().starts_with("all recent attempts have failed"));
+        if saves_progress {
+            bench.sync(1, 0, saved(0, 1));
+        } else {
+            bench.attend(1, 70);
+        }
+        assert_eq!(bench.reason(), None);
+    }
+}
+
+#[test]
 fn the_wait_for_an_unreachable_process_continues_when_the_scheduler_moves() {
     let mut bench = SchedulerBench::new(1, 1);
     bench.take(1, 1);
