@@ -25,11 +25,12 @@ struct IdleSample {
 impl IdleSample {
     fn cause_after(self, idle: Duration) -> Option<WaitCause> {
         if self.newest_checkpoint == 0 {
+            // The program may work concurrently with `job.result`, so this must not make the process give up.
             return (idle >= IDLE_AFTER).then(|| {
                 WaitCause::new(
-                    BlockerKind::Program,
+                    BlockerKind::SlowTask,
                     "a call of `job.finish`: all processes wait in `job.result`, and no task or actor runs",
-                    "Make the program call `job.finish`, or start the process that does.",
+                    "Unless the program is still working, make it call `job.finish`, or start the process that does.",
                 )
             });
         }

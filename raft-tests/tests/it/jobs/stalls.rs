@@ -156,7 +156,8 @@ fn a_job_is_blocked_while_all_processes_wait_for_a_result_that_nothing_computes(
         sleep(PATIENCE * 3).await;
         expect_blocker(peer, None).await;
         let _second = run(&cluster, 1, async |job| job.result::<u8>().await);
-        expect_blocker(peer, Some((BlockerKind::Program, "a call of `job.finish`"))).await;
+        // This kind never ends the job: a program that selects between the result and its own work looks the same.
+        expect_blocker(peer, Some((BlockerKind::SlowTask, "a call of `job.finish`"))).await;
 
         let name = counter(&cluster, 0, "c", 0).await;
         expect_blocker(peer, None).await;
