@@ -442,6 +442,9 @@ impl Scheduler {
                 stage.active_ms += millis(passed);
                 stage.extension.quiet_ms += millis(passed);
             }
+            if let Some(series) = &mut stage.extension.failing {
+                series.elapsed_ms = series.elapsed_ms.saturating_add(millis(passed));
+            }
             self.recall(&key, &mut stage, &loads, step);
             self.stages.insert(key.clone(), stage);
             self.finish_if_complete(&key);
