@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use crate::id::NodeId;
 use crate::job::codec::abridge;
 use crate::job::scheduler::TaskSet;
-use crate::job::scheduler::messages::{AttemptNote, RECORDED_ERROR_BYTES, TaskRecord, TaskResult};
+use crate::job::scheduler::messages::{
+    AttemptNote, RECORDED_AFTER_MS, RECORDED_ERROR_BYTES, TaskRecord, TaskResult,
+};
 use crate::job::scheduler::stage::{Stage, TaskHolder};
 use crate::report::AttemptOutcome;
 
@@ -18,6 +20,10 @@ const ATTEMPTS_KEPT: usize = 8;
 const EARLIER_ERROR_BYTES: usize = 256;
 /// An upper bound on the encoded size of an entry or attempt, without its texts.
 const OVERHEAD_BYTES: usize = 80;
+/// The number of stages between two calls of [`TaskJournal::compact`].
+pub(super) const COMPACTION_STAGES: u64 = 64;
+/// The total size of the entries that a compaction keeps of past stages.
+const COMPACTED_BYTES: usize = 2 << 10;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TaskJournal {
@@ -122,6 +128,29 @@ impl TaskJournal {
         self.entries.push(new);
     }
 
+    /// Shortens and evicts the entries of past stages, oldest first and failures last. A loop of quick rounds would
+    /// otherwise replicate them in every round for the rest of the job.
+    pub(super) fn compact(&mut self, is_past: impl Fn(&str) -> bool) {
+        let mut bytes = 0;
+        for entry in self.entries.iter_mut().filter(|entry| is_past(&entry.key)) {
+            for attempt in &mut entry.attempts {
+                attempt.error = abridge(&attempt.error, EARLIER_ERROR_BYTES);
+            }
+            bytes += entry.weight();
+        }
+        for is_failed in [false, true] {
+            self.entries.retain(|entry| {
+                let is_evicted =
+                    bytes > COMPACTED_BYTES && entry.is_failed == is_failed && is_past(&entry.key);
+                if is_evicted {
+                    bytes -= entry.weight();
+                    self.omitted += 1;
+                }
+                !is_evicted
+            });
+        }
+    }
+
     /// Records an attempt whose end the stage has already applied.
     pub(super) fn record(
         &mut self,
@@ -133,6 +162,14 @@ impl TaskJournal {
     ) {
         let mut entry = self.take(key, stage, note.task);
         if entry.attempts.is_empty() {
+            // A process also sends notes on tasks that were reassigned before they had started.
+            let is_quick = note.took_ms < RECORDED_AFTER_MS && note.earlier_errors == 0;
+            if is_quick
+                && !entry.is_failed
+                && matches!(outcome, AttemptOutcome::Done | AttemptOutcome::Stopped)
+            {
+                return;
+            }
             entry.earlier = note.earlier_errors;
         } else if entry.attempts.len() >= ATTEMPTS_KEPT {
             entry.attempts.remove(0);

@@ -11,6 +11,8 @@ use crate::job::scheduler::{ConcurrentStarts, ProgramSet, TaskSet};
 
 /// The maximum length of an error in a task's record.
 pub(crate) const RECORDED_ERROR_BYTES: usize = 8 << 10;
+/// An attempt that takes this long gets a record, even if it is the task's first and does not fail.
+pub(crate) const RECORDED_AFTER_MS: u64 = 10_000;
 
 /// A range of bytes in the value store.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

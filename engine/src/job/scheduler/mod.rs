@@ -34,7 +34,7 @@ pub(crate) use self::cluster::{MemberViews, Presence, ProcessView};
 pub(crate) use self::concurrent::{
     ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, StartContext, StreamItem, note_use,
 };
-use self::journal::{AttemptNotes, TaskJournal, note_of};
+use self::journal::{AttemptNotes, COMPACTION_STAGES, TaskJournal, note_of};
 use self::machines::{MachineHealth, MachineThrottle};
 use self::messages::{
     AwaitTasks, FailedAttempt, ReadStage, StageNews, StageSpec, SyncTasks, TaskOrders, ValueRef,
@@ -242,13 +242,18 @@ impl Scheduler {
 
     fn finish_if_complete(&mut self, key: &str) {
         let Some(stage) = self.stages.get_mut(key).filter(|stage| stage.finished.is_none()) else { return };
-        if stage.decided.is_none() && (stage.is_complete() || stage.has_deciding_failure()) {
+        let decides = stage.decided.is_none() && (stage.is_complete() || stage.has_deciding_failure());
+        if decides {
             (stage.decided, stage.has_changed) = (Some(self.finishes), true);
             self.finishes += 1;
         }
         if stage.is_complete() {
             (stage.finished, stage.has_changed) = (stage.decided, true);
             stage.offers.clear();
+        }
+        if decides && self.finishes.is_multiple_of(COMPACTION_STAGES) {
+            let is_past = |other: &str| other != key && self.stages.get(other).is_none_or(Stage::is_final);
+            self.extension.journal.compact(is_past);
         }
     }
 

@@ -8,7 +8,8 @@ use tokio::time::timeout;
 
 use crate::clock::{Mono, millis};
 use crate::job::scheduler::messages::{
-    AttemptNote, FailedAttempt, Payload, RECORDED_ERROR_BYTES, TaskRecord, TaskResult, ValueRef,
+    AttemptNote, FailedAttempt, Payload, RECORDED_AFTER_MS, RECORDED_ERROR_BYTES, TaskRecord, TaskResult,
+    ValueRef,
 };
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::lanes::{AttemptEnd, EndedAttempt};
@@ -32,8 +33,6 @@ const PACK_BYTES: usize = 4 << 20;
 const SAVE_INTERVAL: (Duration, u32) = (Duration::from_millis(500), 4);
 /// The number of values that are stored concurrently.
 const PUTS_IN_FLIGHT: usize = 4;
-/// An attempt that takes this long gets a record, even if it is the task's first and does not fail.
-const RECORDED_AFTER: Duration = Duration::from_secs(10);
 /// The maximum length of an error in this process's log, before escaping.
 const LOGGED_ERROR_BYTES: usize = 64 << 10;
 
@@ -158,7 +157,7 @@ impl ValuePacks {
 fn note(attempt: &TaskAttempt, end: &AttemptEnd, took: Duration) -> Option<AttemptNote> {
     let error = match end {
         AttemptEnd::Failed(error) => codec::abridge(&error.message, RECORDED_ERROR_BYTES),
-        _ if took >= RECORDED_AFTER || attempt.assignment.fence > 0 => String::new(),
+        _ if millis(took) >= RECORDED_AFTER_MS || attempt.assignment.fence > 0 => String::new(),
         _ => return None,
     };
     Some(AttemptNote {

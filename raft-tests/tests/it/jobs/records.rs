@@ -73,3 +73,26 @@ fn a_resumed_task_reports_its_fraction_and_its_time_left() {
         assert_eq!(report.tasks[0].attempts[1].fraction_done, Some(stage.partly_done));
     });
 }
+
+#[test]
+fn the_records_of_a_past_stage_shrink_in_a_job_with_many_stages() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(1, |job, _| async move {
+            let fail = |_: u32, _| async { Err::<(), _>(TaskError::permanent(traceback())) };
+            let mut results = job.run_async("fit", 0..6, fail).results();
+            while results.next().await.is_some() {}
+            drop(results);
+            let before = job.progress().await?;
+            for n in 0..64_u32 {
+                job.run_async("quick", [n], |n, _| async move { Ok(n) }).await?;
+            }
+            Ok((before, job.progress().await?))
+        })
+        .await;
+        let (before, after) = crew.result().await;
+        let sizes = [&before, &after].map(|report| serde_json::to_vec(&report.tasks).unwrap().len());
+        assert!(sizes[0] > 16_000 && sizes[1] < 3000, "{sizes:?}");
+        assert_eq!(after.tasks.len() as u64 + after.omitted_tasks, 6);
+        assert!(after.tasks[0].to_string().ends_with("ValueError: bad input"));
+    });
+}

@@ -105,3 +105,12 @@ fn tasks_count_as_reused_after_a_restart_but_not_after_a_failover() {
     let report = bench.job_report();
     assert_eq!((report.reused_tasks, report.done_tasks()), (2, 3));
 }
+
+#[test]
+fn a_quick_first_attempt_gets_no_record_even_with_a_note() {
+    let mut bench = SchedulerBench::new(1, 1);
+    assert_eq!(bench.take(1, 1), [0]);
+    let notes = vec![AttemptNote { took_ms: 5, ..AttemptNote::default() }];
+    bench.sync(1, 0, TaskUpdates { notes, ..done(0, 7) });
+    assert!(bench.job_report().tasks.is_empty());
+}
