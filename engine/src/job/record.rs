@@ -62,12 +62,16 @@ impl RecordFiles {
         let take_lock = || {
             fs::create_dir_all(&dir)?;
             let file = private_file().read(true).open(dir.join(LOCK))?;
-            file.lock_shared().map(|()| file)
+            let is_alone = file.try_lock().is_ok();
+            if is_alone {
+                file.unlock()?;
+            }
+            file.lock_shared().map(|()| (file, is_alone))
         };
-        let mut file = take_lock()?;
+        let (mut file, mut is_alone) = take_lock()?;
         // The command held the lock, and has deleted the job.
         if file.metadata()?.nlink() == 0 {
-            file = take_lock()?;
+            (file, is_alone) = take_lock()?;
         }
         let record = Self {
             dir,
@@ -75,7 +79,10 @@ impl RecordFiles {
             has_outcome: AtomicBool::new(false),
             has_ended: OnceCell::new(),
         };
-        record.set_outcome(RecordedOutcome::Running);
+        // Otherwise the outcome may belong to a running process, and the store is about to refuse this one.
+        if is_alone {
+            record.set_outcome(RecordedOutcome::Running);
+        }
         Ok(record)
     }
 
@@ -90,6 +97,7 @@ impl RecordFiles {
             "token_file": absolute(credentials.token_file.as_deref()),
             "identity": absolute(credentials.identity.as_deref()),
         });
+        self.set_outcome(RecordedOutcome::Running);
         self.write(DESCRIPTION, &description.to_string());
         drop(fs::remove_file(self.dir.join(REPORT)));
     }
@@ -156,5 +164,22 @@ impl Job {
         };
         // Another caller may be writing, in a task whose runtime no longer polls it.
         let _ = timeout(REPORT_TIMEOUT * 2, record.has_ended.get_or_init(|| write)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_outcome_is_private_and_a_second_process_does_not_reset_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(OUTCOME);
+        let first = RecordFiles::open(dir.path()).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "running\n");
+        first.set_outcome(RecordedOutcome::Finished);
+        let _second = RecordFiles::open(dir.path()).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "finished\n");
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o077, 0);
     }
 }
