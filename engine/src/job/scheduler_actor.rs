@@ -202,7 +202,9 @@ fn log(notice: Notice) {
             crate::warn!(%node, ?pause, "tasks keep failing on one machine; it gets no tasks for a while");
         }
         Notice::Blocked { stage, why } => crate::warn!(stage, why, "some tasks cannot start"),
-        Notice::Reused { tasks } => crate::alert!(tasks, "the job resumes and reuses its finished tasks"),
+        Notice::Reused { tasks } => {
+            crate::alert!(tasks, "the job resumes and reuses its finished tasks, except in revised stages");
+        }
         Notice::Retried { stage, tasks, program } => {
             let (count, first) = (tasks.count(), Vec::from_iter(tasks.iter().take(TASKS_LOGGED)));
             crate::info!(stage, program, count, ?first, "retrying failed tasks on a newer program");
