@@ -216,6 +216,22 @@ fn listed_machines_that_die_before_the_bootstrap_do_not_block_it() {
     });
 }
 
+/// `standin run` does this when a host that was lost just after the launch is replaced in the hosts file.
+#[test]
+fn machines_that_have_not_bootstrapped_accept_new_contacts_after_a_restart() {
+    on_simulated_ground(async {
+        let mut group = SpotGroup::new(World::new(1), 3);
+        group.dns.lock().unwrap().insert(3);
+        group.start(0..2).await;
+        sleep(secs(10)).await;
+        assert_eq!(group.machines.clusters(), 0);
+        (0..2).for_each(|machine| group.machines.kill(machine));
+        group.dns.lock().unwrap().remove(&3);
+        group.start(0..3).await;
+        group.all_vote(PATIENCE, "with new contacts").await;
+    });
+}
+
 #[test]
 fn a_job_with_savepoints_starts_although_several_listed_machines_never_boot() {
     on_simulated_ground(async {
