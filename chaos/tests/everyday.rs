@@ -102,6 +102,12 @@ fn jobs_keep_their_guarantees_with_misbehaving_tasks() {
     assert_campaign_covers("jobs", "15", if is_thorough() { "0..40" } else { "0..8" }, &features);
 }
 
+#[test]
+fn cancelled_jobs_resume_and_have_true_task_records() {
+    let seeds = if is_thorough() { "0..20" } else { "0..2" };
+    assert_campaign_covers("cancelled", "10", seeds, &["jobs cancelled", "task records read"]);
+}
+
 /// Runs a campaign, which must succeed and exercise each of the features.
 fn assert_campaign_covers(profile: &str, seconds: &str, seeds: &str, features: &[&str]) {
     assert_covers(
