@@ -14,11 +14,13 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
-use crate::job::Job;
+use crate::error::{CallError, Reason};
 use crate::job::cancel::is_cancellation;
 use crate::job::settings::host_name;
+use crate::job::{Job, JobError};
 use crate::lock::lock;
-use crate::peer::Peer;
+use crate::peer::job_host::JobHost;
+use crate::peer::{Peer, StartError, WaitError};
 
 const LOCK: &str = "standin-job.lock";
 const DESCRIPTION: &str = "standin-job.json";
@@ -44,6 +46,20 @@ pub(super) enum RecordedOutcome {
     Refused,
     /// `main` has returned without an outcome, as opposed to a task that has exited the process.
     Returned,
+}
+
+/// Whether the savepoint location has made the peer fail. An outage only pauses it, but errors may mention that too.
+pub(super) fn is_refusal(error: &JobError) -> bool {
+    match error {
+        JobError::Start(error) => {
+            matches!(&**error, StartError::Join(why) if JobHost::is_location_error(why))
+        }
+        JobError::Wait(WaitError::Failed(why))
+        | JobError::Call(CallError { reason: Reason::Unavailable(why), .. }) => {
+            JobHost::is_location_error(why)
+        }
+        _ => false,
+    }
 }
 
 pub(super) struct RecordFiles {
@@ -170,6 +186,14 @@ impl Job {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_outage_of_the_savepoint_location_is_not_a_refusal() {
+        let foreign = "savepoint location /saved: it belongs to another cluster";
+        assert!(is_refusal(&StartError::Join(foreign.into()).into()));
+        let outage = "this peer runs no actors until it can read the savepoint location /saved: timed out";
+        assert!(!is_refusal(&JobError::Call(crate::error::unavailable(outage))));
+    }
 
     #[test]
     fn the_outcome_is_private_and_a_second_process_does_not_reset_it() {

@@ -11,11 +11,10 @@ use crate::job::exit::exit_with_runtime;
 use crate::job::gather::gather;
 use crate::job::give_up::Watchdog;
 use crate::job::panic_exit::run_essential;
-use crate::job::record::{RecordFiles, RecordedOutcome};
+use crate::job::record::{RecordFiles, RecordedOutcome, is_refusal};
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, progress_bar, restart, signals};
 use crate::peer::Builder;
-use crate::peer::job_host::JobHost;
 
 impl Job {
     /// Starts this process's part in a job, with [`Settings`] from the command line, the environment or a file.
@@ -95,9 +94,8 @@ impl Job {
         let record =
             described.builder.chosen_data_dir().and_then(|dir| RecordFiles::open(&dir).ok()).map(Arc::new);
         let begun = begin(described, record.clone(), thread).await;
-        if let (Some(record), Err(error @ (JobError::Start(_) | JobError::Wait(_) | JobError::Call(_)))) =
-            (record, &begun)
-            && JobHost::is_location_error(&error.to_string())
+        if let (Some(record), Err(error)) = (record, &begun)
+            && is_refusal(error)
         {
             record.set_outcome(RecordedOutcome::Refused);
         }

@@ -58,7 +58,7 @@ impl Builder {
 impl JobHost<'_> {
     /// Whether the error with which a peer has failed comes from its savepoint location.
     pub(crate) fn is_location_error(error: &str) -> bool {
-        error.contains(LOCATION_PROBLEM)
+        error.starts_with(LOCATION_PROBLEM)
     }
 
     /// The number of machines that have joined. Members that have died since count.
