@@ -11,8 +11,6 @@ use standin::identity::Token;
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 /// The launcher keeps an `ssh` process and its pipes open for each host.
 const MAX_HOSTS: usize = 200;
-/// MPICH writes a number of processes as `HOST:N`. SSH servers do not use ports up to this one.
-const MAX_PROCESS_COUNT: u16 = 20;
 /// Open MPI's options for the number of processes. They are ignored, because one process uses all cores.
 const PROCESS_COUNT_OPTIONS: [&str; 3] = ["slots", "max_slots", "max-slots"];
 
@@ -33,7 +31,7 @@ pub struct HostEntry {
 }
 
 impl HostEntry {
-    /// Advice after a failed login, if the port may be meant as a number of processes.
+    /// Advice after a failed login, if the port may be meant as a number of processes, as in MPICH.
     pub fn port_hint(&self) -> &'static str {
         if self.port.is_some_and(|port| port != 22 && port <= 512) {
             " (the number after the colon is the SSH port; remove it if it is a number of processes)"
@@ -124,11 +122,10 @@ fn destination(word: &str) -> Result<HostEntry, String> {
     }
     let port = port
         .map(|port| port.parse().ok().filter(|port| *port > 0).ok_or_else(|| invalid("has an invalid port")));
-    let is_count = |port: &u16| *port <= MAX_PROCESS_COUNT && !word.starts_with("ssh://");
     Ok(HostEntry {
         user: user.map(Into::into),
         name: name.into(),
-        port: port.transpose()?.filter(|port| !is_count(port)),
+        port: port.transpose()?,
         ..HostEntry::default()
     })
 }
@@ -173,10 +170,10 @@ mod tests {
     }
 
     #[test]
-    fn the_process_counts_of_mpi_are_ignored() {
-        assert_eq!(labels(b"a:4\na:2\nb slots=4 max_slots=8\nssh://c:4"), ["a", "b", "c:4"]);
+    fn the_process_counts_of_mpi_are_ignored_or_explained() {
+        assert_eq!(labels(b"a:4\nb slots=4 max_slots=8"), ["a:4", "b"]);
         let has_hint = |line| !parse(line).unwrap()[0].port_hint().is_empty();
-        assert_eq!(["a:64", "a:22", "a:2222"].map(has_hint), [true, false, false]);
+        assert_eq!(["a:4", "a:64", "a:22", "a:2222"].map(has_hint), [true, true, false, false]);
     }
 
     #[test]
