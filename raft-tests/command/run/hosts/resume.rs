@@ -89,3 +89,20 @@ fn soak_needs_sshd_a_host_that_is_lost_before_the_cluster_forms_can_be_replaced(
     lab.desk.write("go", "");
     lab.start(&[]).exits(0, &["restarting the processes", "[a] sum 285\n", "[c] sum 285\n"]);
 }
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_program_that_records_no_outcome_can_run_again_and_loses_no_data() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a");
+    // The launcher sees the same of a program that uses an earlier release.
+    lab.desk.write_program(
+        "mkdir -p \"$STANDIN_DATA_DIR\"; cd \"$STANDIN_DATA_DIR\"; touch lock; printf x >>runs; echo \"<$(cat runs)>\"",
+    );
+    lab.start(&[]).exits(0, &["[a] <x>", "data stays on the hosts"]);
+    let output = lab.start(&["--env", "SEED=2"]).exits(0, &["starting a new job", "[a] <x>"]);
+    let name = output.split_once("with --name ").unwrap().1.lines().next().unwrap();
+    lab.start(&["--name", name, "--resume"]).exits(0, &["[a] <xx>"]);
+    lab.start(&["--name", name, "--stop", "--discard"]).exits(0, &["[a] deleted the finished job"]);
+    assert!(lab.holds_job(0));
+}

@@ -6,7 +6,8 @@
 #   token, settings.toml, bin/NUMBER/, data/, stdout, stderr
 #   identity         the job's id, and a hash of its arguments
 #   started          a hash of the process's variables, and its contacts
-#   reported         exists if a launcher has delivered the output of the finished job, and has kept the job
+#   reported         exists if a launcher has delivered the output of the finished job, and has kept the job; contains
+#                    that launcher's exit status
 #   numbers          the number of each program file that the job has had
 #   previous         the earlier content of `job`, while a roll has not accepted the new program
 #   draining         exists if a roll drains the process, which must be restarted afterwards
@@ -77,7 +78,7 @@ inspect() {
     reply started "$(content started)"
     # `vacate` removes the lock file, but not the directories of the store.
     [ -z "$(ls -d "$dir/data/lock" "$dir"/data/*/ 2>/dev/null)" ] || reply data
-    [ ! -e "$dir/reported" ] || reply reported
+    [ ! -e "$dir/reported" ] || reply reported "$(content reported)"
     reply stderr "$(size stderr)"
     ! is_running || reply running
     [ ! -e "$dir/stopped" ] || reply stopped
@@ -243,9 +244,23 @@ stop() {
     halt "$1"
 }
 
+# keep_finished STATUS
 keep_finished() {
     stop TERM
-    ! is_ours || : >"$dir/reported"
+    ! is_ours || echo "$1" >"$dir/reported"
+}
+
+# Gives the job another name, so that a new job can have this one.
+set_aside() {
+    lock && is_ours || return 0
+    ! is_running || fail "another command has resumed the job"
+    aside=$base-$(printf %.8s "$id")
+    (base=$aside && umask 077 && mkdir -p "$base" && check_owner) || exit 1
+    mv "$dir" "$aside/" && mkdir -m 700 "$dir" || exit 1
+    for shared in ended kept; do
+        [ ! -e "$aside/${dir##*/}/$shared" ] || mv "$aside/${dir##*/}/$shared" "$dir/" || exit 1
+    done
+    reply "${aside##*/}"
 }
 
 # halt SIGNAL: sends SIGKILL after 30 seconds, and returns when the program has exited.

@@ -111,6 +111,8 @@ impl ListedHost<'_> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostPlan {
     StartNew,
+    /// Keep the job of a successful run under another name, and start a new one.
+    SetAside,
     /// Follow the running processes, and start the missing ones.
     Attach,
     /// Start the processes again on their data.
@@ -185,6 +187,11 @@ fn decide_on_hosts(
         return refuse(&why, &[OtherName, Discard]);
     }
     let holders = JobHolders(held.map(|(_, host, job)| (host, job)).collect());
+    // A run that has exited with status 0 must not block the next one, even if its job could not be deleted.
+    let are_idle = hosts.iter().all(|host| host.survey.is_some_and(|host| !host.is_running));
+    if wanted.intent == RunIntent::Run && are_idle && holders.any(|host| host.reported == Some(0)) {
+        return Ok(HostPlan::SetAside);
+    }
     let parts = fingerprint_parts(fingerprint);
     // An earlier release has stored only the fingerprint, which does not separate the arguments from the settings.
     let has_arguments = holders.any(|host| host.identity.as_ref() == Some(&wanted.identity))
@@ -207,7 +214,7 @@ fn run(
 ) -> Result<HostPlan, RunRefusal> {
     use RunRemedy::{Discard, Resume, Roll};
     // The user may expect a new job, and would take the old result for a new one.
-    if holders.any(|host| host.is_reported) {
+    if holders.any(|host| host.reported.is_some()) {
         return refuse("the hosts still hold the finished job of an earlier run", &[Resume, Discard]);
     }
     if let Some(outcome) = holders.outcome() {
@@ -238,7 +245,7 @@ fn resume(hosts: &[ListedHost<'_>], holders: &JobHolders<'_>, parts: (&str, &str
             .is_none_or(|host| !host.is_running || host.environment.as_ref() == Some(&listed.environment))
     };
     // A process that is still running after the job has finished may be saving the result.
-    let is_saving = is_running && !holders.any(|host| host.is_reported);
+    let is_saving = is_running && !holders.any(|host| host.reported.is_some());
     match holders.outcome() {
         Some(RunEnd::Finished) if is_saving || (is_unchanged && hosts.iter().all(has_succeeded)) => {
             HostPlan::Collect(RunEnd::Finished)

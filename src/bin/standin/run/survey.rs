@@ -40,8 +40,8 @@ pub struct HostSurvey {
     contacts: Vec<IpAddr>,
     /// Whether a peer has opened the data directory.
     pub has_data: bool,
-    /// Whether a launcher has delivered the output of the finished job, and has kept the job.
-    pub is_reported: bool,
+    /// The exit status of a launcher that has delivered the output of the finished job, and has kept the job.
+    pub reported: Option<u8>,
 }
 
 impl HostSurvey {
@@ -71,7 +71,7 @@ impl HostSurvey {
                     this.contacts = words.filter_map(|word| word.parse().ok()).collect();
                 }
                 "data" => this.has_data = true,
-                "reported" => this.is_reported = true,
+                "reported" => this.reported = Some(value.parse().unwrap_or(1)),
                 _ => {}
             }
         }

@@ -1,7 +1,7 @@
 //! The decision tables: what is held against what the user types.
 //!
 //! A cell is `N` (new job), `A` (attach), `R` (resume), `S` (stop and resume), `C` (collect a result), `F` (report a
-//! failure), `O` (roll) or `-` (refuse).
+//! failure), `O` (roll), `K` (keep it under another name, and start a new job) or `-` (refuse).
 
 use super::RunIntent::{Resume, Roll, Run};
 use super::*;
@@ -48,7 +48,8 @@ fn survey(state: &str) -> Option<HostSurvey> {
         "finished" => "status 0 true finished",
         "undelivered" => "stopped;status 0 true finished",
         "unsaved" => "status 1 true finished",
-        "kept-result" => "stopped;reported;status 0 true finished",
+        "kept-result" => "stopped;reported 1;status 0 true finished",
+        "kept-success" => "stopped;reported 0;status 0 true",
         // An earlier release has left these.
         "old-running" => "identity;started;running",
         "old-failure" => "identity;started;stopped;status 70 true",
@@ -89,6 +90,11 @@ const HOST_TABLE: &str = "\
     kept-result   finished      ------ CCRR-R ------
     kept-result   running       ------ SSSS-S ------
     kept-result   down          ------ RRRR-R ------
+    kept-success  kept-success  KKKKKK RRRR-R ------
+    kept-success  rebooted      KKKKKK RRRR-R ------
+    kept-success  empty         KKKKKK RRRR-R ------
+    kept-success  running       ------ SSSS-S ------
+    kept-success  down          ------ RRRR-R ------
     old-running   old-running   AA---- SS-S-S OO-O--
     old-failure   old-failure   RR---- RR-R-R ------
     old-result    old-result    CC-C-- RR-R-R ------";
@@ -116,6 +122,7 @@ fn every_cell_of_the_table_for_hosts_has_its_plan() {
         for states in [[words[0], words[1]], [words[1], words[0]]] {
             let letter = |intent, change| match decide(states, intent, change) {
                 Ok(HostPlan::StartNew) => 'N',
+                Ok(HostPlan::SetAside) => 'K',
                 Ok(HostPlan::Attach) => 'A',
                 Ok(HostPlan::Resume) => 'R',
                 Ok(HostPlan::Restart) => 'S',
@@ -148,6 +155,7 @@ fn no_plan_replaces_a_job_or_reuses_the_results_of_other_arguments() {
     for_all_cells(|states, intent, change| {
         let is_safe = match decide(states, intent, change) {
             Ok(HostPlan::StartNew) => states == ["empty"; 2],
+            Ok(HostPlan::SetAside) => intent == Run && states.contains(&"kept-success"),
             Ok(plan) => change != Arguments && (plan != HostPlan::Restart || intent == Resume),
             Err(refusal) => refusal.remedies.first().is_some_and(|first| *first != RunRemedy::Discard),
         };

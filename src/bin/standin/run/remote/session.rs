@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
 
+use futures_util::future::join_all;
 use standin::identity::Token;
 
 use super::roll::ClusterLink;
@@ -49,10 +50,38 @@ impl Fleet {
         Ok(plan)
     }
 
+    /// Renames the job on every host. All hosts are marked first, so the next run completes an interrupted renaming.
+    async fn set_aside(&self, surveys: &Surveys) -> Result<(), String> {
+        let Some(job) = surveys.iter().flatten().find_map(|host| host.job.as_ref()) else { return Ok(()) };
+        let mut replies = vec![];
+        for words in [&["keep_finished", "0"][..], &["set_aside"]] {
+            replies = join_all(self.hosts.iter().map(|host| self.ssh.call(host, &job.id, words))).await;
+            self.expect_all(
+                "nothing was started, because the job of an earlier run cannot be renamed",
+                &replies,
+            )?;
+        }
+        if let Some(name) = replies.iter().flatten().flatten().next() {
+            self.console.notify(&format!(
+                "the results of an earlier run stay unused on the hosts. To use them or to delete them, add --resume \
+                 or --stop --discard to that run's command, with --name {name}"
+            ));
+        }
+        Ok(())
+    }
+
     pub async fn run(self, program: JobProgram, port: u16, order: &RunOrder<'_>) -> Result<RunEnd, String> {
-        let (fingerprint, surveys) = (program.fingerprint(port)?, self.survey(order.discards).await);
-        let plan = self.plan(&surveys, &program, &fingerprint, order.intent);
-        let plan = plan.map_err(|why| format!("nothing was started: {why}"))?;
+        let (fingerprint, mut surveys) = (program.fingerprint(port)?, self.survey(order.discards).await);
+        let decide = |surveys: &Surveys| {
+            let plan = self.plan(surveys, &program, &fingerprint, order.intent);
+            plan.map_err(|why| format!("nothing was started: {why}"))
+        };
+        let mut plan = decide(&surveys)?;
+        if plan == HostPlan::SetAside {
+            self.set_aside(&surveys).await?;
+            surveys = self.survey(false).await;
+            plan = decide(&surveys)?;
+        }
         let (job, token) = job_for(&surveys, fingerprint, order.token_file)?;
         let outcome = if let HostPlan::Collect(outcome) = &plan { Some(outcome.clone()) } else { None };
         let labels = self.hosts.iter().map(HostEntry::label).collect();
@@ -80,7 +109,7 @@ impl Fleet {
                     // The other command may have resumed the job already.
                     RunEnd::Stopped => {}
                     RunEnd::Finished | RunEnd::FailedAfterFinish if delivered.is_ok() => {
-                        launcher.on_reachable_hosts(&["keep_finished"]).await;
+                        launcher.on_reachable_hosts(&["keep_finished", &end.exit_status().to_string()]).await;
                     }
                     _ => launcher.on_reachable_hosts(&["stop", "TERM"]).await,
                 }
@@ -127,6 +156,9 @@ impl HostLauncher {
             HostPlan::StartNew => {
                 console.notify(&format!("starting a new job on {hosts}; {hint}"));
                 return self.install_everywhere().await;
+            }
+            HostPlan::SetAside => {
+                return Err("another command has changed the hosts; run this one again".into());
             }
             HostPlan::Collect(_) => {
                 let origin = if differs { ", which comes from another build of the program" } else { "" };
