@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{Lab, pids};
+use super::{Lab, disconnect, pids};
 use crate::job_process::{Signal, wait_until};
 
 #[test]
@@ -35,7 +35,12 @@ fn needs_sshd_files_reach_a_replaced_host_and_the_job_is_kept_until_its_output_h
 
     fs::remove_dir_all(lab.desk.path("out")).unwrap();
     lab.start(&[]).exits(1, &["add --output DIR"]);
-    lab.start(&options).exits(0, &["fetched 7 files into out", "differs between hosts", "such as ./stray"]);
+    // Each host writes other files, and only the hosts can tell this launcher of the lost disk.
+    let lost = "may be incomplete, because the files of 1 host are missing";
+    lab.start(&options)
+        .exits(1, &["fetched 7 files into out", "differs between hosts", "such as ./stray", lost]);
+    assert!((0..3).all(|at| lab.holds_job(at)));
+    lab.start(&["--stop", "--discard"]).exits(0, &[]);
     assert_eq!(["out/same", "out/a\nä", "out/b\nä", "out/c\nä"].map(read), ["first\n"; 4]);
     assert_eq!(fs::read_dir(lab.desk.path("out")).unwrap().count(), 7);
     assert!(!(0..3).any(|at| lab.holds_job(at) || lab.job_dir(at).join("work").exists()));
@@ -52,4 +57,35 @@ fn needs_sshd_the_error_log_is_rotated_without_a_launcher() {
     fs::File::options().append(true).open(&log).unwrap().set_len(20 << 20).unwrap();
     wait_until("the log is rotated", || fs::metadata(&log).unwrap().len() < 1 << 20);
     assert_eq!(fs::metadata(old).unwrap().len(), 16 << 20);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_result_that_every_process_writes_arrives_despite_an_unreachable_host() {
+    let mut lab = Lab::new();
+    lab.desk.prepend_to_program("export TEST_RESULT_FILE=out/sum");
+    let run = lab.start(&["--output", "out"]);
+    pids(&run);
+    lab.servers[0] = None;
+    disconnect(&run);
+    lab.desk.write("go", "");
+    run.exits(0, &["[a] cannot deliver its files", "the files of 1 host are missing"]);
+    assert_eq!(lab.desk.read("out/sum"), "285");
+    assert!((0..3).all(|at| lab.holds_job(at)));
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_the_files_of_a_host_that_is_no_longer_listed_are_missed() {
+    let lab = Lab::new();
+    let options = ["--output", "out"];
+    lab.desk.prepend_to_program("touch \"out/${HOME##* }\"");
+    pids(&lab.start(&options));
+    lab.desk.write("go", "");
+    wait_until("the job finishes", || (0..3).all(|at| lab.job_dir(at).join("status").exists()));
+    lab.desk.write("hosts", "a\nb");
+    lab.start(&options).exits(1, &["fetched 2 files", "the output may be incomplete"]);
+    lab.desk.write("hosts", "a\nb\nc");
+    lab.start(&options).exits(0, &["fetched 3 files"]);
+    assert!(!(0..3).any(|at| lab.holds_job(at)));
 }

@@ -4,6 +4,7 @@
 #   work/ID/set-DIGEST/ready    written after the setup; contains the relative path of the output directory, if any
 #   work/ID/program-HASH        a link to the set of the program whose fingerprint starts with HASH
 #   work/ID/current             a link to the set that holds the job's output
+#   work/ID/disk, disks         the random id of this copy of the job's directory, and the ids of all known copies
 #   kept/                       the other files that jobs have written to a working directory; never deleted
 #   setup.log                   the output of the last setup command
 
@@ -114,12 +115,26 @@ for file; do
     [ "$(stat -L -c "%s %a %y" "$file")" = "$before" ] || { echo "$file is still being written" >&2; exit 1; }
 done'
 
+# exchange_disks IDS: adds to the list of the disks that may hold output, and replies with the whole list.
+exchange_disks() {
+    lock && is_ours || return 0
+    mkdir -p "$dir/work/$id" && cd "$dir/work/$id" || exit 1
+    [ -s disk ] || cut -c 1-8 /proc/sys/kernel/random/uuid >disk || exit 1
+    for disk in $1 $(cat disk); do
+        grep -q -s -F -e "$disk" disks || printf ' %s' "$disk" >>disks || exit 1
+    done
+    sync disk disks 2>/dev/null
+    reply "$(cat disks)"
+}
+
 # send_output KNOWN_HASHES
 send_output() {
     if ! lock || ! is_ours; then
         ! has_ended || reply removed
         return 0
     fi
+    reply disks "$(content "work/$id/disks")"
+    reply disk "$(content "work/$id/disk")"
     other=$(for old in "$dir/work/$id"/set-*; do written "$old" -print; done 2>/dev/null | head -n 1)
     [ -z "$other" ] ||
         reply notice "files outside --output, such as $other, are not fetched; deleting the job moves them to $dir/kept"

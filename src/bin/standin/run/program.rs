@@ -16,6 +16,7 @@ use tempfile::TempDir;
 
 use super::files::PackedFiles;
 use super::plan::{RunIntent, WantedJob};
+use super::settings_file::is_off;
 
 /// Passes a digest of the program's own variables to the job, which treats it as one of the program's arguments.
 const DIGEST_VARIABLE: &str = "STANDIN_RUN_VARIABLES";
@@ -226,6 +227,10 @@ impl JobProgram {
                 value
             });
         }
+    }
+
+    pub fn has_savepoints(&self) -> bool {
+        self.variables.get("STANDIN_SAVEPOINTS").is_some_and(|location| !is_off(location))
     }
 
     pub fn dir(&self) -> &Path {

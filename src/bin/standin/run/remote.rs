@@ -3,10 +3,12 @@
 //! The hosts hold all state of the job, including its token, so any launcher can take over. Every function of
 //! `host.sh` is idempotent, because connections fail at any time and several launchers may be attached.
 
+mod disks;
 mod roll;
 mod session;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -133,6 +135,8 @@ struct HostLauncher {
     /// Whether each host gets this command's program and settings when it is first reached.
     updates_hosts: bool,
     slots: RefCell<Vec<HostSlot>>,
+    /// The ids of all disks on which the job may have written output files.
+    disks: RefCell<BTreeSet<String>>,
     /// The number of `program`.
     number: u64,
     numbers: ProgramNumbers,
@@ -257,6 +261,7 @@ impl HostLauncher {
         if self.has_ended {
             return Ok(vec![]);
         }
+        self.register_disk(slot).await?;
         let unknown = || SshError::Failed("its address is unknown; add address=IP to the hosts file".into());
         let start = self.start_call(slot, survey.address.ok_or_else(unknown)?)?;
         // The subshell releases the locks before the logs are followed.

@@ -81,11 +81,15 @@ fn as_variable(value: &Value) -> Option<String> {
     }
 }
 
+/// Whether this value of `savepoints` disables them.
+pub fn is_off(location: &str) -> bool {
+    ["", "off", "false", "no", "none"].iter().any(|off| location.trim().eq_ignore_ascii_case(off))
+}
+
 /// Resolves a relative directory against the file's directory, as a program does.
 fn resolve(location: String, file: &Path) -> Result<String, String> {
     let is_url = location.split('/').next().is_some_and(|first| first.contains(':'));
-    let is_off = ["off", "false", "no", "none"].iter().any(|off| location.eq_ignore_ascii_case(off));
-    if is_url || is_off || location.starts_with(['~', '$']) {
+    if is_url || is_off(&location) || location.starts_with(['~', '$']) {
         return Ok(location);
     }
     let path = std::path::absolute(file.with_file_name(location)).map_err(|e| e.to_string())?;

@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 use tempfile::TempDir;
 
 use super::{PackedFiles, output_path};
+use crate::run::program::JobProgram;
 use crate::run::remote::Fleet;
 use crate::run::ssh::{SshError, SshSession, shell_line};
 use crate::screen::count;
@@ -53,6 +54,25 @@ impl OutputFile {
         };
         Some((file, name_bytes))
     }
+}
+
+/// What one host has delivered.
+#[derive(Default)]
+struct HostOutput {
+    files: Vec<OutputFile>,
+    disk: String,
+    /// The disks that the job has used, as far as this host knows.
+    known_disks: Vec<String>,
+}
+
+/// Whether there are files, and several hosts have each of them. That is so if every process writes the whole result,
+/// but not if tasks write the files.
+fn is_replicated(files: &[OutputFile]) -> bool {
+    let mut copies = BTreeMap::new();
+    for file in files {
+        *copies.entry((&file.path, &file.hash)).or_insert(0_usize) += 1;
+    }
+    copies.into_values().min().is_some_and(|fewest| fewest > 1)
 }
 
 /// Chooses the local path of each distinct version of a file. The newest version keeps its name, because an older one
@@ -126,36 +146,38 @@ struct OutputFetch<'a> {
 
 impl OutputFetch<'_> {
     /// Returns all files of a host, or none.
-    async fn download(&self, slot: usize) -> Result<Vec<OutputFile>, SshError> {
+    async fn download(&self, slot: usize) -> Result<HostOutput, SshError> {
         let host = &self.fleet.hosts[slot];
         let known = Vec::from_iter(self.known.keys().map(String::as_str)).join(" ");
         let mut session = self.fleet.ssh.open(host, self.id, &shell_line(["send_output", &known])?).await?;
         let failed = |why: &str| SshError::Failed(why.into());
-        let mut files = vec![];
+        let mut output = HostOutput::default();
         while let Some(reply) = session.next_reply().await? {
             match (reply.split_once(' ').unwrap_or((&reply, "")), &self.downloads) {
                 (("notice", text), _) => self.fleet.console.notify(&format!("[{}] {text}", host.label())),
+                (("disk", id), _) => output.disk = id.into(),
+                (("disks", ids), _) => output.known_disks = ids.split_whitespace().map(Into::into).collect(),
                 (("removed", _), Some(_)) => {
                     return Err(failed("another command has fetched or discarded the files"));
                 }
                 (("file", _), None) => return Err(failed("the job has output files; add --output DIR")),
-                (("file", _), _) if files.len() == MAX_FILES_PER_HOST => {
+                (("file", _), _) if output.files.len() == MAX_FILES_PER_HOST => {
                     return Err(failed(
                         "there are too many files; copy them from the job's directory with rsync",
                     ));
                 }
                 (("file", header), Some(dir)) => {
-                    let download = dir.path().join(format!("{slot}-{}", files.len()));
+                    let download = dir.path().join(format!("{slot}-{}", output.files.len()));
                     let Some(file) = self.receive_file(&mut session, header, download).await? else {
                         session.finish().await?;
                         return Err(failed("the copy of a file is incomplete"));
                     };
-                    files.push(OutputFile { host: host.label(), ..file });
+                    output.files.push(OutputFile { host: host.label(), ..file });
                 }
                 _ => {}
             }
         }
-        session.finish().await.map(|_| files)
+        session.finish().await.map(|_| output)
     }
 
     /// Returns `None` if the connection ends first.
@@ -181,10 +203,10 @@ impl OutputFetch<'_> {
     }
 
     /// Every process usually writes the same result, so the first host is asked before the others.
-    async fn download_all(&mut self, slots: &[usize]) -> Vec<Result<Vec<OutputFile>, SshError>> {
+    async fn download_all(&mut self, slots: &[usize]) -> Vec<Result<HostOutput, SshError>> {
         let Some((first, others)) = slots.split_first() else { return vec![] };
         let first = self.download(*first).await;
-        let mut by_size = Vec::from_iter(first.iter().flatten());
+        let mut by_size = Vec::from_iter(first.iter().flat_map(|output| &output.files));
         by_size.sort_by_key(|file| file.bytes);
         let largest = by_size.into_iter().rev().take(KNOWN_CONTENTS);
         self.known = largest.map(|file| (file.hash.clone(), file.download.clone())).collect();
@@ -194,13 +216,15 @@ impl OutputFetch<'_> {
 
 impl Fleet {
     /// Fetches what the hosts can deliver. After an error, files may be missing, so the job must not be deleted.
+    /// `disks` are those that the job has used. Returns false if a host was unreachable, which also forbids that.
     pub async fn fetch_output(
         &self,
         id: &str,
-        files: Option<&PackedFiles>,
+        program: &JobProgram,
+        mut disks: BTreeSet<String>,
         is_reachable: impl Fn(usize) -> bool,
-    ) -> Result<(), String> {
-        let dir = files.and_then(|files| files.arguments.output.as_deref());
+    ) -> Result<bool, String> {
+        let dir = program.files.as_ref().and_then(PackedFiles::output);
         let downloads = dir.map(|dir| {
             self.console.notify(&format!("fetching the output into {}", dir.display()));
             let downloads = fs::create_dir_all(dir).and_then(|()| TempDir::with_prefix_in(".standin-", dir));
@@ -211,14 +235,21 @@ impl Fleet {
         let slots = Vec::from_iter((0..self.hosts.len()).filter(|slot| dir.is_some() || is_reachable(*slot)));
         let mut files = vec![];
         let mut failures = vec![];
+        let mut delivered = BTreeSet::new();
+        let mut unreachable = 0;
         for (slot, result) in slots.iter().zip(fetch.download_all(&slots).await) {
             let label = self.hosts[*slot].label();
             match result {
-                Ok(more) => files.extend(more),
+                Ok(output) => {
+                    files.extend(output.files);
+                    disks.extend(output.known_disks);
+                    delivered.insert(output.disk);
+                }
                 Err(SshError::Failed(why)) => failures.push(format!("{label}: {why}")),
-                Err(SshError::Unreachable(why)) => failures.push(format!(
-                    "{label}: {why}. If the host is permanently lost, remove it from the hosts file"
-                )),
+                Err(SshError::Unreachable(why)) => {
+                    unreachable += 1;
+                    self.console.notify(&format!("[{label}] cannot deliver its files: {why}"));
+                }
             }
         }
         if let Some(dir) = dir {
@@ -226,10 +257,48 @@ impl Fleet {
             store(&names, dir)?;
             self.report_fetched(&names, dir);
         }
-        if failures.is_empty() {
-            return Ok(());
+        if !failures.is_empty() {
+            return Err(format!(
+                "cannot fetch the output files of these hosts:\n  {}",
+                failures.join("\n  ")
+            ));
         }
-        Err(format!("cannot fetch the output files of these hosts:\n  {}", failures.join("\n  ")))
+        if dir.is_some() || !disks.is_empty() {
+            self.check_complete(&files, disks.difference(&delivered).count().max(unreachable), program)?;
+        }
+        Ok(unreachable == 0)
+    }
+
+    /// `missing` is the number of the job's disks that have delivered nothing.
+    fn check_complete(
+        &self,
+        files: &[OutputFile],
+        missing: usize,
+        program: &JobProgram,
+    ) -> Result<(), String> {
+        let hosts = count(missing as u64, "host", "hosts");
+        let cause = format!("the files of {hosts} are missing (unreachable, replaced, or no longer listed)");
+        match (missing, is_replicated(files)) {
+            (0, false) if program.has_savepoints() => self.console.notify(
+                "savepoints contain no output files. If this job continues an earlier run from a savepoint, the files \
+                 that tasks wrote in that run were not fetched",
+            ),
+            (0, _) => {}
+            (_, true) => self.console.notify(&format!(
+                "{cause}. Several hosts have written each fetched file, so the output is complete unless a task \
+                 writes files too"
+            )),
+            (_, false) => {
+                return Err(format!(
+                    "the output may be incomplete, because {cause}\n  \
+                     - if the files still exist, list their host, and run the command again when it is reachable\n  \
+                     - if you have all that you need, delete the job with --stop --discard\n  \
+                     - to compute everything again, use --discard. Files that are written after job.finish survive \
+                     the loss of a host"
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn report_fetched(&self, names: &BTreeMap<PathBuf, &OutputFile>, dir: &Path) {
@@ -271,6 +340,20 @@ mod tests {
         let expected =
             "d/e=nested d.from-a=file log=whole log.from-a=unrelated log.from-a.from-a=partial same=x";
         assert_eq!(names.join(" "), expected);
+    }
+
+    #[test]
+    fn the_output_is_replicated_only_if_every_version_of_every_file_has_a_second_copy() {
+        let file = |(path, hash): (&str, &str)| OutputFile {
+            path: path.into(),
+            hash: hash.into(),
+            ..OutputFile::default()
+        };
+        let check = |files: &str| {
+            is_replicated(&Vec::from_iter(files.split(' ').filter_map(|word| word.split_once('=')).map(file)))
+        };
+        assert!(check("a=1 a=1 b=2 b=2 b=2"));
+        assert_eq!(["", "a=1", "a=1 a=2", "a=1 a=1 b=1"].map(check), [false; 4]);
     }
 
     #[test]

@@ -24,11 +24,17 @@ const READ_BYTES: usize = 64 * 1024;
 
 /// A snapshot of the sent files, so that a host which is replaced hours later gets the same ones as the others.
 pub struct PackedFiles {
-    pub(super) arguments: FileArguments,
+    arguments: FileArguments,
     archive: PathBuf,
     /// Covers the files, the setup command and the name of the output directory. It is part of the fingerprint that
     /// hosts store, so later releases must compute the same one.
     pub digest: String,
+}
+
+impl PackedFiles {
+    pub fn output(&self) -> Option<&Path> {
+        self.arguments.output.as_deref()
+    }
 }
 
 impl FileArguments {

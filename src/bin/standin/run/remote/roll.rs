@@ -74,6 +74,7 @@ impl Fleet {
             ended: vec![],
             has_ended: false,
             updates_hosts: false,
+            disks: RefCell::default(),
             slots: RefCell::new(hosts.iter().map(|(_, host)| HostSlot::new(Some(host))).collect()),
             number,
             numbers,

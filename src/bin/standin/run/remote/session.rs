@@ -96,14 +96,16 @@ impl Fleet {
             ended: ended_jobs(&surveys),
             has_ended: outcome.is_some(),
             updates_hosts: order.intent == RunIntent::Resume && outcome.is_none(),
+            disks: RefCell::default(),
             slots: RefCell::new(surveys.iter().map(|survey| HostSlot::new(survey.as_ref().ok())).collect()),
         });
         launcher.begin(&plan, &surveys, &token).await?;
+        launcher.share_disks().await;
         let mut supervisor = JobSupervisor::new(labels, plan != HostPlan::StartNew, outcome);
         let console = &launcher.fleet.console;
         let end = supervise(&mut supervisor, &launcher, &token, console, std::future::pending).await;
         let delivered = console.flush().await.and(launcher.fetch_output(&end).await);
-        match supervisor.reason_to_keep(delivered.is_ok()) {
+        match supervisor.reason_to_keep(delivered == Ok(true)) {
             Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => {
                 match end {
                     // The other command may have resumed the job already.
@@ -121,7 +123,7 @@ impl Fleet {
             }
             _ => launcher.on_reachable_hosts(&["discard"]).await,
         }
-        delivered.map(|()| end)
+        delivered.map(|_| end)
     }
 }
 
@@ -190,12 +192,13 @@ impl HostLauncher {
         Ok(())
     }
 
-    async fn fetch_output(&self, end: &RunEnd) -> Result<(), String> {
+    /// Returns whether every host has delivered its files.
+    async fn fetch_output(&self, end: &RunEnd) -> Result<bool, String> {
         if !matches!(end, RunEnd::Finished | RunEnd::FailedAfterFinish) {
-            return Ok(());
+            return Ok(false);
         }
         let is_reachable = |slot: usize| self.slots.borrow()[slot].is_reachable;
-        self.fleet.fetch_output(&self.job.id, self.program.files.as_ref(), is_reachable).await
+        self.fleet.fetch_output(&self.job.id, &self.program, self.disks.take(), is_reachable).await
     }
 
     /// False only if every host shows that no peer has opened its data directory.
