@@ -81,10 +81,14 @@ fn a_later_run_with_the_same_token_continues_from_the_savepoints() {
     start(&["-n", "2", "--token-file", "job.token"]).exits(0, &["[2] sum 285\n"]);
     // The last task would now wait indefinitely, so the result can only come from a savepoint.
     fs::remove_file(desk.path("go")).unwrap();
-    start(&["-n", "1", "--token-file", "job.token"]).exits(0, &["[1] sum 285\n"]);
-    let changed = start(&["-n", "1", "--token-file", "job.token", "--env", "RATE=2"]);
+    start(&["-n", "1", "--token-file", "job.token"]).exits(0, &["[1] sum 285\n", "its results are reused"]);
+    // Only the job's token gets as far as the comparison of the arguments.
+    let settings = desk.read("standin.toml");
+    desk.write("standin.toml", &format!("{settings}token-file = 'job.token'"));
+    let changed = start(&["-n", "1", "--env", "RATE=2"]);
     let output = changed.exits(1, &["cannot run: the stored job was started with other arguments"]);
     assert!(!output.contains("sum 285") && !output.contains("restarting it"), "{output}");
+    desk.write("standin.toml", &settings);
     let other = start(&["-n", "1"]);
     other.expect("add --token-file FILE", 1);
     other.expect("belongs to another job", 1);

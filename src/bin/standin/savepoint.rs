@@ -107,7 +107,7 @@ fn open(location: &str) -> Result<Location, String> {
 }
 
 /// Removes quotes and expands the home directory, as a job does with the same setting.
-fn expanded(location: &str, home: Option<String>) -> String {
+pub fn expanded(location: &str, home: Option<String>) -> String {
     let text = location.trim();
     let within = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
     let text = within('"').or_else(|| within('\'')).map_or(text, str::trim);

@@ -106,7 +106,8 @@ async fn open_job(
                 count(earlier as u64, "earlier run", "earlier runs")
             ));
         }
-        let (token, job) = (job_token(order.token_file, None)?, LockedRunDir::create(&parent).await?);
+        let (token, job) =
+            (job_token(order.token_file, program.token.clone())?, LockedRunDir::create(&parent).await?);
         token.save(job.path.join("token")).map_err(|e| e.to_string())?;
         (job, token)
     };

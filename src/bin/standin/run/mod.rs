@@ -161,7 +161,7 @@ fn new_token() -> Result<Token, String> {
     Token::generate().map_err(|e| format!("cannot create a token: {e}"))
 }
 
-/// The token of a run: that of the job on the hosts, or else the one in `file`, or else a new one. Afterwards, `file`
+/// The token of a run: the `existing` one, or else the one in `file`, or else a new one. Afterwards, `file`
 /// contains it.
 fn job_token(file: Option<&Path>, existing: Option<Token>) -> Result<Token, String> {
     let Some(kept) = file.filter(|file| file.exists()) else {
@@ -232,16 +232,8 @@ impl RunArguments {
     async fn launch(&self, console: &Console, signals: &mut LauncherSignals) -> Result<RunEnd, String> {
         let (path, arguments) = self.command.split_first().ok_or("no program is given")?;
         let prepare = |parent: &Path| {
-            let settings = FileSettings::read()?;
-            settings.notice().inspect(|notice| console.notify(notice));
             let mut program = JobProgram::prepare(path.as_ref(), arguments, &self.env, parent)?;
-            program.add_settings(settings.variables);
-            if program.variables.contains_key("STANDIN_SAVEPOINTS") && self.token_file.is_none() {
-                console.notify(
-                    "only this job's token can use its savepoints; add --token-file FILE to keep it for a later run",
-                );
-            }
-            Ok::<_, String>(program)
+            self.apply_settings(&mut program, console).map(|()| program)
         };
         let order = RunOrder {
             intent: if self.resume { RunIntent::Resume } else { RunIntent::Run },
@@ -306,6 +298,29 @@ impl RunArguments {
             }
             end = work => end,
         }
+    }
+
+    fn apply_settings(&self, program: &mut JobProgram, console: &Console) -> Result<(), String> {
+        let settings = FileSettings::read()?;
+        settings.notice().inspect(|notice| console.notify(notice));
+        program.add_settings(settings.variables.clone());
+        // Without savepoints, a new token keeps the run apart from every other cluster.
+        if !program.has_savepoints() {
+            return Ok(());
+        }
+        if self.token_file.is_none() {
+            program.token = settings.token().inspect_err(|why| console.notify(why)).unwrap_or_default();
+        }
+        if program.token.is_some() || self.token_file.as_deref().is_some_and(Path::exists) {
+            console.notify(
+                "if the savepoint location holds an earlier run with this token, its results are reused",
+            );
+        } else if self.token_file.is_none() {
+            console.notify(
+                "only this job's token can use its savepoints; add --token-file FILE to keep it for a later run",
+            );
+        }
+        Ok(())
     }
 
     fn ssh_client(&self, program: &Path) -> Result<SshClient, String> {

@@ -172,6 +172,8 @@ pub struct JobProgram {
     pub variables: BTreeMap<String, String>,
     /// The working directory on hosts, which counts as part of the program file.
     pub files: Option<PackedFiles>,
+    /// The token of a new job, from the settings file. An existing job keeps its own.
+    pub token: Option<Token>,
     /// The variables that the fingerprint omits: secrets, and the settings from the file.
     unpinned: Vec<String>,
     dir: TempDir,
@@ -212,6 +214,7 @@ impl JobProgram {
             arguments: arguments.to_vec(),
             variables: all,
             files: None,
+            token: None,
             unpinned,
             dir,
             _cleanup: cleanup,

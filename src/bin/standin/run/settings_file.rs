@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use standin::identity::Token;
 use toml::{Table, Value};
 
 use super::program::{FORWARDED_VARIABLES, OWNED_VARIABLES};
 use super::{hosts, read_bounded};
+use crate::savepoint::expanded;
 
 const FILE_VARIABLE: &str = "STANDIN_SETTINGS";
 
@@ -16,6 +18,7 @@ pub struct FileSettings {
     pub variables: BTreeMap<String, String>,
     /// Describes the keys that the launcher must choose itself.
     ignored: Vec<String>,
+    token_file: Option<PathBuf>,
 }
 
 impl FileSettings {
@@ -41,7 +44,11 @@ impl FileSettings {
         let mut this = Self::default();
         for (key, value) in &table {
             let name = format!("STANDIN_{}", key.to_ascii_uppercase().replace('-', "_"));
-            if OWNED_VARIABLES.contains(&name.as_str()) {
+            if let ("STANDIN_TOKEN_FILE", Some(file)) = (name.as_str(), value.as_str().map(str::trim)) {
+                this.token_file = (!file.is_empty())
+                    .then(|| path.with_file_name(expanded(file, std::env::var("HOME").ok())));
+                continue;
+            } else if OWNED_VARIABLES.contains(&name.as_str()) {
                 this.ignored.push(format!("`{key}` in {}", path.display()));
                 continue;
             } else if !FORWARDED_VARIABLES.contains(&name.as_str()) {
@@ -55,6 +62,12 @@ impl FileSettings {
             }
         }
         Ok(this)
+    }
+
+    /// The token that `token-file` names. The file may be meant for other machines, so the run continues without it.
+    pub fn token(&self) -> Result<Option<Token>, String> {
+        let loaded = self.token_file.as_ref().map(Token::load).transpose();
+        loaded.map_err(|e| format!("ignoring the setting `token-file`: {e}"))
     }
 
     /// Describes the user's settings that this run does not use.
@@ -118,6 +131,16 @@ mod tests {
         ] {
             assert_eq!(read(text).unwrap(), variables);
         }
+    }
+
+    #[test]
+    fn the_token_file_is_relative_to_the_settings_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = FileSettings::parse("token-file = 't'", &dir.path().join("standin.toml")).unwrap();
+        assert!(settings.token().is_err() && settings.variables.is_empty());
+        let token = Token::generate().unwrap();
+        token.save(dir.path().join("t")).unwrap();
+        assert_eq!(settings.token().unwrap().unwrap().expose(), token.expose());
     }
 
     #[test]

@@ -51,7 +51,7 @@ impl Fleet {
         let (fingerprint, surveys) = (program.fingerprint(port)?, self.survey(false).await);
         self.plan(&surveys, &program, &fingerprint, RunIntent::Roll).map_err(unchanged)?;
         let hosts: Vec<_> = labels.into_iter().zip(surveys.iter().flatten()).collect();
-        let (job, token) = job_for(&surveys, fingerprint, None)?;
+        let (job, token) = job_for(&surveys, fingerprint, None, None)?;
         let ports = hosts.iter().filter_map(|(_, host)| Some(SocketAddr::new(host.address?, port + 1)));
         let mut cluster = ClusterLink::new(&token, ports.collect())?;
         let report = cluster.report().await;

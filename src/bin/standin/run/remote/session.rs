@@ -82,7 +82,7 @@ impl Fleet {
             surveys = self.survey(false).await;
             plan = decide(&surveys)?;
         }
-        let (job, token) = job_for(&surveys, fingerprint, order.token_file)?;
+        let (job, token) = job_for(&surveys, fingerprint, order.token_file, program.token.clone())?;
         let outcome = if let HostPlan::Collect(outcome) = &plan { Some(outcome.clone()) } else { None };
         let labels = self.hosts.iter().map(HostEntry::label).collect();
         let mut numbers = ProgramNumbers::of(surveys.iter().flatten());
@@ -132,6 +132,7 @@ pub(super) fn job_for(
     surveys: &Surveys,
     fingerprint: String,
     token_file: Option<&Path>,
+    token_if_new: Option<Token>,
 ) -> Result<(InstalledJob, Token), String> {
     let mut held = surveys.iter().flatten().filter_map(|host| host.job.as_ref()).peekable();
     let (id, token) = match held.peek() {
@@ -141,7 +142,7 @@ pub(super) fn job_for(
             (id, Some(token.ok_or("the job's token is unusable on every host; use --discard")?))
         }
         // Hosts refuse the id of a job that has ended, and a kept token may have belonged to one.
-        None => (blake3::hash(new_token()?.expose().as_bytes()).to_hex()[..32].into(), None),
+        None => (blake3::hash(new_token()?.expose().as_bytes()).to_hex()[..32].into(), token_if_new),
     };
     let token = job_token(token_file, token)?;
     Ok((InstalledJob { id, fingerprint, token: token.expose() }, token))
