@@ -4,6 +4,7 @@ use std::fs;
 
 use super::{Lab, disconnect, pids};
 use crate::job_process::{Signal, wait_until};
+use crate::run::{Desk, Launcher, PROGRAM};
 
 #[test]
 #[ignore = "make test: needs sshd"]
@@ -88,4 +89,19 @@ fn soak_needs_sshd_the_files_of_a_host_that_is_no_longer_listed_are_missed() {
     lab.desk.write("hosts", "a\nb\nc");
     lab.start(&options).exits(0, &["fetched 3 files"]);
     assert!(!(0..3).any(|at| lab.holds_job(at)));
+}
+
+#[test]
+fn ctrl_c_does_not_wait_for_the_snapshot_of_the_sent_files() {
+    let desk = Desk::new();
+    // This tar runs until its directory is removed. The path has no ssh, so no host is contacted.
+    desk.write_program(": >../../packing; while [ -e complete ]; do /bin/sleep 0.1; done; exit 1");
+    std::os::unix::fs::symlink(PROGRAM, desk.path("tar")).unwrap();
+    desk.write("hosts", "a");
+    let mut command = desk.command(&["--hosts", "hosts", "--send", "hosts"]);
+    let run = Launcher::start(command.env("PATH", desk.0.root()).arg(PROGRAM));
+    wait_until("tar runs", || desk.path("packing").exists());
+    run.signal(Signal::INT);
+    assert!(!run.exits(130, &[]).contains("detached"));
+    assert_eq!(fs::read_dir(desk.path("tmp")).unwrap().count(), 0);
 }

@@ -266,12 +266,19 @@ impl RunArguments {
             console: console.clone(),
         };
         let HostArguments { stop, roll, roll_within, .. } = self.remote;
+        let mut program = (!stop).then(|| prepare(&std::env::temp_dir())).transpose()?;
+        if let Some(program) = &mut program {
+            program.files = tokio::select! {
+                biased;
+                signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),
+                files = self.files.pack(program.dir(), console) => files?,
+            };
+        }
         let work = async {
-            if stop {
+            let Some(program) = program else {
                 return fleet.stop(self.discard).await.map(|()| RunEnd::Finished);
-            }
-            let (mut program, port) = (prepare(&std::env::temp_dir())?, self.port.unwrap_or(DEFAULT_PORT));
-            program.files = self.files.pack(program.dir(), console)?;
+            };
+            let port = self.port.unwrap_or(DEFAULT_PORT);
             if roll {
                 return fleet.roll(program, port, roll_within).await.map(|()| RunEnd::Finished);
             }

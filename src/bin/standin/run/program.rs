@@ -151,6 +151,11 @@ impl DeathWatch {
             .map(Self)
     }
 
+    /// Removes a directory. The delay lets the processes die before their files are removed.
+    pub fn removing(dir: &Path) -> io::Result<Self> {
+        Self::start("sleep 1; rm -rf -- \"$1\"", dir.as_os_str())
+    }
+
     /// The id of the process group. It cannot be reused while this value exists.
     pub fn group(&self) -> rustix::process::Pid {
         rustix::process::Pid::from_child(&self.0)
@@ -197,9 +202,7 @@ impl JobProgram {
         let dir =
             builder.prefix(RUN_DIR_PREFIX).permissions(Permissions::from_mode(0o700)).tempdir_in(parent);
         let dir = dir.map_err(failed)?;
-        // The delay lets the processes die before their files are removed.
-        let cleanup =
-            DeathWatch::start("sleep 1; rm -rf -- \"$1\"", dir.path().as_os_str()).map_err(failed)?;
+        let cleanup = DeathWatch::removing(dir.path()).map_err(failed)?;
         let bin = dir.path().join("bin");
         let path = bin.join(source.file_name().unwrap_or("program".as_ref()));
         fs::create_dir(&bin).and_then(|()| fs::copy(&source, &path)).map_err(failed)?;

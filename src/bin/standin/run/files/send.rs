@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tokio::io::BufReader;
+use tokio::sync::oneshot;
 use walkdir::{DirEntry, WalkDir};
 
 use super::FileArguments;
 use crate::run::console::Console;
-use crate::run::program::{JobProgram, RUN_DIR_PREFIX};
+use crate::run::program::{DeathWatch, JobProgram, RUN_DIR_PREFIX};
 use crate::run::remote::Fleet;
 use crate::run::ssh::{SshError, shell_line};
 use crate::run::survey::{InstalledJob, fingerprint_parts};
@@ -39,7 +40,8 @@ impl PackedFiles {
 
 impl FileArguments {
     /// Creates an archive in `scratch`. Returns `None` if the program needs no working directory.
-    pub fn pack(&self, scratch: &Path, console: &Console) -> Result<Option<PackedFiles>, String> {
+    /// Cancelling it deletes `scratch`.
+    pub async fn pack(&self, scratch: &Path, console: &Console) -> Result<Option<PackedFiles>, String> {
         if *self == Self::default() {
             return Ok(None);
         }
@@ -47,6 +49,22 @@ impl FileArguments {
         if !self.send.is_empty() {
             console.notify("reading the files to send");
         }
+        let failed = |e: io::Error| format!("cannot pack the files: {e}");
+        // The launcher does not wait for the thread, which may create files until the process exits.
+        let cleanup = DeathWatch::removing(scratch).map_err(failed)?;
+        let (arguments, scratch) = (self.clone(), scratch.to_owned());
+        let (sender, packed) = oneshot::channel();
+        let work = move || {
+            if sender.send(arguments.pack_blocking(&scratch)).is_err() {
+                drop(fs::remove_dir_all(scratch));
+            }
+            drop(cleanup);
+        };
+        std::thread::Builder::new().name("pack".into()).spawn(work).map_err(failed)?;
+        packed.await.map_err(|e| failed(io::Error::other(e)))?.map(Some)
+    }
+
+    fn pack_blocking(self, scratch: &Path) -> Result<PackedFiles, String> {
         let digest = self.snapshot(".".as_ref(), &scratch.join("files"))?;
         create_archive(scratch).map_err(|e| {
             format!(
@@ -54,7 +72,7 @@ impl FileArguments {
                 scratch.display()
             )
         })?;
-        Ok(Some(PackedFiles { arguments: self.clone(), archive: scratch.join(ARCHIVE), digest }))
+        Ok(PackedFiles { arguments: self, archive: scratch.join(ARCHIVE), digest })
     }
 
     /// Copies the files from `base` to `copy`, and returns the digest of the copy.
