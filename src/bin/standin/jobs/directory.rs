@@ -21,7 +21,7 @@ const REPORT: &str = "standin-report.json";
 const LOCKS: [&str; 2] = ["standin-job.lock", "lock"];
 /// In the order of deletion. The files that identify a job come last, so an interrupted deletion can be repeated.
 const DATA_FILES: [&str; 7] = ["db", "packs", "snapshots", REPORT, OUTCOME, "mark", DESCRIPTION];
-const RUN_FILES: [&str; 4] = ["settings.toml", "run.json", "token", "launcher"];
+const RUN_FILES: [&str; 5] = ["settings.toml", "resumed", "run.json", "token", "launcher"];
 /// The start of a store's file `mark`.
 const STORE_MAGIC: &[u8] = b"standin1";
 const MAX_RECORD_BYTES: u64 = 16 << 20;

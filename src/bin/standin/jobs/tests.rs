@@ -83,6 +83,7 @@ fn only_old_finished_jobs_are_deleted_unless_the_user_asks_for_more() {
     shelf.store(&format!("{DEFAULT}/of-an-earlier-release"));
     shelf.job("standin-run-a/data-1", "finished");
     shelf.write("standin-run-a/token", "");
+    shelf.write("standin-run-a/resumed", "");
     let before = shelf.files();
     let dry_run = JobDeletion { older_than: Some(DAY), dry_run: true, ..JobDeletion::default() };
     dry_run.run(Some(shelf.0.path()), false).unwrap();
