@@ -41,7 +41,7 @@ fn needs_sshd_files_reach_a_replaced_host_and_the_job_is_kept_until_its_output_h
     lab.start(&options)
         .exits(1, &["fetched 7 files into out", "differs between hosts", "such as ./stray", lost]);
     assert!((0..3).all(|at| lab.holds_job(at)));
-    lab.start(&["--stop", "--discard"]).exits(0, &[]);
+    lab.start(&["--stop", "--discard"]).exits(0, &["of data and its output files"]);
     assert_eq!(["out/same", "out/a\nä", "out/b\nä", "out/c\nä"].map(read), ["first\n"; 4]);
     assert_eq!(fs::read_dir(lab.desk.path("out")).unwrap().count(), 7);
     assert!(!(0..3).any(|at| lab.holds_job(at) || lab.job_dir(at).join("work").exists()));

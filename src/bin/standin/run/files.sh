@@ -14,6 +14,8 @@ program_link() { echo "$dir/work/$id/program-$(content "$1" | cut -d ' ' -f 2 | 
 # output_of SET: fails if the set has no output directory.
 output_of() { [ -s "$1/ready" ] && printf '%s\n' "$1/files/$(cat "$1/ready")"; }
 
+has_output() { from=$(output_of "$dir/work/$id/current") && [ -n "$(ls -A "$from" 2>/dev/null)" ]; }
+
 # written SET ACTION...: applies an action of `find` to the files that the job has written outside its output.
 written() (
     [ -f "$1/ready" ] && cd "$1/files" || exit 0

@@ -282,6 +282,7 @@ discard() {
     is_final "$(exit_status)" || rm -f "$dir/status"
     kib=$(du -sk "$dir/data" 2>/dev/null | cut -f 1)
     reply deleted "${kib:-0}" "$dir"
+    ! has_output || reply output
     cd "$dir" && { content ended | tail -n 31 && echo "$id"; } >ended.new && mv ended.new ended &&
         rm -rf job token settings.toml bin data numbers previous draining identity started reported && remove_files
 }

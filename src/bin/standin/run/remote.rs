@@ -65,8 +65,11 @@ impl Fleet {
             {
                 let bytes = size(kib.parse::<u64>().unwrap_or(0).saturating_mul(1024));
                 let (label, state) = (self.hosts[slot].label(), survey.state());
-                self.console
-                    .notify(&format!("[{label}] deleted the {state} job in {dir}, with {bytes} of data"));
+                let output =
+                    if replies.iter().any(|reply| reply == "output") { " and its output files" } else { "" };
+                self.console.notify(&format!(
+                    "[{label}] deleted the {state} job in {dir}, with {bytes} of data{output}"
+                ));
             }
             self.inspect(slot).await
         };
