@@ -57,7 +57,7 @@ impl ProcessExit {
     /// `record` is the content of the file `standin-outcome` in the process's data directory.
     pub fn new(code: i32, had_peer: bool, record: &str) -> Self {
         match (code, record) {
-            (0 | FAILED, "finished") => Self::Status { code, had_peer: true },
+            (0 | FAILED | DRAINED, "finished") => Self::Status { code, had_peer: true },
             (_, "finished") => Self::AfterFinish(code),
             (_, "refused") => Self::Refused,
             (0, "failed" | "cancelled") => Self::Status { code: FAILED, had_peer: true },
