@@ -18,7 +18,7 @@ use crate::checkpoint::space::{is_no_space, no_space};
 use crate::checkpoint::{Checkpoints, chunk_negotiation, other, write_deadline};
 use crate::collections::VecMap;
 use crate::id::{NodeId, RaftId};
-use crate::limits::{MAX_DEADLINE, MAX_REPAIRS_PER_ORDER, SAVE_BATCH_BYTES, WRITE_COALESCE_BYTES};
+use crate::limits::{HUNG_DISK, MAX_DEADLINE, MAX_REPAIRS_PER_ORDER, SAVE_BATCH_BYTES, WRITE_COALESCE_BYTES};
 use crate::protocol::command::HeldCopy;
 use crate::protocol::copy_rules::{self, CopyRules};
 use crate::protocol::disk_set::Disks;
@@ -464,7 +464,8 @@ impl Checkpoints {
         let mut held = vec![];
         for some in orders.chunks(MAX_REPAIRS_PER_ORDER) {
             let request = Request::Repair(some.to_vec());
-            let within = self.settings.store_timeout + RepairOrder::transfer_time(some);
+            // The holder may have to wait for a sync that is in progress, and then for its own.
+            let within = self.settings.store_timeout.max(HUNG_DISK * 2) + RepairOrder::transfer_time(some);
             let answer = tokio::select! {
                 biased;
                 answer = self.cluster.ask(disk, request, within) => answer,
@@ -491,30 +492,42 @@ impl Checkpoints {
         let manifests: u64 = batch.frames.iter().map(|frame| frame.len() as u64).sum();
         // How long the holder may make no progress. Time spent in transit does not count.
         let limit = self.holder_timeout(bytes);
+        // A slow disk stays a required holder until it counts as hung, so each sync may take that long. Chunks and
+        // manifests are synced separately, and each may have to wait for a sync that is in progress.
+        let syncs: u32 = if batch.copies.iter().all(|(_, copy)| copy.chunks.is_empty()) { 2 } else { 4 };
+        let sync_limit = limit.max(HUNG_DISK * syncs);
         let silent = stream.until_silent(limit);
         let (mut send, mut recv) = stream.split();
         let exchange = async {
             recv.set_idle_deadline(limit + transfer_time(manifests));
-            send_copies(&mut send, &mut recv, batch).await?;
+            let mut silent = pin!(silent);
+            tokio::select! {
+                biased;
+                sent = send_copies(&mut send, &mut recv, batch) => sent?,
+                () = &mut silent => return Err(other("it stopped responding")),
+            }
             recv.set_idle_deadline(MAX_DEADLINE);
             let overdue = async {
-                if timeout(limit + transfer_time(bytes.max(manifests)), send.delivered()).await.is_ok() {
-                    sleep(limit).await;
+                let delivered = tokio::select! {
+                    biased;
+                    delivered = timeout(limit + transfer_time(bytes.max(manifests)), send.delivered()) => delivered,
+                    () = &mut silent => return other("it stopped responding"),
+                };
+                // A holder is silent while it syncs. If it dies, the connection's idle timeout breaks the stream.
+                if delivered.is_ok() {
+                    sleep(sync_limit).await;
                 }
+                other("no acknowledgement in time")
             };
             let frame = tokio::select! {
                 biased;
                 frame = recv.recv() => frame.map_err(other)?.ok_or_else(|| other("no acknowledgement"))?,
-                () = overdue => return Err(other("no acknowledgement in time")),
+                e = overdue => return Err(e),
             };
             let stored: CopiesStored = decode(&frame).map_err(other)?;
             if stored.by == disk { Ok(()) } else { Err(other("the reply came from a different disk")) }
         };
-        let stored = tokio::select! {
-            biased;
-            stored = exchange => stored,
-            () = silent => Err(other("it stopped responding")),
-        };
+        let stored = exchange.await;
         stored.map_err(|e| match recv.reset_reason() {
             Some(ResetReason::NoSpace) => no_space(),
             Some(ResetReason::Abandoned) => other("it aborted the transfer; its disk may have failed"),
