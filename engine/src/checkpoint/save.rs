@@ -245,6 +245,8 @@ impl Checkpoints {
         self.space.note_attempts((0..batch.len()).map(|at| (&batch[at].key, blocking(at))));
         if (0..batch.len()).any(|at| !blocking(at).is_empty()) {
             failure = Some("the disks of all other members are full".to_owned());
+        } else if failure.is_none() && self.state(|s| s.living().count()) == Some(1) {
+            failure = Some("no other member is up; start one, or forget those that are down".to_owned());
         }
         let is_here = match stored {
             Ok(()) => true,

@@ -247,11 +247,28 @@ impl LeaderTasks {
     fn forget(&mut self, leader: &Arc<Leader>, consensus: &Consensus) {
         let now = leader.own.now();
         let (left, dead) = FORGOTTEN_AFTER;
-        if self.forgot_at.is_some_and(|at| now.since(at) < left) {
+        // A checkpoint needs a second disk while any member is down. If departures have left this peer alone, members
+        // that died earlier would block all of its actors for a day.
+        let is_left_alone = consensus.applied().read(|s| {
+            if s.living().count() != 1 {
+                return false;
+            }
+            let shortest_absence = |standing: Standing| {
+                let members = s.members.iter().filter(|(_, m)| m.standing == standing);
+                members.map(|(node, _)| leader.downtime.away_for(node, now).unwrap_or_default()).min()
+            };
+            // If a failure came last, it may be a partition, and nobody chose to run on a single disk.
+            let absences = shortest_absence(Standing::Down).zip(shortest_absence(Standing::Left));
+            absences.is_some_and(|(down_for, left_for)| down_for >= DOWN_LONG && down_for > left_for)
+        });
+        let is_left_alone =
+            is_left_alone && consensus.view().configuration.voters.iter().all(|set| set.len() == 1);
+        let (interval, down) = if is_left_alone { (DOWN_LONG, DOWN_LONG) } else { (left, dead) };
+        if self.forgot_at.is_some_and(|at| now.since(at) < interval) {
             return;
         }
         let is_due = |node: &NodeId, m: &Member| {
-            let patience = if m.standing == Standing::Left { left } else { dead };
+            let patience = if m.standing == Standing::Left { left } else { down };
             leader.downtime.away_for(node, now) >= Some(patience)
         };
         let nodes: BTreeMap<NodeId, Incarnation> = consensus.applied().read(|s| {
@@ -264,7 +281,10 @@ impl LeaderTasks {
             leader.own.spawn(async move {
                 // A drained machine gets its actors back if it returns, so its name is kept as long as a dead one's.
                 let mut homes = nodes.clone();
-                homes.retain(|node, _| by.downtime.away_for(node, now) >= Some(dead));
+                homes.retain(|node, _| {
+                    let standing = consensus.applied().read(|s| s.members.get(node).map(|m| m.standing));
+                    standing == Some(Standing::Down) || by.downtime.away_for(node, now) >= Some(dead)
+                });
                 forget_vacated_homes(&consensus, homes).await;
                 drop(consensus.propose(Command::Forget { nodes, by_hand: false }).await);
             });

@@ -111,7 +111,8 @@ impl Peer {
     ///
     /// Members are also forgotten automatically, one hour after they leave or one day after they die. A node that is
     /// still the home of actors is forgotten after one day, but only if all of those actors run elsewhere. It is never
-    /// forgotten automatically while an actor waits for it.
+    /// forgotten automatically while an actor waits for it. If departures leave a single peer, dead members are
+    /// forgotten after one minute instead of one day.
     ///
     /// # Errors
     /// Fails with [`Reason::Unavailable`], and changes nothing, if the node is not a member, if it is up, if its disk

@@ -101,3 +101,18 @@ fn a_replacement_that_joins_during_the_end_can_call_the_actors_of_those_that_hav
         assert_eq!(outcome(late).await.unwrap(), 7);
     });
 }
+
+#[test]
+fn the_last_process_finishes_although_a_member_died_before_the_others_left() {
+    on_simulated_ground(async {
+        let mut cluster = start(4, job::kinds).await;
+        let _dies = run(&cluster, 3, async |job| job.result::<u8>().await);
+        sleep(PAST_LEASES).await;
+        cluster.kill(3);
+        sleep(Duration::from_secs(20)).await;
+        cluster.leave(0).await.unwrap();
+        cluster.leave(1).await.unwrap();
+        let last = run(&cluster, 2, async |job| job.finish(7).await);
+        assert_eq!(outcome(last).await.unwrap(), 7);
+    });
+}
