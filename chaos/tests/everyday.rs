@@ -123,6 +123,14 @@ fn degraded_jobs_finish_or_report_a_true_blocker() {
 }
 
 #[test]
+fn seeds_that_have_found_a_stall_or_a_panic_pass() {
+    for [scenario, seeds] in [["stalls", "132..133"], ["stalls", "153..154"], ["savepoints", "66..67"]] {
+        let run = unlimited(&[scenario, "--seeds", seeds]);
+        assert!(run.status.success(), "{scenario} {seeds}: {}", text(&run));
+    }
+}
+
+#[test]
 fn scripted_faults_have_their_effects_and_blockers() {
     let effects = [
         "failures handled",
