@@ -19,6 +19,8 @@ pub const REPORTED_WITHIN: Duration = Duration::from_secs(30);
 pub const CLEARED_WITHIN: Duration = Duration::from_secs(30);
 /// A task that has timed out is not tried again for up to this long, even if the fault has healed.
 pub const LONGEST_BACKOFF: Duration = Duration::from_secs(60);
+/// A newcomer gets its vote within this time, if the cluster has a majority.
+const PROMOTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a run has done to one machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,6 +70,10 @@ pub struct Observation {
     /// Changes whenever the workload advances. `None` while no job runs.
     pub progress: Option<usize>,
     pub faults: Impediments,
+    /// Whether a machine has started since the last observation, possibly in place of another one's disk.
+    pub has_newcomer: bool,
+    /// The machines that have been restarted in a job with a failed task.
+    pub restarted: BTreeSet<usize>,
     /// Has an entry for each machine whose process can answer.
     pub blockers: BTreeMap<usize, Vec<BlockerKind>>,
 }
@@ -94,6 +100,10 @@ pub struct LivenessChecker {
     recent: BTreeMap<(usize, Impediment), Duration>,
     /// When tasks were last made to time out, if their retries may still be pending.
     timed_out_at: Option<Duration>,
+    /// When the last newcomer started.
+    newcomer_at: Option<Duration>,
+    /// When a newcomer last lacked its vote, if recently. Only a majority grants one, so other faults must heal first.
+    lacked_votes_at: Option<Duration>,
     /// Since when the job has stalled although it should tolerate its faults.
     needless_since: Duration,
     /// Since when it has stalled without any blocker.
@@ -111,6 +121,8 @@ impl LivenessChecker {
             progress,
             recent,
             timed_out_at: None,
+            newcomer_at: None,
+            lacked_votes_at: None,
             needless_since,
             unexplained_since,
             silent_since,
@@ -126,13 +138,30 @@ impl LivenessChecker {
             self.timed_out_at = Some(now.at);
         }
         let recent = self.recent.keys().copied().collect();
+        self.note_newcomers(now);
         for (machine, kinds) in &now.blockers {
-            if let Some(kind) = kinds.iter().find(|kind| !self.explains(&recent, *machine, **kind)) {
+            if let Some(kind) = kinds.iter().find(|kind| !self.explains(&recent, now, *machine, **kind)) {
                 return Err(format!("blockers_are_true: machine {machine} has {kind:?} after {recent:?}"));
             }
         }
         self.check_cut_off_machines(now)?;
         self.check_stall(now)
+    }
+
+    fn note_newcomers(&mut self, now: &Observation) {
+        if now.has_newcomer {
+            self.newcomer_at = Some(now.at);
+        }
+        let is_new = |seen: Duration| now.at - seen <= PROMOTED_WITHIN;
+        let latest = self.recent.iter().filter(|(_, seen)| is_new(**seen)).map(|(fault, _)| *fault).collect();
+        let lacks_majority = 2 * machines_with(&latest, Impediment::is_outage).len() >= self.machines;
+        let begins = lacks_majority && self.newcomer_at.is_some_and(is_new);
+        let continues = self.lacked_votes_at.is_some_and(is_new)
+            && now.faults.iter().any(|(_, fault)| fault.is_outage() || *fault == Impediment::NoStore);
+        if begins || continues {
+            self.lacked_votes_at = Some(now.at);
+        }
+        self.lacked_votes_at.take_if(|seen| now.at - *seen > CLEARED_WITHIN);
     }
 
     fn check_cut_off_machines(&mut self, now: &Observation) -> Result<(), String> {
@@ -185,7 +214,7 @@ impl LivenessChecker {
             Impediment::BlockedLink => affected <= 2,
             Impediment::NoSpace | Impediment::TasksTimeOut => affected == 1,
             Impediment::Down | Impediment::CutOff | Impediment::SlowDisk => {
-                affected == 1 && self.failover == Failover::AllActors
+                affected == 1 && self.failover == Failover::AllActors && self.lacked_votes_at.is_none()
             }
             Impediment::Finished | Impediment::NoStore | Impediment::LongTasks | Impediment::TasksHang => {
                 false
@@ -194,14 +223,17 @@ impl LivenessChecker {
     }
 
     /// Whether these faults can cause a blocker of this kind on a machine.
-    fn explains(&self, faults: &Impediments, machine: usize, kind: BlockerKind) -> bool {
+    fn explains(&self, faults: &Impediments, now: &Observation, machine: usize, kind: BlockerKind) -> bool {
         use Impediment::{BlockedLink, CutOff, LongTasks, NoSpace, NoStore, SlowDisk, TasksHang};
         let any = |causes: &[Impediment]| faults.iter().any(|(_, fault)| causes.contains(fault));
         let absent = machines_with(faults, Impediment::is_outage);
         let lacks_majority = 2 * absent.len() >= self.machines
+            || self.lacked_votes_at.is_some()
             || absent.contains(&machine)
             || faults.contains(&(machine, BlockedLink));
         let lacks_spare = !absent.is_empty() && 2 * (absent.len() + 1) >= self.machines;
+        // A restart retries failed tasks only after it has waited for the absent machines.
+        let delays_retries = !absent.is_empty() && absent.union(&now.restarted).count() == self.machines;
         let mut of_machines = faults.clone();
         of_machines.retain(|(_, fault)| !matches!(fault, LongTasks | TasksHang));
         let may_wait = lacks_majority || !self.tolerates(&of_machines);
@@ -215,7 +247,7 @@ impl LivenessChecker {
             BlockerKind::LostActor => absent.len() >= if any(&[NoSpace]) { 1 } else { 3 },
             BlockerKind::StalledActor | BlockerKind::Call => may_wait,
             // A task whose machine has died waits for a replacement if the cluster cannot lose another one.
-            BlockerKind::Capacity => may_wait || lacks_spare,
+            BlockerKind::Capacity => may_wait || lacks_spare || delays_retries,
             BlockerKind::SlowTask => any(&[LongTasks, TasksHang]) || self.timed_out_at.is_some(),
             // No run injects a fault into `main`.
             _ => false,

@@ -34,14 +34,25 @@ pub struct LivenessMonitor {
     cuts: BTreeSet<(usize, usize)>,
     /// The machines that have started a process since the last sample.
     started: BTreeSet<usize>,
+    /// See [`Observation::restarted`].
+    pub restarted: BTreeSet<usize>,
     last: Observation,
     covered: BTreeSet<String>,
 }
 
 impl LivenessMonitor {
     pub fn new(machines: usize, failover: Failover, world: World, trace: Trace) -> Self {
-        let (cuts, started, last, covered) = Default::default();
-        Self { checker: LivenessChecker::new(machines, failover), world, trace, cuts, started, last, covered }
+        let (cuts, started, restarted, last, covered) = Default::default();
+        Self {
+            checker: LivenessChecker::new(machines, failover),
+            world,
+            trace,
+            cuts,
+            started,
+            restarted,
+            last,
+            covered,
+        }
     }
 
     /// Cuts a link in one direction.
@@ -77,6 +88,7 @@ impl LivenessMonitor {
     /// `progress` changes whenever the workload advances, and is `None` while no job runs.
     pub fn sample(&mut self, progress: Option<usize>, samples: Vec<MachineSample>) -> Checked {
         let mut faults = link_faults(&Vec::from_iter(samples.iter().map(|it| it.machine)), &self.cuts);
+        let (has_newcomer, restarted) = (!self.started.is_empty(), self.restarted.clone());
         faults.extend(std::mem::take(&mut self.started).into_iter().map(|it| (it, Impediment::Down)));
         let mut blockers = BTreeMap::new();
         for MachineSample { machine, running, faults: own } in samples {
@@ -99,7 +111,7 @@ impl LivenessMonitor {
             }
             blockers.insert(machine, kinds);
         }
-        self.last = Observation { at: elapsed(), progress, faults, blockers };
+        self.last = Observation { at: elapsed(), progress, faults, has_newcomer, restarted, blockers };
         Ok(self.checker.check(&self.last)?)
     }
 }

@@ -103,6 +103,18 @@ fn tasks_that_timed_out_may_be_reported_until_their_backoff_ends() {
 }
 
 #[test]
+fn a_replacement_does_not_restore_a_lost_majority_but_a_returning_disk_does() {
+    for (is_replaced, verdict) in [(true, "ok"), (false, "blockers_are_true")] {
+        let mut script = Script::stalled();
+        script.now.has_newcomer = is_replaced;
+        assert_eq!(script.run(MOMENT, TWO_DOWN, &[Majority]), "ok");
+        script.now.has_newcomer = false;
+        assert_eq!(script.run(HOUR, &[(1, Down)], &[Majority]), verdict);
+        assert_eq!(script.run(CLEARED_WITHIN + MOMENT, &[], &[Majority]), "blockers_are_true");
+    }
+}
+
+#[test]
 fn a_blocker_needs_a_cause_of_its_kind() {
     for kind in [Majority, Disk, Link, LostActor, Program, SlowTask, Call] {
         assert_eq!(Script::advancing().run(MOMENT, &[(1, Down)], &[kind]), "blockers_are_true", "{kind:?}");

@@ -101,6 +101,12 @@ impl ProgramRecord {
         self.processes.iter().map(steps).sum::<usize>().wrapping_sub(self.pending.len())
     }
 
+    /// The machines that have had several processes, if a task has deliberately failed.
+    pub fn restarted_with_failures(&self, machines: usize) -> BTreeSet<usize> {
+        let later = self.processes.iter().skip(machines).map(|process| process.machine);
+        later.filter(|_| !self.deliberate_failures.is_empty()).collect()
+    }
+
     /// Whether a task hangs in a stage whose other tasks were quick. An earlier episode may have delayed those.
     pub fn has_evident_hang(&self) -> bool {
         self.episodes == 1 && !self.stages_with_hangs.is_disjoint(&self.stages_with_results)

@@ -280,6 +280,8 @@ impl ProgramRun {
         if self.liveness.is_due() {
             let samples = Vec::from_iter((0..self.machines).map(|at| self.sample(at)));
             let progress = self.record().progress();
+            let restarted = self.record().restarted_with_failures(self.machines);
+            self.liveness.restarted = restarted;
             self.liveness.sample(Some(progress), samples)?;
         }
         let is_healed = self.faults.is_empty() && !self.has_result();
@@ -306,6 +308,7 @@ impl ProgramRun {
                 }
                 MachineFault::Replaced => {
                     self.covers("machines replaced");
+                    self.liveness.note_start(at);
                     self.supervisor.replace(at).await?;
                 }
                 MachineFault::ExhaustedDisk if active.has_exited => self.supervisor.restart(at).await?,
