@@ -3,6 +3,7 @@
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+use crate::Standing;
 use crate::error::{CallError, Reason};
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
@@ -57,7 +58,7 @@ where
             wait.set(WaitCause::new(
                 BlockerKind::Call,
                 format!("{what}, which keeps failing: {}", error.reason),
-                advice(what, &error.reason),
+                advice(peer, what, &error.reason),
             ));
         }
         sleep(delay).await;
@@ -65,7 +66,13 @@ where
     }
 }
 
-fn advice(what: &str, reason: &Reason) -> &'static str {
+fn advice(peer: &Peer, what: &str, reason: &Reason) -> &'static str {
+    let members = peer.job_host().members(None).members;
+    let count = |standing| members.iter().filter(|member| member.standing == standing).count();
+    if count(Standing::Up) == 1 && count(Standing::Down) > 0 {
+        return "No other member is up, and a checkpoint needs a second disk. Start another machine, or remove the \
+                dead members with `standin forget`.";
+    }
     if what == PROGRAM_CALL && matches!(reason, Reason::Deadline | Reason::Full) {
         return LONG_HANDLER_ADVICE;
     }

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::finishing::{outcome, run};
 use crate::operations::logs::Log;
+use crate::support::stable::stable_starts;
 use crate::support::*;
 
 /// Waits until the peer's first blocker has this kind and contains this text, or until it has none.
@@ -256,5 +257,27 @@ fn a_handler_that_does_not_return_is_reported_as_a_slow_task() {
         expect_blocker(peer, Some((BlockerKind::SlowTask, "a handler of the actor counter/c"))).await;
         returned.await;
         expect_blocker(peer, None).await;
+    });
+}
+
+#[test]
+fn a_sole_survivor_says_that_it_needs_a_second_disk_and_both_remedies_work() {
+    on_simulated_ground(async {
+        for adds_machine in [true, false] {
+            let stable = stable_starts(0..1);
+            let mut cluster = start(2, move |peer| stable(job::kinds(peer))).await;
+            let job = Job::on(cluster.peer(0).clone()).await.unwrap();
+            cluster.kill(1);
+            let main = cluster.process(0).spawn(async move { job.finish(7).await });
+            expect_blocker(cluster.peer(0), Some((BlockerKind::Call, "keeps failing"))).await;
+            assert!(cluster.peer(0).report().blockers[0].advice.contains("second disk"));
+            if adds_machine {
+                cluster.replace(1).await.unwrap();
+                assert_eq!(outcome(run(&cluster, 1, async |job| job.finish(7).await)).await.unwrap(), 7);
+            } else {
+                cluster.peer(0).forget(&cluster.node(1)).await.unwrap();
+            }
+            assert_eq!(outcome(main).await.unwrap(), 7);
+        }
     });
 }
