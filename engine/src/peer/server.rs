@@ -9,7 +9,7 @@ use crate::actor::{Refused as NotTaken, WireReply};
 use crate::call_head::CallHead;
 use crate::error::{CallError, Reason};
 use crate::id::{ActorId, Incarnation, NodeId};
-use crate::limits::{MAX_BATCH_ITEMS, MAX_REPAIRS_PER_ORDER};
+use crate::limits::{HUNG_DISK, MAX_BATCH_ITEMS, MAX_REPAIRS_PER_ORDER};
 use crate::peer::access::ClientPort;
 use crate::peer::rpc::client::halves;
 use crate::peer::shared::Shared;
@@ -210,7 +210,9 @@ impl Shared {
         let Some(dest) = self.rpc.dest_of(&to) else { return Answer::Refused("no such member".into()) };
         let patience = match &*request {
             Request::Propose(_) | Request::ReadIndex => self.own.timing.lease * 2,
-            Request::Repair(orders) => self.own.timing.store + RepairOrder::transfer_time(orders),
+            Request::Repair(orders) => {
+                self.own.timing.store.max(HUNG_DISK * 2) + RepairOrder::transfer_time(orders)
+            }
             _ => self.own.timing.heartbeat * 2,
         };
         let relayed = Request::Relayed { from: from.hello.node_id.clone(), incarnation, request };
