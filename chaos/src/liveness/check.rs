@@ -100,7 +100,7 @@ pub struct LivenessChecker {
     recent: BTreeMap<(usize, Impediment), Duration>,
     /// When tasks were last made to time out, if their retries may still be pending.
     timed_out_at: Option<Duration>,
-    /// When the last newcomer started.
+    /// When the last newcomer started, unless it must have been admitted since.
     newcomer_at: Option<Duration>,
     /// When a newcomer last lacked its vote, if recently. Only a majority grants one, so other faults must heal first.
     lacked_votes_at: Option<Duration>,
@@ -156,7 +156,11 @@ impl LivenessChecker {
         let latest = self.recent.iter().filter(|(_, seen)| is_new(**seen)).map(|(fault, _)| *fault).collect();
         let lacks_majority = 2 * machines_with(&latest, Impediment::is_outage).len() >= self.machines;
         let begins = lacks_majority && self.newcomer_at.is_some_and(is_new);
-        let continues = self.lacked_votes_at.is_some_and(is_new)
+        // A job that advances long after the newcomer's start has had a majority to admit it.
+        let has_advanced = self.progress.zip(now.progress).is_some_and(|(before, after)| before != after);
+        self.newcomer_at.take_if(|started| has_advanced && now.at - *started > CLEARED_WITHIN);
+        let continues = self.newcomer_at.is_some()
+            && self.lacked_votes_at.is_some_and(is_new)
             && now.faults.iter().any(|(_, fault)| fault.is_outage() || *fault == Impediment::NoStore);
         if begins || continues {
             self.lacked_votes_at = Some(now.at);

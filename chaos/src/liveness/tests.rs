@@ -115,6 +115,17 @@ fn a_replacement_does_not_restore_a_lost_majority_but_a_returning_disk_does() {
 }
 
 #[test]
+fn a_replacement_excuses_no_stall_once_the_job_has_advanced() {
+    let mut script = Script::advancing();
+    script.now.has_newcomer = true;
+    assert_eq!(script.run(MOMENT, TWO_DOWN, &[]), "ok");
+    script.now.has_newcomer = false;
+    assert_eq!(script.run(LONGEST_STALL, &[(1, Down)], &[]), "ok");
+    script.advances = false;
+    assert_eq!(script.run(HOUR, &[(1, Down)], &[]), "jobs_make_progress");
+}
+
+#[test]
 fn a_blocker_needs_a_cause_of_its_kind() {
     for kind in [Majority, Disk, Link, LostActor, Program, SlowTask, Call] {
         assert_eq!(Script::advancing().run(MOMENT, &[(1, Down)], &[kind]), "blockers_are_true", "{kind:?}");
