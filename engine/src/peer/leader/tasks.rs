@@ -271,7 +271,7 @@ impl LeaderTasks {
             let patience = if m.standing == Standing::Left { left } else { down };
             leader.downtime.away_for(node, now) >= Some(patience)
         };
-        let nodes: BTreeMap<NodeId, Incarnation> = consensus.applied().read(|s| {
+        let mut nodes: BTreeMap<NodeId, Incarnation> = consensus.applied().read(|s| {
             let due = s.members.iter().filter(|(node, m)| is_due(node, m));
             due.map(|(node, m)| (node.clone(), m.incarnation)).collect_map()
         });
@@ -279,6 +279,17 @@ impl LeaderTasks {
             self.forgot_at = Some(now);
             let (consensus, by) = (consensus.clone(), leader.clone());
             leader.own.spawn(async move {
+                if is_left_alone {
+                    // The disk of a member that has left may be gone, so a copy there does not replace one of these.
+                    let state = consensus.applied().read(State::clone);
+                    let absent = state.members.iter().filter(|(_, m)| m.standing != Standing::Up);
+                    let absent: VecMap<_, _> =
+                        absent.map(|(node, m)| (node.clone(), m.raft_id)).collect_map();
+                    let Ok(needed) = run_blocking(move || state.with_only_copy(&absent)).await else {
+                        return;
+                    };
+                    nodes.retain(|node, _| !needed.contains(node));
+                }
                 // A drained machine gets its actors back if it returns, so its name is kept as long as a dead one's.
                 let mut homes = nodes.clone();
                 homes.retain(|node, _| {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use crate::operations::logs::Log;
-use crate::support::{Counter, PATIENCE, counters, holders, logs, on_simulated_ground};
+use crate::support::{Add, Counter, PATIENCE, counters, holders, logs, on_simulated_ground};
 
 const TASKS: u64 = 3;
 /// Large enough to be stored in chunks.
@@ -137,5 +137,28 @@ fn a_refusal_for_lack_of_space_passes_through_a_relay() {
         let lines = log.take();
         let refusal = lines.iter().find(|line| line.contains("a peer did not store copies"));
         assert!(refusal.is_some_and(|line| line.contains("full")), "{lines:?}");
+    });
+}
+
+#[test]
+fn a_peer_that_is_left_alone_keeps_the_dead_member_with_the_last_copy() {
+    on_simulated_ground(async {
+        let world = World::new(1);
+        let mut cluster = Cluster::simulated(world.clone(), 3, counters).await.unwrap();
+        cluster.everything_lives_again().await.unwrap();
+        world.disk(cluster.dir(0)).set_capacity(Some(0));
+        let name = cluster.peer(1).create("c", Counter { n: 7 }, Placement::Here).await.unwrap();
+        cluster.kill(2);
+        sleep(Duration::from_secs(20)).await;
+        // The machine leaves, but cannot hand its copy to a full disk.
+        drop(cluster.peer(1).leave(PATIENCE).await);
+        cluster.kill(1);
+        sleep(Duration::from_secs(120)).await;
+        assert!(cluster.peer(0).status().holds_lease);
+        assert!(cluster.peer(0).status().members.contains_key(&cluster.node(2)));
+        world.disk(cluster.dir(0)).set_capacity(None);
+        cluster.restart(2).await.unwrap();
+        cluster.replace(1).await.unwrap();
+        assert_eq!(cluster.peer(0).ask(&name, Add(0)).await, Ok(7));
     });
 }
