@@ -209,6 +209,21 @@ impl ProgramRun {
         }
         self.faults.insert(at, ActiveFault { fault, until, departure, has_exited: false });
         self.cut_links();
+        self.note_isolation_by_links();
+    }
+
+    /// Among three machines, two blocked links isolate the one that they share.
+    fn note_isolation_by_links(&self) {
+        let blocked_until = |from: usize| {
+            let active = self.faults.get(&from)?;
+            matches!(active.fault, MachineFault::BlockedLink { .. }).then_some(active.until)
+        };
+        for before in (0..self.machines).filter(|_| self.machines == 3) {
+            let machine = (before + 1) % self.machines;
+            if let Some(until) = blocked_until(before).min(blocked_until(machine)) {
+                self.record().impairments.push(Impairment { machine, until, looks_dead: true });
+            }
+        }
     }
 
     fn disk(&self, at: usize) -> MemoryStore {
