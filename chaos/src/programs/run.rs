@@ -209,6 +209,21 @@ impl ProgramRun {
         }
         self.faults.insert(at, ActiveFault { fault, until, departure, has_exited: false });
         self.cut_links();
+        self.note_isolation_by_links();
+    }
+
+    /// Among three machines, two blocked links isolate the one that they share.
+    fn note_isolation_by_links(&self) {
+        let blocked_until = |from: usize| {
+            let active = self.faults.get(&from)?;
+            matches!(active.fault, MachineFault::BlockedLink { .. }).then_some(active.until)
+        };
+        for before in (0..self.machines).filter(|_| self.machines == 3) {
+            let machine = (before + 1) % self.machines;
+            if let Some(until) = blocked_until(before).min(blocked_until(machine)) {
+                self.record().impairments.push(Impairment { machine, until, looks_dead: true });
+            }
+        }
     }
 
     fn disk(&self, at: usize) -> MemoryStore {
@@ -280,6 +295,8 @@ impl ProgramRun {
         if self.liveness.is_due() {
             let samples = Vec::from_iter((0..self.machines).map(|at| self.sample(at)));
             let progress = self.record().progress();
+            let restarted = self.record().restarted_with_failures(self.machines);
+            self.liveness.restarted = restarted;
             self.liveness.sample(Some(progress), samples)?;
         }
         let is_healed = self.faults.is_empty() && !self.has_result();
@@ -306,6 +323,7 @@ impl ProgramRun {
                 }
                 MachineFault::Replaced => {
                     self.covers("machines replaced");
+                    self.liveness.note_start(at);
                     self.supervisor.replace(at).await?;
                 }
                 MachineFault::ExhaustedDisk if active.has_exited => self.supervisor.restart(at).await?,
