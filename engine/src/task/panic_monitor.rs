@@ -127,3 +127,6 @@ pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
     let end = text.floor_char_boundary(MAX_PANIC_TEXT_BYTES);
     text.get(..end).unwrap_or_default().to_owned()
 }
+
+// Each field is written once, so a panic leaves no partial state. Public types that contain a monitor rely on this.
+impl std::panic::RefUnwindSafe for PanicRecord {}
