@@ -282,12 +282,12 @@ impl Job {
     ///
     /// This method returns when every process has either received the result or been down for [`JOB_LINGER`] (30 s). It
     /// waits indefinitely for a process that is up. When it returns, this process has left the cluster, so `main`
-    /// should return.
+    /// should return. With automatic recovery, it first waits until a savepoint contains the result.
     ///
     /// # Errors
     /// - [`JobError::Failed`] if the job failed first.
     /// - [`JobError::Signal`], [`JobError::Drained`] or [`JobError::Call`] if this process stopped taking part before
-    ///   the job had a result.
+    ///   the job had a result, or before that savepoint.
     /// - [`JobError::Stage`] if a restart of the job has retried a task whose failure this process has received.
     /// - [`JobError::Codec`] if the final result has a different type.
     pub async fn finish<R: Serialize + DeserializeOwned>(&self, result: R) -> Result<R, JobError> {

@@ -25,6 +25,9 @@ pub(crate) const STORE: RaftId = RaftId(u64::MAX);
 /// The end of the reason for which attempts fail shortly after a recovery.
 pub(crate) const NOT_DOWNLOADED: &str = "has not been downloaded from the last savepoint yet";
 
+/// The end of the reason for which attempts fail while an actor is lost.
+pub(crate) const ACTOR_LOST: &str = "is lost; restore a savepoint, or stop that actor";
+
 extension! {
     /// The part of the replicated state that concerns savepoints.
     #[derive(Hash)]
@@ -89,7 +92,7 @@ impl SavepointCut {
                 }
                 None if copies == 0 => {}
                 None if line.lost() => {
-                    return Err(format!("{} is lost; restore a savepoint, or stop that actor", line.id()));
+                    return Err(format!("{} {ACTOR_LOST}", line.id()));
                 }
                 None => return Err(format!("all members that have a copy of {} are down", line.id())),
             }

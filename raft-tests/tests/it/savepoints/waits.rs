@@ -3,10 +3,12 @@
 use standin::actor::{FailoverPolicy, Kind};
 use standin::job::{self, Job, JobError};
 use standin::report::BlockerKind;
-use standin::testing::{IdenticalMachines, MemoryLocation, World};
+use standin::testing::{IdenticalMachines, MemoryLocation, RequestFate, World};
 use standin::{Builder, Peer, Placement};
 use std::io::ErrorKind;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -124,5 +126,52 @@ fn late_machines_run_the_actors_of_a_finished_job_and_take_no_periodic_savepoint
             };
             tokio::join!(run_to_the_end(&mut machines, late), before_finish);
         }
+    });
+}
+
+async fn start_job(machines: &mut IdenticalMachines) -> Job {
+    machines.start(0, None).await.unwrap();
+    until("the machine has joined", || machines.peer(0).is_some()).await;
+    let peer = machines.peer(0).unwrap();
+    peer.joined(PATIENCE).await.unwrap();
+    timeout(PATIENCE, machines.process(0).unwrap().spawn(Job::on(peer))).await.unwrap().unwrap().unwrap()
+}
+
+#[test]
+fn a_result_is_returned_only_once_a_savepoint_contains_it() {
+    on_simulated_ground(async {
+        let is_full = Arc::new(AtomicBool::new(false));
+        let rejects = is_full.clone();
+        let location = MemoryLocation::new("job").with_faults(move |_, writes| {
+            let mut fate = RequestFate::default();
+            fate.error = (writes && rejects.load(Ordering::Relaxed)).then_some(ErrorKind::StorageFull);
+            fate
+        });
+        let setup = move |peer: Builder| {
+            job::kinds(peer)
+                .contacts([IdenticalMachines::addr(0)])
+                .bootstrap_expect(1)
+                .savepoints(location.clone())
+                .recover_after(RECOVER_AFTER)
+        };
+        let mut machines = IdenticalMachines::new(World::new(1), setup).unwrap();
+        let job = start_job(&mut machines).await;
+        job.peer().savepoint(PATIENCE).await.unwrap();
+
+        is_full.store(true, Ordering::Relaxed);
+        let first = machines.process(0).unwrap().spawn(async move { job.finish(1_u64).await });
+        sleep(PATIENCE * 4).await;
+        assert!(!first.is_finished(), "a recovery could still compute another result");
+        let blockers = machines.peer(0).unwrap().report().blockers;
+        assert!(blockers.iter().any(|it| it.kind == BlockerKind::SavepointStore), "{blockers:?}");
+        is_full.store(false, Ordering::Relaxed);
+        assert_eq!(timeout(PATIENCE, first).await.unwrap().unwrap().unwrap(), 1);
+
+        // A late machine needs no further savepoint.
+        machines.destroy(0);
+        let job = start_job(&mut machines).await;
+        is_full.store(true, Ordering::Relaxed);
+        let late = machines.process(0).unwrap().spawn(async move { job.finish(2_u64).await });
+        assert_eq!(timeout(PATIENCE * 2, late).await.unwrap().unwrap().unwrap(), 1);
     });
 }
