@@ -161,8 +161,7 @@ impl Director {
         let fleet = &mut self.fleet;
         let savepoint = fleet.save();
         fleet.outcome(savepoint).await?.map_err(|e| format!("savepoints_succeed: {e}"))?;
-        // A job whose savepoints keep failing ends without one, and could then be computed again.
-        let is_flaky = story != Story::Ending && fleet.random.chance(40);
+        let is_flaky = fleet.random.chance(40);
         fleet.store.conditions().is_flaky = is_flaky;
         if is_flaky {
             fleet.record.covers("flaky stores");
