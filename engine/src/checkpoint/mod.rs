@@ -21,6 +21,7 @@ mod chunk_pins;
 mod chunk_sink;
 mod cluster;
 mod content;
+mod departed_voters;
 mod encoded;
 mod fetch;
 mod garbage_collection;

@@ -271,7 +271,8 @@ impl Checkpoints {
                 required,
             }
         });
-        let items = items.collect();
+        let mut items: Vec<Commit> = items.collect();
+        self.replicate_to_departed(&place, batch, &mut items).await;
         let command = Command::Commit { by: place.incarnation, items };
         let outcome = |answer: Result<Epoch, CommandRefused>| match (answer, &failure) {
             (Err(refused @ CommandRefused::TooFewCopies), Some(why)) => {

@@ -169,7 +169,7 @@ impl Shared {
     }
 
     /// Copies states to the waiting peers until each has as many copies as its policy asks for: a checkpoint that was
-    /// written after the others had left is only on its host's disk. Returns false if the situation changed meanwhile.
+    /// written after the others had left may have too few. Returns false if the situation changed meanwhile.
     async fn complete_copies(&self, own_disk: RaftId) -> bool {
         let waiting = self.waiting_leavers();
         if waiting.is_empty() {
