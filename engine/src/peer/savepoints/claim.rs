@@ -41,6 +41,14 @@ pub(super) struct LoadedSavepoint {
     pub(super) reader: SavepointReader,
 }
 
+/// Whether a generation may have begun since `records` were read.
+async fn may_be_outdated(savepoints: &PeerSavepoints, records: &GenerationRecords) -> bool {
+    match within(savepoints.poll_interval() * READING_POLLS, savepoints.generations.refresh()).await {
+        Ok(current) => current.count() > records.count(),
+        Err(e) => !is_permanent(&e),
+    }
+}
+
 impl Shared {
     /// Takes one step after a reading of the store. Returns when the next one is due, if that is urgent.
     pub(super) async fn pursue_claim(
@@ -62,6 +70,11 @@ impl Shared {
             return None;
         }
         let step = self.claim_step(savepoints, claimant, &records).await;
+        if step.as_ref().is_err_and(is_permanent) && may_be_outdated(savepoints, &records).await {
+            // The error may not apply to a later generation, which deletes the savepoints of earlier ones.
+            claimant.step(self.own.now(), ClaimInput::Failed);
+            return None;
+        }
         lock(&savepoints.claim).problem = step.as_ref().err().map(|e| savepoints.describe(e));
         match step {
             Ok(due) => return due,
@@ -112,7 +125,7 @@ impl Shared {
         claimant: &Claimant,
         generation: u64,
     ) -> io::Result<ClaimInput> {
-        let limit = savepoints.poll_interval() * READING_POLLS;
+        let (began, limit) = (self.own.now(), savepoints.poll_interval() * READING_POLLS);
         let sign = within(limit, savepoints.generations.sign_of_life(generation)).await?;
         if let Some(sign) = &sign {
             *lock(&self.joining.last_decider) = Some(sign.addr);
@@ -122,6 +135,10 @@ impl Shared {
             // The error is never permanent, because joining a living cluster needs no writes.
             let written = savepoints.archive.probe_write(self.nonce as u64, limit).await;
             written.map_err(|e| io::Error::other(format!("cannot write to it: {e}")))?;
+            // Only a frozen process exceeds both time limits. It has not observed the leader in the meantime.
+            if self.own.now().since(began) > limit * 2 {
+                return Ok(ClaimInput::Failed);
+            }
         }
         Ok(ClaimInput::Open { generation, sign_of_life })
     }

@@ -1,6 +1,7 @@
 //! Savepoints, recovery from them, and rescue.
 
 mod edge_cases;
+mod frozen_claimants;
 mod operators;
 mod recovery;
 mod rescue;
