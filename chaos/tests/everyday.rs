@@ -137,6 +137,12 @@ fn seeds_that_have_found_a_stall_or_a_panic_pass() {
 }
 
 #[test]
+fn a_sync_that_outlasts_its_fault_explains_a_blocker() {
+    let run = unlimited(&["stalls", "--seeds", "4692..4693"]);
+    assert!(run.status.success(), "{}", text(&run));
+}
+
+#[test]
 fn scripted_faults_have_their_effects_and_blockers() {
     let effects = [
         "failures handled",

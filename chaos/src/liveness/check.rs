@@ -74,6 +74,8 @@ pub struct Observation {
     pub has_newcomer: bool,
     /// The machines that have been restarted in a job with a failed task.
     pub restarted: BTreeSet<usize>,
+    /// Whether any process has proposed the job's result.
+    pub is_ending: bool,
     /// Has an entry for each machine whose process can answer.
     pub blockers: BTreeMap<usize, Vec<BlockerKind>>,
 }
@@ -253,6 +255,11 @@ impl LivenessChecker {
             // A task whose machine has died waits for a replacement if the cluster cannot lose another one.
             BlockerKind::Capacity => may_wait || lacks_spare || delays_retries,
             BlockerKind::SlowTask => any(&[LongTasks, TasksHang]) || self.timed_out_at.is_some(),
+            // Faults that may stall the job may also keep its outcome from a process.
+            BlockerKind::Program if now.is_ending => {
+                of_machines.retain(|(_, fault)| *fault != Impediment::Finished);
+                !self.tolerates(&of_machines)
+            }
             // No run injects a fault into `main`.
             _ => false,
         }

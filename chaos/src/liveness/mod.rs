@@ -36,6 +36,8 @@ pub struct LivenessMonitor {
     started: BTreeSet<usize>,
     /// See [`Observation::restarted`].
     pub restarted: BTreeSet<usize>,
+    /// See [`Observation::is_ending`].
+    pub is_ending: bool,
     last: Observation,
     covered: BTreeSet<String>,
 }
@@ -50,6 +52,7 @@ impl LivenessMonitor {
             cuts,
             started,
             restarted,
+            is_ending: false,
             last,
             covered,
         }
@@ -111,7 +114,8 @@ impl LivenessMonitor {
             }
             blockers.insert(machine, kinds);
         }
-        self.last = Observation { at: elapsed(), progress, faults, has_newcomer, restarted, blockers };
+        let (at, is_ending) = (elapsed(), self.is_ending);
+        self.last = Observation { at, progress, faults, has_newcomer, restarted, is_ending, blockers };
         Ok(self.checker.check(&self.last)?)
     }
 }

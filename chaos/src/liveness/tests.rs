@@ -4,7 +4,7 @@ use standin::report::BlockerKind::{self, Call, Disk, Link, LostActor, Majority, 
 use std::time::Duration;
 
 use super::check::Impediment::{
-    BlockedLink, CutOff, Down, LongTasks, NoSpace, SlowDisk, TasksHang, TasksTimeOut,
+    BlockedLink, CutOff, Down, Finished, LongTasks, NoSpace, SlowDisk, TasksHang, TasksTimeOut,
 };
 use super::check::{
     CLEARED_WITHIN, Failover, Impediment, LONGEST_BACKOFF, LONGEST_SILENT_TASK, LONGEST_STALL,
@@ -131,6 +131,21 @@ fn a_blocker_needs_a_cause_of_its_kind() {
         assert_eq!(Script::advancing().run(MOMENT, &[(1, Down)], &[kind]), "blockers_are_true", "{kind:?}");
     }
     assert_eq!(Script::stalled().run(MOMENT, TWO_DOWN, &[Majority, Disk]), "blockers_are_true");
+}
+
+#[test]
+fn only_faults_that_may_stall_a_job_may_delay_its_outcome() {
+    let links = &[(0, BlockedLink), (1, BlockedLink), (2, BlockedLink)][..];
+    for (is_ending, faults, verdict) in [
+        (true, links, "ok"),
+        (false, links, "blockers_are_true"),
+        (true, &links[..2], "blockers_are_true"),
+        (true, &[(1, Finished)][..], "blockers_are_true"),
+    ] {
+        let mut script = Script::stalled();
+        script.now.is_ending = is_ending;
+        assert_eq!(script.run(MOMENT, faults, &[Program]), verdict, "{faults:?}");
+    }
 }
 
 #[test]

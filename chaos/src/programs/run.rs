@@ -47,6 +47,8 @@ struct ProgramRun {
     program: Arc<[Statement]>,
     record: Arc<Mutex<ProgramRecord>>,
     faults: BTreeMap<usize, ActiveFault>,
+    /// Until when a sync that began during a fault may keep each machine's disk busy.
+    slow_until: BTreeMap<usize, Instant>,
     broken_log: Option<DefaultGuard>,
     liveness: LivenessMonitor,
 }
@@ -94,8 +96,19 @@ impl ProgramRun {
             execute::main(peer, statements.clone(), shared.clone(), process, !lock(&shared).is_corrected)
         });
         let liveness = LivenessMonitor::new(machines, Failover::AllActors, world.clone(), trace.clone());
-        let (faults, broken_log) = Default::default();
-        Ok(Self { supervisor, world, trace, machines, program, record, faults, broken_log, liveness })
+        let (faults, slow_until, broken_log) = Default::default();
+        Ok(Self {
+            supervisor,
+            world,
+            trace,
+            machines,
+            program,
+            record,
+            faults,
+            slow_until,
+            broken_log,
+            liveness,
+        })
     }
 
     fn judge(&mut self) -> Checked {
@@ -239,7 +252,11 @@ impl ProgramRun {
             }
             MachineFault::FullDisk => disk.set_capacity(is_on.then_some(0)),
             MachineFault::ExhaustedDisk => disk.set_full(is_on),
-            MachineFault::SlowSyncs(delay) => disk.set_sync_delay(is_on.then_some(delay)),
+            MachineFault::SlowSyncs(delay) => {
+                disk.set_sync_delay(is_on.then_some(delay));
+                let end = Instant::now() + delay;
+                self.slow_until.entry(at).and_modify(|until| *until = end.max(*until)).or_insert(end);
+            }
             MachineFault::HungTasks if is_on => self.record().hanging.extend([at]),
             MachineFault::HungTasks => self.record().hanging.retain(|other| *other != at),
             MachineFault::BrokenLog if is_on => _ = self.broken_log.get_or_insert_with(break_log),
@@ -286,6 +303,8 @@ impl ProgramRun {
             Some(MachineFault::HungTasks) => vec![Impediment::LongTasks],
             _ => vec![],
         };
+        let is_slow = self.slow_until.get(&at).is_some_and(|until| Instant::now() < *until);
+        faults.extend(is_slow.then_some(Impediment::SlowDisk));
         faults.extend(record.is_prolonged(true).then_some(Impediment::LongTasks));
         let running = self.supervisor.is_supervised(at).then(|| self.supervisor.running(at)).flatten();
         MachineSample { machine: at, running, faults }
@@ -296,7 +315,8 @@ impl ProgramRun {
             let samples = Vec::from_iter((0..self.machines).map(|at| self.sample(at)));
             let progress = self.record().progress();
             let restarted = self.record().restarted_with_failures(self.machines);
-            self.liveness.restarted = restarted;
+            let is_ending = self.record().finished_at.is_some();
+            (self.liveness.restarted, self.liveness.is_ending) = (restarted, is_ending);
             self.liveness.sample(Some(progress), samples)?;
         }
         let is_healed = self.faults.is_empty() && !self.has_result();
