@@ -119,6 +119,10 @@ impl Shared {
         let LeaseVerdict { admission, was_heard, silent } = self.leader.leadership.admit(&join.node)?;
         let silent_ms = known.map_or(0, |down_ms| down_ms.max(millis(silent)));
         match admission {
+            AdmissionDecision::Free { term } if self.retires_needed_voter(&consensus, &join) => {
+                self.leader.leadership.cancel_admission(join.node, term);
+                Some(JoinAnswer::Wait { retry_after_ms: millis(self.own.timing.heartbeat) })
+            }
             AdmissionDecision::Free { term } => self.propose_admission(join, term, silent_ms).await,
             AdmissionDecision::Wait { retry_after, .. } => {
                 let (first, member) = consensus
@@ -142,6 +146,15 @@ impl Shared {
                 Some(JoinAnswer::Wait { retry_after_ms: millis(retry_after).saturating_add(1) })
             }
         }
+    }
+
+    /// Whether an admission would cost the cluster its majority. A voter without a lease can help to commit its own
+    /// replacement. It then stops voting, and only the other voters can give its vote to the new disk.
+    fn retires_needed_voter(&self, consensus: &Consensus, join: &Join) -> bool {
+        let retired = consensus
+            .applied()
+            .read(|s| s.members.get(&join.node).filter(|_| kept_disk(s, join).is_none()).map(|m| m.raft_id));
+        retired.is_some_and(|disk| self.leader.leadership.needs_vote_of(disk, &consensus.view()))
     }
 
     async fn propose_admission(
