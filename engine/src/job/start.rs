@@ -91,6 +91,7 @@ impl Job {
         let mut described = settings.describe().boxed().await?;
         // The job's outcome must still be decided when the runtimes of all programs have ended.
         described.builder = setup(described.builder).run_kind_on(JobEnding::KIND, thread);
+        described.builder.yield_shared_resources();
         let record =
             described.builder.chosen_data_dir().and_then(|dir| RecordFiles::open(&dir).ok()).map(Arc::new);
         let begun = begin(described, record.clone(), thread).await;

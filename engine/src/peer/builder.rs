@@ -90,7 +90,7 @@ pub struct Builder {
     pub(super) data_dir: Option<PathBuf>,
     store: Option<Arc<dyn Store>>,
     pub(super) joining: JoinOptions,
-    labels: BTreeMap<String, String>,
+    pub(super) labels: BTreeMap<String, String>,
     software: Software,
     pub(super) savepoints: SavepointOptions,
     timing: Timing,

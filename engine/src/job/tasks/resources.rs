@@ -27,6 +27,17 @@ impl Builder {
     pub fn task_resource(self, name: &str, count: u16) -> Self {
         self.label(format!("{LABEL_PREFIX}{name}"), count.to_string())
     }
+
+    /// Gives up all resources if `standin run -n` has given this machine's to another process.
+    #[cfg(feature = "job")]
+    pub(in crate::job) fn yield_shared_resources(&mut self) {
+        // Programs of earlier releases warn of unknown variables that start with `STANDIN_`.
+        if std::env::var_os("_STANDIN_NO_RESOURCES").is_some() && self.remove_labels(LABEL_PREFIX) {
+            crate::alert!(
+                "this process leaves the machine's resources to process 1, so that no two tasks share one"
+            );
+        }
+    }
 }
 
 pub(crate) struct ResourcePool {

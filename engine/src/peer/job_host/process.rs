@@ -20,6 +20,13 @@ impl Builder {
         self.data_dir.clone()
     }
 
+    /// Removes the labels with this prefix, and returns whether there were any.
+    pub(crate) fn remove_labels(&mut self, prefix: &str) -> bool {
+        let before = self.labels.len();
+        self.labels.retain(|name, _| !name.starts_with(prefix));
+        self.labels.len() < before
+    }
+
     /// Runs the actors of a registered kind on another runtime than the one that starts the peer.
     pub(crate) fn run_kind_on(mut self, name: &str, runtime: &Handle) -> Self {
         for kind in self.kinds.iter_mut().filter(|kind| kind.name() == name) {
