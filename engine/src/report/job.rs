@@ -26,6 +26,7 @@ pub struct JobReport {
     /// are more than 16, only the lowest and the 15 highest are listed.
     pub programs: Vec<u64>,
     /// The value of [`JobReport::done_tasks`] when all processes were last restarted, or 0 in the job's first run.
+    /// The job reuses fewer if the program goes on to revise their stages.
     /// It is also 0 for a few seconds after the scheduler has moved, until a restart can be told from a failover.
     #[serde(skip_serializing_if = "is_default")]
     pub reused_tasks: u64,

@@ -90,7 +90,7 @@ pub(crate) struct StageSpec {
     pub(crate) fails_in_order: bool,
     /// The keys of the stages whose failures the program received before it started this one.
     pub(crate) handled: Vec<String>,
-    /// Tasks whose results are in the format of release 2a3b924.
+    /// Tasks whose results are in the format of release 2a3b924, or in a stage that this one retries.
     pub(crate) inherited: TaskSet,
     /// What a machine needs to run these tasks, for display.
     pub(crate) needs: String,

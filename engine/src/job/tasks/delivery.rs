@@ -32,6 +32,11 @@ pub(super) struct DeliveredOutcomes {
 }
 
 impl DeliveredOutcomes {
+    /// Starts with tasks whose results the program already has.
+    pub(super) fn after(succeeded: TaskSet) -> Self {
+        Self { all: succeeded, ..Self::default() }
+    }
+
     /// Checks that a slice continues the log of which `cursor` entries were read. An empty log may be rolled back.
     pub(super) fn check_slice(&mut self, slice: &LogSlice, cursor: u64) -> Result<(), DeliveryFault> {
         let lengths = slice.segments.iter().map(|segment| segment.0).chain([slice.records.len() as u64]);

@@ -289,7 +289,7 @@ impl TaskLanes {
                 () = attempt.on_cancel.notified() => None,
                 prepared = self.prepare(&attempt) => Some(prepared),
             };
-            next = match (prepared, &self.stage.plan.body) {
+            next = match (prepared, &*self.stage.plan.body) {
                 (None, _) => self.end_and_continue(id, None),
                 (Some(Err(error)), _) => self.end_and_continue(id, Some(Err(error))),
                 (Some(Ok(())), TaskBody::Async(body)) => {
@@ -342,7 +342,7 @@ impl TaskLanes {
 
     /// Runs tasks on this thread until the queue is empty or the next one needs data from the cluster.
     fn run_blocking(&self, id: u64, mut attempt: Arc<TaskAttempt>) {
-        let TaskBody::Blocking(body) = &self.stage.plan.body else { return };
+        let TaskBody::Blocking(body) = &*self.stage.plan.body else { return };
         loop {
             let output = with_whole_panic(
                 attempt.calls.run_blocking(|| catch_unwind(AssertUnwindSafe(|| body(&attempt)))),

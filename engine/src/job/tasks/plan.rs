@@ -47,18 +47,21 @@ impl Drop for TaskBody {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct StagePlan {
     pub(super) name: Arc<StageName>,
     pub(super) inputs: Arc<dyn AnyInputs>,
     pub(super) digest: ByteBuf,
     pub(super) count: u32,
     /// A hash of the place in the program that started an unnamed stage.
-    pub(super) site: AtomicU64,
+    pub(super) site: Arc<AtomicU64>,
     /// [`StageMemory::failed`] when the program started this stage.
     pub(super) handled: Vec<String>,
     /// The calls of the loop's step that has started this stage.
     pub(super) step_calls: Option<Arc<CallScope>>,
-    pub(super) body: TaskBody,
+    /// The tasks that have succeeded in the stages that this one retries. It neither runs nor delivers them.
+    pub(super) succeeded: TaskSet,
+    pub(super) body: Arc<TaskBody>,
     pub(super) retry: RetryPolicy,
     pub(super) max_crashes: Option<u32>,
     pub(super) timeout: Option<Duration>,
@@ -72,7 +75,7 @@ impl StagePlan {
     /// Whether each task takes one of the cores that the process's stages share. Async tasks mostly wait, and a
     /// program that sets a limit or needs resources has chosen how many tasks run.
     pub(super) fn needs_core(&self) -> bool {
-        matches!(self.body, TaskBody::Blocking(_)) && self.concurrency.is_none() && self.needs.is_empty()
+        matches!(*self.body, TaskBody::Blocking(_)) && self.concurrency.is_none() && self.needs.is_empty()
     }
 
     /// Equal for stages that the same code starts, as in the rounds of a loop.

@@ -81,6 +81,7 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
         announce_reuse(&stage);
     }
     stage.inherited = old.tasks.clone();
+    stage.inherited.add_all(&stage.plan.succeeded);
     let (stage, changed, (_running, dropped)) =
         (Arc::new(stage), Arc::<Notify>::default(), oneshot::channel());
     let (outcome, (is_waiting, waits)) = (stage.memory.outcome.get().copied(), watch::channel(false));
@@ -90,7 +91,7 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
         out,
         changed: changed.clone(),
         cursor: 0,
-        delivered: DeliveredOutcomes::default(),
+        delivered: DeliveredOutcomes::after(stage.plan.succeeded.clone()),
         is_eager: stage.is_streamed || outcome.is_some(),
         is_upgrade: false,
         is_waiting,

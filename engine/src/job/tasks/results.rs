@@ -21,9 +21,8 @@ use crate::lock::lock;
 use crate::peer::WaitError;
 
 const FINAL_FAILURE: &str = "a restart does not retry this task, because the program started another stage after the \
-    failure, and that stage may depend on it; to keep all finished work, read the failed stage with `.results()` and \
-    run its failed inputs in a new stage; call `Job::revise` before the first stage that must run again from scratch, \
-    such as one that has used the failure";
+    failure, and that stage may depend on it; to retry it and keep all finished work, add `.retry_failed(1)` to its \
+    stage, or raise that number; if a later stage has used the failure, also call `Job::revise` before that stage";
 
 /// The results of a [`Map`](super::Map), in the order in which tasks finish. That order is the same in every process.
 ///
@@ -89,6 +88,7 @@ pub(super) struct OutcomeStream {
     ready: VecDeque<ReadOutcome>,
     finished: Option<u64>,
     has_final_failures: bool,
+    has_retry: bool,
     turn: Arc<Turn>,
     /// When the stage began to wait for its turn.
     ended_at: Option<Instant>,
@@ -110,9 +110,16 @@ impl OutcomeStream {
             ready: VecDeque::new(),
             finished: None,
             has_final_failures: false,
+            has_retry: false,
             turn,
             ended_at: None,
         }
+    }
+
+    /// Another stage retries this one's failures, so the program does not receive them.
+    pub(super) fn with_retry(mut self) -> Self {
+        self.has_retry = true;
+        self
     }
 
     fn start(&mut self) -> Result<(), JobError> {
@@ -198,6 +205,10 @@ impl OutcomeStream {
     fn failure(&self, task: u32, why: &str) -> JobError {
         let why = format!("stage {:?}, input {}: {why}", self.name.0.title, self.inputs.describe(task));
         let (index, memory) = (task as usize, &self.job.inner.stages);
+        lock(&memory.failed).insert(self.name.0.key.clone());
+        if self.has_retry {
+            return JobError::Task { index, why };
+        }
         let mut noted = why.clone();
         // The program's own error must stay the same in every run, because later stages may have it as an input.
         if self.has_final_failures {
@@ -208,7 +219,6 @@ impl OutcomeStream {
             }
         }
         self.job.note_failure(&JobError::Task { index, why: noted });
-        lock(&memory.failed).insert(self.name.0.key.clone());
         JobError::Task { index, why }
     }
 

@@ -131,7 +131,7 @@ fn a_frozen_process_cannot_fail_the_job_after_its_failure_was_retried() {
     });
 }
 
-/// Input 2 fails in run 0. Run 2 follows the advice to repeat it in a new stage. Returns the sum of the loaded inputs,
+/// Input 2 fails in run 0. Run 2 repeats it in a new stage. Returns the sum of the loaded inputs,
 /// and whether each stage of a second branch has seen the failure, which the library cannot observe.
 async fn load_beside_branch(job: Job, diary: TaskDiary, run: u32) -> Result<(usize, Vec<bool>), JobError> {
     let task = move |n: &usize, _: &_| {
@@ -193,6 +193,52 @@ fn a_failure_that_a_branch_has_made_final_says_so_and_its_remedy_repeats_only_th
         crew.restart_all(3).await;
         assert_eq!(crew.result().await, (6, vec![false, true]));
         assert_eq!(Vec::from_iter(crew.diary()[4..].iter().map(|entry| entry.task)), [2]);
+    });
+}
+
+/// Input 2 fails before run 2, while a second branch continues. Each run adds a round of retries.
+async fn retry_beside_branch(job: Job, diary: TaskDiary, run: u32) -> Result<Vec<usize>, JobError> {
+    let load = job.run("load", 0..4_usize, move |n, task| {
+        diary.note(*n, 0);
+        match *n {
+            2 if run < 2 => return Err(TaskError::permanent("no such file")),
+            2 => task.spawn(4)?,
+            _ => {}
+        }
+        Ok(*n)
+    });
+    let branch = async {
+        for _ in 0..2 * (run + 1) {
+            let wait = |(), _| async {
+                sleep(Duration::from_secs(5)).await;
+                Ok(())
+            };
+            job.run_async("branch", [()], wait).await?;
+        }
+        Ok::<_, JobError>(())
+    };
+    let (loaded, branch) = tokio::join!(biased; load.retry_failed(run), branch);
+    branch.and(loaded)
+}
+
+#[test]
+fn retry_failed_repeats_only_the_tasks_whose_failures_are_final() {
+    on_simulated_ground(async {
+        let run = Arc::new(AtomicU32::new(0));
+        let mut crew = Crew::start(3, {
+            let run = run.clone();
+            move |job, diary| retry_beside_branch(job, diary, run.load(Ordering::Relaxed))
+        })
+        .await;
+        crew.error().await;
+        run.store(1, Ordering::Relaxed);
+        crew.restart_all(3).await;
+        assert!(crew.error().await.contains("retry 1 of load"));
+        let before = crew.diary().len();
+        run.store(2, Ordering::Relaxed);
+        crew.restart_all(3).await;
+        assert_eq!(crew.result().await, [0, 1, 2, 3, 4]);
+        assert_eq!(Vec::from_iter(crew.diary()[before..].iter().map(|entry| entry.task)), [2, 4]);
     });
 }
 
