@@ -58,6 +58,13 @@ fn needs_sshd_the_error_log_is_rotated_without_a_launcher() {
     fs::File::options().append(true).open(&log).unwrap().set_len(20 << 20).unwrap();
     wait_until("the log is rotated", || fs::metadata(&log).unwrap().len() < 1 << 20);
     assert_eq!(fs::metadata(old).unwrap().len(), 16 << 20);
+    let output = fs::File::options().append(true).open(lab.job_dir(0).join("stdout")).unwrap();
+    output.set_len(300 << 20).unwrap();
+    wait_until("the large output is reported", || {
+        fs::read_to_string(&log).unwrap().contains("takes 300 MiB")
+    });
+    assert!(output.metadata().unwrap().len() >= 300 << 20);
+    output.set_len(0).unwrap();
 }
 
 #[test]

@@ -146,7 +146,14 @@ resume() {
 runner='dir=$1 program=$2
 shift 2
 trap : HUP INT TERM
+large=268435456
 while sleep 2 && kill -0 $$; do
+    bytes=$(wc -c <"$dir/stdout")
+    if [ "$bytes" -gt "$large" ]; then
+        large=$((bytes * 2))
+        echo "standin: $dir/stdout takes $((bytes / 1048576)) MiB of the data disk;" \
+            "unless it holds results, truncate it, and log to the standard error instead" >>"$dir/stderr"
+    fi
     [ "$(wc -c <"$dir/stderr")" -gt 16777216 ] || continue
     tail -c 16777216 "$dir/stderr" >"$dir/stderr.old"
     true >"$dir/stderr"
