@@ -310,6 +310,7 @@ impl RunArguments {
     fn apply_settings(&self, program: &mut JobProgram, console: &Console) -> Result<(), String> {
         let settings = FileSettings::read()?;
         settings.notice().inspect(|notice| console.notify(notice));
+        settings.unknown.iter().for_each(|notice| console.notify(notice));
         program.add_settings(settings.variables.clone());
         // Without savepoints, a new token keeps the run apart from every other cluster.
         if !program.has_savepoints() {

@@ -18,6 +18,8 @@ pub struct FileSettings {
     pub variables: BTreeMap<String, String>,
     /// Describes the keys that the launcher must choose itself.
     ignored: Vec<String>,
+    /// A notice for each key that this release does not know. The program may be newer.
+    pub unknown: Vec<String>,
     token_file: Option<PathBuf>,
 }
 
@@ -52,7 +54,12 @@ impl FileSettings {
                 this.ignored.push(format!("`{key}` in {}", path.display()));
                 continue;
             } else if !FORWARDED_VARIABLES.contains(&name.as_str()) {
-                return Err(format!("`{key}` is not a setting; correct or remove it"));
+                this.unknown.push(format!(
+                    "ignoring the unknown setting `{key}` in {}; correct it, or if the program knows it, pass its \
+                     variable with --env",
+                    path.display()
+                ));
+                continue;
             }
             let value = as_variable(value)
                 .ok_or_else(|| format!("`{key}` must be a string, a whole number, true or false"))?;
@@ -144,10 +151,17 @@ mod tests {
     }
 
     #[test]
+    fn an_unknown_key_is_named_and_the_others_apply() {
+        let settings =
+            FileSettings::parse("savepoint = ['secret']\ncopies = 2", "standin.toml".as_ref()).unwrap();
+        assert_eq!(Vec::from_iter(settings.variables.keys()), ["STANDIN_COPIES"]);
+        let notices = settings.unknown.concat();
+        assert!(notices.contains("`savepoint`") && !notices.contains("secret"), "{notices}");
+    }
+
+    #[test]
     fn a_mistake_is_named_without_quoting_its_value() {
-        for (text, why) in
-            [("savepoint = 'secret'", "`savepoint`"), ("\nzone = 'secret", "line 2"), ("zone = []", "`zone`")]
-        {
+        for (text, why) in [("\nzone = 'secret", "line 2"), ("zone = []", "`zone`")] {
             let error = read(text).unwrap_err();
             assert!(error.contains(why) && !error.contains("secret"), "{error}");
         }
