@@ -192,6 +192,9 @@ fn the_setup_runs_once_and_only_one_process_gets_the_resources() {
     command.env("STANDIN_RESOURCES", "gpu=2").args(["--", PROGRAM, "--task-resources", "gpu=4", "x"]);
     let texts =
         ["[1] resources <gpu=2> <--task-resources gpu=4 x>", "[2] resources <> <x>", "only process 1 gets"];
-    Launcher::start(&mut command).exits(0, &texts);
+    desk.write("gpu", "");
+    desk.write("block", "");
+    let output = Launcher::start(&mut command).exits(0, &texts);
+    assert!(output.contains("[2] standin: this process leaves the machine's resources"), "{output}");
     assert_eq!(desk.read("out/log"), "once\n");
 }

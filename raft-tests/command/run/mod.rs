@@ -68,7 +68,9 @@ async fn square(n: u64, gates: PathBuf) -> Result<u64, TaskError> {
 
 async fn job(settings: Settings, gates: PathBuf) -> Result<(), JobError> {
     let (data_dir, pid) = (settings.data_dir.clone().unwrap(), std::process::id());
-    let job = Job::start_with(settings, |peer| peer).await?;
+    let has_gpu = gates.join("gpu").exists();
+    let job =
+        Job::start_with(settings, |peer| if has_gpu { peer.task_resource("gpu", 1) } else { peer }).await?;
     println!("\nbegun {pid}");
     let task_gates = gates.clone();
     let squares = job.run_async("squares", 0..10u64, move |n, _| square(n, task_gates.clone()));

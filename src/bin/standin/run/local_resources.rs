@@ -9,6 +9,8 @@ use tokio::process::Command;
 use super::program::JobProgram;
 
 const VARIABLE: &str = "STANDIN_RESOURCES";
+/// Makes a process ignore the resources that its program declares with `Builder::task_resource`.
+const IGNORE_VARIABLE: &str = "_STANDIN_NO_RESOURCES";
 const FLAG: &str = "--task-resources";
 
 pub fn notice(program: &JobProgram, processes: u16) -> Option<&'static str> {
@@ -22,9 +24,9 @@ pub fn notice(program: &JobProgram, processes: u16) -> Option<&'static str> {
 pub fn configure(command: &mut Command, program: &JobProgram, slot: usize) {
     command.envs(&program.variables);
     if slot == 0 {
-        command.args(&program.arguments);
+        command.args(&program.arguments).env_remove(IGNORE_VARIABLE);
     } else {
-        command.args(without_flag(&program.arguments)).env_remove(VARIABLE);
+        command.args(without_flag(&program.arguments)).env_remove(VARIABLE).env(IGNORE_VARIABLE, "1");
     }
 }
 

@@ -80,7 +80,10 @@ impl ReportNotices {
         self.done = self.done.max(done);
         let reused = report.job.as_ref().map_or(0, |job| job.reused_tasks);
         if reused > 0 && !std::mem::replace(&mut self.has_shown_reuse, true) {
-            notices.push(format!("reusing the stored results of {}", count(reused, "task", "tasks")));
+            let tasks = count(reused, "task", "tasks");
+            notices.push(format!(
+                "reusing the stored results of {tasks}, except in stages that the program revises"
+            ));
         }
         notices
     }
