@@ -28,8 +28,8 @@ fn own_scenario(mistake: Mistake) -> Option<(Scenario, &'static str, Candidates)
     if let Some(invariant) = upgrade::detector_of(mistake) {
         return Some((upgrade::SCENARIO, invariant, Box::new(0_u64..)));
     }
-    if let Some(invariant) = programs::detector_of(mistake) {
-        return Some((programs::SCENARIO, invariant, Box::new(0_u64..)));
+    if let Some((scenario, invariant)) = programs::detector_of(mistake) {
+        return Some((scenario, invariant, Box::new(0_u64..)));
     }
     if let Some(invariant) = directed::detector_of(mistake) {
         return Some((directed::SCENARIO, invariant, Box::new(0_u64..)));

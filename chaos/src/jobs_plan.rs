@@ -13,6 +13,9 @@ pub struct Jobs {
     pub broken: Option<usize>,
     /// Whether one task kills every process that runs it.
     pub aborts: bool,
+    /// Whether the operator reads the task records, cancels the job and resumes it after the faults.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cancelled: bool,
 }
 
 /// Every run draws from these families.
@@ -31,6 +34,12 @@ const OCCASIONAL: [u64; 9] = [
 ];
 
 impl Plan {
+    /// The plan of a seed in the profile `cancelled`.
+    pub fn cancelled_job(seed: u64, peers: Option<usize>, seconds: u64) -> Self {
+        let plan = Self::jobs(seed, peers, seconds);
+        Self { jobs: plan.jobs.map(|jobs| Jobs { is_cancelled: true, ..jobs }), ..plan }
+    }
+
     /// The plan of a seed in the profile `jobs`.
     pub fn jobs(seed: u64, peers: Option<usize>, seconds: u64) -> Self {
         let mut draw = Draw::new(seed ^ 0x10b5_0000);
@@ -57,7 +66,7 @@ impl Plan {
             // The job's end takes the place of this ending.
             operator: Some(Ending::Farewell),
             combined: None,
-            jobs: Some(Jobs { broken, aborts: draw.random.chance(35) }),
+            jobs: Some(Jobs { broken, aborts: draw.random.chance(35), is_cancelled: false }),
             steps,
             ..Self::combined(seed, Some(peers), seconds)
         }

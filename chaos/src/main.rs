@@ -10,6 +10,7 @@ mod fleet;
 mod heap;
 mod hung_disk;
 mod jobs_plan;
+mod liveness;
 mod operator;
 mod plan;
 mod plan_file;
@@ -84,6 +85,10 @@ enum What {
     Savepoints(Seeds),
     /// Simulates random programs under faults of every length. With a single seed, prints its trace.
     Programs(Seeds),
+    /// Simulates random programs with full or slow disks, blocked links, hung tasks and a broken log.
+    Stalls(Seeds),
+    /// Simulates a fixed program under faults that few seeds of `programs` and `stalls` have.
+    Scripted(Seeds),
     /// Simulates fixed sequences of faults that need exact timing.
     Directed(Seeds),
     /// Injects each known bug in turn, and runs seeds until a check detects it.
@@ -252,6 +257,12 @@ fn main() -> ExitCode {
         }
         What::Programs(Seeds { seeds, jobs, mistake }) => {
             programs::SCENARIO.campaign(seeds, jobs, mistake.as_deref())
+        }
+        What::Stalls(Seeds { seeds, jobs, mistake }) => {
+            programs::STALLS.campaign(seeds, jobs, mistake.as_deref())
+        }
+        What::Scripted(Seeds { seeds, jobs, mistake }) => {
+            programs::SCRIPTED.campaign(seeds, jobs, mistake.as_deref())
         }
         What::Directed(Seeds { seeds, jobs, mistake }) => {
             directed::SCENARIO.campaign(seeds, jobs, mistake.as_deref())

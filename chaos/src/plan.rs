@@ -488,6 +488,7 @@ impl Plan {
         match profile {
             Profile::Combined => return Self::combined(seed, peers, seconds),
             Profile::Jobs => return Self::jobs(seed, peers, seconds),
+            Profile::Cancelled => return Self::cancelled_job(seed, peers, seconds),
             Profile::Durable => return Self::durable(seed, peers, seconds),
             _ => {}
         }

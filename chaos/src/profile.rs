@@ -28,6 +28,8 @@ pub enum Profile {
     Combined,
     /// Only a job with long and misbehaving tasks, with faults and an operator
     Jobs,
+    /// The same job, which the operator inspects, cancels and resumes after the faults
+    Cancelled,
     /// Any faults, with stable machines or copies on half of the voters
     Durable,
 }
@@ -68,7 +70,7 @@ impl Profile {
     fn families(self) -> Option<&'static [u64]> {
         match self {
             Self::Default | Self::Large | Self::Operator | Self::Combined | Self::Jobs => None,
-            Self::Durable => None,
+            Self::Cancelled | Self::Durable => None,
             Self::Network => Some(&NETWORK),
             Self::Crash => Some(&CRASH),
             Self::Disks => Some(&DISKS),

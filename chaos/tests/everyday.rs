@@ -102,6 +102,12 @@ fn jobs_keep_their_guarantees_with_misbehaving_tasks() {
     assert_campaign_covers("jobs", "15", if is_thorough() { "0..40" } else { "0..8" }, &features);
 }
 
+#[test]
+fn cancelled_jobs_resume_and_have_true_task_records() {
+    let seeds = if is_thorough() { "0..20" } else { "0..2" };
+    assert_campaign_covers("cancelled", "10", seeds, &["jobs cancelled", "task records read"]);
+}
+
 /// Runs a campaign, which must succeed and exercise each of the features.
 fn assert_campaign_covers(profile: &str, seconds: &str, seeds: &str, features: &[&str]) {
     assert_covers(
@@ -117,11 +123,57 @@ fn random_programs_have_the_results_of_a_sequential_evaluation() {
 }
 
 #[test]
+fn degraded_jobs_finish_or_report_a_true_blocker() {
+    let situations = ["blocked links", "full disks", "slow syncs", "attempts that hung", "broken logs"];
+    assert_covers(&["stalls", "--seeds", if is_thorough() { "0..300" } else { "0..12" }], &situations);
+}
+
+#[test]
+fn seeds_that_have_found_a_stall_or_a_panic_pass() {
+    for [scenario, seeds] in [["stalls", "132..133"], ["stalls", "153..154"], ["savepoints", "66..67"]] {
+        let run = unlimited(&[scenario, "--seeds", seeds]);
+        assert!(run.status.success(), "{scenario} {seeds}: {}", text(&run));
+    }
+}
+
+#[test]
+fn a_sync_that_outlasts_its_fault_explains_a_blocker() {
+    let run = unlimited(&["stalls", "--seeds", "4692..4693"]);
+    assert!(run.status.success(), "{}", text(&run));
+}
+
+#[test]
+fn scripted_faults_have_their_effects_and_blockers() {
+    let effects = [
+        "failures handled",
+        "panics of the log",
+        "blockers of kind Disk",
+        "processes that failed with their disk",
+        "blockers of kind SlowTask",
+    ];
+    assert_covers(&["scripted", "--seeds", if is_thorough() { "0..25" } else { "0..5" }], &effects);
+}
+
+#[test]
+fn scripted_faults_detect_their_injected_bugs() {
+    for (mistake, seeds, invariant) in [
+        ("OutdatedFailureAccepted", "0..1", "tasks_have_one_outcome"),
+        ("BlockerNeverReported", "1..2", "stalls_have_blockers"),
+        ("BlockerNeverCleared", "1..2", "blockers_are_true"),
+    ] {
+        let trace = text(&chaos(&["scripted", "--seeds", seeds, "--mistake", mistake]));
+        assert!(trace.contains(&format!("VIOLATION {invariant}")), "{mistake}: {trace}");
+    }
+}
+
+#[test]
 fn injected_bugs_in_jobs_are_detected() {
     // Each search starts at a seed that has detected the bug, and continues if events have been reordered since.
-    let cheap =
-        [("ReleaseCountsAsError", "10"), ("StaleErrorCounted", "17"), ("OutdatedFailureAccepted", "698")];
+    let cheap = [("ReleaseCountsAsError", "10"), ("StaleErrorCounted", "17")];
     let costly = [
+        ("OutdatedFailureAccepted", "698"),
+        ("BlockerNeverReported", "0"),
+        ("BlockerNeverCleared", "0"),
         ("SecondResultLogged", "0"),
         ("ConcurrentStagesUnordered", "10"),
         ("LostAssignmentKept", "0"),

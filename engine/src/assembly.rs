@@ -8,6 +8,6 @@ impl Peer {
     /// Returns a [`Builder`] for a peer with the given node id.
     pub fn builder(node: NodeId) -> Builder {
         // Any member can be asked for the status, including one that runs no job itself.
-        job::register_progress(Builder::new(node))
+        Builder::new(node, job::progress_provider)
     }
 }

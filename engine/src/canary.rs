@@ -82,6 +82,8 @@ variants! {
         ReleaseCountsAsError,
         OutdatedFailureAccepted,
         ConcurrentStagesUnordered,
+        BlockerNeverReported,
+        BlockerNeverCleared,
     }
 
     /// All of them.

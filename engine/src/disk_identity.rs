@@ -27,9 +27,15 @@ pub(crate) struct DiskRecord {
 impl DiskRecord {
     pub(crate) fn read(store: &dyn Store) -> io::Result<Option<Self>> {
         let Some(bytes) = store.get(Slot::Identity)? else { return Ok(None) };
-        let disk =
+        let disk: Self =
             crate::msgpack::from_slice(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
-        Ok(Some(disk))
+        // Such a signature is incomplete, or has been withdrawn.
+        Ok(Some(disk).filter(|disk| !(disk.is_old && disk.is_unclaimed_seat())))
+    }
+
+    /// Whether the disk has signed a charter, and no process is known to have been admitted on it.
+    pub(crate) fn is_unclaimed_seat(&self) -> bool {
+        self.incarnation.0 == 0 && self.raft_id.0 > 0
     }
 
     fn bytes(&self) -> io::Result<Vec<u8>> {

@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::id::InvalidName;
 use crate::limits::{DEFAULT_MAILBOX, MAX_CLIENT_SESSIONS};
+use crate::text::escape;
 
 /// A boxed error of any type, for callers that only propagate it.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -52,7 +53,10 @@ pub enum Reason {
     #[error("an actor with that name already exists")]
     AlreadyExists,
     /// Every copy of the actor's last checkpoint is permanently lost.
-    #[error("the actor is lost: no copy of its checkpoint is left; stop it and create it again")]
+    #[error(
+        "the actor is lost: no copy of its checkpoint is left; restore a savepoint, or recreate the actor if it \
+         is one of your own"
+    )]
     Lost,
     /// The actor's handlers panicked more often than its policy allows, so it is no longer restarted.
     #[error("the actor has failed: it panicked too often; fix its handler, then revive it")]
@@ -67,7 +71,7 @@ pub enum Reason {
     #[error("the queue is full (most have room for {DEFAULT_MAILBOX} messages); slow down and try again")]
     Full,
     /// The handler panicked. Unless the message was read-only, the actor restarts from its last checkpoint.
-    #[error("the handler panicked: {0}")]
+    #[error("the handler panicked: {}", escape(.0))]
     Panicked(String),
     /// The connection broke, or the actor's host was replaced, while the call was in flight. A client also gets this
     /// error from a peer that holds no lease.
@@ -83,16 +87,16 @@ pub enum Reason {
     #[error("this peer is shutting down")]
     Shutdown,
     /// The target peer has not registered the kind, or the kind does not handle the message.
-    #[error("no handler is registered for {0}; register the kind and its messages with the builder")]
+    #[error("no handler is registered for {}; register the kind and its messages with the builder", escape(.0))]
     NotHandled(String),
     /// A message or reply could not be encoded or decoded, or is too large.
-    #[error("encoding: {0}")]
+    #[error("encoding: {}", escape(.0))]
     Codec(String),
     /// A name is invalid.
-    #[error("{0}")]
+    #[error("{}", escape(.0))]
     InvalidName(String),
     /// No quorum, leader or suitable peer was available before the deadline.
-    #[error("{0}")]
+    #[error("{}", escape(.0))]
     Unavailable(String),
     /// The cluster already has [`MAX_CLIENT_SESSIONS`](crate::limits::MAX_CLIENT_SESSIONS) open sessions.
     #[error("the cluster has reached its limit of {MAX_CLIENT_SESSIONS} open sessions; close some")]
@@ -114,10 +118,10 @@ pub enum Reason {
     #[error("the actor handled the message, but will not reply")]
     NotAnswered,
     /// The client's certificate does not permit the operation, or the kind is private to members of the cluster.
-    #[error("not allowed: {0}")]
+    #[error("not allowed: {}", escape(.0))]
     NotAllowed(String),
     /// The peer has reached a limit on the requests that clients may have in flight. The text names the limit.
-    #[error("this peer is overloaded: {0}; wait for pending replies, or try again later")]
+    #[error("this peer is overloaded: {}; wait for pending replies, or try again later", escape(.0))]
     Busy(String),
 }
 
@@ -169,5 +173,16 @@ impl CallError {
     /// Returns `true` if the handler did not run, so that a retry cannot execute the message twice.
     pub fn is_retry_safe(&self) -> bool {
         self.outcome == Outcome::NotExecuted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_of_a_panic_is_displayed_on_one_line() {
+        let error = CallError::unknown(Reason::Panicked("a\nb\u{202e}".into()));
+        assert_eq!(error.to_string(), r"outcome unknown: the handler panicked: a\nb\u{202e}");
     }
 }

@@ -49,6 +49,7 @@ mod isolated;
 pub mod job;
 pub mod limits;
 mod lock;
+mod log;
 #[cfg(feature = "peer")]
 mod merge;
 mod msgpack;
@@ -83,6 +84,8 @@ mod variants;
 mod watch;
 #[cfg(feature = "peer")]
 mod wire;
+
+use log::{alert, debug, error, info, warning as warn};
 
 /// The version of this library, as status and error messages show it.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");

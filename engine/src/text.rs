@@ -1,8 +1,29 @@
-//! Text that people keep in files, whatever their editors and shells make of it.
+//! Reads text files in any common encoding, and makes untrusted text safe to display.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
+
+/// Escapes the characters that end a line, control a terminal or change the direction of writing.
+///
+/// Backslashes are kept, so escaping a text again does not change it.
+pub(crate) fn escape(text: &str) -> Cow<'_, str> {
+    if !text.contains(needs_escape) {
+        return Cow::Borrowed(text);
+    }
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if needs_escape(c) { escaped.extend(c.escape_default()) } else { escaped.push(c) }
+    }
+    Cow::Owned(escaped)
+}
+
+pub(crate) fn needs_escape(c: char) -> bool {
+    let is_bidi =
+        matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    c.is_control() || is_bidi || matches!(c, '\u{2028}' | '\u{2029}')
+}
 
 /// Reads a file of at most so many bytes.
 pub(crate) fn read_file(path: &Path, most: u64) -> io::Result<Vec<u8>> {
@@ -84,6 +105,13 @@ mod tests {
         for other in [&b"\xff\xfe\x00\xd8"[..], b"M\xfcller"] {
             assert!(decode(other).unwrap_err().contains("save it as"), "{other:?}");
         }
+    }
+
+    #[test]
+    fn escaping_keeps_ordinary_text_and_is_idempotent() {
+        let escaped = escape("ä \"\\\x1b[2J\r\n\u{9b}\u{202e}\u{2028}");
+        assert_eq!(escaped, r#"ä "\\u{1b}[2J\r\n\u{9b}\u{202e}\u{2028}"#);
+        assert_eq!(escape(&escaped), escaped);
     }
 
     #[test]

@@ -4,7 +4,7 @@ mod call;
 #[cfg(test)]
 pub(crate) mod golden;
 
-pub(crate) use call::{CallFrame, LateMessage, Rare, answer, begin_call, read_answer};
+pub(crate) use call::{CallFrame, ForwardedRequest, LateMessage, Rare, answer, begin_call, read_answer};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,9 +18,10 @@ use crate::id::{ActorId, ClusterId, Epoch, Incarnation, NodeId, RaftId};
 use crate::protocol::apply_times::ApplyAges;
 use crate::protocol::command::{Admission, Checkpoint, HeldCopy, Response};
 use crate::protocol::lease::{Grant, GrantRefusal};
-use crate::protocol::pledge::{Ballot, PledgeStatus};
+use crate::protocol::pledge::{Ballot, FounderRequest, FounderStatus, PledgeStatus};
 use crate::protocol::proposal::Proposal;
 use crate::protocol::state::LastRun;
+use crate::report::Blocker;
 use crate::store::CopyKey;
 use crate::transfer_time::transfer_time;
 
@@ -84,6 +85,8 @@ pub(crate) enum Request {
     SavepointPart(u64),
     /// Asks whether the receiver's tasks can spare the departing sender's actors. The answer is [`Answer::MayStop`].
     MayStopActors,
+    /// Like [`Request::Pledge`], for a bootstrap with a charter. An unadmitted peer may send this.
+    Founder(FounderRequest),
 }
 
 /// Whose consensus is meant, and which process ran there last as far as the sender knows: an older copy of
@@ -128,6 +131,8 @@ pub(crate) enum Answer {
     UnsavedChanges(Option<String>),
     Pledge(PledgeStatus),
     SavepointPart(PartProgress),
+    /// `None` if the peer cannot read its disk.
+    Founder(Option<FounderStatus>),
 }
 
 /// See [`Request::SavepointPart`].
@@ -242,7 +247,8 @@ pub(crate) struct Hints {
     pub(crate) node: NodeId,
     /// Whether a cluster is known there.
     pub(crate) founded: bool,
-    /// Whom it asks before it founds a cluster; none if it would not found any.
+    /// Whom it asks before it founds a cluster; none if it would not found any. Together with `founded`, it means that
+    /// the cluster is only a charter so far.
     pub(crate) founds_after: Option<Vec<SocketAddr>>,
     /// Some of the processes that it has heard from, and itself.
     pub(crate) places: Vec<ProcessAddress>,
@@ -283,6 +289,8 @@ extension! {
         pub(crate) unreachable: Vec<NodeId>,
         /// Why this peer does not work properly.
         pub(crate) problem: Option<String>,
+        /// This peer's blockers, in the heartbeats that carry any.
+        pub(crate) blockers: Vec<Blocker>,
     }
 }
 
@@ -308,6 +316,8 @@ extension! {
         pub(crate) unsupported_level: Option<u64>,
         /// With automatic recovery, whether the leader has recently read the savepoint location.
         pub(crate) reaches_store: bool,
+        /// The blockers of the other members, if the heartbeat is one that carries blockers.
+        pub(crate) blockers: Vec<Blocker>,
     }
 }
 
@@ -364,6 +374,8 @@ pub(crate) enum StreamHeader {
     PutCopies,
     /// One copy, please: a [`CopyHead`] or nothing, then its manifest, and those of its chunks that are asked for.
     GetCopy(CopyKey),
+    /// A stream with this header, for a process that the sender cannot reach.
+    Forward { to: Incarnation, header: ByteBuf },
 }
 
 /// Stands in front of a copy's manifest.

@@ -4,6 +4,7 @@ mod credentials;
 mod deployment;
 #[path = "../tests/it/job_process.rs"]
 mod job_process;
+mod jobs;
 mod rescue;
 mod run;
 mod runbook;
@@ -368,10 +369,11 @@ fn an_operator_looks_after_a_cluster_by_the_command_alone() {
     evening.process(1).kill();
     evening.until("top finds a problem", || evening.try_to(&["top"]).0 == Some(4));
     evening.until_said(&["actors"], "unknown");
-    evening.until_said(
-        &["ask", "counter/apples", "add", "0", "--within", "1s"],
-        "Status: worker-4 holds no lease",
-    );
+    // After ten seconds, the status starts with a blocker.
+    evening.until("a failed call shows the status", || {
+        let said = evening.say(&["ask", "counter/apples", "add", "0", "--within", "1s"]);
+        said.split_once("Status: ").is_some_and(|(_, status)| status.contains("worker-4 holds no lease"))
+    });
 }
 
 #[test]

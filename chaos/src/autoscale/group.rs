@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
+use crate::liveness::{Failover, Impediment, LivenessMonitor, MachineSample};
 use crate::scenario::{COVERED, Checked};
 use crate::trace::Trace;
 
@@ -59,11 +60,13 @@ pub enum Discovery {
 pub struct Group {
     /// These machines only host actors, so it starts no `main`.
     pub supervisor: Supervisor<(), IdenticalMachines>,
-    pub world: World,
+    pub liveness: LivenessMonitor,
     pub trace: Trace,
     pub peers: usize,
     /// The machines on which a process is meant to run.
     pub running: BTreeSet<usize>,
+    /// The machines that the current wave has drained or destroyed.
+    pub lost: BTreeSet<usize>,
     discovery: Discovery,
     /// The addresses behind the name.
     records: Arc<Mutex<BTreeSet<SocketAddr>>>,
@@ -89,8 +92,9 @@ impl Group {
             }
         };
         let supervisor = Supervisor::new(IdenticalMachines::new(world.clone(), setup)?, |_, _| async {});
-        let (running, tallies) = (BTreeSet::new(), BTreeMap::new());
-        Ok(Self { supervisor, world, trace, peers, running, discovery, records, tallies })
+        let (running, lost, tallies) = Default::default();
+        let liveness = LivenessMonitor::new(peers, Failover::NotAllActors, world, trace.clone());
+        Ok(Self { supervisor, liveness, trace, peers, running, lost, discovery, records, tallies })
     }
 
     pub fn covers(&self, situation: &str) {
@@ -104,6 +108,8 @@ impl Group {
 
     pub async fn start(&mut self, machine: usize) -> Checked {
         self.running.insert(machine);
+        self.lost.remove(&machine);
+        self.liveness.note_start(machine);
         self.records.lock().unwrap_or_else(PoisonError::into_inner).insert(IdenticalMachines::addr(machine));
         self.supervisor.boot(machine, None).await
     }
@@ -127,6 +133,25 @@ impl Group {
                     _ => {}
                 }
             }
+            if self.liveness.is_due() {
+                let samples = self.running.union(&self.lost).map(|machine| self.sample(*machine)).collect();
+                self.liveness.sample(None, samples)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn sample(&self, machine: usize) -> MachineSample {
+        let is_down = self.lost.contains(&machine) || self.supervisor.cluster.process(machine).is_none();
+        let faults = Vec::from_iter(is_down.then_some(Impediment::Down));
+        MachineSample { machine, running: self.supervisor.running(machine), faults }
+    }
+
+    /// Waits until no process has a blocker. The liveness checker limits that time.
+    pub async fn await_clearance(&mut self) -> Checked {
+        self.lost.clear();
+        while !self.liveness.blocked().is_empty() {
+            self.supervise(Instant::now() + POLL).await?;
         }
         Ok(())
     }
@@ -142,6 +167,7 @@ impl Group {
 
     /// Waits until every machine is a member, every actor runs, and a minority may be lost again.
     pub async fn settle(&mut self) -> Checked {
+        self.lost.clear();
         let end = Instant::now() + RECOVERY;
         while let Some(shortfall) = self.running.iter().find_map(|machine| self.shortfall(*machine)) {
             if Instant::now() >= end {

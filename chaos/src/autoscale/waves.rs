@@ -1,6 +1,6 @@
 //! What happens to the machines: a bootstrap, and then waves that each strike a minority.
 
-use standin::testing::{Prng, World};
+use standin::testing::Prng;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -71,11 +71,12 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
         scaler.wave().await?;
         scaler.scale_in().await?;
     }
-    scaler.group.check_actors().await
+    scaler.group.check_actors().await?;
+    scaler.group.await_clearance().await
 }
 
-fn mute(world: &World, machine: usize) {
-    (0..MAX_MACHINES).for_each(|other| world.network().cut(World::host(machine), World::host(other)));
+fn mute(group: &mut Group, machine: usize) {
+    (0..MAX_MACHINES).for_each(|other| group.liveness.cut(machine, other));
 }
 
 impl Autoscaler {
@@ -124,7 +125,7 @@ impl Autoscaler {
         }
         self.perform().await?;
         self.group.supervise(Instant::now() + Duration::from_secs(6)).await?;
-        self.group.world.network().heal_all();
+        self.group.liveness.heal_links();
         self.group.supervise(Instant::now() + Duration::from_secs(3)).await?;
         self.group.covers("bootstraps disturbed");
         Ok(())
@@ -182,7 +183,7 @@ impl Autoscaler {
             cut_off.iter().flat_map(|new| self.group.running.iter().map(move |old| (new, *old)))
         {
             if !victims.contains(&old) {
-                self.group.world.network().cut(World::host(new), World::host(old));
+                self.group.liveness.cut(new, old);
             }
         }
         self.perform().await?;
@@ -190,7 +191,7 @@ impl Autoscaler {
             self.group.covers("replacements cut off");
             self.group.supervise(Instant::now() + Duration::from_secs(5)).await?;
         }
-        self.group.world.network().heal_all();
+        self.group.liveness.heal_links();
         self.group.settle().await?;
         for (machine, name) in victims.into_iter().zip(before) {
             if self.group.name(machine).is_some_and(|now| Some(now) != name) {
@@ -245,6 +246,7 @@ impl Autoscaler {
             Action::Kill(machine) => group.supervisor.kill(machine),
             Action::Destroy(machine) => {
                 group.running.remove(&machine);
+                group.lost.insert(machine);
                 group.supervisor.cluster.destroy(machine);
             }
             Action::Freeze(machine) => {
@@ -254,18 +256,17 @@ impl Autoscaler {
                 group.supervisor.cluster.process(machine).iter().for_each(|process| process.thaw())
             }
             Action::Isolate(machine) => {
-                for other in (0..MAX_MACHINES).map(World::host) {
-                    group.world.network().cut(World::host(machine), other);
-                    group.world.network().cut(other, World::host(machine));
+                for other in 0..MAX_MACHINES {
+                    group.liveness.cut(machine, other);
+                    group.liveness.cut(other, machine);
                 }
             }
-            Action::Mute(machine) => mute(&group.world, machine),
-            Action::CutAll => (0..MAX_MACHINES).for_each(|machine| mute(&group.world, machine)),
-            Action::HealLinks => group.world.network().heal_all(),
+            Action::Mute(machine) => mute(group, machine),
+            Action::CutAll => (0..MAX_MACHINES).for_each(|machine| mute(group, machine)),
+            Action::HealLinks => group.liveness.heal_links(),
             Action::Drain(machine) => {
-                if let (Some(peer), Some(process)) =
-                    (group.supervisor.cluster.peer(machine), group.supervisor.cluster.process(machine))
-                {
+                group.lost.insert(machine);
+                if let Some((peer, process)) = group.supervisor.running(machine) {
                     drop(process.spawn(async move { peer.drain(LEAVE_DEADLINE).await }));
                 }
             }

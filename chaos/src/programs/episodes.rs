@@ -4,6 +4,8 @@ use standin::testing::Prng;
 use std::time::Duration;
 
 use super::evaluate::ProgramEvent;
+use super::record::ProgramRecord;
+use crate::fault_length::limited;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MachineFault {
@@ -17,6 +19,57 @@ pub enum MachineFault {
     Replaced,
     /// It shuts down gracefully, and restarts with its disk.
     Stopped,
+    /// It cannot send to the next machine.
+    BlockedLink {
+        both_ways: bool,
+    },
+    /// Its disk has room for only this many more bytes of checkpoints.
+    NearlyFullDisk {
+        free_bytes: u64,
+    },
+    /// Its disk refuses all checkpoints.
+    FullDisk,
+    /// Its disk cannot even extend the log, so the process fails. It restarts when there is space again.
+    ExhaustedDisk,
+    SlowSyncs(Duration),
+    /// The attempts of its tasks hang.
+    HungTasks,
+    /// The subscriber panics at each event. All simulated processes share it.
+    BrokenLog,
+}
+
+impl MachineFault {
+    /// Whether the machine may lose its lease.
+    pub fn interrupts(self) -> bool {
+        !matches!(
+            self,
+            Self::BlockedLink { .. }
+                | Self::NearlyFullDisk { .. }
+                | Self::FullDisk
+                | Self::HungTasks
+                | Self::BrokenLog
+        )
+    }
+
+    pub fn situation(self) -> &'static str {
+        match self {
+            Self::BlockedLink { .. } => "blocked links",
+            Self::NearlyFullDisk { .. } | Self::FullDisk | Self::ExhaustedDisk => "full disks",
+            Self::SlowSyncs(_) => "slow syncs",
+            Self::HungTasks => "machines whose tasks hang",
+            Self::BrokenLog => "broken logs",
+            _ => "outages",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum FaultMix {
+    /// Machines die or become unreachable.
+    #[default]
+    Outages,
+    /// Mostly faults that leave all machines up, and that can therefore stall a job unnoticed.
+    Stalls,
 }
 
 /// The stages whose long tasks keep running until an episode is over. A program takes only seconds, so a machine
@@ -42,10 +95,12 @@ const UNREACHABLE: [MachineFault; 4] =
 
 /// How often a kind of event is drawn before the run is left without a further episode.
 const MAX_DRAWS: usize = 4;
+/// The length of a fault that the job must finish under. It costs no CPU time after that, so it is never limited.
+const UNHEALED: Duration = Duration::from_secs(15 * 60);
 
 /// Draws an episode that starts at one of the events that are still to come.
-pub fn draw_episode(random: &mut Prng, machines: usize, pending: &[ProgramEvent]) -> Option<Episode> {
-    let event = (0..MAX_DRAWS).find_map(|_| draw_event(random, pending))?;
+pub fn draw_episode(random: &mut Prng, machines: usize, record: &ProgramRecord) -> Option<Episode> {
+    let event = (0..MAX_DRAWS).find_map(|_| draw_event(random, &record.pending))?;
     let prolonged = match random.below(10) {
         0 => ProlongedStages::None,
         1..=3 => ProlongedStages::Last,
@@ -53,7 +108,47 @@ pub fn draw_episode(random: &mut Prng, machines: usize, pending: &[ProgramEvent]
     };
     let longest_delay_us = *random.pick(&[5_000, 20_000, 1_000_000]);
     let delay = Duration::from_micros(random.below(longest_delay_us));
-    Some(Episode { event, prolonged, delay, faults: draw_faults(random, machines) })
+    let (prolonged, faults) = match record.mix {
+        FaultMix::Outages => (prolonged, with_limit(draw_faults(random, machines))),
+        // A prolonged task would hide a stall.
+        FaultMix::Stalls => (ProlongedStages::None, draw_stalls(random, machines, record.has_timeouts)),
+    };
+    Some(Episode { event, prolonged, delay, faults })
+}
+
+fn with_limit(faults: Vec<(MachineFault, Duration)>) -> Vec<(MachineFault, Duration)> {
+    faults.into_iter().map(|(fault, length)| (fault, limited(length))).collect()
+}
+
+/// No disk is lost, because full disks leave checkpoints with fewer copies.
+fn draw_stalls(random: &mut Prng, machines: usize, has_timeouts: bool) -> Vec<(MachineFault, Duration)> {
+    // The longer of two lengths, because only a long fault can show a stall.
+    let length = |random: &mut Prng| limited(random.fault_length().max(random.fault_length()));
+    let outage = |random: &mut Prng| match random.chance(33) {
+        true => MachineFault::Killed,
+        false => *random.pick(&UNREACHABLE),
+    };
+    let fault = draw_degradation(random);
+    match random.below(10) {
+        0..4 if fault != MachineFault::HungTasks || has_timeouts => vec![(fault, UNHEALED)],
+        0..5 => vec![(fault, length(random))],
+        5 | 6 => vec![(fault, length(random)); machines],
+        7 => vec![(fault, length(random)), (draw_degradation(random), length(random))],
+        8 => vec![(fault, length(random)), (outage(random), length(random))],
+        _ => vec![(outage(random), length(random)); machines - 1],
+    }
+}
+
+fn draw_degradation(random: &mut Prng) -> MachineFault {
+    match random.below(10) {
+        0 | 1 => MachineFault::BlockedLink { both_ways: random.chance(50) },
+        2 => MachineFault::NearlyFullDisk { free_bytes: 500 << random.below(8) },
+        3 => MachineFault::FullDisk,
+        4 => MachineFault::ExhaustedDisk,
+        5 | 6 => MachineFault::SlowSyncs(Duration::from_millis(20 << random.below(10))),
+        7 | 8 => MachineFault::HungTasks,
+        _ => MachineFault::BrokenLog,
+    }
 }
 
 /// Draws the kind first, so that frequent kinds do not displace the rare ones.

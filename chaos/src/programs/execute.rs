@@ -21,6 +21,8 @@ use crate::work::lock;
 
 /// The time between two saves of a task.
 const STEP: Duration = Duration::from_millis(300);
+/// More than twice the duration of the longest task.
+const TASK_TIMEOUT: Duration = Duration::from_secs(8);
 /// A value of this size does not fit into the scheduler's state, and is stored separately.
 const LARGE_BYTES: usize = 20_000;
 
@@ -95,6 +97,9 @@ pub async fn main(
     let job = Job::on(peer).await?;
     let main = Execution { job, record, process, breaks_rules, round: 0, shared_name: Arc::default() };
     let flow = main.block(&program, Flow::default()).await?;
+    while main.record().awaits_clearance {
+        sleep(STEP).await;
+    }
     let (job, peer) = (&main.job, main.job.peer());
     let numbers = job.retry(|| peer.create_if_absent("all", NumberSet::default(), Placement::Spread)).await?;
     let writes = job.retry(|| peer.ask_durable(&numbers, InsertNumber(None), PATIENCE)).await?;
@@ -274,7 +279,7 @@ impl Execution {
         Ok(self.end_stage(place, flow, products.into_iter().map(|(_, product)| product.result)))
     }
 
-    /// A stage has one attempt per task, so that an interruption which counts as an error fails the task.
+    /// Without timeouts, a task has one attempt, so that an interruption which counts as an error fails it.
     fn define(&self, shape: &StageShape, place: Place, before: u64) -> Map<TaskProduct> {
         let (execution, is_large) = (self.clone(), shape.has_large_results);
         let product = move |input| TaskProduct::new(place, before, input, is_large);
@@ -294,7 +299,15 @@ impl Execution {
                 })
             }
         };
-        stage.concurrency(2).attempts(1)
+        match self.record().has_timeouts && shape.name.is_some() {
+            true => stage.concurrency(2).timeout(TASK_TIMEOUT).attempts(1000),
+            false => stage.concurrency(2).attempts(1),
+        }
+    }
+
+    fn hangs(&self) -> bool {
+        let record = self.record();
+        record.hanging.contains(&record.processes[self.process].machine)
     }
 
     async fn attempt(
@@ -305,6 +318,11 @@ impl Execution {
         task: Task<u64>,
     ) -> Result<(), TaskError> {
         self.work(&shape, place, input, &task).await?;
+        while self.hangs() {
+            self.covers("attempts that hung");
+            self.record().stages_with_hangs.insert(place);
+            sleep(STEP).await;
+        }
         match shape.behavior {
             TaskBehavior::Spawns if input + 2 < shape.all_tasks() => {
                 self.covers("tasks added");
@@ -329,6 +347,7 @@ impl Execution {
             }
             _ => {}
         }
+        self.record().stages_with_results.insert(place);
         self.note_event(ProgramEvent::TaskEnds(place, input));
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! `generate` draws a program, `execute` runs it in each process, and `evaluate` computes its values sequentially.
 //! `episodes` draws the faults, `run` injects them, and `check` judges the `record` of what happened.
 
+mod broken_log;
 mod check;
 mod episodes;
 mod evaluate;
@@ -10,23 +11,32 @@ mod execute;
 mod generate;
 mod record;
 mod run;
+mod scripts;
 
 use standin::canary::Mistake;
 
+use self::episodes::FaultMix;
 use crate::scenario::Scenario;
 
 pub const SCENARIO: Scenario =
-    Scenario { command: "programs", play: |seed, trace| Box::pin(run::play(seed, trace)) };
+    Scenario { command: "programs", play: |seed, trace| Box::pin(run::play(seed, FaultMix::Outages, trace)) };
+pub const STALLS: Scenario =
+    Scenario { command: "stalls", play: |seed, trace| Box::pin(run::play(seed, FaultMix::Stalls, trace)) };
+pub const SCRIPTED: Scenario =
+    Scenario { command: "scripted", play: |seed, trace| Box::pin(run::play_script(seed, trace)) };
 
-/// The invariant that detects an injected bug, if this campaign is the one to look for it.
-pub fn detector_of(mistake: Mistake) -> Option<&'static str> {
-    Some(match mistake {
+/// The campaign and the invariant that detect an injected bug, if one of these two campaigns does.
+pub fn detector_of(mistake: Mistake) -> Option<(Scenario, &'static str)> {
+    let invariant = match mistake {
+        Mistake::BlockerNeverReported => return Some((STALLS, "stalls_have_blockers")),
+        Mistake::BlockerNeverCleared => return Some((STALLS, "blockers_are_true")),
         Mistake::CreatedActorCancelled | Mistake::SecondResultLogged => "programs_do_not_fail",
-        Mistake::LostAssignmentKept => "a_job_ends_everywhere",
+        Mistake::LostAssignmentKept => "jobs_make_progress",
         Mistake::StaleErrorCounted => "superseded_attempts_are_fenced",
         Mistake::ReleaseCountsAsError => "task_failures_have_causes",
         Mistake::OutdatedFailureAccepted => "tasks_have_one_outcome",
         Mistake::ConcurrentStagesUnordered => "stages_have_the_right_results",
         _ => return None,
-    })
+    };
+    Some((SCENARIO, invariant))
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::episodes::ProlongedStages;
+use super::episodes::{FaultMix, ProlongedStages};
 use super::evaluate::{Flow, Place, ProgramEvent};
 
 /// The error that an attempt returns once a later one has taken over its progress.
@@ -43,6 +43,17 @@ pub struct Trigger {
 
 #[derive(Default)]
 pub struct ProgramRecord {
+    pub mix: FaultMix,
+    /// Whether the tasks that can hang have a timeout.
+    pub has_timeouts: bool,
+    /// The machines on which tasks hang.
+    pub hanging: BTreeSet<usize>,
+    pub stages_with_hangs: BTreeSet<Place>,
+    pub stages_with_results: BTreeSet<Place>,
+    /// How many episodes have started.
+    pub episodes: usize,
+    /// Whether the program delays its end, which would hide a blocker that outlasts its cause.
+    pub awaits_clearance: bool,
     /// In the order in which they started.
     pub processes: Vec<ProgramProcess>,
     /// Whether new processes run the corrected program.
@@ -82,6 +93,23 @@ impl ProgramRecord {
         if let Some(trigger) = self.trigger.take_if(|trigger| trigger.event == event) {
             trigger.fire.send(machine).unwrap_or(());
         }
+    }
+
+    /// A number that changes whenever the job advances. Repeating a task does not change it.
+    pub fn progress(&self) -> usize {
+        let steps = |process: &ProgramProcess| process.stages.len() + usize::from(process.result.is_some());
+        self.processes.iter().map(steps).sum::<usize>().wrapping_sub(self.pending.len())
+    }
+
+    /// The machines that have had several processes, if a task has deliberately failed.
+    pub fn restarted_with_failures(&self, machines: usize) -> BTreeSet<usize> {
+        let later = self.processes.iter().skip(machines).map(|process| process.machine);
+        later.filter(|_| !self.deliberate_failures.is_empty()).collect()
+    }
+
+    /// Whether a task hangs in a stage whose other tasks were quick. An earlier episode may have delayed those.
+    pub fn has_evident_hang(&self) -> bool {
+        self.episodes == 1 && !self.stages_with_hangs.is_disjoint(&self.stages_with_results)
     }
 
     pub fn is_prolonged(&self, is_last_stage: bool) -> bool {

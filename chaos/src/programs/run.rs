@@ -1,6 +1,7 @@
 //! One run: starts the program on every machine, injects the episodes, and restarts processes as a supervisor would.
 
 use standin::job::JobError;
+use standin::store::{MemoryStore, Store};
 use standin::testing::{Cluster, PATIENCE, Prng, Supervisor, World};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -8,13 +9,16 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::subscriber::DefaultGuard;
 
-use super::episodes::{Episode, MachineFault, draw_episode};
+use super::broken_log::{break_log, has_log_panicked};
+use super::episodes::{Episode, FaultMix, MachineFault, draw_episode};
 use super::evaluate::{Flow, ProgramEvent, evaluate};
 use super::execute;
 use super::generate::{Statement, generate};
 use super::record::{Impairment, ProgramRecord, Trigger};
-use crate::fault_length::limited;
+use super::scripts::{SCRIPTED_MACHINES, script};
+use crate::liveness::{Failover, Impediment, LivenessMonitor, MachineSample};
 use crate::scenario::{COVERED, Checked};
 use crate::trace::Trace;
 use crate::work::lock;
@@ -31,6 +35,8 @@ struct ActiveFault {
     fault: MachineFault,
     until: Instant,
     departure: Option<JoinHandle<()>>,
+    /// Whether the fault has made the process fail.
+    has_exited: bool,
 }
 
 struct ProgramRun {
@@ -41,33 +47,80 @@ struct ProgramRun {
     program: Arc<[Statement]>,
     record: Arc<Mutex<ProgramRecord>>,
     faults: BTreeMap<usize, ActiveFault>,
+    /// Until when a sync that began during a fault may keep each machine's disk busy.
+    slow_until: BTreeMap<usize, Instant>,
+    broken_log: Option<DefaultGuard>,
+    liveness: LivenessMonitor,
 }
 
-pub async fn play(seed: u64, trace: Trace) -> Checked {
+pub async fn play(seed: u64, mix: FaultMix, trace: Trace) -> Checked {
     let mut random = Prng::new(seed);
     let machines = *random.pick(&[3, 3, 3, 4, 5]);
-    let program: Arc<[Statement]> = generate(&mut random).into();
-    trace.say(format_args!("{machines} machines run {program:?}"));
-    let world = World::new(seed);
-    let cluster = Cluster::simulated(world.clone(), machines, execute::register).await?;
-    cluster.everything_lives_again().await?;
-    let record = Arc::<Mutex<ProgramRecord>>::default();
-    let (statements, shared) = (program.clone(), record.clone());
-    let supervisor = Supervisor::start(cluster, move |at, peer| {
-        let process = lock(&shared).note_start(at);
-        execute::main(peer, statements.clone(), shared.clone(), process, !lock(&shared).is_corrected)
-    });
-    let mut run = ProgramRun { supervisor, world, trace, machines, program, record, faults: BTreeMap::new() };
+    let program = generate(&mut random);
+    let has_timeouts = mix == FaultMix::Stalls && random.chance(60);
+    let record = ProgramRecord { mix, has_timeouts, ..ProgramRecord::default() };
+    let mut run = ProgramRun::start(seed, machines, program.into(), record, trace).await?;
     let ended = run.scenes(&mut random).await;
-    let record = run.record();
-    record.covered.iter().for_each(|situation| run.trace.say(format_args!("{COVERED}{situation}")));
-    record.check_outcomes()?;
-    record.check_values(&run.program)?;
-    run.supervisor.cluster.nothing_was_violated()?;
-    ended
+    run.judge().and(ended)
+}
+
+pub async fn play_script(seed: u64, trace: Trace) -> Checked {
+    let (program, episode) = script(seed);
+    let record = ProgramRecord { mix: FaultMix::Stalls, ..ProgramRecord::default() };
+    let mut run = ProgramRun::start(seed, SCRIPTED_MACHINES, program.into(), record, trace).await?;
+    let scenes = async {
+        run.play_episode(episode).await?;
+        run.await_end().await
+    };
+    let ended = scenes.await;
+    run.judge().and(ended)
 }
 
 impl ProgramRun {
+    async fn start(
+        seed: u64,
+        machines: usize,
+        program: Arc<[Statement]>,
+        mut record: ProgramRecord,
+        trace: Trace,
+    ) -> Checked<Self> {
+        trace.say(format_args!("{machines} machines run {program:?}"));
+        let world = World::new(seed);
+        let cluster = Cluster::simulated(world.clone(), machines, execute::register).await?;
+        cluster.everything_lives_again().await?;
+        record.pending = evaluate(&program, &BTreeSet::new()).events;
+        let record = Arc::new(Mutex::new(record));
+        let (statements, shared) = (program.clone(), record.clone());
+        let supervisor = Supervisor::start(cluster, move |at, peer| {
+            let process = lock(&shared).note_start(at);
+            execute::main(peer, statements.clone(), shared.clone(), process, !lock(&shared).is_corrected)
+        });
+        let liveness = LivenessMonitor::new(machines, Failover::AllActors, world.clone(), trace.clone());
+        let (faults, slow_until, broken_log) = Default::default();
+        Ok(Self {
+            supervisor,
+            world,
+            trace,
+            machines,
+            program,
+            record,
+            faults,
+            slow_until,
+            broken_log,
+            liveness,
+        })
+    }
+
+    fn judge(&mut self) -> Checked {
+        self.broken_log = None;
+        let mut record = self.record();
+        record.covered.extend(has_log_panicked().then_some("panics of the log"));
+        record.covered.iter().for_each(|situation| self.trace.say(format_args!("{COVERED}{situation}")));
+        record.check_outcomes()?;
+        record.check_values(&self.program)?;
+        Ok(self.supervisor.cluster.nothing_was_violated()?)
+    }
+
     fn record(&self) -> MutexGuard<'_, ProgramRecord> {
         lock(&self.record)
     }
@@ -87,9 +140,8 @@ impl ProgramRun {
 
     async fn scenes(&mut self, random: &mut Prng) -> Checked {
         let runs_again = random.chance(30);
-        self.record().pending = evaluate(&self.program, &BTreeSet::new()).events;
         for _ in 0..2 + random.below(2) {
-            let Some(episode) = draw_episode(random, self.machines, &self.record().pending) else { break };
+            let Some(episode) = draw_episode(random, self.machines, &self.record()) else { break };
             self.play_episode(episode).await?;
         }
         self.await_end().await?;
@@ -118,17 +170,14 @@ impl ProgramRun {
         let Some(first) = self.await_event(&episode).await? else { return Ok(()) };
         sleep(episode.delay).await;
         self.trace.say(format_args!("at peer-{}: {episode:?}", first + 1));
-        let longest = episode.faults.iter().map(|(_, length)| limited(*length)).max().unwrap_or_default();
+        self.record().episodes += 1;
+        let longest = episode.faults.iter().map(|(_, length)| *length).max().unwrap_or_default();
         self.record().prolonged =
             Some((episode.prolonged, Instant::now() + longest + longest.min(REJOIN_TIME)));
         let can_lose_disk = self.supervisor.cluster.is_well() && self.record().finished_at.is_none();
         for ((fault, length), at) in episode.faults.into_iter().zip(first..) {
             let is_too_risky = fault == MachineFault::Replaced && !can_lose_disk;
-            self.inject(
-                at % self.machines,
-                if is_too_risky { MachineFault::Killed } else { fault },
-                limited(length),
-            );
+            self.inject(at % self.machines, if is_too_risky { MachineFault::Killed } else { fault }, length);
         }
         while !self.faults.is_empty() {
             let next = self.faults.values().map(|active| active.until).min().unwrap_or_else(Instant::now);
@@ -149,8 +198,8 @@ impl ProgramRun {
             return;
         }
         let mut departure = None;
+        self.covers(fault.situation());
         match fault {
-            MachineFault::Isolated | MachineFault::CannotSend | MachineFault::CannotReceive => {}
             MachineFault::Frozen => self.supervisor.cluster.process(at).freeze(),
             MachineFault::Killed | MachineFault::Replaced => self.supervisor.kill(at),
             MachineFault::Stopped => {
@@ -158,30 +207,123 @@ impl ProgramRun {
                 let process = self.supervisor.cluster.process(at);
                 departure = Some(process.spawn(async move { drop(peer.leave(PATIENCE).await) }));
             }
+            _ => self.set_degraded(at, fault, true),
         }
         if length > Duration::from_secs(30) {
             self.covers("faults longer than the deadline of a call");
         }
         let until = Instant::now() + length;
-        self.record().impairments.push(Impairment { machine: at, until, looks_dead: departure.is_none() });
-        self.faults.insert(at, ActiveFault { fault, until, departure });
+        if fault.interrupts() {
+            self.record().impairments.push(Impairment {
+                machine: at,
+                until,
+                looks_dead: departure.is_none(),
+            });
+        }
+        self.faults.insert(at, ActiveFault { fault, until, departure, has_exited: false });
         self.cut_links();
+        self.note_isolation_by_links();
     }
 
-    fn cut_links(&self) {
-        let network = self.world.network();
-        network.heal_all();
-        for (at, active) in &self.faults {
-            for other in (0..self.machines).filter(|other| other != at) {
-                let (own, other) = (self.supervisor.cluster.host(*at), self.supervisor.cluster.host(other));
-                if matches!(active.fault, MachineFault::Isolated | MachineFault::CannotSend) {
-                    network.cut(own, other);
+    /// Among three machines, two blocked links isolate the one that they share.
+    fn note_isolation_by_links(&self) {
+        let blocked_until = |from: usize| {
+            let active = self.faults.get(&from)?;
+            matches!(active.fault, MachineFault::BlockedLink { .. }).then_some(active.until)
+        };
+        for before in (0..self.machines).filter(|_| self.machines == 3) {
+            let machine = (before + 1) % self.machines;
+            if let Some(until) = blocked_until(before).min(blocked_until(machine)) {
+                self.record().impairments.push(Impairment { machine, until, looks_dead: true });
+            }
+        }
+    }
+
+    fn disk(&self, at: usize) -> MemoryStore {
+        self.world.disk(self.supervisor.cluster.dir(at))
+    }
+
+    /// Starts or ends a fault of a machine's disk, tasks or log.
+    fn set_degraded(&mut self, at: usize, fault: MachineFault, is_on: bool) {
+        let disk = self.disk(at);
+        match fault {
+            MachineFault::NearlyFullDisk { free_bytes } => {
+                disk.set_capacity(is_on.then(|| disk.stored_bytes() + free_bytes));
+            }
+            MachineFault::FullDisk => disk.set_capacity(is_on.then_some(0)),
+            MachineFault::ExhaustedDisk => disk.set_full(is_on),
+            MachineFault::SlowSyncs(delay) => {
+                disk.set_sync_delay(is_on.then_some(delay));
+                let end = Instant::now() + delay;
+                self.slow_until.entry(at).and_modify(|until| *until = end.max(*until)).or_insert(end);
+            }
+            MachineFault::HungTasks if is_on => self.record().hanging.extend([at]),
+            MachineFault::HungTasks => self.record().hanging.retain(|other| *other != at),
+            MachineFault::BrokenLog if is_on => _ = self.broken_log.get_or_insert_with(break_log),
+            MachineFault::BrokenLog => self.broken_log = None,
+            _ => {}
+        }
+    }
+
+    fn cut_links(&mut self) {
+        self.liveness.heal_links();
+        for (&at, active) in &self.faults {
+            for other in (0..self.machines).filter(|other| *other != at) {
+                let (outbound, inbound) = match active.fault {
+                    MachineFault::Isolated => (true, true),
+                    MachineFault::CannotSend => (true, false),
+                    MachineFault::CannotReceive => (false, true),
+                    MachineFault::BlockedLink { both_ways } if other == (at + 1) % self.machines => {
+                        (true, both_ways)
+                    }
+                    _ => continue,
+                };
+                if outbound {
+                    self.liveness.cut(at, other);
                 }
-                if matches!(active.fault, MachineFault::Isolated | MachineFault::CannotReceive) {
-                    network.cut(other, own);
+                if inbound {
+                    self.liveness.cut(other, at);
                 }
             }
         }
+    }
+
+    fn sample(&self, at: usize) -> MachineSample {
+        let (record, fault) = (self.record(), self.faults.get(&at).map(|active| active.fault));
+        let mut faults = match fault {
+            Some(MachineFault::Killed | MachineFault::Replaced | MachineFault::Stopped) => {
+                vec![Impediment::Down]
+            }
+            Some(MachineFault::ExhaustedDisk) => vec![Impediment::Down, Impediment::NoSpace],
+            _ if !self.supervisor.is_supervised(at) => vec![Impediment::Finished],
+            Some(MachineFault::NearlyFullDisk { .. } | MachineFault::FullDisk) => vec![Impediment::NoSpace],
+            Some(MachineFault::SlowSyncs(_)) => vec![Impediment::SlowDisk],
+            Some(MachineFault::HungTasks) if record.has_timeouts => vec![Impediment::TasksTimeOut],
+            Some(MachineFault::HungTasks) if record.has_evident_hang() => vec![Impediment::TasksHang],
+            Some(MachineFault::HungTasks) => vec![Impediment::LongTasks],
+            _ => vec![],
+        };
+        let is_slow = self.slow_until.get(&at).is_some_and(|until| Instant::now() < *until);
+        faults.extend(is_slow.then_some(Impediment::SlowDisk));
+        faults.extend(record.is_prolonged(true).then_some(Impediment::LongTasks));
+        let running = self.supervisor.is_supervised(at).then(|| self.supervisor.running(at)).flatten();
+        MachineSample { machine: at, running, faults }
+    }
+
+    fn check_liveness(&mut self) -> Checked {
+        if self.liveness.is_due() {
+            let samples = Vec::from_iter((0..self.machines).map(|at| self.sample(at)));
+            let progress = self.record().progress();
+            let restarted = self.record().restarted_with_failures(self.machines);
+            let is_ending = self.record().finished_at.is_some();
+            (self.liveness.restarted, self.liveness.is_ending) = (restarted, is_ending);
+            self.liveness.sample(Some(progress), samples)?;
+        }
+        let is_healed = self.faults.is_empty() && !self.has_result();
+        let mut record = self.record();
+        record.awaits_clearance =
+            record.mix == FaultMix::Stalls && is_healed && !self.liveness.blocked().is_empty();
+        Ok(())
     }
 
     async fn end_due_faults(&mut self) -> Checked {
@@ -192,7 +334,6 @@ impl ProgramRun {
             self.trace.say(format_args!("peer-{} is no longer {:?}", at + 1, active.fault));
             self.cut_links();
             match active.fault {
-                MachineFault::Isolated | MachineFault::CannotSend | MachineFault::CannotReceive => {}
                 MachineFault::Frozen => self.supervisor.cluster.process(at).thaw(),
                 MachineFault::Killed => self.supervisor.restart(at).await?,
                 MachineFault::Stopped => {
@@ -202,8 +343,11 @@ impl ProgramRun {
                 }
                 MachineFault::Replaced => {
                     self.covers("machines replaced");
+                    self.liveness.note_start(at);
                     self.supervisor.replace(at).await?;
                 }
+                MachineFault::ExhaustedDisk if active.has_exited => self.supervisor.restart(at).await?,
+                fault => self.set_degraded(at, fault, false),
             }
         }
         Ok(())
@@ -233,7 +377,7 @@ impl ProgramRun {
                 Err(error) => self.restart_after_error(at, process, &error).await?,
             }
         }
-        Ok(())
+        self.check_liveness()
     }
 
     async fn restart_after_error(&mut self, at: usize, process: usize, error: &JobError) -> Checked {
@@ -248,6 +392,17 @@ impl ProgramRun {
             )
         };
         match error {
+            // Only an exhausted disk makes a simulated store fail. A supervisor restarts after the status 1.
+            _ if self.disk(at).condition().failure.is_some() && error.exit_status() == 1 => {
+                self.covers("processes that failed with their disk");
+                if let Some(active) =
+                    self.faults.get_mut(&at).filter(|it| it.fault == MachineFault::ExhaustedDisk)
+                {
+                    active.has_exited = true;
+                    self.supervisor.kill(at);
+                    return Ok(());
+                }
+            }
             JobError::Stage(_) if has_skipped => {
                 self.covers("programs corrected");
                 self.record().is_corrected = true;
@@ -278,12 +433,19 @@ impl ProgramRun {
                 end = end.min(Instant::now() + END_DEADLINE);
             }
         }
-        if let Some(at) = self.supervisor.supervised().first() {
+        for at in self.supervisor.supervised() {
             if !(self.has_result() && self.record().has_faults_at_the_end()) {
-                let status = self.supervisor.cluster.peer(*at).status();
+                let status = self.supervisor.cluster.peer(at).status();
                 return Err(
                     format!("a_job_ends_everywhere: peer-{} has no result: {status:?}", at + 1).into()
                 );
+            }
+            if !self.liveness.blocked().contains(&at) {
+                return Err(format!(
+                    "stalls_have_blockers: peer-{} has missed the end, and has none",
+                    at + 1
+                )
+                .into());
             }
             self.covers("jobs that ended without a machine");
         }

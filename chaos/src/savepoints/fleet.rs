@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::program::{self, Append, LEDGER, Ledger, Main, Outcome};
 use super::record::Record;
 use super::store::{Access, Store};
+use crate::liveness::{Failover, Impediment, LivenessMonitor, MachineSample};
 use crate::scenario::Checked;
 use crate::work::lock;
 
@@ -51,7 +52,7 @@ struct Template {
 }
 
 pub struct Fleet {
-    pub world: World,
+    pub liveness: LivenessMonitor,
     pub store: Store,
     pub record: Record,
     pub random: Prng,
@@ -98,7 +99,7 @@ impl Fleet {
         };
         Ok(Self {
             supervisor: Supervisor::new(IdenticalMachines::new(world.clone(), setup)?, main),
-            world,
+            liveness: LivenessMonitor::new(peers, Failover::NotAllActors, world, record.trace.clone()),
             store,
             record,
             random,
@@ -122,6 +123,7 @@ impl Fleet {
         let machine = self.machine(slot);
         self.slots[slot] = Slot { machine, is_running: true, ..Slot::default() };
         self.record.notes().finishing.remove(&machine);
+        self.liveness.note_start(machine);
         let addresses =
             self.slots.iter().take(CONTACTS).map(|slot| IdenticalMachines::addr(slot.machine)).collect();
         *lock(&self.template) = Template { machine, addresses };
@@ -179,6 +181,10 @@ impl Fleet {
             self.record.check()?;
             for slot in 0..self.slots.len() {
                 self.tend(slot).await?;
+            }
+            if self.liveness.is_due() {
+                let progress = self.runs_job.then(|| self.record.notes().progress);
+                self.liveness.sample(progress, self.slots.iter().map(|slot| self.sample(slot)).collect())?;
             }
             if self.runs_job && self.random.chance(25) {
                 self.append();
@@ -259,10 +265,15 @@ impl Fleet {
     }
 
     pub fn process(&self, slot: usize) -> Option<(Peer, Process)> {
-        self.supervisor
-            .cluster
-            .peer(self.machine(slot))
-            .zip(self.supervisor.cluster.process(self.machine(slot)))
+        self.supervisor.running(self.machine(slot))
+    }
+
+    fn sample(&self, slot: &Slot) -> MachineSample {
+        let (machine, store) = (slot.machine, self.store.conditions());
+        let lacks_store = store.access(machine) != Access::Open || store.is_flaky;
+        let mut faults = Vec::from_iter(lacks_store.then_some(Impediment::NoStore));
+        faults.extend((!slot.is_running || slot.has_notice).then_some(Impediment::Down));
+        MachineSample { machine, running: self.supervisor.running(machine), faults }
     }
 
     /// Runs a call in the process of a random member.

@@ -182,6 +182,7 @@ impl Main {
     }
 
     fn expect(&self, stage: &str, results: Vec<u64>, expected: Vec<u64>) {
+        self.record.notes().progress += 1;
         if results != expected {
             self.record.violate(format!("results_are_right: {stage} are {results:?}, not {expected:?}"));
         }

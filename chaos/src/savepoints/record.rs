@@ -23,6 +23,8 @@ pub struct Notes {
     pub faults_end: Option<Instant>,
     /// The first result that a process has received.
     pub result: Option<Outcome>,
+    /// How often a process has completed a stage or the job.
+    pub progress: usize,
     violation: Option<String>,
     covered: BTreeSet<&'static str>,
 }
@@ -68,6 +70,7 @@ impl Record {
             return Err(format!("acknowledged_is_kept: entry {entry} is not in {outcome:?}").into());
         }
         let mut notes = self.notes();
+        notes.progress += 1;
         let first = notes.result.get_or_insert_with(|| outcome.clone());
         if first != outcome {
             return Err(format!("one_result: {outcome:?} follows {first:?}").into());

@@ -3,7 +3,6 @@
 use serde_bytes::ByteBuf;
 use standin::Placement;
 use standin::limits::CHUNKED_BYTES;
-use standin::testing::World;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -162,8 +161,7 @@ impl Director {
         let fleet = &mut self.fleet;
         let savepoint = fleet.save();
         fleet.outcome(savepoint).await?.map_err(|e| format!("savepoints_succeed: {e}"))?;
-        // A job whose savepoints keep failing ends without one, and could then be computed again.
-        let is_flaky = story != Story::Ending && fleet.random.chance(40);
+        let is_flaky = fleet.random.chance(40);
         fleet.store.conditions().is_flaky = is_flaky;
         if is_flaky {
             fleet.record.covers("flaky stores");
@@ -370,11 +368,11 @@ impl Director {
             }
             Action::SetAllAccess(access) => fleet.store.conditions().for_all = access,
             Action::Cut(one, other) => {
-                let [one, other] = [one, other].map(|slot| World::host(fleet.machine(slot)));
-                fleet.world.network().cut(one, other);
-                fleet.world.network().cut(other, one);
+                let [one, other] = [one, other].map(|slot| fleet.machine(slot));
+                fleet.liveness.cut(one, other);
+                fleet.liveness.cut(other, one);
             }
-            Action::HealLinks => fleet.world.network().heal_all(),
+            Action::HealLinks => fleet.liveness.heal_links(),
             Action::Freeze(slot) => fleet.process(slot).iter().for_each(|(_, process)| process.freeze()),
             Action::Thaw(slot) => fleet.process(slot).iter().for_each(|(_, process)| process.thaw()),
         }

@@ -1,5 +1,6 @@
 //! Starts, ends and judges the [job workload](crate::work::jobs).
 
+use standin::identity::Role;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::Violation;
 use super::stage::{RETRY, Stage};
 use crate::plan::{Back, Fault};
 use crate::trace::now_ms;
-use crate::work::jobs::{JobPhase, JobWorld, Program, judge};
+use crate::work::jobs::{CANCELLING, InjectedCancellation, JobPhase, JobWorld, OPERATOR, Program, judge};
 use crate::work::{History, lock};
 
 /// How long a process that a task has killed stays down, in milliseconds.
@@ -81,8 +82,49 @@ impl Stage {
         self.up().into_iter().filter(|at| self.cluster.process(*at).is_killed()).collect()
     }
 
+    /// Reads the task records, cancels the job, and restarts all processes once their programs have ended.
+    async fn cancel_and_resume(&mut self) -> Result<(), String> {
+        let client = self.cluster.client(Role::Operator, OPERATOR).await.map_err(|e| e.to_string())?;
+        let (inspected_ms, end) = (now_ms(), Instant::now() + DEADLINE);
+        let report = loop {
+            // A peer may answer with a report that it has fetched a moment earlier.
+            sleep(Duration::from_secs(1)).await;
+            match client.report().await.ok().filter(|it| !it.job_is_stale).and_then(|it| it.job) {
+                Some(report) => break report,
+                None if Instant::now() >= end => return Err("no peer reports the job's progress".into()),
+                None => {}
+            }
+        };
+        self.trace.say("the operator cancels the job");
+        client.cancel_job().await.map_err(|e| e.to_string())?;
+        let up = self.up();
+        while let Some(at) = up.iter().find(|at| !self.jobs.newest[*at].1.is_finished()) {
+            if Instant::now() >= end {
+                return Err(format!("peer-{} still runs the cancelled job", at + 1));
+            }
+            sleep(RETRY).await;
+        }
+        // Some peers may still be leaving.
+        sleep(Duration::from_millis(AFTERMATH_MS)).await;
+        up.iter().for_each(|at| self.kill(*at));
+        self.note_job_restart();
+        {
+            let record = &mut lock(&self.jobs.world).record;
+            let (processes, attempts) = (record.processes.len(), record.attempts.len());
+            record.cancellation = Some(InjectedCancellation { inspected_ms, report, processes, attempts });
+        }
+        sleep(Duration::from_millis(RESTART_MS)).await;
+        for at in &up {
+            self.bring_back(*at, Back::Disk).await;
+        }
+        if self.up() == up { Ok(()) } else { Err("some peers have not restarted".into()) }
+    }
+
     /// Lets the job end, while restarting the processes that a task kills.
     pub(super) async fn end_job(&mut self, history: &mut History) -> Result<(), Violation> {
+        if self.plan.jobs.is_some_and(|jobs| jobs.is_cancelled) {
+            self.cancel_and_resume().await.map_err(|what| Violation::new(CANCELLING, what))?;
+        }
         self.trace.say("the job may end");
         lock(&self.jobs.world).phase = JobPhase::Ending;
         let end = Instant::now() + DEADLINE + Duration::from_secs(self.plan.seconds);

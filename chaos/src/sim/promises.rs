@@ -4,7 +4,7 @@ use super::{Report, Violation};
 use crate::plan::Drill;
 use crate::report::{Happening, Held, Verdict};
 use crate::work::combined::CHECKS;
-use crate::work::jobs::JOB_CHECKS;
+use crate::work::jobs::{CANCELLATION_CHECKS, JOB_CHECKS};
 
 /// When a promise counts as kept, though another was broken.
 #[derive(Clone, Copy)]
@@ -145,7 +145,9 @@ pub fn verdicts(report: &Report) -> Vec<Verdict> {
     let combined = CHECKS.into_iter().filter(|_| is_combined).map(|(name, says, _)| (name, says, AtTheEnd));
     let promises = PROMISES.into_iter().filter(|(name, ..)| !is_combined || *name != COSTS).chain(combined);
     let is_job = report.plan.jobs.is_some();
-    let jobs = JOB_CHECKS.into_iter().filter(|_| is_job).map(|(name, says, _)| (name, says, AtTheEnd));
+    let is_cancelled = report.plan.jobs.is_some_and(|jobs| jobs.is_cancelled);
+    let jobs = JOB_CHECKS.into_iter().chain(CANCELLATION_CHECKS.into_iter().filter(|_| is_cancelled));
+    let jobs = jobs.filter(|_| is_job).map(|(name, says, _)| (name, says, AtTheEnd));
     let promises =
         promises.filter(|(name, ..)| !is_job || ![IS_BACK, MOVES_WHOLE].contains(name)).chain(jobs);
     let mut all: Vec<Verdict> = promises.clone().filter(judged).filter(drilled).map(verdict).collect();

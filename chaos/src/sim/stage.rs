@@ -141,8 +141,8 @@ pub(super) async fn play(
     let peers = plan.peers;
     let (every, kept) = (plan.snapshot_every, plan.snapshot_every / 4);
     let (is_chunked, has_visitors, has_alarms) = (plan.chunked, plan.visitors > 0, plan.alarms);
-    let (has_outsiders, is_combined) = (plan.outsiders > 0, plan.combined.is_some());
-    let has_job = plan.jobs.is_some();
+    let has_outsiders = plan.outsiders > 0 || plan.jobs.is_some_and(|jobs| jobs.is_cancelled);
+    let (has_job, is_combined) = (plan.jobs.is_some(), plan.combined.is_some());
     let (upgrade, max_voters) = (Upgrade::default(), plan.most_voters());
     let stable_starts = super::durability::StableStarts::of(plan);
     let (with_program, with_durability) = (upgrade.setup(plan), stable_starts.setup(plan));

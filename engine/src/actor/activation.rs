@@ -51,6 +51,8 @@ pub(crate) struct ActivationState {
     parked: Mutex<Option<Box<dyn Any + Send>>>,
     /// Since when there have been changes that no checkpoint holds; 0 if there are none.
     unsaved_since: AtomicU64,
+    /// When the current handler started; 0 between handlers.
+    handling_since: AtomicU64,
     /// Whether no reliable message waits in its outbox.
     drained: AtomicBool,
 }
@@ -82,6 +84,7 @@ impl ActivationState {
             exit,
             parked,
             unsaved_since,
+            handling_since: AtomicU64::new(0),
             drained: AtomicBool::new(false),
         }
     }
@@ -197,6 +200,17 @@ impl ActivationState {
             (CheckpointPolicy::Every(_), since) if since != 0 => self.gate.now().since(Mono(since)),
             _ => Duration::ZERO,
         }
+    }
+
+    #[inline]
+    pub(super) fn note_handling(&self, since: Option<Mono>) {
+        self.handling_since.store(since.map_or(0, |since| since.0), Ordering::Relaxed);
+    }
+
+    /// When the current handler started, if one is running.
+    pub(super) fn handling_since(&self) -> Option<Mono> {
+        let since = self.handling_since.load(Ordering::Relaxed);
+        (since != 0 && !self.is_over()).then_some(Mono(since))
     }
 
     pub(super) fn note_drained(&self, is_drained: bool) {

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use crate::actor::codec::panic_text;
+use crate::task::panic_text;
 
 /// Begins a handler. An error is what its panic said, in one that does something before it is first polled.
 #[inline]

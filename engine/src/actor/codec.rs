@@ -3,13 +3,13 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::actor::api::{Actor, Message, Snapshot};
 use crate::actor::msgpack::{self, Form, Notes};
 use crate::error::{CallError, Reason};
-use crate::limits::{MAX_CHECKPOINT_BYTES, MAX_MESSAGE_BYTES, MAX_PANIC_TEXT_BYTES};
+use crate::limits::{MAX_CHECKPOINT_BYTES, MAX_MESSAGE_BYTES};
+use crate::task::panic_text;
 
 /// An error in encoding or decoding a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -269,15 +269,4 @@ fn too_long(length: usize, limit: usize, what: &str) -> CodecError {
 fn guarded<T>(code: impl FnOnce() -> Result<T, CodecError>) -> Result<T, CodecError> {
     catch_unwind(AssertUnwindSafe(code))
         .unwrap_or_else(|panic| Err(CodecError(format!("panicked: {}", panic_text(&*panic)))))
-}
-
-/// A panic's text, cut to its bound.
-pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
-    let text = match (panic.downcast_ref::<&'static str>(), panic.downcast_ref::<String>()) {
-        (Some(text), _) => text,
-        (_, Some(text)) => text.as_str(),
-        _ => "a panic without a message",
-    };
-    let end = text.floor_char_boundary(MAX_PANIC_TEXT_BYTES);
-    text.get(..end).unwrap_or_default().to_owned()
 }

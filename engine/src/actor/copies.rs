@@ -79,3 +79,18 @@ impl PolicyChoices {
         Self { copies: self.copies.or(other.copies), failover: self.failover.or(other.failover) }
     }
 }
+
+/// What a peer applies to the parts of a policy that a kind has not chosen.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct PolicyDefaults {
+    /// Set by the program or the operator.
+    pub(crate) settings: PolicyChoices,
+    /// The library's choices for a peer that runs a job.
+    pub(crate) of_job: PolicyChoices,
+}
+
+impl PolicyDefaults {
+    pub(crate) fn fill(self, chosen: PolicyChoices) -> PolicyChoices {
+        chosen.or(self.settings).or(self.of_job)
+    }
+}

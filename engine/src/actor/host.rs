@@ -32,7 +32,7 @@ use crate::actor::supervise::{ActivationStart, Inherited, Launched, LoopEnded};
 use crate::actor::timers::Timers;
 use crate::actor::watches::WatchList;
 use crate::canary::{Mistake, made};
-use crate::clock::millis;
+use crate::clock::{Mono, millis};
 use crate::collections::{CollectMap, VecMap};
 use crate::id::{ActorId, ActorName, Epoch};
 use crate::limits::{CONDITION_POLL, HOST_SHARDS, NEWCOMERS_POLL};
@@ -129,6 +129,12 @@ impl ActivationSlot {
 struct HostShard(RwLock<HashMap<ActorId, ActivationSlot>>);
 
 impl HostShard {
+    fn longest_handler(&self) -> Option<(Mono, ActorId)> {
+        let slots = self.read();
+        let running = slots.iter().filter_map(|(id, slot)| Some((slot.activation.handling_since()?, id)));
+        running.min().map(|(since, id)| (since, id.clone()))
+    }
+
     fn read(&self) -> RwLockReadGuard<'_, HashMap<ActorId, ActivationSlot>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -376,6 +382,21 @@ impl Host {
             }
         }
         all.into_iter().map(|(kind, counts)| (kind.to_owned(), counts)).collect_map()
+    }
+
+    /// When the actor's current handler started, if one is running.
+    pub(crate) fn handling_since(&self, id: &ActorId) -> Option<Mono> {
+        self.read(id.name()).get(id)?.activation.handling_since()
+    }
+
+    /// The actor whose current handler started first. Examines every actor, and yields between shards.
+    pub(crate) async fn longest_handler(&self) -> Option<ActorId> {
+        let mut oldest = Vec::new();
+        for shard in &self.shards {
+            oldest.extend(shard.longest_handler());
+            task::yield_now().await;
+        }
+        oldest.into_iter().min().map(|(_, id)| id)
     }
 
     /// How much has come for an actor that runs here, and waits.

@@ -9,7 +9,7 @@ use crate::actor::api::{Actor, Handler, Message};
 use crate::actor::catch_panic::begin_caught;
 use crate::actor::codec::{CodecError, StateError, decode_state, encode_state};
 use crate::actor::context::Context;
-use crate::actor::copies::{Copies, PolicyChoices};
+use crate::actor::copies::{Copies, PolicyChoices, PolicyDefaults};
 use crate::actor::mailbox::Readers;
 use crate::actor::policy::{FailoverPolicy, Policy};
 use crate::actor::resources::ResourceType;
@@ -49,7 +49,6 @@ pub struct KindOf<A: Actor> {
     on_call: Option<OnCall>,
     is_private: bool,
     chosen: PolicyChoices,
-    fallback_copies: Option<Copies>,
 }
 
 /// Makes an actor from its key. Its panics are caught where it is called, and leave nothing behind.
@@ -129,11 +128,6 @@ impl<A: Actor> KindOf<A> {
         self
     }
 
-    /// Sets the copies that apply if the peer has no default.
-    pub(crate) fn fallback_copies(self, copies: Copies) -> Self {
-        Self { fallback_copies: Some(copies), ..self }
-    }
-
     /// Applies backpressure: a reliable message stays with its sender, which retries, while `accepts` returns false.
     pub(crate) fn accepting(mut self, accepts: AcceptCheck<A>) -> Self {
         self.table.accepts = Some(accepts);
@@ -195,7 +189,6 @@ pub struct Kind {
     is_private: bool,
     /// What overrides `policy`. Registration adds the peer's defaults.
     chosen: PolicyChoices,
-    fallback_copies: Option<Copies>,
     reader: Arc<dyn StateReader>,
     counters: Arc<KindCounters>,
     /// Where its actors run, if not on the runtime that started the peer.
@@ -215,7 +208,6 @@ impl Kind {
             on_call: None,
             is_private: false,
             chosen: PolicyChoices::default(),
-            fallback_copies: None,
         }
     }
 
@@ -236,7 +228,7 @@ impl Kind {
 
     /// The policy with all overrides applied, and with `copies` encoded as checkpoints record it.
     pub(crate) fn effective_policy(&self) -> Policy {
-        let copies = self.chosen.copies.or(self.fallback_copies).unwrap_or(Copies::Count(self.policy.copies));
+        let copies = self.chosen.copies.unwrap_or(Copies::Count(self.policy.copies));
         let down = self.chosen.failover.unwrap_or(self.policy.down);
         Policy { copies: copies.encoded(), down, ..self.policy }
     }
@@ -286,7 +278,7 @@ impl Kind {
 
 impl<A: Actor> From<KindOf<A>> for Kind {
     fn from(of: KindOf<A>) -> Self {
-        let KindOf { table, needed, fault, make, on_call, is_private, chosen, fallback_copies } = of;
+        let KindOf { table, needed, fault, make, on_call, is_private, chosen } = of;
         let reader = Arc::new(TypedReader { table: Arc::new(table), make });
         let policy = A::policy();
         let (name, version, counters) = (A::KIND, A::VERSION, Arc::default());
@@ -300,7 +292,6 @@ impl<A: Actor> From<KindOf<A>> for Kind {
             on_call,
             is_private,
             chosen,
-            fallback_copies,
             reader,
             counters,
             runtime: None,
@@ -347,18 +338,18 @@ impl<A: Actor> StateReader for TypedReader<A> {
 #[derive(Clone, Default)]
 pub struct Kinds {
     by_name: VecMap<&'static str, Kind>,
-    defaults: PolicyChoices,
+    defaults: PolicyDefaults,
 }
 
 impl Kinds {
     /// An empty set that applies a peer's defaults to the kinds that are added.
-    pub(crate) fn with_defaults(defaults: PolicyChoices) -> Self {
+    pub(crate) fn with_defaults(defaults: PolicyDefaults) -> Self {
         Self { defaults, ..Self::default() }
     }
 
     /// The failover policy of new actors of a kind that declares this policy. It need not be registered here.
     pub(crate) fn failover_of(&self, name: &str, declared: Policy) -> FailoverPolicy {
-        let unregistered = PolicyChoices::declared_in(declared).or(self.defaults);
+        let unregistered = self.defaults.fill(PolicyChoices::declared_in(declared));
         self.get(name).map_or(unregistered, |kind| kind.chosen).failover.unwrap_or(declared.down)
     }
 
@@ -378,7 +369,7 @@ impl Kinds {
             return Err(KindError::ManyKinds);
         }
         // Another peer may have it as well.
-        let chosen = kind.chosen.or(self.defaults);
+        let chosen = self.defaults.fill(kind.chosen);
         self.by_name.insert(kind.name, Kind { counters: Arc::default(), chosen, ..kind });
         Ok(())
     }

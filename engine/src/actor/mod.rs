@@ -57,7 +57,7 @@ pub use codec::{CodecError, MigrateError};
 pub(crate) use codec::{decode_value, encode_unchecked_value, encode_value};
 pub use context::Context;
 pub(crate) use context::{SUBSCRIPTION_MESSAGE, TOPIC_KIND};
-pub(crate) use copies::PolicyChoices;
+pub(crate) use copies::PolicyDefaults;
 pub use copies::{Copies, ParseCopiesError};
 pub(crate) use inline_execution::{is_in_actor, on_own_task};
 pub(crate) use kind::OnCall;

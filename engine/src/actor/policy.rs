@@ -86,13 +86,15 @@ pub struct Policy {
     /// The number of other peers that store a copy of each checkpoint. The default is 2. A cluster with too few peers
     /// stores fewer copies. If this field is left at 2, [`Builder::default_copies`](crate::Builder::default_copies)
     /// overrides it. [`KindOf::copies`](super::KindOf::copies) overrides both settings, and also accepts
-    /// [`Copies::Majority`](super::Copies::Majority).
+    /// [`Copies::Majority`](super::Copies::Majority). In a job, a field that is left at 2 means majority copies.
     pub copies: u8,
     /// When reliable messages are sent. By default they wait for a durable checkpoint.
     pub outbox: Outbox,
     /// What happens to an actor while its home node is unavailable. By default it waits. The
     /// [creation options](crate::CreateOptions) can override this for an individual actor. If this field is
-    /// [`FailoverPolicy::Wait`], [`Builder::default_failover`](crate::Builder::default_failover) applies.
+    /// [`FailoverPolicy::Wait`], [`Builder::default_failover`](crate::Builder::default_failover) applies. In a job
+    /// with automatic node ids, that default is to fail over after 10 s. To make a kind wait regardless, use
+    /// [`KindOf::failover`](super::KindOf::failover).
     pub down: FailoverPolicy,
     /// The maximum number of times that the actor is restarted after consecutive panics. The default, `None`, restarts
     /// it indefinitely.

@@ -305,10 +305,12 @@ impl<A: Actor> RunningActor<A> {
     ) -> Result<(), End> {
         self.ctx.begin(self.checkpoints.next_number(), is_reliable, self.checkpoints.is_unsettled());
         let begun = self.now();
+        self.activation.note_handling(Some(begun));
         let after = {
             let opened = pin!(letter.open(&mut self.actor, &mut self.ctx));
             MessageTurn::new(&self.activation, begun, opened).await
         };
+        self.activation.note_handling(None);
         self.now = self.ctx.take_cleared();
         if let Some(now) = self.now {
             self.activation.inline.note(now.since(begun));

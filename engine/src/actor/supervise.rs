@@ -12,7 +12,6 @@ use tokio::task::AbortHandle;
 use crate::actor::activation::ActivationState;
 use crate::actor::actor_ref::ActorRef;
 use crate::actor::api::Actor;
-use crate::actor::codec::panic_text;
 use crate::actor::context::Context;
 use crate::actor::host::HostEnvironment;
 use crate::actor::inline_execution::OwnTask;
@@ -26,6 +25,7 @@ use crate::actor::saver::Saver;
 use crate::actor::timers::Timers;
 use crate::actor::watches::WatchList;
 use crate::error::{CallError, Reason};
+use crate::task::panic_text;
 
 /// Closed once a loop has ended or was dropped, on whatever thread it was polled last.
 pub(super) type LoopEnded = oneshot::Receiver<Infallible>;
@@ -99,7 +99,9 @@ impl<A: Actor> Revived for Newborn<A> {
         let (runs, ended) = oneshot::channel();
         let runs = supervise(running, Arc::clone(&activation), saver, from.ended, runs);
         let runtime = activation.kind.runtime.as_ref().unwrap_or(&environment.runtime);
-        let task = runtime.spawn_unboxed(OwnTask::new(Arc::clone(&activation), runs));
+        // Callers poll the loop too, so it is monitored instead of its task.
+        let runs = environment.runtime.panics().clone().watch(runs);
+        let task = runtime.spawn_unmonitored(OwnTask::new(Arc::clone(&activation), runs));
         Launched { door, task, ended }
     }
 }
@@ -130,7 +132,7 @@ fn supervise<A: Actor>(
         let end = end.unwrap_or_else(|panic| End::Panicked(panic_text(&*panic)));
         activation.end();
         if let Some((wait, text)) = conclude(end, running, &activation, &*saver) {
-            tracing::debug!(actor = %activation.id, epoch = %activation.epoch, ?wait, "restarts");
+            crate::debug!(actor = %activation.id, epoch = %activation.epoch, ?wait, "restarts");
             tokio::time::sleep(wait).await;
             saver.restart(&activation.id, activation.epoch, text);
         }
@@ -184,7 +186,10 @@ fn conclude<A: Actor>(
 /// Answers everything that waits.
 fn refuse<A: Actor>(running: RunningActor<A>, reason: Reason) {
     if let Some(queue) = dismantle(running, &CallError::unknown(reason.clone())) {
-        queue.drain().for_each(|item| item.refuse(CallError::not_executed(reason.clone())));
+        // The destructor of a message may panic.
+        let refuse_all =
+            || queue.drain().for_each(|item| item.refuse(CallError::not_executed(reason.clone())));
+        drop(catch_unwind(AssertUnwindSafe(refuse_all)));
     }
 }
 

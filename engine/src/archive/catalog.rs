@@ -104,6 +104,10 @@ impl Catalog {
                 Err(e) => return Err(e),
             }
         }
+        // A living cluster may have replaced all candidates since the listing.
+        if Self::read(&self.archive).await?.candidates(records) != self.candidates(records) {
+            return Err(io::Error::other("its savepoints changed while they were being read"));
+        }
         let reasons: String = skipped.iter().take(KEPT).map(|why| format!("{why}; ")).collect();
         Err(damaged(format!(
             "there is no usable savepoint to recover from: {reasons}run `standin savepoint list`, and restore a \

@@ -1,7 +1,7 @@
 //! The files of a savepoint location. It knows nothing of peers, disks or the inside of a checkpoint.
 //!
 //! ```text
-//! probes/RANDOM               created twice and deleted, to test put-if-absent
+//! probes/RANDOM               written and deleted, to test writes and put-if-absent
 //! generations/NUMBER          one record per generation; created with put-if-absent, and never deleted
 //! alive/NUMBER                the generation's sign of life
 //! arguments/DIGEST            marks arguments with which a job has run; optional, and never deleted
@@ -91,6 +91,14 @@ impl Archive {
         // The leader reports a store that refuses deletions.
         drop(self.delete(&path).await);
         checked
+    }
+
+    /// Checks that the store accepts a small write within `limit`. No other process may use the same `id`.
+    pub(crate) async fn probe_write(&self, id: u64, limit: Duration) -> io::Result<()> {
+        let (path, began) = (format!("probes/{id:016x}"), tokio::time::Instant::now());
+        within(limit, self.write(&path, &())).await?;
+        drop(within(limit.saturating_sub(began.elapsed()), self.delete(&path)).await);
+        Ok(())
     }
 
     /// Reads a range that must exist.

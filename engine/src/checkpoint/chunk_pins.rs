@@ -65,15 +65,18 @@ pub(super) struct ChunkWriter {
     gathered: Vec<(ChunkDigest, Bytes)>,
     bytes: usize,
     under_way: VecDeque<JoinHandle<io::Result<()>>>,
+    /// The chunks of a failed write are gone, so the copy must not be completed from another holder.
+    failure: Option<io::ErrorKind>,
 }
 
 impl ChunkWriter {
     pub(super) fn new(store: Arc<dyn Store>, actor: &ActorId, in_use: InUse) -> Self {
         let (gathered, under_way) = (vec![], VecDeque::new());
-        Self { store, actor: actor.clone(), in_use, gathered, bytes: 0, under_way }
+        Self { store, actor: actor.clone(), in_use, gathered, bytes: 0, under_way, failure: None }
     }
 
     pub(super) async fn put(&mut self, chunk: ChunkDigest, stored: Bytes) -> io::Result<()> {
+        self.check_failure()?;
         self.bytes += stored.len();
         self.gathered.push((chunk, stored));
         if self.bytes < CHUNK_WRITE_BYTES {
@@ -103,18 +106,41 @@ impl ChunkWriter {
     }
 
     async fn first(&mut self) -> io::Result<()> {
-        match self.under_way.pop_front() {
-            Some(write) => write.await.map_err(io::Error::other)?,
-            None => Ok(()),
-        }
+        let Some(write) = self.under_way.pop_front() else { return Ok(()) };
+        write.await.map_err(io::Error::other).flatten().inspect_err(|e| self.failure = Some(e.kind()))
+    }
+
+    fn check_failure(&self) -> io::Result<()> {
+        self.failure.map_or(Ok(()), |kind| Err(io::Error::new(kind, "an earlier write of chunks failed")))
     }
 
     /// Waits until all of them are durable. They stay while what it returns is held, or a copy on the disk names them.
     pub(super) async fn finish(mut self) -> io::Result<InUse> {
+        self.check_failure()?;
         self.write();
         while !self.under_way.is_empty() {
             self.first().await?;
         }
         Ok(self.in_use)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::MemoryStore;
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn a_writer_that_has_lost_chunks_does_not_succeed_when_space_returns() {
+        let (store, actor) = (MemoryStore::new(Duration::ZERO), ActorId::new("kind", "a").unwrap());
+        let mut writer =
+            ChunkWriter::new(Arc::new(store.clone()), &actor, ChunkPins::default().hold(&actor).await);
+        store.set_capacity(Some(1));
+        writer.put([1; 32], "lost".into()).await.unwrap();
+        writer.write();
+        writer.first().await.unwrap_err();
+        store.set_capacity(None);
+        assert_eq!(writer.finish().await.unwrap_err().kind(), io::ErrorKind::StorageFull);
     }
 }

@@ -64,6 +64,11 @@ pub(super) struct EncodedChunk {
 }
 
 impl EncodedCheckpoint {
+    /// The size of the chunks that this disk lacks.
+    pub(super) fn new_chunk_bytes(&self) -> usize {
+        self.chunks.iter().filter(|piece| !piece.is_here).map(|piece| piece.stored.len()).sum()
+    }
+
     /// Encodes a small checkpoint.
     pub(crate) fn whole(content: &Content) -> Self {
         Self::new(manifest::of_whole(content), vec![], content)

@@ -21,6 +21,7 @@ use crate::checkpoint::encoded::EncodedCheckpoint;
 use crate::checkpoint::local_copies::read_copy;
 use crate::checkpoint::manifest::{Manifest, is_copy};
 use crate::checkpoint::replicate::CopyBatch;
+use crate::checkpoint::space::is_no_space;
 use crate::checkpoint::{Checkpoints, other, write_deadline};
 use crate::id::{ActorId, Epoch, RaftId};
 use crate::limits::{MAX_PARALLEL_RESTORES, MAX_SHORT_COPY_BYTES, SAVE_DEADLINE, SHORT_RESTORES};
@@ -48,6 +49,10 @@ pub(crate) enum FetchError {
     /// It was written by a program that writes them in another way.
     #[error("unsupported checkpoint format: {0}")]
     Unreadable(String),
+}
+
+fn local_failure(error: io::Error) -> FetchError {
+    FetchError::Unavailable(format!("local disk: {error}"))
 }
 
 /// A copy on its way: what is known of it, and which chunks are still to come.
@@ -162,15 +167,19 @@ impl Checkpoints {
         checkpoint: &Checkpoint,
     ) -> Result<(CopyKey, Bytes, Option<InUse>), FetchError> {
         let mut fetch = Fetch::new(actor, epoch, checkpoint, Keeper::new(self, actor));
-        let without = self.fetch(&mut fetch, checkpoint).await?;
+        let key = fetch.key.clone();
+        let download = async move {
+            let without = self.fetch(&mut fetch, checkpoint).await;
+            Ok((without, fetch.found, fetch.sink.finish().await?))
+        };
+        let downloaded = self.with_space(checkpoint.length, download).await;
+        let (without, found, in_use) = downloaded.map_err(local_failure)?;
+        let without = without?;
         if !without.is_empty() {
-            let (this, key) = (self.clone(), fetch.key.clone());
+            let (this, key) = (self.clone(), key.clone());
             self.spawn(async move { this.report_missing(&key, without, true).await });
         }
-        let found = fetch.found.ok_or(FetchError::Gone)?;
-        let in_use =
-            fetch.sink.finish().await.map_err(|e| FetchError::Unavailable(format!("local disk: {e}")))?;
-        Ok((fetch.key, found.bytes, in_use))
+        Ok((key, found.ok_or(FetchError::Gone)?.bytes, in_use))
     }
 
     /// Like [`Checkpoints::fetch_chunks`], but it reports no holder to the log.
@@ -183,8 +192,7 @@ impl Checkpoints {
         let (_, unreachable) = self.ask_holders(&mut fetch, checkpoint).await?;
         let found = fetch.found.filter(|found| found.wanted.is_empty());
         // Chunks that have arrived are kept even if others are missing.
-        let in_use =
-            fetch.sink.finish().await.map_err(|e| FetchError::Unavailable(format!("local disk: {e}")))?;
+        let in_use = fetch.sink.finish().await.map_err(local_failure)?;
         let found = found.ok_or_else(|| unreachable.map_or(FetchError::Gone, FetchError::Unavailable))?;
         Ok((found.bytes, in_use))
     }
@@ -232,13 +240,14 @@ impl Checkpoints {
                 turns.push_back(disk);
                 continue;
             }
-            self.note_answer(disk, copy.is_ok());
+            self.note_answer(disk, copy.as_ref().err().is_none_or(is_no_space));
             match copy {
                 Ok(()) if fetch.is_complete() => break,
                 Ok(()) => drop(without.insert(disk)),
                 Err(e) if e.kind() == io::ErrorKind::Unsupported => {
                     return Err(FetchError::Unreadable(e.to_string()));
                 }
+                Err(e) if is_no_space(&e) => return Err(local_failure(e)),
                 Err(e) => unreachable = Some(e.to_string()),
             }
         }
@@ -274,7 +283,7 @@ impl Checkpoints {
     /// Gives a copy again to those that lacked a part of it, or all. Whoever does not take it is reported.
     async fn mend(&self, key: CopyKey, copy: EncodedCheckpoint, mut without: BTreeSet<RaftId>) {
         let nodes = self.nodes_of(&without);
-        tracing::warn!(actor = %key.actor, seq = key.seq, ?nodes, "copies are missing or corrupt");
+        crate::warn!(actor = %key.actor, seq = key.seq, ?nodes, "copies are missing or corrupt");
         let own = self.cluster.admission().map(|a| a.raft_id);
         for disk in without.clone() {
             let mended = match Some(disk) == own {
@@ -325,7 +334,7 @@ impl Checkpoints {
         match read {
             Err(e) if is_damage(&e) => {
                 let why = format!("{e} (the state of {})", fetch.key.actor);
-                tracing::error!(savepoint = %name, why, "the savepoint from which the cluster was restored is damaged");
+                crate::error!(savepoint = %name, why, "the savepoint from which the cluster was restored is damaged");
                 // First, or the recovery that follows the actor's loss would use the same savepoint again.
                 archive.set_damage(name, Some(why)).await.map_err(other)
             }
@@ -436,10 +445,10 @@ impl Checkpoints {
         match self.cluster.propose(removal, SAVE_DEADLINE).await {
             Ok(_) if !self.is_newest(key) => {}
             Ok(_) => {
-                tracing::warn!(actor = %key.actor, seq = key.seq, ?nodes,
+                crate::warn!(actor = %key.actor, seq = key.seq, ?nodes,
                     "disks without a valid copy no longer count as holders");
             }
-            Err(e) => tracing::warn!(%e, "could not report a missing copy; the next restore will report it"),
+            Err(e) => crate::warn!(%e, "could not report a missing copy; the next restore will report it"),
         }
     }
 

@@ -45,7 +45,7 @@ fn is_confirmed(key: &CopyKey, line: Option<&ActorRecord>, disk: Option<RaftId>)
 
 fn tell(removed: io::Result<()>) {
     if let Err(e) = removed {
-        tracing::warn!(%e, "could not remove old copies");
+        crate::warn!(%e, "could not remove old copies");
     }
 }
 

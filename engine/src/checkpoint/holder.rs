@@ -10,6 +10,7 @@ use crate::checkpoint::chunk_pins::InUse;
 use crate::checkpoint::chunk_sink::{Keeper, Sink};
 use crate::checkpoint::local_copies::read_copy;
 use crate::checkpoint::manifest::{Manifest, is_copy};
+use crate::checkpoint::space::is_no_space;
 use crate::checkpoint::{Checkpoints, chunk_negotiation, invalid, other, save_deadline};
 use crate::limits::{
     MAX_BATCH_ITEMS, MAX_CHECKPOINT_BYTES, MAX_MANIFEST_BYTES, MAX_SHORT_COPY_BYTES, SAVE_BATCH_BYTES,
@@ -58,14 +59,19 @@ async fn not_for_ever(exchange: impl Future<Output = io::Result<()>>) -> io::Res
 impl Checkpoints {
     /// Takes in the copies of one stream, and acknowledges when all are durable.
     pub(crate) async fn serve_put(&self, stream: FramedStream) -> io::Result<()> {
-        not_for_ever(self.take_in(stream)).await
+        let (mut send, mut recv) = stream.split();
+        let stored = not_for_ever(self.take_in(&mut send, &mut recv)).await;
+        // A store that has failed is about to stop its peer, and the sender must wait for that as for any death.
+        if stored.as_ref().is_err_and(is_no_space) && self.store.condition().failure.is_none() {
+            send.refuse_for_space();
+        }
+        stored
     }
 
-    async fn take_in(&self, stream: FramedStream) -> io::Result<()> {
-        let (mut send, mut recv) = stream.split();
+    async fn take_in(&self, send: &mut FramedSend, recv: &mut FramedRecv) -> io::Result<()> {
         let by = self.cluster.admission().ok_or_else(|| other("not a member"))?.raft_id;
-        let copies = receive_manifests(&mut recv).await?;
-        let in_use = self.take_chunks(&copies, &mut send, &mut recv).await?;
+        let copies = receive_manifests(recv).await?;
+        let in_use = self.take_chunks(&copies, send, recv).await?;
         let stored = self.store_manifests(copies);
         if !made(Mistake::CopiesNotDurable) {
             stored.await?;
@@ -83,33 +89,37 @@ impl Checkpoints {
         send: &mut FramedSend,
         recv: &mut FramedRecv,
     ) -> io::Result<Vec<InUse>> {
-        let mut keepers = Vec::new();
+        let (mut keepers, mut bytes) = (Vec::new(), 0);
         for (key, manifest) in copies {
             let manifest = Manifest::read(manifest).map_err(invalid)?;
             let chunks = manifest.distinct();
             if !chunks.is_empty() {
                 let mut keeper = Keeper::new(self, &key.actor);
                 let wanted = keeper.begin(&manifest, &chunks).await?;
+                bytes += wanted.iter().map(|at| chunks[*at].len() as u64).sum::<u64>();
                 keepers.push((keeper, chunks, wanted));
             }
         }
-        for (_, chunks, wanted) in &keepers {
-            chunk_negotiation::ask(send, wanted, chunks.len()).await?;
-        }
-        for (keeper, chunks, wanted) in &mut keepers {
-            for at in std::mem::take(wanted) {
-                let checked = chunk_negotiation::receive(recv, &chunks[at]).await?;
-                let checked = checked.ok_or_else(|| invalid("the chunk does not match its digest"))?;
-                keeper.put(at, &chunks[at], checked).await?;
+        let receive = async move {
+            for (_, chunks, wanted) in &keepers {
+                chunk_negotiation::ask(send, wanted, chunks.len()).await?;
             }
-            keeper.flush();
-        }
-        // All of them are on their way to the disk by now: it is synced for all at once.
-        let mut in_use = Vec::new();
-        for (keeper, ..) in keepers {
-            in_use.extend(keeper.finish().await?);
-        }
-        Ok(in_use)
+            for (keeper, chunks, wanted) in &mut keepers {
+                for at in std::mem::take(wanted) {
+                    let checked = chunk_negotiation::receive(recv, &chunks[at]).await?;
+                    let checked = checked.ok_or_else(|| invalid("the chunk does not match its digest"))?;
+                    keeper.put(at, &chunks[at], checked).await?;
+                }
+                keeper.flush();
+            }
+            // All of them are on their way to the disk by now: it is synced for all at once.
+            let mut in_use = Vec::new();
+            for (keeper, ..) in keepers {
+                in_use.extend(keeper.finish().await?);
+            }
+            Ok(in_use)
+        };
+        self.with_space(bytes, receive).await
     }
 
     /// A short copy that somebody asks for. It is empty if there is no valid one; there is none if it is long, or
@@ -120,7 +130,7 @@ impl Checkpoints {
             // With what is around the content.
             Ok(Some(copy)) => (copy.len() <= 2 * MAX_SHORT_COPY_BYTES).then(|| copy.into()),
             Err(e) => {
-                tracing::debug!(actor = %key.actor, %e, "a copy on this disk is temporarily unreadable");
+                crate::debug!(actor = %key.actor, %e, "a copy on this disk is temporarily unreadable");
                 None
             }
         }

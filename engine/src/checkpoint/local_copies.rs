@@ -12,6 +12,7 @@ use crate::checkpoint::chunk::{Checked, Chunk};
 use crate::checkpoint::chunk_pins::{ChunkWriter, InUse};
 use crate::checkpoint::encoded::EncodedCheckpoint;
 use crate::checkpoint::manifest::{Manifest, is_copy};
+use crate::checkpoint::space::is_no_space;
 use crate::id::ActorId;
 use crate::limits::{CHUNK_READ_BYTES, CHUNK_READS_AHEAD};
 use crate::lock::lock;
@@ -27,8 +28,18 @@ impl Checkpoints {
         &self,
         copies: impl Iterator<Item = (&'a CopyKey, &'a EncodedCheckpoint)> + Clone,
     ) -> io::Result<()> {
+        let bytes = copies.clone().map(|(_, copy)| copy.new_chunk_bytes() as u64).sum();
+        // Until copies name them.
+        let _in_use = self.with_space(bytes, self.store_chunks(copies.clone())).await?;
+        self.store_manifests(copies.map(|(key, copy)| (key.clone(), copy.manifest.clone())).collect()).await
+    }
+
+    async fn store_chunks<'a>(
+        &self,
+        copies: impl Iterator<Item = (&'a CopyKey, &'a EncodedCheckpoint)>,
+    ) -> io::Result<Vec<InUse>> {
         let mut writers = vec![];
-        for (key, copy) in copies.clone().filter(|(_, copy)| !copy.chunks.is_empty()) {
+        for (key, copy) in copies.filter(|(_, copy)| !copy.chunks.is_empty()) {
             let mut writer = self.chunk_writer(&key.actor).await;
             for piece in copy.chunks.iter().filter(|piece| !piece.is_here) {
                 writer.put(piece.chunk.digest, piece.stored.clone()).await?;
@@ -36,18 +47,27 @@ impl Checkpoints {
             writer.write();
             writers.push(writer);
         }
-        // Until copies name them.
         let mut in_use = vec![];
         for writer in writers {
             in_use.push(writer.finish().await?);
         }
-        self.store_manifests(copies.map(|(key, copy)| (key.clone(), copy.manifest.clone())).collect()).await
+        Ok(in_use)
     }
 
     /// Stores copies whose chunks are here, and keeps track of them until the log does.
     pub(super) fn store_manifests(&self, copies: Vec<(CopyKey, Bytes)>) -> Written {
         lock(&self.superseded).arrive(copies.iter().map(|(key, _)| key));
-        durably(|done| self.store.copies_put(copies, done))
+        let bytes = copies.iter().map(|(_, manifest)| manifest.len() as u64).sum();
+        let space = self.space.clone();
+        durably(|done| {
+            let note = move |written: io::Result<()>| {
+                if written.as_ref().is_err_and(is_no_space) {
+                    space.note_refusal(bytes, bytes);
+                }
+                done(written);
+            };
+            self.store.copies_put(copies, Box::new(note));
+        })
     }
 
     /// Keeps an actor's chunks on this disk for as long as what it returns is held.
@@ -147,7 +167,7 @@ pub(super) fn read_copy(store: &dyn Store, key: &CopyKey) -> io::Result<Option<B
         Err(e) if e.kind() == io::ErrorKind::InvalidData => e.to_string(),
         Err(e) => return Err(e),
     };
-    tracing::warn!(actor = %key.actor, seq = key.seq, why, "a copy on this disk is corrupt");
+    crate::warn!(actor = %key.actor, seq = key.seq, why, "a copy on this disk is corrupt");
     Ok(None)
 }
 
@@ -169,7 +189,7 @@ pub(super) fn read_chunks(
     };
     let checked = store.chunks_get(actor, &names)?.into_iter().zip(chunks).map(check).collect();
     if !spoiled.is_empty() {
-        tracing::warn!(%actor, count = spoiled.len(), "chunks of a copy on this disk are corrupt");
+        crate::warn!(%actor, count = spoiled.len(), "chunks of a copy on this disk are corrupt");
         store.chunks_delete(actor, &spoiled)?;
     }
     Ok(checked)

@@ -4,7 +4,7 @@
 //! (`save`), it is encoded (`encoded`), stored on this disk (`local_copies`) and on others (`replicate`; `holder` is
 //! their end), and one committed entry per flush makes the batch count. Back: `fetch` takes the nearest valid copy.
 //! `repair` makes lost copies again, `garbage_collection` removes those that nothing can name any more.
-//! `scrub` finds and repairs corrupt copies before they are needed.
+//! `scrub` finds and repairs corrupt copies before they are needed. `space` tracks full disks.
 //!
 //! A large state is cut into chunks where its content says, and each chunk is named by its digest: what did
 //! not change since the last checkpoint is neither written nor sent again. The copy is then the list of their
@@ -21,6 +21,7 @@ mod chunk_pins;
 mod chunk_sink;
 mod cluster;
 mod content;
+mod departed_voters;
 mod encoded;
 mod fetch;
 mod garbage_collection;
@@ -34,6 +35,7 @@ mod replicate;
 mod salvage;
 mod save;
 mod scrub;
+mod space;
 mod spare_buffer;
 mod superseded;
 #[cfg(all(test, feature = "testing"))]
@@ -67,6 +69,7 @@ use crate::transfer_time::transfer_time;
 use archive::ArchivedCopies;
 use chunk_pins::ChunkPins;
 pub(crate) use save::SaveOrder;
+use space::SpaceTracker;
 use spare_buffer::SpareBuffer;
 use superseded::SupersededCopies;
 
@@ -95,6 +98,7 @@ pub(crate) struct Checkpoints {
     /// Actors of which older copies, or chunks that no copy names, may be on this disk.
     collectable: Mutex<BTreeSet<ActorId>>,
     archived: ArchivedCopies,
+    space: Arc<SpaceTracker>,
     pub(crate) spare_buffer: SpareBuffer,
 }
 
@@ -133,6 +137,7 @@ impl Checkpoints {
             superseded: Mutex::default(),
             collectable: Mutex::default(),
             archived: ArchivedCopies::default(),
+            space: Arc::default(),
             spare_buffer: SpareBuffer::default(),
         })
     }

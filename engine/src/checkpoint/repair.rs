@@ -211,7 +211,7 @@ impl Checkpoints {
             (made, bytes) = (made + copies, bytes - of);
         }
         if made > 0 {
-            tracing::info!(copies = made, "restored lost copies");
+            crate::info!(copies = made, "restored lost copies");
         }
         match (found, made) {
             (false, _) if !is_replaced() => Walk::Whole(begun_at),
@@ -306,7 +306,10 @@ impl Checkpoints {
         while let Some(RepairOrder { actor, epoch, mut checkpoint }) = orders.next() {
             checkpoint.holders = checkpoint.holders.iter().filter(|disk| !gone.contains(disk)).collect();
             let holders = || checkpoint.holders.iter();
-            if holders().next().is_some() && !self.is_superseded(&actor, epoch, checkpoint.seq) {
+            if holders().next().is_some()
+                && !self.is_superseded(&actor, epoch, checkpoint.seq)
+                && self.check_space(checkpoint.length.saturating_add(bytes as u64)).is_ok()
+            {
                 if let Ok((key, manifest, chunks)) = self.fetch_chunks(&actor, epoch, &checkpoint).await {
                     bytes += manifest.len();
                     fetched.push((key, manifest));
@@ -326,7 +329,7 @@ impl Checkpoints {
             let names: Vec<_> = fetched.iter().map(of).collect();
             let batch = std::mem::take(&mut fetched);
             bytes = 0;
-            if self.store_manifests(batch).await.is_ok() {
+            if !batch.is_empty() && self.store_manifests(batch).await.is_ok() {
                 let holder = place.raft_id;
                 held.extend(names.into_iter().map(|(actor, epoch, seq)| HeldCopy {
                     actor,
@@ -360,7 +363,7 @@ impl Checkpoints {
             while let Some(items) = self.unnamed(&applied, some, place.raft_id).await {
                 let command = Command::AddHolders { items, repair: false };
                 let Err(e) = self.cluster.propose(command, SAVE_DEADLINE).await else { break };
-                tracing::warn!(node = %self.settings.node, %e,
+                crate::warn!(node = %self.settings.node, %e,
                     "could not register the copies that are already on this disk");
                 if !self.cluster.pause(self.settings.retry_pause).await {
                     return;

@@ -14,10 +14,11 @@ use tokio::time::{sleep, timeout};
 use crate::checkpoint::encoded::EncodedCheckpoint;
 use crate::checkpoint::fetch::is_away;
 use crate::checkpoint::save::SaveOrder;
+use crate::checkpoint::space::{is_no_space, no_space};
 use crate::checkpoint::{Checkpoints, chunk_negotiation, other, write_deadline};
 use crate::collections::VecMap;
 use crate::id::{NodeId, RaftId};
-use crate::limits::{MAX_DEADLINE, MAX_REPAIRS_PER_ORDER, SAVE_BATCH_BYTES, WRITE_COALESCE_BYTES};
+use crate::limits::{HUNG_DISK, MAX_DEADLINE, MAX_REPAIRS_PER_ORDER, SAVE_BATCH_BYTES, WRITE_COALESCE_BYTES};
 use crate::protocol::command::HeldCopy;
 use crate::protocol::copy_rules::{self, CopyRules};
 use crate::protocol::disk_set::Disks;
@@ -25,7 +26,7 @@ use crate::protocol::placement::{self, Candidate, HolderRanking};
 use crate::protocol::state::{Member, Standing};
 use crate::store::CopyKey;
 use crate::transfer_time::transfer_time;
-use crate::transport::{FramedRecv, FramedSend};
+use crate::transport::{FramedRecv, FramedSend, ResetReason};
 use crate::wire::{Answer, CopiesStored, RepairOrder, Request, StreamHeader, decode, encode_around};
 
 /// Which checkpoints of a batch, by their places in it, go to which disk.
@@ -39,6 +40,12 @@ type CopyTransfers<'a> = FuturesUnordered<BoxFuture<'a, TransferOutcome<'a>>>;
 
 /// What the name of a copy takes in a frame, about.
 const NAME_BYTES: usize = 100;
+
+/// A full disk is offered checkpoints up to this size, and batches whose manifests are. Chunks are sent on request.
+const LAST_RESORT_BYTES: usize = 64 << 10;
+
+/// The most full disks that are named as the cause of a failure.
+const MAX_NAMED_DISKS: usize = 5;
 
 /// Copies that go to the same disks, and the frames that say so to each of them: names with manifests, many in a frame,
 /// and an empty frame.
@@ -89,17 +96,56 @@ async fn send_copies(
 pub(super) struct Destinations {
     /// The other peers that are up and have space.
     pub(super) others: Vec<Candidate>,
+    /// The other peers that are up and lack space.
+    full: Vec<Candidate>,
     /// This peer's disk, unless it turned out to be full.
     own: Option<RaftId>,
     rules: CopyRules,
+    /// The rules before any full disk was excluded.
+    complete_rules: CopyRules,
+    /// Longer checkpoints are not sent.
+    max_length: u64,
 }
 
 impl Destinations {
+    fn new(others: Vec<Candidate>, own: Option<RaftId>, rules: CopyRules, max_length: u64) -> Self {
+        Self { others, full: vec![], own, complete_rules: rules.clone(), rules, max_length }
+    }
+
     /// Records that this peer's disk did not store the batch.
     pub(super) fn exclude_own(&mut self) {
         if let Some(own) = self.own.take() {
             self.rules.exclude(own);
         }
+    }
+
+    /// Stops counting on the other disks that are full. Returns whether there were any.
+    fn exclude_full(&mut self, is_full: impl Fn(&Candidate) -> bool) -> bool {
+        let before = self.full.len();
+        for full in self.others.extract_if(.., |candidate| is_full(candidate)) {
+            self.rules.exclude(full.raft_id);
+            self.full.push(full);
+        }
+        self.full.len() > before
+    }
+
+    /// How many other disks should store a checkpoint. Even with `copies: 0`, some disk must.
+    fn wanted(&self, copies: u8) -> usize {
+        copy_rules::count(copies).max(usize::from(self.own.is_none()))
+    }
+
+    /// Whether a checkpoint needs another disk, and none with space is left.
+    fn is_exhausted(&self, order: &SaveOrder, has: &Disks) -> bool {
+        self.others.is_empty() && has.is_empty() && self.wanted(order.copies) > 0
+    }
+
+    /// Some members whose full disks keep a checkpoint from being committed. Empty if space is not the obstacle.
+    pub(super) fn blocking_disks(&self, own: &NodeId, order: &SaveOrder, has: &Disks) -> Vec<NodeId> {
+        if !self.is_exhausted(order, has) {
+            return vec![];
+        }
+        let full = self.full.iter().map(|candidate| &candidate.node).chain(self.own.is_none().then_some(own));
+        BTreeSet::from_iter(full).into_iter().take(MAX_NAMED_DISKS).cloned().collect()
     }
 
     pub(super) fn includes(&self, disk: RaftId) -> bool {
@@ -117,7 +163,8 @@ impl Destinations {
     }
 
     fn is_short(&self, order: &SaveOrder, has: &Disks) -> bool {
-        has.len() < copy_rules::count(order.copies) || self.shortfall(order, has) > 0
+        order.encoded.length <= self.max_length
+            && (has.len() < self.wanted(order.copies) || self.shortfall(order, has) > 0)
     }
 }
 
@@ -128,6 +175,8 @@ struct Replication<'a> {
     /// For each checkpoint, the disks that acknowledged it.
     holders: Vec<Disks>,
     failed: BTreeSet<RaftId>,
+    /// The disks that failed for lack of space.
+    full: BTreeSet<RaftId>,
     last_failure: Option<String>,
 }
 
@@ -138,8 +187,9 @@ impl Replication<'_> {
                 self.holders[*at].insert(disk);
             }),
             Err(e) => {
-                tracing::debug!(disk = disk.0, %e, "a peer did not store copies");
+                crate::debug!(disk = disk.0, %e, "a peer did not store copies");
                 self.failed.insert(disk);
+                self.full.extend(is_no_space(&e).then_some(disk));
                 let holder = self.to.others.iter().find(|candidate| candidate.raft_id == disk);
                 self.last_failure = holder.map(|it| format!("{} did not store its copy: {e}", it.node));
             }
@@ -180,27 +230,67 @@ impl Checkpoints {
     /// The disks that can store copies now, given this peer's own; none before consensus runs.
     pub(super) fn destinations(&self, own: RaftId) -> Option<Destinations> {
         let is_other = |(node, _): &(&NodeId, &Member)| **node != self.settings.node;
-        let (mut others, mut rules) = self.cluster.applied()?.read_with_voters(|s, voters| {
+        let (others, rules) = self.cluster.applied()?.read_with_voters(|s, voters| {
             let others: Vec<Candidate> = s.living().filter(is_other).map(candidate).collect();
             (others, CopyRules::among(s, voters, |_, m| m.raft_id == own || m.standing == Standing::Up))
         });
-        for full in others.extract_if(.., |candidate| self.cluster.has_full_disk(&candidate.node)) {
-            rules.exclude(full.raft_id);
-        }
-        Some(Destinations { others, own: Some(own), rules })
+        let mut to = Destinations::new(others, Some(own), rules, u64::MAX);
+        to.exclude_full(|candidate| self.cluster.has_full_disk(&candidate.node));
+        Some(to)
     }
 
     /// Copies a batch to other peers: for each checkpoint, the disks that acknowledged it. Where a
     /// chosen one does not answer in time, the next best is tried once. Also returns the last failure, if any.
-    /// `holders` are the other disks that have each checkpoint already.
+    /// `holders` are the other disks that have each checkpoint already. Disks that turn out to be full are removed
+    /// from `to`.
     pub(super) async fn replicate(
+        &self,
+        batch: &[SaveOrder],
+        to: &mut Destinations,
+        mut holders: Vec<Disks>,
+    ) -> (Vec<Disks>, Option<String>) {
+        let mut failure = None;
+        loop {
+            let Replication { holders: now, full, last_failure, .. } =
+                self.replicate_once(batch, to, holders).await;
+            holders = now;
+            failure = last_failure.or(failure);
+            if !to.exclude_full(|candidate| full.contains(&candidate.raft_id)) {
+                return (holders, failure);
+            }
+        }
+    }
+
+    /// Asks the full disks for the copies that are still missing. They may only have refused a much larger checkpoint.
+    pub(super) async fn replicate_to_full(
         &self,
         batch: &[SaveOrder],
         to: &Destinations,
         holders: Vec<Disks>,
-    ) -> (Vec<Disks>, Option<String>) {
+    ) -> Vec<Disks> {
+        if to.full.is_empty() {
+            return holders;
+        }
+        let up_to = |length| Destinations::new(to.full.clone(), to.own, to.complete_rules.clone(), length);
+        // A disk refuses a transfer as a whole, so the small checkpoints travel separately.
+        let holders = self.replicate(batch, &mut up_to(LAST_RESORT_BYTES as u64), holders).await.0;
+        if batch.iter().all(|order| order.encoded.length <= LAST_RESORT_BYTES as u64)
+            || batch.iter().map(|order| order.encoded.manifest.len()).sum::<usize>() > LAST_RESORT_BYTES
+        {
+            return holders;
+        }
+        self.replicate(batch, &mut up_to(u64::MAX), holders).await.0
+    }
+
+    async fn replicate_once<'a>(
+        &'a self,
+        batch: &[SaveOrder],
+        to: &'a Destinations,
+        holders: Vec<Disks>,
+    ) -> Replication<'a> {
         let own_zone = self.settings.zone.as_str();
-        let mut done = Replication { to, own_zone, holders, failed: BTreeSet::new(), last_failure: None };
+        let (failed, full) = <_>::default();
+        let mut done = Replication { to, own_zone, holders, failed, full, last_failure: None };
         for _attempt in 0..2 {
             let targets = self.targets(batch, &done, &[]);
             if targets.is_empty() {
@@ -208,10 +298,11 @@ impl Checkpoints {
             }
             self.send_hedged(batch, &targets, &mut done).await;
         }
-        for disk in done.failed.into_iter().filter(|disk| self.cluster.is_relayed(*disk)) {
+        for disk in std::mem::take(&mut done.failed).into_iter().filter(|disk| self.cluster.is_relayed(*disk))
+        {
             self.replicate_by_relay(disk, batch, to, &mut done.holders).await;
         }
-        (done.holders, done.last_failure)
+        done
     }
 
     /// Sends copies to their targets. Slow transfers continue, but race against transfers to the next best peers, so
@@ -259,10 +350,13 @@ impl Checkpoints {
     /// Where copies go that are still missing. Mostly all go to the same disks.
     fn targets(&self, batch: &[SaveOrder], done: &Replication<'_>, excluded: &[RaftId]) -> Targets {
         let usable = done.usable(excluded);
-        let most = batch.iter().map(|order| copy_rules::count(order.copies)).max().unwrap_or(0);
+        let most = batch.iter().map(|order| done.to.wanted(order.copies)).max().unwrap_or(0);
         let best = placement::holders(&self.settings.node, &usable, &self.settings.zone, most);
         let (mut targets, mut by_rules) = (Targets::new(), VecMap::new());
         for (at, (order, has)) in batch.iter().zip(&done.holders).enumerate() {
+            if order.encoded.length > done.to.max_length {
+                continue;
+            }
             if done.to.rules.apply_to(order.copies) {
                 let choose = || self.choose_by_rules(order.copies, has, done.to, &usable);
                 for disk in by_rules.entry((order.copies, has)).or_insert_with(choose).iter() {
@@ -270,7 +364,7 @@ impl Checkpoints {
                 }
                 continue;
             }
-            let copies = copy_rules::count(order.copies);
+            let copies = done.to.wanted(order.copies);
             for chosen in best.iter().take(copies) {
                 if !has.contains(chosen.raft_id) && has.len() < copies {
                     targets.entry(chosen.raft_id).or_default().push(at);
@@ -292,7 +386,7 @@ impl Checkpoints {
         let mut usable = usable.to_vec();
         self.state(|s| usable.retain(|c| s.members.get(&c.node).is_some_and(|m| m.standing == Standing::Up)));
         let ranking = HolderRanking::new(&self.settings.node, &usable, &self.settings.zone);
-        let at_least = copy_rules::count(copies).saturating_sub(has.len());
+        let at_least = to.wanted(copies).saturating_sub(has.len());
         to.rules.choose(copies, has.iter().chain(to.own), at_least, ranking)
     }
 
@@ -370,7 +464,8 @@ impl Checkpoints {
         let mut held = vec![];
         for some in orders.chunks(MAX_REPAIRS_PER_ORDER) {
             let request = Request::Repair(some.to_vec());
-            let within = self.settings.store_timeout + RepairOrder::transfer_time(some);
+            // The holder may have to wait for a sync that is in progress, and then for its own.
+            let within = self.settings.store_timeout.max(HUNG_DISK * 2) + RepairOrder::transfer_time(some);
             let answer = tokio::select! {
                 biased;
                 answer = self.cluster.ask(disk, request, within) => answer,
@@ -397,30 +492,47 @@ impl Checkpoints {
         let manifests: u64 = batch.frames.iter().map(|frame| frame.len() as u64).sum();
         // How long the holder may make no progress. Time spent in transit does not count.
         let limit = self.holder_timeout(bytes);
+        // A slow disk stays a required holder until it counts as hung, so each sync may take that long. Chunks and
+        // manifests are synced separately, and each may have to wait for a sync that is in progress.
+        let syncs: u32 = if batch.copies.iter().all(|(_, copy)| copy.chunks.is_empty()) { 2 } else { 4 };
+        let sync_limit = limit.max(HUNG_DISK * syncs);
         let silent = stream.until_silent(limit);
         let (mut send, mut recv) = stream.split();
         let exchange = async {
             recv.set_idle_deadline(limit + transfer_time(manifests));
-            send_copies(&mut send, &mut recv, batch).await?;
+            let mut silent = pin!(silent);
+            tokio::select! {
+                biased;
+                sent = send_copies(&mut send, &mut recv, batch) => sent?,
+                () = &mut silent => return Err(other("it stopped responding")),
+            }
             recv.set_idle_deadline(MAX_DEADLINE);
             let overdue = async {
-                if timeout(limit + transfer_time(bytes.max(manifests)), send.delivered()).await.is_ok() {
-                    sleep(limit).await;
+                let delivered = tokio::select! {
+                    biased;
+                    delivered = timeout(limit + transfer_time(bytes.max(manifests)), send.delivered()) => delivered,
+                    () = &mut silent => return other("it stopped responding"),
+                };
+                // A holder is silent while it syncs. If it dies, the connection's idle timeout breaks the stream.
+                if delivered.is_ok() {
+                    sleep(sync_limit).await;
                 }
+                other("no acknowledgement in time")
             };
             let frame = tokio::select! {
                 biased;
                 frame = recv.recv() => frame.map_err(other)?.ok_or_else(|| other("no acknowledgement"))?,
-                () = overdue => return Err(other("no acknowledgement in time")),
+                e = overdue => return Err(e),
             };
             let stored: CopiesStored = decode(&frame).map_err(other)?;
             if stored.by == disk { Ok(()) } else { Err(other("the reply came from a different disk")) }
         };
-        tokio::select! {
-            biased;
-            stored = exchange => stored,
-            () = silent => Err(other("it stopped responding")),
-        }
+        let stored = exchange.await;
+        stored.map_err(|e| match recv.reset_reason() {
+            Some(ResetReason::NoSpace) => no_space(),
+            Some(ResetReason::Abandoned) => other("it aborted the transfer; its disk may have failed"),
+            None => e,
+        })
     }
 }
 

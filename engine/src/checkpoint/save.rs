@@ -1,6 +1,5 @@
 //! From an actor's state to a committed checkpoint, in batches.
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
@@ -13,6 +12,7 @@ use crate::checkpoint::content::Content;
 use crate::checkpoint::encoded::EncodedCheckpoint;
 use crate::checkpoint::local_copies::read_copy;
 use crate::checkpoint::manifest::Manifest;
+use crate::checkpoint::space::is_no_space;
 use crate::checkpoint::{Checkpoints, save_deadline};
 use crate::id::{ActorId, Epoch};
 use crate::limits::{
@@ -51,8 +51,7 @@ impl SaveOrder {
 
     /// How much there is to write.
     fn bytes(&self) -> usize {
-        let new = self.encoded.chunks.iter().filter(|piece| !piece.is_here);
-        new.map(|piece| piece.stored.len()).sum::<usize>() + self.encoded.manifest.len()
+        self.encoded.new_chunk_bytes() + self.encoded.manifest.len()
     }
 
     /// What the log is to say of it.
@@ -201,7 +200,7 @@ impl Checkpoints {
         let outcome = outcome.unwrap_or_else(|_| Err(SaveError::Failed("no quorum in time".into())));
         match outcome {
             Ok(answers) => {
-                tracing::debug!(count = batch.len(), "checkpoints are committed");
+                crate::debug!(count = batch.len(), "checkpoints are committed");
                 for (order, answer) in batch.into_iter().zip(answers) {
                     if answer.is_ok() {
                         self.cluster.note_saved(&order.key.actor, order.encoded.length);
@@ -224,7 +223,7 @@ impl Checkpoints {
         let place = self.cluster.admission().ok_or_else(|| failed("not a member".into()))?;
         let mut to = self.destinations(place.raft_id).ok_or_else(|| failed("not a member".into()))?;
         let own = batch.iter().map(|order| (&order.key, &order.encoded));
-        let replicated = self.replicate(batch, &to, vec![Disks::new(); batch.len()]);
+        let replicated = self.replicate(batch, &mut to, vec![Disks::new(); batch.len()]);
         let (stored, (mut holders, mut failure)) = tokio::join!(self.store_here(own), replicated);
         if failure.is_some()
             && let Some(now) = self.destinations(place.raft_id).filter(|now| now.lacks_any_of(&to))
@@ -232,21 +231,27 @@ impl Checkpoints {
             // A holder has died. Continue as a new attempt would, without a refused commit and a backoff in between.
             to = now;
             holders.iter_mut().for_each(|has| has.retain(|disk| to.includes(disk)));
-            (holders, failure) = self.replicate(batch, &to, holders).await;
+            (holders, failure) = self.replicate(batch, &mut to, holders).await;
         }
-        if stored.as_ref().is_err_and(|e| e.kind() == ErrorKind::StorageFull) {
+        if stored.as_ref().is_err_and(is_no_space) {
             // Another voter or stable member must take this disk's place.
             to.exclude_own();
-            if batch.iter().zip(&holders).any(|(order, has)| to.shortfall(order, has) > 0) {
-                (holders, failure) = self.replicate(batch, &to, holders).await;
+            if batch.iter().zip(&holders).any(|(order, has)| has.is_empty() || to.shortfall(order, has) > 0) {
+                (holders, failure) = self.replicate(batch, &mut to, holders).await;
             }
+        }
+        let holders = self.replicate_to_full(batch, &to, holders).await;
+        let blocking = |at: usize| to.blocking_disks(&self.settings.node, &batch[at], &holders[at]);
+        self.space.note_attempts((0..batch.len()).map(|at| (&batch[at].key, blocking(at))));
+        if (0..batch.len()).any(|at| !blocking(at).is_empty()) {
+            failure = Some("the disks of all other members are full".to_owned());
+        } else if failure.is_none() && self.state(|s| s.living().count()) == Some(1) {
+            failure = Some("no other member is up; start one, or forget those that are down".to_owned());
         }
         let is_here = match stored {
             Ok(()) => true,
             // A full disk must not keep actors from saving what they do, nor from leaving it: others have the copies.
-            Err(e) if e.kind() == ErrorKind::StorageFull && holders.iter().any(|has| !has.is_empty()) => {
-                false
-            }
+            Err(e) if is_no_space(&e) && holders.iter().any(|has| !has.is_empty()) => false,
             Err(e) => return Err(failed(format!("local disk: {e}"))),
         };
         let items = batch.iter().zip(holders).map(|(order, mut holders)| {
@@ -266,7 +271,8 @@ impl Checkpoints {
                 required,
             }
         });
-        let items = items.collect();
+        let mut items: Vec<Commit> = items.collect();
+        self.replicate_to_departed(&place, batch, &mut items).await;
         let command = Command::Commit { by: place.incarnation, items };
         let outcome = |answer: Result<Epoch, CommandRefused>| match (answer, &failure) {
             (Err(refused @ CommandRefused::TooFewCopies), Some(why)) => {

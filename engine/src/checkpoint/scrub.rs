@@ -130,13 +130,13 @@ impl Checkpoints {
             self.store_position(None).await;
         }
         if summary.repaired > 0 {
-            tracing::warn!(
+            crate::warn!(
                 count = summary.repaired,
                 "scrubbing repaired corrupt or missing copies on this disk"
             );
         }
         if let Some(first) = &summary.example {
-            tracing::error!(
+            crate::error!(
                 count = summary.unresolved,
                 ?first,
                 "scrubbing could not read or repair copies on this disk"
@@ -151,7 +151,7 @@ impl Checkpoints {
         let mut throttle = ReadThrottle::default();
         for key in keys {
             if let Err(e) = self.scrub_copy(&key, place.raft_id, &mut throttle).await {
-                tracing::debug!(actor = %key.actor, %e, "could not repair a copy");
+                crate::debug!(actor = %key.actor, %e, "could not repair a copy");
             }
         }
     }

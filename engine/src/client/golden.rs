@@ -11,12 +11,12 @@ use crate::client::protocol::{
     encode, question,
 };
 use crate::error::{CallError, Reason};
-use crate::golden::{LEVEL_3, R_2A3B924, R_CA39C9C, Samples, actor, node};
+use crate::golden::{LEVEL_3, R_2A3B924, R_CA39C9C, Samples, actor, blocker, node};
 use crate::id::Incarnation;
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::report::{
-    ActorCounts, ActorReport, ActorState, DeathCost, Durations, KindCounts, MemberReport, MemberState,
-    PastEvent, ProcessCounts, Report, SavepointReport, SoftwareReport, UpgradeReport,
+    ActorCounts, ActorReport, ActorState, BlockerKind, DeathCost, Durations, KindCounts, MemberReport,
+    MemberState, PastEvent, ProcessCounts, Report, SavepointReport, SoftwareReport, UpgradeReport,
 };
 
 pub(crate) fn samples(to: &mut Samples) {
@@ -119,6 +119,11 @@ pub(crate) fn samples(to: &mut Samples) {
     to.note(&asked);
     let reads = |frame: &[u8]| matches!(Asked::read(frame), Ok(Asked::Question(read)) if read == asked);
     to.bytes("question of a client that takes a savepoint", question(&asked), reads);
+    to.without_level("the client handles a peer that does not know this question");
+    let asked = Question::CancelJob;
+    to.note(&asked);
+    let reads = |frame: &[u8]| matches!(Asked::read(frame), Ok(Asked::Question(read)) if read == asked);
+    to.bytes("question of a client that cancels a job", question(&asked), reads);
     to.since(R_2A3B924);
 }
 
@@ -171,6 +176,7 @@ fn reports(to: &mut Samples) {
         phase: PhaseStatus::Member,
         holds_lease: true,
         obstacle: None,
+        blockers: vec![],
         leader: Some(node("worker-2")),
         applied: 300,
         members: (1..).zip(states).map(member).collect(),
@@ -231,6 +237,9 @@ fn reports(to: &mut Samples) {
     });
     by_name(to, "report of savepoints", &Report { savepoints, ..report.clone() });
     by_name(to, "report before the first savepoint", &SavepointReport::default());
+    to.without_level("a field of a report");
+    let blockers = vec![blocker(BlockerKind::Disk)];
+    by_name(to, "report with a blocker", &Report { blockers, members: [].into(), ..report.clone() });
     to.since(R_2A3B924);
     let obstacle = Some("no majority".to_owned());
     by_name(to, "report of trouble", &Report { obstacle, leader: None, spare_machines: None, ..report });

@@ -8,7 +8,7 @@
 //! - call actors, either directly or through a session, whose messages take effect exactly once;
 //! - create, list, watch, move and stop actors;
 //! - read the cluster's status and events;
-//! - drain and forget nodes, finalize upgrades, and take savepoints.
+//! - drain and forget nodes, finalize upgrades, take savepoints, and cancel jobs.
 
 mod call;
 mod directory;

@@ -242,7 +242,7 @@ impl Peers {
     /// A peer that has ended named others.
     pub(super) fn hear_farewell(self: &Arc<Self>, told: Vec<SocketAddr>) {
         if !told.is_empty() {
-            tracing::debug!(?told, "a peer has stopped and referred this client to other peers");
+            crate::debug!(?told, "a peer has stopped and referred this client to other peers");
             self.refer_to(told.clone());
             let mut known = lock(&self.known);
             known.hear(told);

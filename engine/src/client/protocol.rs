@@ -141,6 +141,8 @@ pub(crate) enum Question {
     FinalizeUpgrade,
     /// Take a savepoint. The answer is its name.
     Savepoint { within_ms: u64 },
+    /// End the current run of the cluster's job.
+    CancelJob,
 }
 
 /// Where a new actor is to live.

@@ -190,6 +190,24 @@ impl Client {
         answer.map_err(explain_savepoint_error)
     }
 
+    /// Cancels the cluster's job, and returns once that is durable. This requires the operator role.
+    ///
+    /// Every process then leaves as it does after a failure. The results of finished tasks are kept, and the job
+    /// resumes when it is started again on its data directories.
+    ///
+    /// # Errors
+    /// Returns a [`CallError`] if no job has begun, if the job already has a result, or if the cluster is unavailable.
+    /// It is safe to retry.
+    pub async fn cancel_job(&self) -> Result<(), CallError> {
+        // The peer's own timeout gives the better explanation, so it must expire first.
+        match self.look(&Question::CancelJob, DEFAULT_CALL_DEADLINE * 2).await {
+            Err(error) if is_unknown_question(&error) => {
+                Err(unavailable("the peer that answered runs a release that cannot cancel jobs"))
+            }
+            answer => answer,
+        }
+    }
+
     /// Asks any peer. All questions may be asked twice.
     pub(super) async fn look<T: DeserializeOwned>(
         &self,

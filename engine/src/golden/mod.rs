@@ -26,6 +26,7 @@ pub(crate) use samples::Samples;
 
 use crate::id::{ActorId, NodeId};
 use crate::protocol::level::Level;
+use crate::report::{Blocker, BlockerKind};
 
 /// The folders, oldest first. The last one is for the release to come.
 pub(crate) const RELEASES: &[&str] =
@@ -95,6 +96,11 @@ pub(crate) fn node(name: &str) -> NodeId {
 
 pub(crate) fn actor(key: &str) -> ActorId {
     ActorId::new("rank", key).unwrap()
+}
+
+pub(crate) fn blocker(kind: BlockerKind) -> Blocker {
+    let (awaited, advice) = ("space".to_owned(), "Free some.".to_owned());
+    Blocker { kind, node: node("worker-7"), other_nodes: 0, awaited, waited_ms: 70_000, advice }
 }
 
 /// A number for each width that MessagePack has.

@@ -100,6 +100,15 @@ impl Scrape {
         out.gauge("members_impaired", "Members that are up but do not work properly", impaired)?;
         let blocked: u64 = members.values().map(|member| member.cannot_reach.len() as u64).sum();
         out.gauge("links_blocked", "Links on which a member cannot connect to another that is up", blocked)?;
+        let blockers = &self.report.blockers;
+        out.gauge(
+            "blocked",
+            "Whether a process waits for something that may need a person",
+            !blockers.is_empty(),
+        )?;
+        let kinds = Vec::from_iter(blockers.iter().map(|blocker| blocker.kind.to_string()));
+        let ages = kinds.iter().zip(blockers).map(|(kind, it)| (kind.as_str(), it.waited_ms as f64 / 1e3));
+        out.gauges("blocked_seconds", "Duration of each such wait", "kind", ages)?;
         let (running, unknown) = if is_stale { (0, actors.running) } else { (actors.running, 0) };
         let states = [
             ("running", running),
@@ -191,7 +200,7 @@ impl Scrape {
             out.gauge("job_progress_known", "Whether this peer knows the job's progress", !*job_is_stale)?;
         }
         let Some(job) = job.as_ref().filter(|_| !*job_is_stale) else { return Ok(()) };
-        let done = job.stages.iter().map(|stage| stage.done).fold(job.earlier_tasks, u64::saturating_add);
+        let done = job.done_tasks();
         out.gauge("job_tasks_done", "Tasks that are done, in all stages so far", done)?;
         let paused = job.paused_ms.len() as u64;
         out.gauge("job_machines_paused", "Machines that get no tasks because tasks fail there", paused)?;

@@ -22,6 +22,7 @@ use crate::limits::{
     MAX_HTTP_CONNECTIONS, MAX_HTTP_HEADER_BYTES, MAX_HTTP_HEADERS, REFUSED_SOCKET_REST,
 };
 use crate::lock::lock;
+use crate::task::{self, PanicMonitor};
 
 /// Listens at an address, where nobody is answered yet.
 pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
@@ -50,8 +51,10 @@ impl HttpServer {
             tokio::net::TcpListener::from_std(listener)?
         };
         let name = format!("standin-{}-http", source.node());
+        let panics = PanicMonitor::current();
         thread::Builder::new().name(name).spawn(move || {
-            runtime.block_on(accept(listener, Arc::new(HttpService::new(source)), stopped));
+            crate::log::mark_library_thread();
+            runtime.block_on(panics.watch(accept(listener, Arc::new(HttpService::new(source)), stopped)));
             drop(runtime);
             drop::<mpsc::Sender<Infallible>>(ends);
         })?;
@@ -98,7 +101,7 @@ async fn accept(
             // A probe must get through, whoever else keeps connections open.
             oldest.abort();
         }
-        open.push_back(tokio::spawn(answer(stream, answers.clone())).abort_handle());
+        open.push_back(task::spawn(answer(stream, answers.clone())).abort_handle());
     }
 }
 

@@ -39,6 +39,10 @@ impl MadeUp {
             "leader": "worker-1", "applied": 4711, "members": { "worker-1": member("up"), "worker-2": member("down") },
             "actors": { "all": 9, "running": 7, "waiting": 2, "short_of_copies": 3 }, "spare_machines": 1,
             "job": { "stages": [{ "name": NASTY, "done": 3, "tasks_per_second": 1.5, "remaining_ms": 2000 }] },
+            "blockers": [{
+                "kind": "lost_actor", "node": "worker-1", "other_nodes": 0, "awaited": NASTY, "waited_ms": 10_500,
+                "advice": NASTY,
+            }],
             "savepoints": {
                 "location": "/saved", "recover_after_ms": 60_000, "generation": 2, "newest": NASTY, "age_ms": 1500,
                 "bytes": 4096, "problem": NASTY,
@@ -199,6 +203,8 @@ async fn metrics_are_as_prometheus_wants_them() {
         "standin_spare_machines 1".to_owned(),
         "standin_members{state=\"down\"} 1".to_owned(),
         "standin_actors{state=\"waiting\"} 2".to_owned(),
+        "standin_blocked 1".to_owned(),
+        "standin_blocked_seconds{kind=\"lost_actor\"} 10.5".to_owned(),
         "standin_lease_held 1".to_owned(),
         "standin_disk_free_bytes 1099511627776".to_owned(),
         "standin_clients 3".to_owned(),

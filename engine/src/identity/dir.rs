@@ -25,7 +25,9 @@ impl IdentityDir {
             used = digest(path);
             loaded = Identity::load(path);
         }
-        Ok((Self { path: path.to_owned(), used, refused: None }, loaded?))
+        // The program may change its working directory later.
+        let path = std::path::absolute(Path::new(".").join(path)).unwrap_or_else(|_| path.to_owned());
+        Ok((Self { path, used, refused: None }, loaded?))
     }
 
     pub(crate) fn path(&self) -> &Path {

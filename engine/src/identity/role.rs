@@ -15,7 +15,7 @@ pub enum Role {
     Looker,
     /// Can also call, create and stop actors, except those of [private](crate::actor::KindOf::private) kinds.
     Client,
-    /// Can also move and revive actors, drain and forget nodes, finalize upgrades, and take savepoints.
+    /// Can also move and revive actors, drain and forget nodes, finalize upgrades, take savepoints, and cancel jobs.
     Operator,
     /// A member of the cluster.
     Peer,

@@ -82,7 +82,7 @@ impl Token {
         Ok(Self { signing: TokenSecret(bytes.into()), also_trusted: None })
     }
 
-    /// Reads a token from a file. Surrounding whitespace and quotes, `#` comment lines and a leading `STANDIN_TOKEN=`
+    /// Reads a token from a file. Surrounding whitespace and quotes, `#` comments and a leading `STANDIN_TOKEN=`
     /// are ignored.
     ///
     /// # Errors
@@ -193,7 +193,7 @@ impl Token {
     /// The error never quotes `text`.
     fn parse(text: &str) -> Result<Self, String> {
         let is_separator = |c: char| c.is_whitespace() || ",\"'`‘’“”\u{feff}".contains(c);
-        let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let lines = text.lines().filter_map(|line| line.split('#').next());
         let words = lines.flat_map(|line| line.split(is_separator));
         let words = words.map(|word| word.trim_start_matches("STANDIN_TOKEN="));
         let mut words = words.filter(|word| !["", "export"].contains(word));

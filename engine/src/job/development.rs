@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use crate::id::NodeId;
 use crate::identity::Authority;
 use crate::job::arguments::ProcessArguments;
-use crate::job::start::print_without_logger;
 use crate::limits::MAX_DEVELOPMENT_PEERS;
 use crate::peer::{Builder, Peer};
 
@@ -179,22 +178,19 @@ fn join(
 }
 
 fn warn_of_other_directory(directory: &str) {
-    tracing::warn!(directory, "joining a development cluster that was started in another working directory");
-    print_without_logger(&format!(
-        "joining the development cluster that was started in {directory}; its processes must have the same input \
-         files as this one"
-    ));
+    crate::alert!(
+        directory,
+        "joining a development cluster that was started in another working directory; its processes must have \
+         the same input files as this one"
+    );
 }
 
 fn warn_of_other_cluster(executable: &str) {
-    tracing::warn!(
+    crate::alert!(
         executable,
-        "not joining a development cluster with another executable or other arguments"
+        "not joining a development cluster with another executable or other arguments; starting a separate \
+         development cluster; to join one with other arguments, set STANDIN_IGNORE_ARGUMENTS=true"
     );
-    print_without_logger(&format!(
-        "starting a separate development cluster, because the running one ({executable}) has another executable or \
-         other arguments; to join one with other arguments, set STANDIN_IGNORE_ARGUMENTS=true"
-    ));
 }
 
 /// Takes the first free slot of the cluster in `dir`, if there is one.
@@ -210,7 +206,7 @@ fn enter(dir: &Path, peers: usize, cluster: usize) -> io::Result<Option<(Builder
     let own = addrs.get(index).copied().ok_or(ErrorKind::InvalidData)?;
     let data = dir.join(node.as_str());
     remove(&data)?;
-    tracing::info!(
+    crate::info!(
         %node, %peers, dir = %dir.display(),
         "no settings: this process joins a development cluster on this machine, whose data does not persist"
     );

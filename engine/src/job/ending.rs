@@ -7,6 +7,7 @@
 //! too: one that was killed meanwhile comes back and finds a whole cluster. A process that comes later than that is
 //! alone, and still finds the actor: those that leave hand over what only they have.
 
+use futures_util::FutureExt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -22,14 +23,17 @@ use crate::actor::{
 use crate::error::{CallError, Reason};
 use crate::id::{Incarnation, NodeId};
 use crate::job::arguments::{DeclareArguments, JobArguments};
+use crate::job::cancel::CancelRun;
 use crate::job::codec::{decode, encode, encode_unchecked};
+use crate::job::retry::{may_retry, retrying};
 use crate::job::stored_outcome::FindOutcome;
-use crate::job::verdict::{CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
+use crate::job::verdict::{AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
 use crate::job::{Job, JobError, Worker};
 use crate::limits::{JOB_LEAVE_DEADLINE, JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD};
 use crate::lock::lock;
-use crate::peer::job_host::{Departure, JobMember};
+use crate::peer::job_host::{Departure, JobMember, WaitCause};
 use crate::peer::{Peer, Timing};
+use crate::report::BlockerKind;
 use crate::{Placement, Standing};
 
 /// There is one job in a cluster.
@@ -37,6 +41,9 @@ pub(super) const KEY: &str = "job";
 
 /// The others stop waiting for a node after this many of its processes have missed the outcome: it may never stay up.
 const MAX_MISSED_OUTCOMES: usize = 5;
+
+/// A process that reaches the job's end this much later than this one is no longer just slower.
+const LATE_PROCESS: Duration = JOB_LINGER.saturating_mul(2);
 
 /// How far this process is on its way out of the job.
 #[derive(Default)]
@@ -88,10 +95,12 @@ pub(super) fn kind() -> KindOf<JobEnding> {
         .handles::<Finish>()
         .handles::<Know>()
         .handles::<IsKnown>()
+        .handles::<AreAllWaiting>()
         .handles::<FindOutcome>()
         .handles::<DeclareStance>()
         .handles::<DeclareArguments>()
         .handles::<CheckFailure>()
+        .handles::<CancelRun>()
 }
 
 /// Makes this the result, if there is none. The reply is the result.
@@ -166,6 +175,7 @@ pub fn finish<A: Actor, R: Serialize>(ctx: &mut Context<A>, result: &R) -> Resul
 impl Job {
     /// Joins the job's current run, or starts the next run of a failed job.
     pub(super) async fn begin_run(&self) -> Result<(), JobError> {
+        let wait = self.host().track_wait();
         loop {
             match self.declare(ProcessStance::Begins).await? {
                 RunVerdict::Running(run) => break self.inner.end.run.store(run, Ordering::Release),
@@ -173,9 +183,15 @@ impl Job {
                     self.inner.end.run.store(run, Ordering::Release);
                     return Err(self.end_failed(why).await);
                 }
-                _ => sleep(self.host().timing().heartbeat).await,
+                _ => wait.set(WaitCause::new(
+                    BlockerKind::Program,
+                    "the processes of the job's failed run to exit",
+                    "Stop them. The job is then retried.",
+                )),
             }
+            sleep(self.host().timing().heartbeat).await;
         }
+        drop(wait);
         self.find_stored_outcome().await?;
         self.host().spawn_control(Self::unowned(self.inner.clone()).watch_for_failure());
         Ok(())
@@ -193,7 +209,6 @@ impl Job {
     }
 
     /// Whether this process has received the job's result.
-    #[cfg(any(feature = "job", feature = "testing"))]
     pub(super) fn is_finished(&self) -> bool {
         self.inner.end.is_finished.load(Ordering::Acquire)
     }
@@ -223,7 +238,7 @@ impl Job {
             match self.declare(stance.clone()).await? {
                 RunVerdict::Deferred if Instant::now() >= log_at => {
                     log_at = Instant::now() + JOB_WAIT_TOLD;
-                    tracing::info!(node = %self.peer().node_id(), "waiting for a newer program to end the job");
+                    crate::info!(node = %self.peer().node_id(), "waiting for a newer program to end the job");
                 }
                 RunVerdict::Deferred => {}
                 verdict => return Ok(verdict),
@@ -241,16 +256,23 @@ impl Job {
     where
         JobEnding: Handler<M>,
     {
+        let (peer, what) = (self.peer(), "a call to the actor that records the job's outcome");
+        let mut ask = move || peer.ask(name, message.clone()).boxed();
+        let create = || peer.create_if_absent(KEY, JobEnding::default(), Placement::Spread).boxed();
         loop {
-            match self.insist(name, message.clone()).await {
-                Err(JobError::Call(e)) if is_missing(&e) => {}
-                answer => return answer,
+            let error = match retrying(peer, what, &mut ask).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            // A new actor could give the job a second outcome, and a restart would not help.
+            if let Some(why) = self.host().describe_dead_actor(name.id()) {
+                drop(self.inner.end.cause.set(JobError::Failed(why)));
             }
-            let (peer, place) = (self.peer(), Placement::Spread);
-            match peer.create_if_absent(KEY, JobEnding::default(), place).await {
-                Err(e) if !is_passing(peer, &e) => return Err(self.why(e)),
-                _ => sleep(JOB_POLL.0).await,
+            if !is_missing(&error) {
+                return Err(self.why(error));
             }
+            retrying(peer, what, create).await.map_err(|error| self.why(error))?;
+            sleep(JOB_POLL.0).await;
         }
     }
 
@@ -260,12 +282,12 @@ impl Job {
     ///
     /// This method returns when every process has either received the result or been down for [`JOB_LINGER`] (30 s). It
     /// waits indefinitely for a process that is up. When it returns, this process has left the cluster, so `main`
-    /// should return.
+    /// should return. With automatic recovery, it first waits until a savepoint contains the result.
     ///
     /// # Errors
     /// - [`JobError::Failed`] if the job failed first.
     /// - [`JobError::Signal`], [`JobError::Drained`] or [`JobError::Call`] if this process stopped taking part before
-    ///   the job had a result.
+    ///   the job had a result, or before that savepoint.
     /// - [`JobError::Stage`] if a restart of the job has retried a task whose failure this process has received.
     /// - [`JobError::Codec`] if the final result has a different type.
     pub async fn finish<R: Serialize + DeserializeOwned>(&self, result: R) -> Result<R, JobError> {
@@ -285,26 +307,40 @@ impl Job {
 
     /// Proposes a result if there is one, and waits for the job's outcome.
     async fn end_with(&self, mut result: Option<ByteBuf>) -> Result<ByteBuf, JobError> {
+        let mut idleness = self.report_idleness().boxed();
         let mut rest = JOB_POLL.0;
         self.inner.end.awaits_outcome.store(true, Ordering::Release);
         loop {
             let has_handled_failure = lock(&self.inner.end.failure).is_some();
+            let has_handled_failure = has_handled_failure || self.host().called_dead_actor().is_some();
             let waits = ProcessStance::Waits { has_handled_failure };
-            match self.propose(result.take().map_or(waits, ProcessStance::Finishes)).await? {
+            let stance = result.take().map_or(waits, ProcessStance::Finishes);
+            let verdict = tokio::select! {
+                biased;
+                never = &mut idleness => match never {},
+                verdict = self.propose(stance) => verdict?,
+            };
+            match verdict {
                 RunVerdict::Finished(agreed, by) => {
+                    drop(idleness);
                     self.save_result().await?;
                     self.announce_versions(by);
+                    // This only logs a warning, which must not hold back the result if the cluster is gone.
                     #[cfg(feature = "job")]
-                    self.announce_arguments().await;
+                    drop(
+                        tokio::time::timeout(self.host().timing().lease * 2, self.announce_arguments()).await,
+                    );
                     self.inner.end.is_finished.store(true, Ordering::Release);
                     self.leave_together(None).await;
                     return Ok(agreed);
                 }
                 RunVerdict::Failed { why, .. } | RunVerdict::Superseded(why) => {
+                    drop(idleness);
                     return Err(self.end_failed(why).await);
                 }
-                RunVerdict::Running(_) | RunVerdict::Undecided | RunVerdict::Deferred => sleep(rest).await,
+                RunVerdict::Running(_) | RunVerdict::Undecided | RunVerdict::Deferred => {}
             }
+            let _ = tokio::time::timeout(rest, &mut idleness).await;
             rest = (rest * 2).min(JOB_POLL.1);
         }
     }
@@ -328,7 +364,7 @@ impl Job {
             if !self.host().is_usable() {
                 return Err(self.why(CallError::not_executed(Reason::Unavailable(why))));
             }
-            tracing::warn!(node = %self.peer().node_id(), why, "no savepoint contains the job's result");
+            crate::warn!(node = %self.peer().node_id(), why, "no savepoint contains the job's result");
         }
         Ok(())
     }
@@ -337,24 +373,10 @@ impl Job {
         ActorRef::new(KEY).map_err(|e| JobError::Codec(e.to_string()))
     }
 
-    /// Sends a message that may be handled twice until it is answered, or nothing can answer it any more.
-    pub(super) async fn insist<A: Handler<M>, M: Message + Clone>(
-        &self,
-        to: &ActorRef<A>,
-        message: M,
-    ) -> Result<M::Reply, JobError> {
-        loop {
-            let peer = self.peer();
-            match peer.ask(to, message.clone()).await {
-                Ok(reply) => return Ok(reply),
-                Err(e) if is_passing(peer, &e) => sleep(JOB_POLL.0).await,
-                Err(e) => return Err(self.why(e)),
-            }
-        }
-    }
-
     /// Reports that this process knows the outcome, stays while others need it to learn of that, and leaves.
     pub(super) async fn leave_together(&self, failure: Option<String>) {
+        #[cfg(feature = "job")]
+        self.record_end(failure.as_deref()).boxed().await;
         let departure = self.until_all_know(failure).await;
         self.inner.is_ending.store(true, Ordering::Release);
         self.leave(departure).await;
@@ -366,7 +388,8 @@ impl Job {
         let (Some(me), Ok(name)) = (Worker::here(peer), self.ending()) else { return Departure::End };
         let deadline = peer.job_host().timing().lease.max(JOB_POLL.1 * 2);
         let count_left = || workers(peer, |member| member.standing == Standing::Left).len();
-        let (mut answered, mut logged, mut rest) = (Instant::now(), Instant::now(), JOB_POLL.0);
+        let (started, wait) = (Instant::now(), self.host().track_wait());
+        let (mut answered, mut rest) = (started, JOB_POLL.0);
         // `left_before` is set once all processes know the outcome.
         let (mut left_before, mut awaited) = (None, vec![]);
         while !self.inner.end.is_leaving.load(Ordering::Acquire) {
@@ -386,22 +409,21 @@ impl Job {
             match peer.ask_within(&name, know, deadline).await.map(|all| missing(peer, &all, &mut awaited)) {
                 Ok(missing) if missing.is_empty() && left_before.is_some() => break,
                 Ok(missing) if missing.is_empty() => {
+                    wait.set(None);
                     self.inner.is_ending.store(true, Ordering::Release);
                     (left_before, answered, rest) = (Some(count_left()), Instant::now(), JOB_POLL.0);
                     continue;
                 }
                 Ok(missing) => {
                     answered = Instant::now();
-                    if logged.elapsed() >= JOB_WAIT_TOLD {
-                        logged = answered;
-                        tracing::info!(%node, ?missing, "waiting for processes to learn of the job's outcome");
-                    }
+                    let is_late = started.elapsed() >= LATE_PROCESS;
+                    wait.set(missing.first().filter(|_| is_late).map(late_process));
                 }
-                Err(e) if !is_passing(peer, &e) => break,
+                Err(e) if !may_retry(peer, &e) => break,
                 // A process that leaves has seen that all are about to end.
                 Err(_) if left_before.is_some_and(|before| count_left() > before) => break,
                 Err(e) if answered.elapsed() >= JOB_LINGER => {
-                    tracing::info!(%node, %e, "cannot tell whether all processes know the job's outcome; leaving");
+                    crate::info!(%node, %e, "cannot tell whether all processes know the job's outcome; leaving");
                     break;
                 }
                 Err(_) => {}
@@ -446,7 +468,7 @@ impl Job {
                 return peer.shutdown().await;
             }
             if let Err(why) = job.host().depart(departure, job.leave_deadline()).await {
-                tracing::info!(node = %peer.node_id(), %why, "this peer could not leave gracefully");
+                crate::info!(node = %peer.node_id(), %why, "this peer could not leave gracefully");
             }
         });
     }
@@ -464,6 +486,16 @@ impl Job {
             timing.lease.div_duration_f64(lan.lease).max(timing.heartbeat.div_duration_f64(lan.heartbeat));
         JOB_LEAVE_DEADLINE.mul_f64(slower.max(1.0))
     }
+}
+
+fn late_process(node: &NodeId) -> WaitCause {
+    WaitCause::new(
+        BlockerKind::Program,
+        format!("{node} to receive the outcome of the job, which has ended"),
+        format!(
+            "Every process must call `job.finish` or `job.result`. If the program on {node} hangs, stop it."
+        ),
+    )
 }
 
 /// The newest processes of the members that take part in jobs and meet a condition.
@@ -498,21 +530,4 @@ fn missing(peer: &Peer, known_to: &BTreeMap<NodeId, Incarnation>, awaited: &mut 
 /// Whether there is no such actor. It may have been about to come into being when the process died that created it.
 pub(super) fn is_missing(error: &CallError) -> bool {
     matches!(error.reason, Reason::NoSuchActor | Reason::Stopped)
-}
-
-/// Whether a call failed for a reason that may pass, so that asking again makes sense.
-pub(super) fn is_passing(peer: &Peer, error: &CallError) -> bool {
-    let is_final = matches!(
-        error.reason,
-        Reason::Shutdown
-            | Reason::Retired
-            | Reason::NoSuchActor
-            | Reason::Stopped
-            | Reason::Lost
-            | Reason::Failed
-            | Reason::NotHandled(_)
-            | Reason::Codec(_)
-            | Reason::InvalidName(_)
-    );
-    !is_final && peer.job_host().is_usable()
 }

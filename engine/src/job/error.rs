@@ -3,7 +3,9 @@
 use std::fmt;
 
 use crate::error::CallError;
+use crate::id::InvalidName;
 use crate::peer::{StartError, WaitError};
+use crate::text::escape;
 
 /// The reason why a job cannot continue in this process.
 ///
@@ -25,7 +27,7 @@ pub enum JobError {
     #[error(transparent)]
     Call(#[from] CallError),
     /// A task has failed, and is not retried in this run.
-    #[error("task {index} failed: {why}")]
+    #[error("task {index} failed: {}", escape(.why))]
     Task {
         /// The index of the task's input, counted from 0.
         index: usize,
@@ -44,7 +46,7 @@ pub enum JobError {
         map: u64,
     },
     /// A value could not be encoded or decoded.
-    #[error("encoding: {0}")]
+    #[error("encoding: {}", escape(.0))]
     Codec(String),
     /// This process received the named signal before the job ended, and has left the cluster gracefully.
     #[error("stopped by {0}")]
@@ -54,10 +56,10 @@ pub enum JobError {
     Drained,
     /// The job has failed on every machine, for the reason in the text. Starting it again on its data directories
     /// retries it.
-    #[error("the job failed: {0}")]
+    #[error("the job failed: {}", escape(.0))]
     Failed(String),
     /// A stage or loop cannot run as the program defines it. The text says why, and what to change.
-    #[error("{0}")]
+    #[error("{}", escape(.0))]
     Stage(String),
     /// A newer program with [revised](super::Job::revise) stages has finished the job, so this process has left it.
     #[error("program {program} has finished the job with revised stages; this process runs an older program")]
@@ -83,6 +85,11 @@ pub enum JobError {
          arguments, or set STANDIN_IGNORE_ARGUMENTS=true"
     )]
     OtherArguments,
+    /// This process was blocked for as long as the setting `give-up-after` allows, and is about to exit. The text
+    /// describes the [blocker](crate::report::Blocker). The job has not failed: it resumes when it is started again on
+    /// its data directories or savepoints.
+    #[error("gave up, because `give-up-after` has passed without progress: {0}")]
+    GaveUp(String),
 }
 
 impl JobError {
@@ -90,6 +97,7 @@ impl JobError {
     ///
     /// | status | error | restart the process? |
     /// |---|---|---|
+    /// | 69 | the process was blocked, and gave up | after removing the cause |
     /// | 70 | the job or one of its tasks has failed | no: a restart retries the job |
     /// | 70 | a changed program was started on a finished job | no |
     /// | 75 | the process was drained or superseded | no |
@@ -98,7 +106,8 @@ impl JobError {
     /// | 1 | any other error | yes |
     pub fn exit_status(&self) -> u8 {
         match self {
-            // EX_SOFTWARE, EX_TEMPFAIL and EX_CONFIG of sysexits.h.
+            // EX_UNAVAILABLE, EX_SOFTWARE, EX_TEMPFAIL and EX_CONFIG of sysexits.h.
+            Self::GaveUp(_) => 69,
             Self::Failed(_) | Self::Task { .. } | Self::Finished { .. } => 70,
             Self::Drained | Self::Superseded { .. } => 75,
             Self::OtherArguments => 78,
@@ -118,5 +127,11 @@ impl fmt::Debug for JobError {
 impl From<StartError> for JobError {
     fn from(why: StartError) -> Self {
         Self::Start(std::sync::Arc::new(why))
+    }
+}
+
+impl From<InvalidName> for JobError {
+    fn from(why: InvalidName) -> Self {
+        Self::Call(why.into())
     }
 }

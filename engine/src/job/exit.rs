@@ -7,11 +7,11 @@
 //! the actors have stopped by then, without a final checkpoint. So the first event is used if it follows a failure.
 
 use std::convert::Infallible;
-use std::io::Write;
 use std::sync::{Arc, mpsc};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::job::failure::VOTE_LEASES;
+use crate::job::record::RecordedOutcome;
 use crate::job::{Job, JobError, progress_bar};
 use crate::lock::lock;
 use crate::peer::job_host::Departure;
@@ -49,6 +49,7 @@ struct RuntimeGuard {
 impl Drop for RuntimeGuard {
     fn drop(&mut self) {
         progress_bar::clear();
+        self.job.exit_if_panicked();
         let job = self.job.clone();
         job.host().note_runtime_ended();
         block_on(self.thread, async move {
@@ -56,9 +57,14 @@ impl Drop for RuntimeGuard {
             job.leave(Departure::Leave).await;
         });
         let cause = self.job.ended_by().or_else(|| self.job.inner.end.refusal.get().cloned());
-        if let Some(cause) = cause.filter(|_| self.sets_exit_status && !self.job.is_finished()) {
+        if let (Some(record), None) = (&self.job.inner.record, &cause) {
+            record.set_outcome(RecordedOutcome::Returned);
+        }
+        let sets_exit_status = self.sets_exit_status || matches!(cause, Some(JobError::GaveUp(_)));
+        if let Some(cause) = cause.filter(|_| sets_exit_status && !self.job.is_finished()) {
             drop(ExitOnDrop(cause));
         }
+        crate::log::flush();
     }
 }
 
@@ -66,7 +72,8 @@ struct ExitOnDrop(JobError);
 
 impl Drop for ExitOnDrop {
     fn drop(&mut self) {
-        drop(writeln!(std::io::stderr(), "Error: {}", self.0));
+        crate::log::flush();
+        crate::log::print(format_args!("Error: {}", self.0));
         exit(&self.0);
     }
 }
@@ -110,5 +117,6 @@ fn block_on(thread: &Handle, work: impl Future<Output = ()> + Send + 'static) {
     reason = "a job takes over its process's signals, and must provide their exit"
 )]
 pub(super) fn exit(cause: &JobError) -> ! {
+    crate::log::flush();
     std::process::exit(cause.exit_status().into())
 }

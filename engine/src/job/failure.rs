@@ -1,12 +1,14 @@
 //! How one process fails a job, and how it learns that another process has.
 
+use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 use tokio::time::sleep;
 
+use crate::actor::{Context, Handler, Message};
 use crate::error::Reason;
 use crate::job::scheduler::messages::ConfirmFailures;
-use crate::job::scheduler_actor::ask;
+use crate::job::scheduler_actor::{self, SchedulerActor, ask};
 use crate::job::tasks::OUTDATED_FAILURE;
 use crate::job::verdict::{CheckFailure, ProcessStance, RunVerdict};
 use crate::job::{Job, JobError};
@@ -23,6 +25,26 @@ pub(crate) const VOTE_LEASES: u32 = 10;
 fn truncated(mut why: String) -> String {
     why.truncate(why.floor_char_boundary(MAX_FAILURE_BYTES));
     why
+}
+
+fn outdated(action: &str) -> JobError {
+    JobError::Stage(format!("this process cannot {action} the job, because {OUTDATED_FAILURE}"))
+}
+
+/// Asks what [`ConfirmFailures`] does, without making the failures final.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AreFailuresCurrent(pub(super) ConfirmFailures);
+
+impl Message for AreFailuresCurrent {
+    const NAME: &'static str = "are-current";
+    type Reply = bool;
+    const READS: bool = true;
+}
+
+impl Handler<AreFailuresCurrent> for SchedulerActor {
+    async fn read(&self, AreFailuresCurrent(received): AreFailuresCurrent, _: &Context<Self>) -> bool {
+        !self.scheduler.is_from_ended_run(received.process, &received.handled)
+    }
 }
 
 impl Job {
@@ -45,6 +67,9 @@ impl Job {
     /// }
     /// ```
     pub async fn fail(&self, why: impl Display) -> JobError {
+        if self.were_failures_retried().await {
+            return outdated("fail");
+        }
         let why = truncated(format!("{why} (reported by {})", self.peer().node_id()));
         match self.propose(ProcessStance::Fails(why.clone())).await.map(RunVerdict::failure) {
             Ok(Some(first)) => self.end_failed(first).await,
@@ -62,17 +87,34 @@ impl Job {
         *lock(&self.inner.end.failure) = Some(truncated(error.to_string()));
     }
 
+    fn received_failures(&self) -> Option<ConfirmFailures> {
+        let handled = Vec::from_iter(lock(&self.inner.stages.failed).iter().cloned());
+        let process = self.host().incarnation().filter(|_| !handled.is_empty())?;
+        Some(ConfirmFailures { process, program: self.host().program(), handled })
+    }
+
+    /// Whether the other processes were restarted, and retried its failed tasks, while this one was frozen or cut off.
+    async fn were_failures_retried(&self) -> bool {
+        let (Some(received), Ok(scheduler)) = (self.received_failures(), scheduler_actor::name()) else {
+            return false;
+        };
+        let host = self.host();
+        while !host.holds_lease() && host.is_usable() {
+            sleep(host.timing().heartbeat).await;
+        }
+        // The scheduler does not answer if its host's program has ended too, or runs an earlier release.
+        self.peer().ask_within(&scheduler, AreFailuresCurrent(received), host.timing().lease).await
+            == Ok(false)
+    }
+
     /// Makes the failures final on which the program's result may depend, unless they have been retried meanwhile.
     pub(super) async fn confirm_failures(&self) -> Result<(), JobError> {
-        let handled = Vec::from_iter(lock(&self.inner.stages.failed).iter().cloned());
-        let Some(process) = self.host().incarnation().filter(|_| !handled.is_empty()) else { return Ok(()) };
-        match ask(self.peer(), &ConfirmFailures { process, program: self.host().program(), handled }).await {
+        let Some(received) = self.received_failures() else { return Ok(()) };
+        match ask(self.peer(), &received).await {
             Ok(true) => Ok(()),
             Ok(false) => {
                 self.inner.stages.is_outdated.store(true, Ordering::Release);
-                Err(JobError::Stage(format!(
-                    "this process cannot finish the job, because {OUTDATED_FAILURE}"
-                )))
+                Err(outdated("finish"))
             }
             // The scheduler runs on an earlier release.
             Err(error) if matches!(error.reason, Reason::NotHandled(_)) => Ok(()),
@@ -80,16 +122,18 @@ impl Job {
         }
     }
 
-    /// Called when the program has ended. If it had received a failure, votes to fail the job and waits up to `leases`
-    /// lease durations for a majority. If the job has failed, returns when this process has left.
+    /// Called when the program has ended. If it had received a failure or needs a dead actor, votes to fail the job
+    /// and waits `leases` lease durations for a majority. If the job has failed, returns when this process has left.
     #[cfg(any(feature = "job", feature = "testing"))]
     pub(crate) async fn quit(&self, leases: u32) {
         // Processes that wait for the result would support a vote for a failure that has been retried.
         let is_outdated = self.inner.stages.is_outdated.load(Ordering::Acquire);
         let noted = lock(&self.inner.end.failure).take().filter(|_| !is_outdated);
-        let failure = match (self.ended_by(), noted) {
+        // Supervisors restart such processes at different times, so their votes need the full time to overlap.
+        let dead_actor = self.host().unrepaired_actor().await.map(|why| (why, VOTE_LEASES));
+        let failure = match (self.ended_by(), noted.map(|why| (why, leases)).or(dead_actor)) {
             (Some(JobError::Failed(why)), _) => Some(why),
-            (None, Some(why)) if !self.is_finished() => {
+            (None, Some((why, leases))) if !self.is_finished() => {
                 let wait = self.host().timing().lease * leases;
                 tokio::time::timeout(wait + self.leave_deadline(), self.vote(why, wait)).await.ok().flatten()
             }
@@ -103,6 +147,9 @@ impl Job {
     /// Returns the job's failure, unless there is none `wait` after the vote was first counted.
     #[cfg(any(feature = "job", feature = "testing"))]
     async fn vote(&self, why: String, wait: std::time::Duration) -> Option<String> {
+        if self.were_failures_retried().await {
+            return None;
+        }
         let (mut counted, mut pause) = (None, JOB_POLL.0);
         loop {
             match self.declare(ProcessStance::Quits(why.clone())).await.ok()? {
@@ -137,7 +184,7 @@ impl Job {
     pub(super) async fn end_failed(&self, why: String) -> JobError {
         let error = JobError::Failed(why.clone());
         if self.inner.end.cause.set(error.clone()).is_ok() {
-            tracing::error!(node = %self.peer().node_id(), %why, "the job has failed");
+            crate::error!(node = %self.peer().node_id(), %why, "the job has failed");
         }
         self.leave_together(Some(why)).await;
         error

@@ -7,17 +7,19 @@ use crate::actor::ActorRef;
 use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, Samples, actor, node};
 use crate::id::Incarnation;
 use crate::job::arguments::{ArgumentVerdict, DeclareArguments, JobArguments};
+use crate::job::cancel::CancelRun;
 use crate::job::ending::{Finish, IsKnown, JobEnding, Know};
+use crate::job::failure::AreFailuresCurrent;
 use crate::job::page::{ListResults, ReadResults, ResultsPage, TaskOutcome, TaskPage};
 use crate::job::revision::ProgramVersion;
-use crate::job::scheduler::messages::ValueRef;
+use crate::job::scheduler::messages::{ConfirmFailures, ValueRef};
 use crate::job::scheduler_actor::{
     CountDecisions, CurrentRound, FinishOrder, NextChores, ReportProgress, SchedulerActor, SchedulerTick,
 };
 use crate::job::stored_outcome::{FindOutcome, StoredOutcome};
 use crate::job::topic::{Publish, Retry, Subscribers, SubscriptionChange, Topic, WaitingMessage};
 use crate::job::values::{ReadPart, ValuePart};
-use crate::job::verdict::{CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
+use crate::job::verdict::{AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
 use crate::job::{Stored, Worker};
 
 pub(crate) fn samples(to: &mut Samples) {
@@ -113,6 +115,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.without_level(
         "an extension field that is harmless to lose, and a message whose sender handles a refusal",
     );
+    to.named("whether all processes wait for the result", [AreAllWaiting]);
     to.named("runs of a finished job", [JobRuns { finished_at: 300, ..JobRuns::default() }]);
     to.named("decisions wanted", [CountDecisions]);
     to.named("stored outcome wanted", [FindOutcome]);
@@ -130,6 +133,9 @@ pub(crate) fn samples(to: &mut Samples) {
     to.named("job with arguments", [JobEnding { arguments, ..JobEnding::default() }]);
 
     to.without_level("the sender handles a peer that does not know this message");
+    let received = ConfirmFailures { process: Incarnation(300), program: 300, handled: vec!["map0".into()] };
+    to.named("run is cancelled", [CancelRun { by: node("ann") }]);
+    to.named("failures are checked", [AreFailuresCurrent(received)]);
     to.named(
         "process's arguments",
         [DeclareArguments { worker: worker(), digest: 1 << 60, may_differ: true }],

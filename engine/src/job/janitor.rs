@@ -22,7 +22,7 @@ pub(super) async fn run(peer: Peer) {
             match outcome {
                 Ok(receipt) => receipts.push(receipt),
                 Err(error) => {
-                    tracing::debug!(%error, "a maintenance step of the task scheduler will be retried");
+                    crate::debug!(%error, "a maintenance step of the task scheduler will be retried");
                     sleep(JOB_POLL.1).await;
                 }
             }

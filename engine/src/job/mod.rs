@@ -28,6 +28,8 @@
 //   `failure` implements one process's part in that decision, and `exit` acts when `main` returns without a result.
 // - `tasks` runs stages of tasks in one process. `scheduler` assigns tasks to processes, `scheduler_actor` and
 //   `janitor` connect it to the cluster, `values` stores large values, and `page` reads the maps of release 2a3b924.
+// - `cancel` fails a run for an operator. `record` describes the job in the data directory, for the command.
+// - `give_up` ends a process that has been blocked for too long.
 // - `stored_outcome` tells a new process that the job has already finished.
 // - `restart` starts the program again after a recovery from a savepoint.
 // - `revision` handles changes of the program while the job runs, and `arguments` changes of its arguments.
@@ -37,6 +39,7 @@
 // All of them reach the peer only through its public API and `peer::job_host`.
 
 mod arguments;
+mod cancel;
 mod codec;
 #[cfg(feature = "job")]
 mod development;
@@ -45,13 +48,22 @@ mod error;
 #[cfg(feature = "job")]
 mod exit;
 mod failure;
+#[cfg(feature = "job")]
+mod gather;
+#[cfg(feature = "job")]
+mod give_up;
 #[cfg(test)]
 pub(crate) mod golden;
+mod idle;
 mod janitor;
 mod page;
+#[cfg(feature = "job")]
+mod panic_exit;
 mod progress;
 #[cfg(feature = "job")]
 mod progress_bar;
+#[cfg(feature = "job")]
+mod record;
 #[cfg(feature = "job")]
 mod restart;
 mod retry;
@@ -78,7 +90,7 @@ pub use ending::finish;
 pub use error::JobError;
 #[cfg(feature = "testing")]
 pub(crate) use failure::VOTE_LEASES;
-pub(crate) use progress::register_progress;
+pub(crate) use progress::progress_provider;
 #[cfg(feature = "job")]
 pub use settings::Settings;
 pub use tasks::{ContextError, Map, Results, Stored, Task, TaskError};
@@ -86,7 +98,6 @@ pub use topic::Topic;
 
 use crate::error::CallError;
 use crate::id::{Incarnation, NodeId};
-use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
 use crate::peer::job_host::JobHost;
 use crate::peer::{Builder, Peer};
 
@@ -113,6 +124,8 @@ struct JobState {
     /// The program's arguments, if the job was started with [`Job::start`].
     #[cfg(feature = "job")]
     arguments: Option<arguments::ProcessArguments>,
+    #[cfg(feature = "job")]
+    record: Option<Arc<record::RecordFiles>>,
     /// A place among the processes of a development cluster.
     #[cfg(feature = "job")]
     _slot: Option<development::DevelopmentSlot>,
@@ -121,8 +134,6 @@ struct JobState {
 impl JobState {
     fn new(peer: Peer) -> Self {
         peer.job_host().note_main_flow();
-        #[cfg(feature = "job")]
-        peer.job_host().print_warnings_with(start::print_without_logger);
         Self {
             scope: Arc::default(),
             resources: tasks::ResourcePool::of(&peer),
@@ -133,6 +144,8 @@ impl JobState {
             leave_within: None,
             #[cfg(feature = "job")]
             arguments: None,
+            #[cfg(feature = "job")]
+            record: None,
             #[cfg(feature = "job")]
             _slot: None,
         }
@@ -145,14 +158,18 @@ impl std::fmt::Debug for Job {
     }
 }
 
-/// Registers the actor kinds that jobs use internally.
+/// Registers the actor kinds that jobs use internally, and applies a job's defaults to all kinds.
+///
+/// Actors get [majority copies](crate::actor::Copies::Majority). On an [unnamed](Peer::unnamed) peer, they also fail
+/// over when their home has been away for 10 s. A kind's own choice takes precedence, as do
+/// [`Builder::default_copies`] and [`Builder::default_failover`].
 ///
 /// [`Job::start`] does this automatically. A program that configures its peers with a [`Builder`] must call this
 /// function before it uses [`Job::on`].
 #[must_use]
 pub fn kinds(builder: Builder) -> Builder {
     let tasks = builder.kind(scheduler_actor::kind()).kind(values::kind()).kind(page::kind());
-    tasks.kind(ending::kind()).kind(topic::kind())
+    tasks.kind(ending::kind()).kind(topic::kind()).job_defaults()
 }
 
 impl Job {
@@ -191,7 +208,8 @@ impl Job {
     }
 
     /// Repeats a call for as long as it times out or the cluster is unavailable, so that a slow cluster does not make
-    /// the program fail. The call must be idempotent, because an attempt that failed may have taken effect.
+    /// the program fail. The call must be idempotent, because an attempt that failed may have taken effect. A call
+    /// that keeps failing is reported as a [blocker](crate::report::Blocker).
     ///
     /// ```
     /// # use standin_engine as standin;
@@ -204,26 +222,11 @@ impl Job {
     /// # Errors
     /// Returns [`JobError::Call`] for any other error of the call. Returns [`JobError::Signal`], [`JobError::Drained`]
     /// or [`JobError::Failed`] if this process's part in the job has ended.
-    pub async fn retry<T, F>(&self, mut call: impl FnMut() -> F) -> Result<T, JobError>
+    pub async fn retry<T, F>(&self, call: impl FnMut() -> F) -> Result<T, JobError>
     where
         F: Future<Output = Result<T, CallError>>,
     {
-        let (mut logged, mut pause) = (tokio::time::Instant::now(), JOB_POLL.0);
-        loop {
-            let error = match call().await {
-                Ok(value) => return Ok(value),
-                Err(error) => error,
-            };
-            if !error.reason.is_transient() || !self.host().is_usable() {
-                return Err(self.why(error));
-            }
-            if logged.elapsed() >= JOB_WAIT_TOLD {
-                logged = tokio::time::Instant::now();
-                tracing::info!(node = %self.peer().node_id(), %error, "retrying a call");
-            }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(JOB_POLL.1);
-        }
+        retry::retrying(self.peer(), retry::PROGRAM_CALL, call).await.map_err(|error| self.why(error))
     }
 
     /// Returns this process's peer. Use it to create and call actors, or to subscribe to events.
@@ -262,9 +265,17 @@ impl Job {
     /// [`Job::why`], for an error of any kind. Records an error that determines the exit status.
     fn explain(&self, error: JobError) -> JobError {
         match error {
+            JobError::Call(error) if self.is_finished() => {
+                crate::warn!("the job has finished; fetch values and run stages before finishing it");
+                self.why(CallError::not_executed(error.reason))
+            }
             JobError::Call(error) => self.why(error),
             refusal @ JobError::Finished { .. } => {
                 drop(self.inner.end.refusal.set(refusal.clone()));
+                #[cfg(feature = "job")]
+                if let Some(files) = &self.inner.record {
+                    files.set_outcome(record::RecordedOutcome::Finished);
+                }
                 refusal
             }
             other => other,

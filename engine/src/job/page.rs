@@ -136,7 +136,8 @@ impl OldMap {
         let exists = |(name, _): &(ActorRef<TaskPage>, u32)| peer.job_host().is_created(name.id());
         let (mut old, mut failed) = (Self::default(), TaskSet::default());
         for (name, first) in Vec::from_iter(pages(map, count as usize).filter(exists)) {
-            let (digest, tasks) = retrying(peer, || peer.ask(&name, ListResults).boxed()).await?;
+            let (digest, tasks) =
+                retrying(peer, "the list of stored results", || peer.ask(&name, ListResults).boxed()).await?;
             for (task, has_succeeded) in tasks {
                 if has_succeeded { &mut old.tasks } else { &mut failed }.add(first.saturating_add(task));
             }
@@ -154,7 +155,7 @@ impl OldMap {
     pub(super) async fn read(&mut self, peer: &Peer) -> Result<Option<Vec<(u32, TaskOutcome)>>, CallError> {
         let Some((name, first, from)) = self.pages.pop() else { return Ok(None) };
         let read = || peer.ask(&name, ReadResults { from, inputs: ByteBuf::new() }).boxed();
-        let ResultsPage { some, is_all } = retrying(peer, read).await?;
+        let ResultsPage { some, is_all } = retrying(peer, "a read of stored results", read).await?;
         if !is_all {
             self.pages.push((name, first, from + some.len() as u32));
         }

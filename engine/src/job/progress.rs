@@ -9,13 +9,15 @@ use tokio::time::timeout;
 use crate::actor::ActorRef;
 use crate::clock::{Mono, millis};
 use crate::error::CallError;
+use crate::id::NodeId;
+use crate::job::cancel::cancel;
 use crate::job::ending::{self, JobEnding, is_missing};
 use crate::job::scheduler_actor::{self, ReportProgress};
 use crate::job::{Job, JobError};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
+use crate::peer::Peer;
 use crate::peer::job_host::{KnownProgress, ProgressProvider};
-use crate::peer::{Builder, Peer};
 use crate::report::JobReport;
 
 /// How long a status request waits for the scheduler.
@@ -35,11 +37,15 @@ impl ProgressProvider for ProgressCache {
     fn progress<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, KnownProgress> {
         known_progress(self, peer).boxed()
     }
+
+    fn cancel<'a>(&self, peer: &'a Peer, by: NodeId) -> BoxFuture<'a, Result<(), CallError>> {
+        cancel(peer, by).boxed()
+    }
 }
 
 /// Makes a peer include the job's progress in its status.
-pub(crate) fn register_progress(builder: Builder) -> Builder {
-    builder.progress_provider(|| Box::new(ProgressCache::default()))
+pub(crate) fn progress_provider() -> Box<dyn ProgressProvider> {
+    Box::new(ProgressCache::default())
 }
 
 impl Job {

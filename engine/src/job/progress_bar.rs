@@ -2,14 +2,16 @@
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::lock::lock;
+use crate::log::STDERR;
 use crate::peer::Peer;
 use crate::peer::job_host::KnownProgress;
 use crate::report::StageReport;
-use crate::task::run_blocking;
+use crate::text::escape;
 
 /// How often the process checks whether it still takes part in a stage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -22,9 +24,15 @@ const LOG_INTERVAL: (Duration, Duration) = (Duration::from_secs(10), Duration::f
 const STAGES_LOGGED: usize = 8;
 /// It must fit one line, because the program's output moves the cursor between two draws.
 const TEMPLATE: &str = "[{bar:15}] {wide_msg}";
+/// The resolution of the bar's position.
+const BAR_STEPS: u64 = 1_000_000;
 
-/// A process has one standard error, so it has one bar.
+/// A process has one standard error, so it has one bar. Only the thread of [`STDERR`] uses it, because writes to a
+/// terminal block while the user has suspended its output.
 static TERMINAL: Mutex<TerminalLine> = Mutex::new(TerminalLine { bar: None, busy_since: None });
+
+/// Whether a draw was requested after the bar was last cleared.
+static IS_DRAWN: AtomicBool = AtomicBool::new(false);
 
 struct TerminalLine {
     bar: Option<ProgressBar>,
@@ -42,6 +50,13 @@ impl TerminalLine {
 
 /// Removes the bar, so that the program's next output starts on an empty line. It stays away for [`BAR_DELAY`].
 pub(super) fn clear() {
+    if IS_DRAWN.swap(false, Ordering::AcqRel) {
+        STDERR.submit(0, Box::new(erase));
+    }
+}
+
+/// The part of [`clear`] that runs on the thread of [`STDERR`].
+pub(super) fn erase() {
     let mut terminal = lock(&TERMINAL);
     terminal.busy_since = None;
     terminal.erase();
@@ -56,13 +71,13 @@ pub(super) async fn show(peer: Peer) {
         sleep(CHECK_INTERVAL).await;
         let (now, is_busy) = (Instant::now(), is_in_stage(&peer));
         let wants_bar = is_busy && is_terminal && is_in_foreground();
-        // Writes to a terminal block while the user has suspended its output.
-        if wants_bar && now >= draw_at {
+        if wants_bar && now >= draw_at && STDERR.is_idle() {
             let progress = peer.job_host().known_progress().await;
-            drop(run_blocking(move || draw(&progress)).await);
+            IS_DRAWN.store(true, Ordering::Release);
+            STDERR.submit(0, Box::new(move || draw(&progress)));
             (draw_at, is_shown) = (now + DRAW_INTERVAL, true);
         } else if !wants_bar && std::mem::take(&mut is_shown) {
-            drop(run_blocking(clear).await);
+            clear();
         }
         if is_busy && !wants_bar && now >= log_at {
             log(&peer.job_host().known_progress().await);
@@ -70,7 +85,7 @@ pub(super) async fn show(peer: Peer) {
         }
     }
     if is_shown {
-        drop(run_blocking(clear).await);
+        clear();
     }
 }
 
@@ -101,6 +116,10 @@ fn unfinished(progress: &KnownProgress) -> impl Iterator<Item = &StageReport> {
 }
 
 fn draw(progress: &KnownProgress) {
+    // A concurrent `clear` may have overtaken this draw.
+    if !IS_DRAWN.load(Ordering::Acquire) {
+        return;
+    }
     let mut terminal = lock(&TERMINAL);
     let is_due = terminal.busy_since.get_or_insert_with(Instant::now).elapsed() >= BAR_DELAY;
     let is_long = |stage: &&StageReport| {
@@ -120,29 +139,21 @@ fn draw(progress: &KnownProgress) {
     if let others @ 1.. = unfinished(progress).count() - 1 {
         text += &format!(" (and {others} more)");
     }
-    let ended = stage.done.saturating_add(stage.failed);
+    let ended = (stage.fraction_done() * BAR_STEPS as f64) as u64;
     let bar = terminal.bar.get_or_insert_with(|| {
         let style = ProgressStyle::with_template(TEMPLATE).unwrap_or_else(|_| ProgressStyle::default_bar());
-        ProgressBar::new(stage.total).with_style(style.progress_chars("=> ")).with_position(ended)
+        ProgressBar::new(BAR_STEPS).with_style(style.progress_chars("=> ")).with_position(ended)
     });
-    bar.set_message(printable(&text));
-    bar.update(|state| {
-        state.set_len(stage.total);
-        state.set_pos(ended);
-    });
+    bar.set_message(escape(&text).into_owned());
+    bar.update(|state| state.set_pos(ended));
 }
 
 fn log(progress: &KnownProgress) {
     if progress.is_stale {
-        tracing::info!("the job's progress is unknown: the task scheduler does not answer");
+        crate::info!("the job's progress is unknown: the task scheduler does not answer");
         return;
     }
     for stage in unfinished(progress).take(STAGES_LOGGED) {
-        tracing::info!(stage = stage.name, "progress: {}", printable(&stage.to_string()));
+        crate::info!(stage = stage.name, "progress: {stage}");
     }
-}
-
-/// Escapes the characters that a terminal would interpret.
-fn printable(text: &str) -> String {
-    text.escape_debug().to_string().replace("\\\"", "\"").replace("\\'", "'")
 }

@@ -5,13 +5,13 @@
 use rustix::fs::{FileType, OFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType};
-use std::io::{self, Write};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::job::progress_bar;
+use crate::log;
 
 /// Records how this process was started, and returns a function that starts it again. That returns only if it fails.
 pub(super) fn prepare() -> impl Fn() + Send + Sync + 'static {
@@ -35,15 +35,15 @@ pub(super) fn prepare() -> impl Fn() + Send + Sync + 'static {
         match replacement_input() {
             Ok(Some(input)) => _ = command.stdin(input),
             Ok(None) => {}
-            Err(error) => return tracing::error!(%error, "cannot restart the program"),
+            Err(error) => {
+                crate::error!(%error, "cannot restart the program");
+                return;
+            }
         }
-        progress_bar::clear();
-        drop(writeln!(
-            std::io::stderr(),
-            "standin: the cluster is being restored from a savepoint; restarting"
-        ));
+        log::print("standin: the cluster is being restored from a savepoint; restarting");
+        log::flush();
         let error = command.exec();
-        tracing::error!(%error, "cannot restart the program");
+        crate::error!(%error, "cannot restart the program");
     }
 }
 

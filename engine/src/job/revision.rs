@@ -55,7 +55,7 @@ impl Job {
         let programs = lock(&self.inner.stages.programs).to_vec();
         let by = finished_by.unwrap_or(own);
         if by != own || programs.iter().any(|program| *program != own.program) {
-            tracing::warn!(
+            crate::warn!(
                 %node,
                 own = own.program,
                 finished_by = by.program,

@@ -2,6 +2,7 @@
 
 use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 use std::time::Duration;
 
 use crate::actor::{
@@ -9,9 +10,10 @@ use crate::actor::{
     Restored,
 };
 use crate::clock::Mono;
-use crate::error::CallError;
+use crate::error::{CallError, Reason};
 use crate::id::Incarnation;
 use crate::job::ending::is_missing;
+use crate::job::failure::AreFailuresCurrent;
 use crate::job::retry::retrying;
 use crate::job::scheduler::messages::{
     AwaitTasks, ConfirmFailures, ReadStage, StageNews, SyncTasks, TaskOrders, archive_key,
@@ -20,7 +22,9 @@ use crate::job::scheduler::{
     ChoreReceipt, MemberViews, Notice, Presence, ProcessView, Scheduler, Step, TICK, TaskChore,
 };
 use crate::job::{janitor, values};
+use crate::limits::JOB_POLL;
 use crate::peer::Peer;
+use crate::peer::job_host::{TrackedWait, WaitCause};
 use crate::report::JobReport;
 use crate::{Placement, Standing};
 
@@ -46,6 +50,40 @@ pub(super) struct SchedulerActivation {
     cluster: Option<(MemberViews, Mono)>,
     is_ticking: bool,
     has_janitor: bool,
+    waits: StageWaits,
+}
+
+/// A wait for each stage that does not advance, with the stage's key. They end with the activation.
+#[derive(Default)]
+struct StageWaits(Vec<(String, TrackedWait)>);
+
+impl StageWaits {
+    fn update(&mut self, peer: &Peer, scheduler: &Scheduler, step: &Step<'_>) {
+        let mut earlier = std::mem::take(&mut self.0);
+        for (key, obstacle) in scheduler.obstacles(step) {
+            let known = earlier.extract_if(.., |(other, _)| *other == key).next();
+            let wait = known.map_or_else(|| peer.job_host().track_wait(), |(_, wait)| wait);
+            let awaited = format!("stage {:?}: {}", obstacle.stage, obstacle.why);
+            wait.set(WaitCause::new(obstacle.kind, awaited, obstacle.advice));
+            self.0.push((key, wait));
+        }
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &String> {
+        self.0.iter().map(|(key, _)| key)
+    }
+}
+
+impl fmt::Debug for StageWaits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.keys()).finish()
+    }
+}
+
+impl PartialEq for StageWaits {
+    fn eq(&self, other: &Self) -> bool {
+        self.keys().eq(other.keys())
+    }
 }
 
 impl Actor for SchedulerActor {
@@ -68,6 +106,7 @@ pub(super) fn kind() -> KindOf<SchedulerActor> {
         .handles::<AwaitTasks>()
         .handles::<ReadStage>()
         .handles::<ConfirmFailures>()
+        .handles::<AreFailuresCurrent>()
         .handles::<SchedulerTick>()
         .handles::<NextChores>()
         .handles::<CurrentRound>()
@@ -87,12 +126,17 @@ where
 {
     let name = name()?;
     loop {
-        match retrying(peer, || peer.ask(&name, message.clone()).boxed()).await {
+        match retrying(peer, "a call to the scheduler", || peer.ask(&name, message.clone()).boxed()).await {
+            // The scheduler keeps neither waiting callers nor their replies across a failover.
+            Err(error) if matches!(error.reason, Reason::ReplyGone | Reason::NotAnswered) => {
+                tokio::time::sleep(JOB_POLL.0).await;
+                continue;
+            }
             Err(error) if is_missing(&error) => {}
             outcome => return outcome,
         }
         let create = || peer.create_if_absent(KEY, SchedulerActor::default(), Placement::Spread).boxed();
-        retrying(peer, create).await?;
+        retrying(peer, "the creation of the scheduler", create).await?;
     }
 }
 
@@ -111,7 +155,14 @@ fn cluster_view(peer: &Peer, with_risks: bool) -> MemberViews {
         let is_expendable = reported.is_some_and(|reported| !reported.if_it_dies.is_forbidding());
         (
             member.incarnation,
-            ProcessView { presence, votes: member.votes, program: member.program, is_expendable },
+            ProcessView {
+                node: member.node,
+                disk: member.disk,
+                presence,
+                votes: member.votes,
+                program: member.program,
+                is_expendable,
+            },
         )
     });
     MemberViews {
@@ -127,24 +178,36 @@ fn log(notice: Notice) {
     match notice {
         Notice::Interrupted { stage, tasks, node } => {
             let (count, first) = (tasks.count(), Vec::from_iter(tasks.iter().take(TASKS_LOGGED)));
-            tracing::info!(stage, %node, count, ?first, "a process was lost; its tasks will run again");
+            crate::info!(stage, %node, count, ?first, "a process was lost; its tasks will run again");
         }
         Notice::Suspect { stage, task, machines } => {
-            tracing::warn!(
+            crate::warn!(
                 stage,
                 task,
                 machines,
                 "a task may be killing its processes; it now runs in isolation"
             );
         }
-        Notice::Failed { stage, task, why } => tracing::warn!(stage, task, why, "a task has failed"),
-        Notice::Paused { node, pause } => {
-            tracing::warn!(%node, ?pause, "tasks keep failing on one machine; it gets no tasks for a while");
+        Notice::Crowded { stage, tasks } => {
+            let (count, first) = (tasks.count(), Vec::from_iter(tasks.iter().take(TASKS_LOGGED)));
+            crate::warn!(
+                stage,
+                count,
+                ?first,
+                "a process with several tasks crashed; fewer now run together, in case they ran out of memory"
+            );
         }
-        Notice::Blocked { stage, why } => tracing::warn!(stage, why, "some tasks cannot start"),
+        Notice::Failed { stage, task, why } => crate::warn!(stage, task, why, "a task has failed"),
+        Notice::Paused { node, pause } => {
+            crate::warn!(%node, ?pause, "tasks keep failing on one machine; it gets no tasks for a while");
+        }
+        Notice::Blocked { stage, why } => crate::warn!(stage, why, "some tasks cannot start"),
+        Notice::Reused { tasks } => {
+            crate::alert!(tasks, "the job resumes and reuses its finished tasks, except in revised stages");
+        }
         Notice::Retried { stage, tasks, program } => {
             let (count, first) = (tasks.count(), Vec::from_iter(tasks.iter().take(TASKS_LOGGED)));
-            tracing::info!(stage, program, count, ?first, "retrying failed tasks on a newer program");
+            crate::info!(stage, program, count, ?first, "retrying failed tasks on a newer program");
         }
     }
 }
@@ -177,9 +240,13 @@ impl SchedulerActor {
         if step.needs_checkpoint {
             ctx.request_checkpoint();
         }
+        if is_tick {
+            activation.waits.update(&peer, scheduler, &step);
+        }
         step.notices.into_iter().for_each(log);
         let has_callers = !activation.readers.is_empty() || !activation.workers.is_empty();
-        if !activation.is_ticking && (has_callers || scheduler.is_active()) {
+        if !activation.is_ticking && (has_callers || !activation.waits.0.is_empty() || scheduler.is_active())
+        {
             activation.is_ticking = ctx.schedule(TICK, SchedulerTick).is_ok();
         }
         if !activation.has_janitor && scheduler.has_chores(now) {

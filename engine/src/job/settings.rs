@@ -22,6 +22,7 @@ use std::time::Duration;
 use crate::actor::Copies;
 use crate::peer::Timing;
 pub(super) use describe::Described;
+pub(super) use paths::host_name;
 use sources::{or_variable, unless_blank};
 
 const ABOUT: &str = "Runs one process of a job. Start the same program on every machine, with the same secret in \
@@ -155,13 +156,13 @@ pub struct Settings {
     #[arg(value_name = "lan|wan", value_parser = or_variable::<Timing>("STANDIN_TIMING"))]
     #[serde(deserialize_with = "values::in_file")]
     pub timing: Option<Timing>,
-    /// Number of other machines that store each checkpoint; by default 2 for actors, and a majority for task results
+    /// Number of other machines that store each checkpoint; by default a majority
     #[arg(id = "job_copies", long = "job-copies", env = unless_blank("STANDIN_COPIES"))]
     #[arg(value_name = "N|majority", allow_negative_numbers = true)]
     #[arg(value_parser = or_variable::<Copies>("STANDIN_COPIES"))]
     #[serde(deserialize_with = "values::in_file")]
     pub copies: Option<Copies>,
-    /// Time after which a dead machine's actors resume on other machines; by default they wait for a replacement
+    /// Time after which a dead machine's actors resume elsewhere; by default 10s, or never with fixed node ids
     #[arg(id = "job_failover_after", long = "job-failover-after", env = unless_blank("STANDIN_FAILOVER_AFTER"))]
     #[arg(value_name = "TIME", allow_hyphen_values = true)]
     #[arg(value_parser = or_variable::<Duration>("STANDIN_FAILOVER_AFTER"))]
@@ -198,7 +199,8 @@ pub struct Settings {
     /// stands for `never`.
     #[arg(help = "Time after which a lost cluster is recovered from its newest savepoint; by default 1m")]
     #[arg(id = "job_recover_after", long = "job-recover-after", env = unless_blank("STANDIN_RECOVER_AFTER"))]
-    #[arg(value_name = "TIME|never", allow_hyphen_values = true, value_parser = savepoints::delay_in_flag)]
+    #[arg(value_name = "TIME|never", allow_hyphen_values = true)]
+    #[arg(value_parser = savepoints::delay_in_flag("STANDIN_RECOVER_AFTER"))]
     #[serde(deserialize_with = "savepoints::delay_in_file")]
     pub recover_after: Option<Duration>,
     /// Continue a job, and reuse its results, even if it was started with other arguments; false by default
@@ -206,6 +208,14 @@ pub struct Settings {
     #[arg(value_name = "true|false", value_parser = or_variable::<bool>("STANDIN_IGNORE_ARGUMENTS"))]
     #[serde(deserialize_with = "values::in_file")]
     pub ignore_arguments: Option<bool>,
+    /// Time after which a process exits with status 69 if it is [blocked](crate::report::Blocker) and the job makes no
+    /// progress. The default is never, which [`Duration::MAX`] also stands for.
+    #[arg(help = "Exit with status 69 after being blocked without progress for this long; by default never")]
+    #[arg(id = "job_give_up_after", long = "job-give-up-after", env = unless_blank("STANDIN_GIVE_UP_AFTER"))]
+    #[arg(value_name = "TIME|never", allow_hyphen_values = true)]
+    #[arg(value_parser = savepoints::delay_in_flag("STANDIN_GIVE_UP_AFTER"))]
+    #[serde(deserialize_with = "savepoints::delay_in_file")]
+    pub give_up_after: Option<Duration>,
 }
 
 // The whole command line of a program that has no other arguments. (A doc comment would be shown to users.)
@@ -217,10 +227,17 @@ struct CommandLine {
 }
 
 impl Settings {
+    /// The value of `give-up-after`, unless it is `never`.
+    fn give_up_limit(&self) -> Option<Duration> {
+        self.give_up_after.filter(|limit| *limit != Duration::MAX)
+    }
+
     /// Parses the settings from the command line and the environment. If an argument is invalid or `--help` is given,
     /// prints a message and exits the process, as clap does.
     pub fn parse() -> Self {
-        CommandLine::try_parse().unwrap_or_else(|e| sources::without_tokens(e).exit()).settings
+        CommandLine::try_parse()
+            .unwrap_or_else(|e| sources::without_tokens(sources::with_hint(e)).exit())
+            .settings
     }
 }
 

@@ -11,12 +11,13 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, timeout};
 
 use crate::job::exit::exit;
+use crate::job::panic_exit::run_essential;
 use crate::job::{Job, JobError, JobState};
 use crate::lock::lock;
 
 /// How long a program may continue after a signal if its peer had already stopped without a result. Supervisors send
 /// SIGTERM as soon as a drain has completed, while `main` is still cleaning up.
-const CLEANUP_GRACE: Duration = Duration::from_secs(5);
+pub(super) const CLEANUP_GRACE: Duration = Duration::from_secs(5);
 
 /// A repeated SIGTERM within this time is the same request: `timeout` and Slurm signal both a process and its group.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
@@ -48,7 +49,7 @@ fn start_thread() -> io::Result<Handle> {
         match prepared {
             Ok((runtime, signals)) => {
                 drop(report.send(Ok(runtime.handle().clone())));
-                runtime.block_on(signals.handle());
+                run_essential(|| runtime.block_on(signals.handle()));
             }
             Err(e) => drop(report.send(Err(e))),
         }
@@ -92,7 +93,7 @@ impl StopSignals {
             jobs.into_iter().partition(|job| job.host().is_usable());
         for job in &running {
             let node = job.peer().node_id();
-            tracing::info!(%node, "{first}: leaving the cluster; a second signal stops this process immediately");
+            crate::info!(%node, "{first}: leaving the cluster; a second signal stops this process immediately");
             job.interrupt(first);
         }
         let last = if !running.is_empty() {

@@ -2,19 +2,19 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use std::io::Write;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep};
 
 use crate::actor::Actor;
 use crate::job::ending::JobEnding;
 use crate::job::exit::exit_with_runtime;
+use crate::job::gather::gather;
+use crate::job::give_up::Watchdog;
+use crate::job::panic_exit::run_essential;
+use crate::job::record::{RecordFiles, RecordedOutcome, is_refusal};
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, progress_bar, restart, signals};
-use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
-use crate::peer::{Builder, WaitError};
+use crate::peer::Builder;
 
 impl Job {
     /// Starts this process's part in a job, with [`Settings`] from the command line, the environment or a file.
@@ -23,11 +23,15 @@ impl Job {
     ///
     /// This method returns when the cluster has [`Settings::peers`] members (one by default) and the members that are
     /// up have become voters. Set `peers` to at least 3 if the job must tolerate a failure from the start. If the job
-    /// is already running, the method returns as soon as this process has joined.
+    /// is already running, the method returns as soon as this process has joined. If some machines have not arrived
+    /// after a minute, the job can [start without them](Builder::bootstrap_expect), except in a development cluster.
     ///
     /// From then on, SIGTERM or Ctrl-C makes the peer leave gracefully: its actors write a final checkpoint, and the
     /// pending job calls in `main` return an error. A second signal, or a signal after [`Job::finish`], exits the
     /// process.
+    ///
+    /// If the program has no `tracing` subscriber, the library's warnings and errors are printed on standard error. A
+    /// panic inside the library exits the process with status 1, so that its supervisor restarts it.
     ///
     /// If the cluster is restored from a [savepoint](crate::savepoint), the process restarts itself by executing the
     /// same program again.
@@ -82,21 +86,45 @@ impl Job {
         settings: Settings,
         setup: impl FnOnce(Builder) -> Builder,
     ) -> Result<Self, JobError> {
+        crate::log::print_warnings(progress_bar::erase);
         let thread = signals::listen()?;
         let mut described = settings.describe().boxed().await?;
         // The job's outcome must still be decided when the runtimes of all programs have ended.
         described.builder = setup(described.builder).run_kind_on(JobEnding::KIND, thread);
-        begin(described, thread).await
+        described.builder.yield_shared_resources();
+        let record =
+            described.builder.chosen_data_dir().and_then(|dir| RecordFiles::open(&dir).ok()).map(Arc::new);
+        let begun = begin(described, record.clone(), thread).await;
+        if let (Some(record), Err(error)) = (record, &begun)
+            && is_refusal(error)
+        {
+            record.set_outcome(RecordedOutcome::Refused);
+        }
+        begun
     }
 }
 
-fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Result<Job, JobError>> {
+fn begin(
+    described: Described,
+    record: Option<Arc<RecordFiles>>,
+    thread: &'static Handle,
+) -> BoxFuture<'static, Result<Job, JobError>> {
     async move {
-        let Described { mut builder, peers, slot, sets_exit_status, shows_progress, leave_within, arguments } =
-            described;
+        let Described {
+            mut builder,
+            peers,
+            slot,
+            sets_exit_status,
+            shows_progress,
+            leave_within,
+            give_up_after,
+            arguments,
+            credentials,
+        } = described;
         let is_refused = builder.claim_with_arguments((!arguments.is_ignored).then_some(arguments.digest));
-        let builder = builder.on_superseded(restart::prepare()).print_delays_without_logger();
-        let peer = match builder.start().await {
+        let builder = builder.on_superseded(restart::prepare());
+        let watchdog = run_essential(|| Watchdog::start(give_up_after, thread));
+        let peer = match watchdog.watch_peers(builder).start().await {
             // A peer without a name of its own joins while it starts.
             Err(_) if is_refused() => {
                 if sets_exit_status {
@@ -108,11 +136,17 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         };
         #[cfg(feature = "http")]
         if let Some(addr) = peer.http_addr() {
-            tracing::info!(node = %peer.node_id(), "http://{addr}/ shows the cluster");
+            crate::info!(node = %peer.node_id(), "http://{addr}/ shows the cluster");
         }
-        let state = JobState { _slot: slot, leave_within, arguments: Some(arguments), ..JobState::new(peer) };
+        if let Some(record) = &record {
+            record.describe(&peer, &credentials);
+        }
+        let state =
+            JobState { _slot: slot, record, leave_within, arguments: Some(arguments), ..JobState::new(peer) };
         let job = Job::unowned(Arc::new(state));
+        job.exit_on_panic(thread);
         signals::leave_on_signal(&job);
+        watchdog.watch_job(&job);
         let job = job.owned_by_program(thread, sets_exit_status);
         if let Err(why) = gather(&job, peers).await {
             if is_refused() {
@@ -123,52 +157,15 @@ fn begin(described: Described, thread: &'static Handle) -> BoxFuture<'static, Re
         }
         job.check_arguments().await?;
         job.begin_run().await?;
-        if job.inner.stages.outcome.get().is_some() {
-            print_without_logger("this job has already finished; the program receives its stored results");
-        }
         let (node, run) = (job.peer().node_id(), job.run_number());
         if run > 0 {
-            tracing::info!(%node, failed_runs = run, "an earlier run of this job failed");
+            crate::info!(%node, failed_runs = run, "an earlier run of this job failed");
         }
-        tracing::info!(%node, "the job begins");
+        crate::info!(%node, "the job begins");
         if shows_progress {
-            crate::task::spawn(progress_bar::show(job.peer().clone()).boxed());
+            job.host().spawn(progress_bar::show(job.peer().clone()).boxed());
         }
         Ok(job)
     }
     .boxed()
-}
-
-/// Shows a warning that the user must not miss, if the program has no logger that would show it.
-pub(super) fn print_without_logger(warning: &str) {
-    if !tracing::enabled!(tracing::Level::WARN) {
-        progress_bar::clear();
-        drop(writeln!(std::io::stderr(), "standin: {warning}"));
-    }
-}
-
-/// Waits until this peer has joined. Unless the job has begun, also waits until `peers` machines have joined and vote.
-async fn gather(job: &Job, peers: usize) -> Result<(), WaitError> {
-    let (peer, mut told) = (job.peer(), Instant::now());
-    while let Err(why) = peer.joined(JOB_WAIT_TOLD).await {
-        match why {
-            // Its log says what it waits for.
-            WaitError::Deadline(_) => {}
-            why => return Err(why),
-        }
-    }
-    while !job.has_begun() && !job.host().has_gathered(peers) {
-        peer.wait_until(|_| true, Duration::ZERO).await?;
-        if !peer.job_host().is_usable() {
-            return Err(WaitError::NotMember);
-        }
-        if told.elapsed() >= JOB_WAIT_TOLD {
-            let here =
-                Vec::from_iter(job.host().members(None).members.iter().map(|member| member.node.to_string()));
-            tracing::info!(node = %peer.node_id(), here = here.join(" "), "waiting until {peers} peers have joined");
-            told = Instant::now();
-        }
-        sleep(JOB_POLL.0).await;
-    }
-    Ok(())
 }

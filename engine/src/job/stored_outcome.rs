@@ -1,12 +1,17 @@
 //! How a new process learns that the job has already finished.
 
 use serde::{Deserialize, Serialize};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::actor::{Context, Handler, Message};
 use crate::error::Reason;
 use crate::job::ending::JobEnding;
 use crate::job::{Job, JobError};
 use crate::peer::Peer;
+
+/// How long a member of a finished job must have been gone before its actors move. It may be restarting.
+const ADOPTION_DELAY: Duration = Duration::from_secs(10);
 
 /// When and by which program a job was finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,12 +59,24 @@ impl Job {
             Err(JobError::Call(error)) if matches!(error.reason, Reason::NotHandled(_)) => None,
             outcome => outcome?,
         };
+        if let Some(outcome) = outcome {
+            self.host().note_finished_at(outcome.index);
+        }
         if outcome.is_some_and(|outcome| self.inner.stages.outcome.set(outcome).is_ok()) {
-            tracing::warn!(
+            crate::alert!(
                 node = %self.peer().node_id(),
                 "this job has already finished; the program receives its stored results"
             );
+            self.host().spawn_control(Self::unowned(self.inner.clone()).adopt_actors());
         }
         Ok(())
+    }
+
+    /// Members that have left a finished job do not return, but this program may need their actors to reach its end.
+    async fn adopt_actors(self) {
+        while !self.inner.end.awaits_outcome.load(Ordering::Acquire) {
+            self.host().adopt_actors_of_departed(ADOPTION_DELAY).await;
+            tokio::time::sleep(ADOPTION_DELAY / 4).await;
+        }
     }
 }

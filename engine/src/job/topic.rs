@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use crate::Placement;
 use crate::actor::{
-    Actor, ActorRef, Context, Copies, FailoverPolicy, Handler, Kind, KindOf, Message, Policy, Resolved,
-    Restored, SUBSCRIPTION_MESSAGE, SendError, TOPIC_KIND, Undelivered, encode_message,
+    Actor, ActorRef, Context, FailoverPolicy, Handler, Kind, KindOf, Message, Policy, Resolved, Restored,
+    SUBSCRIPTION_MESSAGE, SendError, TOPIC_KIND, Undelivered, encode_message,
 };
 use crate::backoff::backoff;
 use crate::error::CallError;
@@ -263,7 +263,6 @@ impl Actor for Subscribers {
 
 pub(super) fn kind() -> KindOf<Subscribers> {
     Kind::of::<Subscribers>()
-        .fallback_copies(Copies::Majority)
         .handles::<SubscriptionChange>()
         .handles::<Publish>()
         .handles::<Retry>()

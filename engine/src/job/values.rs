@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use crate::Placement;
 use crate::actor::{
-    Actor, ActorRef, CheckpointPolicy, Context, Copies, FailoverPolicy, Handler, Kind, KindOf, Message,
-    Policy,
+    Actor, ActorRef, CheckpointPolicy, Context, FailoverPolicy, Handler, Kind, KindOf, Message, Policy,
 };
 use crate::error::{CallError, Reason};
 use crate::job::ending::is_missing;
@@ -41,7 +40,7 @@ impl Actor for ValuePart {
 }
 
 pub(super) fn kind() -> KindOf<ValuePart> {
-    Kind::of::<ValuePart>().fallback_copies(Copies::Majority).handles::<ReadPart>()
+    Kind::of::<ValuePart>().handles::<ReadPart>()
 }
 
 /// Reads the bytes from the first offset to the second, or to the end of the part.
@@ -88,10 +87,11 @@ pub(super) fn put<'a>(
 
 pub(super) async fn put_part(peer: &Peer, key: &str, number: u64, bytes: &[u8]) -> Result<(), CallError> {
     let name = part(key, number)?;
-    // Keeping the part here saves a transfer. If that fails, this peer's disk may be full.
-    let mut placement = Placement::Here;
-    retrying(peer, || {
-        let placement = std::mem::replace(&mut placement, Placement::Spread);
+    let mut is_first = true;
+    retrying(peer, "a write of the job's data", || {
+        // Keeping the part here saves a transfer. If that fails, another peer may do better, unless its disk is full.
+        let stays = std::mem::take(&mut is_first) || !peer.job_host().has_space_elsewhere();
+        let placement = if stays { Placement::Here } else { Placement::Spread };
         peer.create_if_absent(name.key(), ValuePart(ByteBuf::from(bytes)), placement).boxed()
     })
     .await
@@ -124,7 +124,7 @@ pub(super) async fn get_part(
     range: ReadPart,
 ) -> Result<Vec<u8>, CallError> {
     let name = part(key, number)?;
-    retrying(peer, || peer.ask(&name, range).boxed()).await.map(ByteBuf::into_vec)
+    retrying(peer, "a read of the job's data", || peer.ask(&name, range).boxed()).await.map(ByteBuf::into_vec)
 }
 
 pub(super) async fn resolve(peer: &Peer, payload: Payload) -> Result<Vec<u8>, CallError> {
@@ -153,7 +153,7 @@ pub(super) async fn delete(peer: &Peer, values: &[ValueRef]) -> Result<(), CallE
 pub(super) async fn delete_parts(peer: &Peer, names: Vec<ActorRef<ValuePart>>) -> Result<(), CallError> {
     let stop = |name: ActorRef<ValuePart>| {
         async move {
-            match retrying(peer, || peer.stop(&name).boxed()).await {
+            match retrying(peer, "the deletion of unused data", || peer.stop(&name).boxed()).await {
                 Err(error) if !is_missing(&error) => Err(error),
                 _ => Ok(()),
             }

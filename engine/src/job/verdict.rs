@@ -55,6 +55,14 @@ impl JobRuns {
         (!self.failed.is_empty()).then_some(RunVerdict::Failed { run, why })
     }
 
+    /// Fails the run of these processes, even if they have yet to begin it. A run that is failing keeps its reason.
+    pub(super) fn cancel(&mut self, why: String, up: &[Worker]) {
+        if !up.iter().any(|worker| self.has_failed_in(worker)) {
+            self.last_failure = Some(why);
+        }
+        self.fail_in(up);
+    }
+
     /// Marks the current run as failed, and counts these processes as part of it.
     fn fail_in(&mut self, up: &[Worker]) {
         self.failed.extend(up.iter().map(|worker| (worker.node.clone(), worker.incarnation)));
@@ -157,6 +165,23 @@ impl RunVerdict {
             Self::Failed { why, .. } | Self::Superseded(why) => Some(why),
             Self::Running(_) | Self::Finished(..) | Self::Undecided | Self::Deferred => None,
         }
+    }
+}
+
+/// Asks whether every process that is up waits for the result, so that only an actor can finish the job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AreAllWaiting;
+
+impl Message for AreAllWaiting {
+    const NAME: &'static str = "are-all-waiting";
+    type Reply = bool;
+    const READS: bool = true;
+}
+
+impl Handler<AreAllWaiting> for JobEnding {
+    async fn read(&self, AreAllWaiting: AreAllWaiting, ctx: &Context<Self>) -> bool {
+        let up = workers(ctx.peer(), |member| member.standing == Standing::Up);
+        up.iter().all(|worker| self.waiting.contains_key(worker))
     }
 }
 

@@ -306,8 +306,7 @@ pub const TASKS_PER_PAGE: (usize, usize) = (128, 4096);
 pub const MAX_MAP_PAGES: usize = 4096;
 /// The default number of attempts of a task.
 pub const TASK_ATTEMPTS: u32 = 3;
-/// The upper bound on the number of process deaths, without saved progress in between, after which a task fails. The
-/// limit starts at 3, and rises by one for each other machine that dies in the meantime.
+/// The number of processes that a task may lose without saving progress before it is reported as blocking its stage.
 pub const MAX_TASK_LOSSES: u32 = 10;
 /// Unused. It remains because release 2a3b924 exported it.
 pub const MAX_TASK_RESULT_BYTES: usize = 8 << 20;
@@ -446,7 +445,8 @@ pub const TAKE_OVER_LOOK_SHARE: u32 = 20;
 pub const RESTORE_RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// How long the last peers to leave a cluster wait for a member that is down.
 pub const RETURN_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a voter can be unresponsive before another peer replaces it as a voter.
+/// How long a voter can be unresponsive before another peer replaces it as a voter. A job waits only 5 seconds,
+/// unless it has stable machines.
 pub const DOWN_LONG: Duration = Duration::from_secs(60);
 /// The time until a node is forgotten after it left (first value) or died (second value), unless an actor needs it.
 pub const FORGOTTEN_AFTER: (Duration, Duration) = (Duration::from_secs(3600), Duration::from_secs(24 * 3600));

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use crate::actor::{Gate, Kind, KindError, Kinds, Observer, PolicyChoices, Resources};
+use crate::actor::{Gate, Kind, KindError, Kinds, Observer, PolicyDefaults, Resources};
 use crate::checkpoint::{CheckpointSettings, Cutting};
 use crate::clock::{BootClock, Clock};
 use crate::id::NodeId;
@@ -45,7 +45,7 @@ use crate::protocol::lease::PeerLease;
 use crate::protocol::upgrade::Software;
 use crate::raft::SnapshotSchedule;
 use crate::store::{Closable, RocksStore, Store, StoreError};
-use crate::task::Spawner;
+use crate::task::{PanicMonitor, Spawner};
 use crate::transport::{Network, Transport, TransportError};
 use crate::watch;
 
@@ -90,14 +90,16 @@ pub struct Builder {
     pub(super) data_dir: Option<PathBuf>,
     store: Option<Arc<dyn Store>>,
     pub(super) joining: JoinOptions,
-    labels: BTreeMap<String, String>,
+    pub(super) labels: BTreeMap<String, String>,
     software: Software,
     pub(super) savepoints: SavepointOptions,
     timing: Timing,
     max_voters: usize,
     pub(super) kinds: Vec<Kind>,
-    pub(super) job_progress: Option<ProviderFactory>,
-    defaults: PolicyChoices,
+    job_progress: ProviderFactory,
+    /// Receives each peer that is started, including those with a provisional name.
+    pub(super) on_begin: Arc<dyn Fn(Peer) + Send + Sync>,
+    pub(super) defaults: PolicyDefaults,
     resources: Resources,
     clock: Arc<dyn Clock>,
     observer: Option<Arc<dyn Observer>>,
@@ -113,7 +115,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    pub(crate) fn new(node: NodeId) -> Self {
+    pub(crate) fn new(node: NodeId, job_progress: ProviderFactory) -> Self {
         Self {
             node,
             identity: None,
@@ -135,8 +137,9 @@ impl Builder {
             timing: Timing::default(),
             max_voters: DEFAULT_MAX_VOTERS,
             kinds: vec![],
-            job_progress: None,
-            defaults: PolicyChoices::default(),
+            job_progress,
+            on_begin: Arc::new(drop),
+            defaults: PolicyDefaults::default(),
             resources: Resources::default(),
             clock: Arc::new(BootClock),
             observer: None,
@@ -199,7 +202,7 @@ impl Builder {
     }
 
     /// Sets the directory in which the peer stores the Raft log and checkpoints. This setting is required. The
-    /// directory is created if it does not exist.
+    /// directory is created if it does not exist. A relative path is resolved once, when the peer starts.
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(dir.into());
@@ -444,6 +447,10 @@ impl Builder {
     }
 
     fn begin(self) -> Result<Peer, StartError> {
+        PanicMonitor::new().run(|| self.assemble())
+    }
+
+    fn assemble(self) -> Result<Peer, StartError> {
         let (identity, identity_dir) = self.check()?;
         let mut kinds = Kinds::with_defaults(self.defaults);
         for kind in &self.kinds {
@@ -526,7 +533,7 @@ impl Builder {
                 unknown_since: Mutex::default(),
                 obstacle: Mutex::default(),
                 newest_report: Mutex::default(),
-                job_progress: self.job_progress.map(|create| create()),
+                job_progress: (self.job_progress)(),
                 session_watchers: ActorWatchers::default(),
                 dropped: Dropped::default(),
                 own_disk: Mutex::default(),
@@ -542,6 +549,7 @@ impl Builder {
                 last_thread: Mutex::default(),
             }
         });
+        shared.fail_on_panic();
         {
             let _inside = shared.own.control.runtime().enter();
             let server = Arc::new(RpcServer(Arc::downgrade(&shared)));
@@ -553,6 +561,7 @@ impl Builder {
         #[cfg(feature = "http")]
         shared.answer_http(http)?;
         shared.own.spawn(shared.checkpoints.clone().flush_saves(queue));
+        shared.own.spawn(shared.clone().watch_disk_space());
         shared.own.spawn(shared.clone().report_lease());
         shared.own.spawn(shared.clone().keep_identity(identity_dir));
         shared.own.spawn(shared.clone().look_up_contacts());
@@ -563,6 +572,7 @@ impl Builder {
         shared.own.spawn(end_dropped(shared.clone()));
         shared.own.spawn(adopt_unclaimed(shared.clone()));
         shared.own.spawn(shared.clone().enter());
+        (self.on_begin)(Peer { shared: shared.clone() });
         Ok(Peer { shared })
     }
 }

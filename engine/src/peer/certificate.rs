@@ -85,10 +85,10 @@ impl Shared {
                 let shown = found.path().display();
                 match taken {
                     Ok(true) => {
-                        tracing::info!(node = %self.own.node, dir = %shown, "switched to the new certificate")
+                        crate::info!(node = %self.own.node, dir = %shown, "switched to the new certificate")
                     }
                     Ok(false) => {}
-                    Err(why) => tracing::warn!(node = %self.own.node, dir = %shown, %why,
+                    Err(why) => crate::warn!(node = %self.own.node, dir = %shown, %why,
                         "cannot use the new certificate; keeping the old one"),
                 }
                 dir = Some(found);
@@ -108,7 +108,7 @@ impl Shared {
     fn renew_from_token(&self) {
         let renewal = self.identity.borrow().renewal(identity::now());
         if let Some(Err(why)) = renewal.map(|renewed| self.set_identity(renewed?)) {
-            tracing::warn!(node = %self.own.node, %why, "cannot renew the certificate from the token; retrying");
+            crate::warn!(node = %self.own.node, %why, "cannot renew the certificate from the token; retrying");
         }
     }
 
@@ -121,7 +121,7 @@ impl Shared {
         {
             *warned = Some(now);
             let (until, days) = (validity.until, end.saturating_sub(now) / DAY);
-            tracing::warn!(node = %self.own.node, %until, days,
+            crate::warn!(node = %self.own.node, %until, days,
                 "this peer's certificate expires soon: issue a new one");
         }
     }

@@ -10,20 +10,29 @@ use tokio::sync::oneshot;
 use crate::clock::millis;
 use crate::id::ActorId;
 use crate::limits::MAX_LINES_PER_LOOK;
+use crate::peer::blockers::BlockerLog;
+use crate::peer::own_process::cpu_meter::CpuMeter;
 use crate::peer::own_process::disk_health::DiskWatch;
+use crate::peer::own_process::waits::WaitCause;
 use crate::peer::shared::Shared;
 use crate::protocol::event::Event;
 use crate::protocol::state::State;
+use crate::report::BlockerKind;
 
 /// How often a task is started on the runtime of the actors, to see whether it runs.
 const ACTOR_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A runtime that has not run that task for this long counts as blocked.
 pub(super) const ACTORS_BLOCKED: Duration = Duration::from_secs(10);
+/// The problem that such a peer reports to the other members.
+pub(super) const RUNTIME_BLOCKED: &str = "runs no actors: all threads of its tokio runtime are blocked";
 
 impl Shared {
-    /// Keeps this peer's own problem up to date. Its lease says nothing about actors, which run on other threads.
+    /// Keeps this peer's own problem and waits up to date, and logs blockers. Its lease says nothing about actors,
+    /// which run on other threads.
     pub(super) async fn watch_actors(self: Arc<Self>) {
         let (mut probe, mut blocked) = (self.actors.spawn(async {}), Duration::ZERO);
+        let (lease_wait, runtime_wait) = (self.own.waits.track(), self.own.waits.track());
+        let (mut log, mut cpu) = (BlockerLog::default(), None);
         while self.own.pause(ACTOR_PROBE_INTERVAL).await {
             if probe.is_finished() {
                 (probe, blocked) = (self.actors.spawn(async {}), Duration::ZERO);
@@ -32,15 +41,32 @@ impl Shared {
                 blocked += ACTOR_PROBE_INTERVAL;
             }
             if blocked == ACTORS_BLOCKED {
-                tracing::warn!(node = %self.own.node, "all actor threads are blocked; no actor runs on this peer");
+                crate::warn!(node = %self.own.node, "all actor threads are blocked; no actor runs on this peer");
             }
             let problem = if blocked >= ACTORS_BLOCKED {
-                Some("runs no actors: all threads of its tokio runtime are blocked".to_owned())
+                Some(RUNTIME_BLOCKED.to_owned())
             } else {
                 self.fence_problem().or_else(|| self.restore_problem())
             };
             self.own.problems.set_own(problem, blocked);
+            cpu = (!blocked.is_zero()).then(|| cpu.unwrap_or_else(CpuMeter::start));
+            // Threads that compute are probably advancing.
+            if cpu.as_ref().is_some_and(|cpu| !cpu.is_busy()) {
+                runtime_wait.set_since(self.runtime_wait(), self.own.now() - blocked);
+            } else {
+                runtime_wait.set(None);
+            }
+            lease_wait.set(self.lease_wait());
+            self.log_blockers(&mut log);
         }
+    }
+
+    fn runtime_wait(&self) -> WaitCause {
+        WaitCause::new(
+            BlockerKind::Program,
+            "a thread of the program's tokio runtime: all of them are blocked, and use little CPU",
+            "If the program is deadlocked, restart it. Move blocking calls into `tokio::task::spawn_blocking`.",
+        )
     }
 
     /// Why this peer could not restore an actor that no other peer runs either.
@@ -79,18 +105,18 @@ impl Shared {
             self.fail(why);
             return false;
         }
-        self.disks.is_full.store(condition.is_full, Ordering::Relaxed);
+        self.disks.is_full.store(self.checkpoints.is_disk_full(&condition), Ordering::Relaxed);
         let hangs = disk.hangs(self.own.now(), self.own.timing.heartbeat, condition);
         if self.disks.hangs.swap(hangs, Ordering::Relaxed) == hangs {
             return !hangs;
         }
         if hangs {
             let silent_ms = millis(disk.silent);
-            tracing::warn!(node = %self.own.node, silent_ms,
+            crate::warn!(node = %self.own.node, silent_ms,
                 "the disk is not responding: this peer is giving up its lease");
             self.own.emit(Event::DiskHangs { silent_ms });
         } else {
-            tracing::info!(node = %self.own.node, "the disk is responding again");
+            crate::info!(node = %self.own.node, "the disk is responding again");
         }
         !hangs
     }

@@ -45,7 +45,8 @@ impl Builder {
         let listener = listen(addr).map_err(|e| {
             StartError::Config(format!("cannot listen on {addr} for HTTP: {e}; choose another address"))
         })?;
-        Ok(Some(HttpPort { listener, data_dir: self.data_dir.clone() }))
+        let data_dir = self.data_dir.as_ref().and_then(|dir| std::path::absolute(dir).ok());
+        Ok(Some(HttpPort { listener, data_dir }))
     }
 }
 

@@ -32,6 +32,9 @@ impl Shared {
                 self.note_members(&mut seen);
                 self.note_gone();
             }
+            if let Some(me) = self.own.incarnation() {
+                self.calls.dead_actors.note_events(&changes.events, index, me);
+            }
             for (at, event) in changes.events {
                 // What happened before this process came is no news to its user.
                 if self.own.incarnation().is_some_and(|mine| at >= mine.0) {
@@ -68,7 +71,7 @@ impl Shared {
         before.clone_from(&leader);
         // That there is none is known soon, or told by who looks whether there can be one.
         if let Some(leader) = &leader {
-            tracing::info!(node = %self.own.node, %leader, term = view.term, "leader changed");
+            crate::info!(node = %self.own.node, %leader, term = view.term, "leader changed");
         }
         self.own.emit(Event::LeaderChanged { leader, term: view.term });
     }

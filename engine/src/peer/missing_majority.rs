@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use crate::actor::GateState;
@@ -10,10 +11,12 @@ use crate::error::{CallError, Reason};
 use crate::id::{NodeId, RaftId};
 use crate::limits::{JOIN_DEADLINE, LOG_EVERY, MAX_OBSTACLE_BYTES};
 use crate::lock::lock;
+use crate::peer::own_process::Phase;
+use crate::peer::own_process::waits::WaitCause;
 use crate::peer::shared::Shared;
 use crate::peer::status::Status;
 use crate::raft::Consensus;
-use crate::report::{BRING_BACK, RecoveryPath};
+use crate::report::{BRING_BACK, BlockerKind, RecoveryPath};
 use crate::task::join_all;
 use crate::transport::Lane;
 use crate::wire::{Answer, Request};
@@ -51,6 +54,41 @@ impl Shared {
         let incompatible = self.joining.incompatible_contact(self.own.now());
         let fenced = || self.fence_obstacle();
         incompatible.or_else(|| lock(&self.obstacle).clone()).or_else(fenced).filter(|_| !self.gate.is_open())
+    }
+
+    /// Why this member has no lease. The fence of savepoints reports its own wait.
+    pub(super) fn lease_wait(&self) -> Option<WaitCause> {
+        let is_member = *self.own.phase.borrow() == Phase::Member;
+        if !is_member || self.gate.state() != GateState::Shut || self.fence_problem().is_some() {
+            return None;
+        }
+        let node = &self.own.node;
+        if self.disks.hangs.load(Ordering::Relaxed) {
+            let awaited = format!("the disk of {node} to respond");
+            return Some(WaitCause::new(
+                BlockerKind::Disk,
+                awaited,
+                "Repair the disk, or replace the machine.",
+            ));
+        }
+        let (awaited, advice) = match self.obstacle() {
+            Some(why) if why.contains(BRING_BACK) => {
+                let recovery = RecoveryPath::of(self.savepoint_report().as_ref()).without_majority();
+                let advice = format!(
+                    "Restart the missing machines, or repair the network to them. {recovery} If the machines have \
+                     exited with a job's result, stop this process."
+                );
+                (format!("a majority of the voters: {why}"), advice)
+            }
+            why => (
+                format!("a lease: {}", why.as_deref().unwrap_or("no leader grants one")),
+                format!(
+                    "Check that most voters are running, that they and {node} can reach each other, and that no \
+                     machine is overloaded."
+                ),
+            ),
+        };
+        Some(WaitCause::new(BlockerKind::Majority, awaited, advice))
     }
 
     fn fence_obstacle(&self) -> Option<String> {
@@ -98,7 +136,7 @@ impl Shared {
                 && let Some(why) = why
             {
                 let advice = RecoveryPath::of(self.savepoint_report().as_ref()).without_majority();
-                tracing::warn!(node = %self.own.node, %why, %advice, "the cluster has no majority of voters");
+                crate::warn!(node = %self.own.node, %why, %advice, "the cluster has no majority of voters");
             }
         }
     }

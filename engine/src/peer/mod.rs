@@ -24,13 +24,16 @@
 //! - `checkpoint_cluster`: what checkpoints see of their peer; `job_host`: what the job layer sees
 
 mod access;
+mod actor_blockers;
 mod ask_all;
+mod blockers;
 mod builder;
 mod calls;
 mod certificate;
 mod checkpoint_cluster;
 mod detached_operation;
 mod directory;
+mod disk_space;
 #[cfg(test)]
 pub(crate) mod golden;
 mod handle;

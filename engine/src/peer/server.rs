@@ -9,7 +9,7 @@ use crate::actor::{Refused as NotTaken, WireReply};
 use crate::call_head::CallHead;
 use crate::error::{CallError, Reason};
 use crate::id::{ActorId, Incarnation, NodeId};
-use crate::limits::{MAX_BATCH_ITEMS, MAX_REPAIRS_PER_ORDER};
+use crate::limits::{HUNG_DISK, MAX_BATCH_ITEMS, MAX_REPAIRS_PER_ORDER};
 use crate::peer::access::ClientPort;
 use crate::peer::rpc::client::halves;
 use crate::peer::shared::Shared;
@@ -26,10 +26,7 @@ pub(crate) struct RpcServer(pub(crate) Weak<Shared>);
 impl RequestHandler for RpcServer {
     fn on_hello(&self, hello: &Hello) -> Result<(), Refusal> {
         let Some(shared) = self.0.upgrade() else { return Err(Refusal::Overloaded) };
-        let ours = shared.own.state(|s| s.cluster.as_ref().map(|(id, _)| *id)).flatten();
-        if let (Some(ours), Some(theirs)) = (ours, hello.cluster_id)
-            && ours != theirs
-        {
+        if is_of_other_cluster(&shared, hello) {
             return Err(Refusal::WrongCluster);
         }
         if let Some(theirs) = hello.incarnation
@@ -38,7 +35,7 @@ impl RequestHandler for RpcServer {
             return Err(Refusal::Retired { by });
         }
         if hello.cluster_id.is_some() {
-            shared.note_cluster();
+            shared.note_cluster(hello.incarnation.is_some());
         }
         if let Some(disk) = hello.raft_id {
             shared.rpc.address_hints.learn(&hello.node_id, disk, hello.listen);
@@ -46,10 +43,20 @@ impl RequestHandler for RpcServer {
         Ok(())
     }
 
+    fn is_cluster_tentative(&self) -> bool {
+        self.0.upgrade().is_none_or(|shared| shared.has_unclaimed_seat())
+    }
+
     fn on_request(&self, from: &Arc<Remote>, lane: Lane, body: Bytes, reply: Reply) {
         let Some(shared) = self.0.upgrade() else { return };
         match lane {
             Lane::Call | Lane::Heavy => shared.on_call(from, lane, &body, reply),
+            // The connection may date from before this process signed another charter, with the same Raft ids.
+            Lane::Control
+                if from.hello.incarnation.is_none() && is_of_other_cluster(&shared, &from.hello) =>
+            {
+                reply.refuse(&Refusal::WrongCluster);
+            }
             Lane::Control => match decode::<Request>(&body) {
                 Ok(request) if may_send(&shared, from, &request) => {
                     let from = from.clone();
@@ -68,7 +75,7 @@ impl RequestHandler for RpcServer {
         let from = from.clone();
         shared.clone().own.spawn(async move {
             if let Err(e) = shared.serve_stream(&from, header, stream).await {
-                tracing::debug!(from = %from.hello.node_id, %e, "a stream ended early");
+                crate::debug!(from = %from.hello.node_id, %e, "a stream ended early");
             }
         });
     }
@@ -80,13 +87,18 @@ impl RequestHandler for RpcServer {
     }
 }
 
+fn is_of_other_cluster(shared: &Shared, hello: &Hello) -> bool {
+    let ours = shared.own.state(|s| s.cluster.as_ref().map(|(id, _)| *id)).flatten();
+    ours.zip(hello.cluster_id).is_some_and(|(ours, theirs)| ours != theirs)
+}
+
 /// An unadmitted process may ask to join; and if it runs a member's disk, its vote may be needed.
 fn may_send(shared: &Shared, from: &Remote, request: &Request) -> bool {
     match request {
         Request::Join(join) | Request::JoinUnnamed(join, _) => {
             join.forwarded || join.node == from.hello.node_id
         }
-        Request::Hints | Request::Pledge(_) => true,
+        Request::Hints | Request::Pledge(_) | Request::Founder(_) => true,
         _ if from.hello.incarnation.is_some() => true,
         Request::Raft { .. } | Request::Probe(_) => runs_members_disk(shared, from),
         _ => false,
@@ -94,7 +106,9 @@ fn may_send(shared: &Shared, from: &Remote, request: &Request) -> bool {
 }
 
 fn runs_members_disk(shared: &Shared, from: &Remote) -> bool {
-    from.hello.raft_id.is_some() && from.hello.raft_id == shared.own.disk_of(&from.hello.node_id)
+    from.hello.raft_id.is_some()
+        && from.hello.raft_id == shared.own.disk_of(&from.hello.node_id)
+        && !is_of_other_cluster(shared, &from.hello)
 }
 
 impl Shared {
@@ -103,6 +117,7 @@ impl Shared {
             Request::Join(join) => Answer::Join(self.on_join(join, None).await),
             Request::JoinUnnamed(join, request) => Answer::Join(self.on_join(join, Some(request)).await),
             Request::Pledge(ballot) => Answer::Pledge(self.on_pledge(ballot)),
+            Request::Founder(request) => Answer::Founder(self.on_founder_request(request)),
             Request::Finalize => self.on_finalize().await,
             Request::Hints => Answer::Hints(self.hints()),
             Request::Relay { to, request } => self.relay(from, to, request).await,
@@ -195,7 +210,9 @@ impl Shared {
         let Some(dest) = self.rpc.dest_of(&to) else { return Answer::Refused("no such member".into()) };
         let patience = match &*request {
             Request::Propose(_) | Request::ReadIndex => self.own.timing.lease * 2,
-            Request::Repair(orders) => self.own.timing.store + RepairOrder::transfer_time(orders),
+            Request::Repair(orders) => {
+                self.own.timing.store.max(HUNG_DISK * 2) + RepairOrder::transfer_time(orders)
+            }
             _ => self.own.timing.heartbeat * 2,
         };
         let relayed = Request::Relayed { from: from.hello.node_id.clone(), incarnation, request };
@@ -299,6 +316,9 @@ impl Shared {
                 let (sink, source) = halves(stream.beside(Lane::Control));
                 consensus.serve_stream(&header, sink, source).await
             }
+            StreamHeader::Forward { to, header } if member => {
+                self.rpc.forward_stream(to, header, stream).await
+            }
             StreamHeader::PutCopies if member => self.checkpoints.serve_put(stream).await,
             StreamHeader::GetCopy(key) if member => self.checkpoints.serve_get(&key, stream).await,
             _ => Err(std::io::Error::other("the sender has not been admitted")),
@@ -314,6 +334,11 @@ impl Shared {
             Ok(CallFrame::Call(call)) => call,
             Ok(CallFrame::Rare(Rare::Parcels(batch))) => return self.calls.on_reliable_batch(batch, reply),
             Ok(CallFrame::Rare(Rare::Late(late))) => return self.calls.on_late_call(&late, reply),
+            // This process may have been frozen, while later calls of the sender have taken another route.
+            Ok(CallFrame::Rare(Rare::Forward(_))) if !self.gate.is_open() => {
+                return reply.refuse(&Refusal::Overloaded);
+            }
+            Ok(CallFrame::Rare(Rare::Forward(request))) => return self.rpc.forward_request(request, reply),
             Ok(CallFrame::Rare(Rare::Copy(key))) => {
                 let shared = self.clone();
                 return self.own.spawn(async move {

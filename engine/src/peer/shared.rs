@@ -3,6 +3,7 @@
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -92,7 +93,7 @@ pub(crate) struct Shared {
     pub(crate) obstacle: Mutex<Option<String>>,
     /// Who asks meanwhile waits for it, instead of walking through the directory as well.
     pub(crate) newest_report: Mutex<Option<CachedReport>>,
-    pub(crate) job_progress: Option<Box<dyn ProgressProvider>>,
+    pub(crate) job_progress: Box<dyn ProgressProvider>,
     /// Clients here whose sessions may be closed, or taken over.
     pub(crate) session_watchers: ActorWatchers<u64>,
     /// Sessions that were dropped here.
@@ -158,7 +159,7 @@ impl Shared {
         self.gate.retire();
         lock(&self.lease).step(PeerInput::Retired);
         if self.end_as(Phase::Retired { by }) {
-            tracing::error!(node = %self.own.node, by = by.0,
+            crate::error!(node = %self.own.node, by = by.0,
                 "retired: a newer process took over this node id; this process has stopped its actors and \
                  must be shut down");
             self.hosting.host.stop_all();
@@ -170,6 +171,8 @@ impl Shared {
     pub(super) fn on_refusal(&self, refusal: &Refusal) {
         match refusal {
             Refusal::Retired { by } => self.retire(*by),
+            // One of the two may have signed a charter that failed.
+            Refusal::WrongCluster if self.has_unclaimed_seat() => {}
             Refusal::WrongCluster if self.own.admission().is_none() && !self.may_meet_other_generations() => {
                 self.fail("a contact belongs to another cluster; check the contacts and the data directory");
             }
@@ -193,9 +196,20 @@ impl Shared {
     pub(crate) fn fail(&self, why: impl std::fmt::Display) {
         self.revoke_lease();
         if self.end_as(Phase::Failed(why.to_string())) {
-            tracing::error!(node = %self.own.node, %why, "this peer cannot continue");
+            crate::error!(node = %self.own.node, %why, "this peer cannot continue");
             self.own.emit(Event::Failed { why: why.to_string() });
         }
+    }
+
+    /// Makes a panic in any task of this peer fail it.
+    pub(super) fn fail_on_panic(self: &Arc<Self>) {
+        let shared = Arc::downgrade(self);
+        self.own.control.panics().on_panic(move |why| {
+            let Some(shared) = shared.upgrade() else { return };
+            shared.fail(why);
+            // A leader that has lost one of its tasks must not stay in office.
+            shared.clone().spawn_to_the_end(async move { shared.stop_consensus().await });
+        });
     }
 
     /// Ends this peer, and waits until its threads, its port and its directory are free: others may have handles to it
@@ -216,8 +230,13 @@ impl Shared {
             let shared = self.clone();
             // What has to end lives on the control runtime; the caller may be on any.
             self.spawn_to_the_end(async move {
-                shared.cease().await;
+                // Callers wait for the release, even if an earlier panic has left a part unusable.
+                let ceased = AssertUnwindSafe(shared.cease()).catch_unwind().await;
+                if ceased.is_err() {
+                    shared.own.stop.send_replace(true);
+                }
                 shared.release();
+                ceased.unwrap_or_else(|panic| resume_unwind(panic));
             });
         }
     }
@@ -242,14 +261,15 @@ impl Shared {
                 runtime.shutdown_timeout(SHUTDOWN_LINGER);
             }
             let (disk, (closing, closed)) = (shared.disk.clone(), std::sync::mpsc::channel::<Infallible>());
-            let closes = thread::spawn(move || {
+            let closes = thread::Builder::new().spawn(move || {
                 disk.close();
                 drop(closing);
             });
             // A disk that hangs keeps what it has.
             if closed.recv_timeout(HUNG_DISK) == Err(RecvTimeoutError::Disconnected) {
-                let _ = closes.join();
+                drop(closes.map(thread::JoinHandle::join));
             }
+            crate::log::flush();
             shared.say_released();
         };
         // Whoever is told that it has ended waits for this.
@@ -257,7 +277,7 @@ impl Shared {
         match thread::Builder::new().name(format!("standin-{}", self.own.node)).spawn(end) {
             Ok(thread) => *last = Some(thread),
             Err(e) => {
-                tracing::debug!(node = %self.own.node, %e, "cannot start a thread to shut this peer down");
+                crate::debug!(node = %self.own.node, %e, "cannot start a thread to shut this peer down");
                 if let Some(runtime) = lock(&self.runtime).take() {
                     self.own.time.end();
                     runtime.shutdown_background();

@@ -18,6 +18,7 @@ use crate::protocol::actor_table::{ActorTable, PackedEntry};
 use crate::protocol::copy_rules::{self, CopyRules};
 use crate::protocol::state::{Standing, State};
 use crate::report::PhaseStatus;
+use crate::text::escape;
 
 impl From<Phase> for PhaseStatus {
     fn from(phase: Phase) -> Self {
@@ -136,7 +137,7 @@ pub enum WaitError {
     OwnHandler(ActorId),
     /// This peer has left, but the latest changes of some actors could not be saved, or could not be saved in time.
     /// Those actors resume from their previous checkpoints.
-    #[error("this peer has left, but the latest changes of {} are lost: {why}", names(.actors))]
+    #[error("this peer has left, but the latest changes of {} are lost: {}", escape(&names(.actors)), escape(.why))]
     Undone {
         /// The actors whose changes were lost.
         actors: Vec<ActorId>,
@@ -278,6 +279,8 @@ fn note_members(status: &mut Status, state: &State, view: &crate::raft::View) {
     status.members = state
         .members
         .iter()
+        // Programs count the members to learn how many machines have joined.
+        .filter(|(_, m)| !m.is_unclaimed_seat())
         .map(|(node, m)| {
             let member = MemberStatus {
                 incarnation: m.incarnation,

@@ -31,6 +31,7 @@ pub(super) fn control_threads(node: &NodeId) -> std::io::Result<Runtime> {
         .worker_threads((cores / 2).clamp(1, MAX_CONTROL_THREADS))
         .max_blocking_threads(MAX_APART_THREADS)
         .thread_name(format!("standin-{node}"))
+        .on_thread_start(crate::log::mark_library_thread)
         .enable_all()
         .build()
 }

@@ -117,7 +117,7 @@ impl Shared {
                 return Answer::Refused(refusal(&plan));
             }
             let Some(command) = plan.next else { return Answer::Ordered };
-            tracing::info!(node = %self.own.node, step = %command, "finalizing an upgrade");
+            crate::info!(node = %self.own.node, step = %command, "finalizing an upgrade");
             if consensus.propose(command).await.is_err() {
                 return Answer::Unknown;
             }

@@ -180,7 +180,7 @@ impl State {
         }
         self.offer_declined(at, changes);
         changes.events.push(match old {
-            Some(m) if m.standing != Standing::Left => {
+            Some(m) if m.standing != Standing::Left && !m.is_unclaimed_seat() => {
                 let fresh_disk = m.raft_id != raft_id;
                 Event::PeerReplaced { node, old: m.incarnation, new: incarnation, fresh_disk, silent_ms }
             }

@@ -138,7 +138,7 @@ impl State {
     }
 
     /// Those of some nodes on whose disks is all that is left of an actor.
-    fn with_only_copy(&self, nodes: &VecMap<NodeId, RaftId>) -> BTreeSet<NodeId> {
+    pub(crate) fn with_only_copy(&self, nodes: &VecMap<NodeId, RaftId>) -> BTreeSet<NodeId> {
         let names: VecMap<RaftId, &NodeId> = nodes.iter().map(|(node, disk)| (*disk, node)).collect_map();
         let mut found = BTreeSet::new();
         let disks = Holders::of(names.keys().copied());

@@ -244,7 +244,7 @@ impl State {
     }
 
     /// What a node runs, or ran when it left.
-    fn left_at<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = PackedEntry<'a>> {
+    pub(crate) fn left_at<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = PackedEntry<'a>> {
         let host = self.members.get(node).map(|m| m.incarnation);
         let actors = host.into_iter().flat_map(|host| self.placed_at(host, node));
         actors.filter(|a| !a.is_unborn())

@@ -92,7 +92,7 @@ pub enum ClaimInput {
     Won { generation: u64, longest_lease: Duration },
     /// A leader has answered its request to join.
     LeaderAnswered,
-    /// The store did not answer.
+    /// The store did not answer, or rejects writes.
     Failed,
 }
 
@@ -127,6 +127,11 @@ pub struct Claimant {
 impl Claimant {
     pub fn new(recover_after: Option<Duration>) -> Self {
         Self { recover_after, seen: None, silent_for: Duration::ZERO, read_at: None, won: None }
+    }
+
+    /// Whether this reading would count towards a claim.
+    pub(crate) fn is_silence(&self, generation: u64, sign_of_life: u64) -> bool {
+        self.recover_after.is_some() && self.seen == Some((generation, sign_of_life))
     }
 
     /// `now` is the time at which the input has arrived.

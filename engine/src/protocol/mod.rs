@@ -7,6 +7,7 @@ pub mod actor_table;
 pub mod actor_watch;
 pub mod apply;
 pub mod apply_times;
+pub(crate) mod charter;
 mod client_sessions;
 pub mod command;
 pub mod constants;

@@ -3,6 +3,7 @@
 //! The leader makes this choice and then admits the process under the chosen id, like any other process. The choice is
 //! therefore a matter of placement only: the lease rules ensure that an id never has two owners.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::id::NodeId;
 use crate::protocol::state::{Member, Standing};
 
 /// How long a process waits at most for a member that is leaving. This covers a spot notice of two minutes.
-const MAX_WAIT: Duration = Duration::from_secs(180);
+pub(crate) const MAX_NAME_WAIT: Duration = Duration::from_secs(180);
 
 /// What the leader knows about the process that has a node id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,8 +33,12 @@ pub struct NameHolder {
     pub node: NodeId,
     pub member: Member,
     pub tenure: Tenure,
-    /// Whether it is the home of any actor.
+    /// Whether it is the home or the host of any actor.
     pub has_actors: bool,
+    /// Whether any of those actors has not moved to another member.
+    pub keeps_actors: bool,
+    /// How long it has been down or has left; zero if it is up.
+    pub absence: Duration,
 }
 
 /// A process that asks for a node id.
@@ -60,7 +65,7 @@ pub fn choose_name(applicant: &Applicant<'_>, holders: &[NameHolder], lease: Dur
     }
     let vacant = holders.iter().filter(|holder| holder.tenure == Tenure::Vacant);
     let best = vacant.max_by_key(|holder| suitability(applicant, holder));
-    if let Some(best) = best.filter(|best| best.has_actors) {
+    if let Some(best) = best.filter(|best| best.keeps_actors) {
         return Some(best.node.clone());
     }
     if holders.iter().all(|holder| holder.member.standing == Standing::Left) {
@@ -70,7 +75,7 @@ pub fn choose_name(applicant: &Applicant<'_>, holders: &[NameHolder], lease: Dur
     let dead = best.filter(|best| best.member.standing != Standing::Left);
     let is_worth_waiting_for = |holder: &NameHolder| match holder.tenure {
         Tenure::Silent => holder.has_actors || dead.is_none(),
-        Tenure::Departing => holder.has_actors,
+        Tenure::Departing => holder.has_actors && !best.is_some_and(|best| best.has_actors),
         Tenure::Active | Tenure::Vacant => false,
     };
     // A replacement can start before the leader has noticed anything wrong with the machine that it replaces.
@@ -80,30 +85,35 @@ pub fn choose_name(applicant: &Applicant<'_>, holders: &[NameHolder], lease: Dur
         None => Duration::ZERO,
     };
     if applicant.waited < least_wait
-        || (applicant.waited < MAX_WAIT && holders.iter().any(is_worth_waiting_for))
+        || (applicant.waited < MAX_NAME_WAIT && holders.iter().any(is_worth_waiting_for))
     {
         return None;
     }
     best.map(|best| best.node.clone()).or_else(|| new_name(holders))
 }
 
-/// Ranks the vacant ids. Actors that wait for their home come first.
+/// Ranks the vacant ids. Actors that wait come first. Among equals, a process replaces the latest loss.
 fn suitability(applicant: &Applicant<'_>, holder: &NameHolder) -> impl Ord + use<> {
     let member = &holder.member;
     (
+        holder.keeps_actors,
         holder.has_actors,
         member.standing != Standing::Left,
         member.addr == applicant.addr,
         member.zone() == applicant.labels.get("zone").map(String::as_str),
         member.labels == *applicant.labels,
+        Reverse(holder.absence),
     )
 }
 
 /// The first of `node-1`, `node-2` and so on that no member has.
 pub fn new_name(holders: &[NameHolder]) -> Option<NodeId> {
-    let is_taken =
-        |name: &String| holders.iter().any(|holder| holder.node.as_str().eq_ignore_ascii_case(name));
-    let name = (1..=holders.len() + 1).map(|n| format!("node-{n}")).find(|name| !is_taken(name))?;
+    first_free_name(holders.iter().map(|holder| &holder.node))
+}
+
+pub(crate) fn first_free_name<'a>(taken: impl Iterator<Item = &'a NodeId> + Clone) -> Option<NodeId> {
+    let is_taken = |name: &String| taken.clone().any(|node| node.as_str().eq_ignore_ascii_case(name));
+    let name = (1..=taken.clone().count() + 1).map(|n| format!("node-{n}")).find(|name| !is_taken(name))?;
     NodeId::new(name).ok()
 }
 
@@ -131,6 +141,8 @@ mod tests {
             },
             tenure,
             has_actors,
+            keeps_actors: has_actors,
+            absence: Duration::ZERO,
         };
         (1..).zip(all).map(holder).collect()
     }
@@ -151,6 +163,18 @@ mod tests {
         assert_eq!(choice(&all, 0), "node-1");
         all[0].tenure = Active;
         assert_eq!(choice(&all, 0), "node-2");
+    }
+
+    #[test]
+    fn an_older_vacancy_does_not_distract_from_the_machine_that_has_just_died() {
+        let mut all = holders(&[(Active, true), (Silent, true), (Vacant, true)]);
+        all[2].keeps_actors = false;
+        all[2].absence = LEASE * 100;
+        assert_eq!(choice(&all, 900), "wait");
+        all[1].tenure = Vacant;
+        assert_eq!(choice(&all, 900), "node-2");
+        all[1].keeps_actors = false;
+        assert_eq!(choice(&all, 900), "node-2");
     }
 
     #[test]

@@ -56,6 +56,8 @@ impl State {
         let incarnation = own.incarnation;
         for member in self.members.values_mut() {
             member.addr = NO_ADDRESS;
+            // A process that was still joining asks again, and must not get its admission to the old generation.
+            member.nonce = 0;
             member.labels.insert(SETTINGS_LABEL.to_owned(), origin.settings.clone());
             if member.standing == Standing::Up {
                 member.standing = Standing::Down;

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::collections::{CollectMap, VecMap};
 use crate::extension::extension;
@@ -23,6 +24,9 @@ pub(crate) const STORE: RaftId = RaftId(u64::MAX);
 
 /// The end of the reason for which attempts fail shortly after a recovery.
 pub(crate) const NOT_DOWNLOADED: &str = "has not been downloaded from the last savepoint yet";
+
+/// The end of the reason for which attempts fail while an actor is lost.
+pub(crate) const ACTOR_LOST: &str = "is lost; restore a savepoint, or stop that actor";
 
 extension! {
     /// The part of the replicated state that concerns savepoints.
@@ -88,7 +92,7 @@ impl SavepointCut {
                 }
                 None if copies == 0 => {}
                 None if line.lost() => {
-                    return Err(format!("{} is lost; restore a savepoint, or stop that actor", line.id()));
+                    return Err(format!("{} {ACTOR_LOST}", line.id()));
                 }
                 None => return Err(format!("all members that have a copy of {} are down", line.id())),
             }
@@ -97,14 +101,36 @@ impl SavepointCut {
     }
 }
 
+/// The `recover-after` in a value of [`SETTINGS_LABEL`], for a message.
+pub(crate) fn describe_recovery(settings: &str) -> String {
+    let ms = settings.split_once('/').and_then(|(_, ms)| ms.parse().ok());
+    format!(
+        "`recover-after` = {}",
+        ms.map_or("never".to_owned(), |ms| format!("{:?}", Duration::from_millis(ms)))
+    )
+}
+
+/// How a member's value of [`SETTINGS_LABEL`] differs from the expected one.
+fn describe_difference(declared: Option<&String>, expected: &str) -> String {
+    match declared {
+        None => "no `savepoints`".to_owned(),
+        Some(declared) if declared.split('/').next() != expected.split('/').next() => {
+            "another location".to_owned()
+        }
+        Some(declared) => format!("{}, not {}", describe_recovery(declared), describe_recovery(expected)),
+    }
+}
+
 impl State {
     /// Why this cluster takes no savepoints with these settings.
     pub(crate) fn savepoint_obstacle(&self, settings: &str) -> Option<String> {
         let mut staying = self.members.iter().filter(|(_, m)| m.standing != Standing::Left);
         let other = staying.find(|(_, m)| m.labels.get(SETTINGS_LABEL).is_none_or(|own| own != settings));
-        if let Some((node, _)) = other {
+        if let Some((node, member)) = other {
+            let difference = describe_difference(member.labels.get(SETTINGS_LABEL), settings);
             return Some(format!(
-                "{node} does not have the same `savepoints` and `recover-after`: restart it with them, or forget it"
+                "{node} does not have the same `savepoints` and `recover-after` (it has {difference}): restart it \
+                 with them, or forget it"
             ));
         }
         (self.extension.level < Level::SAVEPOINTS).then(|| {

@@ -242,6 +242,18 @@ fn an_unnamed_founder_takes_the_name_of_a_member_with_actors() {
 }
 
 #[test]
+fn a_process_that_the_saved_cluster_had_admitted_gets_a_new_incarnation() {
+    let mut state = cluster(&[]);
+    let Member { nonce, addr, kinds, labels, .. } = state.members.get(&node("b")).unwrap().clone();
+    let replaces = Some(restore(&mut state, "b", true));
+    let raft_id = Some(RaftId(BASE));
+    let admit =
+        Admit { node: node("b"), addr, raft_id, nonce, kinds, labels, replaces, term: 1, silent_ms: 0 };
+    apply(&mut state, 1, &Command::Admit(admit));
+    assert_eq!(state.members.get(&node("b")).unwrap().incarnation, Incarnation(BASE + 1));
+}
+
+#[test]
 fn the_store_holds_checkpoints_until_the_next_savepoint_is_complete() {
     let mut state = cluster(&[("fetched", saved(&[2])), ("never fetched", saved_with(0, STORED, &[2]))]);
     let replaces = Some(restore(&mut state, "b", true));

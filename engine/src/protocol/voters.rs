@@ -23,14 +23,30 @@
 //!    stable members a majority.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::canary::{Mistake, made};
 use crate::collections::{CollectMap, VecMap};
 use crate::id::{NodeId, RaftId};
+use crate::limits::DOWN_LONG;
 use crate::protocol::quorum_probe::Voters;
+use crate::protocol::state::State;
 
 /// The smallest number of voters that tolerates the loss of one.
 pub(crate) const FAULT_TOLERANT_VOTERS: usize = 3;
+
+/// A job's machine that has been down for this long is presumed lost.
+const JOB_DOWN_LONG: Duration = Duration::from_secs(5);
+
+/// After how long a member that is down counts as [`VoterHealth::DownLong`].
+///
+/// The machines of a job tend to be lost permanently and in series, so the voters must shrink before the next loss.
+/// Stable members are expected to return. With fewer than three members up, as during a restart of all machines, haste
+/// would gain no fault tolerance and could leave a single voter.
+pub(crate) fn down_long_after(state: &State) -> Duration {
+    let workers = state.living().filter(|(_, member)| member.kinds.contains("standin.scheduler")).count();
+    if workers >= FAULT_TOLERANT_VOTERS && !state.has_stable_member() { JOB_DOWN_LONG } else { DOWN_LONG }
+}
 
 /// How a member is, as far as votes are concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -190,7 +190,7 @@ impl Consensus {
 
     /// Founds a group of one, unless that was done before. For the bootstrap peer's disk only.
     pub(crate) async fn found(&self) -> Result<(), ConsensusError> {
-        if self.0.raft.is_initialized().await.map_err(|e| ConsensusError::Raft(e.to_string()))? {
+        if quietly(self.0.raft.is_initialized()).await.map_err(|e| ConsensusError::Raft(e.to_string()))? {
             return Ok(());
         }
         let me: BTreeMap<_, _> = [(*self.0.raft.node_id(), EmptyNode::new())].collect_map();
@@ -295,7 +295,7 @@ impl Consensus {
         ) {
             return self.0.batcher.write(command).await;
         }
-        match self.0.raft.client_write(command).await {
+        match quietly(self.0.raft.client_write(command)).await {
             Ok(written) => Ok((written.log_id.index, written.data)),
             Err(RaftError::APIError(e)) => Err(refused(&e)),
             Err(RaftError::Fatal(e)) => Err(ProposeError::Stopped(e.to_string())),

@@ -13,6 +13,7 @@ use crate::lock::lock;
 use crate::raft::admissions::Admissions;
 use crate::raft::codec::{decode, encode};
 use crate::raft::entry_cache::EntryCache;
+use crate::raft::log_filter::store_callback;
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::types::{LogEntry, LogId, TypeConfig, Vote};
 use crate::store::{Slot, Store, durably};
@@ -244,7 +245,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             callback.io_completed(Ok(()));
             return Ok(());
         }
-        self.store.log_append(encoded, Box::new(move |result| callback.io_completed(result)));
+        self.store.log_append(encoded, store_callback(move |result| callback.io_completed(result)));
         Ok(())
     }
 

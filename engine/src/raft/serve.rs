@@ -65,7 +65,7 @@ impl Consensus {
         let requests = stream::unfold(source, |mut source| async move {
             let frame = source.recv().await.ok().flatten()?;
             let request: AppendEntriesRequest<TypeConfig> =
-                decode(&frame).inspect_err(|e| tracing::info!(%e, "cannot decode log entries")).ok()?;
+                decode(&frame).inspect_err(|e| crate::info!(%e, "cannot decode log entries")).ok()?;
             Some((guarded(request), source))
         });
         let mut replies = std::pin::pin!(self.raft().stream_append(requests));

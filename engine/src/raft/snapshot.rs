@@ -1,6 +1,7 @@
 //! Snapshots: the state as one piece of bytes, taken of a view of it, written to the disk, and taken over from others.
 
 use openraft::storage::RaftSnapshotBuilder;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
 
@@ -81,14 +82,16 @@ impl SnapshotSlot {
     }
 }
 
-/// Starts a log from a state. Its first index is the id of the founder's disk, which is the only voter.
+/// Starts a log from a state. The first entry follows `index`.
 pub(crate) async fn write_first_snapshot(
     store: Arc<dyn Store>,
     state: &State,
-    founder: RaftId,
+    index: u64,
+    voters: &BTreeSet<RaftId>,
 ) -> io::Result<()> {
-    let last_log_id = Some(LogId { leader_id: 0.into(), index: founder.0 });
-    let membership = openraft::Membership::new_with_defaults(vec![[founder.0].into()], []);
+    let last_log_id = Some(LogId { leader_id: 0.into(), index });
+    let membership =
+        openraft::Membership::new_with_defaults(vec![voters.iter().map(|id| id.0).collect()], []);
     let meta = SnapshotMeta { last_log_id, last_membership: StoredMembership::new(last_log_id, membership) };
     SnapshotSlot::new(store, None).write(&meta, encode_state(state).await?).await
 }

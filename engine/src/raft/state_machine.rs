@@ -479,7 +479,7 @@ impl RaftStateMachine<TypeConfig> for RaftMachine {
             .note(Changes { members: true, thinned: true, actors, ..Changes::default() }, index)
             .await;
         self.applied.announce(index, true);
-        tracing::debug!(index, "installed a snapshot from the leader");
+        crate::debug!(index, "installed a snapshot from the leader");
         Ok(())
     }
 

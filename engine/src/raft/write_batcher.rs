@@ -9,6 +9,7 @@ use crate::limits::{GATHER_WRITES, MAX_BATCH_ITEMS, MAX_GATHERED_WRITES};
 use crate::protocol::command::{Command, Response};
 use crate::protocol::proposal::Proposal;
 use crate::raft::consensus::{ProposeError, refused};
+use crate::raft::log_filter::quietly;
 use crate::raft::types::Raft;
 
 pub(super) type ProposalResult = Result<(u64, Response), ProposeError>;
@@ -55,7 +56,7 @@ async fn run(raft: Raft, mut queue: mpsc::Receiver<WaitingProposal>) {
         // Few that carry much wait for others as long as they may: there is no telling how many there are.
         crowd = batch.len().max(CROWD);
         let under_way = gather.leave(batch.iter().map(|(command, _)| load(command)).sum());
-        crate::task::spawn(write(raft.clone(), batch, under_way));
+        crate::task::spawn(quietly(write(raft.clone(), batch, under_way)));
     }
 }
 

@@ -11,15 +11,26 @@ const DAY: u64 = 24 * 3600;
 const MOST_NAMES: usize = 4;
 
 impl Report {
-    /// Returns a short summary for operators: which machines must not fail now and why, followed by any other problems.
+    /// Returns a short summary for operators: the [blockers](Report::blockers), which machines must not fail now and
+    /// why, and any other problems.
     ///
     /// ```text
     /// worker-2 must not die now: 3 actors have their only copy there. Any other machine may.
     /// ```
     pub fn headline(&self) -> String {
+        let blocked = self.blockers.iter().map(|blocker| format!("Blocked ({}): {blocker}", blocker.kind));
+        let rest = self.sentences().into_iter().filter(|sentence| !self.is_in_blocker(sentence));
+        Vec::from_iter(blocked.chain(rest)).join(" ")
+    }
+
+    fn is_in_blocker(&self, text: &str) -> bool {
+        self.blockers.iter().any(|blocker| blocker.awaited.contains(text) || blocker.advice.contains(text))
+    }
+
+    fn sentences(&self) -> Vec<String> {
         if let Some(why) = self.is_outside() {
             let advice = self.majority_advice().filter(|_| self.phase == PhaseStatus::Joining);
-            return advice.map_or_else(|| why.clone(), |advice| format!("{why} {advice}"));
+            return [why].into_iter().chain(advice).collect();
         }
         let mut said = vec![];
         if self.holds_lease {
@@ -36,7 +47,7 @@ impl Report {
         said.extend(self.trouble());
         said.extend(self.problems());
         said.extend(self.savepoint_problem());
-        said.join(" ")
+        said
     }
 
     fn recovery(&self) -> RecoveryPath {
@@ -63,7 +74,8 @@ impl Report {
 
     /// The obstacle, as the end of a sentence.
     fn cause(&self) -> String {
-        self.obstacle.as_ref().map_or_else(String::new, |why| format!(": {why}"))
+        let obstacle = self.obstacle.as_ref().filter(|why| !self.is_in_blocker(why));
+        obstacle.map_or_else(String::new, |why| format!(": {why}"))
     }
 
     /// One sentence for each distinct problem, with the first member that has it.
@@ -119,8 +131,15 @@ impl Report {
         let up = self.those(MemberReport::is_up);
         let needed = self.those(|m| m.is_up() && m.if_it_dies.is_forbidding());
         if needed.is_empty() {
+            let (voters, up_voters) =
+                (self.those(|m| m.votes).len(), self.those(|m| m.votes && m.is_up()).len());
+            // The least harmful pair of machines has as few voters as possible.
+            let voters_left = up_voters.min(up.len().saturating_sub(2));
             return match spare {
-                0 | 1 => "Any one machine may die now, but not two at the same time.".into(),
+                0 | 1 if voters_left * 2 <= voters => {
+                    "Any one machine may die now, but not two at the same time.".into()
+                }
+                0 | 1 => "Any one machine may die now. For several, check `standin what-if`.".into(),
                 _ => format!("Any {spare} machines may die now, even at once."),
             };
         }
@@ -273,6 +292,7 @@ mod tests {
             phase: PhaseStatus::Member,
             holds_lease: true,
             obstacle: None,
+            blockers: vec![],
             leader: None,
             applied: 7,
             members: members.iter().map(member).collect(),
@@ -323,6 +343,14 @@ mod tests {
             "w0, w1, w2 and 6 others must not die now: 9 actors have their only copy on one of them. Any other \
              machine may."
         );
+    }
+
+    #[test]
+    fn two_machines_without_votes_are_not_called_indispensable() {
+        let mut report =
+            report(Some(1), &["a", "b", "c", "spot-1", "spot-2"].map(|name| (name, UP, false, 0)));
+        report.members.values_mut().skip(3).for_each(|member| member.votes = false);
+        assert!(report.headline().starts_with("Any one machine may die now. For several, check"));
     }
 
     #[test]

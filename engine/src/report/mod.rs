@@ -4,10 +4,12 @@
 //! too. All types are plain data and are serialized with field names, so that different releases can read each other's
 //! reports.
 
+mod blocker;
 mod headline;
 mod job;
 mod phase;
 mod savepoints;
+mod task;
 mod upgrade;
 
 use serde::{Deserialize, Serialize};
@@ -17,10 +19,12 @@ use std::net::SocketAddr;
 use crate::Event;
 use crate::id::{ActorId, NodeId};
 
+pub use blocker::{Blocker, BlockerKind};
 pub use job::{JobReport, RunningTask, StageReport, TaskFailure};
 pub use phase::PhaseStatus;
 pub use savepoints::SavepointReport;
 pub(crate) use savepoints::{BRING_BACK, RecoveryPath};
+pub use task::{AttemptOutcome, AttemptReport, TaskReport};
 pub use upgrade::{SoftwareReport, UpgradeReport};
 
 /// The state of a cluster, as seen by one peer.
@@ -41,6 +45,10 @@ pub struct Report {
     /// A description of the problem that prevents the reporting peer from working, if any, and how to fix it.
     #[serde(default)]
     pub obstacle: Option<String>,
+    /// The waits that may not end unless a person acts, with causes before their symptoms. There is at most one of
+    /// each kind. The waits of other members are included while the reporting peer holds its lease.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blockers: Vec<Blocker>,
     /// The current leader, if the reporting peer knows of one.
     pub leader: Option<NodeId>,
     /// The index of the last log entry that the reporting peer has applied.

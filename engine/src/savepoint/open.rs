@@ -8,12 +8,14 @@ use object_store::path::Path as ObjectPath;
 
 use super::{Location, SavepointError};
 use cloud::CloudBucket;
+use credentials::RenewableClient;
 use directory::DirectoryBucket;
 use provider::{OptionSource, Provider};
 
 mod background;
 mod cloud;
 mod connector;
+mod credentials;
 mod directory;
 mod explain;
 mod provider;
@@ -36,8 +38,11 @@ impl Location {
     /// - `az://container/job` is in Azure Blob Storage, configured by `AZURE_STORAGE_ACCOUNT_NAME` and
     ///   `AZURE_STORAGE_ACCOUNT_KEY` or `AZURE_STORAGE_SAS_TOKEN`.
     ///
+    /// `AWS_SHARED_CREDENTIALS_FILE` and `AWS_PROFILE` can name a file with the AWS keys instead. That file and
+    /// Google's are read again when a request fails, so they can be renewed while the program runs.
+    ///
     /// Without credentials, requests use the machine's cloud role, obtained from the instance metadata service.
-    /// AWS profiles are not read. `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` apply. On Linux, `SSL_CERT_FILE` names
+    /// `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` apply. On Linux, `SSL_CERT_FILE` names
     /// the certificate authorities to trust instead of the system's.
     ///
     /// This function sends no request and writes nothing. Wrong credentials and a missing bucket are reported when the
@@ -84,7 +89,11 @@ impl Location {
 /// An error does not quote a malformed URL, because it may contain a secret.
 fn open(text: &str, options: &OptionSource) -> Result<Location, String> {
     let Some((scheme, rest)) = text.split_once("://") else {
-        return open_directory(Path::new(text), options);
+        let scheme = text.split_once(':').map(|(scheme, _)| scheme.to_ascii_lowercase());
+        return open_directory(Path::new(text), options).map_err(|why| match scheme.as_deref() {
+            Some(scheme @ ("s3" | "gs" | "az" | "file")) => format!("the URL must start with {scheme}://"),
+            _ => why,
+        });
     };
     let scheme = scheme.to_ascii_lowercase();
     let provider = match scheme.as_str() {
@@ -105,7 +114,8 @@ fn open(text: &str, options: &OptionSource) -> Result<Location, String> {
     let folder = ObjectPath::parse(folder.trim_end_matches('/'))
         .map_err(|_| "the path in the URL must not contain `//`, `.`, `..` or a control character")?;
     let name = format!("{scheme}://{bucket}/{folder}").trim_end_matches('/').to_owned();
-    let store = provider.store(bucket, options).map_err(|reason| format!("{name}: {reason}"))?;
+    let store =
+        RenewableClient::new(provider, bucket, options).map_err(|reason| format!("{name}: {reason}"))?;
     Ok(Location::new(name, Arc::new(CloudBucket::new(store, folder))))
 }
 

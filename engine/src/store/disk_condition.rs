@@ -14,6 +14,8 @@ pub struct Condition {
     pub bytes: u64,
     /// Whether there is too little free space for more checkpoint copies.
     pub is_full: bool,
+    /// The bytes that copies may still use, if the store knows of a limit.
+    pub(crate) available: Option<u64>,
     /// The error that made the store reject all further writes, if any.
     pub failure: Option<String>,
 }

@@ -49,6 +49,10 @@ struct MemoryState {
     full: bool,
     /// There is room for the log alone.
     is_short_of_room: bool,
+    /// The most bytes of copies and chunks.
+    capacity: Option<u64>,
+    /// Overrides the delay with which the store was created.
+    slow_sync: Option<Duration>,
     /// No sync ends.
     stalled: bool,
     syncs: u64,
@@ -76,6 +80,7 @@ impl MemoryStore {
         let lost = std::mem::take(&mut state.unsynced);
         state.failure.get_or_insert(FirstFailure::new(&crashed()));
         let scrub_position = state.scrub_position.take();
+        let (capacity, slow_sync) = (state.capacity, state.slow_sync);
         drop(state);
         // Chunks may be lost without what was written later: in half of all cases they are.
         let lose_chunks = kept % 2 == 1;
@@ -84,8 +89,14 @@ impl MemoryStore {
                 left.apply(write);
             }
         }
-        let state =
-            MemoryState { visible: left.clone(), durable: left, scrub_position, ..MemoryState::default() };
+        let state = MemoryState {
+            visible: left.clone(),
+            durable: left,
+            scrub_position,
+            capacity,
+            slow_sync,
+            ..MemoryState::default()
+        };
         MemoryStore { state: Arc::new(Mutex::new(state)), sync_delay: self.sync_delay }
     }
 
@@ -116,8 +127,8 @@ impl MemoryStore {
         }
     }
 
-    fn submit_if_there_is_room(&self, done: Durable, write: Write) {
-        if lock(&self.state).is_short_of_room {
+    fn submit_if_there_is_room(&self, done: Durable, bytes: usize, write: Write) {
+        if lock(&self.state).available().is_some_and(|available| available < bytes.max(1) as u64) {
             return done(Err(io::Error::new(io::ErrorKind::StorageFull, "the memory disk is nearly full")));
         }
         self.submit(done, |_| Ok(write));
@@ -157,7 +168,7 @@ impl MemoryStore {
 
     fn start_sync(&self) {
         match tokio::runtime::Handle::try_current() {
-            Ok(runtime) if !self.sync_delay.is_zero() => {
+            Ok(runtime) if !self.current_sync_delay().is_zero() => {
                 drop(runtime.spawn(self.clone().sync_later().boxed()))
             }
             _ => {
@@ -171,9 +182,10 @@ impl MemoryStore {
     async fn sync_later(self) {
         while self.sync_goes_on() {
             let begun_with = self.unsynced();
-            tokio::time::sleep(self.sync_delay).await;
+            let delay = self.current_sync_delay();
+            tokio::time::sleep(delay).await;
             while self.is_stalled() {
-                tokio::time::sleep(self.sync_delay).await;
+                tokio::time::sleep(delay.max(Duration::from_nanos(1))).await;
             }
             self.sync(begun_with);
         }
@@ -227,6 +239,14 @@ impl MemoryState {
     /// as may be.
     fn must_sync(&self) -> bool {
         self.unsynced.len() >= MAX_UNSYNCED_WRITES / 2 || self.unsynced.iter().any(|(_, done)| done.is_some())
+    }
+
+    /// The bytes that copies and chunks may still use, if there is a limit.
+    fn available(&self) -> Option<u64> {
+        if self.is_short_of_room {
+            return Some(0);
+        }
+        self.capacity.map(|capacity| capacity.saturating_sub(self.visible.stored_bytes()))
     }
 
     fn admit(&mut self) -> io::Result<()> {
@@ -307,7 +327,8 @@ impl Store for MemoryStore {
     }
 
     fn copies_put(&self, copies: Vec<(CopyKey, Bytes)>, done: Durable) {
-        self.submit_if_there_is_room(done, Write::Copies(shared(copies)));
+        let bytes = copies.iter().map(|(_, bytes)| bytes.len()).sum();
+        self.submit_if_there_is_room(done, bytes, Write::Copies(shared(copies)));
     }
 
     fn copy_get(&self, key: &CopyKey) -> io::Result<Option<Vec<u8>>> {
@@ -325,7 +346,8 @@ impl Store for MemoryStore {
     }
 
     fn chunks_put(&self, actor: &ActorId, chunks: Vec<(ChunkDigest, Bytes)>, done: Durable) {
-        self.submit_if_there_is_room(done, Write::Chunks(actor.clone(), chunks));
+        let bytes = chunks.iter().map(|(_, bytes)| bytes.len()).sum();
+        self.submit_if_there_is_room(done, bytes, Write::Chunks(actor.clone(), chunks));
     }
 
     fn chunks_get(&self, actor: &ActorId, chunks: &[ChunkDigest]) -> io::Result<Vec<Option<Bytes>>> {
@@ -350,8 +372,9 @@ impl Store for MemoryStore {
     fn condition(&self) -> Condition {
         let state = lock(&self.state);
         let failure = state.failure.as_ref().map(FirstFailure::to_string);
-        let (is_awaited, is_full) = (state.must_sync(), state.is_short_of_room);
-        Condition { is_awaited, done: state.syncs, failure, is_full, ..Condition::default() }
+        let (is_awaited, available) = (state.must_sync(), state.available());
+        let is_full = available == Some(0);
+        Condition { is_awaited, done: state.syncs, failure, is_full, available, ..Condition::default() }
     }
 
     fn scrub_position(&self) -> Option<ActorId> {

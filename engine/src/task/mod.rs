@@ -1,8 +1,11 @@
 //! Where tasks begin. In a simulation each belongs to a [`Process`], which is frozen or killed as a whole.
+//!
+//! A panic in a task or in blocking work fails the peer that it belongs to: see [`PanicMonitor`].
 
 #[cfg(test)]
 mod counting_waker;
 mod inline_task;
+mod panic_monitor;
 #[cfg(feature = "testing")]
 mod process;
 #[cfg(feature = "testing")]
@@ -15,6 +18,9 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 pub(crate) use inline_task::{InlineTask, at_once};
+pub(crate) use panic_monitor::{
+    PanicMonitor, describe_library_panic, drop_caught, panic_text, whole_panic_text,
+};
 #[cfg(feature = "testing")]
 pub use process::Process;
 pub(crate) use spawn_mark::SpawnMark;
@@ -29,6 +35,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 #[derive(Clone)]
 pub struct Spawner {
     runtime: Handle,
+    panics: PanicMonitor,
     #[cfg(feature = "testing")]
     process: Option<Process>,
 }
@@ -38,6 +45,7 @@ impl Spawner {
     pub fn on(runtime: Handle) -> Self {
         Self {
             runtime,
+            panics: PanicMonitor::current(),
             #[cfg(feature = "testing")]
             process: Process::current(),
         }
@@ -46,6 +54,10 @@ impl Spawner {
     /// The runtime.
     pub fn runtime(&self) -> &Handle {
         &self.runtime
+    }
+
+    pub(crate) fn panics(&self) -> &PanicMonitor {
+        &self.panics
     }
 
     /// The runtime whose threads may poll these tasks on the way. None in a simulation, whose processes are frozen and
@@ -69,15 +81,21 @@ impl Spawner {
     }
 
     fn spawn_boxed<T: Send + 'static>(&self, task: BoxFuture<'static, T>) -> JoinHandle<T> {
+        let task = self.panics.clone().watch(task);
         #[cfg(feature = "testing")]
         if let Some(process) = &self.process {
-            return process.spawn_on(&self.runtime, task);
+            return process.spawn_on(&self.runtime, task.boxed());
         }
         self.runtime.spawn(task)
     }
 
-    /// [`Spawner::spawn`] without a box, for actors, of which there are many, and for futures of a single type.
-    pub(crate) fn spawn_unboxed<F>(&self, task: F) -> AbortHandle
+    /// [`Spawner::spawn`] without a box, for futures of a single type.
+    pub(crate) fn spawn_unboxed(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        self.spawn_unmonitored(self.panics.clone().watch(task))
+    }
+
+    /// Starts an actor's task, whose panic does not fail the peer. It is not boxed, because there are many actors.
+    pub(crate) fn spawn_unmonitored<F>(&self, task: F) -> AbortHandle
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -111,6 +129,12 @@ pub(crate) fn cores() -> usize {
     if is_simulated() { 2 } else { std::thread::available_parallelism().map_or(1, usize::from) }
 }
 
+/// The CPU time that all threads of this process have used. A simulated process uses none.
+pub(crate) fn cpu_time() -> std::time::Duration {
+    let used = || rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    (!is_simulated()).then(used).and_then(|time| time.try_into().ok()).unwrap_or_default()
+}
+
 /// Does what may take long on a thread of its own, so that nothing else waits for it. In a simulation, where only the
 /// clock says how long something takes, at once.
 ///
@@ -124,12 +148,17 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     }
     // Boxed both ways, for the reason that `Spawner::spawn` gives.
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(move || Box::new(work()));
-    let done = tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?;
+    let done = spawn_blocking(work).await.map_err(io::Error::other)?;
     done.downcast().map(|done| *done).map_err(|_| io::ErrorKind::InvalidData.into())
 }
 
+fn spawn_blocking<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHandle<T> {
+    let mut panics = PanicMonitor::current();
+    tokio::task::spawn_blocking(move || panics.run(work))
+}
+
 /// Runs a user's function on a new thread that neither the runtime nor the process waits for. In a simulation it runs
-/// immediately, like [`run_blocking`].
+/// immediately, like [`run_blocking`]. `work` must catch the panics of the user's code.
 ///
 /// # Errors
 /// If no thread can be started, or the function panicked.
@@ -141,9 +170,10 @@ pub(crate) async fn run_detached(work: Box<dyn FnOnce() + Send>) -> io::Result<(
         return Ok(());
     }
     let (runtime, (done, ended)) = (Handle::current(), tokio::sync::oneshot::channel());
+    let mut panics = PanicMonitor::current();
     std::thread::Builder::new().name("standin-task".into()).stack_size(STACK_BYTES).spawn(move || {
         let _entered = runtime.enter();
-        work();
+        panics.run(work);
         let _ = done.send(());
     })?;
     ended.await.map_err(io::Error::other)

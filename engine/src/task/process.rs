@@ -4,6 +4,7 @@ use crate::lock::lock;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
@@ -135,9 +136,9 @@ impl<T> Future for ProcessTask<T> {
             return Poll::Pending;
         }
         let before = CURRENT.replace(Some(self.process.clone()));
-        let polled = self.task.as_mut().poll(cx);
+        let polled = catch_unwind(AssertUnwindSafe(|| self.task.as_mut().poll(cx)));
         CURRENT.set(before);
-        polled
+        polled.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 

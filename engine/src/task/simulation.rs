@@ -8,6 +8,8 @@ use crate::prng::Prng;
 thread_local! {
     /// The last simulation that was started on this thread.
     static SIMULATION: RefCell<Option<(Id, Prng)>> = const { RefCell::new(None) };
+    /// The first panic of a library task in that simulation.
+    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Makes the current runtime a simulation for the rest of its life, if it has a single thread.
@@ -17,6 +19,7 @@ pub(crate) fn start(seed: u64) {
     let Ok(runtime) = Handle::try_current() else { return };
     if runtime.runtime_flavor() == RuntimeFlavor::CurrentThread && !is_running() {
         SIMULATION.set(Some((runtime.id(), Prng::new(seed))));
+        PANIC.set(None);
     }
 }
 
@@ -37,6 +40,22 @@ pub(super) fn is_running() -> bool {
 /// Returns the simulation's next random number, or `None` outside a simulation.
 pub(crate) fn draw() -> Option<u64> {
     with_generator(Prng::any)
+}
+
+pub(super) fn note_panic(why: &str) {
+    if is_running() {
+        PANIC.set(PANIC.take().or_else(|| Some(why.to_owned())));
+    }
+}
+
+/// Fails the test if a library task has panicked. The cluster tolerates a failed peer, which would hide the bug.
+pub(crate) fn propagate_panic() {
+    if is_running()
+        && !std::thread::panicking()
+        && let Some(why) = PANIC.take()
+    {
+        std::panic::panic_any(why);
+    }
 }
 
 #[cfg(test)]

@@ -92,8 +92,7 @@ impl Ground {
 }
 
 impl Cluster {
-    /// Starts `n` peers, each configured by `setup`, and waits until all hold their leases and the set of voters is
-    /// complete. From then on, the cluster tolerates the failure of a minority of the voters.
+    /// Starts `n` peers with `setup`, and waits for their leases and votes. A minority of the voters may then fail.
     ///
     /// # Errors
     /// Fails if a peer does not start, or does not join or become a voter within [`PATIENCE`].
@@ -101,6 +100,7 @@ impl Cluster {
         n: usize,
         setup: impl Fn(Builder) -> Builder + Send + Sync + 'static,
     ) -> Result<Self, Failure> {
+        crate::log::follow_test_capture();
         let ground = Ground::Real { root: tempfile::tempdir()?, links: LinkTable::new() };
         let cluster = Self::start_on(ground, n, Arc::new(setup)).await?;
         cluster.all_vote().await?;
@@ -587,6 +587,7 @@ impl Drop for Cluster {
         for at in 0..self.seats.len() {
             self.kill(at);
         }
+        crate::task::simulation::propagate_panic();
     }
 }
 

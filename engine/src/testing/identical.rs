@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::archive::Generation;
 use crate::disk_identity::DiskRecord;
 use crate::error::Failure;
-use crate::id::{ClusterId, NodeId};
+use crate::id::NodeId;
 use crate::identity::Token;
 use crate::limits::CONDITION_POLL;
 use crate::lock::lock;
@@ -160,11 +160,12 @@ impl IdenticalMachines {
 
     fn note_cluster(&mut self, machine: usize) {
         let dir = self.dir(machine);
-        if let Ok(Some(DiskRecord { cluster_id: ClusterId(id), raft_id, .. })) =
-            DiskRecord::read(&self.world.disk(&dir))
-            && Generation::base_of(raft_id.0) == 0
+        // A charter is not a cluster until it has admitted a member.
+        if let Ok(Some(disk)) = DiskRecord::read(&self.world.disk(&dir))
+            && Generation::base_of(disk.raft_id.0) == 0
+            && !disk.is_unclaimed_seat()
         {
-            self.clusters.entry(id).or_default().insert(dir);
+            self.clusters.entry(disk.cluster_id.0).or_default().insert(dir);
         }
     }
 

@@ -59,11 +59,15 @@ impl<T: Send + 'static, M: SimulatedMachines> Supervisor<T, M> {
         Self { cluster, program: Box::new(move |at, peer| Box::pin(program(at, peer))), mains: vec![] }
     }
 
+    /// Returns a machine's peer and process, once the peer has started. In a [`Cluster`], it must not have been killed.
+    pub fn running(&self, at: usize) -> Option<(Peer, Process)> {
+        self.cluster.running(at)
+    }
+
     /// Starts `main` in a process that is already running, for example after [`Cluster::add`].
     pub fn start_main(&mut self, at: usize) {
         self.mains.resize_with(self.mains.len().max(at + 1), || None);
-        self.mains[at] =
-            self.cluster.running(at).map(|(peer, process)| process.spawn((self.program)(at, peer)));
+        self.mains[at] = self.running(at).map(|(peer, process)| process.spawn((self.program)(at, peer)));
     }
 
     /// Kills a machine's peer if it is running, and discards the outcome of its `main`.

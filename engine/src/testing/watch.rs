@@ -276,7 +276,7 @@ impl SeenDirectory {
 
 impl WatchRecord {
     fn note(&mut self, invariant: &'static str, what: String) {
-        tracing::error!(invariant, what, "an invariant is violated");
+        crate::error!(invariant, what, "an invariant is violated");
         if self.violations.len() < MAX_VIOLATIONS {
             self.violations.push(Violation { invariant, what });
         }

@@ -147,7 +147,7 @@ async fn welcome(shared: Arc<EndpointState>, incoming: Incoming, permit: OwnedSe
             bump(&shared.counters.silent);
             if shared.port == Port::Clients {
                 // A client dials several peers, and may exit as soon as one of them has answered.
-                return tracing::debug!(%from, "a client abandoned its handshake");
+                return crate::debug!(%from, "a client abandoned its handshake");
             }
             return shared.complain(from, "it did not send its hello message in time");
         }
@@ -237,7 +237,10 @@ async fn read_hello(mut recv: quinn::RecvStream, shared: &EndpointState) -> Resu
 
 /// What whoever says this hello may do here.
 fn admit(shared: &EndpointState, name: Option<&CertificateName>, hello: &Hello) -> Result<Role, Refusal> {
-    shared.check_name(name, hello)?;
+    shared.check_name(name, hello).map_err(|refusal| match refusal {
+        Refusal::WrongCluster if shared.handler.is_cluster_tentative() => Refusal::Overloaded,
+        other => other,
+    })?;
     if let Some(by) = shared.newest.retired(&hello.node_id, hello.incarnation) {
         return Err(Refusal::Retired { by });
     }

@@ -90,6 +90,10 @@ pub struct Way {
 }
 
 impl Way {
+    pub(crate) fn dest(&self) -> &Dest {
+        &self.to
+    }
+
     /// Whether there is a connection that a request would use.
     pub(crate) fn is_connected(&self) -> bool {
         self.link.upgrade().is_some_and(|link| link.session().is_some())
@@ -173,7 +177,7 @@ impl EndpointState {
     /// Says once in a while that somebody was turned away.
     pub(super) fn complain(&self, from: SocketAddr, why: &str) {
         if let Some(kept_back) = self.complaints.pass() {
-            tracing::warn!(%from, kept_back, "rejected a connection: {why}");
+            crate::warn!(%from, kept_back, "rejected a connection: {why}");
         }
     }
 
@@ -440,6 +444,10 @@ impl Transport {
     /// Why the last dial to this destination failed. None if it succeeded, or there was none.
     pub(crate) fn dial_error(&self, to: &Dest) -> Option<RequestError> {
         self.shared().links.get(to)?.dial_error()
+    }
+
+    pub(crate) fn idle_timeout(&self) -> Duration {
+        self.shared().idle_timeout
     }
 
     /// Closes every connection, in both directions, of lives of `node` before `newest`, which are told that they are

@@ -64,6 +64,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { inner, buffer: BytesMut::new(), limit, shared: None }
     }
 
+    pub(super) fn get_mut(&mut self) -> &mut R {
+        &mut self.inner
+    }
+
     /// Begins to read no long frame before there is room for all of it, if that is shared with others. Who does not go
     /// on with one loses the room, and the stream.
     pub(crate) fn sharing(self, room: Option<Arc<Semaphore>>) -> Self {

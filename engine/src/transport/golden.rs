@@ -16,8 +16,8 @@ use crate::transport::reply_queue::ReplyQueue;
 use crate::transport::request::{QueuedRequest, RequestError, RequestResult, Waiting};
 use crate::transport::request_queue::{QueuedRequests, RequestQueue};
 use crate::transport::wire::{
-    ALPN, CLOSE_DONE, CLOSE_REFUSED, Hello, Lane, PROTOCOL_VERSION, RESET_ABANDONED, Refusal, TAG_BULK,
-    TAG_HELLO, decode_hello, decode_refusal, encode_hello, encode_refusal,
+    ALPN, CLOSE_DONE, CLOSE_REFUSED, Hello, Lane, PROTOCOL_VERSION, RESET_ABANDONED, RESET_NO_SPACE, Refusal,
+    TAG_BULK, TAG_HELLO, decode_hello, decode_refusal, encode_hello, encode_refusal,
 };
 
 pub(crate) fn samples(to: &mut Samples) {
@@ -51,6 +51,8 @@ pub(crate) fn samples(to: &mut Samples) {
     let reads =
         |frame: &[u8]| crate::msgpack::from_slice::<ClientHello>(frame).is_ok_and(|read| read == hello);
     to.bytes("hello of a client", rmp_serde::to_vec_named(&hello).unwrap(), reads);
+    to.without_level("an earlier release treats every reset code as an aborted transfer");
+    to.bytes("code that resets a stream for lack of space", RESET_NO_SPACE.to_be_bytes().to_vec(), |_| true);
 }
 
 fn hellos(to: &mut Samples) {

@@ -73,6 +73,7 @@ pub use request::RequestHandler as Handler;
 pub use simulated::{HostTraffic, SimNetwork, Traffic, Weather};
 pub use socket::Network;
 pub(crate) use socket::may_lead;
+pub(crate) use stream::ResetReason;
 pub use stream::{FramedRecv, FramedSend, FramedStream, StreamError};
 pub use wire::{Hello, Lane, PROTOCOL_VERSION, Refusal};
 

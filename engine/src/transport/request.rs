@@ -55,6 +55,12 @@ pub trait RequestHandler: Send + Sync + 'static {
     /// The refusal is sent to the peer.
     fn on_hello(&self, hello: &Hello) -> Result<(), Refusal>;
 
+    /// Whether this process may yet give up its cluster. A peer of another cluster is then told to try again later,
+    /// because [`Refusal::WrongCluster`] would stop it.
+    fn is_cluster_tentative(&self) -> bool {
+        false
+    }
+
     /// One request, in the order of arrival of its connection and lane.
     fn on_request(&self, from: &Arc<Remote>, lane: Lane, body: Bytes, reply: Reply);
 

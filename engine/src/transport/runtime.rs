@@ -10,33 +10,48 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::runtime::Handle;
 use tokio::time::{Sleep, sleep_until};
 
-use crate::task::InlineTask;
+use crate::log::forwarded;
+use crate::task::{InlineTask, PanicMonitor};
 #[cfg(unix)]
 use crate::transport::udp::Udp;
 
 /// A tokio runtime.
-#[derive(Debug)]
-pub(super) struct InlineRuntime(pub(super) Handle);
+pub(super) struct InlineRuntime {
+    handle: Handle,
+    panics: PanicMonitor,
+}
+
+impl InlineRuntime {
+    pub(super) fn new(handle: Handle) -> Self {
+        Self { handle, panics: PanicMonitor::current() }
+    }
+}
+
+impl std::fmt::Debug for InlineRuntime {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("InlineRuntime")
+    }
+}
 
 impl Runtime for InlineRuntime {
     fn new_timer(&self, until: Instant) -> Pin<Box<dyn AsyncTimer>> {
         // Whoever polls the task may be on another runtime.
-        let _here = self.0.enter();
+        let _here = self.handle.enter();
         Box::pin(LazyTimer::new(until))
     }
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        self.0.spawn(InlineTask::new(future));
+        self.handle.spawn(self.panics.clone().watch(InlineTask::new(forwarded(future))));
     }
 
     #[cfg(unix)]
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(Udp::new(socket, self.0.clone())?))
+        Ok(Arc::new(Udp::new(socket, self.handle.clone())?))
     }
 
     #[cfg(windows)]
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let _here = self.0.enter();
+        let _here = self.handle.enter();
         TokioRuntime.wrap_udp_socket(socket)
     }
 
@@ -96,7 +111,7 @@ mod tests {
     async fn a_timer_ends_when_it_was_last_told_to() {
         let begun = TokioRuntime.now();
         let at = |ms| begun + Duration::from_millis(ms);
-        let mut timer = InlineRuntime(Handle::current()).new_timer(at(100));
+        let mut timer = InlineRuntime::new(Handle::current()).new_timer(at(100));
         for (resets, end) in [(vec![300, 200], 200), (vec![900, 250], 250), (vec![400], 400), (vec![], 400)] {
             resets.into_iter().for_each(|ms| timer.as_mut().reset(at(ms)));
             poll_fn(|task| timer.as_mut().poll(task)).await;

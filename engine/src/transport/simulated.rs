@@ -426,7 +426,7 @@ impl Runtime for SimRuntime {
     }
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        drop(crate::task::spawn(future));
+        drop(crate::task::spawn(crate::log::forwarded(future)));
     }
 
     fn wrap_udp_socket(&self, _: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {

@@ -75,7 +75,7 @@ impl Network {
     #[cfg(unix)]
     fn on_socket(socket: UdpSocket, handle: Handle) -> io::Result<Self> {
         let udp = Arc::new(Udp::new(socket, handle.clone())?);
-        let runtime = Arc::new(InlineRuntime(handle));
+        let runtime = Arc::new(InlineRuntime::new(handle));
         Ok(Self { socket: udp.clone(), runtime, seed: None, packet_bytes: None, udp: Some(udp) })
     }
 
@@ -83,7 +83,7 @@ impl Network {
     /// and they never need the same port again.
     #[cfg(windows)]
     fn on_socket(socket: UdpSocket, handle: Handle) -> io::Result<Self> {
-        let runtime = Arc::new(InlineRuntime(handle));
+        let runtime = Arc::new(InlineRuntime::new(handle));
         Ok(Self { socket: runtime.wrap_udp_socket(socket)?, runtime, seed: None, packet_bytes: None })
     }
 

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::time::timeout;
 
 use crate::limits::{MAX_FRAME_BYTES, STREAM_IDLE_DEADLINE};
 use crate::transport::frame::{Batch, FrameError, FrameReader};
 use crate::transport::silence::until_unchanged;
-use crate::transport::wire::{Lane, RESET_ABANDONED};
+use crate::transport::wire::{Lane, RESET_ABANDONED, RESET_NO_SPACE};
 
 /// Why a bulk stream ended early. What was received before it is whole; what was sent may have arrived.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -28,6 +29,13 @@ pub enum StreamError {
     /// An earlier send was cancelled halfway, so nothing can follow it.
     #[error("an earlier send was interrupted")]
     CutShort,
+}
+
+/// Why the other end has reset a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ResetReason {
+    Abandoned,
+    NoSpace,
 }
 
 /// Counts who uses a session, so that it is not closed as idle.
@@ -188,6 +196,12 @@ impl FramedSend {
         self.stream.finish().map_err(|e| StreamError::Broken(e.to_string()))
     }
 
+    /// Resets the stream with [`ResetReason::NoSpace`].
+    pub(crate) fn refuse_for_space(mut self) {
+        self.finished = true;
+        let _ = self.stream.reset(RESET_NO_SPACE.into());
+    }
+
     /// Completes when all of a finished stream has arrived at the other end, or the stream has broken. When `send`
     /// returns, a whole flow control window may still be waiting to leave.
     pub(crate) fn delivered(&self) -> impl Future<Output = ()> + Send + use<> {
@@ -206,6 +220,12 @@ impl Drop for FramedSend {
 }
 
 impl FramedRecv {
+    /// Returns `None` unless a reset has arrived.
+    pub(crate) fn reset_reason(&mut self) -> Option<ResetReason> {
+        let code = self.reader.get_mut().received_reset().now_or_never()?.ok()??;
+        Some(if code == RESET_NO_SPACE.into() { ResetReason::NoSpace } else { ResetReason::Abandoned })
+    }
+
     /// Sets how long [`FramedRecv::recv`] waits while no byte arrives.
     pub(crate) fn set_idle_deadline(&mut self, idle: Duration) {
         self.idle = idle;

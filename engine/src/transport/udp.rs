@@ -83,7 +83,7 @@ impl AsyncUdpSocket for Udp {
             // The same: no way leads there now, or the packet was longer than any takes, to find that out. For as long
             // as a machine is away this may come again and again.
             Err(e) => {
-                tracing::debug!(to = %transmit.destination, %e, "a packet could not be sent");
+                crate::debug!(to = %transmit.destination, %e, "a packet could not be sent");
                 Ok(())
             }
             Ok(()) => Ok(()),

@@ -24,6 +24,8 @@ pub(super) const CLOSE_DONE: u32 = 0;
 pub(super) const CLOSE_REFUSED: u32 = 1;
 /// Resets a stream whose sender gave up before its end.
 pub(super) const RESET_ABANDONED: u32 = 2;
+/// Resets a stream whose data cannot be stored. Earlier releases treat it like any other reset.
+pub(super) const RESET_NO_SPACE: u32 = 3;
 
 /// Who speaks: the first frame in each direction of a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

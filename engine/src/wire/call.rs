@@ -14,7 +14,7 @@ use crate::actor::{LateCall, Mode};
 use crate::call_head::{CallHead, HEAD_BYTES};
 use crate::clock::millis;
 use crate::error::{CallError, Malformed};
-use crate::id::{ActorId, ActorName, NodeId};
+use crate::id::{ActorId, ActorName, Incarnation, NodeId};
 use crate::protocol::reliable::ReliableBatch;
 use crate::store::CopyKey;
 use crate::wire::{FRAME_AROUND, decode, encode};
@@ -43,6 +43,20 @@ pub(crate) enum Rare {
     Late(LateMessage),
     /// Reliable messages to forward to a peer that the sender cannot reach. Its reply is that of [`Rare::Parcels`].
     RelayedParcels { to: NodeId, batch: ReliableBatch },
+    /// A request for a peer that the sender cannot reach. Its reply is that peer's. A refusal means that the request
+    /// was not handled.
+    Forward(ForwardedRequest),
+}
+
+/// See [`Rare::Forward`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ForwardedRequest {
+    pub(crate) to: Incarnation,
+    /// Whether the body is a [`Request`](super::Request), instead of a frame of the call lanes.
+    pub(crate) is_control: bool,
+    pub(crate) is_deferred: bool,
+    pub(crate) left_ms: u64,
+    pub(crate) body: ByteBuf,
 }
 
 /// See [`Rare::Late`].

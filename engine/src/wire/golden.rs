@@ -10,8 +10,9 @@ use super::*;
 use crate::actor::{LateCall, Mode};
 use crate::call_head::CallHead;
 use crate::error::{Outcome, Reason};
-use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_CA39C9C, Samples, actor, node};
+use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_CA39C9C, Samples, actor, blocker, node};
 use crate::id::ActorName;
+use crate::protocol::charter::Charter;
 use crate::protocol::command::{Command, CommandRefused};
 use crate::protocol::golden::checkpoint;
 use crate::protocol::reliable::{BatchExtension, MessageSource, ReliableBatch};
@@ -82,6 +83,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.frames("answer with unsaved changes", [None, Some("a text".to_owned())].map(Answer::UnsavedChanges));
     blocked_links(to);
     problems(to);
+    blockers(to);
     barriers(to);
     unnamed(to);
     to.frames("request to finalize", [Request::Finalize]);
@@ -91,6 +93,11 @@ pub(crate) fn samples(to: &mut Samples) {
     savepoints(to);
     to.without_level("the sender handles a peer that does not know this request");
     to.frames("request to stop actors", [Request::MayStopActors]);
+    let body = ByteBuf::from([7; 3]);
+    to.frames("forwarded stream", [StreamHeader::Forward { to: LIFE, header: body.clone() }]);
+    let request = ForwardedRequest { to: LIFE, is_control: false, is_deferred: true, left_ms: 300, body };
+    to.frames("forwarded request", [Rare::Forward(request)]);
+    charters(to);
 }
 
 fn savepoints(to: &mut Samples) {
@@ -123,6 +130,26 @@ fn unnamed(to: &mut Samples) {
     to.frames("answer with a pledge", ballots.map(status).map(Answer::Pledge));
 }
 
+fn charters(to: &mut Samples) {
+    let addr = SocketAddr::from(([10, 0, 0, 7], 7400));
+    let status =
+        PledgeStatus { nonce: 7, knows_cluster: false, has_listened: true, pledge: None, callers: vec![] };
+    to.without_level("the sender falls back to a request for a pledge");
+    let pledge = FounderRequest::Pledge(Ballot { candidate: 7, attempt: 3, addr }, Charter(Box::default()));
+    let requests = [FounderRequest::Status, pledge, FounderRequest::Revoke(1 << 90)];
+    to.frames("request to a founder", requests.map(Request::Founder));
+    let seatless = FounderStatus::without_seat(status, addr);
+    let founder = FounderStatus {
+        node: Some(node("node-7")),
+        ticket: Some(8),
+        cluster: Some(ClusterId([0xc1; 16])),
+        waited_ms: 1500,
+        seen_empty: vec![addr],
+        ..seatless.clone()
+    };
+    to.frames("answer of a founder", [None, Some(founder), Some(seatless)].map(Answer::Founder));
+}
+
 fn blocked_links(to: &mut Samples) {
     to.since(LEVEL_3);
     let [heartbeat, _] = heartbeats();
@@ -146,6 +173,32 @@ fn problems(to: &mut Samples) {
     let extension = HeartbeatAnswerExtension { problems, ..Default::default() };
     let answer = HeartbeatAnswer { lease: Err(GrantRefusal::NotReady), probe: None, extension };
     to.frames("answer with problems", [Answer::Heartbeat(answer)]);
+}
+
+fn blockers(to: &mut Samples) {
+    use crate::report::BlockerKind::*;
+    to.without_level("extension fields that are harmless to lose");
+    let kinds = [
+        Startup,
+        Majority,
+        SavepointStore,
+        Disk,
+        Link,
+        LostActor,
+        StalledActor,
+        Capacity,
+        Program,
+        SlowTask,
+        Call,
+        Other,
+    ];
+    to.values("kinds of blockers", [kinds]);
+    let [heartbeat, _] = heartbeats();
+    let extension = HeartbeatExtension { blockers: vec![blocker(Disk)], ..Default::default() };
+    to.frames("heartbeat with a blocker", [Request::Heartbeat(Heartbeat { extension, ..heartbeat })]);
+    let extension = HeartbeatAnswerExtension { blockers: vec![blocker(Disk)], ..Default::default() };
+    let answer = HeartbeatAnswer { lease: Err(GrantRefusal::NotReady), probe: None, extension };
+    to.frames("answer with a blocker", [Answer::Heartbeat(answer)]);
 }
 
 fn barriers(to: &mut Samples) {

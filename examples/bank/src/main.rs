@@ -40,7 +40,11 @@ const RESPITE: Duration = Duration::from_millis(700);
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "off".into());
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr)
+        .log_internal_errors(false)
+        .init();
     let args = Args::parse();
     let open = |peer: standin::Builder| peer.kind(account::kind()).clients(([127, 0, 0, 1], 0).into());
     let mut cluster = Cluster::start(args.peers as usize, open).await?;

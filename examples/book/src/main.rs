@@ -62,7 +62,7 @@ async fn serve(program: TcpStream, peer: Peer) -> Result<(), Failure> {
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt().with_writer(std::io::stderr).log_internal_errors(false).init();
     let job = Job::start(|peer| peer.kind(Kind::of::<Book>().handles::<Order>())).await?;
     job.retry(|| job.peer().create_if_absent("book", Book::default(), Placement::Spread)).await?;
     let (door, peer) = (TcpListener::bind("127.0.0.1:0").await?, job.peer().clone());

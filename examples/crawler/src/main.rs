@@ -52,7 +52,7 @@ async fn crawl(job: Job, site: String) -> Result<BTreeMap<String, u16>, JobError
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt().with_writer(std::io::stderr).log_internal_errors(false).init();
     let site = std::env::var("SITE").map_err(|_| "set SITE to the host and port of your web server")?;
     println!("{:?}", crawl(Job::start(|peer| peer).await?, site).await?);
     Ok(())

@@ -24,7 +24,7 @@ COPY --from=build /out/bin/ /usr/local/bin/
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 RUN install -d -o 10001 -g 10001 -m 0700 /var/lib/standin
 USER 10001:10001
-ENV STANDIN_DATA_DIR=/var/lib/standin/data STANDIN_JOB_EXIT_STATUS=true
+ENV STANDIN_DATA_DIR=/var/lib/standin/data STANDIN_JOB_EXIT_STATUS=true STANDIN_GIVE_UP_AFTER=30m
 EXPOSE 7400/udp 7401/udp
 # No shell is involved, so the program receives SIGTERM.
 ENTRYPOINT ["/usr/local/bin/program"]

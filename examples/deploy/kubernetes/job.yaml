@@ -57,6 +57,26 @@ spec:
       containers:
         - name: peer
           image: registry.example/your-program:1 # built with ../docker/Dockerfile
+          # A blocked program exits with 69. That uses up backoffLimit, and a failed Job deletes its pods' data. So the
+          # status reaches Kubernetes only if there are savepoints. Put the program's arguments in `args`.
+          command:
+            - sh
+            - -c
+            - |
+              trap 'stopping=yes; kill "$pid"' TERM
+              while [ -z "$stopping" ]; do
+                "$@" &
+                pid=$!
+                wait "$pid"
+                status=$?
+                [ -z "$stopping" ] || { wait "$pid"; exit; }
+                [ "$status" = 69 ] && [ -z "$STANDIN_SAVEPOINTS" ] || exit "$status"
+                echo "the program gave up; restarting it, because the job has no savepoints" >&2
+                sleep 1
+              done
+              exit 143
+            - supervise
+            - /usr/local/bin/program
           env:
             - { name: STANDIN_TOKEN_FILE, value: "/etc/standin/token" }
             - { name: STANDIN_CONTACTS, value: "job" }
@@ -66,6 +86,7 @@ spec:
             - { name: STANDIN_FAILOVER_AFTER, value: "30s" } # actors continue if no replacement arrives
             # To survive the loss of all pods, with the Cargo feature `savepoints`; see docs/savepoints.md:
             # - { name: STANDIN_SAVEPOINTS, value: "s3://your-bucket/your-job" }
+            - { name: STANDIN_GIVE_UP_AFTER, value: "30m" }
             - { name: STANDIN_JOB_EXIT_STATUS, value: "true" }
           ports:
             - { name: peers, containerPort: 7400, protocol: UDP }

@@ -59,6 +59,7 @@ spec:
             - { name: STANDIN_DATA_DIR, value: "/var/lib/standin/data" }
             - { name: STANDIN_HTTP, value: "0.0.0.0:7402" }
             - { name: STANDIN_FAILOVER_AFTER, value: "30s" } # actors continue if no replacement arrives
+            - { name: STANDIN_GIVE_UP_AFTER, value: "never" } # an exit would only restart the container
             - { name: STANDIN_JOB_EXIT_STATUS, value: "true" }
           ports:
             - { name: peers, containerPort: 7400, protocol: UDP }

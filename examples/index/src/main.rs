@@ -56,7 +56,7 @@ async fn look_up(job: Job, directory: PathBuf, word: String) -> Result<BTreeSet<
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt().with_writer(std::io::stderr).log_internal_errors(false).init();
     let directory = env::var("DOCUMENTS").map_err(|_| "set DOCUMENTS to a directory of text files")?;
     let word = env::var("WORD").map_err(|_| "set WORD to the word to look up")?.to_lowercase();
     println!("{:?}", look_up(Job::start(|peer| peer).await?, directory.into(), word).await?);

@@ -56,7 +56,7 @@ async fn cluster(job: Job, max_rounds: u64) -> Result<Vec<Point>, JobError> {
 
 #[tokio::main]
 async fn main() -> Result<(), JobError> {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt().with_writer(std::io::stderr).log_internal_errors(false).init();
     println!("{:?}", cluster(Job::start(|peer| peer).await?, MAX_ROUNDS).await?);
     Ok(())
 }

@@ -102,7 +102,7 @@ async fn chat(job: Job, players: usize) -> Result<usize, JobError> {
 
 #[tokio::main]
 async fn main() -> Result<(), JobError> {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt().with_writer(std::io::stderr).log_internal_errors(false).init();
     let job = Job::start(|peer| peer.kind(player())).await?;
     println!("{} lines were received", chat(job, PLAYERS).await?);
     Ok(())

@@ -32,7 +32,12 @@ async fn main() -> ExitCode {
 /// Is one peer. What it logs goes to its standard error, which is a file of the run.
 async fn serve(args: WorkerArgs) -> Result<(), String> {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).with_ansi(false).init();
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(io::stderr)
+        .with_ansi(false)
+        .log_internal_errors(false)
+        .init();
     pagerank::work(args).await
 }
 

@@ -70,7 +70,7 @@ async fn sales(job: Job) -> Result<BTreeMap<u64, u64>, JobError> {
 
 #[tokio::main]
 async fn main() -> Result<(), JobError> {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt().with_writer(std::io::stderr).log_internal_errors(false).init();
     println!("sold, by product: {:?}", sales(Job::start(kinds).await?).await?);
     Ok(())
 }

@@ -62,7 +62,7 @@ async fn search(job: Job, epochs: u32) -> Result<Option<(Parameters, f64)>, JobE
 
 #[tokio::main]
 async fn main() -> Result<(), JobError> {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt().with_writer(std::io::stderr).log_internal_errors(false).init();
     let epochs = std::env::var("EPOCHS").ok().and_then(|text| text.parse().ok()).unwrap_or(EPOCHS);
     println!("{:?}", search(Job::start(|peer| peer).await?, epochs).await?);
     Ok(())

@@ -1,5 +1,7 @@
 //! `standin run --hosts`, against one `sshd` for each host. Each has a loopback address and a home directory.
 
+mod files;
+mod resume;
 mod roll;
 
 use std::fs;
@@ -128,7 +130,7 @@ fn needs_sshd_a_job_survives_its_launcher_and_the_replacement_of_a_host() {
     assert_is_in_no_arguments(token.trim());
     drop(first);
 
-    lab.start(&["--env", "SEED=2"]).exits(1, &["with another program, or other arguments", "--discard"]);
+    lab.start(&["--env", "SEED=2"]).exits(1, &["with other arguments or variables", "--discard"]);
     lab.servers[2] = None;
     fs::rename(lab.home(2), lab.desk.path("lost disk")).unwrap();
     Signal::KILL.send_to(before[2]);
@@ -244,7 +246,10 @@ fn soak_needs_sshd_a_host_that_missed_the_end_of_a_job_does_not_revive_it() {
     disconnect(&run);
     lab.desk.write("go", "");
     run.exits(0, &["[c] is still unreachable", "[a] sum 285\n"]);
-    assert!(lab.holds_job(2));
+    assert!((0..3).all(|at| lab.holds_job(at)));
+    lab.start(&["--stop", "--discard"])
+        .exits(1, &["[a] deleted the finished job in ", "may still be running"]);
+    assert!(lab.holds_job(2) && !lab.holds_job(0));
     lab.boot(2);
     fs::remove_file(lab.desk.path("go")).unwrap();
     let next = lab.start(&[]);
@@ -265,8 +270,12 @@ fn soak_needs_sshd_a_host_that_missed_the_end_of_a_job_does_not_revive_it() {
 #[ignore = "make test-long"]
 fn soak_needs_sshd_a_port_in_use_ends_the_run() {
     let lab = Lab::new();
-    let _taken = UdpSocket::bind((lab.addresses[1].ip(), lab.port)).unwrap();
-    lab.start(&[]).exits(1, &["Address already in use", "the job cannot run: [b] exited with status"]);
+    let taken = UdpSocket::bind((lab.addresses[1].ip(), lab.port)).unwrap();
+    let output =
+        lab.start(&[]).exits(1, &["Address already in use", "the job cannot run: [b] exited with status"]);
+    drop(taken);
+    lab.desk.write("go", "");
+    lab.desk.continue_after(&output).exits(0, &["[b] sum 285\n"]);
     assert!(!(0..3).any(|at| lab.holds_job(at)));
 }
 

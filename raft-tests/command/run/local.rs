@@ -24,34 +24,97 @@ fn a_job_survives_a_crash_a_rebuild_foreign_settings_and_a_concurrent_run() {
     desk.write("go", "");
     run.expect("] sum 285\n", 3);
     assert_eq!(run.stdout().matches("] sum 285\n").count(), 3);
-    let notices =
-        ["[2] was killed by signal 9; restarting", "ignoring STANDIN_NODE, STANDIN_TOKEN, standin.toml"];
+    let notices = [
+        "[2] was killed by signal 9; restarting",
+        "ignoring STANDIN_NODE, STANDIN_TOKEN, `identity` in standin.toml",
+    ];
     run.exits(0, &[notices[0], notices[1], &echoed_arguments("3"), "[1] token 600 <token>\n"]);
     let output = failing.exits(70, &["as requested", "standin: the job has failed"]);
     assert!(!output.contains("restarting"), "{output}");
     assert_eq!(fs::read_dir(desk.path("tmp")).unwrap().count(), 0);
+    assert_eq!([desk.kept_jobs().len(), other_desk.kept_jobs().len()], [0, 1]);
+
+    let kept = other_desk.kept_jobs();
+    other_desk.write_program("exit 2");
+    other_desk.start(&["-n", "1"]).exits(1, &["The results of 1 earlier run stay unused"]);
+    other_desk.start(&["-n", "1", "--resume"]).exits(1, &["exited with status 2\n", "data is kept"]);
+    assert_eq!(other_desk.kept_jobs(), kept);
+    other_desk.start(&["-n", "1", "--discard"]).exits(1, &["deleted the job in "]);
+    assert!(other_desk.kept_jobs().is_empty());
+}
+
+#[test]
+fn finished_tasks_survive_ctrl_c_a_task_that_exits_and_a_failure_to_write_the_result() {
+    let desk = Desk::new();
+    desk.start(&["-n", "1", "--resume"]).exits(1, &["no job of this program", "omit --resume"]);
+    let run = desk.start(&["-n", "1"]);
+    run.expect("squares: 9/10 done", 1);
+    desk.start(&["-n", "1", "--resume"]).exits(1, &["is running this job"]);
+    run.signal(Signal::INT);
+    let interrupted = run.exits(130, &[]);
+    desk.take_started_tasks();
+
+    desk.write_program(&format!("export TEST_RESULT_FILE=out/sum\n{}", desk.read(PROGRAM)));
+    desk.write("exit", "");
+    desk.write("go", "");
+    let texts = ["status 0 before the job had finished", "status 101 after the job had finished"];
+    desk.continue_after(&interrupted).exits(1, &texts);
+    assert_eq!(desk.take_started_tasks(), [9]);
+
+    fs::create_dir(desk.path("out")).unwrap();
+    desk.start(&["-n", "1", "--resume"]).exits(0, &["resuming the job in "]);
+    assert_eq!(desk.read("out/sum"), "285");
+    assert!(desk.take_started_tasks().is_empty() && desk.kept_jobs().is_empty());
 }
 
 #[test]
 fn a_later_run_with_the_same_token_continues_from_the_savepoints() {
     let desk = Desk::new();
     fs::create_dir(desk.path("saved")).unwrap();
+    desk.write("standin.toml", "savepoints = 'saved'\nrecover-after = '1h'\n");
     let start = |options: &[&str]| {
         let mut command = desk.command(options);
-        command.env("STANDIN_SAVEPOINTS", "saved").env("STANDIN_RECOVER_AFTER", "4s");
+        command.env("STANDIN_RECOVER_AFTER", "4s");
         Launcher::start(command.arg(PROGRAM))
     };
     desk.write("go", "");
     start(&["-n", "2", "--token-file", "job.token"]).exits(0, &["[2] sum 285\n"]);
     // The last task would now wait indefinitely, so the result can only come from a savepoint.
     fs::remove_file(desk.path("go")).unwrap();
-    start(&["-n", "1", "--token-file", "job.token"]).exits(0, &["[1] sum 285\n"]);
-    let changed = start(&["-n", "1", "--token-file", "job.token", "--env", "RATE=2"]);
+    start(&["-n", "1", "--token-file", "job.token"]).exits(0, &["[1] sum 285\n", "its results are reused"]);
+    // Only the job's token gets as far as the comparison of the arguments.
+    let settings = desk.read("standin.toml");
+    desk.write("standin.toml", &format!("{settings}token-file = 'job.token'"));
+    let changed = start(&["-n", "1", "--env", "RATE=2"]);
     let output = changed.exits(1, &["cannot run: the stored job was started with other arguments"]);
     assert!(!output.contains("sum 285") && !output.contains("restarting it"), "{output}");
+    desk.write("standin.toml", &settings);
     let other = start(&["-n", "1"]);
     other.expect("add --token-file FILE", 1);
     other.expect("belongs to another job", 1);
+    let output = other.exits(1, &["was refused by the savepoint location"]);
+    assert!(!output.contains("restarting it"), "{output}");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_a_blocked_job_gives_up_keeps_its_data_and_resumes() {
+    let desk = Desk::new();
+    desk.write("go", "");
+    desk.write("block", "");
+    let run = desk.start(&["-n", "3", "--env", "STANDIN_GIVE_UP_AFTER=2s"]);
+    let output = run.exits(69, &["standin: blocked (capacity): ", "standin: the job gave up"]);
+    assert!(!output.contains("restarting"), "{output}");
+    assert!(!output.contains("no blocker is reported any more"), "{output}");
+    let kept = desk.kept_jobs();
+    let dir = kept[0].to_str().unwrap();
+    assert!(output.contains(&format!("--resume --dir {dir}")), "{output}");
+    // Without `go`, the first stage can only be completed from its stored results.
+    for gate in ["go", "block"] {
+        fs::remove_file(desk.path(gate)).unwrap();
+    }
+    desk.start(&["-n", "2", "--dir", dir]).exits(1, &["pass its original -n"]);
+    desk.start(&["-n", "3", "--dir", dir]).exits(0, &["] sum 285\n"]);
 }
 
 #[test]
@@ -86,7 +149,7 @@ fn neither_processes_nor_files_outlive_the_launcher() {
         if signal == Signal::INT {
             run.exits(130, &["stopping the job"]);
         }
-        let is_clean = || fs::read_dir(desk.path("tmp")).unwrap().count() == 0;
+        let is_clean = || fs::read_dir(desk.path("tmp")).unwrap().count() == 0 && desk.kept_jobs().is_empty();
         wait_until(&format!("nothing remains after {signal:?}"), || {
             !pids.into_iter().any(is_alive) && is_clean()
         });
@@ -116,4 +179,22 @@ fn soak_a_drained_process_is_not_restarted() {
 fn soak_only_a_process_that_missed_the_end_of_the_job_is_stopped() {
     let desk = Desk::new();
     check_straggler(&desk, desk.start(&["-n", "3"]), ["1", "2", "3"]);
+}
+
+#[test]
+fn the_setup_runs_once_and_only_one_process_gets_the_resources() {
+    let desk = Desk::new();
+    desk.start(&["-n", "1", "--send", "missing"]).exits(1, &["--send missing: "]);
+    desk.start(&["-n", "1", "--setup", "false; true"]).exits(1, &["the setup command failed"]);
+    desk.prepend_to_program("echo \"resources <$STANDIN_RESOURCES> <$*>\"");
+    desk.write("go", "");
+    let mut command = desk.command(&["-n", "2", "--output", "out", "--setup", "echo once >>out/log"]);
+    command.env("STANDIN_RESOURCES", "gpu=2").args(["--", PROGRAM, "--task-resources", "gpu=4", "x"]);
+    let texts =
+        ["[1] resources <gpu=2> <--task-resources gpu=4 x>", "[2] resources <> <x>", "only process 1 gets"];
+    desk.write("gpu", "");
+    desk.write("block", "");
+    let output = Launcher::start(&mut command).exits(0, &texts);
+    assert!(output.contains("[2] standin: this process leaves the machine's resources"), "{output}");
+    assert_eq!(desk.read("out/log"), "once\n");
 }

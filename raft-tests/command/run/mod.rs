@@ -3,7 +3,7 @@
 mod hosts;
 mod local;
 
-use standin::job::{Job, JobError, Settings};
+use standin::job::{Job, JobError, Settings, TaskError};
 use std::fs::{self, Permissions};
 use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt;
@@ -51,25 +51,40 @@ async fn pass(gate: PathBuf) {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "it imitates a library that exits the process")]
+async fn square(n: u64, gates: PathBuf) -> Result<u64, TaskError> {
+    fs::write(gates.join(format!("started-{n}")), "")?;
+    if n == 9 {
+        pass(gates.join("go")).await;
+        if fs::remove_file(gates.join("exit")).is_ok() {
+            std::process::exit(0);
+        }
+        if std::env::var_os("TEST_BUG").is_some() {
+            return Err("a bug in task 9".into());
+        }
+    }
+    Ok(n * n)
+}
+
 async fn job(settings: Settings, gates: PathBuf) -> Result<(), JobError> {
     let (data_dir, pid) = (settings.data_dir.clone().unwrap(), std::process::id());
-    let job = Job::start_with(settings, |peer| peer).await?;
+    let has_gpu = gates.join("gpu").exists();
+    let job =
+        Job::start_with(settings, |peer| if has_gpu { peer.task_resource("gpu", 1) } else { peer }).await?;
     println!("\nbegun {pid}");
-    let go = gates.join("go");
-    let squares = job.run_async("squares", 0..10u64, move |n, _| {
-        let go = go.clone();
-        async move {
-            if n == 9 {
-                pass(go).await;
-            }
-            Ok(n * n)
-        }
-    });
+    let task_gates = gates.clone();
+    let squares = job.run_async("squares", 0..10u64, move |n, _| square(n, task_gates.clone()));
     let sum: u64 = squares.await?.iter().sum();
+    if gates.join("block").exists() {
+        job.run("render", [0u64], |n, _| Ok(*n)).needs("gpu", 1).await?;
+    }
     if gates.join("fail").exists() {
         return Err(job.fail("as requested").await);
     }
     println!("sum {}", job.finish(sum).await?);
+    if let Some(path) = std::env::var_os("TEST_RESULT_FILE") {
+        fs::write(path, sum.to_string()).unwrap();
+    }
     if fs::remove_file(gates.join(format!("crash-{pid}"))).is_ok() {
         fs::remove_dir_all(data_dir).unwrap();
         Signal::KILL.send_to(pid);
@@ -109,6 +124,30 @@ impl Desk {
 
     fn write(&self, name: &str, text: &str) {
         fs::write(self.path(name), text).unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    /// The tasks that have started since the previous call.
+    fn take_started_tasks(&self) -> Vec<u64> {
+        (0..10).filter(|n| fs::remove_file(self.path(format!("started-{n}"))).is_ok()).collect()
+    }
+
+    /// The directories of the local jobs.
+    fn kept_jobs(&self) -> Vec<PathBuf> {
+        fs::read_dir(self.path(".local/state/standin")).unwrap().map(|entry| entry.unwrap().path()).collect()
+    }
+
+    /// Gives a shell the command that an earlier run has printed.
+    fn continue_after(&self, output: &str) -> Launcher {
+        let line = output.split_once("To continue, run:\n").unwrap().1.lines().next().unwrap();
+        Launcher::start(self.0.command("sh").args(["-c", &format!("exec env {line}")]))
+    }
+
+    fn prepend_to_program(&self, script: &str) {
+        self.write_program(&format!("{script}\n{}", self.read(PROGRAM)));
     }
 
     fn write_program(&self, script: &str) {

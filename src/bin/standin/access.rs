@@ -7,13 +7,15 @@ use std::time::{Duration, SystemTime};
 use clap::Args;
 use standin::client::ConnectError;
 use standin::id::NodeId;
-use standin::identity::{Identity, Role, Token};
+use standin::identity::{Authority, Identity, Role, Token};
 use standin::limits::CERTIFICATE_WARNING;
 use standin::report::Report;
 use standin::{CallError, Client, Reason};
 
 use crate::Finding;
-use crate::screen::Screen;
+use crate::jobs::directory::{JobDirectory, JobLayout, LocalState};
+use crate::jobs::find;
+use crate::screen::{Screen, plain};
 use crate::{status, token};
 
 /// The options that select the cluster, the credentials and the output format.
@@ -36,9 +38,13 @@ pub struct Access {
         value_delimiter = ','
     )]
     peers: Vec<String>,
+    /// A job on this machine: a name from `standin jobs`, or its directory. Without credentials and peers, the default
+    /// is the running job
+    #[arg(long, value_name = "JOB")]
+    job: Option<PathBuf>,
     /// Print JSON
     #[arg(long)]
-    json: bool,
+    pub json: bool,
 }
 
 /// A cluster that answers, and who wants to know.
@@ -67,8 +73,11 @@ impl Access {
         self.token_file.is_some() || self.identity.is_none()
     }
 
-    /// Selects the peer on this machine. Returns `None` if the arguments name several peers, or another machine.
+    /// Selects the peer on this machine. Returns `None` if the arguments name a job, several peers or another host.
     pub fn local(mut self) -> Option<Self> {
+        if self.job.is_some() {
+            return None;
+        }
         if self.peers.is_empty() {
             self.peers.push("localhost".to_owned());
         }
@@ -77,14 +86,52 @@ impl Access {
         with_port(peer).to_socket_addrs().ok()?.all(is_local).then_some(self)
     }
 
+    /// The job on this machine that the command applies to. Credentials or addresses may be those of another cluster,
+    /// so no job is chosen automatically if there are any.
+    pub fn local_job(&self) -> Result<Option<JobDirectory>, String> {
+        if let Some(name) = &self.job {
+            return find::selected(name).map(Some);
+        }
+        let has_option = self.identity.is_some() || self.token_file.is_some() || !self.peers.is_empty();
+        let variables = ["STANDIN_TOKEN", "STANDIN_TOKEN_FILE", "STANDIN_CONTACTS"];
+        if has_option || variables.iter().any(|name| std::env::var_os(name).is_some()) {
+            return Ok(None);
+        }
+        let job = find::current(find::all(None)?)?;
+        Ok(job.inspect(|job| eprintln!("standin: using the job {}", plain(&job.name()))))
+    }
+
+    /// Returns an identity, and whether it was issued just now. The user's choice takes precedence over the job's own
+    /// credentials, so a command never has a higher role than the user asked for.
+    fn credentials(&self, job: Option<&JobDirectory>) -> Result<(Identity, bool), String> {
+        let (token_file, identity) = match job
+            .filter(|_| self.token_file.is_none() && self.identity.is_none())
+        {
+            Some(job) if job.layout == JobLayout::Development => return Ok((developer(job)?, true)),
+            Some(job) => job.processes().next().map(|it| (it.token_file, it.identity)).unwrap_or_default(),
+            None => (self.token_file.clone(), self.identity.clone()),
+        };
+        match (token_file, identity) {
+            (None, Some(dir)) => Ok((Identity::load(dir).map_err(|e| e.to_string())?, false)),
+            (file, _) => Ok((operator(token::find(file.as_deref())?)?, true)),
+        }
+    }
+
     /// Connects, and does something with the cluster.
     pub fn run(self, what: impl AsyncFnOnce(&Visit) -> Result<Finding, String>) -> Result<Finding, String> {
-        let (identity, is_from_token) = match (&self.token_file, &self.identity) {
-            (None, Some(dir)) => (Identity::load(dir).map_err(|e| e.to_string())?, false),
-            (file, _) => (operator(token::find(file.as_deref())?)?, true),
-        };
+        self.run_on(self.local_job()?.as_ref(), what)
+    }
+
+    /// Like [`Access::run`], with the result of [`Access::local_job`].
+    pub fn run_on(
+        &self,
+        job: Option<&JobDirectory>,
+        what: impl AsyncFnOnce(&Visit) -> Result<Finding, String>,
+    ) -> Result<Finding, String> {
+        let of_job = job.map(client_addresses).transpose()?;
+        let (identity, is_from_token) = self.credentials(job)?;
         let contacts = std::env::var("STANDIN_CONTACTS").ok().filter(|_| is_from_token);
-        let peers = addresses(&self.peers, &contacts.unwrap_or_default());
+        let peers = of_job.unwrap_or_else(|| addresses(&self.peers, &contacts.unwrap_or_default()));
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         runtime.map_err(|e| e.to_string())?.block_on(async {
             if let Some(warning) = warning(&identity, wall_clock()).filter(|_| !is_from_token) {
@@ -95,6 +142,34 @@ impl Access {
             what(&Visit { client, identity, screen: Screen::of_stdout(), json: self.json }).await
         })
     }
+}
+
+fn client_addresses(job: &JobDirectory) -> Result<Vec<String>, String> {
+    let (name, state) = (job.name(), job.state());
+    // Another job may have its ports by now.
+    if state != LocalState::Running {
+        return Err(format!(
+            "the job {name} is not running on this machine (state: {}). To reach a cluster on other machines, pass \
+             --peer, and --token-file or --identity",
+            state.as_str()
+        ));
+    }
+    let found = Vec::from_iter(job.processes().filter_map(|process| Some(process.clients?.to_string())));
+    if found.is_empty() {
+        return Err(format!(
+            "the job {name} has recorded no client address. If it is still starting, check its log. Otherwise check \
+             its setting `clients`, and pass --peer, and --token-file or --identity, instead of --job"
+        ));
+    }
+    Ok(found)
+}
+
+/// An operator's identity for a development cluster, whose CA only its user can read.
+fn developer(job: &JobDirectory) -> Result<Identity, String> {
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+    let (name, now) = (NodeId::new("developer").map_err(|e| e.to_string())?, wall_clock());
+    let authority = Authority::load(&job.path).map_err(|e| e.to_string())?;
+    authority.issue_as(Role::Operator, &name, now - DAY, now + 30 * DAY).map_err(|e| e.to_string())
 }
 
 /// An operator's identity, issued in memory.
@@ -178,7 +253,7 @@ fn unreached(error: &ConnectError, peers: &[String]) -> String {
         ConnectError::NoPeer(_) => format!(
             "{error}\nTried {}. Use --peer HOST:PORT to try other peers. A peer answers only if it has a \
              client port: see the job setting `clients`, or Builder::clients. A machine that is still waiting \
-             for a node id does not answer: check its log.",
+             for a node id does not answer: check its log. For a job that `standin jobs` lists, use --job.",
             peers.join(", ")
         ),
         _ => error.to_string(),
@@ -209,7 +284,6 @@ fn with_port(peer: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use standin::identity::Authority;
     use std::time::Duration;
 
     #[test]

@@ -10,6 +10,7 @@
 //! - `savepoint`: takes, lists, verifies and restores savepoints
 //! - `rescue`: rebuilds a cluster from surviving disks
 //! - `run`: starts and supervises a job
+//! - `jobs`: finds, lists and deletes the jobs on this machine
 //! - `screen`: what reaches a terminal
 #![forbid(unsafe_code)]
 
@@ -19,6 +20,7 @@ mod cert;
 mod events;
 #[cfg(test)]
 mod fixtures;
+mod jobs;
 #[cfg(test)]
 mod reference_tests;
 mod rescue;
@@ -27,6 +29,7 @@ mod savepoint;
 mod screen;
 mod status;
 mod steer;
+mod task_record;
 mod tasks;
 mod token;
 mod top;
@@ -57,8 +60,8 @@ Exit status:
   1  no peer answered, or the request failed
   2  invalid arguments
   3  losing a machine now could lose data or the majority
-  4  actors are waiting, failed or lost, a peer is impaired, an upgrade is blocked, a savepoint has a problem,
-     or the state is unknown";
+  4  a process or an upgrade is blocked, actors are waiting, failed or lost, a peer is impaired, a savepoint
+     has a problem, or the state is unknown";
 
 #[derive(Subcommand)]
 enum Subcommands {
@@ -70,6 +73,13 @@ enum Subcommands {
     Cert(cert::Cert),
     /// Run a job on this machine or over SSH, and supervise its processes.
     Run(run::RunArguments),
+    /// List or delete the jobs that have data on this machine.
+    Jobs(jobs::JobsArguments),
+    /// Stop a job on all machines. It keeps its finished work, and can be resumed.
+    Cancel {
+        #[command(flatten)]
+        access: Access,
+    },
     /// Show each machine's state and the effect of losing it.
     Status {
         #[command(flatten)]
@@ -83,8 +93,10 @@ enum Subcommands {
         #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
         every: Duration,
     },
-    /// Show the progress of a job's stages, why they are blocked, and their last errors.
+    /// Show the progress of a job's stages, why they are blocked, and their last errors, or show one task.
     Tasks {
+        #[command(flatten)]
+        query: task_record::TaskQuery,
         #[command(flatten)]
         access: Access,
     },
@@ -208,7 +220,9 @@ fn run(command: Subcommands) -> Result<ExitCode, String> {
         }
         Subcommands::Status { access } => access.run(watch::status),
         Subcommands::Top { access, every } => access.run(async |visit| watch::top(visit, every).await),
-        Subcommands::Tasks { access } => access.run(watch::tasks),
+        Subcommands::Tasks { query, access } => query.run(access),
+        Subcommands::Jobs(arguments) => arguments.run().map(|()| Finding::Fine),
+        Subcommands::Cancel { access } => access.run(steer::cancel),
         Subcommands::Actors { pattern, most, access } => {
             access.run(async |visit| watch::actors(visit, &pattern, most).await)
         }

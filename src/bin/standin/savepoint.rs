@@ -1,5 +1,6 @@
 //! `standin savepoint`: takes a savepoint through a peer, and lists, verifies and restores those in a location.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -102,7 +103,20 @@ impl SavepointCommand {
 }
 
 fn open(location: &str) -> Result<Location, String> {
-    Location::open(location.trim()).map_err(|e| e.to_string())
+    Location::open(&expanded(location, std::env::var("HOME").ok())).map_err(|e| e.to_string())
+}
+
+/// Removes quotes and expands the home directory, as a job does with the same setting.
+pub fn expanded(location: &str, home: Option<String>) -> String {
+    let text = location.trim();
+    let within = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
+    let text = within('"').or_else(|| within('\'')).map_or(text, str::trim);
+    match (text.split_once('/').unwrap_or((text, "")), home) {
+        (("~" | "$HOME" | "${HOME}", rest), Some(home)) if !Path::new(text).exists() => {
+            format!("{home}/{rest}")
+        }
+        _ => text.into(),
+    }
 }
 
 impl LocationArguments {
@@ -236,4 +250,15 @@ async fn copy(location: &Location, name: String, to: &Location) -> Result<Savepo
         to.to_string()
     );
     Ok(SavepointOutput::fine(text, json!({ "restored": savepoint.name, "location": to.to_string() })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_location_is_spelled_as_for_a_job() {
+        let read = [" 's3://b/~' ", "\"~/x\"", "$HOME/x"].map(|text| expanded(text, Some("/ann".into())));
+        assert_eq!(read, ["s3://b/~", "/ann/x", "/ann/x"]);
+    }
 }

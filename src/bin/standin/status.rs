@@ -25,7 +25,8 @@ pub fn verdict(report: &Report) -> Finding {
     let is_risky = |m: &MemberReport| {
         matches!(m.state, MemberState::Up | MemberState::Draining) && m.if_it_dies.is_forbidding()
     };
-    let is_impaired = report.members.values().any(|m| m.problem.is_some() || !m.cannot_reach.is_empty())
+    let is_impaired = !report.blockers.is_empty()
+        || report.members.values().any(|m| m.problem.is_some() || !m.cannot_reach.is_empty())
         || report.savepoints.as_ref().is_some_and(|savepoints| savepoints.problem.is_some());
     if waiting + failed + lost > 0 || report.spare_machines.is_none() || !report.holds_lease || is_impaired {
         Finding::SomethingWaits
@@ -230,6 +231,21 @@ Cluster demo, as seen by worker-1 (release 0.1.0). 13 actors: 13 running, 3 with
         assert_eq!(savepoints(&report), "No savepoint is known yet in /saved. Recovery: by an operator.\n");
         assert!(headline(&report, &FILE).contains("Savepoints are failing: the disk is full."));
         assert_eq!(verdict(&report), Finding::SomethingWaits);
+    }
+
+    #[test]
+    fn a_blocker_leads_the_headline_and_is_never_fine() {
+        let mut report = sample();
+        let blockers = serde_json::json!([{
+            "kind": "lost_actor", "node": "worker-3", "other_nodes": 2, "awaited": "a/\n", "waited_ms": 65_000,
+            "advice": "Recreate it.",
+        }]);
+        report.blockers = serde_json::from_value(blockers).unwrap();
+        assert_eq!(verdict(&report), Finding::SomethingWaits);
+        let first =
+            r"Blocked (lost_actor): worker-3 and 2 others have waited 1m 5s for a/\n. Recreate it. worker-2";
+        assert!(as_text(&report, &FILE).starts_with(first), "{}", as_text(&report, &FILE));
+        assert_eq!(serde_json::from_str::<Report>(&as_json(&report).unwrap()).unwrap(), report);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use standin::Reason;
 use standin::id::{ActorId, NodeId};
 use standin::identity::Role;
 use standin::report::{MemberState, Report};
@@ -55,6 +56,24 @@ pub async fn forget(visit: &Visit, node: &NodeId) -> Result<Finding, String> {
         return Err(visit.diagnose(&e, Role::Operator).await);
     }
     done(visit, node, "forgotten", "is no longer a member. Its actors have a new home")
+}
+
+pub async fn cancel(visit: &Visit) -> Result<Finding, String> {
+    match visit.client.cancel_job().await {
+        Ok(()) if visit.json => write("{\"cancelled\":true}\n")?,
+        Ok(()) => write(
+            "The job is cancelled, and its processes are stopping. Unless it is a development cluster, it keeps its \
+             finished work and can be resumed.\n",
+        )?,
+        Err(e) if matches!(e.reason, Reason::NotAllowed(_)) => return Err(visit.explain(&e, Role::Operator)),
+        Err(e) => {
+            let why = visit.diagnose(&e, Role::Operator).await;
+            return Err(format!(
+                "{why}\nTo stop the processes anyway, send SIGTERM to each. They keep their data."
+            ));
+        }
+    };
+    Ok(Finding::Fine)
 }
 
 fn done(visit: &Visit, node: &NodeId, done: &str, text: &str) -> Result<Finding, String> {

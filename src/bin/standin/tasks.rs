@@ -20,7 +20,7 @@ struct TasksOutput<'a> {
 }
 
 /// A peer without a lease may also have missed the start of a job.
-fn is_stale(report: &Report) -> bool {
+pub fn is_stale(report: &Report) -> bool {
     report.job_is_stale || (report.job.is_none() && !report.holds_lease)
 }
 
@@ -106,10 +106,16 @@ fn pauses(job: &JobReport) -> String {
 }
 
 pub fn as_text(report: &Report, screen: &Screen) -> String {
-    let mut text = if is_stale(report) { staleness(report) } else { String::new() };
+    let text = if is_stale(report) { staleness(report) } else { String::new() };
     let Some(job) = report.job.as_ref().filter(|job| !job.stages.is_empty() || job.earlier_stages > 0) else {
         return if is_stale(report) { text } else { format!("{} reports no tasks.\n", report.node) };
     };
+    text + &stages(job, screen)
+}
+
+/// The table of a job's stages, and their obstacles and errors.
+pub fn stages(job: &JobReport, screen: &Screen) -> String {
+    let mut text = String::new();
     if !job.stages.is_empty() {
         let names = ["STAGE", "DONE", "RUNNING", "WAITING", "FAILED", "TASKS/S", "TIME LEFT", "OLDEST TASK"];
         text += &screen.table(names, &[1, 2, 3, 4, 5], job.stages.iter().map(row).collect());
@@ -134,6 +140,9 @@ pub fn as_text(report: &Report, screen: &Screen) -> String {
         for failure in &stage.errors {
             notes += &format!("  task {} on {}: {}\n", failure.index, failure.node, plain(&failure.error));
         }
+    }
+    if job.tasks.iter().flat_map(|task| &task.attempts).any(|attempt| attempt.error.is_some()) {
+        notes += "To see a task's attempts and whole errors, add its index to this command.\n";
     }
     if notes.is_empty() { text } else { format!("{text}\n{notes}") }
 }

@@ -1,8 +1,9 @@
 //! Compares the record of a job with the guarantees for tasks.
 
+use standin::report::AttemptOutcome;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::record::{AttemptRecord, Conduct, JobRecord, StageId};
+use super::record::{AttemptRecord, Conduct, JobRecord, OPERATOR, StageId};
 
 type JobChecker = fn(&JobRecord) -> Result<(), String>;
 
@@ -15,6 +16,18 @@ pub const JOB_CHECKS: [(&str, &str, JobChecker); 5] = [
     ("a_job_ends_everywhere", "Every process that runs at the end receives the same result.", ending),
 ];
 
+pub const CANCELLING: &str = "cancelling_keeps_finished_tasks";
+
+/// The additional guarantees of a run in which the job is cancelled.
+pub const CANCELLATION_CHECKS: [(&str, &str, JobChecker); 2] = [
+    (
+        CANCELLING,
+        "A cancelled job stops everywhere, and resumes without repeating a finished task.",
+        resumption,
+    ),
+    ("task_records_are_true", "Task records invent no attempt, and omit no failure silently.", task_records),
+];
+
 /// A task that kills its process must fail after at most this many deaths.
 const MAX_DEATHS: usize = 10;
 /// No task may fail for fewer deaths than this.
@@ -22,7 +35,8 @@ const MIN_DEATHS: usize = 2;
 
 /// Returns the first broken guarantee, and how it was broken.
 pub fn judge(record: &JobRecord) -> Result<(), (&'static str, String)> {
-    JOB_CHECKS.into_iter().try_for_each(|(name, _, check)| check(record).map_err(|what| (name, what)))
+    let mut checks = JOB_CHECKS.into_iter().chain(CANCELLATION_CHECKS);
+    checks.try_for_each(|(name, _, check)| check(record).map_err(|what| (name, what)))
 }
 
 fn results(record: &JobRecord) -> Result<(), String> {
@@ -122,7 +136,9 @@ fn ending(record: &JobRecord) -> Result<(), String> {
     let first = record.processes.iter().find_map(|process| process.result);
     for (number, process) in record.processes.iter().enumerate() {
         let node = &process.node;
+        let was_cancelled = record.cancellation.as_ref().is_some_and(|it| number < it.processes);
         match (&process.error, process.result) {
+            (Some(error), _) if was_cancelled && error.ends_with(&format!("cancelled by {OPERATOR}")) => {}
             (Some(error), _) => return Err(format!("the program failed on {node}: {error}")),
             (None, None) if record.survivors.contains(&number) => {
                 let (rounds, stages) = (process.states.last(), process.completed.last());
@@ -133,6 +149,50 @@ fn ending(record: &JobRecord) -> Result<(), String> {
             }
             _ => {}
         }
+    }
+    Ok(())
+}
+
+fn resumption(record: &JobRecord) -> Result<(), String> {
+    let Some(cancellation) = &record.cancellation else { return Ok(()) };
+    let outcomes = record.processes[..cancellation.processes].iter().flat_map(|process| &process.outcomes);
+    let done = BTreeSet::from_iter(outcomes.filter(|(_, outcome)| outcome.is_ok()).map(|(task, _)| *task));
+    match record.attempts[cancellation.attempts..].iter().find(|attempt| done.contains(&attempt.task)) {
+        Some(attempt) => Err(format!("{:?} was done, and ran again after the job was resumed", attempt.task)),
+        None => Ok(()),
+    }
+}
+
+fn task_records(record: &JobRecord) -> Result<(), String> {
+    use Conduct::{Erred, FailedPermanently, MetBrokenMachine, Panicked, Succeeded};
+    let Some(cancellation) = &record.cancellation else { return Ok(()) };
+    let report = &cancellation.report;
+    for shown in &report.tasks {
+        let is_shown =
+            |it: &&AttemptRecord| it.task.1 as u64 == shown.index && it.task.0.title() == shown.stage;
+        let attempts = record.attempts[..cancellation.attempts].iter().filter(is_shown);
+        let conducts = Vec::from_iter(attempts.filter_map(|attempt| attempt.conduct));
+        let injected = conducts
+            .iter()
+            .filter(|it| matches!(it, Erred | FailedPermanently | MetBrokenMachine | Panicked));
+        let ended = |outcome: AttemptOutcome| shown.attempts.iter().filter(move |it| it.outcome == outcome);
+        let errors = ended(AttemptOutcome::Failed).filter_map(|attempt| attempt.error.as_ref());
+        if errors.filter(|error| error.contains("deliberate")).count() > injected.count()
+            || ended(AttemptOutcome::Done).count() > usize::from(conducts.contains(&Succeeded))
+        {
+            return Err(format!("attempts that ended with {conducts:?} have this record: {shown}"));
+        }
+    }
+    let failed = record.failed_ms.iter().filter(|(_, at_ms)| **at_ms < cancellation.inspected_ms);
+    let mut missing = BTreeSet::from_iter(failed.map(|((task, _), _)| (task.0.title(), task.1 as u64)));
+    for shown in &report.tasks {
+        missing.remove(&(shown.stage.clone(), shown.index));
+    }
+    if missing.len() as u64 > report.omitted_tasks {
+        return Err(format!(
+            "{missing:?} have failed, and only {} records were dropped",
+            report.omitted_tasks
+        ));
     }
     Ok(())
 }

@@ -7,6 +7,6 @@ mod record;
 #[cfg(test)]
 mod tests;
 
-pub use check::{JOB_CHECKS, judge};
+pub use check::{CANCELLATION_CHECKS, CANCELLING, JOB_CHECKS, judge};
 pub use program::{JobPhase, JobWorld, Program};
-pub use record::JobRecord;
+pub use record::{InjectedCancellation, JobRecord, OPERATOR};

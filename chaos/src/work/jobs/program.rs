@@ -232,6 +232,7 @@ impl Program {
                 for step in restored.map_or(0, |(_, steps)| steps) + 1..=steps {
                     sleep(STEP).await;
                     lock(&self.world).record.attempts[attempt].saved = Some(step);
+                    task.report_progress(step as f64 / steps as f64);
                     task.save(&Product::new(attempt, step, input))?;
                 }
                 Conduct::Succeeded

@@ -1,5 +1,6 @@
 //! What the processes of a job did and saw. The record is outside the cluster, so it survives them.
 
+use standin::report::JobReport;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -7,12 +8,24 @@ use std::ops::RangeInclusive;
 pub const ATTEMPTS: u32 = 3;
 /// The timeout of the tasks in the loop, in milliseconds.
 pub const TIMEOUT_MS: u64 = 2000;
+/// The name of the client that cancels the job.
+pub const OPERATOR: &str = "ann";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StageId {
     Long,
     /// The tasks of a round of the loop. They have a timeout.
     Round(u64),
+}
+
+impl StageId {
+    /// The stage's name in a report.
+    pub fn title(self) -> String {
+        match self {
+            Self::Long => "long".into(),
+            Self::Round(round) => format!("rounds[{round}] short"),
+        }
+    }
 }
 
 pub type TaskId = (StageId, usize);
@@ -65,6 +78,17 @@ pub struct ProcessRecord {
     pub error: Option<String>,
 }
 
+/// The operator has read the job's report, cancelled the job, and resumed it.
+#[derive(Debug, Clone, Default)]
+pub struct InjectedCancellation {
+    /// The report is newer than this time.
+    pub inspected_ms: u64,
+    pub report: JobReport,
+    /// The numbers of processes and attempts that had started before the job was resumed.
+    pub processes: usize,
+    pub attempts: usize,
+}
+
 /// Attempts and processes are numbered in the order in which they started.
 #[derive(Debug, Clone, Default)]
 pub struct JobRecord {
@@ -79,6 +103,7 @@ pub struct JobRecord {
     /// When any process first started each stage, and first received each failure.
     pub started_ms: BTreeMap<StageId, u64>,
     pub failed_ms: BTreeMap<(TaskId, String), u64>,
+    pub cancellation: Option<InjectedCancellation>,
 }
 
 impl JobRecord {
@@ -127,8 +152,10 @@ impl JobRecord {
             true => "tasks failed for errors",
             false => "tasks failed for deaths",
         });
+        let cancelled = self.cancellation.iter().map(|_| "jobs cancelled");
+        let inspected = self.cancellation.iter().flat_map(|it| &it.report.tasks).map(|_| "task records read");
         let mut counts = BTreeMap::new();
-        for what in conducts.chain(resumed).chain(done).chain(failed) {
+        for what in conducts.chain(resumed).chain(done).chain(failed).chain(cancelled).chain(inspected) {
             *counts.entry(what.to_owned()).or_default() += 1;
         }
         counts

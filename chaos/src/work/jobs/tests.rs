@@ -1,7 +1,9 @@
 //! The checkers accept a correct history, and reject each kind of incorrect one.
 
-use super::check::judge;
-use super::record::{AttemptRecord, Conduct, JobRecord, ProcessRecord, StageId, TIMEOUT_MS};
+use super::check::{CANCELLING, judge};
+use super::record::{
+    AttemptRecord, Conduct, InjectedCancellation, JobRecord, ProcessRecord, StageId, TIMEOUT_MS,
+};
 
 fn attempt(task: usize, restored: Option<(usize, u64)>, conduct: Option<Conduct>) -> AttemptRecord {
     AttemptRecord { task: (StageId::Long, task), restored, saved: Some(9), conduct, took_ms: 100 }
@@ -28,7 +30,7 @@ fn correct() -> JobRecord {
     let processes = vec![process.clone(), process, ProcessRecord::default()];
     let failed_ms = [(((StageId::Long, 1), "an error".into()), 9000)].into();
     let started_ms = [(StageId::Long, 2000)].into();
-    JobRecord { attempts, processes, survivors: vec![0, 1], run: 0, losses: vec![], started_ms, failed_ms }
+    JobRecord { attempts, processes, survivors: vec![0, 1], started_ms, failed_ms, ..JobRecord::default() }
 }
 
 #[track_caller]
@@ -151,4 +153,35 @@ fn a_run_ends_only_with_its_last_participant() {
         world.record.processes[process].outcomes.push(((StageId::Long, 0), Ok(0)));
         assert_eq!((world.record.processes[process].run, world.record.run), (run, run));
     }
+}
+
+/// Cancels the job of [`correct`], whose report shows this number of errors of task 1.
+fn cancel(record: &mut JobRecord, errors: usize) {
+    let error =
+        serde_json::json!({ "node": "a", "duration_ms": 1, "outcome": "failed", "error": "deliberate" });
+    let task = serde_json::json!({ "stage": "long", "index": 1, "attempts": vec![error; errors] });
+    let report = serde_json::from_value(serde_json::json!({ "tasks": [task] })).unwrap();
+    record.cancellation =
+        Some(InjectedCancellation { inspected_ms: 9500, report, processes: 3, attempts: 6 });
+    record.processes[2].error = Some("the job failed: it was cancelled by ann".into());
+}
+
+#[test]
+fn an_invented_cancellation_repeated_work_and_false_task_records_are_rejected() {
+    let mut record = correct();
+    cancel(&mut record, 3);
+    assert_eq!(judge(&record), Ok(()));
+    assert_breaks("a_job_ends_everywhere", |record| {
+        cancel(record, 3);
+        record.cancellation = None;
+    });
+    assert_breaks(CANCELLING, |record| {
+        cancel(record, 3);
+        record.attempts.push(attempt(0, None, None));
+    });
+    assert_breaks("task_records_are_true", |record| cancel(record, 4));
+    assert_breaks("task_records_are_true", |record| {
+        cancel(record, 3);
+        record.cancellation.as_mut().unwrap().report.tasks.clear();
+    });
 }

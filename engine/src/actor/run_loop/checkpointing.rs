@@ -172,7 +172,7 @@ impl<A: Actor> RunningActor<A> {
         let failing = self.failing.get_or_insert(Failing { since: now, told: Mono(0) });
         if failing.told == Mono(0) || now.since(failing.told) >= FAILING_CHECKPOINTS_TOLD {
             failing.told = now;
-            tracing::warn!(actor = %self.activation.id, %error, "the state cannot be encoded");
+            crate::warn!(actor = %self.activation.id, %error, "the state cannot be encoded");
             let since_ms = millis(now.since(failing.since));
             let (actor, why) = (self.activation.id.clone(), error.to_owned());
             self.ctx.reliable().tell(Event::CheckpointsFail { actor, why, since_ms });
@@ -204,9 +204,9 @@ impl<A: Actor> RunningActor<A> {
                 self.unsaved = self.unsaved.saturating_add(1);
                 let is_slow = self.activation.gate.now().since(self.taken_at) >= SLOW_FAILURE;
                 if self.unsaved.is_power_of_two() && (self.unsaved >= FAILURES_BEFORE_WARNING || is_slow) {
-                    tracing::warn!(actor = %self.activation.id, %error, "a checkpoint failed; retrying");
+                    crate::warn!(actor = %self.activation.id, %error, "a checkpoint failed; retrying");
                 } else {
-                    tracing::debug!(actor = %self.activation.id, %error, "a checkpoint will be retried");
+                    crate::debug!(actor = %self.activation.id, %error, "a checkpoint will be retried");
                 }
                 self.checkpoints.failed(self.activation.gate.now());
             }

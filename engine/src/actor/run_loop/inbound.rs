@@ -89,7 +89,7 @@ impl<A: Actor> RunningActor<A> {
                 self.crowded = self.crowded.saturating_add(1);
                 if self.crowded.is_power_of_two() {
                     let actor = &self.activation.id;
-                    tracing::warn!(%actor, most = MAX_SESSIONS,
+                    crate::warn!(%actor, most = MAX_SESSIONS,
                         "too many live senders; messages from additional senders must wait");
                 }
                 // Those that have ended go before a checkpoint.

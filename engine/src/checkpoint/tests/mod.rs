@@ -159,6 +159,7 @@ async fn only_who_lacks_the_newest_checkpoint_is_said_to_be_struck_off() {
         lock(&log).clear();
         let fetched = lab.peers[0].checkpoints.fetch_copy(&actor.0, epoch, &checkpoint).await;
         assert_eq!(fetched, Err(FetchError::Gone));
+        crate::log::flush();
         let told = String::from_utf8(lock(&log).clone()).unwrap();
         assert_eq!(told.contains("no longer count as holders"), is_newest, "{told}");
         assert_eq!(lab.holders(&actor.0).is_empty(), is_newest);

@@ -302,7 +302,8 @@ function stageRow(stage) {
   const { oldest, tasks_per_second: rate } = stage;
   const left = stage.is_finished ? "finished" : stage.blocked ? el("span", { class: "bad" }, "blocked")
     : stage.remaining_ms === null ? "unknown" : span(stage.remaining_ms);
-  return [stage.name, el("progress", { max: stage.total || 1, value: stage.done, "aria-label": "tasks done" }),
+  const value = stage.done + (stage.partly_done ?? 0);
+  return [stage.name, el("progress", { max: stage.total || 1, value, "aria-label": "tasks done" }),
     `${count(stage.done)} of ${count(stage.total)}`, count(stage.running), count(stage.waiting),
     el("span", { class: stage.failed ? "bad" : null }, count(stage.failed)),
     rate === null ? "" : fixed(rate, rate < 0.1 ? 4 : 1), left,
@@ -369,7 +370,7 @@ function show(report, now) {
   const all = Object.values(report.members), actors = report.actors, up = all.filter(isUp).length;
   const isBad = report.spare_machines === null || !report.holds_lease || report.savepoints?.problem
     || all.some((member) => member.problem || member.cannot_reach?.length)
-    || actors.lost + actors.waiting + actors.failed > 0;
+    || report.blockers?.length || actors.lost + actors.waiting + actors.failed > 0;
   const tone = isBad ? "bad" : all.some(isNeeded) ? "careful" : "good";
   document.title = `${tone === "bad" ? "! " : ""}${report.cluster}`;
   refresh(title, report.cluster, () => report.cluster);

@@ -2,15 +2,14 @@
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::{ArgumentVerdict, DeclareArguments, has_work};
 use crate::Standing;
 use crate::error::Reason;
 use crate::job::ending::workers;
-use crate::job::start::print_without_logger;
 use crate::job::{Job, JobError, Worker};
-use crate::limits::{JOB_POLL, JOB_WAIT_TOLD};
+use crate::limits::JOB_POLL;
 use crate::peer::job_host::Departure;
 use crate::protocol::level::Level;
 
@@ -99,11 +98,8 @@ impl Job {
         };
         if verdict == ArgumentVerdict::Mixed && !own.is_ignored {
             let node = self.peer().node_id();
-            tracing::warn!(%node, "this job uses the results of processes with other arguments");
-            print_without_logger(
-                "this job uses the results of processes with other arguments; if that is intended, set \
-                 STANDIN_IGNORE_ARGUMENTS=true",
-            );
+            crate::alert!(%node, "this job uses the results of processes with other arguments; if that is intended, \
+                set STANDIN_IGNORE_ARGUMENTS=true");
         }
         Ok(verdict)
     }
@@ -111,7 +107,6 @@ impl Job {
     /// Waits until one of these processes answers, or none of them is up. The member table alone is not enough: after
     /// all processes were killed, it lists them as up until their leases have expired.
     async fn is_any_alive(&self, processes: &[Worker]) -> Result<bool, JobError> {
-        let mut logged = Instant::now();
         loop {
             self.host().check_usable().map_err(|e| self.why(e))?;
             let up = self.which_are_up(processes);
@@ -122,12 +117,7 @@ impl Job {
             if answers.any(std::future::ready).await {
                 return Ok(true);
             }
-            if logged.elapsed() >= JOB_WAIT_TOLD {
-                logged = Instant::now();
-                let nodes = Vec::from_iter(up.iter().map(|process| process.node.as_str())).join(" ");
-                tracing::info!(node = %self.peer().node_id(), nodes,
-                    "waiting for a process with the job's arguments to answer");
-            }
+            // If this lasts, the peer reports a blocked link or a missing majority.
             sleep(JOB_POLL.1).await;
         }
     }

@@ -49,7 +49,7 @@ pub(crate) enum ChoreReceipt {
 
 impl Stage {
     /// Whether the stage will never change again.
-    fn is_final(&self) -> bool {
+    pub(super) fn is_final(&self) -> bool {
         self.finished.is_some() && !self.has_retryable_failures()
     }
 }

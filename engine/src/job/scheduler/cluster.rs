@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::id::Incarnation;
+use crate::id::{Incarnation, NodeId, RaftId};
+use crate::job::Worker;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
@@ -17,8 +18,10 @@ pub(crate) enum Presence {
     Gone,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ProcessView {
+    pub(crate) node: NodeId,
+    pub(crate) disk: RaftId,
     pub(crate) presence: Presence,
     pub(crate) votes: bool,
     pub(crate) program: u64,
@@ -53,6 +56,20 @@ impl MemberViews {
         self.presence(process) == Presence::Up
     }
 
+    pub(super) fn is_lost(&self, process: Incarnation) -> bool {
+        matches!(self.presence(process), Presence::Down | Presence::Gone)
+    }
+
+    /// Whether a process's node still has the same data directory. A directory's id is its first incarnation.
+    pub(super) fn has_disk_of(&self, worker: &Worker) -> bool {
+        self.processes.values().any(|known| known.node == worker.node && known.disk.0 <= worker.incarnation.0)
+    }
+
+    /// Whether a process has a successor on its data directory, which shows that its machine has survived.
+    pub(super) fn has_restarted(&self, worker: &Worker) -> bool {
+        self.presence(worker.incarnation) == Presence::Gone && self.has_disk_of(worker)
+    }
+
     /// Whether a process is up, and has this program number.
     pub(super) fn runs(&self, process: Incarnation, program: u64) -> bool {
         self.is_up(process) && self.processes.get(&process).is_none_or(|known| known.program == program)
@@ -62,10 +79,24 @@ impl MemberViews {
         self.processes.get(&process).is_some_and(|known| known.votes)
     }
 
+    fn members(&self) -> usize {
+        self.processes.values().filter(|known| known.presence != Presence::Left).count()
+    }
+
+    /// Whether one more death would leave no majority of the members, even if the dead ones no longer vote.
+    pub(super) fn is_depleted(&self) -> bool {
+        self.members() >= 3 && self.spares() == 0
+    }
+
+    /// The number of further deaths that would leave a majority of the members.
+    pub(super) fn spares(&self) -> usize {
+        let down = self.processes.values().filter(|known| known.presence == Presence::Down).count();
+        (self.members().saturating_sub(1) / 2).saturating_sub(down)
+    }
+
     /// Whether to risk this process on a suspect task. A cluster of one or two members never has a machine to spare, so
     /// waiting for one would be pointless.
     pub(super) fn can_risk(&self, process: Incarnation) -> bool {
-        let members = self.processes.values().filter(|known| known.presence != Presence::Left).count();
-        members < 3 || self.processes.get(&process).is_some_and(|known| known.is_expendable)
+        self.members() < 3 || self.processes.get(&process).is_some_and(|known| known.is_expendable)
     }
 }

@@ -3,57 +3,60 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::clock::{Mono, millis};
 use crate::id::Incarnation;
 use crate::job::Worker;
 use crate::job::scheduler::cluster::Presence;
-use crate::job::scheduler::stage::{Stage, Suspicion, TaskHolder};
-use crate::job::scheduler::{Notice, Scheduler, Step};
-use crate::limits::MAX_TASK_LOSSES;
+use crate::job::scheduler::history::{CrashRecord, DeathEvidence, TaskHistory};
+use crate::job::scheduler::stage::{Offer, Stage, TaskHolder};
+use crate::job::scheduler::{Notice, Scheduler, Step, TaskSet};
 
 /// A living process loses its tasks if it does not report for this long.
 const TASK_LEASE: Duration = Duration::from_secs(30);
-/// A task fails after this many deaths without saved progress in between. The limit rises by one for each other machine
-/// that dies meanwhile, up to the second number, because then coincidence is a likely cause.
-const DEATHS: (u64, u64) = (3, MAX_TASK_LOSSES as u64);
-/// A task is the likely cause of deaths that all came this soon after it started.
-const QUICK_DEATH_MS: u64 = 10_000;
-/// Such a task fails if the cluster has no machine to spare for this long after the second death.
-const SPARE_WAIT: Duration = Duration::from_secs(30);
-
-/// Deaths that are closer together than this count as a series, even if the task saved progress in between.
-const SERIES_GAP: Duration = Duration::from_secs(60);
-
-/// The number of suspects, in all stages, of each process that is not up.
-type SuspectCounts = BTreeMap<Incarnation, usize>;
-
-enum Loss {
-    Blameless,
-    Death,
-}
-
-impl Suspicion {
-    pub(super) fn machines(&self) -> String {
-        self.deaths.iter().map(|worker| worker.node.as_str()).collect::<Vec<_>>().join(", ")
-    }
-}
+/// The time in which a lost process may restart or turn out to be alive, and in which other deaths may excuse a task.
+const EVIDENCE_WAIT: Duration = Duration::from_secs(30);
+const DEFAULT_STRIKES: u32 = 3;
+/// This many more strikes rule out a coincidence, if they are irregular or the job loses other processes too.
+const EXTRA_STRIKES: u32 = 4;
+/// After this long without a death, the job no longer counts as one that loses processes.
+const DEATH_MEMORY_MS: u64 = 3_600_000;
+/// If a job has lost this many processes, and one task was in all of them, chance is an unlikely explanation.
+const SUSPICIOUS_LOSSES: u32 = 4;
 
 impl Scheduler {
-    pub(super) fn suspects_of_lost_processes(&self, step: &Step<'_>) -> SuspectCounts {
-        let mut counts = SuspectCounts::new();
-        for stage in self.stages.values() {
-            let is_suspect =
-                |task: &u32| stage.history.get(task).is_some_and(|history| history.suspicion.is_some());
-            for (process, holder) in
-                stage.holders.iter().filter(|(process, _)| !step.cluster.is_up(**process))
-            {
-                *counts.entry(*process).or_default() += holder.tasks.iter().filter(is_suspect).count();
-            }
+    /// Counts the new deaths, including those of idle processes. Returns how many tasks each lost process has.
+    pub(super) fn note_deaths(&mut self, step: &Step<'_>) -> BTreeMap<Incarnation, u32> {
+        let busy = self.stages.values().flat_map(|stage| &stage.holders).filter(|(_, h)| !h.is_leaving);
+        let able = self.stages.values().flat_map(|stage| &stage.offers).filter(|(_, o)| o.demand.is_able);
+        let processes = busy.map(|(process, _)| *process).chain(able.map(|(process, _)| *process));
+        let lost = processes.filter(|process| step.cluster.is_lost(*process));
+        let loads = BTreeMap::from_iter(lost.map(|process| (process, self.load(process))));
+        self.presumed_dead.retain(|p| loads.contains_key(p) || step.cluster.presence(*p) != Presence::Gone);
+        for _ in loads.keys().filter(|process| self.presumed_dead.insert(**process)) {
+            self.deaths += 1;
+            self.extension.last_death_index = step.cluster.index;
+            self.extension.death_memory_ms = DEATH_MEMORY_MS;
         }
-        counts
+        loads
+    }
+
+    /// Forgets old deaths and those of an earlier run, unless they may still excuse a task.
+    pub(super) fn forget_deaths(&mut self, passed: Duration, step: &Step<'_>) {
+        self.extension.death_memory_ms = self.extension.death_memory_ms.saturating_sub(millis(passed));
+        let is_new_run = || self.has_survivor(self.extension.last_death_index, step) == Some(false);
+        if self.deaths > 0 && (self.extension.death_memory_ms == 0 || is_new_run()) && !self.has_suspects() {
+            self.deaths = 0;
+        }
     }
 
     /// Takes back the tasks of processes that have died, left or stopped reporting.
-    pub(super) fn recall(&mut self, stage: &mut Stage, suspects: &SuspectCounts, step: &mut Step<'_>) {
+    pub(super) fn recall(
+        &mut self,
+        key: &str,
+        stage: &mut Stage,
+        loads: &BTreeMap<Incarnation, u32>,
+        step: &mut Step<'_>,
+    ) {
         let silence = |heard_at| step.now.since(self.resumed_at.max(heard_at));
         stage.offers.retain(|_, offer| silence(offer.heard_at) < TASK_LEASE);
         for process in Vec::from_iter(stage.holders.keys().copied()) {
@@ -62,22 +65,32 @@ impl Scheduler {
             let Some(holder) = stage.holders.get_mut(&process) else { continue };
             let presence = step.cluster.presence(process);
             holder.is_leaving |= presence == Presence::Leaving;
-            let loss = match presence {
-                Presence::Up | Presence::Leaving => is_silent.then_some(Loss::Blameless),
-                Presence::Left => Some(Loss::Blameless),
-                Presence::Down | Presence::Gone => self.classify(process, holder, step),
-            };
-            let Some(loss) = loss else { continue };
-            let Some(holder) = stage.holders.remove(&process) else { continue };
-            match loss {
-                Loss::Blameless => stage.requeue(&holder.tasks),
-                Loss::Death => {
-                    let suspects = suspects.get(&process).copied().unwrap_or_default();
-                    self.count_death(stage, process, &holder, suspects, step);
-                }
+            let is_lost = step.cluster.is_lost(process);
+            if is_lost && !holder.is_leaving && process.0 >= step.cluster.restored_at {
+                let Some(has_survivor) = self.has_survivor(holder.seen_at, step) else { continue };
+                let Some(holder) = stage.holders.remove(&process) else { continue };
+                let death = DeathEvidence {
+                    worker: Worker { node: holder.node.clone(), incarnation: process },
+                    program: holder.program,
+                    load: loads.get(&process).copied().unwrap_or_default(),
+                    is_outage: !has_survivor && step.cluster.processes.len() > 1,
+                    leaves_one_spare: presence == Presence::Down && step.cluster.spares() == 1,
+                    number: self.deaths,
+                };
+                self.extension.journal.record_loss(key, stage, &holder);
+                self.count_death(stage, &holder, &death, step);
+            } else if (is_lost || is_silent || presence == Presence::Left)
+                && let Some(holder) = stage.holders.remove(&process)
+            {
+                self.extension.journal.record_loss(key, stage, &holder);
+                stage.requeue(&holder.tasks);
             }
         }
-        self.fail_unrunnable(stage, step);
+        stage.confirm_crashes(step);
+        let logged = stage.log.end();
+        self.fail_culprits(stage, step);
+        stage.fail_hung(self.resumed_at, step);
+        self.extension.journal.record_verdicts(key, stage, logged);
     }
 
     /// Whether a process that was admitted up to a log index is still running. Returns nothing while that is unclear.
@@ -93,94 +106,135 @@ impl Scheduler {
         is_certain.then_some(has_one)
     }
 
-    /// A restart of the whole cluster is no task's fault, nor is a recovery from a savepoint. Returns nothing while it
-    /// is unclear whether this is one.
-    fn classify(&self, process: Incarnation, holder: &TaskHolder, step: &Step<'_>) -> Option<Loss> {
-        if holder.is_leaving || process.0 < step.cluster.restored_at {
-            return Some(Loss::Blameless);
-        }
-        let is_single = step.cluster.processes.len() == 1;
-        let has_survivor = self.has_survivor(holder.seen_at, step)?;
-        Some(if has_survivor || is_single { Loss::Death } else { Loss::Blameless })
-    }
-
     fn count_death(
         &mut self,
         stage: &mut Stage,
-        process: Incarnation,
         holder: &TaskHolder,
-        suspects: usize,
+        death: &DeathEvidence,
         step: &mut Step<'_>,
     ) {
-        let is_news = self.presumed_dead.insert(process);
-        self.unexplained_deaths += u64::from(is_news && suspects == 0);
+        let mut has_unsaved_task = false;
+        for task in holder.tasks.iter() {
+            let history = stage.history.entry(task).or_default();
+            history.count_death(death, millis(holder.age(task)), step.now);
+            has_unsaved_task |= !history.has_advanced;
+        }
+        if has_unsaved_task && holder.tasks.count() > 1 {
+            self.throttle(&death.worker, stage, holder.tasks.count());
+        }
         stage.again.add_all(&holder.tasks);
         let (tasks, node) = (holder.tasks.clone(), holder.node.clone());
         step.notices.push(Notice::Interrupted { stage: stage.name.clone(), tasks, node });
-        for task in holder.tasks.iter() {
-            let history = stage.history.entry(task).or_default();
-            let series = if step.now.since(history.died_at) < SERIES_GAP { history.recent_deaths } else { 0 };
-            (history.last, history.recent_deaths, history.died_at) =
-                (Some(process), series.saturating_add(1), step.now);
-            let new = Suspicion { baseline: self.unexplained_deaths, ..Suspicion::default() };
-            let suspicion = history.suspicion.get_or_insert(new);
-            suspicion.deaths.push(Worker { node: holder.node.clone(), incarnation: process });
-            suspicion.longest_ms = suspicion.longest_ms.max(crate::clock::millis(holder.age(task)));
-            suspicion.was_alone = suspects == 1;
-            let (deaths, machines) = (suspicion.deaths.len() as u64, suspicion.machines());
-            if deaths >= (DEATHS.0 + self.unexplained_deaths - suspicion.baseline).min(DEATHS.1) {
-                let why = format!(
-                    "{deaths} processes died while they ran it ({machines}); the task may be aborting or running \
-                     out of memory"
-                );
-                stage.show_error(task, &holder.node, &why);
-                stage.fail(task, why, holder.program, step);
-            } else if deaths >= 2 {
-                step.notices.push(Notice::Suspect { stage: stage.name.clone(), task, machines });
-            }
-        }
     }
 
-    /// Fails the tasks that very likely kill their process, if there is no machine on which to confirm that.
-    fn fail_unrunnable(&self, stage: &mut Stage, step: &mut Step<'_>) {
-        if stage.able(step).next().is_none() || stage.able(step).any(|(p, _)| step.cluster.can_risk(p)) {
-            return;
-        }
-        let is_culprit = |suspicion: &&Suspicion| {
-            suspicion.deaths.len() >= 2 && suspicion.was_alone && suspicion.longest_ms < QUICK_DEATH_MS
-        };
-        let culprit = |task| {
-            let history = stage.history.get(&task)?;
-            let has_waited = step.now.since(history.died_at.max(self.resumed_at)) >= SPARE_WAIT;
-            Some((task, history.suspected().filter(is_culprit).filter(|_| has_waited)?.clone()))
-        };
-        for (task, suspicion) in Vec::from_iter(stage.again.iter().filter_map(culprit)) {
+    /// Whether a waiting task fails, unless new evidence arrives.
+    pub(super) fn is_culprit(&self, stage: &Stage, task: u32, step: &Step<'_>) -> bool {
+        let Some(suspicion) = stage.history.get(&task).and_then(TaskHistory::crashed) else { return false };
+        let CrashRecord { losses, strikes, .. } = suspicion.extension;
+        let may_be_coincidence = self.deaths > losses.into() || suspicion.extension.is_irregular();
+        let extra = if may_be_coincidence { EXTRA_STRIKES } else { 0 };
+        let limit = stage.max_crashes.unwrap_or(DEFAULT_STRIKES).saturating_add(extra);
+        // Two crashes on the same machine may be that machine's fault.
+        let has_moved = matches!(&suspicion.deaths[..], [.., before, last] if before.node != last.node);
+        strikes >= 2 && strikes.saturating_add((has_moved && stage.lacks_spare(step)).into()) >= limit
+    }
+
+    /// Whether a task that needs a spare machine may run in a process.
+    ///
+    /// Dead machines lose their votes, so a task could destroy almost all machines one by one without ever costing the
+    /// majority. A task that seems to do so gets only new processes once the cluster is depleted.
+    pub(super) fn is_spare_for(
+        &self,
+        stage: &Stage,
+        task: u32,
+        process: Incarnation,
+        step: &Step<'_>,
+    ) -> bool {
+        let suspicion = stage.history.get(&task).and_then(|history| history.suspicion.as_ref());
+        let losses = suspicion.map_or(0, |suspicion| suspicion.extension.losses);
+        let is_destructive = losses >= SUSPICIOUS_LOSSES && self.deaths <= u64::from(losses);
+        let is_protected =
+            is_destructive && process.0 <= stage.header.opened_at && step.cluster.is_depleted();
+        step.cluster.can_risk(process) && !is_protected
+    }
+
+    fn fail_culprits(&self, stage: &mut Stage, step: &mut Step<'_>) {
+        // Without a report, the stage's limit is unknown.
+        let is_culprit = |task: &u32| !stage.offers.is_empty() && self.is_culprit(stage, *task, step);
+        for task in Vec::from_iter(stage.again.iter().filter(is_culprit)) {
+            let history = stage.history.get(&task).filter(|h| step.now.since(h.died_at) >= EVIDENCE_WAIT);
+            let Some(suspicion) = history.and_then(|history| history.suspicion.clone()) else { continue };
             let why = format!(
-                "{} processes died soon after they started it ({}), and the cluster cannot lose another machine; \
-                 the task may be aborting or running out of memory",
-                suspicion.deaths.len(),
+                "{} processes died while they ran it ({}); the task may be aborting or running out of memory",
+                suspicion.extension.losses,
                 suspicion.machines()
             );
             if let Some(last) = suspicion.deaths.last() {
                 stage.show_error(task, &last.node, &why);
             }
-            // The cluster cannot risk the task on a newer program either.
-            stage.fail(task, why, stage.newest_able(step), step);
+            // Without a spare machine, the cluster cannot risk the task on a newer program either.
+            let program =
+                if stage.lacks_spare(step) { stage.newest_able(step) } else { suspicion.extension.program };
+            stage.fail(task, why, program, step);
         }
     }
 
     /// A process that was presumed dead has reported, so its tasks did not kill it.
     pub(super) fn acquit(&mut self, process: Incarnation) {
-        if !self.presumed_dead.remove(&process) {
+        if self.presumed_dead.remove(&process) {
+            self.extension.throttles.retain(|throttle| throttle.crashed.incarnation != process);
+            let histories = self.stages.values_mut().flat_map(|stage| stage.history.values_mut());
+            histories.for_each(|history| history.acquit(process));
+        }
+    }
+}
+
+impl Stage {
+    /// The process in which an earlier attempt of a task still holds resources.
+    pub(super) fn hangs_in(&self, task: u32) -> Option<&Offer> {
+        self.offers.values().find(|offer| offer.hung.contains(task))
+    }
+
+    /// Fails the tasks that have failed repeatedly, and whose own hung attempts leave no process for the next one.
+    fn fail_hung(&mut self, resumed_at: Mono, step: &mut Step<'_>) {
+        if self.able(step).next().is_some() {
             return;
         }
-        for history in self.stages.values_mut().flat_map(|stage| stage.history.values_mut()) {
-            history.suspicion.take_if(|suspicion| {
-                let acquitted =
-                    suspicion.deaths.extract_if(.., |worker| worker.incarnation == process).count();
-                history.recent_deaths = history.recent_deaths.saturating_sub(acquitted as u32);
-                suspicion.deaths.is_empty()
-            });
+        let verdict = |task| {
+            let (history, offer) = (self.history.get(&task)?, self.hangs_in(task)?);
+            let has_waited = step.now.since(history.not_before.max(resumed_at)) >= EVIDENCE_WAIT;
+            let is_repeated = history.errors.saturating_sub(history.extension.forgiven) >= 2;
+            (has_waited && is_repeated).then(|| (task, offer.node.clone(), offer.program))
+        };
+        for (task, node, program) in Vec::from_iter(self.again.iter().filter_map(verdict)) {
+            let why =
+                format!("it timed out on {node} without returning, and no resources are left for a retry");
+            self.fail(task, why, program, step);
+        }
+    }
+
+    /// A death is presumed to be a crash until its machine has had time to restart the process.
+    fn confirm_crashes(&mut self, step: &mut Step<'_>) {
+        let mut crowded = TaskSet::default();
+        for (task, history) in &mut self.history {
+            let Some(suspicion) = history.suspicion.as_mut() else { continue };
+            suspicion.extension.review_overdue(step.cluster);
+            if !suspicion.extension.is_presumed {
+                continue;
+            }
+            let has_restarted = suspicion.deaths.last().is_some_and(|last| step.cluster.has_restarted(last));
+            if has_restarted || step.now.since(history.died_at) >= EVIDENCE_WAIT {
+                suspicion.settle(has_restarted);
+                if suspicion.extension.strikes >= 2 {
+                    let (stage, machines) = (self.name.clone(), suspicion.machines());
+                    step.notices.push(Notice::Suspect { stage, task: *task, machines });
+                } else if has_restarted && !suspicion.was_alone {
+                    crowded.add(*task);
+                }
+            }
+        }
+        if !crowded.is_empty() {
+            step.notices.push(Notice::Crowded { stage: self.name.clone(), tasks: crowded });
         }
     }
 }

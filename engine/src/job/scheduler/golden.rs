@@ -2,18 +2,27 @@
 
 use serde_bytes::ByteBuf;
 
+use super::history::{CrashRecord, ErrorRecord, Suspicion, TaskHistory};
+use super::journal::{JournaledAttempt, JournaledTask, TaskJournal};
 use super::log::ResultLog;
+use super::machines::MachineThrottle;
 use super::messages::{
-    Assignment, AwaitTasks, ConfirmFailures, FailedAttempt, LogSegment, LogSlice, Payload, ReadStage,
-    RetryPolicy, SpecExtension, StageHeader, StageNews, StageSpec, SyncTasks, TaskDemand, TaskOrders,
-    TaskRecord, TaskResult, TaskUpdates, ValueRef,
+    Assignment, AttemptNote, AwaitTasks, ConfirmFailures, FailedAttempt, LogSegment, LogSlice, Payload,
+    ReadStage, RetryPolicy, SpecExtension, StageHeader, StageNews, StageSpec, SyncTasks, TaskDemand,
+    TaskFraction, TaskOrders, TaskRecord, TaskResult, TaskUpdates, ValueRef,
 };
 use super::programs::{RetriedFailures, RetryExtension};
-use super::stage::{Stage, Suspicion, TaskHistory};
-use super::{ChoreReceipt, ConcurrentStarts, Scheduler, StartContext, StreamItem, TaskChore, TaskSet};
+use super::runs::RestoredWork;
+use super::stage::{FailureSeries, Stage, StageTimes};
+use super::{
+    ChoreReceipt, ConcurrentStarts, Scheduler, SchedulerExtension, StartContext, StreamItem, TaskChore,
+    TaskSet,
+};
 use crate::golden::{LEVEL_3, Samples};
 use crate::job::Worker;
-use crate::report::{JobReport, RunningTask, StageReport, TaskFailure};
+use crate::report::{
+    AttemptOutcome, AttemptReport, JobReport, RunningTask, StageReport, TaskFailure, TaskReport,
+};
 
 pub(crate) fn samples(to: &mut Samples, worker: Worker) {
     to.since(LEVEL_3);
@@ -52,7 +61,7 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
         fences: vec![(1, 2)],
         running: vec![(1, 1500)],
         unsaved_ms: 500,
-        updates: TaskUpdates { saves, results, errors: vec![error], released: vec![300] },
+        updates: TaskUpdates { saves, results, errors: vec![error], released: vec![300], notes: vec![] },
         demand: TaskDemand { is_able: true, known: 400, idle: 2, ahead: 9 },
     };
     to.named("tasks reported", [sync]);
@@ -163,11 +172,113 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
         during_loop,
         needs_check: true,
         is_overtaken: true,
+        ..SpecExtension::default()
     };
+    failure_records(to, &spec);
+    task_records(to, &spec);
     to.named("header with concurrent starts", [StageHeader { concurrent, ..Stage::new(&spec, 300).header }]);
     to.named("stage with concurrent starts", [StageSpec { extension, ..spec }]);
     let extension = RetryExtension { ended_run: 300 };
     to.named("failures of an ended run", [RetriedFailures { extension, ..Default::default() }]);
     to.without_level("its sender handles a scheduler that does not know it");
     to.named("failures are confirmed", [ConfirmFailures { process, program: 300, handled: vec![key] }]);
+}
+
+fn failure_records(to: &mut Samples, spec: &StageSpec) {
+    let extension = SpecExtension {
+        max_crashes: Some(7),
+        has_timeout: true,
+        is_closing: true,
+        is_stuck: true,
+        hung: TaskSet::from_iter([1]),
+        ..SpecExtension::default()
+    };
+    to.named("stage with limits", [StageSpec { extension, ..spec.clone() }]);
+    let extension = CrashRecord {
+        losses: 4,
+        crashes: 3,
+        max_load: 1,
+        strikes: 2,
+        is_presumed: true,
+        was_quick: true,
+        program: 300,
+        deaths_at_start: 7,
+        overdue: vec![(spec.worker.clone(), true)],
+        earliest_strike_ms: 300,
+        latest_strike_ms: 1500,
+    };
+    let history = TaskHistory {
+        suspicion: Some(Suspicion { extension, ..Suspicion::default() }),
+        extension: ErrorRecord { forgiven: 2, progress: Some(Payload::Inline(ByteBuf::from([7; 3]))) },
+        ..TaskHistory::default()
+    };
+    let failing = Some(FailureSeries { attempts: 2, elapsed_ms: 900, longest_ms: 400 });
+    let extension = StageTimes { quiet_ms: 1500, longest_step_ms: Some(300), retry_wait_ms: 7, failing };
+    let stage =
+        Stage { history: [(1, history)].into(), extension, has_changed: false, ..Stage::new(spec, 300) };
+    let throttle =
+        |limit| MachineThrottle { crashed: spec.worker.clone(), family: "map0".into(), age_ms: 1500, limit };
+    let extension = SchedulerExtension {
+        throttles: vec![throttle(None), throttle(Some(2))],
+        last_death_index: 300,
+        death_memory_ms: 1500,
+        ..SchedulerExtension::default()
+    };
+    let stages = [(spec.key.clone(), stage)].into();
+    to.named("scheduler with crashes", [Scheduler { stages, extension, ..Scheduler::default() }]);
+}
+
+fn task_records(to: &mut Samples, spec: &StageSpec) {
+    use AttemptOutcome::{Done, Failed, Lost, Other, Running, Stopped};
+    let node = || spec.worker.node.clone();
+    let fraction = |remaining_ms| TaskFraction { millionths: 40_000, remaining_ms };
+    let fractions = [(1, fraction(None)), (2, fraction(Some(1500)))].into();
+    to.named("fractions done", [SpecExtension { fractions, ..SpecExtension::default() }]);
+    let notes = vec![AttemptNote { task: 2, took_ms: 1500, earlier_errors: 1, error: "no".into() }];
+    to.named("notes on attempts", [TaskUpdates { notes, ..TaskUpdates::default() }]);
+    to.named(
+        "header with final failures",
+        [StageHeader { final_since: Some(300), ..Stage::new(spec, 300).header }],
+    );
+
+    let attempt = |outcome| JournaledAttempt { node: node(), took_ms: 1500, outcome, error: "no".into() };
+    let attempts = [Done, Failed, Lost, Stopped, Other].map(attempt).into();
+    let entry = JournaledTask {
+        key: spec.key.clone(),
+        name: "fit".into(),
+        task: 2,
+        is_failed: true,
+        earlier: 1,
+        attempts,
+    };
+    let extension = SchedulerExtension {
+        journal: TaskJournal { entries: vec![entry], omitted: 7 },
+        restored: RestoredWork { tasks: 400, run_end: 300 },
+        reused_tasks: 300,
+        ..SchedulerExtension::default()
+    };
+    to.named("scheduler with a journal", [Scheduler { extension, ..Scheduler::default() }]);
+
+    let attempt = |outcome, error, fraction_done| AttemptReport {
+        node: node(),
+        duration_ms: 1500,
+        outcome,
+        error,
+        fraction_done,
+    };
+    let attempts = vec![attempt(Failed, Some("no".into()), None), attempt(Running, None, Some(0.5))];
+    let report = JobReport {
+        stages: vec![StageReport { partly_done: 0.5, ..StageReport::default() }],
+        reused_tasks: 300,
+        tasks: vec![TaskReport {
+            stage: "fit".into(),
+            index: 2,
+            is_failed: false,
+            earlier_attempts: 1,
+            attempts,
+        }],
+        omitted_tasks: 7,
+        ..JobReport::default()
+    };
+    to.named("job's progress with task records", [report]);
 }

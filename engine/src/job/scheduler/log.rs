@@ -44,16 +44,19 @@ impl ResultLog {
         cursor < if is_eager { self.end() } else { urgent }
     }
 
+    pub(super) fn tail_from(&self, from: u64) -> impl Iterator<Item = &TaskRecord> {
+        self.tail.iter().skip(usize::try_from(from.saturating_sub(self.spilled)).unwrap_or(usize::MAX))
+    }
+
     /// As many entries of the tail as fit into one message, starting at position `from`.
     pub(super) fn records(&self, from: u64) -> Vec<TaskRecord> {
-        let skipped = usize::try_from(from.saturating_sub(self.spilled)).unwrap_or(usize::MAX);
         let mut bytes = 0;
         let fits = |record: &&TaskRecord| {
             let had_room = bytes < SLICE_BYTES;
             bytes += record.weight();
             had_room
         };
-        self.tail.iter().skip(skipped).take_while(fits).cloned().collect()
+        self.tail_from(from).take_while(fits).cloned().collect()
     }
 
     pub(super) fn slice(&self, cursor: u64, header: &StageHeader, finished: Option<u64>) -> LogSlice {

@@ -2,11 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use std::collections::BTreeMap;
 
 use crate::extension::extension;
 use crate::id::Incarnation;
 use crate::job::Worker;
 use crate::job::scheduler::{ConcurrentStarts, ProgramSet, TaskSet};
+
+/// The maximum length of an error in a task's record.
+pub(crate) const RECORDED_ERROR_BYTES: usize = 8 << 10;
+/// An attempt that takes this long gets a record, even if it is the task's first and does not fail.
+pub(crate) const RECORDED_AFTER_MS: u64 = 10_000;
 
 /// A range of bytes in the value store.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -84,7 +90,7 @@ pub(crate) struct StageSpec {
     pub(crate) fails_in_order: bool,
     /// The keys of the stages whose failures the program received before it started this one.
     pub(crate) handled: Vec<String>,
-    /// Tasks whose results are in the format of release 2a3b924.
+    /// Tasks whose results are in the format of release 2a3b924, or in a stage that this one retries.
     pub(crate) inherited: TaskSet,
     /// What a machine needs to run these tasks, for display.
     pub(crate) needs: String,
@@ -108,6 +114,30 @@ extension! {
         pub(crate) needs_check: bool,
         /// Whether a stage has returned in this process that should have waited for this one's start.
         pub(crate) is_overtaken: bool,
+        /// The number of crashes that fails a task, unless it is the default.
+        pub(crate) max_crashes: Option<u32>,
+        pub(crate) has_timeout: bool,
+        /// In a report: whether the process is leaving the stage.
+        pub(crate) is_closing: bool,
+        /// In a report: whether abandoned attempts keep the process from running the stage's tasks.
+        pub(crate) is_stuck: bool,
+        /// In a report: the stage's tasks whose attempts have timed out there, and still hold resources.
+        pub(crate) hung: TaskSet,
+        /// In a report: how far the running tasks say they are.
+        pub(crate) fractions: BTreeMap<u32, TaskFraction>,
+    }
+}
+
+/// How much of its work a running task has done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TaskFraction {
+    pub(crate) millionths: u32,
+    pub(crate) remaining_ms: Option<u64>,
+}
+
+impl TaskFraction {
+    pub(crate) fn value(self) -> f64 {
+        (f64::from(self.millionths) / 1e6).min(1.0)
     }
 }
 
@@ -123,6 +153,9 @@ pub(crate) struct StageHeader {
     pub(crate) site_of: Incarnation,
     #[serde(default, skip_serializing_if = "ConcurrentStarts::is_empty")]
     pub(crate) concurrent: ConcurrentStarts,
+    /// Set once the failures are final. A process that was admitted after this log index only replays them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) final_since: Option<u64>,
 }
 
 impl StageHeader {
@@ -146,6 +179,16 @@ pub(crate) struct FailedAttempt {
     pub(crate) is_permanent: bool,
 }
 
+/// What a task's record says about an attempt, in addition to its outcome.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AttemptNote {
+    pub(crate) task: u32,
+    pub(crate) took_ms: u64,
+    pub(crate) earlier_errors: u32,
+    /// Empty if [`FailedAttempt::why`] must suffice.
+    pub(crate) error: String,
+}
+
 /// What has happened to a process's tasks since its last acknowledged report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TaskUpdates {
@@ -154,6 +197,9 @@ pub(crate) struct TaskUpdates {
     pub(crate) errors: Vec<FailedAttempt>,
     /// Tasks that the process gives back.
     pub(crate) released: Vec<u32>,
+    /// Details of some of those outcomes. Release ca39c9c ignores them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) notes: Vec<AttemptNote>,
 }
 
 impl TaskUpdates {

@@ -10,8 +10,12 @@ mod concurrent;
 mod deaths;
 #[cfg(test)]
 pub(crate) mod golden;
+mod history;
+mod journal;
 mod log;
+mod machines;
 pub(crate) mod messages;
+mod obstacles;
 mod programs;
 mod progress;
 mod rounds;
@@ -25,30 +29,32 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use self::assign::MachineHealth;
 pub(crate) use self::chores::{ChoreReceipt, TaskChore};
 pub(crate) use self::cluster::{MemberViews, Presence, ProcessView};
 pub(crate) use self::concurrent::{
     ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, StartContext, StreamItem, note_use,
 };
+use self::journal::{AttemptNotes, COMPACTION_STAGES, TaskJournal, note_of};
+use self::machines::{MachineHealth, MachineThrottle};
 use self::messages::{
     AwaitTasks, FailedAttempt, ReadStage, StageNews, StageSpec, SyncTasks, TaskOrders, ValueRef,
 };
 pub(crate) use self::programs::ProgramSet;
 use self::programs::RetriedFailures;
 pub(crate) use self::rounds::LoopRounds;
+use self::runs::RestoredWork;
 use self::stage::{Offer, Stage};
 pub(crate) use self::task_set::TaskSet;
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis};
+use crate::extension::extension;
 use crate::id::{Incarnation, NodeId};
+use crate::report::AttemptOutcome;
 
 /// The interval between calls of [`Scheduler::tick`] while the scheduler [is active](Scheduler::is_active).
 pub(crate) const TICK: Duration = Duration::from_millis(100);
 /// After a longer gap between ticks, the scheduler itself was paused and could not hear from anybody.
 const LONGEST_TICK: Duration = Duration::from_secs(2);
-/// A blocked stage is logged after the first interval, and then at the second.
-const BLOCKED_WARNING: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
 
 /// The [order](Scheduler::finish_order) of a stage that has no outcome yet.
 pub(crate) const UNDECIDED: u64 = u64::MAX;
@@ -75,9 +81,11 @@ impl<'a> Step<'a> {
 pub(crate) enum Notice {
     Interrupted { stage: String, tasks: TaskSet, node: NodeId },
     Suspect { stage: String, task: u32, machines: String },
+    Crowded { stage: String, tasks: TaskSet },
     Failed { stage: String, task: u32, why: String },
     Paused { node: NodeId, pause: Duration },
     Blocked { stage: String, why: String },
+    Reused { tasks: u64 },
     Retried { stage: String, tasks: TaskSet, program: u64 },
 }
 
@@ -90,8 +98,9 @@ pub(crate) struct Scheduler {
     /// Stages that were archived or discarded, and their tasks.
     earlier_stages: u64,
     earlier_tasks: u64,
-    /// Deaths of processes that had no suspect.
-    unexplained_deaths: u64,
+    /// The number of times that a process was lost during a stage, since they were last forgotten.
+    #[serde(rename = "unexplained_deaths")]
+    deaths: u64,
     presumed_dead: BTreeSet<Incarnation>,
     garbage: Vec<ValueRef>,
     needs_sweep: bool,
@@ -99,6 +108,8 @@ pub(crate) struct Scheduler {
     programs: ProgramSet,
     /// By the key of the stage, which may be archived.
     retried: BTreeMap<String, RetriedFailures>,
+    #[serde(default, skip_serializing_if = "SchedulerExtension::is_empty")]
+    extension: SchedulerExtension,
     #[serde(skip)]
     sweep_at: Mono,
     #[serde(skip)]
@@ -112,17 +123,43 @@ pub(crate) struct Scheduler {
     has_logged_retry_wait: bool,
 }
 
+extension! {
+    /// The fields that release ca39c9c does not know.
+    struct SchedulerExtension {
+        throttles: Vec<MachineThrottle>,
+        /// The log index at which the last death was noticed.
+        last_death_index: u64,
+        /// The working time until the deaths are forgotten.
+        death_memory_ms: u64,
+        journal: TaskJournal,
+        /// Set from a restore until it is known whether all processes were restarted.
+        restored: RestoredWork,
+        /// The number of tasks that were done when that last happened.
+        reused_tasks: u64,
+    }
+}
+
+fn family_of(key: &str) -> String {
+    key.rsplit('/').next().unwrap_or(key).to_owned()
+}
+
 impl Scheduler {
     /// The state was read from a checkpoint.
     pub(crate) fn restore(&mut self, now: Mono) {
         (self.resumed_at, self.ticked_at) = (now, now);
+        self.note_restored_work();
         for history in self.stages.values_mut().flat_map(|stage| stage.history.values_mut()) {
             history.died_at = now;
+            // Release ca39c9c records no evidence, so the task needs a spare machine, but has no strikes.
+            if let Some(suspicion) = history.suspicion.as_mut().filter(|s| s.extension.is_empty()) {
+                suspicion.extension.losses = suspicion.deaths.len() as u32;
+            }
         }
+        self.stages.iter_mut().for_each(|(key, stage)| stage.family = family_of(key));
     }
 
     pub(crate) fn is_active(&self) -> bool {
-        self.needs_sweep || self.stages.values().any(Stage::is_active)
+        self.needs_sweep || !self.extension.restored.is_empty() || self.stages.values().any(Stage::is_active)
     }
 
     /// Whether decisions depend on [`ProcessView::is_expendable`], which is expensive to compute.
@@ -164,8 +201,8 @@ impl Scheduler {
             self.enter_round(&spec.key);
         }
         let (process, is_new_run) = (spec.worker.incarnation.0, self.starts_new_run(spec, step).ok_or(None)?);
-        let stage =
-            self.stages.entry(spec.key.clone()).or_insert_with(|| Stage::new(spec, step.cluster.index));
+        let new = || Stage { family: family_of(&spec.key), ..Stage::new(spec, step.cluster.index) };
+        let stage = self.stages.entry(spec.key.clone()).or_insert_with(new);
         let is_site_current = step.cluster.runs(stage.header.site_of, spec.program);
         if stage.header.conflicts(spec, is_site_current) {
             return Err(Some(Box::new(StageNews::Conflict(stage.header.clone()))));
@@ -184,6 +221,8 @@ impl Scheduler {
         stage.failures_seen_at = stage.failures_seen_at.max(process);
         (stage.retry, stage.fails_in_order) = (spec.retry, spec.fails_in_order);
         stage.ends_at_failure = spec.extension.ends_at_failure;
+        stage.max_crashes = spec.extension.max_crashes;
+        stage.has_timeout = spec.extension.has_timeout;
         stage.needs.clone_from(&spec.needs);
         self.retry_on_newer_program(spec, step);
         self.stages.get_mut(&spec.key).ok_or(None)
@@ -203,7 +242,8 @@ impl Scheduler {
 
     fn finish_if_complete(&mut self, key: &str) {
         let Some(stage) = self.stages.get_mut(key).filter(|stage| stage.finished.is_none()) else { return };
-        if stage.decided.is_none() && (stage.is_complete() || stage.has_deciding_failure()) {
+        let decides = stage.decided.is_none() && (stage.is_complete() || stage.has_deciding_failure());
+        if decides {
             (stage.decided, stage.has_changed) = (Some(self.finishes), true);
             self.finishes += 1;
         }
@@ -211,15 +251,20 @@ impl Scheduler {
             (stage.finished, stage.has_changed) = (stage.decided, true);
             stage.offers.clear();
         }
+        if decides && self.finishes.is_multiple_of(COMPACTION_STAGES) {
+            let is_past = |other: &str| other != key && self.stages.get(other).is_none_or(Stage::is_final);
+            self.extension.journal.compact(is_past);
+        }
     }
 
     /// Handles a process's report. Returns nothing if the process must send it again.
     pub(crate) fn sync(&mut self, sync: SyncTasks, step: &mut Step<'_>) -> Option<TaskOrders> {
         let (key, worker, program) = (sync.spec.key.clone(), sync.spec.worker.clone(), sync.spec.program);
-        if matches!(step.cluster.presence(worker.incarnation), Presence::Down | Presence::Gone) {
+        if step.cluster.is_lost(worker.incarnation) {
             return None;
         }
         self.acquit(worker.incarnation);
+        self.announce_reuse(step);
         let mut revoked = sync.held.clone();
         let stage = match self.open(&sync.spec, step) {
             Ok(stage) => stage,
@@ -236,7 +281,8 @@ impl Scheduler {
         let selection = self.select(self.stages.get(&key)?, worker.incarnation, u32::MAX, step);
         let stage = self.stages.get_mut(&key)?;
         revoked.remove_all(&stage.held_by(worker.incarnation));
-        let resumed: Vec<_> = selection.again.iter().map(|task| stage.resume(*task, &worker)).collect();
+        let resumed: Vec<_> =
+            selection.again.iter().map(|task| stage.resume(*task, &worker, self.deaths)).collect();
         stage.grant(&worker, &selection.fresh);
         let assigned: TaskSet = selection.again.into_iter().chain(selection.fresh.iter()).collect();
         if let Some(holder) = stage.holders.get_mut(&worker.incarnation) {
@@ -263,7 +309,7 @@ impl Scheduler {
         let Some(stage) = self.stages.get_mut(&sync.spec.key) else { return };
         let mut held = stage.reconcile(&sync);
         let SyncTasks {
-            spec: StageSpec { worker, key, program, .. },
+            spec: StageSpec { worker, key, program, extension, .. },
             sequence,
             unsaved_ms,
             updates,
@@ -273,7 +319,18 @@ impl Scheduler {
         let (process, node) = (worker.incarnation, worker.node);
         stage.offers.insert(
             process,
-            Offer { node: node.clone(), sequence, heard_at: step.now, demand, unsaved_ms, program },
+            Offer {
+                node: node.clone(),
+                sequence,
+                heard_at: step.now,
+                demand,
+                is_closing: extension.is_closing,
+                is_stuck: extension.is_stuck,
+                hung: extension.hung,
+                fractions: extension.fractions,
+                unsaved_ms,
+                program,
+            },
         );
         // The reply acknowledges these, even if an earlier copy of this message has already applied them.
         step.needs_checkpoint |=
@@ -285,10 +342,13 @@ impl Scheduler {
             has_saved |= is_current;
             self.garbage.extend(stage.save(task, progress, is_current.then_some(process)));
         }
+        let journal = &mut self.extension.journal;
+        let notes: AttemptNotes = updates.notes.into_iter().map(|note| (note.task, note)).collect();
         let has_succeeded = !updates.results.is_empty();
         if has_succeeded {
             self.health.remove(&process);
             stage.complete(updates.results, &mut self.garbage);
+            journal.record_results(&key, stage, logged, &node, &notes);
             held = stage.held_by(process);
         }
         if has_saved || stage.log.end() > logged {
@@ -299,13 +359,18 @@ impl Scheduler {
         let is_current = |error: &FailedAttempt| held.remove(error.task) || made(Mistake::StaleErrorCounted);
         for error in updates.errors.into_iter().filter(is_current) {
             if !error.is_permanent && !has_succeeded {
-                let health = self.health.entry(process).or_insert_with(|| MachineHealth::new(node.clone()));
+                let health = self.health.entry(process).or_default();
                 pause = pause.or(health.count_failure(error.task, step.now));
             }
+            let note = note_of(&notes, error.task, &error.why);
             stage.count_error(error, &node, program, step);
+            journal.record(&key, stage, &node, AttemptOutcome::Failed, &note);
         }
         let released = held.common(&updates.released.into_iter().collect());
         stage.release(&released);
+        for note in notes.values().filter(|note| released.contains(note.task)) {
+            journal.record(&key, stage, &node, AttemptOutcome::Stopped, note);
+        }
         for task in released.iter().filter(|_| made(Mistake::ReleaseCountsAsError)) {
             stage.count_error(
                 FailedAttempt { task, why: "released".into(), is_permanent: false },
@@ -370,32 +435,25 @@ impl Scheduler {
             (self.resumed_at, passed) = (step.now, TICK);
         }
         self.health.retain(|process, _| step.cluster.presence(*process) != Presence::Gone);
-        self.presumed_dead.retain(|process| step.cluster.presence(*process) != Presence::Gone);
-        self.extend_runs(step);
-        let suspects = self.suspects_of_lost_processes(step);
+        self.relax_throttles(passed, step);
+        self.announce_reuse(step);
+        self.extend_runs(passed, step);
+        self.forget_deaths(passed, step);
+        let loads = self.note_deaths(step);
         let unfinished = self.stages.iter().filter(|(_, stage)| stage.finished.is_none());
         for key in Vec::from_iter(unfinished.map(|(key, _)| key.clone())) {
             let Some(mut stage) = self.stages.remove(&key) else { continue };
             if !stage.holders.is_empty() {
                 stage.active_ms += millis(passed);
+                stage.extension.quiet_ms += millis(passed);
             }
-            self.recall(&mut stage, &suspects, step);
-            stage.warn_if_blocked(step);
+            if let Some(series) = &mut stage.extension.failing {
+                series.elapsed_ms = series.elapsed_ms.saturating_add(millis(passed));
+            }
+            self.recall(&key, &mut stage, &loads, step);
             self.stages.insert(key.clone(), stage);
             self.finish_if_complete(&key);
-        }
-    }
-}
-
-impl Stage {
-    fn warn_if_blocked(&mut self, step: &mut Step<'_>) {
-        let Some(why) = self.obstacle(step).filter(|_| !self.offers.is_empty()) else {
-            self.warn_at = None;
-            return;
-        };
-        if step.now >= *self.warn_at.get_or_insert(step.now + BLOCKED_WARNING.0) {
-            self.warn_at = Some(step.now + BLOCKED_WARNING.1);
-            step.notices.push(Notice::Blocked { stage: self.name.clone(), why });
+            self.warn_if_blocked(&key, step);
         }
     }
 }

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use crate::canary::{Mistake, made};
+use crate::clock::millis;
+use crate::extension::extension;
 use crate::id::Incarnation;
 use crate::job::scheduler::cluster::Presence;
 use crate::job::scheduler::messages::{ConfirmFailures, StageSpec};
@@ -12,7 +14,41 @@ use crate::job::scheduler::{Notice, Scheduler, Step};
 /// How long a retry waits for a process that may have received the failure, and is unreachable but not replaced.
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(30);
 
+extension! {
+    /// The work that the scheduler's state held when it was restored.
+    pub(super) struct RestoredWork {
+        pub(super) tasks: u64,
+        /// The processes that took part in it were admitted up to this Raft log index.
+        pub(super) run_end: u64,
+    }
+}
+
 impl Scheduler {
+    pub(super) fn note_restored_work(&mut self) {
+        let tasks =
+            self.earlier_tasks + self.stages.values().map(|stage| u64::from(stage.done())).sum::<u64>();
+        if let Some(run_end) = self.stages.values().map(|stage| stage.failures_seen_at).max()
+            && tasks > 0
+            && self.extension.restored.is_empty()
+        {
+            self.extension.restored = RestoredWork { tasks, run_end };
+        }
+    }
+
+    /// Reports the restored work, unless the scheduler has only moved within one run.
+    pub(super) fn announce_reuse(&mut self, step: &mut Step<'_>) {
+        let RestoredWork { tasks, run_end } = self.extension.restored;
+        if tasks > 0
+            && let Some(has_survivor) = self.has_survivor(run_end, step)
+        {
+            self.extension.restored = RestoredWork::default();
+            if !has_survivor {
+                self.extension.reused_tasks = tasks;
+                step.notices.push(Notice::Reused { tasks });
+            }
+        }
+    }
+
     /// Whether this process opens a stage with failures whose run has ended. Returns nothing while that is unclear.
     pub(super) fn starts_new_run(&mut self, spec: &StageSpec, step: &mut Step<'_>) -> Option<bool> {
         let is_unseen = |stage: &&Stage| {
@@ -37,15 +73,15 @@ impl Scheduler {
                 && process.0 > cluster.restored_at
                 && cluster.presence(*process) == Presence::Down
         };
-        let left = UNREACHABLE_WAIT.checked_sub(step.now.since(self.resumed_at))?;
-        let waits = stage.has_retryable_failures()
+        let waits = stage.extension.retry_wait_ms < millis(UNREACHABLE_WAIT)
+            && stage.has_retryable_failures()
             && cluster.processes.keys().any(may_return)
             && self.has_survivor(run_end, step) == Some(false);
         (waits && !made(Mistake::OutdatedFailureAccepted)).then(|| {
             format!(
-                "failed tasks are retried when all machines have restarted, or in {} s: a process that is down may \
-                 only be unreachable, and may have handled the failures",
-                left.as_secs() + 1
+                "failed tasks are retried when all machines have restarted, or after {} s: a process that is down \
+                 may only be unreachable, and may have handled the failures",
+                UNREACHABLE_WAIT.as_secs()
             )
         })
     }
@@ -54,11 +90,12 @@ impl Scheduler {
     pub(super) fn start_new_run(&mut self, spec: &StageSpec) {
         let Some(stage) = self.stages.get_mut(&spec.key) else { return };
         self.retried.entry(spec.key.clone()).or_default().extension.ended_run = stage.failures_seen_at;
+        stage.extension.retry_wait_ms = 0;
         stage.retry_failures(spec.program);
     }
 
     /// Whether a later run has retried one of the stages whose failures this process has received.
-    pub(super) fn is_from_ended_run(&self, process: Incarnation, handled: &[String]) -> bool {
+    pub(crate) fn is_from_ended_run(&self, process: Incarnation, handled: &[String]) -> bool {
         let mut retried = handled.iter().filter_map(|key| self.retried.get(key));
         retried.any(|retried| process.0 <= retried.extension.ended_run)
             && !made(Mistake::OutdatedFailureAccepted)
@@ -77,17 +114,18 @@ impl Scheduler {
     }
 
     /// Processes that overlap with one that has seen a failure belong to the same run, which does not retry it.
-    pub(super) fn extend_runs(&mut self, step: &Step<'_>) {
-        let continues = |stage: &Stage| {
-            stage.has_retryable_failures() && self.has_survivor(stage.failures_seen_at, step) == Some(true)
-        };
-        let keys = Vec::from_iter(
-            self.stages.iter().filter(|(_, stage)| continues(stage)).map(|(key, _)| key.clone()),
-        );
-        for key in keys {
-            self.stages
-                .entry(key)
-                .and_modify(|stage| stage.failures_seen_at = stage.failures_seen_at.max(step.cluster.index));
+    pub(super) fn extend_runs(&mut self, passed: Duration, step: &Step<'_>) {
+        let failed = self.stages.iter().filter(|(_, stage)| stage.has_retryable_failures());
+        let runs = failed
+            .filter_map(|(key, stage)| Some((key.clone(), self.has_survivor(stage.failures_seen_at, step)?)));
+        for (key, continues) in Vec::from_iter(runs) {
+            let Some(stage) = self.stages.get_mut(&key) else { continue };
+            if continues {
+                stage.failures_seen_at = stage.failures_seen_at.max(step.cluster.index);
+                stage.extension.retry_wait_ms = 0;
+            } else {
+                stage.extension.retry_wait_ms += millis(passed);
+            }
         }
     }
 }

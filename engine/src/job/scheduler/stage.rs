@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use crate::canary::{Mistake, made};
 use crate::clock::Mono;
+use crate::extension::extension;
 use crate::id::{Incarnation, NodeId};
 use crate::job::Worker;
+use crate::job::scheduler::history::{ErrorRecord, TaskHistory};
 use crate::job::scheduler::log::ResultLog;
 use crate::job::scheduler::messages::{
     Assignment, FailedAttempt, Payload, RetryPolicy, StageHeader, StageSpec, SyncTasks, TaskDemand,
-    TaskRecord, TaskResult, ValueRef,
+    TaskFraction, TaskRecord, TaskResult, ValueRef,
 };
 use crate::job::scheduler::{ConcurrentStarts, Notice, Step, TaskSet};
 use crate::report::TaskFailure;
@@ -20,8 +22,6 @@ use crate::report::TaskFailure;
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The number of errors that a stage keeps for display.
 const ERRORS_SHOWN: usize = 5;
-/// The number of machines that a task remembers having failed on.
-const MACHINES_AVOIDED: usize = 8;
 
 /// Each unfinished task is in exactly one of `fresh`, `again` and the holders' sets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +57,16 @@ pub(crate) struct Stage {
     pub(super) errors: VecDeque<TaskFailure>,
     /// The newest program on which tasks have failed or were retried in this run.
     pub(super) tried_program: u64,
-    /// Every request repeats this.
+    #[serde(default, skip_serializing_if = "StageTimes::is_empty")]
+    pub(super) extension: StageTimes,
+    /// The last part of the key, which is the same in all rounds of a loop.
+    #[serde(skip)]
+    pub(super) family: String,
+    /// Every request repeats these three.
+    #[serde(skip)]
+    pub(super) max_crashes: Option<u32>,
+    #[serde(skip)]
+    pub(super) has_timeout: bool,
     #[serde(skip)]
     pub(super) ends_at_failure: bool,
     #[serde(skip)]
@@ -65,9 +74,32 @@ pub(crate) struct Stage {
     /// Whether the log may have entries that are not yet durable.
     #[serde(skip)]
     pub(super) has_changed: bool,
-    /// When to log next that no task can start.
+    /// When to log that no task can start.
     #[serde(skip)]
     pub(super) warn_at: Option<Mono>,
+}
+
+extension! {
+    /// The fields that release ca39c9c does not know. They are durations, so that they can move with the scheduler.
+    pub(super) struct StageTimes {
+        /// For how long tasks have been assigned without a result or new progress.
+        pub(super) quiet_ms: u64,
+        /// The longest time that a result or new progress has taken.
+        pub(super) longest_step_ms: Option<u64>,
+        /// For how long the failed tasks have waited for unreachable processes of their run.
+        pub(super) retry_wait_ms: u64,
+        pub(super) failing: Option<FailureSeries>,
+    }
+}
+
+/// The attempts that have failed since a stage's last result or new progress.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FailureSeries {
+    pub(super) attempts: u32,
+    /// The time since the first failure.
+    pub(super) elapsed_ms: u64,
+    /// The longest time that one of the attempts ran.
+    pub(super) longest_ms: u64,
 }
 
 /// A process that has tasks.
@@ -96,44 +128,12 @@ pub(super) struct Offer {
     pub(super) sequence: u64,
     pub(super) heard_at: Mono,
     pub(super) demand: TaskDemand,
+    pub(super) is_closing: bool,
+    pub(super) is_stuck: bool,
+    pub(super) hung: TaskSet,
+    pub(super) fractions: BTreeMap<u32, TaskFraction>,
     pub(super) unsaved_ms: u64,
     pub(super) program: u64,
-}
-
-/// What is known about a task that has saved progress, failed or lost its process.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TaskHistory {
-    pub(super) fence: u32,
-    /// The process to which it was last assigned.
-    pub(super) last: Option<Incarnation>,
-    pub(super) progress: Option<Payload>,
-    /// Whether its latest attempt has saved progress.
-    pub(super) has_advanced: bool,
-    pub(super) errors: u32,
-    /// Oldest first.
-    pub(super) failed_on: Vec<NodeId>,
-    pub(super) suspicion: Option<Suspicion>,
-    /// The number of its processes that died in quick succession, whatever it saved in between, and when the last did.
-    pub(super) recent_deaths: u32,
-    /// Older programs get the task only if no other can run it, because it has failed on one of them.
-    pub(super) oldest_program: u64,
-    #[serde(skip)]
-    pub(super) died_at: Mono,
-    /// The end of the backoff.
-    #[serde(skip)]
-    pub(super) not_before: Mono,
-}
-
-/// The processes that died while they had a task, since it last saved progress.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Suspicion {
-    pub(super) deaths: Vec<Worker>,
-    /// The longest time that the task had run before one of those deaths.
-    pub(super) longest_ms: u64,
-    /// Whether it was the only suspect in the process that died last.
-    pub(super) was_alone: bool,
-    /// The job's count of unexplained deaths after the first one.
-    pub(super) baseline: u64,
 }
 
 impl Stage {
@@ -150,6 +150,7 @@ impl Stage {
                 site: spec.site,
                 overlaps: spec.overlaps,
                 site_of,
+                final_since: None,
                 concurrent: ConcurrentStarts {
                     context: spec.extension.own_start.context.clone(),
                     ..ConcurrentStarts::default()
@@ -175,6 +176,10 @@ impl Stage {
             active_ms: 0,
             errors: VecDeque::new(),
             tried_program: 0,
+            extension: StageTimes::default(),
+            family: String::new(),
+            max_crashes: None,
+            has_timeout: false,
             ends_at_failure: false,
             offers: BTreeMap::new(),
             has_changed: true,
@@ -194,8 +199,10 @@ impl Stage {
     /// The job was started again or upgraded: failed tasks get new attempts, and keep their saved progress.
     pub(super) fn retry_failures(&mut self, program: u64) {
         self.tried_program = program;
+        self.extension.failing = None;
         for history in self.history.values_mut() {
             (history.errors, history.failed_on, history.not_before) = (0, vec![], Mono(0));
+            history.extension = ErrorRecord::default();
         }
         let failed = std::mem::take(&mut self.failed);
         (self.failures, self.log.retried_before) = (0, self.log.end());
@@ -264,12 +271,15 @@ impl Stage {
         self.holders.entry(worker.incarnation).or_insert_with(new).tasks.add_all(tasks);
     }
 
-    /// Starts a new attempt of a task with a history.
-    pub(super) fn resume(&mut self, task: u32, worker: &Worker) -> Assignment {
+    /// Starts a new attempt of a task with a history. `deaths` is the job's number of deaths so far.
+    pub(super) fn resume(&mut self, task: u32, worker: &Worker, deaths: u64) -> Assignment {
         self.grant(worker, &TaskSet::from_iter([task]));
         let history = self.history.entry(task).or_default();
         history.fence = history.fence.wrapping_add(1);
         (history.last, history.has_advanced) = (Some(worker.incarnation), false);
+        if let Some(suspicion) = &mut history.suspicion {
+            suspicion.extension.deaths_at_start = deaths;
+        }
         Assignment { task, fence: history.fence, errors: history.errors, progress: history.progress.clone() }
     }
 
@@ -308,9 +318,21 @@ impl Stage {
         if by.is_none() {
             return stored(Some(progress));
         }
+        self.note_progress(self.first_step_ms(&TaskSet::from_iter([task])));
         let history = self.history.entry(task).or_default();
         (history.last, history.has_advanced, history.suspicion) = (by, true, None);
         stored(history.progress.replace(progress))
+    }
+
+    /// The longest time for which one of these tasks has run without ever saving progress.
+    fn first_step_ms(&self, tasks: &TaskSet) -> u64 {
+        let is_unsaved = |task| self.history.get(task).is_none_or(|history| history.progress.is_none());
+        let running = self.holders.values().flat_map(|holder| &holder.running);
+        running
+            .filter(|(task, _)| tasks.contains(**task) && is_unsaved(*task))
+            .map(|(_, ms)| *ms)
+            .max()
+            .unwrap_or(0)
     }
 
     /// Appends the results of unfinished tasks, whichever process computed them: the first result counts.
@@ -318,6 +340,7 @@ impl Stage {
         let mut numbers: Vec<u32> = results.iter().map(|record| record.0).collect();
         numbers.sort_unstable();
         let tasks = TaskSet::from_iter(numbers);
+        self.note_progress(self.first_step_ms(&tasks));
         let mut duplicates = tasks.without(&self.fresh).without(&self.again);
         self.holders.values().for_each(|holder| duplicates.remove_all(&holder.tasks));
         self.withdraw(&tasks);
@@ -341,19 +364,18 @@ impl Stage {
         step: &mut Step<'_>,
     ) {
         let FailedAttempt { task, why, is_permanent } = error;
+        self.note_failure(task);
         let history = self.history.entry(task).or_default();
-        // The process survived the attempt, so the task is no longer a suspect.
-        (history.errors, history.suspicion) = (history.errors.saturating_add(1), None);
-        history.failed_on.retain(|other| other != node);
-        history.failed_on.push(node.clone());
-        history.failed_on.drain(..history.failed_on.len().saturating_sub(MACHINES_AVOIDED));
-        let (errors, first) = (history.errors, Duration::from_millis(self.retry.backoff_ms));
-        let backoff = first.saturating_mul(2_u32.saturating_pow(errors - 1)).min(MAX_BACKOFF.max(first));
+        let (in_a_row, first) = (history.count_error(node), Duration::from_millis(self.retry.backoff_ms));
+        let backoff = first
+            .saturating_mul(2_u32.saturating_pow(in_a_row.saturating_sub(1)))
+            .min(MAX_BACKOFF.max(first));
+        let (errors, attempts_left) = (history.errors, history.attempts_left(self.retry.attempts));
         history.not_before = step.now + backoff;
         self.show_error(task, node, &why);
         if is_permanent {
             self.fail(task, format!("permanent error on {node}: {why}"), program, step);
-        } else if errors >= self.retry.attempts {
+        } else if attempts_left == 0 {
             self.fail(task, format!("attempt {errors} of {errors} on {node}: {why}"), program, step);
         } else {
             self.release(&TaskSet::from_iter([task]));
@@ -387,6 +409,7 @@ impl Stage {
     /// The program has continued after this stage's failures.
     pub(super) fn mark_handled(&mut self, garbage: &mut Vec<ValueRef>) {
         self.is_handled = true;
+        self.header.final_since.get_or_insert(self.failures_seen_at);
         self.errors.drain(..self.errors.len().saturating_sub(1));
         let failed = self.history.extract_if(.., |task, _| self.failed.contains(*task));
         garbage.extend(failed.filter_map(|(_, history)| stored(history.progress)));

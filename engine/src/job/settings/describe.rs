@@ -1,6 +1,6 @@
 //! Configures a peer from the merged settings.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::id::NodeId;
 use crate::identity::{Identity, Token};
 use crate::job::arguments::ProcessArguments;
 use crate::job::development::{self, DevelopmentSlot};
-use crate::job::start::print_without_logger;
+use crate::job::give_up::limit_lookups;
+use crate::job::record::CredentialPaths;
 use crate::job::{JobError, kinds};
 use crate::limits::MAX_CONTACT_NAMES;
 use crate::peer::{Builder, Peer};
@@ -26,7 +27,9 @@ pub(in crate::job) struct Described {
     pub(in crate::job) sets_exit_status: bool,
     pub(in crate::job) shows_progress: bool,
     pub(in crate::job) leave_within: Option<Duration>,
+    pub(in crate::job) give_up_after: Option<Duration>,
     pub(in crate::job) arguments: ProcessArguments,
+    pub(in crate::job) credentials: CredentialPaths,
 }
 
 /// The resolved addresses of a peer.
@@ -40,8 +43,9 @@ impl Settings {
     pub(in crate::job) async fn describe(self) -> Result<Described, JobError> {
         sources::warn_of_unknown_variables();
         let digest = self.digest_of_arguments(std::env::args_os().skip(1));
-        let described = async { self.merged()?.describe(digest).await };
-        described.await.map_err(|why| JobError::Settings(Token::redact(&why)))
+        let invalid = |why: String| JobError::Settings(Token::redact(&why));
+        let merged = self.merged().map_err(invalid)?;
+        limit_lookups(merged.settings.give_up_limit(), merged.describe(digest)).await.map_err(invalid)
     }
 
     /// Applies the settings that development clusters have too.
@@ -105,9 +109,12 @@ impl MergedSettings {
             ));
         } else {
             if self.empty_file.is_some() {
-                tracing::warn!("standin.toml contains no settings; starting a development cluster");
+                crate::warn!("standin.toml contains no settings; starting a development cluster");
             }
-            let (builder, slot) = development::describe(self.peers(), arguments)?;
+            let (mut builder, slot) = development::describe(self.peers(), arguments)?;
+            if settings.clients.is_none() {
+                builder = builder.clients((Ipv4Addr::LOCALHOST, 0).into());
+            }
             http = http.map(|first| slot.own_port(first));
             (builder, Some(slot))
         };
@@ -119,8 +126,23 @@ impl MergedSettings {
             sets_exit_status: settings.job_exit_status.unwrap_or(false),
             shows_progress: settings.job_progress.unwrap_or(true),
             leave_within: settings.leave_within,
+            give_up_after: settings.give_up_limit(),
             arguments,
+            credentials: self.credential_paths(),
         })
+    }
+
+    fn credential_paths(&self) -> CredentialPaths {
+        // STANDIN_TOKEN may have taken precedence over the file. A pipe cannot be read twice.
+        let is_used = |file: &PathBuf| {
+            file.is_file()
+                && Token::load(file).ok().map(|token| token.expose())
+                    == self.token.as_ref().map(Token::expose)
+        };
+        CredentialPaths {
+            token_file: self.settings.token_file.clone().filter(is_used),
+            identity: self.settings.identity.clone(),
+        }
     }
 
     /// Configures a peer that is not part of a development cluster. Everything is parsed before the first wait for DNS.
@@ -198,7 +220,7 @@ impl MergedSettings {
             |text: &String| HostPort::parse("contacts", text, 0).is_ok_and(|host| host.port() == 0);
         let public_port = advertise.as_ref().map_or(port, HostPort::port);
         if ![PEER_PORT, 0].contains(&public_port) && self.settings.contacts.iter().any(omits_port) {
-            tracing::warn!(
+            crate::warn!(
                 port = public_port,
                 "contacts without a port use port 7400, but this peer uses another"
             );
@@ -251,7 +273,7 @@ impl MergedSettings {
             ));
         }
         // Programs with certificates may rely on this to run all peers on one machine.
-        tracing::warn!(address = %own, "advertising a loopback address, which other machines cannot reach");
+        crate::warn!(address = %own, "advertising a loopback address, which other machines cannot reach");
         Ok(())
     }
 
@@ -308,13 +330,8 @@ impl MergedSettings {
 
 /// Several jobs may share a token, so only the user knows which directory has the job that should continue.
 fn warn_of_new_directory(dir: &Path) {
-    tracing::warn!(dir = %dir.display(),
+    crate::alert!(dir = %dir.display(),
         "these arguments have a new data directory; set data-dir to use an earlier one");
-    print_without_logger(&format!(
-        "these arguments have a new data directory, {}; to continue a job that had other arguments, set \
-         STANDIN_DATA_DIR to its directory",
-        dir.display()
-    ));
 }
 
 fn certified(dir: &Path, expected: Option<NodeId>) -> Result<Builder, String> {

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use super::Settings;
-use super::savepoints::RecoveryDelay;
+use super::savepoints::TimeOrNever;
 use super::values::{SettingValue, bare};
 
 /// Looks up a variable by its name.
@@ -34,7 +34,8 @@ impl Settings {
     pub(super) fn or_environment(self, lookup: &dyn Fn(&str) -> Option<OsString>) -> Result<Self, String> {
         let variables = Variables(lookup);
         let contacts = Some(self.contacts).filter(|contacts| !contacts.is_empty());
-        let delay = self.recover_after.map(RecoveryDelay);
+        let delay = self.recover_after.map(TimeOrNever);
+        let limit = self.give_up_after.map(TimeOrNever);
         Ok(Self {
             settings: variables.path(self.settings, "STANDIN_SETTINGS"),
             identity: variables.path(self.identity, "STANDIN_IDENTITY"),
@@ -61,6 +62,7 @@ impl Settings {
             savepoint_every: variables.value(self.savepoint_every, "STANDIN_SAVEPOINT_EVERY")?,
             recover_after: variables.value(delay, "STANDIN_RECOVER_AFTER")?.map(|delay| delay.0),
             ignore_arguments: variables.value(self.ignore_arguments, "STANDIN_IGNORE_ARGUMENTS")?,
+            give_up_after: variables.value(limit, "STANDIN_GIVE_UP_AFTER")?.map(|limit| limit.0),
         })
     }
 }

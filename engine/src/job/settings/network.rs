@@ -148,7 +148,7 @@ impl HostNetwork {
             }
             if Instant::now() >= next_log {
                 next_log = Instant::now() + JOB_WAIT_TOLD;
-                tracing::warn!(%why, "waiting for a contact to resolve");
+                crate::warn!(%why, "waiting for a contact to resolve");
             }
             sleep(JOB_POLL.1).await;
         }

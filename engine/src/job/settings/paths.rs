@@ -22,7 +22,7 @@ pub(super) fn expand(
     let expanded = expand_text(bare(text), base, home);
     // Such a directory may hold the data of an earlier run.
     if expanded.as_ref() != Ok(&literal) && literal.exists() {
-        tracing::warn!(setting, path = %literal.display(), "using a path literally, because it exists");
+        crate::warn!(setting, path = %literal.display(), "using a path literally, because it exists");
         return Ok(literal);
     }
     expanded.map_err(|why| format!("setting `{setting}`: {text:?} {why}"))
@@ -74,7 +74,7 @@ pub(super) fn job_name(token: &str, contacts: &[String], arguments: &[OsString])
 }
 
 /// This machine's host name, unless it is one that every machine has.
-pub(super) fn host_name() -> Option<String> {
+pub(in crate::job) fn host_name() -> Option<String> {
     #[cfg(target_os = "linux")]
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     #[cfg(not(target_os = "linux"))]
@@ -113,7 +113,7 @@ fn first_usable(own: &[PathBuf], shared: &Path, name: &Path) -> Result<PathBuf, 
         match created {
             Ok(()) => {
                 let state = if is_new { "a new" } else { "the existing" };
-                tracing::info!(dir = %dir.display(), "`data-dir` is not set; using {state} directory for this job");
+                crate::info!(dir = %dir.display(), "`data-dir` is not set; using {state} directory for this job");
                 return Ok(dir);
             }
             Err(e) => failures.push(format!("{} ({e})", dir.display())),

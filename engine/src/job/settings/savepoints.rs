@@ -15,10 +15,10 @@ use crate::savepoint::Location;
 const DEFAULT_RECOVER_AFTER: Duration = Duration::from_secs(60);
 const NEVER: Duration = Duration::MAX;
 
-/// A value of `recover-after`.
-pub(super) struct RecoveryDelay(pub(super) Duration);
+/// A time, or `never`.
+pub(super) struct TimeOrNever(pub(super) Duration);
 
-impl SettingValue for RecoveryDelay {
+impl SettingValue for TimeOrNever {
     fn read(text: &str) -> Result<Self, String> {
         if text.eq_ignore_ascii_case("never") {
             return Ok(Self(NEVER));
@@ -27,12 +27,12 @@ impl SettingValue for RecoveryDelay {
     }
 }
 
-pub(super) fn delay_in_flag(text: &str) -> Result<Duration, String> {
-    or_variable::<RecoveryDelay>("STANDIN_RECOVER_AFTER")(text).map(|delay| delay.0)
+pub(super) fn delay_in_flag(variable: &'static str) -> impl Fn(&str) -> Result<Duration, String> + Clone {
+    move |text| or_variable::<TimeOrNever>(variable)(text).map(|delay| delay.0)
 }
 
 pub(super) fn delay_in_file<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
-    Ok(values::in_file::<D, RecoveryDelay>(from)?.map(|delay| delay.0))
+    Ok(values::in_file::<D, TimeOrNever>(from)?.map(|delay| delay.0))
 }
 
 /// Expands a directory like the paths of the other settings, and leaves a URL as it is.
@@ -54,7 +54,7 @@ async fn refuse_variable(location: &Location) -> Result<(), String> {
     match location.list().await {
         Ok(savepoints) if savepoints.is_empty() => Err(refusal),
         Ok(_) => {
-            tracing::warn!(setting = "savepoints", path = %location, "using a path literally, because it exists");
+            crate::warn!(setting = "savepoints", path = %location, "using a path literally, because it exists");
             Ok(())
         }
         Err(e) => {

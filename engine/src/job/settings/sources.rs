@@ -1,5 +1,6 @@
 //! Merges the command line, the environment and the settings file, and reads the token.
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{Args, FromArgMatches};
 use std::env;
 use std::ffi::OsString;
@@ -56,6 +57,24 @@ pub(super) fn without_tokens(error: clap::Error) -> clap::Error {
     clap::Error::raw(kind, format!("an argument or a setting's variable contains a token; {TOKEN_PLACES}\n"))
 }
 
+/// Suggests `--job-zone` for `--zone`, and likewise for every flag that has a prefix which its setting lacks.
+/// Any other unknown argument may be meant for the program.
+pub(super) fn with_hint(mut error: clap::Error) -> clap::Error {
+    if error.kind() != clap::error::ErrorKind::UnknownArgument {
+        return error;
+    }
+    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidArg) else { return error };
+    let is_meant = |long: &&str| long.split_once('-').is_some_and(|(_, name)| *typed == format!("--{name}"));
+    let flags = flags();
+    if let Some(long) = flags.get_arguments().filter_map(clap::Arg::get_long).find(is_meant) {
+        error.insert(ContextKind::SuggestedArg, ContextValue::String(format!("--{long}")));
+    } else {
+        let hint = "a program with its own arguments calls `Job::start_with`";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
+    }
+    error
+}
+
 fn flags() -> clap::Command {
     Settings::augment_args(clap::Command::new("job"))
 }
@@ -70,7 +89,7 @@ pub(super) fn warn_of_unknown_variables() {
         let is_ours = name.to_ascii_uppercase().starts_with("STANDIN_") && !bare(&value).is_empty();
         let is_known = is_setting(&name) || OTHER_VARIABLES.contains(&&*name);
         if is_ours && !is_known && !describes_service(&name, &value) {
-            tracing::warn!(variable = %Token::redact(&name), "ignoring an unknown environment variable");
+            crate::warn!(variable = %Token::redact(&name), "ignoring an unknown environment variable");
         }
     }
 }
@@ -244,6 +263,7 @@ impl Settings {
             savepoint_every: self.savepoint_every.or(file.savepoint_every),
             recover_after: self.recover_after.or(file.recover_after),
             ignore_arguments: self.ignore_arguments.or(file.ignore_arguments),
+            give_up_after: self.give_up_after.or(file.give_up_after),
         }
     }
 
@@ -263,6 +283,7 @@ impl Settings {
             ("failover-after", self.failover_after, Duration::ZERO, DAY * 30),
             ("leave-within", self.leave_within, Duration::from_secs(1), DAY),
             ("savepoint-every", self.savepoint_every, Duration::from_secs(1), DAY * 30),
+            ("give-up-after", self.give_up_limit(), Duration::from_secs(1), DAY * 30),
             ("recover-after", self.recovery_delay(), Duration::from_secs(1), DAY),
         ] {
             if let Some(time) = time.filter(|time| !(least..=most).contains(time)) {

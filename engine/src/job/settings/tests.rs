@@ -121,6 +121,18 @@ fn from_flags(flags: &str) -> Result<Settings, clap::Error> {
 }
 
 #[test]
+fn an_unknown_argument_gets_a_hint() {
+    for (typed, meant) in [
+        ("--leave-within 5s", "'--job-leave-within'"),
+        ("--resources=a=1", "'--task-resources'"),
+        ("input.txt", "Job::start_with"),
+    ] {
+        let text = sources::with_hint(from_flags(typed).unwrap_err()).to_string();
+        assert!(text.contains(meant), "{text}");
+    }
+}
+
+#[test]
 fn flags_and_keys_mean_the_same() {
     let flags = "--peers 3 --contacts a --job-token-file t --job-zone 1 --job-timing WAN --job-copies majority \
         --job-failover-after 2m --job-leave-within 25s --job-stable yes --job-program 17 --clients false";
@@ -196,6 +208,8 @@ async fn an_invalid_value_in_the_file_is_refused_with_its_key_and_cause() {
         ("http = '127.0.0.1:80800'", "invalid port"),
         ("node = 'a b'", "node id"),
         ("savepoint-every = '0s'", "between 1s and 30days"),
+        ("give-up-after = 'soon'", "or never"),
+        ("give-up-after = '0s'", "between 1s and 30days"),
         ("recover-after = 'soon'", "or never"),
         ("recover-after = '2days'", "between 1s and 1day"),
         ("identity = 'x'", "either a token or a certificate"),

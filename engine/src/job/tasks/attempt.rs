@@ -10,7 +10,9 @@ use serde_bytes::ByteBuf;
 
 use crate::clock::Mono;
 use crate::job::scheduler::messages::{Assignment, ValueRef};
+use crate::job::tasks::fraction::FractionTrend;
 use crate::job::tasks::grace::SaveActivity;
+use crate::job::tasks::resources::ResourceLease;
 use crate::job::tasks::runner::AttemptId;
 use crate::lock::lock;
 use crate::peer::Peer;
@@ -36,6 +38,8 @@ pub(super) struct TaskAttempt {
     pub(super) key_prefix: Arc<str>,
     pub(super) started: Mono,
     pub(super) slots: Arc<BTreeMap<String, Vec<u16>>>,
+    /// Keeps those units reserved after the attempt was abandoned, for as long as its function runs.
+    pub(super) abandoned_lease: OnceLock<ResourceLease>,
     pub(super) cancelled: OnceLock<(Cancellation, Mono)>,
     pub(super) on_cancel: Notify,
     /// Whether the function has learned of the cancellation. Whatever it then returns may be incomplete.
@@ -63,6 +67,7 @@ pub(super) struct AttemptData {
     pub(super) has_skipped: bool,
     /// Until when no progress is sent. Infinite while large progress is being stored.
     pub(super) next_send: Mono,
+    pub(super) fraction: Option<FractionTrend>,
     /// The values of the handles in the task's input.
     pub(super) fetched: BTreeMap<ValueRef, Arc<Vec<u8>>>,
     /// The values that the task has stored, one after the other.

@@ -90,7 +90,7 @@ impl StageName {
         }
         lock(&self.scope.waits).spend(since, Instant::now());
         if let Some(name) = missing.keys().next().filter(|_| is_reused) {
-            tracing::warn!(
+            crate::warn!(
                 node = %peer.node_id(),
                 stage = self.title,
                 behind = describe_name(name),

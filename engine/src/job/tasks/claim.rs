@@ -56,15 +56,8 @@ impl NameClaim {
         };
         let wait = deadline - Instant::now();
         if wait > SILENT_WAIT {
-            tracing::warn!(node = %stage.peer.node_id(), stage = stage.plan.name.title, ?wait,
+            crate::warn!(node = %stage.peer.node_id(), stage = stage.plan.name.title, ?wait,
                 "a replayed stage waits to see whether another concurrent branch uses the same name");
-            #[cfg(feature = "job")]
-            crate::job::start::print_without_logger(&format!(
-                "stage {:?} first started after a pause, and waits {} seconds to see whether another concurrent branch \
-                 uses the same name",
-                stage.plan.name.title,
-                wait.as_secs()
-            ));
         }
         loop {
             let started = self.scope.started.notified();

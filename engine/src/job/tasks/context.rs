@@ -9,10 +9,11 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::job::codec;
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
+use crate::job::tasks::fraction::FractionTrend;
 use crate::job::tasks::stored::{Stored, collect_handles};
+use crate::job::{JobError, codec};
 use crate::limits::MAX_CHECKPOINT_BYTES;
 use crate::lock::lock;
 
@@ -143,6 +144,15 @@ impl<T> Task<T> {
         }
     }
 
+    /// Reports which fraction of the whole task is done, from 0 to 1, for the progress bar and the time left. Other
+    /// numbers are clamped, and NaN is ignored.
+    ///
+    /// This is cheap enough for an inner loop: the newest value is sent once a second. It [saves](Task::save) nothing.
+    pub fn report_progress(&self, fraction: f64) {
+        let mut data = lock(&self.attempt.data);
+        data.fraction = FractionTrend::after(data.fraction, fraction, self.attempt.now());
+    }
+
     /// Returns the progress that this task saved last, in this attempt or an earlier one on any machine.
     ///
     /// # Errors
@@ -169,15 +179,28 @@ impl<T> Task<T> {
     /// Fails if the task should stop, as [`Task::check`] does; the progress is saved first. Also fails if `progress`
     /// cannot be encoded, or contains a handle from this attempt's [`Task::store`].
     pub fn save<S: Serialize + DeserializeOwned>(&self, progress: &S) -> Result<(), ContextError> {
+        if self.skips_save() { Ok(()) } else { self.force_save(progress) }
+    }
+
+    /// Like [`Task::save`], but builds the progress only if the call is not skipped. Use it for progress that consists
+    /// of several variables: `task.save_with(|| (step, weights.clone()))`. Building counts as encoding time.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`Task::save`].
+    pub fn save_with<S: Serialize + DeserializeOwned>(
+        &self,
+        progress: impl FnOnce() -> S,
+    ) -> Result<(), ContextError> {
+        if self.skips_save() { Ok(()) } else { self.save_encoded(|| codec::encode(&progress())) }
+    }
+
+    fn skips_save(&self) -> bool {
         let attempt = &self.attempt;
         let budget = ENCODING_BUDGET.0 + attempt.now().since(attempt.started) / ENCODING_BUDGET.1;
         let mut data = lock(&attempt.data);
-        if attempt.cancellation().is_none() && data.encoding > budget {
-            data.has_skipped = true;
-            return Ok(());
-        }
-        drop(data);
-        self.force_save(progress)
+        let skips = attempt.cancellation().is_none() && data.encoding > budget;
+        data.has_skipped |= skips;
+        skips
     }
 
     /// Like [`Task::save`], but never skips the call, however long encoding takes. Use it for progress that is
@@ -186,8 +209,12 @@ impl<T> Task<T> {
     /// # Errors
     /// Fails for the same reasons as [`Task::save`].
     pub fn force_save<S: Serialize + DeserializeOwned>(&self, progress: &S) -> Result<(), ContextError> {
+        self.save_encoded(|| codec::encode(progress))
+    }
+
+    fn save_encoded(&self, encode: impl FnOnce() -> Result<Vec<u8>, JobError>) -> Result<(), ContextError> {
         lock(&self.attempt.data).encoders += 1;
-        let encoded = self.encode_progress(progress);
+        let encoded = self.encode_progress(encode);
         let mut data = lock(&self.attempt.data);
         // An attempt that has ended has been reset.
         data.encoders = data.encoders.saturating_sub(1);
@@ -195,9 +222,12 @@ impl<T> Task<T> {
         encoded.and_then(|()| self.check())
     }
 
-    fn encode_progress<S: Serialize + DeserializeOwned>(&self, progress: &S) -> Result<(), ContextError> {
+    fn encode_progress(
+        &self,
+        encode: impl FnOnce() -> Result<Vec<u8>, JobError>,
+    ) -> Result<(), ContextError> {
         let (attempt, begun) = (&self.attempt, self.attempt.now());
-        let (bytes, handles) = collect_handles(|| codec::encode(progress));
+        let (bytes, handles) = collect_handles(encode);
         if handles.iter().any(|handle| handle.key == attempt.key("stored")) {
             return Err(ContextError::permanent(
                 "saved progress cannot contain a handle from `store`, whose value exists only after the task has \

@@ -32,6 +32,11 @@ pub(super) struct DeliveredOutcomes {
 }
 
 impl DeliveredOutcomes {
+    /// Starts with tasks whose results the program already has.
+    pub(super) fn after(succeeded: TaskSet) -> Self {
+        Self { all: succeeded, ..Self::default() }
+    }
+
     /// Checks that a slice continues the log of which `cursor` entries were read. An empty log may be rolled back.
     pub(super) fn check_slice(&mut self, slice: &LogSlice, cursor: u64) -> Result<(), DeliveryFault> {
         let lengths = slice.segments.iter().map(|segment| segment.0).chain([slice.records.len() as u64]);
@@ -76,8 +81,15 @@ mod tests {
 
     fn slice(opened_at: u64, from: u64, entries: u64) -> LogSlice {
         let (digest, concurrent) = Default::default();
-        let header =
-            StageHeader { digest, opened_at, site: 0, overlaps: false, site_of: Incarnation(1), concurrent };
+        let header = StageHeader {
+            digest,
+            opened_at,
+            site: 0,
+            overlaps: false,
+            site_of: Incarnation(1),
+            concurrent,
+            final_since: None,
+        };
         let (segments, programs) = (vec![LogSegment(entries, 100)], Default::default());
         LogSlice { header, from, segments, records: vec![], retried_before: 0, finished: None, programs }
     }

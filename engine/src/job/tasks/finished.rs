@@ -7,6 +7,8 @@ use crate::job::JobError;
 use crate::job::stored_outcome::StoredOutcome;
 use crate::job::tasks::plan::ActiveStage;
 use crate::job::tasks::reader::standing;
+use crate::peer::job_host::WaitCause;
+use crate::report::BlockerKind;
 use crate::watch;
 
 /// After a restart of the cluster, dead processes count as up for fewer leases than this.
@@ -49,12 +51,14 @@ pub(super) async fn permit_tasks(
         return Err(finished_error(stage));
     }
     let title = &stage.plan.name.title;
-    tracing::warn!(node = %stage.peer.node_id(), stage = title,
+    crate::warn!(node = %stage.peer.node_id(), stage = title,
         "the job has finished without the rest of this stage; waiting for the program to abandon it again");
-    #[cfg(feature = "job")]
-    crate::job::start::print_without_logger(&format!(
-        "the job has finished without the rest of stage {title:?}; waiting for the program to abandon it again; \
-         to compute the rest, start a new job"
+    let wait = host.track_wait();
+    wait.set(WaitCause::new(
+        BlockerKind::Program,
+        format!("the program to drop stage {title:?}, as it did in the run that finished the job"),
+        "A finished job runs no tasks. If the program drops the stage after a timeout, wait for that. To compute \
+         the remaining results, start a new job with empty data directories and a new savepoint location.",
     ));
     std::future::pending().await
 }

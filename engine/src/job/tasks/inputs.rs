@@ -10,6 +10,7 @@ use crate::job::scheduler::messages::ValueRef;
 use crate::job::tasks::stored::collect_handles;
 use crate::job::{JobError, codec};
 use crate::lock::lock;
+use crate::task::drop_caught;
 
 /// The maximum number of tasks in a stage.
 const MAX_TASKS: usize = 100_000_000;
@@ -22,6 +23,14 @@ pub(super) struct StageInputs<T> {
     /// Absent for a stage whose tasks cannot add tasks.
     decode: Option<DecodeInput<T>>,
     has_handles: AtomicBool,
+}
+
+impl<T> Drop for StageInputs<T> {
+    /// A library task may be the last owner of the inputs.
+    fn drop(&mut self) {
+        self.initial.drain(..).for_each(drop_caught);
+        lock(&self.added).inputs.drain(..).for_each(drop_caught);
+    }
 }
 
 struct AddedInputs<T> {
@@ -56,6 +65,25 @@ fn check_count(count: usize) -> Result<(), JobError> {
     if count <= MAX_TASKS { Ok(()) } else { Err(JobError::Stage(refusal())) }
 }
 
+/// Refuses too many inputs as early as the iterator allows. It may be endless.
+pub(super) fn collect_inputs<T>(mut inputs: impl Iterator<Item = T>) -> Result<Vec<T>, JobError> {
+    if inputs.size_hint().1.is_some_and(|most| most <= MAX_TASKS) {
+        // This reuses the memory of a `Vec`.
+        let all = Vec::from_iter(inputs);
+        return check_count(all.len()).map(|()| all);
+    }
+    let mut all = vec![];
+    loop {
+        // The hint of a nested iterator can grow.
+        check_count(all.len().saturating_add(inputs.size_hint().0))?;
+        let Some(input) = inputs.next() else { return Ok(all) };
+        all.try_reserve(1).map_err(|_| {
+            JobError::Stage("a stage's inputs do not fit into memory; give each task a range of items".into())
+        })?;
+        all.push(input);
+    }
+}
+
 fn digest_of(encoded: &[u8]) -> Result<blake3::Hash, JobError> {
     let mut canonical = vec![];
     codec::append_canonical(encoded, &mut canonical).map(|()| blake3::hash(&canonical))
@@ -65,7 +93,6 @@ impl<T: Serialize> StageInputs<T> {
     /// Also returns the digest of the inputs, which does not depend on the order within maps.
     pub(super) fn new(initial: Vec<T>, decode: Option<DecodeInput<T>>) -> (Self, Result<ByteBuf, JobError>) {
         let (digest, handles) = collect_handles(|| {
-            check_count(initial.len())?;
             let (mut digest, mut canonical) = (blake3::Hasher::new(), vec![]);
             for input in &initial {
                 canonical.clear();

@@ -119,7 +119,7 @@ impl Job {
                         self.note_failure(&error);
                         return Err(error);
                     }
-                    tracing::warn!(name, round, why = %lost,
+                    crate::warn!(name, round, why = %lost,
                         "a loop's step runs again because its calls may have been rolled back");
                     continue;
                 }
@@ -181,7 +181,7 @@ impl Job {
 
     async fn current_round(&self, name: &InProgress) -> Result<u64, JobError> {
         let (turn, question) = (self.inner.stages.turns.enter_first(), CurrentRound(name.0.key.clone()));
-        turn.awaiting(ask(self.peer(), &question)).await.map_err(|error| self.why(error))
+        turn.awaiting(ask(self.peer(), &question)).await.map_err(|error| self.explain(error.into()))
     }
 
     /// Whether other processes have completed this round.

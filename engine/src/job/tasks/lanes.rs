@@ -1,11 +1,13 @@
 //! Executes the tasks that this process was assigned. Each lane runs one task at a time from a shared queue.
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -13,17 +15,18 @@ use tokio::task::AbortHandle;
 use crate::actor::{begin_caught, poll_caught};
 use crate::clock::Mono;
 use crate::job::scheduler::TaskSet;
-use crate::job::scheduler::messages::{Assignment, ValueRef};
+use crate::job::scheduler::messages::{Assignment, TaskFraction, ValueRef};
+use crate::job::tasks::allocation::{LaneDemand, LaneSupply};
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::context::TaskError;
 use crate::job::tasks::plan::{ActiveStage, TaskBody, TaskOutput};
-use crate::job::tasks::resources::ResourceLease;
+use crate::job::tasks::resources::{ResourceLease, ResourceShare};
 use crate::job::tasks::runner::{LaneLoad, ProcessLoad, RunningAttempt};
 use crate::job::tasks::scope::IN_TASK;
 use crate::job::tasks::stored::GONE;
 use crate::job::values;
 use crate::lock::lock;
-use crate::task::run_detached;
+use crate::task::{run_detached, whole_panic_text};
 
 /// The outcome of a task that ran for at least the first duration is held back for at most the second.
 const SETTLING: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(50));
@@ -75,8 +78,8 @@ pub(super) struct LaneTable {
     next_lane: u64,
     pub(super) ended: Vec<EndedAttempt>,
     pub(super) pending_bytes: usize,
-    /// Attempts whose threads were abandoned. They keep their resources until they return.
-    abandoned: Vec<(Weak<TaskAttempt>, ResourceLease)>,
+    /// Whether a last attempt is among the tasks that are queued, or that were returned for lack of a lane.
+    has_last_attempt: bool,
 }
 
 impl LaneTable {
@@ -92,6 +95,7 @@ impl LaneTable {
 pub(super) struct TaskLanes {
     pub(super) stage: Arc<ActiveStage>,
     pub(super) concurrency: usize,
+    pub(super) share: ResourceShare,
     key_prefix: Arc<str>,
     table: Mutex<LaneTable>,
     /// Wakes the runner.
@@ -101,13 +105,10 @@ pub(super) struct TaskLanes {
 impl TaskLanes {
     pub(super) fn new(stage: Arc<ActiveStage>, changed: Arc<Notify>) -> Arc<Self> {
         let key_prefix = format!("{}/{}", stage.plan.name.key, stage.worker.incarnation.0).into();
-        Arc::new(Self {
-            concurrency: stage.concurrency(),
-            stage,
-            key_prefix,
-            table: Mutex::default(),
-            changed,
-        })
+        let concurrency = stage.concurrency();
+        let share =
+            stage.resources.join(&stage.plan.needs, stage.plan.needs_core(), concurrency, changed.clone());
+        Arc::new(Self { concurrency, share, stage, key_prefix, table: Mutex::default(), changed })
     }
 
     pub(super) fn table(&self) -> MutexGuard<'_, LaneTable> {
@@ -123,19 +124,20 @@ impl TaskLanes {
     }
 
     fn load_of(&self, table: &LaneTable) -> LaneLoad {
+        let LaneSupply { available, is_contended, is_exhausted } = self.share.supply();
         LaneLoad {
             busy: table.lanes.len(),
-            available: self.stage.resources.available(&self.stage.plan.needs),
+            available,
+            is_contended,
+            is_exhausted,
             queued: table.queue.len(),
             queued_since: table.queue.front().map(|first| first.since),
             is_backlogged: table.is_backlogged(),
         }
     }
 
-    /// First frees the resources of abandoned threads that have returned.
     pub(super) fn process_load(&self) -> ProcessLoad {
-        let mut table = self.table();
-        table.abandoned.retain(|(attempt, _)| attempt.strong_count() > 0);
+        let table = self.table();
         let running = table.running().map(|attempt| RunningAttempt {
             id: attempt.id(),
             started: attempt.started,
@@ -144,9 +146,17 @@ impl TaskLanes {
         ProcessLoad {
             lanes: self.load_of(&table),
             running: running.collect(),
-            abandoned: table.abandoned.len(),
+            abandoned: self.share.abandoned().len(),
             known: self.stage.plan.inputs.count(),
         }
+    }
+
+    pub(super) fn fractions(&self) -> BTreeMap<u32, TaskFraction> {
+        let table = self.table();
+        let current = table.running().filter(|attempt| attempt.cancellation().is_none());
+        current
+            .filter_map(|attempt| Some((attempt.task(), lock(&attempt.data).fraction?.estimate())))
+            .collect()
     }
 
     pub(super) fn reassign(&self, revoked: &TaskSet, assigned: Vec<Assignment>, grant: u64) {
@@ -170,17 +180,23 @@ impl TaskLanes {
     pub(super) fn cancel_all(&self) {
         let (now, mut table) = (self.now(), self.table());
         table.queue.clear();
+        self.share.leave();
         table.running().for_each(|attempt| attempt.cancel(Cancellation::Closing, now));
     }
 
     /// Opens lanes for queued tasks, as far as the concurrency limit and the resources allow.
-    pub(super) fn fill(self: &Arc<Self>) {
+    /// If the stage `awaits_lane`, the scheduler has further tasks for it.
+    pub(super) fn fill(self: &Arc<Self>, awaits_lane: bool) {
         let mut table = self.table();
-        while table.lanes.len() < self.concurrency
-            && !table.queue.is_empty()
-            && !table.is_backlogged()
-            && let Some(resources) = self.stage.resources.take(&self.stage.plan.needs)
-        {
+        if !table.queue.is_empty() || !awaits_lane {
+            let errors_before_last = self.stage.plan.retry.attempts.saturating_sub(1).max(1);
+            table.has_last_attempt =
+                table.queue.iter().any(|queued| queued.assignment.errors >= errors_before_last);
+        }
+        let waiting = if awaits_lane { usize::MAX } else { table.queue.len() };
+        let tasks = if table.is_backlogged() { 0 } else { waiting };
+        let demand = LaneDemand { tasks, has_last_attempt: table.has_last_attempt };
+        for resources in self.share.request(demand, table.queue.len()) {
             let id = table.next_lane;
             table.next_lane += 1;
             table.lanes.insert(id, TaskLane { current: None, resources, task: None });
@@ -194,7 +210,12 @@ impl TaskLanes {
     fn start_next(&self, table: &mut LaneTable, id: u64) -> Option<Arc<TaskAttempt>> {
         let is_backlogged = table.is_backlogged();
         let lane = table.lanes.get_mut(&id)?;
-        let next = if is_backlogged { None } else { table.queue.pop_front() };
+        let is_new = lane.task.is_none();
+        let next = if is_backlogged || !(is_new || lane.resources.may_continue()) {
+            None
+        } else {
+            table.queue.pop_front()
+        };
         let Some(QueuedTask { assignment, grant, .. }) = next else {
             table.lanes.remove(&id);
             self.changed.notify_one();
@@ -207,6 +228,7 @@ impl TaskLanes {
             key_prefix: self.key_prefix.clone(),
             started: self.now(),
             slots: lane.resources.slots.clone(),
+            abandoned_lease: Default::default(),
             cancelled: Default::default(),
             on_cancel: Notify::new(),
             has_seen_cancellation: false.into(),
@@ -219,7 +241,8 @@ impl TaskLanes {
 
     /// Records how a lane's attempt ended. There is no output if the function did not return.
     fn end(&self, table: &mut LaneTable, id: u64, output: Option<TaskOutput>) {
-        let Some(attempt) = table.lanes.get_mut(&id).and_then(|lane| lane.current.take()) else { return };
+        let Some(lane) = table.lanes.get_mut(&id) else { return };
+        let Some(attempt) = lane.current.take() else { return };
         let is_complete = !attempt.has_seen_cancellation.load(Ordering::Acquire);
         let end = match (attempt.cancellation(), output) {
             (Some(Cancellation::TimedOut), _) => {
@@ -231,6 +254,14 @@ impl TaskLanes {
             _ => AttemptEnd::Stopped,
         };
         let mut data = lock(&attempt.data);
+        let has_advanced = data.sent.or(data.unsent).is_some();
+        match &end {
+            AttemptEnd::Done(_) => lane.resources.note_success(),
+            AttemptEnd::Failed(error) if !error.is_permanent && !has_advanced => {
+                lane.resources.note_failure()
+            }
+            AttemptEnd::Failed(_) | AttemptEnd::Stopped => {}
+        }
         data.fetched.clear();
         let bytes = match &end {
             AttemptEnd::Done(result) => result.len() + data.stored.len() + data.spawned_bytes,
@@ -258,19 +289,22 @@ impl TaskLanes {
                 () = attempt.on_cancel.notified() => None,
                 prepared = self.prepare(&attempt) => Some(prepared),
             };
-            next = match (prepared, &self.stage.plan.body) {
+            next = match (prepared, &*self.stage.plan.body) {
                 (None, _) => self.end_and_continue(id, None),
                 (Some(Err(error)), _) => self.end_and_continue(id, Some(Err(error))),
                 (Some(Ok(())), TaskBody::Async(body)) => {
                     let output = match attempt.calls.run_blocking(|| begin_caught(|| body(&attempt))) {
                         Ok(future) => {
-                            let mut future = pin!(Some(future));
+                            let mut future = pin!(Some(AssertUnwindSafe(future).catch_unwind()));
                             let function = attempt.calls.run(poll_fn(|cx| poll_caught(future.as_mut(), cx)));
-                            tokio::select! {
+                            let output = tokio::select! {
                                 biased;
-                                output = function => Some(output),
+                                output = function => Some(output.map(with_whole_panic)),
                                 () = self.until_dropped(&attempt) => None,
-                            }
+                            };
+                            // The destructors of a cancelled future are the user's code too.
+                            drop(begin_caught(|| future.set(None)));
+                            output
                         }
                         Err(panic) => Some(Err(panic)),
                     };
@@ -308,9 +342,11 @@ impl TaskLanes {
 
     /// Runs tasks on this thread until the queue is empty or the next one needs data from the cluster.
     fn run_blocking(&self, id: u64, mut attempt: Arc<TaskAttempt>) {
-        let TaskBody::Blocking(body) = &self.stage.plan.body else { return };
+        let TaskBody::Blocking(body) = &*self.stage.plan.body else { return };
         loop {
-            let output = unwound(attempt.calls.run_blocking(|| begin_caught(|| body(&attempt))));
+            let output = with_whole_panic(
+                attempt.calls.run_blocking(|| catch_unwind(AssertUnwindSafe(|| body(&attempt)))),
+            );
             let is_ready = |next: &Arc<TaskAttempt>| {
                 next.assignment.progress.is_none() && !self.stage.plan.inputs.has_handles()
             };
@@ -327,7 +363,7 @@ impl TaskLanes {
                 Ok(bytes) => lock(&attempt.data).progress = Some(Arc::new(bytes)),
                 Err(error) if values::is_gone(&error) => {
                     let (stage, task) = (&plan.name.title, attempt.task());
-                    tracing::warn!(
+                    crate::warn!(
                         stage,
                         task,
                         "a task's saved progress is lost; it starts from the beginning"
@@ -373,7 +409,7 @@ impl TaskLanes {
                 Some(deadline) if now >= deadline => {
                     if attempt.has_unencoded_progress() {
                         let (stage, task, grace) = (&self.stage.plan.name.title, attempt.task(), grace());
-                        tracing::warn!(
+                        crate::warn!(
                             stage,
                             task,
                             ?grace,
@@ -383,7 +419,8 @@ impl TaskLanes {
                     self.end(&mut table, id, None);
                     if let Some(TaskLane { task, resources, .. }) = table.lanes.remove(&id) {
                         task.iter().for_each(AbortHandle::abort);
-                        table.abandoned.push((Arc::downgrade(&attempt), resources));
+                        resources.abandon(attempt.task());
+                        drop(attempt.abandoned_lease.set(resources));
                     }
                 }
                 _ => next = next.into_iter().chain(deadline).min(),
@@ -395,4 +432,9 @@ impl TaskLanes {
 
 fn unwound(output: Result<TaskOutput, String>) -> TaskOutput {
     output.unwrap_or_else(|panic| Err(format!("it panicked: {panic}").into()))
+}
+
+/// Unlike [`poll_caught`], this keeps the end of a long message, such as that of a subprocess's traceback.
+fn with_whole_panic(output: Result<TaskOutput, Box<dyn Any + Send>>) -> TaskOutput {
+    unwound(output.map_err(|panic| whole_panic_text(&*panic).to_owned()))
 }

@@ -4,6 +4,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::panic::Location;
@@ -12,10 +13,11 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use crate::clock::millis;
+use crate::job::scheduler::TaskSet;
 use crate::job::scheduler::messages::RetryPolicy;
 use crate::job::tasks::attempt::TaskAttempt;
 use crate::job::tasks::context::{Task, TaskError};
-use crate::job::tasks::inputs::{AnyInputs, DecodeInput, StageInputs};
+use crate::job::tasks::inputs::{AnyInputs, DecodeInput, StageInputs, collect_inputs};
 use crate::job::tasks::plan::{StagePlan, TaskBody, TaskOutput};
 use crate::job::tasks::results::{OutcomeStream, Results, with_remedy};
 use crate::job::tasks::scope::InProgress;
@@ -26,6 +28,8 @@ use crate::peer::job_host::CallScope;
 
 /// The delay before a task's first retry, unless the stage sets another.
 const DEFAULT_BACKOFF: Duration = Duration::from_secs(2);
+/// How much of a stage's title fits into the name of its retry, in bytes.
+const RETRY_TITLE_BYTES: usize = 100;
 
 /// A stage: tasks that all processes of a job run together. See [`Job::run`].
 ///
@@ -154,7 +158,7 @@ impl Job {
         let site = u32::from_le_bytes([a, b, c, d]).into();
         let name = self.inner.scope.current().and_then(|scope| scope.unnamed(site));
         self.stage(name, inputs, None, |inputs| blocking(inputs, move |input, _| output(Ok(run(input)))))
-            .with(|plan| plan.site = AtomicU64::new(site))
+            .with(|plan| plan.site = Arc::new(AtomicU64::new(site)))
     }
 
     /// Computes a value on one machine and returns it in every process: a random seed, a timestamp or a directory
@@ -196,13 +200,13 @@ impl Job {
         self.inner.scope.current()?.named(name)
     }
 
-    /// A stage with one task.
+    /// A stage with one task, which does not wait for a core.
     pub(super) fn single(
         &self,
         name: Result<InProgress, JobError>,
         compute: Box<dyn Fn() -> TaskOutput + Send + Sync>,
     ) -> Map<()> {
-        self.stage(name, [()], None, |_| TaskBody::Blocking(Box::new(move |_| compute())))
+        self.stage(name, [()], None, |_| TaskBody::Blocking(Box::new(move |_| compute()))).concurrency(1)
     }
 
     fn stage<T: Serialize + Send + Sync + 'static, R>(
@@ -212,19 +216,22 @@ impl Job {
         decode: Option<DecodeInput<T>>,
         body: impl FnOnce(Arc<StageInputs<T>>) -> TaskBody,
     ) -> Map<R> {
-        let (inputs, digest) = StageInputs::new(inputs.into_iter().collect(), decode);
-        let inputs = Arc::new(inputs);
+        let inputs = collect_inputs(inputs.into_iter());
         let plan = name.and_then(|name| {
+            let (inputs, digest) = StageInputs::new(inputs?, decode);
+            let inputs = Arc::new(inputs);
             let plan = StagePlan {
                 name: name.0.clone(),
                 digest: digest?,
                 count: inputs.count(),
-                site: 0.into(),
+                site: Arc::default(),
                 handled: lock(&self.inner.stages.failed).iter().cloned().collect(),
                 step_calls: CallScope::current(),
-                body: body(inputs.clone()),
+                succeeded: TaskSet::default(),
+                body: Arc::new(body(inputs.clone())),
                 inputs,
                 retry: RetryPolicy { attempts: TASK_ATTEMPTS, backoff_ms: millis(DEFAULT_BACKOFF) },
+                max_crashes: None,
                 timeout: None,
                 grace: None,
                 concurrency: None,
@@ -234,6 +241,37 @@ impl Job {
             Ok((name, plan))
         });
         Map { job: self.clone(), plan, result: PhantomData }
+    }
+
+    /// A stage that runs only the `failed` tasks of `first`, under the same numbers.
+    fn retry_stage(
+        &self,
+        first: &StagePlan,
+        round: u32,
+        failed: &TaskSet,
+    ) -> Result<(InProgress, StagePlan), JobError> {
+        let title = codec::abridge(&first.name.title, RETRY_TITLE_BYTES);
+        let name = first.name.scope.clone().named(&format!("retry {round} of {title}"))?;
+        let count = first.inputs.count();
+        let mut succeeded = TaskSet::default();
+        succeeded.add_range(0..count);
+        succeeded.remove_all(failed);
+        let mut digest = blake3::Hasher::new();
+        digest.update(first.name.key.as_bytes());
+        for number in failed.iter().chain([count]) {
+            digest.update(&number.to_le_bytes());
+        }
+        let handled = lock(&self.inner.stages.failed).iter().cloned().collect();
+        let plan = StagePlan {
+            name: name.0.clone(),
+            digest: ByteBuf::from(*digest.finalize().as_bytes()),
+            count,
+            site: Arc::default(),
+            handled,
+            succeeded,
+            ..first.clone()
+        };
+        Ok((name, plan))
     }
 }
 
@@ -273,6 +311,9 @@ impl<R> Map<R> {
 impl<R: DeserializeOwned> Map<R> {
     /// Sets how many of this stage's tasks this process runs concurrently. With 0, it runs none. The default is the
     /// number of CPU cores, or as many as fit if the stage [needs](Map::needs) resources.
+    ///
+    /// Concurrent stages of [`Job::run`] and [`Job::map`] share the cores, unless they set this option or need
+    /// resources. Set it for tasks that wait for tasks of another stage.
     pub fn concurrency(self, tasks: usize) -> Self {
         self.with(|plan| plan.concurrency = Some(tasks))
     }
@@ -284,8 +325,20 @@ impl<R: DeserializeOwned> Map<R> {
 
     /// Sets how many attempts of a task may end in an error, a panic or a timeout before the task fails. The default is
     /// 3. Attempts that a machine's death or shutdown interrupts do not count. Use the same value in all processes.
+    ///
+    /// The count starts again when the task has saved new progress, up to ten times this number in total.
     pub fn attempts(self, attempts: u32) -> Self {
         self.with(|plan| plan.retry.attempts = attempts.max(1))
+    }
+
+    /// Sets how many processes in a row may crash while they run a task before the task fails. The default is 3, and
+    /// the minimum is 2. Use the same value in all processes.
+    ///
+    /// After the first, a crash counts only if the task ran alone. The limit is 4 higher if the job has lost other
+    /// processes too, or if the attempts ran for very different times. It is 1 lower if the cluster cannot lose another
+    /// machine. Saved progress resets the count.
+    pub fn crashes(self, crashes: u32) -> Self {
+        self.with(|plan| plan.max_crashes = Some(crashes))
     }
 
     /// Sets the delay before a task's first retry. The default is 2 seconds. It doubles with each retry, up to a
@@ -350,6 +403,42 @@ impl<R: DeserializeOwned> Map<R> {
     pub fn results(self) -> Results<R> {
         Results::new(self.into_stream(true))
     }
+
+    /// Runs the whole stage, and then its failed tasks in up to `rounds` further stages. Returns all results in input
+    /// order. The repeated tasks start without their saved progress.
+    ///
+    /// A restart does not retry a failure after which the program has started another stage, even in a concurrent
+    /// branch. To retry it, add this call to the fixed program with 1, or raise the number. Keep the call in later
+    /// versions. Other stages keep their results, so [revise](Job::revise) those that have used the failure.
+    ///
+    /// # Errors
+    /// Returns [`JobError::Task`] if a task also fails in the last round, or another error if this process has left
+    /// the job.
+    pub async fn retry_failed(self, rounds: u32) -> Result<Vec<R>, JobError>
+    where
+        R: Send,
+    {
+        let Self { job, plan, .. } = self;
+        let (mut name, mut plan) = plan?;
+        let first = plan.clone();
+        let mut all = vec![];
+        for round in 1..=rounds {
+            let mut results =
+                Results::<R>::new(Ok(OutcomeStream::new(job.clone(), name, plan, true).with_retry()));
+            let mut failed = TaskSet::default();
+            while let Some(result) = results.next().await {
+                match result {
+                    Err(JobError::Task { index, .. }) => failed.add(index as u32),
+                    other => all.push(other?),
+                }
+            }
+            if failed.is_empty() {
+                return Ok(in_input_order(all));
+            }
+            (name, plan) = job.retry_stage(&first, round, &failed)?;
+        }
+        collect_rest(OutcomeStream::new(job, name, plan, false), all).await
+    }
 }
 
 impl<R: DeserializeOwned + Send + 'static> IntoFuture for Map<R> {
@@ -358,14 +447,22 @@ impl<R: DeserializeOwned + Send + 'static> IntoFuture for Map<R> {
 
     fn into_future(self) -> Self::IntoFuture {
         let stream = self.into_stream(false);
-        async move {
-            let mut all = vec![];
-            let mut take =
-                |task: usize, bytes: Vec<u8>| codec::decode(&bytes).map(|value: R| all.push((task, value)));
-            stream?.collect(&mut take).await?;
-            all.sort_unstable_by_key(|(task, _)| *task);
-            Ok(all.into_iter().map(|(_, value)| value).collect())
-        }
-        .boxed()
+        async move { collect_rest(stream?, vec![]).await }.boxed()
     }
+}
+
+/// Adds a stage's results to `all`, or returns its failure.
+async fn collect_rest<R: DeserializeOwned + Send>(
+    stream: OutcomeStream,
+    mut all: Vec<(usize, R)>,
+) -> Result<Vec<R>, JobError> {
+    let mut take =
+        |task: usize, bytes: Vec<u8>| codec::decode(&bytes).map(|value: R| all.push((task, value)));
+    stream.collect(&mut take).await?;
+    Ok(in_input_order(all))
+}
+
+fn in_input_order<R>(mut all: Vec<(usize, R)>) -> Vec<R> {
+    all.sort_unstable_by_key(|(task, _)| *task);
+    all.into_iter().map(|(_, value)| value).collect()
 }

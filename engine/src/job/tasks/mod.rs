@@ -1,13 +1,15 @@
 //! Stages of tasks, as one process takes part in them.
 //!
 //! - `map`, `results`, `iterate`, `context` and `stored` are the API.
-//! - `scope` names the stages, `inputs` holds their inputs, and `resources` hands out this machine's resources.
+//! - `scope` names the stages, and `inputs` holds their inputs.
+//! - `allocation` divides this machine's cores and resources among the stages, and `resources` applies its decisions.
 //! - `turns` and `catch_up` order concurrent stages, so that their names are numbered alike in all processes.
 //!   `starts`, `claim` and `delegation` detect the cases in which that fails.
 //! - `reader` follows a stage's result log, and `delivery` verifies it. `finished` keeps a finished job from running.
 //! - `runner` exchanges tasks with the scheduler, `lanes` executes them, and `attempt` is what a running task shares
-//!   with both. `grace` says how long a cancelled task may continue.
+//!   with both. `grace` says how long a cancelled task may continue, and `fraction` estimates a task's time left.
 
+mod allocation;
 mod attempt;
 mod catch_up;
 mod claim;
@@ -15,6 +17,7 @@ mod context;
 mod delegation;
 mod delivery;
 mod finished;
+mod fraction;
 mod grace;
 mod inputs;
 mod iterate;

@@ -21,6 +21,7 @@ use crate::job::tasks::turns::TurnTable;
 use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::job_host::CallScope;
+use crate::task::drop_caught;
 
 /// A task's encoded result.
 pub(super) type TaskOutput = Result<Vec<u8>, TaskError>;
@@ -34,19 +35,35 @@ pub(super) enum TaskBody {
     Async(Box<AsyncBody>),
 }
 
+impl Drop for TaskBody {
+    /// A library task may be the last owner of what the function has captured.
+    fn drop(&mut self) {
+        match self {
+            Self::Blocking(body) => drop_caught(std::mem::replace(body, Box::new(|_| Ok(Vec::new())))),
+            Self::Async(body) => {
+                drop_caught(std::mem::replace(body, Box::new(|_| Box::pin(std::future::pending()))))
+            }
+        }
+    }
+}
+
+#[derive(Clone)]
 pub(super) struct StagePlan {
     pub(super) name: Arc<StageName>,
     pub(super) inputs: Arc<dyn AnyInputs>,
     pub(super) digest: ByteBuf,
     pub(super) count: u32,
     /// A hash of the place in the program that started an unnamed stage.
-    pub(super) site: AtomicU64,
+    pub(super) site: Arc<AtomicU64>,
     /// [`StageMemory::failed`] when the program started this stage.
     pub(super) handled: Vec<String>,
     /// The calls of the loop's step that has started this stage.
     pub(super) step_calls: Option<Arc<CallScope>>,
-    pub(super) body: TaskBody,
+    /// The tasks that have succeeded in the stages that this one retries. It neither runs nor delivers them.
+    pub(super) succeeded: TaskSet,
+    pub(super) body: Arc<TaskBody>,
     pub(super) retry: RetryPolicy,
+    pub(super) max_crashes: Option<u32>,
     pub(super) timeout: Option<Duration>,
     pub(super) grace: Option<Duration>,
     pub(super) concurrency: Option<usize>,
@@ -55,6 +72,12 @@ pub(super) struct StagePlan {
 }
 
 impl StagePlan {
+    /// Whether each task takes one of the cores that the process's stages share. Async tasks mostly wait, and a
+    /// program that sets a limit or needs resources has chosen how many tasks run.
+    pub(super) fn needs_core(&self) -> bool {
+        matches!(*self.body, TaskBody::Blocking(_)) && self.concurrency.is_none() && self.needs.is_empty()
+    }
+
     /// Equal for stages that the same code starts, as in the rounds of a loop.
     pub(super) fn family(&self) -> (u64, Option<String>) {
         (self.site.load(Ordering::Relaxed), self.name.name.clone())
@@ -68,6 +91,7 @@ pub(crate) struct StageMemory {
     /// Until this is set, the process has only replayed finished stages.
     pub(super) has_joined_open_stage: AtomicBool,
     pub(super) has_announced_site: AtomicBool,
+    pub(super) has_announced_final_failure: AtomicBool,
     /// The keys of the stages whose failures the program has received, until the scheduler has made them final.
     pub(in crate::job) failed: Mutex<BTreeSet<String>>,
     /// Whether this process was refused because one of those failures has been retried.
@@ -144,6 +168,8 @@ impl ActiveStage {
                 ends_at_failure: name.map.is_none() && !self.is_streamed,
                 needs_check: name.claim.needs_check(),
                 is_overtaken: name.claim.start.overtaken.is_some(),
+                max_crashes: self.plan.max_crashes,
+                has_timeout: self.plan.timeout.is_some(),
                 ..name.origin.clone()
             },
         }

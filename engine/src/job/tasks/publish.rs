@@ -6,8 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-use crate::clock::Mono;
-use crate::job::scheduler::messages::{FailedAttempt, Payload, TaskRecord, TaskResult, ValueRef};
+use crate::clock::{Mono, millis};
+use crate::job::scheduler::messages::{
+    AttemptNote, FailedAttempt, Payload, RECORDED_AFTER_MS, RECORDED_ERROR_BYTES, TaskRecord, TaskResult,
+    ValueRef,
+};
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::lanes::{AttemptEnd, EndedAttempt};
 use crate::job::tasks::plan::{ActiveStage, LossStreak};
@@ -16,6 +19,7 @@ use crate::job::{JobError, codec, values};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
 use crate::peer::job_host::LostCalls;
+use crate::text::escape;
 
 /// Progress of up to this many bytes stays in the scheduler's state.
 const INLINE_PROGRESS_BYTES: usize = 1 << 10;
@@ -29,6 +33,8 @@ const PACK_BYTES: usize = 4 << 20;
 const SAVE_INTERVAL: (Duration, u32) = (Duration::from_millis(500), 4);
 /// The number of values that are stored concurrently.
 const PUTS_IN_FLIGHT: usize = 4;
+/// The maximum length of an error in this process's log, before escaping.
+const LOGGED_ERROR_BYTES: usize = 64 << 10;
 
 pub(super) type AttemptUpdates = Vec<(Arc<TaskAttempt>, AttemptUpdate)>;
 
@@ -105,7 +111,7 @@ pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttem
         _ if is_failure => AttemptEnd::Failed(lost.to_string().into()),
         _ => {
             let (stage, task) = (&stage.plan.name.title, ended.attempt.task());
-            tracing::warn!(stage, task, why = %lost, "a task runs again because its calls may have been rolled back");
+            crate::warn!(stage, task, why = %lost, "a task runs again because its calls may have been rolled back");
             AttemptEnd::Stopped
         }
     };
@@ -147,6 +153,21 @@ impl ValuePacks {
     }
 }
 
+/// Describes an attempt for its task's record, unless it is one of the quick ones that need none.
+fn note(attempt: &TaskAttempt, end: &AttemptEnd, took: Duration) -> Option<AttemptNote> {
+    let error = match end {
+        AttemptEnd::Failed(error) => codec::abridge(&error.message, RECORDED_ERROR_BYTES),
+        _ if millis(took) >= RECORDED_AFTER_MS || attempt.assignment.fence > 0 => String::new(),
+        _ => return None,
+    };
+    Some(AttemptNote {
+        task: attempt.task(),
+        took_ms: millis(took),
+        earlier_errors: attempt.assignment.errors,
+        error,
+    })
+}
+
 /// Publishes attempts that have ended. None of them may still be storing [`progress`].
 pub(super) async fn ended(
     stage: Arc<ActiveStage>,
@@ -155,19 +176,22 @@ pub(super) async fn ended(
     let is_inline = all.iter().map(|ended| ended.bytes).sum::<usize>() <= INLINE_BATCH_BYTES;
     let (mut results, mut stored) = (ValuePacks { packs: vec![], is_inline }, vec![]);
     let (mut saves, mut updates) = (vec![], vec![]);
-    for EndedAttempt { attempt, end, .. } in all {
+    for EndedAttempt { attempt, end, took, .. } in all {
         let task = attempt.task();
         if !matches!(end, AttemptEnd::Done(_))
             && let Some(last) = take_progress(&attempt, Mono(u64::MAX))
         {
             saves.push(progress(attempt.clone(), last).boxed());
         }
+        updates.extend(note(&attempt, &end, took).map(|note| (attempt.clone(), AttemptUpdate::Noted(note))));
         let update = match end {
             AttemptEnd::Stopped => AttemptUpdate::Stopped,
             AttemptEnd::Failed(error) => {
-                let (why, input) = (codec::one_line(&error.message), stage.plan.inputs.describe(task));
+                let why = escape(&codec::abridge(&error.message, LOGGED_ERROR_BYTES)).into_owned();
+                let input = stage.plan.inputs.describe(task);
                 let (node, stage) = (stage.peer.node_id(), &stage.plan.name.title);
-                tracing::warn!(%node, stage, task, %input, why, "a task attempt failed");
+                crate::warn!(%node, stage, task, %input, why, "a task attempt failed");
+                let why = codec::one_line(&error.message);
                 AttemptUpdate::Failed(FailedAttempt { task, why, is_permanent: error.is_permanent })
             }
             AttemptEnd::Done(result) => {

@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use crate::Standing;
+use crate::actor::Actor;
 use crate::error::CallError;
 use crate::job::page::{OldMap, TaskOutcome};
 use crate::job::scheduler::messages::{
     LogSlice, Payload, ReadStage, StageHeader, StageNews, TaskRecord, TaskResult, ValueRef, archive_key,
 };
 use crate::job::scheduler::{ProgramSet, UNDECIDED};
-use crate::job::scheduler_actor::{FinishOrder, ask};
+use crate::job::scheduler_actor::{FinishOrder, SchedulerActor, ask};
 use crate::job::tasks::delivery::{DeliveredOutcomes, DeliveryFault};
 use crate::job::tasks::finished::{finished_error, permit_tasks};
 use crate::job::tasks::plan::ActiveStage;
@@ -37,6 +39,8 @@ pub(super) type ReadOutcome = (u32, Result<Vec<u8>, String>);
 
 pub(super) enum ReaderEvent {
     Outcomes(Vec<ReadOutcome>),
+    /// The stage's failures had become final before this process started.
+    FinalFailures,
     /// All outcomes were sent. The number says how many stages had finished before this one.
     Finished(u64),
     Failed(JobError),
@@ -77,6 +81,7 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
         announce_reuse(&stage);
     }
     stage.inherited = old.tasks.clone();
+    stage.inherited.add_all(&stage.plan.succeeded);
     let (stage, changed, (_running, dropped)) =
         (Arc::new(stage), Arc::<Notify>::default(), oneshot::channel());
     let (outcome, (is_waiting, waits)) = (stage.memory.outcome.get().copied(), watch::channel(false));
@@ -86,7 +91,7 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
         out,
         changed: changed.clone(),
         cursor: 0,
-        delivered: DeliveredOutcomes::default(),
+        delivered: DeliveredOutcomes::after(stage.plan.succeeded.clone()),
         is_eager: stage.is_streamed || outcome.is_some(),
         is_upgrade: false,
         is_waiting,
@@ -120,13 +125,29 @@ fn is_from_earlier_run(peer: &Peer, header: &StageHeader) -> bool {
     peer.job_host().has_survivor_of(header.opened_at) == Some(false)
 }
 
+/// Warns once if the job was started again. A process that joins running ones is an ordinary replacement.
 fn announce_reuse(stage: &ActiveStage) {
-    if !stage.memory.has_announced_reuse.swap(true, Ordering::Relaxed) {
-        tracing::warn!(
-            node = %stage.peer.node_id(),
-            stage = stage.plan.name.title,
-            "reusing stored results from before this process started; a changed program does not recompute them"
-        );
+    if stage.memory.has_announced_reuse.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    let (peer, own, title) = (stage.peer.clone(), stage.worker.incarnation, stage.plan.name.title.clone());
+    let warn_if_oldest = move || {
+        let workers = peer.job_host().members(Some(SchedulerActor::KIND)).members;
+        let is_oldest =
+            !workers.iter().any(|other| other.standing == Standing::Up && other.incarnation < own);
+        if is_oldest {
+            crate::warn!(node = %peer.node_id(), stage = title,
+                "reusing stored results from before this process started; a changed program does not recompute them");
+        }
+        is_oldest
+    };
+    if !warn_if_oldest() {
+        // The processes of the earlier run count as up until their leases have expired.
+        let expiry = stage.peer.job_host().timing().lease * 3;
+        stage.peer.job_host().spawn_control(async move {
+            tokio::time::sleep(expiry).await;
+            warn_if_oldest();
+        });
     }
 }
 
@@ -139,13 +160,8 @@ fn announce_other_site(stage: &ActiveStage, header: &StageHeader, programs: &Pro
         && programs.to_vec().iter().all(|program| *program == own)
         && !stage.memory.has_announced_site.swap(true, Ordering::Relaxed)
     {
-        tracing::warn!(node = %stage.peer.node_id(), stage = name.title,
+        crate::alert!(node = %stage.peer.node_id(), stage = name.title,
             "a map receives results from another source line; they are wrong if this process has skipped a map");
-        #[cfg(feature = "job")]
-        crate::job::start::print_without_logger(&format!(
-            "{} receives results from another source line; they are wrong if this process has skipped a map",
-            name.title
-        ));
     }
 }
 
@@ -155,7 +171,7 @@ fn announce_programs(stage: &ActiveStage, programs: &ProgramSet) {
     for program in programs.to_vec() {
         if lock(&stage.memory.programs).insert(program) && program != own {
             let stage = &stage.plan.name.title;
-            tracing::warn!(%node, stage, program, own, "using results that another program version has computed");
+            crate::warn!(%node, stage, program, own, "using results that another program version has computed");
         }
     }
 }
@@ -311,6 +327,10 @@ impl StageReader {
             announce_other_site(&stage, &header, &programs);
         }
         announce_programs(&stage, &programs);
+        let is_final = header.final_since.is_some_and(|index| index < stage.worker.incarnation.0);
+        if self.cursor == 0 && is_final && stage.memory.outcome.get().is_none() {
+            drop(self.out.send(ReaderEvent::FinalFailures).await);
+        }
         self.is_upgrade =
             programs.to_vec().last().is_some_and(|newest| *newest > stage.peer.job_host().program());
         stage.plan.name.learn_concurrent(&header.concurrent);

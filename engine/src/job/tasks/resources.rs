@@ -1,11 +1,19 @@
-//! Counted resources of this machine, such as GPUs. All stages of a process share them.
+//! This machine's cores and counted resources, such as GPUs. All stages of a process share them through `allocation`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use tokio::sync::Notify;
 
+use crate::clock::Mono;
+use crate::job::tasks::allocation::{
+    LaneDemand, LaneSupply, NamedUnits, ShareId, TaskResource, UnitAllocator, UnitCounts, UnitLeaseId,
+};
+use crate::lock::lock;
 use crate::peer::{Builder, Peer};
-use crate::watch;
+use crate::task::{cores, cpu_time};
 
+/// The number of broken units that a warning lists.
+const UNITS_SHOWN: usize = 16;
 /// A resource is a label of the peer, so other members and `standin status` can see it.
 const LABEL_PREFIX: &str = "resource.";
 
@@ -19,27 +27,42 @@ impl Builder {
     pub fn task_resource(self, name: &str, count: u16) -> Self {
         self.label(format!("{LABEL_PREFIX}{name}"), count.to_string())
     }
+
+    /// Gives up all resources if `standin run -n` has given this machine's to another process.
+    #[cfg(feature = "job")]
+    pub(in crate::job) fn yield_shared_resources(&mut self) {
+        // Programs of earlier releases warn of unknown variables that start with `STANDIN_`.
+        if std::env::var_os("_STANDIN_NO_RESOURCES").is_some() && self.remove_labels(LABEL_PREFIX) {
+            crate::alert!(
+                "this process leaves the machine's resources to process 1, so that no two tasks share one"
+            );
+        }
+    }
 }
 
 pub(crate) struct ResourcePool {
+    peer: Peer,
     declared: ResourceNeeds,
-    /// The numbers of the free units.
-    free: watch::WatchSender<BTreeMap<String, BTreeSet<u16>>>,
+    allocator: Mutex<UnitAllocator>,
+    runners: Mutex<BTreeMap<ShareId, Arc<Notify>>>,
+}
+
+/// One stage's access to the pool, until it [leaves](ResourceShare::leave).
+pub(super) struct ResourceShare {
+    pool: Arc<ResourcePool>,
+    id: ShareId,
 }
 
 /// Units that are in use until this is dropped.
 pub(super) struct ResourceLease {
     pool: Arc<ResourcePool>,
-    pub(super) slots: Arc<BTreeMap<String, Vec<u16>>>,
+    id: UnitLeaseId,
+    pub(super) slots: Arc<NamedUnits>,
 }
 
-/// How many tasks fit into the given numbers of units.
-fn fitting(needs: &ResourceNeeds, units: impl Fn(&str) -> usize) -> usize {
-    needs
-        .iter()
-        .filter_map(|(name, count)| units(name).checked_div((*count).into()))
-        .min()
-        .unwrap_or(usize::MAX)
+fn unit_counts(named: &ResourceNeeds, cores: u16) -> UnitCounts {
+    let named = named.iter().map(|(name, count)| (TaskResource::Named(name.clone()), *count));
+    named.chain((cores > 0).then_some((TaskResource::Core, cores))).collect()
 }
 
 impl ResourcePool {
@@ -48,49 +71,99 @@ impl ResourcePool {
             Some((label.strip_prefix(LABEL_PREFIX)?.to_owned(), count.parse().ok()?))
         };
         let declared: ResourceNeeds = peer.job_host().labels().iter().filter_map(resource).collect();
-        let free = declared.iter().map(|(name, count)| (name.clone(), (0..*count).collect())).collect();
-        Arc::new(Self { declared, free: watch::WatchSender::new(free) })
+        let allocator = UnitAllocator::new(unit_counts(&declared, cores().try_into().unwrap_or(u16::MAX)));
+        Arc::new(Self {
+            peer: peer.clone(),
+            declared,
+            allocator: allocator.into(),
+            runners: Mutex::default(),
+        })
     }
 
     /// How many such tasks this machine can run concurrently.
     pub(super) fn capacity(&self, needs: &ResourceNeeds) -> usize {
-        fitting(needs, |name| self.declared.get(name).copied().unwrap_or_default().into())
+        let tasks =
+            |(name, count): (&String, &u16)| self.declared.get(name).unwrap_or(&0).checked_div(*count);
+        needs.iter().filter_map(tasks).min().map_or(usize::MAX, usize::from)
     }
 
-    /// How many more it can start now.
-    pub(super) fn available(&self, needs: &ResourceNeeds) -> usize {
-        let free = self.free.borrow();
-        fitting(needs, |name| free.get(name).map_or(0, BTreeSet::len))
+    /// `runner` is notified when the stage's supply changes.
+    pub(super) fn join(
+        self: &Arc<Self>,
+        needs: &ResourceNeeds,
+        needs_core: bool,
+        concurrency: usize,
+        runner: Arc<Notify>,
+    ) -> ResourceShare {
+        let id = lock(&self.allocator).join(unit_counts(needs, needs_core.into()), concurrency);
+        lock(&self.runners).insert(id, runner);
+        ResourceShare { pool: self.clone(), id }
     }
 
-    pub(super) fn changes(&self) -> watch::WatchReceiver<BTreeMap<String, BTreeSet<u16>>> {
-        self.free.subscribe()
-    }
-
-    pub(super) fn take(self: &Arc<Self>, needs: &ResourceNeeds) -> Option<ResourceLease> {
-        let mut slots = None;
-        self.free.send_if_modified(|free| {
-            if fitting(needs, |name| free.get(name).map_or(0, BTreeSet::len)) > 0 {
-                let mut take = |name: &String| free.get_mut(name).and_then(BTreeSet::pop_first);
-                let taken = needs
-                    .iter()
-                    .map(|(name, count)| (name.clone(), (0..*count).filter_map(|_| take(name)).collect()));
-                slots = Some(taken.collect());
+    fn update<T>(&self, change: impl FnOnce(&mut UnitAllocator, Mono) -> T) -> T {
+        let mut allocator = lock(&self.allocator);
+        let outcome = change(&mut allocator, self.peer.job_host().now());
+        for id in allocator.to_wake.drain(..) {
+            if let Some(runner) = lock(&self.runners).get(&id) {
+                runner.notify_one();
             }
-            // Nobody waits for fewer free units.
-            false
+        }
+        outcome
+    }
+}
+
+impl ResourceShare {
+    pub(super) fn supply(&self) -> LaneSupply {
+        lock(&self.pool.allocator).supply(self.id)
+    }
+
+    /// The task of each of the stage's abandoned threads.
+    pub(super) fn abandoned(&self) -> Vec<u32> {
+        lock(&self.pool.allocator).abandoned(self.id).collect()
+    }
+
+    /// States the stage's demand, and returns up to `limit` leases for it.
+    pub(super) fn request(&self, demand: LaneDemand, limit: usize) -> Vec<ResourceLease> {
+        let leases = self.pool.update(|allocator, now| {
+            allocator.set_demand(self.id, demand, now, &cpu_time);
+            let leases = allocator.take(self.id, limit, now);
+            allocator.to_wake.retain(|id| *id != self.id);
+            leases
         });
-        Some(ResourceLease { slots: Arc::new(slots?), pool: self.clone() })
+        let lease = |(id, slots)| ResourceLease { pool: self.pool.clone(), id, slots: Arc::new(slots) };
+        leases.into_iter().map(lease).collect()
+    }
+
+    pub(super) fn leave(&self) {
+        lock(&self.pool.runners).remove(&self.id);
+        self.pool.update(|allocator, now| allocator.leave(self.id, now));
+    }
+}
+
+impl ResourceLease {
+    pub(super) fn may_continue(&self) -> bool {
+        self.pool.update(|allocator, now| allocator.may_continue(self.id, now))
+    }
+
+    pub(super) fn note_success(&self) {
+        self.pool.update(|allocator, now| allocator.note_success(self.id, now));
+    }
+
+    pub(super) fn note_failure(&self) {
+        for (resource, mut units) in self.pool.update(|allocator, now| allocator.note_failure(self.id, now)) {
+            units.truncate(UNITS_SHOWN);
+            crate::warn!(node = %self.pool.peer.node_id(), resource, ?units,
+                "tasks keep failing on some units of a resource; those units get no tasks for a while");
+        }
+    }
+
+    pub(super) fn abandon(&self, task: u32) {
+        self.pool.update(|allocator, now| allocator.abandon(self.id, task, now));
     }
 }
 
 impl Drop for ResourceLease {
     fn drop(&mut self) {
-        self.pool.free.send_if_modified(|free| {
-            for (name, slots) in self.slots.iter() {
-                free.entry(name.clone()).or_default().extend(slots);
-            }
-            !self.slots.is_empty()
-        });
+        self.pool.update(|allocator, now| allocator.release(self.id, now));
     }
 }

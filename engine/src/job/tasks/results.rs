@@ -3,6 +3,7 @@
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -18,6 +19,10 @@ use crate::job::tasks::turns::Turn;
 use crate::job::{Job, JobError, Worker, codec};
 use crate::lock::lock;
 use crate::peer::WaitError;
+
+const FINAL_FAILURE: &str = "a restart does not retry this task, because the program started another stage after the \
+    failure, and that stage may depend on it; to retry it and keep all finished work, add `.retry_failed(1)` to its \
+    stage, or raise that number; if a later stage has used the failure, also call `Job::revise` before that stage";
 
 /// The results of a [`Map`](super::Map), in the order in which tasks finish. That order is the same in every process.
 ///
@@ -82,6 +87,8 @@ pub(super) struct OutcomeStream {
     reader: Option<(mpsc::Receiver<ReaderEvent>, JoinHandle<()>)>,
     ready: VecDeque<ReadOutcome>,
     finished: Option<u64>,
+    has_final_failures: bool,
+    has_retry: bool,
     turn: Arc<Turn>,
     /// When the stage began to wait for its turn.
     ended_at: Option<Instant>,
@@ -102,9 +109,17 @@ impl OutcomeStream {
             reader: None,
             ready: VecDeque::new(),
             finished: None,
+            has_final_failures: false,
+            has_retry: false,
             turn,
             ended_at: None,
         }
+    }
+
+    /// Another stage retries this one's failures, so the program does not receive them.
+    pub(super) fn with_retry(mut self) -> Self {
+        self.has_retry = true;
+        self
     }
 
     fn start(&mut self) -> Result<(), JobError> {
@@ -113,7 +128,7 @@ impl OutcomeStream {
         let worker = Worker::here(&peer).ok_or(WaitError::NotMember)?;
         let (resources, inherited) = (job.inner.resources.clone(), TaskSet::default());
         let memory = job.inner.stages.clone();
-        memory.started.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        memory.started.fetch_add(1, Ordering::Relaxed);
         let losses = Mutex::default();
         let stage = ActiveStage { plan, peer, resources, memory, worker, is_streamed, inherited, losses };
         self.name.0.mark_running();
@@ -132,6 +147,7 @@ impl OutcomeStream {
                     self.name.0.claim.scope.check_uncontested(&self.name.0.claim.name)?;
                     self.ready = outcomes.into();
                 }
+                Some(ReaderEvent::FinalFailures) => self.has_final_failures = true,
                 Some(ReaderEvent::Finished(order)) => self.finished = Some(order),
                 Some(ReaderEvent::Failed(error)) => return Err(self.job.explain(error)),
                 None => return Err(WaitError::NotMember.into()),
@@ -188,10 +204,22 @@ impl OutcomeStream {
 
     fn failure(&self, task: u32, why: &str) -> JobError {
         let why = format!("stage {:?}, input {}: {why}", self.name.0.title, self.inputs.describe(task));
-        let error = JobError::Task { index: task as usize, why };
-        self.job.note_failure(&error);
-        lock(&self.job.inner.stages.failed).insert(self.name.0.key.clone());
-        error
+        let (index, memory) = (task as usize, &self.job.inner.stages);
+        lock(&memory.failed).insert(self.name.0.key.clone());
+        if self.has_retry {
+            return JobError::Task { index, why };
+        }
+        let mut noted = why.clone();
+        // The program's own error must stay the same in every run, because later stages may have it as an input.
+        if self.has_final_failures {
+            noted = format!("{why} ({FINAL_FAILURE})");
+            if !memory.has_announced_final_failure.swap(true, Ordering::Relaxed) {
+                crate::alert!(node = %self.job.peer().node_id(), stage = self.name.0.title, task, why = FINAL_FAILURE,
+                    "a task's failure is final, because the program had already continued after it");
+            }
+        }
+        self.job.note_failure(&JobError::Task { index, why: noted });
+        JobError::Task { index, why }
     }
 
     /// Passes every result to `take`, or returns a failure. All processes return the same failure: the first in the

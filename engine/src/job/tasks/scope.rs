@@ -131,7 +131,7 @@ impl UsedNames {
         if self.starts.is_shared_by_timing(name, now)
             && !std::mem::replace(&mut self.has_warned_of_timing, true)
         {
-            tracing::warn!(
+            crate::warn!(
                 stages = describe_name(name),
                 "concurrent branches use one name in an order that depends on timing; a replacement may fail"
             );
@@ -176,7 +176,7 @@ impl UsedNames {
             note_use(if is_spawned { spawned } else { branches }, name, count);
             is_part_of_step |= is_spawned;
             if is_spawned && !std::mem::replace(&mut self.has_warned_of_spawn, true) {
-                tracing::warn!(
+                crate::warn!(
                     stages = describe_name(name),
                     in_loop = running.title,
                     "a task that was spawned during a loop's step starts stages; a replacement may be unable to join"
@@ -438,7 +438,7 @@ impl StageName {
         if let Some(name) = delegated_uses(&record).keys().next()
             && !std::mem::replace(&mut names.has_warned_of_delegation, true)
         {
-            tracing::warn!(
+            crate::warn!(
                 stages = describe_name(name),
                 in_loop = self.title,
                 "a loop's step seems to wait for stages outside its round; a replacement may be unable to join"

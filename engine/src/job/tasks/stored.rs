@@ -79,12 +79,13 @@ impl Job {
     /// Fetches a value that a task has stored.
     ///
     /// # Errors
-    /// Returns [`JobError::Stage`] if the value no longer exists, or another error if this process has left the job.
+    /// Returns [`JobError::Stage`] if the value no longer exists, or another error if this process has left the job,
+    /// as it does in [`Job::finish`].
     pub async fn fetch<T: DeserializeOwned>(&self, handle: &Stored<T>) -> Result<T, JobError> {
         match values::get(self.peer(), &handle.location).await {
             Ok(bytes) => codec::decode(&bytes),
             Err(error) if values::is_gone(&error) => Err(JobError::Stage(GONE.into())),
-            Err(error) => Err(self.why(error)),
+            Err(error) => Err(self.explain(error.into())),
         }
     }
 }

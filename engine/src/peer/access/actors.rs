@@ -125,7 +125,7 @@ impl Shared {
         actor: ActorId,
     ) -> Result<(), CallError> {
         allow(from, Role::Operator, "reviving an actor")?;
-        tracing::info!(%actor, by = %from.name, "an operator is reviving an actor");
+        crate::info!(%actor, by = %from.name, "an operator is reviving an actor");
         self.run_detached(|shared| shared.revive_actor(actor)).await
     }
 
@@ -136,7 +136,7 @@ impl Shared {
         to: &NodeId,
     ) -> Result<(), CallError> {
         allow(from, Role::Operator, "moving an actor")?;
-        tracing::info!(%actor, %to, by = %from.name, "an operator is moving an actor");
+        crate::info!(%actor, %to, by = %from.name, "an operator is moving an actor");
         let moved = self.hosting.move_to(actor, to, Instant::now() + DEFAULT_CALL_DEADLINE);
         self.own.in_own_time(moved).await
     }

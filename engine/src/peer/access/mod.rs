@@ -149,6 +149,7 @@ fn thread_for(shared: &Shared) -> std::io::Result<Runtime> {
         .worker_threads(1)
         .max_blocking_threads(1)
         .thread_name(format!("clients-{}", shared.own.node))
+        .on_thread_start(crate::log::mark_library_thread)
         .enable_all()
         .build()
 }

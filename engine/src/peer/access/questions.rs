@@ -75,7 +75,7 @@ impl Shared {
             }
             Question::Forget { node } => {
                 allow(&from, Role::Operator, "forgetting a node")?;
-                tracing::info!(%node, by = %from.name, "an operator is removing a node permanently");
+                crate::info!(%node, by = %from.name, "an operator is removing a node permanently");
                 // Once begun it goes on, whether anybody waits for it or not.
                 Peer { shared: self }.forget(&node).await.map(|()| encode(&()))
             }
@@ -113,12 +113,18 @@ impl Shared {
             }
             Question::FinalizeUpgrade => {
                 allow(&from, Role::Operator, "finalizing an upgrade")?;
-                tracing::info!(by = %from.name, "an operator has asked to finalize an upgrade");
+                crate::info!(by = %from.name, "an operator has asked to finalize an upgrade");
                 Peer { shared: self }.finalize_upgrade().await.map(|()| encode(&()))
+            }
+            Question::CancelJob => {
+                allow(&from, Role::Operator, "cancelling a job")?;
+                crate::info!(by = %from.name, "an operator is cancelling the job");
+                let peer = Peer { shared: self.clone() };
+                self.job_progress.cancel(&peer, from.name.clone()).await.map(|()| encode(&()))
             }
             Question::Savepoint { within_ms } => {
                 allow(&from, Role::Operator, "taking a savepoint")?;
-                tracing::info!(by = %from.name, "an operator has asked for a savepoint");
+                crate::info!(by = %from.name, "an operator has asked for a savepoint");
                 Peer { shared: self }
                     .savepoint(Duration::from_millis(within_ms))
                     .await
@@ -297,7 +303,7 @@ impl Shared {
 
     /// An operator lets this peer leave. It does so whether anybody waits for it or not.
     pub(crate) fn on_drain(self: &Arc<Self>, within: Duration, by: &NodeId) -> Answer {
-        tracing::info!(node = %self.own.node, %by, "an operator is draining this peer");
+        crate::info!(node = %self.own.node, %by, "an operator is draining this peer");
         drop(self.depart(Departure::OperatorDrain, within));
         Answer::Ordered
     }

@@ -30,11 +30,11 @@ impl Builder {
     /// A kind has its own setting if it calls [`KindOf::copies`](crate::actor::KindOf::copies), or if its
     /// [`Policy::copies`](crate::actor::Policy::copies) is not the default of 2.
     ///
-    /// The setting also applies to a job's task results, saved progress and topics, which otherwise use
-    /// [`Copies::Majority`]. A job's scheduler and final result always use a majority.
+    /// In a job the default is [`Copies::Majority`], and the setting also applies to task results, saved progress and
+    /// topics. A job's scheduler and final result always use a majority.
     #[must_use]
     pub fn default_copies(mut self, copies: Copies) -> Self {
-        self.defaults.copies = Some(copies);
+        self.defaults.settings.copies = Some(copies);
         self
     }
 
@@ -46,7 +46,7 @@ impl Builder {
     /// options](crate::CreateOptions) override both.
     #[must_use]
     pub fn default_failover(mut self, failover: FailoverPolicy) -> Self {
-        self.defaults.failover = Some(failover);
+        self.defaults.settings.failover = Some(failover);
         self
     }
 }

@@ -10,6 +10,7 @@ use crate::peer::Peer;
 use crate::peer::calls::Calls;
 use crate::peer::calls::coarse_timer::CoarseTimer;
 use crate::peer::calls::confirmation::Confirmations;
+use crate::peer::calls::dead_actors::DeadActors;
 use crate::peer::calls::delivery::ReliableDelivery;
 use crate::peer::calls::flow_control::FlowControl;
 use crate::peer::calls::postponed::PostponedReports;
@@ -99,6 +100,7 @@ impl PeerParts {
                 timer: CoarseTimer::default(),
                 held: Semaphore::new(MAX_HELD_CALLS),
                 program,
+                dead_actors: DeadActors::default(),
                 postponed: PostponedReports::default(),
                 scopes: CallScopes::default(),
                 confirmations: Confirmations::new(calls.clone()),

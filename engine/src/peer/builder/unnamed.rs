@@ -11,9 +11,15 @@ use tokio::sync::oneshot;
 use crate::disk_identity::DiskRecord;
 use crate::id::NodeId;
 use crate::identity::Token;
+use crate::lock::lock;
 use crate::peer::membership::joining::{NameSource, Rename};
 use crate::peer::own_process::Phase;
+use crate::peer::own_process::waits::WaitCause;
 use crate::peer::{Builder, Peer, Shared, StartError};
+use crate::report::BlockerKind;
+
+/// The number of peers that a process starts if it loses its name three times.
+const USUAL_ATTEMPTS: u64 = 8;
 
 impl Peer {
     /// Returns a [`Builder`] for a peer that gets its node id from the cluster, so that all machines can run with the
@@ -58,8 +64,12 @@ impl Builder {
     /// to the number of machines: as long as only some of them are replaced, the replacements cannot bootstrap a second
     /// cluster.
     ///
-    /// In addition, all contacts must have answered, and the machines must have seen no sign of an existing cluster for
-    /// four lease durations. A single peer without contacts does not wait.
+    /// In addition, the machines must have seen no sign of an existing cluster for four lease durations, or for 20 if a
+    /// contact does not answer. A single peer without contacts does not wait.
+    ///
+    /// For the peers of a [job](crate::job), more than half of `peers` suffice after a minute, provided that at most
+    /// one contact does not answer. The contacts should then include all machines: a cluster that is cut off from that
+    /// many replacements is protected only if two of its machines are among their contacts.
     #[must_use]
     pub fn bootstrap_expect(mut self, peers: usize) -> Self {
         self.joining.peers = Some(peers);
@@ -75,14 +85,25 @@ impl Builder {
             let record = DiskRecord::read(store.as_ref()).map_err(|e| StartError::Join(e.to_string()))?;
             let mut next = record.map_or(Rename::Taken, |record| Rename::To(record.node, NameSource::Disk));
             self.store = Some(store);
+            let (started, mut attempts) = (self.clock.now(), 0_u64);
             loop {
                 let peer = self.renamed(next)?.begin()?;
+                // The waits of one peer end with it, so they cannot show that there are too many peers.
+                let wait = peer.shared.own.waits.track();
+                attempts += 1;
+                if attempts > USUAL_ATTEMPTS {
+                    let awaited = "a node id: other machines keep taking the one that it is given";
+                    let advice =
+                        "Check the machine's load and disk, and that the members can reach its address.";
+                    wait.set_since(WaitCause::new(BlockerKind::Startup, awaited, advice), started);
+                }
                 if self.listen.port() == 0 && self.advertise.is_none() {
                     // The cluster is told this port.
                     self.listen.set_port(peer.shared.own_addr().port());
                 }
                 let Some(rename) = next_name(&peer.shared).await? else { return Ok(peer) };
                 next = rename;
+                self.joining.pledger = Some(Box::new(lock(&peer.shared.joining.pledger).clone()));
                 self.network = self.network.map(|network| network.for_successor());
                 self.client_network = self.client_network.map(|network| network.for_successor());
             }

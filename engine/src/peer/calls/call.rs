@@ -209,11 +209,11 @@ impl Calls {
     /// Actors that wait for each other are hard to find: so it is told if it was one that waited.
     pub(super) fn note_vain_wait(&self, to: &ActorId) {
         if self.host.is_asked_by(to) {
-            tracing::warn!(actor = %to, "an actor asked itself and was deadlocked until the deadline");
+            crate::warn!(actor = %to, "an actor asked itself and was deadlocked until the deadline");
         } else if tracing::enabled!(tracing::Level::DEBUG)
             && let Some(by) = self.host.asked_by()
         {
-            tracing::debug!(%by, %to, "an actor asked another actor and waited until the deadline");
+            crate::debug!(%by, %to, "an actor asked another actor and waited until the deadline");
         }
     }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
@@ -21,8 +21,10 @@ use crate::lock::lock;
 use crate::peer::calls::Calls;
 use crate::peer::calls::escalation::EscalationCause;
 use crate::peer::calls::scope::{CallLog, CallLossCause, LostCalls};
+use crate::peer::own_process::waits::{LONG_HANDLER_ADVICE, WaitCause};
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::protocol::state::State;
+use crate::report::BlockerKind;
 use crate::watch;
 
 /// Calls that no scope waits for yet are confirmed too, because a failure puts all unconfirmed calls in doubt. The
@@ -64,6 +66,17 @@ impl CallGroup {
         LostCalls { actor: self.actor.clone(), cause, is_suspect: false }
     }
 
+    /// `None` if the work that made the calls has ended.
+    fn wait_cause(&self) -> Option<WaitCause> {
+        lock(&self.logs).iter().any(|log| log.strong_count() > 0).then(|| {
+            WaitCause::new(
+                BlockerKind::Call,
+                format!("a checkpoint of {}, which tasks have called", self.actor),
+                LONG_HANDLER_ADVICE,
+            )
+        })
+    }
+
     fn resolve(&self, outcome: Result<(), LostCalls>) {
         let logs = std::mem::take(&mut *lock(&self.logs));
         logs.iter().filter_map(Weak::upgrade).for_each(|log| log.resolve(self, &outcome));
@@ -82,15 +95,13 @@ pub(crate) struct Confirmations {
     barriers: Semaphore,
     wait_warned_at: Mutex<Option<Instant>>,
     unsaved_warned_at: Mutex<Option<Instant>>,
-    /// Shows a warning if the program has no logger.
-    pub(crate) print_warning: OnceLock<fn(&str)>,
 }
 
 impl Confirmations {
     pub(crate) fn new(calls: Weak<Calls>) -> Self {
-        let (open, next_id, wait_warned_at, unsaved_warned_at, print_warning) = Default::default();
+        let (open, next_id, wait_warned_at, unsaved_warned_at) = Default::default();
         let barriers = Semaphore::new(BARRIERS_IN_FLIGHT);
-        Self { calls, open, next_id, barriers, wait_warned_at, unsaved_warned_at, print_warning }
+        Self { calls, open, next_id, barriers, wait_warned_at, unsaved_warned_at }
     }
 
     /// Records a call whose effect is not known to be durable. `epoch` must have been read before the call was sent.
@@ -137,32 +148,26 @@ impl Confirmations {
         lock(&self.open).get_mut(activation).and_then(Option::take);
     }
 
-    /// Returns whether a warning is due. If so, shows this text to a program without a logger.
-    fn announce(&self, warned_at: &Mutex<Option<Instant>>, text: &str) -> bool {
+    /// Returns whether a warning is due.
+    fn is_warning_due(warned_at: &Mutex<Option<Instant>>) -> bool {
         let mut warned_at = lock(warned_at);
         if warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
             return false;
         }
         *warned_at = Some(Instant::now());
-        drop(warned_at);
-        if let Some(print) = self.print_warning.get() {
-            print(text);
-        }
         true
     }
 
     fn warn_of_wait(&self, actor: &ActorId, waited: Duration) {
-        let text = format!("tasks are waiting for a checkpoint of {actor}, which they called");
-        if self.announce(&self.wait_warned_at, &text) {
-            tracing::warn!(%actor, ?waited, "tasks are waiting for a checkpoint of an actor that they called");
+        if Self::is_warning_due(&self.wait_warned_at) {
+            crate::warn!(%actor, ?waited, "tasks are waiting for a checkpoint of an actor that they called");
         }
     }
 
     fn warn_of_unsaved_state(&self, actor: &ActorId, why: &CallError) {
         let why = &why.reason;
-        let text = format!("{actor} cannot be saved, so a failure would undo tasks' calls: {why}");
-        if self.announce(&self.unsaved_warned_at, &text) {
-            tracing::warn!(%actor, %why, "an actor cannot be saved, so a failure would undo tasks' calls");
+        if Self::is_warning_due(&self.unsaved_warned_at) {
+            crate::alert!(%actor, %why, "an actor cannot be saved, so a failure would undo tasks' calls");
         }
     }
 }
@@ -233,8 +238,10 @@ impl Calls {
             self.confirmations.close_group(&activation);
             let started = Instant::now();
             let warn = async {
+                let wait = self.own.waits.track();
                 loop {
                     sleep(WARNING_INTERVAL).await;
+                    wait.set(group.wait_cause());
                     self.confirmations.warn_of_wait(&group.actor, started.elapsed());
                 }
             };

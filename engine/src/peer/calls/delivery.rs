@@ -100,10 +100,10 @@ impl ReliableLink for ReliableDelivery {
         let Some(calls) = self.0.upgrade() else { return };
         match &event {
             Event::DeadLetter { actor, from, message, why } => {
-                tracing::error!(%actor, %from, message, why, "a reliable message became a dead letter");
+                crate::error!(%actor, %from, message, why, "a reliable message became a dead letter");
             }
             Event::Undelivered { from, to, messages } => {
-                tracing::warn!(%from, %to, messages,
+                crate::warn!(%from, %to, messages,
                     "reliable messages were not delivered; the receiver or the sender was stopped");
             }
             Event::Postponed { actor, why } => return calls.report_postponed(actor.clone(), why.clone()),
@@ -181,7 +181,7 @@ impl Calls {
     }
 
     /// The life of an actor whose creation is complete. An incomplete creation may be repeated under another life.
-    fn born_life(&self, actor: &ActorId) -> Option<u64> {
+    pub(in crate::peer) fn born_life(&self, actor: &ActorId) -> Option<u64> {
         self.own.state(|s| s.actors.line(actor).filter(|a| !a.is_unborn()).map(|a| a.life)).flatten()
     }
 

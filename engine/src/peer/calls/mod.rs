@@ -8,11 +8,13 @@
 //! - `read`, `late`: messages that may run twice, and those whose reply may come late
 //! - `scope`: the plain calls that a task depends on; `confirmation`: whether their effects are durable
 //! - `escalation`: when such calls are sent as durable calls instead
+//! - `dead_actors`: calls to actors that are lost or have failed
 
 pub(crate) mod attempts;
 pub(crate) mod call;
 pub(crate) mod coarse_timer;
 pub(crate) mod confirmation;
+pub(crate) mod dead_actors;
 pub(crate) mod delivery;
 mod escalation;
 pub(crate) mod flow_control;
@@ -34,6 +36,7 @@ use crate::id::ActorId;
 use crate::limits::MAX_HELD_CALLS;
 use crate::peer::calls::coarse_timer::CoarseTimer;
 use crate::peer::calls::confirmation::Confirmations;
+use crate::peer::calls::dead_actors::DeadActors;
 use crate::peer::calls::flow_control::FlowControl;
 use crate::peer::calls::postponed::PostponedReports;
 use crate::peer::calls::scope::CallScopes;
@@ -71,6 +74,7 @@ pub(crate) struct Calls {
     /// The number of this peer's program.
     pub(crate) program: u64,
     pub(crate) postponed: PostponedReports,
+    pub(crate) dead_actors: DeadActors,
     pub(crate) scopes: CallScopes,
     pub(crate) confirmations: Confirmations,
 }

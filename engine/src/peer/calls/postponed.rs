@@ -42,7 +42,7 @@ impl Calls {
     pub(super) fn report_postponed(&self, actor: ActorId, mut why: String) {
         why.truncate(why.floor_char_boundary(MAX_REASON_BYTES));
         if self.postponed.admits(&why, self.own.now()) {
-            tracing::warn!(%actor, why, program = self.program,
+            crate::warn!(%actor, why, program = self.program,
                 "a reliable message or durable timer is postponed until a newer program can handle it");
             self.own.emit(Event::Postponed { actor, why });
         }

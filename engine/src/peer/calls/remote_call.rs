@@ -20,7 +20,7 @@ use crate::peer::calls::route::RemoteRoute;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::state::State;
 use crate::task::at_once;
-use crate::transport::{Lane, RequestError, RequestGuard};
+use crate::transport::{RequestError, RequestGuard};
 use crate::wire::{begin_call, read_answer};
 
 /// What one attempt at another peer came to.
@@ -72,13 +72,16 @@ impl Calls {
         let left = end.saturating_duration_since(Instant::now());
         let again =
             |why| Sent::Again(why, left.saturating_sub(end.saturating_duration_since(Instant::now())));
+        let Some(path) = self.rpc.route_call(far.way.dest(), actor, call.len()) else {
+            return again(CallError::not_executed(Reason::HostGone));
+        };
         let is_alone = credit.is_alone();
         // A deferred call keeps its credit only until it is sent, because its reply may depend on later calls.
         let (guard, _credit) = match is_deferred {
             true => (Some(Box::new(credit) as RequestGuard), None),
             false => (None, Some(credit)),
         };
-        let queue = || self.rpc.queue_on(&far.way, (Lane::of_message(call.len()), call, guard), end);
+        let queue = || self.rpc.queue_on(&far.way, path.detour.as_ref(), (path.lane, call, guard), end);
         // Nothing else could go along: so it leaves from here, and no other thread is woken for it.
         let queued = if is_alone { at_once(queue) } else { queue() };
         let reply = match queued {
@@ -93,6 +96,9 @@ impl Calls {
             Err(e) => Err(e),
         };
         self.rpc.handle_refusal(&reply);
+        if reply.as_ref().is_err_and(|e| !e.is_not_handled()) {
+            self.rpc.note_unanswered(&far.way, actor, path);
+        }
         match reply {
             Ok(frame) => match read_answer(frame) {
                 Ok(Ok(payload)) => Sent::Reply(payload),

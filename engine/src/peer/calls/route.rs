@@ -93,13 +93,23 @@ impl Calls {
     pub(super) fn locate(&self, actor: &ActorId) -> Option<(Option<LocatedActor>, u64)> {
         let me = self.own.incarnation();
         let found = |s: &State| s.actors.line(actor).map(|line| LocatedActor::new(s, &line, me));
-        Some(self.own.applied()?.read_at(|s, index, _| (found(s), index)))
+        let (found, index) = self.own.applied()?.read_at(|s, index, _| (found(s), index));
+        if matches!(found, Some(LocatedActor { obstacle: Some(Route::Lost | Route::Failed), .. })) {
+            self.dead_actors.note_need(actor, |other| {
+                self.own.state(|s| s.actors.line(other).is_some_and(|line| line.lost() || line.failed()))
+                    == Some(true)
+            });
+        }
+        Some((found, index))
     }
 
     fn find_far(&self, actor: &ActorId) -> Result<RemoteRoute, Route> {
         let places = self.own.places().ok_or(Route::Away)?;
-        let (found, _) = self.locate(actor).ok_or(Route::Away)?;
+        let (found, index) = self.locate(actor).ok_or(Route::Away)?;
         let LocatedActor { epoch, obstacle, host, .. } = found.ok_or(Route::Unknown)?;
+        if matches!(obstacle, Some(Route::Lost | Route::Failed)) {
+            self.dead_actors.note_call(actor, index);
+        }
         let (dest, process) = obstacle.map_or(Ok(host), Err)?.ok_or(Route::Away)?;
         let way = self.rpc.transport().ok_or(Route::Away)?.way(dest);
         let flow = Arc::downgrade(&self.flow_control.to(process));

@@ -174,6 +174,10 @@ impl Shared {
                     Some(false) if Instant::now() < end => {
                         self.own.wait_for_change(self.own.timing.heartbeat).await
                     }
+                    Some(false) => {
+                        let why = "another call is creating the actor, which has no durable checkpoint yet";
+                        return Err(CallError::unknown(Reason::Unavailable(why.into())));
+                    }
                     is_there => return Ok(is_there.is_some()),
                 }
             }

@@ -107,7 +107,7 @@ impl Hosting {
                 continue;
             }
             if !std::mem::replace(&mut told, true) {
-                tracing::info!(node = %self.own.node, actors = away.len(),
+                crate::info!(node = %self.own.node, actors = away.len(),
                     "moving this peer's actors back from other peers");
             }
             for some in away.chunks(MAX_HAND_OVERS) {

@@ -96,7 +96,7 @@ impl Hosting {
                     self.own.wait_for_change(HAND_OVER_PATIENCE).await;
                     continue;
                 }
-                tracing::info!(node = %self.own.node, actors = fresh.len(), "moving actors to other peers");
+                crate::info!(node = %self.own.node, actors = fresh.len(), "moving actors to other peers");
                 for some in fresh.chunks(MAX_HAND_OVERS) {
                     let (hosting, some) = (self.clone(), some.to_vec());
                     let moved = self.own.control.spawn(async move { hosting.hand_over(some).await });

@@ -14,6 +14,9 @@ use crate::limits::{MAX_PARALLEL_RESTORES, RESTORE_RETRY, SHORT_RESTORES};
 use crate::lock::lock;
 use crate::protocol::restore_queue::{Restore, Restores};
 
+/// A failed restore counts as failing for this long. An attempt that lasts longer is probably transferring data.
+const FAILURE_LIFETIME: Duration = Duration::from_secs(7);
+
 /// Restores one actor after the other. A peer does; unit tests have one of their own.
 pub(crate) trait Restorer: Send + Sync {
     /// Whether there is nothing more to do: the actor runs, or is not to run here any more.
@@ -32,13 +35,14 @@ pub(crate) struct RestoreRunner {
     restorer: Box<dyn Restorer>,
     /// See [`RestoreRunner::cooperatively`].
     turns: Semaphore,
+    last_failure: Mutex<Option<(ActorId, String, Mono)>>,
 }
 
 impl RestoreRunner {
     /// For a runtime with so many threads.
     pub(crate) fn new(restorer: Box<dyn Restorer>, threads: usize) -> Arc<Self> {
         let queue = Mutex::new(Restores::new(MAX_PARALLEL_RESTORES * SHORT_RESTORES));
-        Arc::new(Self { queue, restorer, turns: Semaphore::new(threads) })
+        Arc::new(Self { queue, restorer, turns: Semaphore::new(threads), last_failure: Mutex::default() })
     }
 
     /// An actor is to be restored under an activation, since now.
@@ -56,6 +60,16 @@ impl RestoreRunner {
     /// Whether an actor is to be restored, and is not back yet.
     pub(crate) fn is_wanted(&self, actor: &ActorId) -> bool {
         lock(&self.queue).is_wanted(actor)
+    }
+
+    pub(super) fn note_failure(&self, actor: &ActorId, why: String, now: Mono) {
+        *lock(&self.last_failure) = Some((actor.clone(), why, now));
+    }
+
+    /// An actor whose restore has just failed and is being retried, with the error.
+    pub(crate) fn recent_failure(&self, now: Mono) -> Option<(ActorId, String)> {
+        let (actor, why, at) = lock(&self.last_failure).clone()?;
+        (now.since(at) < FAILURE_LIFETIME && self.is_wanted(&actor)).then_some((actor, why))
     }
 
     /// Whether any restore is running.

@@ -185,21 +185,22 @@ impl Hosting {
                     Ok(true) => {}
                     Ok(false) => self.decline(restore).await,
                     Err(e) => {
-                        tracing::error!(actor = %restore.actor, %e, "a restore was interrupted; retrying");
+                        crate::error!(actor = %restore.actor, %e, "a restore was interrupted; retrying");
                         return false;
                     }
                 }
             }
             Err(why @ FetchError::Unreadable(_)) => {
                 let actor = &restore.actor;
-                tracing::error!(%actor, %why, "unsupported checkpoint format; this peer cannot run the actor");
+                crate::error!(%actor, %why, "unsupported checkpoint format; this peer cannot run the actor");
                 self.own.problems.note_restore_error(actor.kind(), why.to_string());
                 self.decline(restore).await;
             }
             Err(why) => {
+                self.restores.note_failure(&restore.actor, why.to_string(), self.own.now());
                 // It may be so for hours: each line says as much as all before it.
                 if !matches!(why, FetchError::Gone) && (restore.failures + 1).is_power_of_two() {
-                    tracing::warn!(actor = %restore.actor, e = %why, "cannot restore the actor yet; retrying");
+                    crate::warn!(actor = %restore.actor, e = %why, "cannot restore the actor yet; retrying");
                 }
                 return false;
             }
@@ -245,7 +246,7 @@ impl Hosting {
                 return true;
             }
             Err(e) => {
-                tracing::error!(actor = %id, %e, "this actor is down until a peer that can read its state takes over");
+                crate::error!(actor = %id, %e, "this actor is down until a peer that can read its state takes over");
                 self.own.problems.note_restore_error(id.kind(), e.to_string());
                 return false;
             }
@@ -256,10 +257,10 @@ impl Hosting {
             self.start_summary.note(a.whole);
             self.own.restore_times.note(self.own.now().since(since));
             if a.whole {
-                tracing::debug!(%actor, from_seq, downtime_ms, "an actor moved to this peer");
+                crate::debug!(%actor, from_seq, downtime_ms, "an actor moved to this peer");
                 self.own.emit(Event::ActorMoved { actor, epoch, from_seq, downtime_ms });
             } else {
-                tracing::debug!(%actor, from_seq, downtime_ms, "recovered");
+                crate::debug!(%actor, from_seq, downtime_ms, "recovered");
                 self.own.emit(Event::ActorRecovered { actor, epoch, from_seq, downtime_ms });
             }
         }

@@ -163,7 +163,7 @@ impl Hosting {
                 Some(outbox)
             }
             Err(why) => {
-                tracing::warn!(actor = %id, why, "cannot read the outbox of an actor that is being stopped");
+                crate::warn!(actor = %id, why, "cannot read the outbox of an actor that is being stopped");
                 None
             }
         }

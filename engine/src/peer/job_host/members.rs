@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::actor::ReliableLink;
 use crate::clock::moment;
-use crate::id::{ActorId, Incarnation, NodeId};
+use crate::id::{ActorId, Incarnation, NodeId, RaftId};
+use crate::limits::MAX_LINES_PER_LOOK;
 use crate::peer::calls::delivery::ReliableDelivery;
 use crate::peer::job_host::JobHost;
 use crate::protocol::state::{Member, Standing, State};
@@ -14,6 +15,7 @@ use crate::protocol::state::{Member, Standing, State};
 pub(crate) struct JobMember {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
+    pub(crate) disk: RaftId,
     pub(crate) standing: Standing,
     pub(crate) is_draining: bool,
     pub(crate) votes: bool,
@@ -48,6 +50,7 @@ impl JobHost<'_> {
                 JobMember {
                     node: node.clone(),
                     incarnation: member.incarnation,
+                    disk: member.raft_id,
                     standing: member.standing,
                     is_draining: state.extension.draining.contains(&member.incarnation),
                     votes: configuration.votes(member.raft_id),
@@ -85,8 +88,7 @@ impl JobHost<'_> {
 
     /// Whether an actor exists and has its first checkpoint.
     pub(crate) fn is_created(self, actor: &ActorId) -> bool {
-        let is_created = |state: &State| state.actors.line(actor).is_some_and(|line| !line.is_unborn());
-        self.shared.own.state(is_created) == Some(true)
+        self.shared.calls.born_life(actor).is_some()
     }
 
     /// Creates an actor if it does not exist and its kind is created on call, as a reliable message to it would.
@@ -100,6 +102,20 @@ impl JobHost<'_> {
     /// `None` if this peer follows no log.
     pub(crate) fn actor_count(self) -> Option<usize> {
         self.shared.own.state(|state| state.actors.len())
+    }
+
+    /// The log index of the newest checkpoint of the program's own actors. Scans the actor directory.
+    pub(crate) fn newest_checkpoint(self) -> u64 {
+        let (mut newest, mut cursor) = (0, None);
+        let mut scan = |state: &State| {
+            let page = Vec::from_iter(state.actors.after(cursor.as_ref()).take(MAX_LINES_PER_LOOK));
+            let own = page.iter().filter(|line| !line.name.kind.starts_with("standin."));
+            newest = own.map(|line| line.actor().saved_at).fold(newest, u64::max);
+            cursor = page.last().map(|line| line.id());
+            cursor.is_some()
+        };
+        while self.shared.own.state(&mut scan) == Some(true) {}
+        newest
     }
 
     /// Waits for up to a lease until this peer has applied everything that is committed. Returns whether it has.

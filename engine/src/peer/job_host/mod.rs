@@ -1,14 +1,18 @@
 //! Everything that the job layer needs from its peer, beyond the public API. It uses no other part of `peer`.
 //!
 //! - This file: the clock, spawning, the signals for stopping and leaving, labels, and the savepoint barrier.
+//! - `defaults`: the policy that a job gives to its actors.
 //! - `members`: the cluster as a job sees it.
+//! - `stalled`: actors that do not run.
 //! - `process`: what only `Job::start` needs, because it owns the whole process.
 //! - `progress`: the one call in the other direction, from the peer to the job.
 
+mod defaults;
 mod members;
 #[cfg(feature = "job")]
 mod process;
 mod progress;
+mod stalled;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +27,9 @@ use crate::error::CallError;
 use crate::id::{ActorId, Incarnation};
 pub(crate) use crate::peer::calls::scope::{CallScope, LostCalls, ProgramTask};
 pub(crate) use crate::peer::membership::leave::Departure;
+pub(crate) use crate::peer::own_process::waits::{LONG_HANDLER_ADVICE, TrackedWait, WaitCause};
+#[cfg(feature = "job")]
+pub(crate) use crate::peer::own_process::{cpu_meter::CpuMeter, waits::BLOCKED_AFTER};
 use crate::peer::{Peer, Session, Shared, Timing, WaitError};
 use crate::watch::WatchReceiver;
 
@@ -80,6 +87,11 @@ impl<'a> JobHost<'a> {
         self.shared.gate.is_open()
     }
 
+    /// Every wait without a time limit states its cause through one of these.
+    pub(crate) fn track_wait(self) -> TrackedWait {
+        self.shared.own.waits.track()
+    }
+
     /// Runs a task on the program's runtime. It continues when the peer stops.
     pub(crate) fn spawn<T: Send + 'static>(
         self,
@@ -106,6 +118,16 @@ impl JobHost<'_> {
         self.shared.calls.scopes.note_main_flow();
     }
 
+    /// Whether any other member is up and has disk space.
+    pub(crate) fn has_space_elsewhere(self) -> bool {
+        self.shared.has_space_elsewhere()
+    }
+
+    /// Tells the savepoints that the job has finished at this log index.
+    pub(crate) fn note_finished_at(self, index: u64) {
+        self.shared.note_finished_at(index);
+    }
+
     /// The savepoint barrier: waits until no automatic recovery can undo an actor's committed state.
     pub(crate) async fn until_in_savepoint(self, actor: &ActorId) -> Result<(), String> {
         self.shared.until_in_savepoint(actor).await
@@ -121,6 +143,12 @@ impl JobHost<'_> {
 
     pub(crate) fn is_usable(self) -> bool {
         self.check_usable().is_ok()
+    }
+
+    /// Completes when this process's membership ends. Returns the reason, unless that is a shutdown.
+    pub(crate) async fn until_failed(self) -> Option<crate::error::Reason> {
+        drop(self.shared.own.phase.subscribe().wait_for(|phase| phase.is_over()).await);
+        self.shared.own.over().filter(|reason| *reason != crate::error::Reason::Shutdown)
     }
 
     pub(crate) fn is_stopped(self) -> bool {

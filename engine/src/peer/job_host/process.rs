@@ -1,15 +1,32 @@
 //! What `Job::start` needs in addition: it starts the peer, checks the program's arguments, and handles the exit.
 
+use std::path::PathBuf;
 use tokio::runtime::Handle;
 
 use crate::id::{ActorId, NodeId};
-use crate::peer::Builder;
+use crate::lock::lock;
+use crate::peer::health::{ACTORS_BLOCKED, RUNTIME_BLOCKED};
 use crate::peer::job_host::JobHost;
+use crate::peer::own_process::Phase;
+use crate::peer::savepoints::LOCATION_PROBLEM;
+use crate::peer::{Builder, Peer};
+use crate::report::Blocker;
 use crate::task::Spawner;
 use crate::transport::Lane;
 use crate::wire::{Answer, Request};
 
 impl Builder {
+    pub(crate) fn chosen_data_dir(&self) -> Option<PathBuf> {
+        self.data_dir.clone()
+    }
+
+    /// Removes the labels with this prefix, and returns whether there were any.
+    pub(crate) fn remove_labels(&mut self, prefix: &str) -> bool {
+        let before = self.labels.len();
+        self.labels.retain(|name, _| !name.starts_with(prefix));
+        self.labels.len() < before
+    }
+
     /// Runs the actors of a registered kind on another runtime than the one that starts the peer.
     pub(crate) fn run_kind_on(mut self, name: &str, runtime: &Handle) -> Self {
         for kind in self.kinds.iter_mut().filter(|kind| kind.name() == name) {
@@ -24,15 +41,15 @@ impl Builder {
         self
     }
 
-    /// Makes the peer report on standard error why it has not joined, unless a logger shows warnings.
-    pub(crate) fn print_delays_without_logger(mut self) -> Self {
-        self.joining.prints_delays = !tracing::enabled!(tracing::Level::WARN);
-        self
-    }
-
     /// Sets what happens when a later generation has started, before the peer fails.
     pub(crate) fn on_superseded(mut self, restart: impl Fn() + Send + Sync + 'static) -> Self {
         self.savepoints.on_superseded = Some(std::sync::Arc::new(restart));
+        self
+    }
+
+    /// Passes each peer to `observe` when it starts. An unnamed process runs several before `start` returns.
+    pub(crate) fn on_begin(mut self, observe: impl Fn(Peer) + Send + Sync + 'static) -> Self {
+        self.on_begin = std::sync::Arc::new(observe);
         self
     }
 
@@ -46,16 +63,45 @@ impl Builder {
 }
 
 impl JobHost<'_> {
-    /// Whether this many machines have joined, and the expected ones vote. Members that have died since count.
-    pub(crate) fn has_gathered(self, peers: usize) -> bool {
+    /// Whether the error with which a peer has failed comes from its savepoint location.
+    pub(crate) fn is_location_error(error: &str) -> bool {
+        error.starts_with(LOCATION_PROBLEM)
+    }
+
+    /// The number of machines that have joined. Members that have died since count.
+    pub(crate) fn arrivals(self) -> usize {
+        self.shared
+            .own
+            .state(|state| state.members.values().filter(|m| !m.is_unclaimed_seat()).count())
+            .unwrap_or(0)
+    }
+
+    /// Whether this process has waited long enough for the other machines. A development cluster waits for all.
+    pub(crate) fn may_start_short(self) -> bool {
+        let waited = lock(&self.shared.joining.pledger).waited(self.now());
+        self.shared.bootstrap_quorum().is_some_and(|quorum| waited >= quorum.short_start_after())
+    }
+
+    /// Whether the members that are up have the votes that the leader is going to give them.
+    pub(crate) fn has_expected_voters(self) -> bool {
         let Some(consensus) = self.shared.own.consensus() else { return false };
         let view = consensus.view();
         let [voters] = view.configuration.voters.as_slice() else { return false };
         // An uncommitted change of the voters could be lost with the leader.
         view.configuration.since.map(|id| id.index) <= view.committed
-            && consensus
-                .applied()
-                .read(|state| state.members.len() >= peers && state.has_expected_voters(voters))
+            && consensus.applied().read(|state| state.has_expected_voters(voters))
+    }
+
+    pub(crate) fn blockers(self) -> Vec<Blocker> {
+        self.shared.blockers()
+    }
+
+    pub(crate) fn is_runtime_blocked(self) -> bool {
+        self.shared.own.problems.actors_blocked() >= ACTORS_BLOCKED
+    }
+
+    pub(crate) fn is_any_runtime_blocked(self) -> bool {
+        self.shared.own.problems.of_members().values().any(|problem| problem == RUNTIME_BLOCKED)
     }
 
     /// Whether an actor exists or is being created.
@@ -77,9 +123,16 @@ impl JobHost<'_> {
         self.spawn_control(self.shared.clone().mark_arguments(digest, has_work));
     }
 
-    /// Sets how warnings about the calls of tasks reach a program that has no logger.
-    pub(crate) fn print_warnings_with(self, print: fn(&str)) {
-        self.shared.calls.confirmations.print_warning.get_or_init(|| print);
+    /// Completes when the peer has failed, retired or stopped. The future does not keep the peer alive.
+    pub(crate) fn membership_ended(self) -> impl Future<Output = ()> + Send + use<> {
+        let mut phase = self.shared.own.phase.subscribe();
+        async move { drop(phase.wait_for(Phase::is_over).await) }
+    }
+
+    /// Describes the panic of a library task, unless the peer had already been shut down.
+    pub(crate) fn fatal_panic(self) -> Option<String> {
+        let why = self.shared.own.control.panics().first_panic()?;
+        (*self.shared.own.phase.borrow() != Phase::Stopped).then(|| why.to_owned())
     }
 
     /// Whether a departure would have to wait for a [`DepartureDelay`](super::DepartureDelay).

@@ -1,14 +1,19 @@
-//! How a peer adds the progress of a job to its status, without knowing the job layer.
+//! How a peer adds the progress of a job to its status, and cancels the job, without knowing the job layer.
 
 use futures_util::future::BoxFuture;
 
+use crate::error::CallError;
+use crate::id::NodeId;
+use crate::peer::Peer;
 use crate::peer::job_host::JobHost;
-use crate::peer::{Builder, Peer};
 use crate::report::{JobReport, Report};
 
 pub(crate) trait ProgressProvider: Send + Sync {
     /// A status request waits for this, so it must return soon even if the cluster is unavailable.
     fn progress<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, KnownProgress>;
+
+    /// Cancels the job for an operator whose role has been checked.
+    fn cancel<'a>(&self, peer: &'a Peer, by: NodeId) -> BoxFuture<'a, Result<(), CallError>>;
 }
 
 /// The clones of a builder start different peers, and each needs its own provider.
@@ -28,16 +33,8 @@ impl KnownProgress {
     }
 }
 
-impl Builder {
-    pub(crate) fn progress_provider(mut self, create: ProviderFactory) -> Self {
-        self.job_progress = Some(create);
-        self
-    }
-}
-
 impl JobHost<'_> {
     pub(crate) async fn known_progress(self) -> KnownProgress {
-        let Some(provider) = &self.shared.job_progress else { return KnownProgress::default() };
-        provider.progress(&Peer { shared: self.shared.clone() }).await
+        self.shared.job_progress.progress(&Peer { shared: self.shared.clone() }).await
     }
 }

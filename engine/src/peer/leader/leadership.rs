@@ -18,6 +18,7 @@ use crate::protocol::command::{Command, Response};
 use crate::protocol::lease::{
     AdmissionDecision, Effect, Flight, GrantRefusal, Granter, LeaseInput, MemberView,
 };
+use crate::protocol::quorum_probe::is_quorum;
 use crate::protocol::state::State;
 use crate::raft::{Applied, Consensus, ProposeError, View};
 use crate::wire::{Heartbeat, HeartbeatAnswer, Probe};
@@ -59,6 +60,8 @@ pub(crate) struct Leadership {
     probe: Mutex<Option<(Probe, Mono)>>,
     /// A probe was answered.
     confirmed: Notify,
+    /// When each disk last answered a probe.
+    answered: Mutex<VecMap<RaftId, Mono>>,
     /// Members whose `MarkUp` is under way.
     marking_up: Mutex<BTreeSet<NodeId>>,
     /// Whether a change of the voters is under way. Another term has another one.
@@ -99,6 +102,7 @@ impl Leadership {
             granter: Mutex::default(),
             probe: Mutex::default(),
             confirmed: Notify::new(),
+            answered: Mutex::new(VecMap::new()),
             marking_up: Mutex::default(),
             changes_voters: Mutex::default(),
         }
@@ -168,7 +172,7 @@ impl Leadership {
         let lapse = |effect| match effect {
             Effect::Lapsed { node, incarnation, term, silent } => {
                 let silent_ms = millis(silent);
-                tracing::warn!(%node, incarnation = incarnation.0, silent_ms,
+                crate::warn!(%node, incarnation = incarnation.0, silent_ms,
                     "a peer's lease has expired: marking it down");
                 let command = Command::MarkDown { node: node.clone(), incarnation, term, silent_ms };
                 Some(Lapse { node, term, command })
@@ -213,6 +217,13 @@ impl Leadership {
             was_heard: granter.heard(node).is_some(),
             silent: granter.silent(node, now),
         })
+    }
+
+    /// Ends an admission that [`Leadership::admit`] has allowed, but that is not proposed.
+    pub(crate) fn cancel_admission(&self, node: NodeId, term: u64) {
+        if let Some(granter) = lock(&self.granter).as_mut() {
+            granter.step(LeaseInput::End { node, what: Flight::Admit, term, at: None }, self.clock.now());
+        }
     }
 
     /// What [`Leadership::admit`] would decide, without beginning a proposal.
@@ -262,6 +273,7 @@ impl Leadership {
             return HeartbeatAnswer { lease, probe: None, extension: Default::default() };
         };
         if let Some((term, n)) = ack {
+            lock(&self.answered).insert(raft_id, now);
             granter.step(LeaseInput::ProbeAck { from: raft_id, term, n }, now);
         }
         let effects = granter.step(LeaseInput::Heartbeat { node, incarnation, seq, applied }, now);
@@ -293,6 +305,19 @@ impl Leadership {
         self.is_followed(self.clock.now() - self.heartbeat * 3)
     }
 
+    /// Whether `disk` votes, and the other voters that answered within the last few heartbeats are not a quorum.
+    pub(crate) fn needs_vote_of(&self, disk: RaftId, view: &View) -> bool {
+        let now = self.clock.now();
+        let mut others = BTreeSet::from([view.me]);
+        for (voter, at) in lock(&self.answered).iter() {
+            if now.since(*at) < self.heartbeat * 3 {
+                others.insert(*voter);
+            }
+        }
+        others.remove(&disk);
+        view.configuration.votes(disk) && !is_quorum(&view.configuration.voters, &others)
+    }
+
     /// Waits until a quorum is known to have followed this leader at a moment or later.
     pub(crate) async fn followed_since(&self, asked: Mono) {
         loop {
@@ -307,7 +332,8 @@ impl Leadership {
     /// Begins a round of probes. Voters answer with their next heartbeats, or when they are asked at once: who those
     /// are.
     pub(crate) fn start_probe(&self, group: &dyn Group) -> Option<(Probe, BTreeSet<RaftId>)> {
-        let me = group.view().me;
+        let View { me, configuration, .. } = group.view();
+        lock(&self.answered).retain(|disk, _| configuration.votes(*disk));
         let follows = |term, leader| group.follows(term, leader);
         let round = lock(&self.granter).as_mut().and_then(|it| self.open_round(it, follows, me));
         let (probe, mut to) = round?;
@@ -318,6 +344,7 @@ impl Leadership {
 
     /// A voter has answered a probe: its vote was this leader's then.
     pub(crate) fn credit_probe(&self, from: RaftId, probe: Probe) {
+        lock(&self.answered).insert(from, self.clock.now());
         if let Some(granter) = lock(&self.granter).as_mut() {
             granter.step(LeaseInput::ProbeAck { from, term: probe.term, n: probe.n }, self.clock.now());
         }

@@ -221,3 +221,19 @@ fn one_change_of_the_voters_is_under_way_in_each_term() {
     drop(second);
     assert!(!leadership.is_changing_voters());
 }
+
+#[test]
+fn a_vote_is_needed_while_the_other_voters_that_answer_are_not_a_quorum() {
+    let mut rig = rig();
+    let needed = |rig: &Rig| {
+        [0, 1, 2].map(|at| rig.leadership.needs_vote_of(rig.places[at].raft_id, &rig.group.view()))
+    };
+    assert_eq!(needed(&rig), [false; 3]);
+    for _ in 0..3 {
+        rig.beat(&[1]);
+    }
+    assert_eq!(needed(&rig), [true, true, false]);
+    let (probe, _) = rig.leadership.start_probe(&rig.group).unwrap();
+    rig.leadership.credit_probe(rig.places[2].raft_id, probe);
+    assert_eq!(needed(&rig), [false; 3]);
+}

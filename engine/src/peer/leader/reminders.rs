@@ -42,7 +42,7 @@ impl Reminders {
         self.sole_voter_checks = if is_sole_voter { self.sole_voter_checks.saturating_add(1) } else { 0 };
         // It is logged only once, because a single stable machine can be a deliberate choice.
         if self.sole_voter_checks == 2 {
-            tracing::warn!(
+            crate::warn!(
                 node = %leader.own.node,
                 "the only stable machine has the only vote, so losing it stops the cluster; add a second stable machine"
             );
@@ -68,7 +68,7 @@ async fn report_stalled_actors(consensus: Consensus, absent: BTreeSet<NodeId>) {
     }
     let actors: u64 = stalled.waiting.values().sum();
     if actors > 0 {
-        tracing::warn!(
+        crate::warn!(
             actors,
             nodes = node_list(stalled.waiting.keys()),
             remedy = "start a replacement, or move the actors with `standin forget NODE`; \
@@ -77,7 +77,7 @@ async fn report_stalled_actors(consensus: Consensus, absent: BTreeSet<NodeId>) {
         );
     }
     if stalled.without_copy > 0 {
-        tracing::warn!(
+        crate::warn!(
             actors = stalled.without_copy,
             nodes = node_list(stalled.holders.iter()),
             remedy = "restart these machines with their data directories; \

@@ -25,7 +25,8 @@ use crate::protocol::voters::{self, Config, FAULT_TOLERANT_VOTERS, Situation, Vo
 use crate::raft::{Consensus, View};
 use crate::task::run_blocking;
 
-/// For how many lease durations a restored cluster waits for the next of its machines.
+/// For how many lease durations a cluster waits for a machine that it expects: a new member, or the next one after a
+/// restore.
 pub(crate) const ARRIVAL_LEASES: u32 = 10;
 
 /// What one leader remembers between two looks.
@@ -144,7 +145,7 @@ impl LeaderTasks {
         }
         let Some(changing) = leader.leadership.begin_voter_change() else { return };
         if self.last_step.as_ref() != Some(&step) {
-            tracing::info!(step = self.in_words(&step), "changing the voters");
+            crate::info!(step = self.in_words(&step), "changing the voters");
             self.last_step = Some(step.clone());
         }
         let (consensus, seen) = (consensus.clone(), view.configuration.clone());
@@ -161,7 +162,7 @@ impl LeaderTasks {
                 VoterStep::Nothing => Ok(()),
             };
             if let Err(e) = done {
-                tracing::debug!(%e, "the change of voters will be retried");
+                crate::debug!(%e, "the change of voters will be retried");
             }
             drop(changing);
         });
@@ -203,14 +204,14 @@ impl LeaderTasks {
         downtime: &Downtime,
         now: Mono,
     ) -> VecMap<NodeId, voters::VotingMember> {
-        let mut members = VecMap::new();
+        let (mut members, down_long) = (VecMap::new(), voters::down_long_after(state));
         for (node, m) in &state.members {
             self.owners.insert(m.raft_id, node.clone());
             let health = match m.standing {
                 Standing::Up if at_work.contains(node) => VoterHealth::Up,
                 Standing::Up => VoterHealth::Coming,
                 Standing::Left => continue,
-                Standing::Down if downtime.away_for(node, now) >= Some(DOWN_LONG) => VoterHealth::DownLong,
+                Standing::Down if downtime.away_for(node, now) >= Some(down_long) => VoterHealth::DownLong,
                 Standing::Down => VoterHealth::Down,
             };
             let zone = m.zone().unwrap_or_default().to_owned();
@@ -246,14 +247,31 @@ impl LeaderTasks {
     fn forget(&mut self, leader: &Arc<Leader>, consensus: &Consensus) {
         let now = leader.own.now();
         let (left, dead) = FORGOTTEN_AFTER;
-        if self.forgot_at.is_some_and(|at| now.since(at) < left) {
+        // A checkpoint needs a second disk while any member is down. If departures have left this peer alone, members
+        // that died earlier would block all of its actors for a day.
+        let is_left_alone = consensus.applied().read(|s| {
+            if s.living().count() != 1 {
+                return false;
+            }
+            let shortest_absence = |standing: Standing| {
+                let members = s.members.iter().filter(|(_, m)| m.standing == standing);
+                members.map(|(node, _)| leader.downtime.away_for(node, now).unwrap_or_default()).min()
+            };
+            // If a failure came last, it may be a partition, and nobody chose to run on a single disk.
+            let absences = shortest_absence(Standing::Down).zip(shortest_absence(Standing::Left));
+            absences.is_some_and(|(down_for, left_for)| down_for >= DOWN_LONG && down_for > left_for)
+        });
+        let is_left_alone =
+            is_left_alone && consensus.view().configuration.voters.iter().all(|set| set.len() == 1);
+        let (interval, down) = if is_left_alone { (DOWN_LONG, DOWN_LONG) } else { (left, dead) };
+        if self.forgot_at.is_some_and(|at| now.since(at) < interval) {
             return;
         }
         let is_due = |node: &NodeId, m: &Member| {
-            let patience = if m.standing == Standing::Left { left } else { dead };
+            let patience = if m.standing == Standing::Left { left } else { down };
             leader.downtime.away_for(node, now) >= Some(patience)
         };
-        let nodes: BTreeMap<NodeId, Incarnation> = consensus.applied().read(|s| {
+        let mut nodes: BTreeMap<NodeId, Incarnation> = consensus.applied().read(|s| {
             let due = s.members.iter().filter(|(node, m)| is_due(node, m));
             due.map(|(node, m)| (node.clone(), m.incarnation)).collect_map()
         });
@@ -261,9 +279,23 @@ impl LeaderTasks {
             self.forgot_at = Some(now);
             let (consensus, by) = (consensus.clone(), leader.clone());
             leader.own.spawn(async move {
+                if is_left_alone {
+                    // The disk of a member that has left may be gone, so a copy there does not replace one of these.
+                    let state = consensus.applied().read(State::clone);
+                    let absent = state.members.iter().filter(|(_, m)| m.standing != Standing::Up);
+                    let absent: VecMap<_, _> =
+                        absent.map(|(node, m)| (node.clone(), m.raft_id)).collect_map();
+                    let Ok(needed) = run_blocking(move || state.with_only_copy(&absent)).await else {
+                        return;
+                    };
+                    nodes.retain(|node, _| !needed.contains(node));
+                }
                 // A drained machine gets its actors back if it returns, so its name is kept as long as a dead one's.
                 let mut homes = nodes.clone();
-                homes.retain(|node, _| by.downtime.away_for(node, now) >= Some(dead));
+                homes.retain(|node, _| {
+                    let standing = consensus.applied().read(|s| s.members.get(node).map(|m| m.standing));
+                    standing == Some(Standing::Down) || by.downtime.away_for(node, now) >= Some(dead)
+                });
                 forget_vacated_homes(&consensus, homes).await;
                 drop(consensus.propose(Command::Forget { nodes, by_hand: false }).await);
             });
@@ -321,7 +353,7 @@ impl LeaderTasks {
                     .max_by_key(|(_, m)| **m);
                 if let Some((to, _)) = best {
                     let node = self.owners.get(to).map(NodeId::as_str);
-                    tracing::warn!(to = node, "the leader cannot commit; transferring leadership");
+                    crate::warn!(to = node, "the leader cannot commit; transferring leadership");
                     let (consensus, to) = (consensus.clone(), *to);
                     leader.own.spawn(async move { consensus.hand_over(to).await });
                 }

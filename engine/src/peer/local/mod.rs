@@ -119,7 +119,7 @@ impl Peer {
             registry.enter().map_err(|error| self.shared.why_locals_end().map_or(error, SpawnError::Over))?;
         let (items, inbox) = channel(A::MAILBOX.clamp(1, MAX_MAILBOX), self.clone());
         let ctx = LocalContext::new(items.downgrade(), slot);
-        let task = self.shared.actors.spawn_unboxed(run(actor, inbox, ctx));
+        let task = self.shared.actors.spawn_unmonitored(run(actor, inbox, ctx));
         registry.begun(slot, task);
         Ok(LocalRef { items })
     }

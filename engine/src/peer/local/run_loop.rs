@@ -72,7 +72,7 @@ pub(super) async fn run<A: LocalActor>(
             Ok(()) if ctx.wants_stop => return,
             Ok(()) => {}
             Err(text) => {
-                return tracing::error!(
+                return crate::error!(
                     actor = type_name::<A>(),
                     text,
                     "a local actor panicked and has stopped"

@@ -106,18 +106,23 @@ impl Shared {
         let (first, known) = consensus.applied().read(|s| {
             // A new leader knows from the log how long it was already silent when it was marked down.
             let down_ms = |m: &Member| if m.standing == Standing::Down { m.silent_ms } else { 0 };
-            let first = first_answer(s, &join).or_else(|| no_place(s, &join));
+            let unfenced = || s.lacks_fence(&join.labels).then(|| JoinAnswer::Refused(self.fence_refusal()));
+            let first = first_answer(s, &join).or_else(|| no_place(s, &join)).or_else(unfenced);
             (first, s.members.get(&join.node).map(down_ms))
         });
         if first.is_some() {
             return first;
         }
         if consensus.applied().read(|s| kept_disk(s, &join).is_some()) {
-            self.note_restart(&join.node);
+            self.note_restart(&join);
         }
         let LeaseVerdict { admission, was_heard, silent } = self.leader.leadership.admit(&join.node)?;
         let silent_ms = known.map_or(0, |down_ms| down_ms.max(millis(silent)));
         match admission {
+            AdmissionDecision::Free { term } if self.retires_needed_voter(&consensus, &join) => {
+                self.leader.leadership.cancel_admission(join.node, term);
+                Some(JoinAnswer::Wait { retry_after_ms: millis(self.own.timing.heartbeat) })
+            }
             AdmissionDecision::Free { term } => self.propose_admission(join, term, silent_ms).await,
             AdmissionDecision::Wait { retry_after, .. } => {
                 let (first, member) = consensus
@@ -141,6 +146,15 @@ impl Shared {
                 Some(JoinAnswer::Wait { retry_after_ms: millis(retry_after).saturating_add(1) })
             }
         }
+    }
+
+    /// Whether an admission would cost the cluster its majority. A voter without a lease can help to commit its own
+    /// replacement. It then stops voting, and only the other voters can give its vote to the new disk.
+    fn retires_needed_voter(&self, consensus: &Consensus, join: &Join) -> bool {
+        let retired = consensus
+            .applied()
+            .read(|s| s.members.get(&join.node).filter(|_| kept_disk(s, join).is_none()).map(|m| m.raft_id));
+        retired.is_some_and(|disk| self.leader.leadership.needs_vote_of(disk, &consensus.view()))
     }
 
     async fn propose_admission(
@@ -173,7 +187,7 @@ impl Shared {
         match outcome.ok()?.1 {
             Response::Admitted(admission) => Some(JoinAnswer::admitted(admission, cluster_id)),
             Response::Refused(why) => {
-                tracing::info!(node = %join.node, %why, "an admission failed; the joining peer will retry");
+                crate::info!(node = %join.node, %why, "an admission failed; the joining peer will retry");
                 Some(JoinAnswer::Wait { retry_after_ms: millis(self.own.timing.heartbeat) })
             }
             _ => None,
@@ -231,14 +245,6 @@ fn no_place(state: &State, join: &Join) -> Option<JoinAnswer> {
     }
     if let Some(why) = state.refuses(&Software::declared_in(&join.labels)) {
         return Some(JoinAnswer::Refused(why));
-    }
-    if state.lacks_fence(&join.labels) {
-        return Some(JoinAnswer::Refused(
-            "this cluster recovers from savepoints automatically: give this process the same `savepoints` and \
-             `recover-after` with which the cluster took its savepoints. Only `standin savepoint restore` changes \
-             them"
-                .into(),
-        ));
     }
     if state.members.contains_key(&join.node) {
         return None;

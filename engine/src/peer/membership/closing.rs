@@ -153,7 +153,7 @@ impl Shared {
         self.leavers.is_closed.store(true, Ordering::SeqCst);
         let names: Vec<String> =
             voters.iter().filter_map(|disk| Some(self.own.node_of(*disk)?.to_string())).collect();
-        tracing::info!(
+        crate::info!(
             node = %self.own.node, needed = voters.len() / 2 + 1, voters = names.join(", "),
             "all members have left; restarting the cluster needs the disks of a majority of the voters"
         );
@@ -169,7 +169,7 @@ impl Shared {
     }
 
     /// Copies states to the waiting peers until each has as many copies as its policy asks for: a checkpoint that was
-    /// written after the others had left is only on its host's disk. Returns false if the situation changed meanwhile.
+    /// written after the others had left may have too few. Returns false if the situation changed meanwhile.
     async fn complete_copies(&self, own_disk: RaftId) -> bool {
         let waiting = self.waiting_leavers();
         if waiting.is_empty() {
@@ -187,7 +187,7 @@ impl Shared {
                 }
                 sleep(self.own.timing.heartbeat * stuck).await;
             }
-            tracing::warn!(node = %self.own.node, "the cluster stops with fewer copies of some states than configured");
+            crate::warn!(node = %self.own.node, "the cluster stops with fewer copies of some states than configured");
         };
         let changes = async {
             let is_followed = || self.leader.leadership.is_followed(self.own.now() - self.own.timing.lease);

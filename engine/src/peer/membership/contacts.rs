@@ -7,7 +7,7 @@ use futures_util::stream::{self, StreamExt};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::Notify;
 
 use crate::collections::VecMap;
@@ -19,7 +19,7 @@ use crate::peer::rpc::address_hints::some;
 use crate::peer::shared::Shared;
 use crate::protocol::state::Standing;
 use crate::raft::Consensus;
-use crate::transport::{Dest, Lane};
+use crate::transport::{Dest, Lane, Refusal, RequestError};
 use crate::wire::Request;
 
 /// Finds the addresses behind a `host:port`.
@@ -59,6 +59,12 @@ impl Contacts {
         let found = lock(&self.found);
         let behind_names = found.values().flatten().flatten().take(MAX_CONTACT_ADDRESSES);
         self.told.iter().chain(behind_names).copied().collect()
+    }
+
+    /// The number of names behind which no address is known.
+    pub(crate) fn unresolved(&self) -> usize {
+        let found = lock(&self.found);
+        self.names.iter().filter(|name| !found.get(*name).is_some_and(Result::is_ok)).count()
     }
 
     /// The names behind which no address is known, in words. None if there is no such name.
@@ -113,7 +119,12 @@ impl Shared {
     /// all others may have moved while it was away.
     pub(crate) async fn greet_absent_contacts(self: Arc<Self>) {
         while self.own.pause(GREET_EVERY).await {
-            self.greet_absent().await;
+            // This is not a blocker: `give-up-after` could then end the cluster that has the work.
+            if let Some(addr) = self.greet_absent().await {
+                crate::warn!(node = %self.own.node, %addr,
+                    "a contact belongs to a second cluster with the same credentials; stop one of the clusters, or \
+                     correct `contacts`");
+            }
         }
     }
 
@@ -132,13 +143,15 @@ impl Shared {
         }
     }
 
-    async fn greet_absent(&self) {
+    /// Returns the address of a contact that belongs to another cluster, if any.
+    pub(super) async fn greet_absent(&self) -> Option<SocketAddr> {
         let present: BTreeSet<SocketAddr> =
             self.addrs_of(|member| member.standing == Standing::Up).into_iter().collect();
         let is_absent = |addr: &SocketAddr| !present.contains(addr) && *addr != self.own_addr();
-        if self.contacts.known().iter().any(is_absent) {
-            self.greet(self.contacts.addrs().into_iter().filter(is_absent).collect()).await;
+        if !self.contacts.known().iter().any(is_absent) {
+            return None;
         }
+        self.greet(self.contacts.addrs().into_iter().filter(is_absent).collect()).await
     }
 
     /// On the leader, says hello to members that are down and are sent no log, to a few at a time. One that was only
@@ -157,13 +170,18 @@ impl Shared {
         }
     }
 
-    /// Whoever is at these addresses learns this peer's.
-    async fn greet(&self, addrs: Vec<SocketAddr>) {
+    /// Whoever is at these addresses learns this peer's. Returns an address that belongs to another cluster, if any.
+    async fn greet(&self, addrs: Vec<SocketAddr>) -> Option<SocketAddr> {
+        let foreign = OnceLock::new();
         let greet = async |addr| {
             let dest = Dest { node_id: None, addr, incarnation: None };
-            drop(self.rpc.ask(&dest, &Request::Hints, Lane::Control, JOIN_DEADLINE).await);
+            let answer = self.rpc.ask(&dest, &Request::Hints, Lane::Control, JOIN_DEADLINE).await;
+            if matches!(answer, Err(RequestError::Refused(Refusal::WrongCluster))) {
+                foreign.get_or_init(|| addr);
+            }
         };
         stream::iter(addrs).for_each_concurrent(MAX_ASKED_AT_ONCE, greet).await;
+        foreign.get().copied()
     }
 
     /// Looks names up when somebody wants to know the addresses behind them, and not more often than need be.

@@ -11,6 +11,7 @@ use crate::lock::lock;
 use crate::peer::hosting::start_summary::ToldStarts;
 use crate::peer::own_process::disk_health::DiskWatch;
 use crate::peer::own_process::problems::unreached;
+use crate::peer::own_process::shared_blockers::carries_blockers;
 use crate::peer::rpc::client::in_turn;
 use crate::peer::shared::Shared;
 use crate::protocol::lease::{GrantRefusal, PeerInput};
@@ -44,7 +45,7 @@ impl Shared {
                 return;
             }
             if let Some([recovered, moved]) = self.hosting.start_summary.news(&mut told, self.own.now()) {
-                tracing::info!(node = %self.own.node, recovered, moved, "started more actors on this peer");
+                crate::info!(node = %self.own.node, recovered, moved, "started more actors on this peer");
             }
             self.gate.note();
             // What an actor does here could not be saved: better another peer runs it, and another disk has the copies.
@@ -63,6 +64,9 @@ impl Shared {
         let disk_is_full = level >= Level::DEPARTURES && self.disks.is_full.load(Ordering::Relaxed);
         let unreachable = if level >= Level::DEPARTURES { self.rpc.blocked_links.own() } else { vec![] };
         let problem = self.own.problems.own().filter(|_| level >= Level::DEPARTURES);
+        // A wait for the lease is over by the time the leader accepts this heartbeat.
+        let shares_blockers = level >= Level::DEPARTURES && carries_blockers(seq) && self.gate.is_open();
+        let blockers = if shares_blockers { self.own_blockers() } else { vec![] };
         let heartbeat = Heartbeat {
             node: self.own.node.clone(),
             incarnation: admission.incarnation,
@@ -71,7 +75,7 @@ impl Shared {
             applied,
             ack: self.standing_probe(&consensus),
             load: self.hosting.host.places().try_into().unwrap_or(u32::MAX),
-            extension: HeartbeatExtension { disk_is_full, unreachable, problem },
+            extension: HeartbeatExtension { disk_is_full, unreachable, problem, blockers },
         };
         // The lease counts from here: before the first byte leaves.
         lock(&self.lease).step(PeerInput::Sent { seq, now: self.own.now() });
@@ -115,7 +119,7 @@ impl Shared {
             Ok(Answer::Heartbeat(answer)) => Some(answer),
             Ok(_) => None,
             Err(e) => {
-                tracing::debug!(node = %self.own.node, %e, "no answer to a heartbeat");
+                crate::debug!(node = %self.own.node, %e, "no answer to a heartbeat");
                 None
             }
         };
@@ -146,6 +150,9 @@ impl Shared {
             *lock(&self.disks.full) = answer.extension.full_disks;
             self.rpc.blocked_links.set_cluster(answer.extension.blocked_links);
             self.own.problems.set_members(answer.extension.problems);
+            if carries_blockers(seq) {
+                lock(&self.own.shared_blockers).set_from_leader(answer.extension.blockers, self.own.now());
+            }
         }
         if let Some(probe) = answer.probe {
             let mut newest = lock(&self.probe);
@@ -175,7 +182,7 @@ impl Shared {
                     // machine was paused.
                     self.gate.close();
                 }
-                tracing::debug!(node = %self.own.node, ?why, "the lease was not granted");
+                crate::debug!(node = %self.own.node, ?why, "the lease was not granted");
             }
         }
     }
@@ -206,6 +213,8 @@ impl Shared {
             |term, leader| self.own.consensus().is_some_and(|consensus| consensus.follows(term, leader));
         let (node, is_full) = (heartbeat.node.clone(), heartbeat.extension.disk_is_full);
         let unreachable = std::mem::take(&mut heartbeat.extension.unreachable);
+        let blockers =
+            carries_blockers(heartbeat.seq).then(|| std::mem::take(&mut heartbeat.extension.blockers));
         let problem = self.problem_in(&heartbeat);
         let unsupported_level = self.own.state(|s| s.level_above(&node, heartbeat.incarnation)).flatten();
         let mut answer = self.leader.leadership.answer(heartbeat, follows);
@@ -218,6 +227,10 @@ impl Shared {
                     == Some(true)
             };
             answer.extension.problems = self.own.problems.exchange(&node, problem, is_up);
+            if let Some(blockers) = blockers {
+                answer.extension.blockers =
+                    lock(&self.own.shared_blockers).exchange(&node, blockers, self.own.now());
+            }
             answer.extension.full_disks = self.note_disk(node, is_full);
         }
         answer

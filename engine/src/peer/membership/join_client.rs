@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use crate::disk_identity::DiskRecord;
 use crate::id::{ClusterId, NodeId, RaftId};
 use crate::limits::{JOIN_DEADLINE, MAX_ASKED_AT_ONCE, MAX_MEMBERS, MEMBERS_ASKED};
 use crate::lock::lock;
+use crate::peer::membership::bootstrap::Candidacy;
 use crate::peer::membership::joining::{LEASE_LABEL, NameSource, Rename};
 use crate::peer::rpc::address_hints::some;
 use crate::peer::shared::Shared;
@@ -32,12 +33,14 @@ pub(crate) enum JoinRound {
     Admitted(Admission, ClusterId),
     /// Somebody decides, but not yet: ask again after this.
     Later(Duration),
+    /// The process at this address has the node id: ask again after this time.
+    InUse(SocketAddr, Duration),
     /// Everybody that answered knows of no leader.
     Nobody {
         /// The contacts that did not answer.
         silent: Vec<SocketAddr>,
-        /// If this process is the candidate for founding a cluster, all addresses that it has asked.
-        candidacy: Option<BTreeSet<SocketAddr>>,
+        /// Set if this process is the candidate for bootstrapping among those that answered.
+        candidacy: Option<Candidacy>,
     },
     /// This peer must be started again under another name.
     Rename(Rename),
@@ -65,7 +68,7 @@ struct ContactSurvey {
 }
 
 impl ContactSurvey {
-    /// All who must have answered before a cluster is founded, this process among them.
+    /// All who are asked before a cluster is founded, this process among them.
     fn needed(&self) -> BTreeSet<SocketAddr> {
         let (mut found, mut ahead) = (BTreeSet::from([self.own]), vec![self.own]);
         while let Some(addr) = ahead.pop() {
@@ -95,21 +98,28 @@ impl Shared {
         self.rpc.transport().map_or(SocketAddr::from(([0, 0, 0, 0], 0)), |t| t.advertised_addr())
     }
 
-    fn join_request(&self, disk: Option<&DiskRecord>) -> Join {
-        let mut labels = self.labels.clone();
+    /// Adds the labels that declare this process's software and settings.
+    pub(super) fn with_reserved_labels(
+        &self,
+        mut labels: BTreeMap<String, String>,
+    ) -> BTreeMap<String, String> {
         self.software.declare_in(&mut labels);
         labels
             .extend(self.savepoints.as_ref().map(|it| (SETTINGS_LABEL.to_owned(), it.settings().to_owned())));
         if self.joining.options.requires_same_lease {
             labels.insert(LEASE_LABEL.to_owned(), self.settings.lease_ms.to_string());
         }
+        labels
+    }
+
+    fn join_request(&self, disk: Option<&DiskRecord>) -> Join {
         Join {
             node: self.own.node.clone(),
             addr: self.own_addr(),
             disk: disk.map(DiskRecord::claim),
             nonce: disk.and_then(DiskRecord::asks_as).unwrap_or(self.nonce),
             kinds: self.own_kinds(),
-            labels,
+            labels: self.with_reserved_labels(self.labels.clone()),
             forwarded: false,
         }
     }
@@ -124,6 +134,8 @@ impl Shared {
         let unnamed = self.joining.is_provisional().then_some(NameRequest { peers, waited_ms });
         let request = join.clone().into_request(unnamed);
         let is_founder_to_be = self.joining.options.bootstrap && disk.is_none() && !self.is_founded();
+        // Counted first: a name that resolves during this round leads to addresses that the round does not ask.
+        let unresolved = self.contacts.unresolved();
         let mut survey = ContactSurvey {
             own: join.addr,
             answers: [(join.addr, Some((self.own.node.clone(), self.contacts.addrs())))].collect_map(),
@@ -171,25 +183,26 @@ impl Shared {
             }
         }
         *lock(&self.joining.leaderless_at) = self.own.now();
-        let silent: Vec<_> =
-            survey.needed().into_iter().filter(|addr| !survey.answers.contains_key(addr)).collect();
+        let (answered, silent): (Vec<_>, Vec<_>) =
+            survey.needed().into_iter().partition(|addr| survey.answers.contains_key(addr));
         let unknown = self.contacts.unknown();
-        let all_answered = silent.is_empty() && unknown.is_none();
         if self.own.consensus().is_none() {
             // Else this peer looks for itself.
             // A missing majority comes first: it also explains why dead machines neither resolve nor answer.
             let rejected = || silent.iter().find_map(|addr| self.rpc.transport()?.certificate_problem(*addr));
             let cause =
                 survey.obstacle.take().or_else(rejected).or(unknown).or_else(|| no_answer_from(&silent));
-            let delay = lock(&self.joining.delay).clone().filter(|_| !survey.founded);
+            let delay = self.bootstrap_delay().filter(|_| !survey.founded);
             self.set_obstacle(cause.or(survey.joiner_obstacle.take()).or(delay));
         }
         if survey.founded {
-            self.note_cluster();
+            self.note_cluster(false);
         }
-        let may_found = is_founder_to_be && all_answered && !survey.founded;
+        let may_found = is_founder_to_be && !survey.founded;
         let is_candidate = may_found && is_founder(&self.own.node, &survey.founders());
-        JoinRound::Nobody { silent, candidacy: is_candidate.then(|| survey.needed()) }
+        let candidacy =
+            Candidacy { answered: answered.into_iter().collect(), unanswered: silent.clone(), unresolved };
+        JoinRound::Nobody { silent, candidacy: is_candidate.then_some(candidacy) }
     }
 
     /// This peer's own answer, if it has one as soon as others must. A leader that is voted out while it admits itself
@@ -225,8 +238,11 @@ impl Shared {
             Ok(_) => Err("unexpected response type".to_owned()),
             Err(e) => Err(e.to_string()),
         };
+        if matches!(answer, Ok((JoinAnswer::NoLeader { founded: false, .. }, _))) {
+            lock(&self.joining.pledger).note_empty_contact(addr, self.own.now());
+        }
         if let Err(why) = &answer {
-            tracing::debug!(node = %self.own.node, %addr, %why, "a contact does not answer");
+            crate::debug!(node = %self.own.node, %addr, %why, "a contact does not answer");
         }
         (addr, answer.ok())
     }
@@ -235,6 +251,7 @@ impl Shared {
     fn record_hints(&self, hints: Hints, survey: &mut ContactSurvey) -> Option<Founder> {
         survey.founded |= hints.founded;
         if hints.founded {
+            self.note_cluster(hints.founds_after.is_none());
             // The data may be left over from a job that has ended.
             let own_place = hints.places.iter().find(|place| place.node == hints.node);
             let advice = own_place.filter(|_| self.joining.is_provisional()).map_or(String::new(), |place| {
@@ -255,13 +272,17 @@ impl Shared {
 
     /// What helps another process to find a leader, or to found a cluster.
     pub(crate) fn hints(&self) -> Hints {
-        let founded = self.is_founded();
+        let (founded, may_found) = match DiskRecord::read(self.store.as_ref()) {
+            Ok(None) => (false, self.joining.options.bootstrap),
+            Ok(Some(disk)) => (true, disk.is_unclaimed_seat()),
+            Err(_) => (true, false),
+        };
         let place = |disk| ProcessAddress { node: self.own.node.clone(), disk, addr: self.own_addr() };
         let own = lock(&self.own_disk).id().map(place);
         Hints {
             node: self.own.node.clone(),
             founded,
-            founds_after: (self.joining.options.bootstrap && !founded).then(|| self.contacts.addrs()),
+            founds_after: may_found.then(|| self.contacts.addrs()),
             places: own.into_iter().chain(self.rpc.address_hints.tell(self.own.now().0)).collect(),
             // Only first-hand knowledge: hearsay would circulate among joining peers long after its cause is gone.
             obstacle: match self.own.consensus() {
@@ -335,7 +356,7 @@ impl Shared {
             }
             JoinAnswer::InUse { addr, incarnation, retry_after_ms, .. } => {
                 self.note_in_use(addr, incarnation, retry_after_ms);
-                Some(JoinRound::Later(Duration::from_millis(retry_after_ms)))
+                Some(JoinRound::InUse(addr, Duration::from_millis(retry_after_ms)))
             }
             JoinAnswer::Wait { retry_after_ms } => {
                 Some(JoinRound::Later(Duration::from_millis(retry_after_ms)))
@@ -351,7 +372,7 @@ impl Shared {
 
     /// Tells the user and the log that a namesake lives.
     fn note_in_use(&self, addr: SocketAddr, incarnation: crate::id::Incarnation, retry_after_ms: u64) {
-        tracing::warn!(node = %self.own.node, %addr, incarnation = incarnation.0, retry_after_ms,
+        crate::warn!(node = %self.own.node, %addr, incarnation = incarnation.0, retry_after_ms,
             "another process has this node id; waiting for its lease to expire. If that process should keep \
              running, stop this one");
         self.own.emit(Event::NodeIdInUse { addr, incarnation, retry_after_ms });

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
+use tokio::sync::Notify;
 
 use crate::clock::Mono;
 use crate::collections::VecMap;
@@ -9,12 +10,8 @@ use crate::id::NodeId;
 use crate::limits::LOG_EVERY;
 use crate::lock::lock;
 use crate::peer::own_process::OwnProcess;
-use crate::protocol::pledge::Pledger;
+use crate::protocol::pledge::{Objection, Pledger};
 use crate::watch;
-
-/// For how many lease durations an empty process listens for an existing cluster before it counts towards a new one.
-/// That is enough for the cluster to elect a leader, and for the leader to call its absent contacts.
-const LISTEN_LEASES: u32 = 4;
 
 /// The reserved label with the lease duration that a process requires, in milliseconds.
 pub(super) const LEASE_LABEL: &str = "standin.lease-ms";
@@ -38,13 +35,15 @@ pub(crate) enum NameSource {
 pub(crate) struct JoinOptions {
     /// Whether it may bootstrap a cluster.
     pub(crate) bootstrap: bool,
-    /// The number of empty processes that a new cluster needs.
+    /// The number of empty processes that a new cluster expects.
     pub(crate) peers: Option<usize>,
+    /// Whether a majority of them suffices after a while, as it does for a job.
+    pub(crate) may_start_short: bool,
+    /// The pledges of the peer that this process ran under its previous name.
+    pub(crate) pledger: Option<Box<Pledger>>,
     pub(crate) name: NameSource,
     /// Whether a cluster with another lease duration must refuse it. Programs of earlier releases may differ.
     pub(crate) requires_same_lease: bool,
-    /// Whether it writes to standard error what it waits for, because the program has no logger.
-    pub(crate) prints_delays: bool,
 }
 
 /// Why a peer with an automatic name must be started again under another one.
@@ -78,11 +77,13 @@ pub(crate) struct JoinState {
     pub(crate) last_decider: Mutex<Option<SocketAddr>>,
     /// The last contact that refused this process's wire protocol, and when.
     pub(crate) other_protocol: Mutex<Option<(SocketAddr, Mono)>>,
-    /// Why no cluster is bootstrapped, in words.
-    pub(crate) delay: Mutex<Option<String>>,
+    /// Why no cluster is bootstrapped.
+    pub(crate) objection: Mutex<Option<Objection>>,
+    pub(crate) seat_offered: Notify,
     pub(crate) rename: watch::WatchSender<Option<Rename>>,
-    /// Until when the leader reserves the names of members that are restarting on their disks.
-    pub(crate) restarts: Mutex<VecMap<NodeId, Mono>>,
+    /// Until when the leader reserves the names of members that are restarting on their disks, and the nonces
+    /// of the new processes.
+    pub(crate) restarts: Mutex<VecMap<NodeId, (Mono, u128)>>,
     /// The leader assigns one name at a time, so that a process that asks through two contacts gets only one.
     pub(crate) assigning: tokio::sync::Mutex<()>,
     /// Each admission that the leader decides shares this lock, and finalizing an upgrade takes it exclusively.
@@ -90,20 +91,23 @@ pub(crate) struct JoinState {
 }
 
 impl JoinState {
-    pub(crate) fn new(options: JoinOptions, own: &OwnProcess, nonce: u128) -> Self {
+    pub(crate) fn new(mut options: JoinOptions, own: &OwnProcess, nonce: u128) -> Self {
         let started = own.now();
         let leader = match options.name {
             NameSource::Leader { addr, .. } => Some(addr),
             _ => None,
         };
+        let pledger =
+            options.pledger.take().map_or_else(|| Pledger::new(nonce, started, own.timing.lease), |it| *it);
         Self {
             options,
             last_decider: Mutex::new(leader),
             started,
             leaderless_at: Mutex::new(started),
-            pledger: Mutex::new(Pledger::new(nonce, started, own.timing.lease * LISTEN_LEASES)),
+            pledger: Mutex::new(pledger),
             other_protocol: Mutex::default(),
-            delay: Mutex::default(),
+            objection: Mutex::default(),
+            seat_offered: Notify::new(),
             rename: watch::WatchSender::new(None),
             restarts: Mutex::default(),
             assigning: tokio::sync::Mutex::default(),

@@ -111,7 +111,8 @@ impl Peer {
     ///
     /// Members are also forgotten automatically, one hour after they leave or one day after they die. A node that is
     /// still the home of actors is forgotten after one day, but only if all of those actors run elsewhere. It is never
-    /// forgotten automatically while an actor waits for it.
+    /// forgotten automatically while an actor waits for it. If departures leave a single peer, dead members are
+    /// forgotten after one minute instead of one day.
     ///
     /// # Errors
     /// Fails with [`Reason::Unavailable`], and changes nothing, if the node is not a member, if it is up, if its disk
@@ -143,7 +144,7 @@ impl Shared {
             let left = shared.leave(departure, deadline).await;
             // Nobody in this process receives the outcome of an operator's drain.
             if let (Departure::OperatorDrain, Err(WaitError::Undecided(why))) = (departure, &left) {
-                tracing::warn!(node = %shared.own.node, why, "the drain did not complete; this peer stops anyway");
+                crate::warn!(node = %shared.own.node, why, "the drain did not complete; this peer stops anyway");
             }
             drop(tell.send(left));
             if departure == Departure::OperatorDrain {
@@ -165,7 +166,7 @@ impl Shared {
         self.is_leaving.send_replace(true);
         let tasks_end = half();
         if tokio::time::timeout_at(tasks_end, self.is_leaving.closed()).await.is_err() {
-            tracing::warn!(node = %self.own.node, "leaving before the progress of all tasks is durable");
+            crate::warn!(node = %self.own.node, "leaving before the progress of all tasks is durable");
         }
         if departure != Departure::End {
             drop(tokio::time::timeout_at(tasks_end, self.serve_remote_tasks()).await);
@@ -173,7 +174,7 @@ impl Shared {
         }
         let drains = matches!(departure, Departure::Drain | Departure::OperatorDrain);
         if drains && tokio::time::timeout_at(half(), self.drain()).await.is_err() {
-            tracing::warn!(node = %self.own.node, "leaving before every actor could move");
+            crate::warn!(node = %self.own.node, "leaving before every actor could move");
         }
         let saved_by = if made(Mistake::BusyActorBlocksDeparture) { end } else { half() };
         drop(tokio::time::timeout_at(saved_by, self.save_all()).await);
@@ -182,7 +183,7 @@ impl Shared {
         self.leavers.note_unsaved(&unsaved);
         if let Some((actor, why)) = unsaved.first() {
             let (node, count) = (&self.own.node, unsaved.len());
-            tracing::warn!(%node, count, %actor, why, "leaving without saving the latest changes of some actors");
+            crate::warn!(%node, count, %actor, why, "leaving without saving the latest changes of some actors");
         }
         let Some(incarnation) = self.own.incarnation() else { return Err(WaitError::NotMember) };
         // Its lease ends for good before others may count on that.

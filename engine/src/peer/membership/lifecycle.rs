@@ -1,14 +1,15 @@
 //! From a disk to a member: founding, joining, coming back.
 
-use std::io::Write;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::canary::{Mistake, made};
 use crate::disk_identity::DiskRecord;
 use crate::error::Failure;
-use crate::id::{ClusterId, Incarnation, RaftId};
+use crate::id::{ClusterId, Incarnation};
 use crate::limits::{FOUNDING_DEADLINE, LOG_EVERY};
+use crate::lock::lock;
+use crate::peer::membership::bootstrap::Candidacy;
+use crate::peer::membership::join_blockers::node_id_in_use;
 use crate::peer::membership::join_client::JoinRound;
 use crate::peer::membership::joining::{NameSource, Rename};
 use crate::peer::own_process::Phase;
@@ -17,7 +18,6 @@ use crate::peer::savepoints::EntryStep;
 use crate::peer::shared::Shared;
 use crate::protocol::command::{Admission, Command};
 use crate::protocol::event::Event;
-use crate::protocol::naming::new_name;
 use crate::protocol::state::State;
 use crate::raft::{Consensus, ConsensusConfig};
 
@@ -55,13 +55,20 @@ impl Shared {
             self.note_own_disk(disk);
         }
         self.consult_location().await;
+        self.join(disk).await
+    }
+
+    /// Asks for admission until it is granted. Meanwhile, this process takes part in elections or in a bootstrap.
+    async fn join(self: &Arc<Self>, mut disk: Option<DiskRecord>) -> Result<(), Failure> {
         let (mut told, mut greets_as) = (self.own.now(), None);
+        let wait = self.own.waits.track();
         loop {
             if self.own.phase.borrow().is_over() && self.savepoints.is_some() {
                 return Ok(());
             }
-            let round = match (self.entry_step(&mut disk, &mut greets_as).await?, &disk) {
-                (EntryStep::AskToJoin, _) => self.ask_to_join(disk.as_ref()).await,
+            let step = self.entry_step(&mut disk, &mut greets_as).await?;
+            let round = match (step, &disk) {
+                (EntryStep::AskToJoin, _) => self.ask_unless_seated(disk.as_ref()).await,
                 (EntryStep::Founded, Some(founder)) if self.joining.is_provisional() => {
                     JoinRound::Rename(Rename::To(founder.node.clone(), NameSource::Disk))
                 }
@@ -70,6 +77,7 @@ impl Shared {
             self.lay_down_old_copy(&mut disk).await?;
             match round {
                 JoinRound::Admitted(admission, cluster_id) => {
+                    wait.set(None);
                     let earlier =
                         |d: &&mut DiskRecord| d.cluster_id == cluster_id && d.asks_as() != Some(self.nonce);
                     let Some(disk) = disk.as_mut().filter(earlier) else {
@@ -79,36 +87,40 @@ impl Shared {
                     self.note_own_disk(disk);
                     continue;
                 }
-                JoinRound::Refused(why) => return Err(why.into()),
+                JoinRound::Refused(why) => return Err(self.complete_refusal(why).into()),
                 JoinRound::Rename(rename) => {
                     self.ask_for_restart(rename);
                     return Ok(());
                 }
-                JoinRound::Later(wait) => {
+                JoinRound::Later(pause) | JoinRound::InUse(_, pause) => {
                     told = self.own.now();
                     self.note_leader_answered();
-                    if !self.own.pause(wait).await {
+                    self.note_cluster(true);
+                    wait.set(match round {
+                        JoinRound::InUse(addr, _) => Some(node_id_in_use(addr)),
+                        _ => self.postponed_wait(),
+                    });
+                    if !self.own.pause(pause).await {
                         return Ok(());
                     }
                     continue;
                 }
                 JoinRound::Nobody { silent, candidacy } => {
+                    let before = self.obstacle();
                     self.explain_recovery();
-                    let is_empty = disk.is_none() && !self.is_founded();
-                    // The store is asked first: a bootstrap that has collected its pledges cannot be abandoned.
-                    let is_possible = candidacy.is_some() && self.is_location_unused().await;
-                    if is_empty && self.may_bootstrap(candidacy.filter(|_| is_possible)).await {
-                        let founder = self.become_founder().await?;
-                        if self.joining.is_provisional() {
-                            self.ask_for_restart(Rename::To(founder.node, NameSource::Disk));
-                            return Ok(());
-                        }
-                        disk = Some(founder);
+                    // In the other steps, a savepoint is being restored.
+                    wait.set(
+                        (step == EntryStep::AskToJoin)
+                            .then(|| self.leaderless_wait(self.obstacle() != before)),
+                    );
+                    if let Some(rename) = self.advance_bootstrap(&mut disk, candidacy).await? {
+                        self.joining.rename.send_replace(Some(rename));
+                        return Ok(());
                     }
                     self.without_leader(disk.as_ref()).await?;
                     if self.own.now().since(told) >= LOG_EVERY {
                         told = self.own.now();
-                        self.tell_no_leader(silent);
+                        self.own.emit(Event::NoLeaderFound { silent });
                     }
                 }
             }
@@ -118,40 +130,51 @@ impl Shared {
         }
     }
 
-    /// Says whom this process waits for.
-    fn tell_no_leader(&self, silent: Vec<SocketAddr>) {
-        let why = self.obstacle().or_else(|| self.contacts.unknown());
-        tracing::warn!(node = %self.own.node, ?silent, why, "still looking for a leader");
-        if self.joining.options.prints_delays {
-            let why = why.as_deref().unwrap_or("no leader has answered").replace(char::is_control, " ");
-            drop(writeln!(std::io::stderr(), "standin: waiting to join the cluster: {why}"));
+    /// A process with a seat in a charter must sign before it asks, or it would be admitted beside its seat.
+    async fn ask_unless_seated(self: &Arc<Self>, disk: Option<&DiskRecord>) -> JoinRound {
+        let offered = self.joining.seat_offered.notified();
+        if !lock(&self.joining.pledger).has_open_seat() {
+            tokio::select! {
+                biased;
+                () = offered => {}
+                round = self.ask_to_join(disk) => return round,
+            }
         }
-        self.own.emit(Event::NoLeaderFound { silent });
+        self.set_obstacle(self.bootstrap_delay());
+        JoinRound::Nobody { silent: vec![], candidacy: None }
+    }
+
+    /// Takes the next step of a bootstrap, which may fill or empty the disk. An automatic name changes with it.
+    async fn advance_bootstrap(
+        &self,
+        disk: &mut Option<DiskRecord>,
+        candidacy: Option<Candidacy>,
+    ) -> Result<Option<Rename>, Failure> {
+        let rename = match disk {
+            Some(signed) if self.withdraw_signature(signed).await? => {
+                *disk = None;
+                Some(Rename::Taken)
+            }
+            None if !self.is_founded() => {
+                *disk = self.follow_pledge().await?;
+                if disk.is_none() {
+                    // The store is asked first: a charter that has been signed cannot be abandoned.
+                    let is_possible = candidacy.is_some() && self.is_location_unused().await;
+                    *disk = self.try_bootstrap(candidacy.filter(|_| is_possible)).await?;
+                }
+                disk.as_ref().map(|founder| Rename::To(founder.node.clone(), NameSource::Disk))
+            }
+            _ => None,
+        };
+        Ok(rename.filter(|_| self.joining.options.name != NameSource::Program))
     }
 
     /// Ends this peer's attempt to join; `Builder::start` starts another peer in its place.
     fn ask_for_restart(&self, rename: Rename) {
         if rename == Rename::Taken {
-            tracing::info!(node = %self.own.node, "another machine has taken this node id; asking for another one");
+            crate::info!(node = %self.own.node, "another machine has taken this node id; asking for another one");
         }
         self.joining.rename.send_replace(Some(rename));
-    }
-
-    /// Makes this empty disk the first one of a new cluster.
-    async fn become_founder(&self) -> Result<DiskRecord, Failure> {
-        let mut id = [0; 16];
-        crate::random::fill(&mut id).map_err(|e| format!("cannot generate random numbers: {e}"))?;
-        let first_name = new_name(&[]).filter(|_| self.joining.is_provisional());
-        let founder = DiskRecord {
-            cluster_id: ClusterId(id),
-            node: first_name.unwrap_or_else(|| self.own.node.clone()),
-            raft_id: RaftId(0),
-            incarnation: Incarnation(0),
-            asked: vec![self.nonce],
-            is_old: false,
-        };
-        founder.write(self.store.as_ref()).await?;
-        Ok(founder)
     }
 
     /// Nobody knows a leader: after a power cut this disk's vote is needed for one to be; and a
@@ -174,9 +197,9 @@ impl Shared {
         consensus.found().await?;
         let command = Command::Found { cluster_id, settings: self.settings.clone() };
         match self.rpc.propose(command, FOUNDING_DEADLINE).await {
-            Ok(_) => tracing::info!(node = %self.own.node, %cluster_id, "bootstrapped a cluster"),
+            Ok(_) => crate::info!(node = %self.own.node, %cluster_id, "bootstrapped a cluster"),
             // It was done before, and others whose votes count by now are away.
-            Err(e) => tracing::info!(node = %self.own.node, %e, "could not bootstrap a cluster yet"),
+            Err(e) => crate::info!(node = %self.own.node, %e, "could not bootstrap a cluster yet"),
         }
         // A new cluster has no older release to go back to. Its first member is admitted after this.
         let next = |s: &State| {
@@ -251,7 +274,7 @@ impl Shared {
             fresh.write(self.store.as_ref()).await?;
         } else {
             if self.own.consensus().is_some() {
-                tracing::warn!(node = %self.own.node,
+                crate::warn!(node = %self.own.node,
                     "this disk is not the node's most recent one; discarding its log");
                 self.stop_consensus().await;
             }
@@ -276,10 +299,16 @@ impl Shared {
             joining
         });
         let incarnation = admission.incarnation.0;
-        tracing::info!(node = %self.own.node, incarnation, fresh_disk = !same_disk, "admitted");
+        crate::info!(node = %self.own.node, incarnation, fresh_disk = !same_disk, "admitted");
+        if lock(&self.joining.pledger).is_starting_over(cluster_id) {
+            crate::alert!(node = %self.own.node,
+                "the cluster that answered earlier is gone, and a new one starts from the beginning; set \
+                 `savepoints` to keep the work of a lost cluster");
+        }
         self.own.spawn(self.clone().keep_lease());
         self.own.spawn(self.rpc.clone().watch_links(self.gate.clone()));
         self.own.spawn(self.hosting.clone().call_home());
+        self.own.spawn(self.clone().watch_stalled_actors());
         self.own.spawn(self.clone().greet_absent_contacts());
         if self.joining.options.peers.is_some() {
             self.own.spawn(self.clone().announce_cluster(consensus.clone()));
@@ -290,21 +319,6 @@ impl Shared {
         self.own.spawn(self.clone().greet_voted_out(consensus.clone()));
         self.own.spawn(self.clone().tell_unreached(consensus, admission.incarnation));
         Ok(())
-    }
-
-    /// Says so for as long as no leader reaches this process, although one has let it in.
-    async fn tell_unreached(self: Arc<Self>, consensus: Consensus, own: Incarnation) {
-        // Who has applied its own admission was reached, whatever has become of the leader since.
-        let was_reached = || consensus.applied().read_at(|_, index, _| index >= own.0);
-        let is_alone =
-            || consensus.leader().is_none() && !was_reached() && !self.own.phase.borrow().is_over();
-        while self.own.pause(LOG_EVERY).await && is_alone() {
-            let addr = self.own_addr();
-            tracing::warn!(node = %self.own.node, %addr,
-                "joined the cluster, but the leader cannot connect to this peer; check `advertise` and the \
-                 firewall");
-            self.own.emit(Event::Unreached { addr });
-        }
     }
 
     /// Tells the user whether this peer's actors run, whenever that changes.

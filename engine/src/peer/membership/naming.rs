@@ -51,14 +51,19 @@ impl Shared {
     /// Describes all members, and returns the time until the next lease may expire, which is at most a heartbeat.
     fn name_holders(&self) -> Option<(Vec<NameHolder>, Duration)> {
         let mut holders: Vec<NameHolder> = self.own.state(|s| {
-            let holder = |(node, member): (&NodeId, &Member)| NameHolder {
-                node: node.clone(),
-                member: member.clone(),
-                tenure: match s.extension.draining.contains(&member.incarnation) {
-                    true => Tenure::Departing,
-                    false => Tenure::Active,
-                },
-                has_actors: s.actors.of_home(node).next().is_some(),
+            let holder = |(node, member): (&NodeId, &Member)| {
+                let is_host = s.actors.run_by(member.incarnation).next().is_some();
+                NameHolder {
+                    node: node.clone(),
+                    member: member.clone(),
+                    tenure: match s.extension.draining.contains(&member.incarnation) {
+                        true => Tenure::Departing,
+                        false => Tenure::Active,
+                    },
+                    has_actors: is_host || s.actors.of_home(node).next().is_some(),
+                    keeps_actors: s.left_at(node).next().is_some(),
+                    absence: self.downtime.away_for(node, self.own.now()).unwrap_or_default(),
+                }
             };
             s.members.iter().map(holder).collect()
         })?;
@@ -72,8 +77,8 @@ impl Shared {
                     || self.may_not_have_asked(node));
             *tenure = match leadership.admission(node)? {
                 _ if is_handing_over => Tenure::Departing,
-                _ if self.is_restarting(node) => Tenure::Silent,
-                AdmissionDecision::Free { .. } if self.is_arriving(member) => Tenure::Silent,
+                _ if self.is_restarting(node, member) => Tenure::Silent,
+                AdmissionDecision::Free { .. } if self.is_arriving(node, member) => Tenure::Silent,
                 AdmissionDecision::Free { .. } if *node != self.own.node => Tenure::Vacant,
                 AdmissionDecision::Wait { retry_after, .. } | AdmissionDecision::NotReady { retry_after }
                     if !leadership.hears(node) =>
@@ -88,23 +93,36 @@ impl Shared {
     }
 
     /// Records that a member's own disk waits for the lease of its previous process to expire.
-    pub(super) fn note_restart(&self, node: &NodeId) {
+    pub(super) fn note_restart(&self, join: &Join) {
         let (mut restarts, now) = (lock(&self.joining.restarts), self.own.now());
-        restarts.retain(|_, until| now < *until);
-        restarts.insert(node.clone(), now + self.own.timing.lease * 2);
+        restarts.retain(|_, (until, _)| now < *until);
+        restarts.insert(join.node.clone(), (now + self.own.timing.lease * 2, join.nonce));
     }
 
-    /// Whether a member has just joined a restored cluster. It sends no heartbeat until it has received the first
-    /// snapshot, for which all members queue.
-    fn is_arriving(&self, member: &Member) -> bool {
-        let age = self.downtime.age(member.incarnation.0, self.own.now());
+    /// Whether a member has just been given its name, and has not shown yet that it works. Before its first heartbeat
+    /// it must start a peer, write to its disk and receive the log, which can take longer than a lease.
+    fn is_arriving(&self, node: &NodeId, member: &Member) -> bool {
+        let is_recent =
+            |age: Option<Duration>| age.is_some_and(|age| age < self.own.timing.lease * ARRIVAL_LEASES);
+        if member.is_unclaimed_seat() {
+            return is_recent(self.downtime.away_for(node, self.own.now()));
+        }
+        // A vote shows that it worked under an earlier leader.
+        let has_worked = || {
+            member.standing == Standing::Left
+                || self.leader.leadership.at_work().contains(node)
+                || self.own.consensus().is_some_and(|it| it.view().configuration.votes(member.raft_id))
+        };
+        // All members of a restored cluster queue for its first snapshot.
         let is_restored = |s: &State| s.extension.savepoints.origin.is_some();
-        age.is_some_and(|age| age < self.own.timing.lease * ARRIVAL_LEASES)
-            && self.own.state(is_restored) == Some(true)
+        is_recent(self.downtime.age(member.incarnation.0, self.own.now()))
+            && (!has_worked() || self.own.state(is_restored) == Some(true))
     }
 
-    fn is_restarting(&self, node: &NodeId) -> bool {
-        lock(&self.joining.restarts).get(node).is_some_and(|until| self.own.now() < *until)
+    fn is_restarting(&self, node: &NodeId, member: &Member) -> bool {
+        let has_restarted = |nonce| member.nonce == nonce && self.leader.leadership.at_work().contains(node);
+        let restart = lock(&self.joining.restarts).get(node).copied();
+        restart.is_some_and(|(until, nonce)| self.own.now() < until && !has_restarted(nonce))
     }
 
     /// Whether a member has left so recently that it may not have asked for permission to stop yet.

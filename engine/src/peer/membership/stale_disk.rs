@@ -79,10 +79,10 @@ impl Shared {
             let is_own_work = |claim: &DiskClaim| claim.incarnation.0 == 0 && claim.asked == [self.nonce];
             if own.claim.as_ref().is_some_and(is_own_work) {
                 // This process found the directory empty, so the newer run belongs to another cluster.
-                tracing::error!(node = %self.own.node,
+                crate::error!(node = %self.own.node,
                     "this peer bootstrapped a second cluster while the first one is running; it does not vote");
             } else {
-                tracing::error!(node = %self.own.node, newest = run.incarnation.0,
+                crate::error!(node = %self.own.node, newest = run.incarnation.0,
                     "this data directory is an outdated copy; this peer does not vote");
                 self.own.emit(Event::OldDisk { newest: run.incarnation });
             }

@@ -3,13 +3,16 @@
 //!
 //! Everything else in `peer` is built on this, and not the other way round.
 
+pub(crate) mod cpu_meter;
 pub(crate) mod disk_health;
 pub(crate) mod downtime;
 pub(crate) mod duration_counts;
 pub(crate) mod event_history;
 pub(crate) mod own_time;
 pub(crate) mod problems;
+pub(crate) mod shared_blockers;
 pub(crate) mod timing;
+pub(crate) mod waits;
 
 use arc_swap::ArcSwapOption;
 use futures_util::FutureExt;
@@ -30,7 +33,9 @@ use crate::peer::own_process::duration_counts::DurationCounts;
 use crate::peer::own_process::event_history::EventHistory;
 use crate::peer::own_process::own_time::OwnTime;
 use crate::peer::own_process::problems::Problems;
+use crate::peer::own_process::shared_blockers::SharedBlockers;
 use crate::peer::own_process::timing::Timing;
+use crate::peer::own_process::waits::WaitRegistry;
 use crate::protocol::actor_watch::ObservedActor;
 use crate::protocol::command::Admission;
 use crate::protocol::event::Event;
@@ -86,6 +91,8 @@ pub(crate) struct OwnProcess {
     pub(crate) time: OwnTime,
     pub(crate) stop: watch::WatchSender<bool>,
     pub(crate) problems: Problems,
+    pub(crate) waits: Arc<WaitRegistry>,
+    pub(crate) shared_blockers: Mutex<SharedBlockers>,
 }
 
 impl OwnProcess {
@@ -93,7 +100,9 @@ impl OwnProcess {
     pub(crate) fn new(node: NodeId, timing: Timing, clock: Arc<dyn Clock>, control: Handle) -> Self {
         Self {
             node,
+            shared_blockers: Mutex::new(SharedBlockers::new(timing.heartbeat)),
             timing,
+            waits: WaitRegistry::new(clock.clone()),
             clock,
             phase: watch::WatchSender::new(Phase::Joining),
             is_over: AtomicBool::new(false),

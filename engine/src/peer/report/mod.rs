@@ -163,6 +163,7 @@ impl Shared {
             phase: self.own.phase.borrow().clone().into(),
             holds_lease: self.gate.is_open(),
             obstacle: self.obstacle(),
+            blockers: self.blockers(),
             leader: None,
             applied: 0,
             members: Default::default(),

@@ -1,9 +1,10 @@
 //! Links that are blocked although the peers at both ends are up, for example by a firewall rule.
 //!
-//! Each peer watches the members that it fails to dial, and relays reliable messages to them through a third peer. If
-//! the failure lasts, it logs a warning and tells the leader in its heartbeats. The leader's answers carry all such
-//! links, so every peer's report has them.
+//! Each peer watches the members that it fails to dial, and finds a third peer that relays its traffic to them. If the
+//! failure lasts, it logs a warning and tells the leader in its heartbeats. The leader's answers carry all such links,
+//! so every peer's report has them.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::actor::Gate;
@@ -12,9 +13,12 @@ use crate::collections::VecMap;
 use crate::id::{Incarnation, NodeId, RaftId};
 use crate::limits::DELIVERY_DEADLINE;
 use crate::lock::lock;
+use crate::peer::own_process::waits::WaitCause;
 use crate::peer::rpc::client::RpcClient;
+use crate::peer::rpc::forward::Detour;
 use crate::protocol::reliable::{Receipt, ReliableBatch};
 use crate::protocol::state::Standing;
+use crate::report::BlockerKind;
 use crate::task::join_all;
 use crate::transfer_time::transfer_time;
 use crate::transport::{Dest, Lane, Reply, RequestError};
@@ -24,23 +28,51 @@ use crate::wire::{Probe, Rare, Request, encode};
 const REPORTED_AFTER_LEASES: u32 = 5;
 /// Links in one heartbeat or its answer. The logs name any further ones.
 const MAX_REPORTED_LINKS: usize = 64;
+/// A link counts as needed for this many checks after a call has tried to use it. Calls retry more often than that.
+const NEEDED_FOR_CHECKS: u32 = 5;
 
 #[derive(Default)]
 pub(crate) struct BlockedLinks {
+    /// Whether `own` has an entry, so that calls take no lock while all links work.
+    is_any_failing: AtomicBool,
     /// Members that are up and that this peer fails to dial.
     own: Mutex<VecMap<NodeId, FailingLink>>,
     /// The reported links of all peers, as sorted pairs of dialer and target.
     cluster: Mutex<Vec<(NodeId, NodeId)>>,
 }
 
-#[derive(Clone, Copy)]
 struct FailingLink {
     incarnation: Option<Incarnation>,
     since: Mono,
     is_reported: bool,
+    detour: Option<Detour>,
+    /// For how many more checks the link counts as needed.
+    needed_for: u32,
 }
 
 impl BlockedLinks {
+    fn with_failing<T>(&self, to: &Dest, action: impl FnOnce(&mut FailingLink) -> T) -> Option<T> {
+        if !self.is_any_failing.load(Ordering::Relaxed) {
+            return None;
+        }
+        let mut own = lock(&self.own);
+        let link = own.get_mut(to.node_id.as_ref()?)?;
+        (to.incarnation.is_none() || to.incarnation == link.incarnation).then(|| action(link))
+    }
+
+    /// The route to use instead of a blocked link.
+    pub(super) fn detour(&self, to: &Dest) -> Option<Detour> {
+        self.with_failing(to, |link| link.detour.clone())?
+    }
+
+    /// [`BlockedLinks::detour`] for a request that no other peer can answer.
+    pub(super) fn detour_for_call(&self, to: &Dest) -> Option<Detour> {
+        self.with_failing(to, |link| {
+            link.needed_for = NEEDED_FOR_CHECKS;
+            link.detour.clone()
+        })?
+    }
+
     /// The members that this peer reports as unreachable.
     pub(crate) fn own(&self) -> Vec<NodeId> {
         let own = lock(&self.own);
@@ -84,7 +116,8 @@ impl RpcClient {
 
     /// Checks the links that fail, once per lease, for as long as this peer is a member.
     pub(crate) async fn watch_links(self: Arc<Self>, gate: Arc<Gate>) {
-        let timing = &self.own.timing;
+        let (timing, wait) = (&self.own.timing, self.own.waits.track());
+        let mut round = 0_usize;
         while self.own.pause(timing.lease).await && !self.own.phase.borrow().is_over() {
             // Without a lease this peer does not know which members are up.
             let suspects = if gate.is_open() { self.suspects() } else { vec![] };
@@ -92,7 +125,35 @@ impl RpcClient {
             let probe = || Request::Probe(Probe { term: 0, n: 0, leader: RaftId(0) });
             join_all(suspects.iter().map(|dest| self.ask_around(dest, probe(), timing.heartbeat * 4))).await;
             self.note_failing(&suspects);
+            round = round.wrapping_add(1);
+            join_all(suspects.iter().map(|dest| self.update_detour(dest, round))).await;
+            wait.set(suspects.iter().find_map(|dest| self.link_wait(dest)));
         }
+    }
+
+    async fn update_detour(&self, dest: &Dest, round: usize) {
+        let (Some(node), Some(target)) = (&dest.node_id, dest.incarnation) else { return };
+        let links = &self.blocked_links;
+        // A member that has just died is not worth probing.
+        let is_alive = self.relays.has(node);
+        if links.with_failing(dest, |link| is_alive || link.is_reported || link.detour.is_some())
+            == Some(true)
+        {
+            let detour = self.find_detour(target, links.detour(dest), round).await;
+            links.with_failing(dest, |link| link.detour = detour);
+        }
+    }
+
+    /// The cause of the wait, if calls need a link that no peer can relay.
+    fn link_wait(&self, dest: &Dest) -> Option<WaitCause> {
+        let blocks =
+            self.blocked_links.with_failing(dest, |link| link.needed_for > 0 && link.detour.is_none())?;
+        let (from, to) = (&self.own.node, dest.node_id.as_ref().filter(|_| blocks)?);
+        Some(WaitCause::new(
+            BlockerKind::Link,
+            format!("a connection from {from} to {to} at {}, which no other peer can relay", dest.addr),
+            format!("Allow UDP between the two machines, and check the `advertise` setting of {to}."),
+        ))
     }
 
     fn dial_error(&self, dest: &Dest) -> Option<RequestError> {
@@ -110,34 +171,48 @@ impl RpcClient {
 
     fn note_failing(&self, suspects: &[Dest]) {
         let (now, mut failing) = (self.own.now(), VecMap::new());
-        let before = lock(&self.blocked_links.own).clone();
-        for dest in suspects {
+        let errors = Vec::from_iter(suspects.iter().map(|dest| self.dial_error(dest)));
+        let mut own = lock(&self.blocked_links.own);
+        for (dest, error) in suspects.iter().zip(errors) {
             let Some(to) = &dest.node_id else { continue };
-            let known = before.get(to).copied().filter(|link| link.incarnation == dest.incarnation);
-            let Some(why) = self.dial_error(dest) else {
+            let known = own.remove(to).filter(|link| link.incarnation == dest.incarnation);
+            let Some(why) = error else {
                 if known.is_some_and(|link| link.is_reported) {
-                    tracing::info!(node = %self.own.node, %to, "a blocked link is working again");
+                    crate::info!(node = %self.own.node, %to, "a blocked link is working again");
                 }
                 continue;
             };
-            let new = FailingLink { incarnation: dest.incarnation, since: now, is_reported: false };
-            let mut link = known.unwrap_or(new);
+            let mut link = known.unwrap_or(FailingLink {
+                incarnation: dest.incarnation,
+                since: now,
+                is_reported: false,
+                detour: None,
+                needed_for: 0,
+            });
+            link.needed_for = link.needed_for.saturating_sub(1);
             let failing_for = now.since(link.since);
             if !link.is_reported && failing_for >= self.own.timing.lease * REPORTED_AFTER_LEASES {
                 link.is_reported = true;
                 let (node, seconds, relayed) = (&self.own.node, failing_for.as_secs(), self.relays.has(to));
-                tracing::warn!(%node, %to, seconds, relayed, %why, "cannot connect to a peer that is up");
+                crate::warn!(%node, %to, seconds, relayed, %why, "cannot connect to a peer that is up");
             }
             failing.insert(to.clone(), link);
         }
-        *lock(&self.blocked_links.own) = failing;
+        self.blocked_links.is_any_failing.store(!failing.is_empty(), Ordering::Relaxed);
+        *own = failing;
     }
 
     /// Where to send reliable messages for the peer at `dest`, and in which frame: through a third peer if the link is
     /// blocked. Their receiver detects duplicates and gaps, so any route is safe.
     pub(crate) fn route_parcels(&self, dest: &Dest, batch: ReliableBatch) -> (Option<Dest>, Rare) {
         let blocked = dest.node_id.as_ref().filter(|to| lock(&self.blocked_links.own).contains_key(*to));
-        match blocked.and_then(|to| Some((to, self.pick_relay(to)?))) {
+        let relay = |to: &NodeId| {
+            // A peer of an earlier release offers no detour, but relays these.
+            let links = &self.blocked_links;
+            let detour = if self.relays.has(to) { links.detour(dest) } else { links.detour_for_call(dest) };
+            detour.map(|detour| detour.relay).or_else(|| self.pick_relay(to))
+        };
+        match blocked.and_then(|to| Some((to, relay(to)?))) {
             Some((to, relay)) => (Some(relay), Rare::RelayedParcels { to: to.clone(), batch }),
             None => (None, Rare::Parcels(batch)),
         }

@@ -7,12 +7,15 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
+use crate::clock::moment;
 use crate::error::{CallError, unavailable};
 use crate::id::{NodeId, RaftId};
 use crate::limits::MAX_DEADLINE;
 use crate::peer::own_process::OwnProcess;
 use crate::peer::rpc::address_hints::AddressHints;
 use crate::peer::rpc::blocked_links::BlockedLinks;
+use crate::peer::rpc::call_order::UnsettledCalls;
+use crate::peer::rpc::forward::{Detour, is_forwardable};
 use crate::peer::rpc::relay::Relays;
 use crate::protocol::state::{Standing, State};
 use crate::raft::{FrameSink, FrameSource, LinkError, RaftLink};
@@ -33,14 +36,15 @@ pub(crate) struct RpcClient {
     /// Peers that are reached around a cut link.
     pub(crate) relays: Relays,
     pub(crate) blocked_links: BlockedLinks,
+    pub(super) unsettled: UnsettledCalls,
     /// Told of each refusal: one may mean that this process is retired.
     on_refusal: Box<dyn Fn(&Refusal) + Send + Sync>,
 }
 
 impl RpcClient {
     pub(crate) fn new(own: Arc<OwnProcess>, on_refusal: Box<dyn Fn(&Refusal) + Send + Sync>) -> Self {
-        let (transport, address_hints, relays, blocked_links) = <_>::default();
-        Self { own, transport, address_hints, relays, blocked_links, on_refusal }
+        let (transport, address_hints, relays, blocked_links, unsettled) = <_>::default();
+        Self { own, transport, address_hints, relays, blocked_links, unsettled, on_refusal }
     }
 
     pub(crate) fn transport(&self) -> Option<&Transport> {
@@ -127,12 +131,15 @@ impl RpcClient {
         lane: Lane,
         deadline: Duration,
     ) -> Result<Answer, RequestError> {
-        let reply = match request {
-            // A creation is a user's call, which must end by its deadline.
-            Request::Create(_) | Request::CreateMany(_) => {
-                self.send_within(to, lane, encode(request), deadline).await?
-            }
-            _ => self.send(to, lane, encode(request), deadline).await?,
+        let reply = if is_forwardable(request) {
+            // These serve a user's call, so the deadline includes the transfer.
+            let way = self.started()?.way(to.clone());
+            let (detour, request) = (self.blocked_links.detour_for_call(to), (lane, encode(request), None));
+            let reply = self.queue_on(&way, detour.as_ref(), request, moment(deadline))?.in_time().await;
+            self.handle_refusal(&reply);
+            reply?
+        } else {
+            self.send(to, lane, encode(request), deadline).await?
         };
         decode(&reply).map_err(|e| RequestError::Unknown(e.to_string()))
     }
@@ -242,9 +249,16 @@ impl RpcClient {
         body: Vec<u8>,
         deadline: Duration,
     ) -> Result<Bytes, RequestError> {
-        let send = |dest| {
+        let send = |dest: Dest| {
             let body = body.clone();
-            async move { self.send(&dest, lane, body, deadline).await }
+            async move {
+                match self.blocked_links.detour(&dest) {
+                    Some(detour) => {
+                        detour.queue(self.started()?, (lane, body, None), moment(deadline)).in_time().await
+                    }
+                    None => self.send(&dest, lane, body, deadline).await,
+                }
+            }
         };
         self.wherever(disk, send).await
     }
@@ -268,10 +282,15 @@ impl RpcClient {
     pub(crate) fn queue_on(
         &self,
         way: &Way,
+        detour: Option<&Detour>,
         request: (Lane, Vec<u8>, Option<RequestGuard>),
         until: Instant,
     ) -> Result<Waiting, RequestError> {
-        Ok(self.started()?.queue_call(way, request, until))
+        let transport = self.started()?;
+        Ok(match detour {
+            Some(detour) => detour.queue(transport, request, until),
+            None => transport.queue_call(way, request, until),
+        })
     }
 
     fn started(&self) -> Result<&Transport, RequestError> {
@@ -293,7 +312,14 @@ impl RpcClient {
         lane: Lane,
         deadline: Duration,
     ) -> Result<FramedStream, RequestError> {
-        self.started()?.open_stream_beside(lane, to, encode(header), deadline).await
+        let transport = self.started()?;
+        // Raft relays its log entries one request at a time instead.
+        match self.blocked_links.detour(to).filter(|_| lane == Lane::Heavy) {
+            Some(detour) => {
+                transport.open_stream(&detour.relay, detour.stream_header(header), deadline).await
+            }
+            None => transport.open_stream_beside(lane, to, encode(header), deadline).await,
+        }
     }
 
     /// Opens a stream of its own to the process that runs a given disk, wherever that may be.

@@ -2,6 +2,8 @@
 
 pub(crate) mod address_hints;
 pub(crate) mod blocked_links;
+pub(crate) mod call_order;
 pub(crate) mod client;
+mod forward;
 pub(crate) mod propose;
 pub(crate) mod relay;

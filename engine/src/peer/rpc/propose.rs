@@ -88,6 +88,8 @@ impl RpcClient {
             if self.propose(command.clone(), SAVE_DEADLINE).await.is_ok() {
                 return;
             }
+            // A refusal returns immediately.
+            tokio::time::sleep(self.own.timing.heartbeat).await;
         }
     }
 

@@ -30,7 +30,7 @@ impl Relays {
         if tried.contains_key(node) || tried.len() >= MAX_MEMBERS {
             return;
         }
-        tracing::info!(%node, %why, "relaying through other peers for now");
+        crate::info!(%node, %why, "relaying through other peers for now");
         tried.insert(node.clone(), now);
         self.found.notify_waiters();
     }

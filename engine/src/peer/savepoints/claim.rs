@@ -4,13 +4,14 @@ use std::io;
 
 use crate::archive::{
     Catalog, Generation, GenerationKind, GenerationRecords, SavepointHead, SavepointReader, is_damage,
-    is_permanent,
+    is_permanent, within,
 };
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis};
 use crate::id::ClusterId;
 use crate::lock::lock;
 use crate::peer::savepoints::PeerSavepoints;
+use crate::peer::savepoints::fencing::READING_POLLS;
 use crate::peer::shared::Shared;
 use crate::protocol::fence::{ClaimInput, ClaimStep, Claimant};
 use crate::protocol::state::State;
@@ -40,6 +41,14 @@ pub(super) struct LoadedSavepoint {
     pub(super) reader: SavepointReader,
 }
 
+/// Whether a generation may have begun since `records` were read.
+async fn may_be_outdated(savepoints: &PeerSavepoints, records: &GenerationRecords) -> bool {
+    match within(savepoints.poll_interval() * READING_POLLS, savepoints.generations.refresh()).await {
+        Ok(current) => current.count() > records.count(),
+        Err(e) => !is_permanent(&e),
+    }
+}
+
 impl Shared {
     /// Takes one step after a reading of the store. Returns when the next one is due, if that is urgent.
     pub(super) async fn pursue_claim(
@@ -61,6 +70,11 @@ impl Shared {
             return None;
         }
         let step = self.claim_step(savepoints, claimant, &records).await;
+        if step.as_ref().is_err_and(is_permanent) && may_be_outdated(savepoints, &records).await {
+            // The error may not apply to a later generation, which deletes the savepoints of earlier ones.
+            claimant.step(self.own.now(), ClaimInput::Failed);
+            return None;
+        }
         lock(&savepoints.claim).problem = step.as_ref().err().map(|e| savepoints.describe(e));
         match step {
             Ok(due) => return due,
@@ -83,13 +97,7 @@ impl Shared {
             newest if newest == own => {
                 ClaimInput::Won { generation, longest_lease: records.longest_lease_before(generation) }
             }
-            Some(_) => {
-                let sign = savepoints.generations.sign_of_life(generation).await?;
-                if let Some(sign) = &sign {
-                    *lock(&self.joining.last_decider) = Some(sign.addr);
-                }
-                ClaimInput::Open { generation, sign_of_life: sign.map_or(0, |sign| sign.value) }
-            }
+            Some(_) => self.observe_leader(savepoints, claimant, generation).await?,
         };
         if std::mem::take(&mut lock(&savepoints.claim).has_leader_answered) {
             claimant.step(self.own.now(), ClaimInput::LeaderAnswered);
@@ -107,6 +115,32 @@ impl Shared {
             }
             ClaimStep::Found => self.load_savepoint(savepoints, records).await.map(|()| None),
         }
+    }
+
+    /// Reads a generation's sign of life. An unchanged one means nothing unless the leader could have rewritten it, so
+    /// this fails if the store does not accept writes within the leader's time limit.
+    async fn observe_leader(
+        &self,
+        savepoints: &PeerSavepoints,
+        claimant: &Claimant,
+        generation: u64,
+    ) -> io::Result<ClaimInput> {
+        let (began, limit) = (self.own.now(), savepoints.poll_interval() * READING_POLLS);
+        let sign = within(limit, savepoints.generations.sign_of_life(generation)).await?;
+        if let Some(sign) = &sign {
+            *lock(&self.joining.last_decider) = Some(sign.addr);
+        }
+        let sign_of_life = sign.map_or(0, |sign| sign.value);
+        if claimant.is_silence(generation, sign_of_life) {
+            // The error is never permanent, because joining a living cluster needs no writes.
+            let written = savepoints.archive.probe_write(self.nonce as u64, limit).await;
+            written.map_err(|e| io::Error::other(format!("cannot write to it: {e}")))?;
+            // Only a frozen process exceeds both time limits. It has not observed the leader in the meantime.
+            if self.own.now().since(began) > limit * 2 {
+                return Ok(ClaimInput::Failed);
+            }
+        }
+        Ok(ClaimInput::Open { generation, sign_of_life })
     }
 
     /// Keeps the machines of another job from taking over this location.
@@ -152,7 +186,7 @@ impl Shared {
         let has_won = savepoints.generations.append(records, &record).await?;
         if has_won {
             let (generation, wait) = (records.count() + 1, records.longest_lease_before(records.count() + 1));
-            tracing::info!(node = %self.own.node, generation, ?wait,
+            crate::info!(node = %self.own.node, generation, ?wait,
                 "claimed the next generation; waiting until the old cluster is guaranteed to have stopped");
         }
         Ok(has_won)
@@ -181,7 +215,7 @@ impl Shared {
         let Some((cluster_id, &Generation { base, .. })) = newest else { return Ok(()) };
         let (head, skipped) = Catalog::read(&savepoints.archive).await?.best(records).await?;
         for why in skipped {
-            tracing::warn!(node = %self.own.node, why, "recovering from an older savepoint");
+            crate::warn!(node = %self.own.node, why, "recovering from an older savepoint");
         }
         self.check_software(&head)?;
         let (state, reader) = match savepoints.archive.load(&head).await {

@@ -58,7 +58,7 @@ impl Shared {
         let Some(savepoints) = &self.savepoints else { return Ok(EntryStep::AskToJoin) };
         if disk.take_if(|_| self.is_superseded()).is_some() {
             // The disk is overwritten only once there is a new cluster. Until then, it is of use to a rescue.
-            tracing::info!(node = %self.own.node,
+            crate::info!(node = %self.own.node,
                 "the data directory belongs to an earlier generation, and is treated as empty");
             self.stop_consensus().await;
             (*lock(&self.own_disk), *greets_as) = Default::default();
@@ -125,11 +125,11 @@ impl Shared {
             is_old: true,
         };
         disk.renew(self.store.as_ref()).await?;
-        write_first_snapshot(self.store.clone(), &state, disk.raft_id).await?;
+        write_first_snapshot(self.store.clone(), &state, base, &[disk.raft_id].into()).await?;
         disk.is_old = false;
         disk.write(self.store.as_ref()).await?;
         self.note_own_disk(&disk);
-        tracing::warn!(node = %disk.node, savepoint = name, age = ?age_by_date(head.taken_at_ms),
+        crate::warn!(node = %disk.node, savepoint = name, age = ?age_by_date(head.taken_at_ms),
             "restored the cluster from a savepoint; all later work is rolled back");
         Ok(disk)
     }
@@ -157,11 +157,8 @@ impl Shared {
         let Some(savepoints) = self.savepoints.as_ref().filter(|_| self.own.consensus().is_none()) else {
             return;
         };
-        let (own, problem) = {
-            let claim = lock(&savepoints.claim);
-            (claim.cluster, claim.problem.clone())
-        };
-        let problem = lock(&savepoints.contact).problem.clone().or(problem);
+        let own = lock(&savepoints.claim).cluster;
+        let problem = savepoints.entry_problem();
         let (count, newest) = savepoints.generations.known(|all| (all.count(), all.newest_cluster()));
         let why = match (problem, savepoints.recover_after) {
             (Some(problem), _) => format!("it cannot use the {problem}"),

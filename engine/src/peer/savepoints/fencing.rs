@@ -13,10 +13,11 @@ use crate::peer::membership::joining::NameSource;
 use crate::peer::savepoints::{EMPTIED, PeerSavepoints};
 use crate::peer::shared::Shared;
 use crate::protocol::fence::{Claimant, Fence, FenceReading, fence_lease};
+use crate::protocol::savepoint::describe_recovery;
 use crate::protocol::state::State;
 
 /// A reading of the store may take this many poll intervals. A slower one would leave no time for another.
-const READING_POLLS: u32 = 5;
+pub(super) const READING_POLLS: u32 = 5;
 /// A store counts as reachable for this many poll intervals after a reading.
 const FRESH_POLLS: u32 = 3;
 
@@ -60,10 +61,12 @@ impl Shared {
         lock(&self.own_disk).claim().map(|claim| claim.cluster_id)
     }
 
-    /// Whether a later generation than this process's is known to exist.
+    /// Whether a later generation than this process's is known to exist. Any other cluster's generation supersedes a
+    /// charter on which this disk was never admitted.
     pub(crate) fn is_superseded(&self) -> bool {
         let (Some(savepoints), Some(own)) = (&self.savepoints, self.own_cluster()) else { return false };
-        savepoints.generations.known(|all| all.number_of(own).is_some_and(|own| own < all.count()))
+        let (number, count) = savepoints.generations.known(|all| (all.number_of(own), all.count()));
+        number.map_or_else(|| count > 0 && self.has_unclaimed_seat(), |number| number < count)
     }
 
     /// Until when the fence lets this peer run actors. It is `None` without automatic recovery.
@@ -81,12 +84,16 @@ impl Shared {
 
     /// Says that the fence keeps this member's actors from running, as a phrase that follows its name.
     pub(crate) fn fence_problem(&self) -> Option<String> {
+        self.pausing_problem().map(|why| format!("runs no actors until it can read the {why}"))
+    }
+
+    /// The problem of the location, if it has lasted for so long that the fence pauses this member's actors.
+    pub(super) fn pausing_problem(&self) -> Option<String> {
         let savepoints = self.savepoints.as_ref().filter(|_| self.own.admission().is_some())?;
         self.fence_end().filter(|end| *end <= self.own.now())?;
         let contact = lock(&savepoints.contact);
         let is_empty = contact.fence.is_some_and(|(of, _)| of.is_none()) && self.relies_on_record(savepoints);
-        let why = contact.problem.clone().or_else(|| is_empty.then(|| savepoints.describe(EMPTIED)))?;
-        Some(format!("runs no actors until it can read the {why}"))
+        contact.problem.clone().or_else(|| is_empty.then(|| savepoints.describe(EMPTIED)))
     }
 
     /// Whether this peer has recently read the store, and has automatic recovery.
@@ -173,10 +180,10 @@ impl Shared {
         let problem = read.as_ref().err().map(|e| savepoints.describe(e));
         match (&problem, &contact.problem) {
             (Some(why), None) => {
-                tracing::warn!(node = %self.own.node, why, "cannot read the savepoint location");
+                crate::warn!(node = %self.own.node, why, "cannot read the savepoint location");
             }
             (None, Some(_)) => {
-                tracing::info!(node = %self.own.node, "the savepoint location is reachable again")
+                crate::info!(node = %self.own.node, "the savepoint location is reachable again")
             }
             _ => {}
         }
@@ -190,7 +197,7 @@ impl Shared {
     fn check_generation(&self, savepoints: &PeerSavepoints, records: &GenerationRecords) {
         let Some(newest) = records.newest() else { return };
         match self.own_cluster().map(|own| records.number_of(own)) {
-            Some(None) => self.fail(savepoints.describe(
+            Some(None) if !self.has_unclaimed_seat() => self.fail(savepoints.describe(
                 "it belongs to another cluster, not to the one in this peer's data directory: give each cluster its \
                  own location, or start with an empty data directory",
             )),
@@ -201,9 +208,10 @@ impl Shared {
                 && newest.recover_after().map(millis) != savepoints.recover_after.map(millis) =>
             {
                 let mode = newest.recover_after().map_or("never".to_owned(), |after| format!("{after:?}"));
+let own = describe_recovery(&savepoints.settings);
                 self.fail(savepoints.describe(format!(
-                    "its cluster has `recover-after` = {mode}, and this peer has a different value: use the same \
-                     one, or change it with `standin savepoint restore`"
+                    "its cluster has `recover-after` = {mode}, and this peer has {own}: use the same \
+                     value, or change it with `standin savepoint restore`"
                 )));
             }
             _ => {}
@@ -215,7 +223,7 @@ impl Shared {
             return;
         }
         self.revoke_lease();
-        tracing::warn!(node = %self.own.node, generation,
+        crate::warn!(node = %self.own.node, generation,
             "the cluster is being restored from a savepoint; this process must start again");
         if let Some(restart) = savepoints.on_superseded.as_ref().filter(|_| !*self.is_leaving.borrow()) {
             restart();

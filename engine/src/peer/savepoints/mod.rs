@@ -5,11 +5,13 @@
 //! - `fencing`: follows the generations of the location, and stops this peer when its own has ended
 //! - `claim`: how a process without a current disk starts the next generation; `entry`: what that means for joining
 //! - `recovery_duties`: what the leader does before and after a recovery
+//! - `blocker`: reports a process that waits for the store
 //! - `arguments`: which runs of a job may claim its location
 
 #[cfg(feature = "job")]
 mod arguments;
 mod attempt;
+mod blocker;
 mod claim;
 mod entry;
 mod fencing;
@@ -20,6 +22,7 @@ mod upload;
 
 pub(crate) use entry::EntryStep;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -32,7 +35,7 @@ use crate::peer::savepoints::fencing::StoreContact;
 use crate::peer::savepoints::upload::PartUpload;
 use crate::peer::shared::Shared;
 use crate::protocol::fence::poll_interval;
-use crate::protocol::savepoint::TakenSavepoint;
+use crate::protocol::savepoint::{TakenSavepoint, describe_recovery};
 use crate::report::SavepointReport;
 use crate::watch;
 
@@ -40,6 +43,10 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(120);
 
 /// The problem of a location that has lost the records of a cluster with automatic recovery.
 const EMPTIED: &str = "it is empty: mount it again, put its files back, or run `standin rescue`";
+
+/// The start of a refusal. Leaders of earlier releases send the same words.
+const OTHER_SETTINGS: &str = "this cluster recovers from savepoints automatically: give this process the same \
+                              `savepoints` and `recover-after` with which the cluster took its savepoints";
 
 /// What a builder knows about savepoints.
 #[derive(Clone, Default)]
@@ -71,6 +78,8 @@ pub(crate) struct PeerSavepoints {
     upload: Mutex<Option<PartUpload>>,
     requested: Mutex<SavepointRequests>,
     is_requested: Notify,
+    /// Whether this generation was restored from the savepoint of a finished job, only to report its result.
+    is_finished: AtomicBool,
 }
 
 /// The value of a process's label. Peers of different releases must compute the same one.
@@ -104,6 +113,7 @@ impl PeerSavepoints {
             upload: Mutex::default(),
             requested: Mutex::default(),
             is_requested: Notify::new(),
+            is_finished: AtomicBool::new(false),
         }))
     }
 
@@ -117,9 +127,12 @@ impl PeerSavepoints {
 
     /// Names the location in an error of its store.
     fn describe(&self, error: impl std::fmt::Display) -> String {
-        format!("savepoint location {}: {error}", self.archive)
+        format!("{LOCATION_PROBLEM} {}: {error}", self.archive)
     }
 }
+
+/// Starts the description of each error of the location.
+pub(in crate::peer) const LOCATION_PROBLEM: &str = "savepoint location";
 
 fn age_by_date(taken_at_ms: u64) -> Duration {
     Duration::from_millis(wall_clock_ms().saturating_sub(taken_at_ms))
@@ -157,6 +170,29 @@ impl Shared {
         })
     }
 
+    /// This process's settings, for a message. The name of a location never contains credentials.
+    fn describe_savepoint_settings(&self) -> String {
+        self.savepoints.as_ref().map_or("no `savepoints`".to_owned(), |savepoints| {
+            format!("`savepoints` = {} and {}", savepoints.archive, describe_recovery(&savepoints.settings))
+        })
+    }
+
+    /// On the leader, the reason for refusing a process that would not obey this cluster's fence.
+    pub(in crate::peer) fn fence_refusal(&self) -> String {
+        format!(
+            "{OTHER_SETTINGS}. Only `standin savepoint restore` changes them. The cluster has {}",
+            self.describe_savepoint_settings()
+        )
+    }
+
+    /// Adds this process's settings to a [`Shared::fence_refusal`], because the leader only knows their digest.
+    pub(in crate::peer) fn complete_refusal(&self, why: String) -> String {
+        if !why.starts_with(OTHER_SETTINGS) {
+            return why;
+        }
+        format!("{why}; this process has {}", self.describe_savepoint_settings())
+    }
+
     /// The age by the log, which is approximate but needs no synchronised clocks, or else by the wall clock.
     fn age_of(&self, savepoint: &TakenSavepoint) -> Duration {
         self.downtime
@@ -177,5 +213,6 @@ impl Shared {
         self.own.spawn(self.clone().take_savepoints(savepoints.clone()));
         self.own.spawn(self.clone().expire_cuts(savepoints.clone()));
         self.own.spawn(self.clone().lead_recovery(savepoints.clone()));
+        self.own.spawn(self.clone().watch_store(savepoints.clone()));
     }
 }

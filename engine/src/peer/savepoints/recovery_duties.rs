@@ -2,13 +2,16 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::archive::{Catalog, Generation, GenerationKind, is_damage};
 use crate::clock::Mono;
 use crate::id::{NodeId, RaftId};
+use crate::peer::own_process::waits::TrackedWait;
 use crate::peer::rpc::client::in_turn;
 use crate::peer::savepoints::PeerSavepoints;
 use crate::peer::savepoints::attempt::own_records;
+use crate::peer::savepoints::blocker::store_wait;
 use crate::peer::shared::Shared;
 use crate::protocol::command::Command;
 use crate::protocol::fence::fence_lease;
@@ -31,6 +34,8 @@ struct RecoveryWatch {
     complete_at: Option<u64>,
     lost_since: Option<Mono>,
     fenced_since: Option<Mono>,
+    /// Set while the store keeps this generation from being closed.
+    store_wait: Option<TrackedWait>,
     /// The number of members that are up, and since when.
     living: (usize, Mono),
 }
@@ -39,11 +44,14 @@ impl Shared {
     pub(super) async fn lead_recovery(self: Arc<Self>, savepoints: Arc<PeerSavepoints>) {
         let mut watch = RecoveryWatch::default();
         while self.own.pause(self.own.timing.lease).await {
-            let Some((consensus, term)) = self.leading() else { continue };
+            let Some((consensus, term)) = self.leading() else {
+                watch.store_wait = None;
+                continue;
+            };
             if watch.term != term {
                 watch = RecoveryWatch { term, ..RecoveryWatch::default() };
             }
-            self.forget_leftovers(&consensus, &mut watch).await;
+            self.forget_leftovers(&savepoints, &consensus, &mut watch).await;
             let Some(recover_after) = savepoints.recover_after else { continue };
             let now = self.own.now();
             watch.fenced_since = self.fence_problem().map(|_| watch.fenced_since.unwrap_or(now));
@@ -60,13 +68,27 @@ impl Shared {
                 let is_due = self.is_recovery_due().await;
                 watch.complete_at = thinned.filter(|_| !is_due);
                 watch.lost_since = is_due.then(|| watch.lost_since.unwrap_or(now));
+                watch.store_wait.take_if(|_| !is_due);
             }
             if watch.lost_since.take_if(|since| now.since(*since) >= recover_after).is_some()
                 && let Err(e) = self.close_generation(&savepoints, &consensus, term).await
             {
-                tracing::error!(node = %self.own.node, why = savepoints.describe(e),
+                let why = savepoints.describe(&e);
+                // After damage, no recovery is awaited any more.
+                let cause = (!is_damage(&e))
+                    .then(|| store_wait(&why, "Lost actors are restored once this is fixed."));
+                watch.store_wait.get_or_insert_with(|| self.own.waits.track()).set(cause);
+                crate::error!(node = %self.own.node, why,
                     "actors are lost, and the cluster cannot be restored from a savepoint");
             }
+        }
+    }
+
+    pub(in crate::peer) fn note_finished_at(&self, index: u64) {
+        if let Some(savepoints) = &self.savepoints
+            && self.own.state(|s| index < s.extension.savepoints.restored_at) == Some(true)
+        {
+            savepoints.is_finished.store(true, Ordering::Relaxed);
         }
     }
 
@@ -100,19 +122,26 @@ impl Shared {
             base: records.next_base(head.index),
             kind: GenerationKind::Closed { savepoint: None },
         };
-        tracing::warn!(node = %self.own.node, savepoint = %head.name(),
+        crate::warn!(node = %self.own.node, savepoint = %head.name(),
             "all copies of some actors are lost; rolling the cluster back to a savepoint");
         savepoints.generations.append(&records, &record).await.map(drop)
     }
 
     /// Gives the actors of members that have not returned to the others, once the expected number of machines is up.
-    async fn forget_leftovers(&self, consensus: &Consensus, watch: &mut RecoveryWatch) {
+    /// A finished job expects no more machines.
+    async fn forget_leftovers(
+        &self,
+        savepoints: &PeerSavepoints,
+        consensus: &Consensus,
+        watch: &mut RecoveryWatch,
+    ) {
         let (nodes, living) = consensus.applied().read(|s| (s.leftovers(), s.living().count()));
         let now = self.own.now();
         if watch.living.0 != living {
             watch.living = (living, now);
         }
-        let is_complete = self.joining.options.peers.is_some_and(|peers| living >= peers);
+        let is_complete = savepoints.is_finished.load(Ordering::Relaxed)
+            || self.joining.options.peers.is_some_and(|peers| living >= peers);
         if is_complete
             && !nodes.is_empty()
             && now.since(watch.living.1) >= self.own.timing.lease * SETTLED_LEASES

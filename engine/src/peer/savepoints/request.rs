@@ -1,7 +1,9 @@
 //! Asks the leader for a savepoint, and waits until the log shows its outcome.
 
+use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::clock::moment;
 use crate::error::{CallError, Reason, unavailable};
@@ -9,15 +11,21 @@ use crate::id::ActorId;
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
 use crate::peer::Peer;
+use crate::peer::own_process::waits::WaitCause;
 use crate::peer::rpc::propose::undecided_read;
-use crate::peer::savepoints::PeerSavepoints;
+use crate::peer::savepoints::blocker::store_wait;
+use crate::peer::savepoints::{LOCATION_PROBLEM, PeerSavepoints};
 use crate::peer::shared::Shared;
-use crate::protocol::savepoint::NOT_DOWNLOADED;
+use crate::protocol::savepoint::{ACTOR_LOST, NOT_DOWNLOADED};
 use crate::protocol::state::State;
+use crate::report::BlockerKind;
 use crate::wire::{Answer, Request};
 
 /// How many failed attempts a departing peer waits for. The departure of another peer can make one fail.
 const ATTEMPTS_BEFORE_LEAVING: usize = 2;
+
+/// After a recovery, a checkpoint that is not downloaded for this long counts as a failure of the savepoints.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Why a request was not satisfied.
 enum NoSavepoint {
@@ -120,8 +128,10 @@ impl Shared {
         }
     }
 
-    /// With automatic recovery, waits until no recovery can undo an actor's committed state. Gives up when attempts
-    /// have failed for `recover-after`.
+    /// With automatic recovery, waits until no recovery can undo an actor's committed state.
+    ///
+    /// A failing store never ends this wait, because other machines may be starting the next generation from it. Fails
+    /// only if this peer has ended, the cluster takes no savepoints yet, or a permanently lost actor prevents them.
     pub(crate) async fn until_in_savepoint(&self, actor: &ActorId) -> Result<(), String> {
         let automatic =
             self.savepoints.as_ref().and_then(|savepoints| Some((savepoints, savepoints.recover_after?)));
@@ -133,20 +143,54 @@ impl Shared {
         let index =
             self.own.state(|s| s.actors.get(actor).map(|actor| actor.saved_at)).flatten().unwrap_or(0);
         let mut first_failure = None;
+        let mut download: Option<(String, Instant)> = None;
+        // The reason names the awaited actor, so it changes while the downloads make progress.
+        let mut is_downloading = |why: &String| {
+            download.take_if(|(before, _)| before != why);
+            let (_, since) = download.get_or_insert_with(|| (why.clone(), Instant::now()));
+            why.ends_with(NOT_DOWNLOADED) && since.elapsed() < DOWNLOAD_TIMEOUT
+        };
+        let wait = self.own.waits.track();
         loop {
-            match self.savepoint_from(savepoints, index, false).await {
-                Ok(_) => return Ok(()),
-                Err(NoSavepoint::Impossible(why)) => return Err(why),
-                Err(NoSavepoint::AttemptFailed(why)) if why.ends_with(NOT_DOWNLOADED) => {}
-                Err(NoSavepoint::AttemptFailed(why)) => {
-                    // A recovery that is on its way would undo it.
-                    let is_overdue =
-                        first_failure.get_or_insert_with(Instant::now).elapsed() >= recover_after;
-                    if is_overdue && self.gate.is_open() && !self.is_recovery_due().await {
-                        return Err(why);
-                    }
+            let mut attempt = pin!(self.savepoint_from(savepoints, index, false));
+            let why = loop {
+                // Without a lease, the last failure may be outdated, and another blocker has the cause.
+                if !self.gate.is_open() {
+                    wait.set(None);
+                }
+                match timeout(self.own.timing.lease, &mut attempt).await {
+                    Ok(Ok(_)) => return Ok(()),
+                    Ok(Err(NoSavepoint::Impossible(why))) => return Err(why),
+                    Ok(Err(NoSavepoint::AttemptFailed(why))) => break why,
+                    Err(_) => {}
+                }
+            };
+            if is_downloading(&why) {
+                wait.set(None);
+                continue;
+            }
+            wait.set(result_wait(&why));
+            let is_overdue = first_failure.get_or_insert_with(Instant::now).elapsed() >= recover_after;
+            if is_overdue && self.gate.is_open() && !self.is_recovery_due().await {
+                // The savepoint from which this generation was restored already has the result.
+                if savepoints.is_finished.load(Ordering::Relaxed) {
+                    return Ok(());
+                }
+                if why.ends_with(ACTOR_LOST) {
+                    return Err(why);
                 }
             }
         }
+    }
+}
+
+/// Describes the wait for a savepoint with the job's result, after an attempt has failed for this reason.
+fn result_wait(why: &str) -> WaitCause {
+    let problem = format!("job's result to be saved ({why})");
+    let consequence = "The job has finished, and returns its result once this is fixed.";
+    if why.contains(LOCATION_PROBLEM) {
+        store_wait(&problem, consequence)
+    } else {
+        WaitCause::new(BlockerKind::Call, format!("the {problem}"), consequence)
     }
 }

@@ -1,6 +1,7 @@
 //! When the leader takes savepoints, and what it does with their outcome.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::archive::Catalog;
@@ -43,7 +44,9 @@ impl Shared {
             let schedule = current.get_or_insert_with(|| self.first_schedule(&savepoints, term, newest));
             let began = self.own.now();
             let is_wanted = |index: Option<u64>| began >= schedule.requested_at && index > newest;
-            let is_for_departure = began < schedule.periodic_at && !is_wanted(requested.others);
+            let is_periodic =
+                began >= schedule.periodic_at && !savepoints.is_finished.load(Ordering::Relaxed);
+            let is_for_departure = !is_periodic && !is_wanted(requested.others);
             if is_for_departure && !is_wanted(requested.for_departures) {
                 continue;
             }
@@ -108,12 +111,12 @@ impl Shared {
             match &mut outcome {
                 Ok(taken) => {
                     let took = self.own.now().since(began);
-                    tracing::info!(%node, name = taken.name, bytes = taken.bytes, ?took, "took a savepoint");
+                    crate::info!(%node, name = taken.name, bytes = taken.bytes, ?took, "took a savepoint");
                 }
                 Err(why) => {
                     why.truncate(why.floor_char_boundary(MAX_OBSTACLE_BYTES));
                     if before.is_none_or(|(_, before)| before != *why) {
-                        tracing::warn!(%node, why = why.as_str(), "could not take a savepoint");
+                        crate::warn!(%node, why = why.as_str(), "could not take a savepoint");
                     }
                 }
             }
@@ -141,7 +144,7 @@ impl Shared {
         let problem =
             prune.await.err().map(|e| savepoints.describe(format!("cannot delete old savepoints: {e}")));
         if let Some(why) = &problem {
-            tracing::warn!(node = %self.own.node, why, "could not delete old savepoints");
+            crate::warn!(node = %self.own.node, why, "could not delete old savepoints");
         }
         lock(&savepoints.contact).prune_problem = problem;
     }

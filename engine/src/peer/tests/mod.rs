@@ -4,3 +4,6 @@ mod calls;
 mod harness;
 mod hosting;
 mod leader;
+#[cfg(feature = "testing")]
+mod panics;
+mod relative_paths;

@@ -9,6 +9,8 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
+use crate::task::PanicMonitor;
+
 /// How long a store may take to answer a small request, or to send the next bytes of a large answer.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -25,6 +27,7 @@ fn runtime() -> io::Result<&'static Runtime> {
     static RUNTIME: OnceLock<io::Result<Runtime>> = OnceLock::new();
     let runtime = RUNTIME.get_or_init(|| {
         let mut builder = Builder::new_multi_thread();
+        builder.on_thread_start(crate::log::mark_library_thread);
         builder.worker_threads(WORKER_THREADS).thread_name("standin-store").enable_all().build()
     });
     runtime.as_ref().map_err(|e| io::Error::other(format!("cannot start the threads for the store: {e}")))
@@ -36,7 +39,7 @@ pub(super) async fn in_background<T: Send + 'static>(
 ) -> io::Result<T> {
     // A set aborts its tasks when it is dropped.
     let mut task = JoinSet::new();
-    task.spawn_on(request, runtime()?.handle());
+    task.spawn_on(PanicMonitor::current().watch(request), runtime()?.handle());
     match task.join_next().await {
         Some(Ok(result)) => result,
         Some(Err(_)) | None => Err(io::Error::other("the object store client failed unexpectedly")),

@@ -12,6 +12,7 @@ use object_store::path::Path as ObjectPath;
 use object_store::{GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
 use super::background::{LIST_TIMEOUT, RESPONSE_TIMEOUT, in_background, transfer_timeout, within};
+use super::credentials::{RenewableClient, StoreClient};
 use super::explain::{StoreResponse, explain};
 use super::{checked_path, push_listed};
 use crate::archive::Bucket;
@@ -27,16 +28,14 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(45);
 /// The most memory that is reserved on the strength of a response's header.
 const MAX_RESERVED_BYTES: u64 = 32 << 20;
 
-type StoreClient = Arc<dyn ObjectStore>;
-
 pub(super) struct CloudBucket {
-    client: StoreClient,
+    client: Arc<RenewableClient>,
     folder: ObjectPath,
 }
 
 impl CloudBucket {
-    pub(super) fn new(client: StoreClient, folder: ObjectPath) -> Self {
-        Self { client, folder }
+    pub(super) fn new(client: RenewableClient, folder: ObjectPath) -> Self {
+        Self { client: Arc::new(client), folder }
     }
 
     /// Runs a request in the background, and repeats it after an error for which `may_repeat` is true.
@@ -56,13 +55,18 @@ impl CloudBucket {
         Box::pin(in_background(async move {
             let path = path?;
             for (retries, pause) in RETRY_PAUSES_MS.into_iter().enumerate() {
-                match attempt(client.clone(), path.clone()).await {
+                let used = client.current();
+                let result = attempt(used.clone(), path.clone()).await;
+                let is_renewed = result.is_err() && client.renew(&used).await;
+                match result {
+                    // A denied request has had no effect.
+                    Err(e) if is_renewed && e.kind() == ErrorKind::PermissionDenied => {}
                     Err(e) if may_repeat(&e) && (retries < QUICK_RETRIES || is_throttled(&e)) => {}
                     result => return result,
                 }
                 tokio::time::sleep(Duration::from_millis(pause)).await;
             }
-            attempt(client, path).await
+            attempt(client.current(), path).await
         }))
     }
 }

@@ -76,14 +76,14 @@ impl DirectoryBucket {
         let blocking = async move {
             let path = files.root.join(path?.as_ref());
             let permit = operations.acquire_owned().await.map_err(io::Error::other)?;
-            let task = tokio::task::spawn_blocking(move || {
+            let task = crate::task::run_blocking(move || {
                 let _permit = permit;
                 let result = operation(&files, &path);
                 // "No such object" only counts if the directory was still there afterwards.
                 files.check_presence()?;
                 result.map_err(|e| explain(&e))
             });
-            task.await.map_err(io::Error::other)?
+            task.await?
         };
         Box::pin(in_background(async move { within(limit, blocking).await? }))
     }

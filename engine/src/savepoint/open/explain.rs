@@ -59,7 +59,10 @@ impl StoreResponse {
             (_, "RequestTimeTooSkewed") => {
                 (ErrorKind::Other, "the store rejected the time of the request", "set this machine's clock")
             }
-            (401 | 403, _) | (_, "ExpiredToken" | "InvalidToken") => (
+            (_, "ExpiredToken") => {
+                (ErrorKind::PermissionDenied, "the store denied access", "renew the expired credentials")
+            }
+            (401 | 403, _) | (_, "InvalidToken") => (
                 ErrorKind::PermissionDenied,
                 "the store denied access",
                 "check that the credentials are valid, and may list, read, write and delete objects",
@@ -97,7 +100,7 @@ pub(super) fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error 
 
 /// Shortens a text from outside, and makes it one line.
 pub(super) fn printable(text: &str) -> String {
-    text.chars().take(MAX_QUOTED_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect()
+    text.chars().take(MAX_QUOTED_CHARS).map(|c| if crate::text::needs_escape(c) { ' ' } else { c }).collect()
 }
 
 pub(super) fn explain(error: &object_store::Error) -> io::Error {

@@ -41,36 +41,15 @@ struct StoreOption<K> {
     value: String,
 }
 
-impl Provider {
-    pub(super) fn store(self, bucket: &str, source: &OptionSource) -> Result<Arc<dyn ObjectStore>, String> {
-        let connector = StoreConnector::new(matches!(source, OptionSource::Environment))
-            .map_err(|e| format!("cannot configure TLS: {e}"))?;
-        // The client would also repeat a conditional write, and then mistake its own object for another writer's.
-        let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
-        macro_rules! build {
-            ($builder:expr, $key:ty, $set_bucket:ident) => {{
-                let options = self.options::<$key>(source)?;
-                let builder = options.iter().fold($builder, |b, o| b.with_config(o.key, &o.value));
-                let client = ClientOptions::new().with_allow_http(options.iter().any(StoreOption::is_http));
-                let builder = builder.with_client_options(client).with_http_connector(connector);
-                match builder.with_retry(retry).$set_bucket(bucket).build() {
-                    Ok(store) => Ok(Arc::new(store)),
-                    Err(e) => Err(redacted(&e, &options)),
-                }
-            }};
-        }
-        match self {
-            // Not every compatible server has bulk deletion.
-            Self::Amazon => build!(
-                AmazonS3Builder::new().with_config(AmazonS3ConfigKey::DisableBulkDelete, "true"),
-                AmazonS3ConfigKey,
-                with_bucket_name
-            ),
-            Self::Google => build!(GoogleCloudStorageBuilder::new(), GoogleConfigKey, with_bucket_name),
-            Self::Azure => build!(MicrosoftAzureBuilder::new(), AzureConfigKey, with_container_name),
-        }
-    }
+/// All that is needed to build a client.
+pub(super) struct StoreSettings {
+    provider: Provider,
+    bucket: String,
+    pairs: Vec<(String, String)>,
+    is_from_environment: bool,
+}
 
+impl Provider {
     fn reads_variable(self, name: &str) -> bool {
         match self {
             Self::Amazon => name.starts_with("AWS_"),
@@ -78,22 +57,80 @@ impl Provider {
             Self::Azure => name.starts_with("AZURE_") || name == "IDENTITY_ENDPOINT",
         }
     }
+}
 
-    fn options<K: FromStr + AsRef<str>>(self, source: &OptionSource) -> Result<Vec<StoreOption<K>>, String> {
+impl StoreSettings {
+    pub(super) fn new(provider: Provider, bucket: &str, source: &OptionSource) -> Self {
         let pairs = match source {
             OptionSource::Explicit(pairs) => pairs.clone(),
             OptionSource::Environment => std::env::vars_os()
                 .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
-                .filter(|(name, value)| self.reads_variable(name) && !value.is_empty())
+                .filter(|(name, value)| provider.reads_variable(name) && !value.is_empty())
                 .collect(),
         };
+        let is_from_environment = matches!(source, OptionSource::Environment);
+        Self { provider, bucket: bucket.to_owned(), pairs, is_from_environment }
+    }
+
+    pub(super) fn remove(&mut self, name: &str) -> Option<String> {
+        self.pairs
+            .extract_if(.., |(other, _)| other.eq_ignore_ascii_case(name))
+            .last()
+            .map(|(_, value)| value)
+    }
+
+    /// The value of the first of these keys that is set, under any of its names.
+    pub(super) fn find<K: FromStr + PartialEq>(&mut self, keys: &[K]) -> Option<&mut String> {
+        let position = |key: &K| {
+            self.pairs
+                .iter()
+                .rposition(|(name, _)| name.to_ascii_lowercase().parse().is_ok_and(|it: K| it == *key))
+        };
+        let at = keys.iter().find_map(position)?;
+        self.pairs.get_mut(at).map(|(_, value)| value)
+    }
+
+    /// `credentials` are additional options.
+    pub(super) fn client(&self, credentials: &[(String, String)]) -> Result<Arc<dyn ObjectStore>, String> {
+        let connector = StoreConnector::new(self.is_from_environment)
+            .map_err(|e| format!("cannot configure TLS: {e}"))?;
+        // The client would also repeat a conditional write, and then mistake its own object for another writer's.
+        let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
+        macro_rules! build {
+            ($builder:expr, $key:ty, $set_bucket:ident) => {{
+                let options = self.options::<$key>(credentials)?;
+                let builder = options.iter().fold($builder, |b, o| b.with_config(o.key, &o.value));
+                let client = ClientOptions::new().with_allow_http(options.iter().any(StoreOption::is_http));
+                let builder = builder.with_client_options(client).with_http_connector(connector);
+                match builder.with_retry(retry).$set_bucket(&self.bucket).build() {
+                    Ok(store) => Ok(Arc::new(store)),
+                    Err(e) => Err(redacted(&e, &options)),
+                }
+            }};
+        }
+        match self.provider {
+            // Not every compatible server has bulk deletion.
+            Provider::Amazon => build!(
+                AmazonS3Builder::new().with_config(AmazonS3ConfigKey::DisableBulkDelete, "true"),
+                AmazonS3ConfigKey,
+                with_bucket_name
+            ),
+            Provider::Google => build!(GoogleCloudStorageBuilder::new(), GoogleConfigKey, with_bucket_name),
+            Provider::Azure => build!(MicrosoftAzureBuilder::new(), AzureConfigKey, with_container_name),
+        }
+    }
+
+    fn options<K: FromStr + AsRef<str>>(
+        &self,
+        more: &[(String, String)],
+    ) -> Result<Vec<StoreOption<K>>, String> {
         let mut options = vec![];
-        for (name, value) in pairs {
+        for (name, value) in self.pairs.iter().chain(more).cloned() {
             // The HTTP client has fixed settings.
             let key = name.to_ascii_lowercase().parse::<K>().ok();
             match key.filter(|key| key.as_ref().parse::<ClientConfigKey>().is_err()) {
                 Some(key) => options.push(StoreOption { name, key, value }.validated()?),
-                None if matches!(source, OptionSource::Environment) => {}
+                None if self.is_from_environment => {}
                 None if name.to_ascii_lowercase().ends_with("allow_http") => {}
                 None => return Err(format!("{name:?} is not an option of this kind of store")),
             }

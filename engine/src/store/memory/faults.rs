@@ -1,5 +1,7 @@
 //! What may be wrong with a disk.
 
+use std::time::Duration;
+
 use crate::lock::lock;
 use crate::store::Slot;
 use crate::store::memory::crash_points::CrashPoints;
@@ -20,6 +22,22 @@ impl MemoryStore {
     /// Simulates a nearly full disk. The store rejects checkpoint copies and chunks, but otherwise works normally.
     pub fn set_short_of_room(&self, is_short: bool) {
         lock(&self.state).is_short_of_room = is_short;
+    }
+
+    /// Limits the total size of checkpoint copies and chunks, in bytes. As on a real disk, the store rejects those that
+    /// do not fit, and the log is unaffected. The limit survives a crash.
+    pub fn set_capacity(&self, bytes: Option<u64>) {
+        lock(&self.state).capacity = bytes;
+    }
+
+    /// Returns the total size of the stored checkpoint copies and chunks, in bytes.
+    pub fn stored_bytes(&self) -> u64 {
+        lock(&self.state).visible.stored_bytes()
+    }
+
+    /// Makes each sync take `delay`, also after a crash. `None` restores the delay with which the store was created.
+    pub fn set_sync_delay(&self, delay: Option<Duration>) {
+        lock(&self.state).slow_sync = delay;
     }
 
     /// Simulates a hung disk. No sync completes while `stalled` is set.
@@ -57,6 +75,10 @@ impl MemoryStore {
         };
         state.durable.rotten.insert(part);
         state.visible.rotten.insert(part)
+    }
+
+    pub(super) fn current_sync_delay(&self) -> Duration {
+        lock(&self.state).slow_sync.unwrap_or(self.sync_delay)
     }
 
     pub(super) fn is_stalled(&self) -> bool {

@@ -55,6 +55,12 @@ impl Image {
         if self.rotten.contains(&part) { Err(corrupt(format!("{part:?} is corrupt"))) } else { Ok(()) }
     }
 
+    /// The size of all copies and chunks.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        let chunks = self.chunks.values().flat_map(HashMap::values).map(ImageChunk::len);
+        self.copies.values().map(|copy| copy.len()).chain(chunks).sum::<usize>() as u64
+    }
+
     pub(super) fn apply(&mut self, write: Write) {
         match write {
             Write::Slot(slot, value) => {

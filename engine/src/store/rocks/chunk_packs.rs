@@ -117,7 +117,7 @@ impl ChunkPacks {
         for number in numbers {
             // What is left is removed when the store is opened again.
             if let Err(e) = fs::remove_file(self.file(*number)) {
-                tracing::warn!(error = %e, "cannot reclaim the disk space of removed chunks");
+                crate::warn!(error = %e, "cannot reclaim the disk space of removed chunks");
             }
         }
     }

@@ -209,7 +209,7 @@ impl RocksStore {
         self.disk.sweep_chunks();
         // Nothing is lost where that does not work but room.
         if let Err(e) = self.merge_packs() {
-            tracing::warn!(error = %e, "cannot reclaim the disk space of removed chunks");
+            crate::warn!(error = %e, "cannot reclaim the disk space of removed chunks");
         }
         Ok(())
     }
@@ -339,7 +339,7 @@ impl Disk {
         let unnamed: Vec<_> = files.into_keys().filter(|number| !needed.has(*number)).collect();
         packs.remove(&unnamed);
         if !lost.is_empty() {
-            tracing::error!(count = lost.len(), "chunk files are missing from this disk");
+            crate::error!(count = lost.len(), "chunk files are missing from this disk");
             // Nobody is to rely on them.
             self.write(StoreBatch::of(|batch| {
                 lost.into_iter().for_each(|name| batch.delete(Column::Chunks, name));

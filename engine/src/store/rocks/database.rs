@@ -103,7 +103,7 @@ impl Database {
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         let (begun, mut failed) = (BootClock.now(), opening);
         if self.openings() == opening {
-            tracing::warn!(error = %first, "the store is waiting for disk space or a file descriptor");
+            crate::warn!(error = %first, "the store is waiting for disk space or a file descriptor");
         }
         while BootClock.now().since(begun) < SHORTAGE_PATIENCE {
             if self.openings() == failed {
@@ -127,7 +127,7 @@ impl Database {
                 Err(e) if is_shortage(&e) => failed = self.openings(),
                 Err(e) => return Err(e),
                 Ok(number) => {
-                    tracing::info!("the store has resumed writing");
+                    crate::info!("the store has resumed writing");
                     return Ok(number);
                 }
             }

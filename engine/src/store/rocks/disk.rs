@@ -150,7 +150,7 @@ impl Disk {
     pub(super) fn sweep_chunks(&self) {
         // Nothing is lost where that does not work but room.
         if let Err(e) = self.try_sweep_chunks() {
-            tracing::warn!(error = %e, "cannot reclaim the disk space of removed chunks");
+            crate::warn!(error = %e, "cannot reclaim the disk space of removed chunks");
         }
     }
 
@@ -167,7 +167,7 @@ impl Disk {
         let is_on = *sweeps == Some(opening);
         let wanted = garbage * 8 > all * if is_on { to } else { from };
         if wanted != is_on {
-            tracing::debug!(all, garbage, wanted, "the amount of unused chunks has crossed the threshold");
+            crate::debug!(all, garbage, wanted, "the amount of unused chunks has crossed the threshold");
             db.set_options_cf(column, &[options::sweeping(wanted)]).map_err(io_error)?;
             *sweeps = wanted.then_some(opening);
         }

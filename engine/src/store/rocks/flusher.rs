@@ -2,7 +2,7 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use crate::limits::{MAX_UNSYNCED_WRITES, SETTLE_AFTER_QUIET, SYNCS_PER_SETTLE};
@@ -10,6 +10,7 @@ use crate::lock::lock;
 use crate::store::error::{FirstFailure, backlog_full};
 use crate::store::rocks::stall_detector::StallDetector;
 use crate::store::{Condition, Durable};
+use crate::task::describe_library_panic;
 
 /// What the flusher asks of the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +31,8 @@ struct FlusherState {
     queue: Mutex<FlushQueue>,
     wake: Condvar,
     pulse: StallDetector,
+    /// The first panic of the thread or of a callback. The peer fails when it sees this in the store's condition.
+    panic: OnceLock<String>,
 }
 
 #[derive(Default)]
@@ -53,7 +56,10 @@ impl Flusher {
     ) -> io::Result<Self> {
         let shared = Arc::new(FlusherState::default());
         let theirs = shared.clone();
-        let thread = thread::Builder::new().name(name.into()).spawn(move || theirs.run(disk))?;
+        let thread = thread::Builder::new().name(name.into()).spawn(move || {
+            crate::log::mark_library_thread();
+            theirs.catch_panic(|| theirs.run(disk));
+        })?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
@@ -64,6 +70,7 @@ impl Flusher {
 
     pub(super) fn condition(&self) -> Condition {
         let failure = lock(&self.shared.queue).failure.as_ref().map(FirstFailure::to_string);
+        let failure = failure.or_else(|| self.shared.panic.get().cloned());
         Condition { failure, ..self.shared.pulse.condition() }
     }
 
@@ -89,7 +96,7 @@ impl Flusher {
         if written.is_err() && queue.waiting.len() >= MAX_UNSYNCED_WRITES {
             // Refused for want of room, so it cannot wait its turn; and the callback may write.
             drop((queue, order));
-            return call(done, written.map(drop));
+            return self.shared.catch_panic(|| done(written.map(drop)));
         }
         queue.waiting.push(WaitingWrite { written, done });
         drop((queue, order));
@@ -105,9 +112,8 @@ impl Drop for Flusher {
         // The last owner of the store may be a callback: the thread cannot wait for itself.
         if let Some(thread) = self.thread.take()
             && thread.thread().id() != thread::current().id()
-            && thread.join().is_err()
         {
-            tracing::error!("the store's flusher thread panicked");
+            drop(thread.join());
         }
     }
 }
@@ -115,6 +121,12 @@ impl Drop for Flusher {
 impl FlusherState {
     fn fail(&self, first: &io::Error) {
         lock(&self.queue).failure.get_or_insert_with(|| FirstFailure::new(first));
+    }
+
+    fn catch_panic(&self, work: impl FnOnce()) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
+            self.panic.get_or_init(|| describe_library_panic(&*panic));
+        }
     }
 
     fn run(&self, mut disk: impl FnMut(FlushStep) -> io::Result<()>) {
@@ -125,7 +137,8 @@ impl FlusherState {
             unsettled += u32::from(last.is_some());
             let quiet = batch.is_empty();
             for WaitingWrite { written, done } in batch {
-                call(done, written.and(synced.as_ref().copied().map_err(FirstFailure::error)));
+                // A callback that panics must not keep the later ones from being called.
+                self.catch_panic(|| done(written.and(synced.as_ref().copied().map_err(FirstFailure::error))));
             }
             if unsettled > 0 && (quiet || unsettled >= SYNCS_PER_SETTLE) {
                 unsettled = 0;
@@ -166,16 +179,9 @@ impl FlusherState {
         drop(work);
         self.pulse.paid(owed);
         done.map_err(|e| {
-            tracing::error!(error = %e, "the store could not sync and rejects further writes");
+            crate::error!(error = %e, "the store could not sync and rejects further writes");
             lock(&self.queue).failure.get_or_insert_with(|| FirstFailure::new(&e)).clone()
         })
-    }
-}
-
-/// A callback that panics must not take the thread, and with it every later one, along.
-fn call(done: Durable, outcome: io::Result<()>) {
-    if catch_unwind(AssertUnwindSafe(|| done(outcome))).is_err() {
-        tracing::error!("a callback of the store panicked");
     }
 }
 
@@ -274,6 +280,16 @@ mod tests {
         let rest: Vec<_> = answers.try_iter().collect();
         assert_eq!(rest.len(), MAX_UNSYNCED_WRITES);
         assert!(rest.iter().all(|(_, ok)| *ok));
+    }
+
+    #[test]
+    fn a_callback_that_panics_is_reported_as_a_failure() {
+        let flusher = Flusher::start("test", |_| Ok(())).unwrap();
+        let (told, answers) = mpsc::channel();
+        flusher.queue(lock(&Mutex::new(())), Ok(1), Box::new(|_| panic!("on purpose")));
+        write(&flusher, 2, &told);
+        next(&answers);
+        assert!(flusher.condition().failure.unwrap().contains("panicked: on purpose"));
     }
 
     #[test]

@@ -7,19 +7,16 @@ use rustix::fs::fstatvfs;
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::limits::{KEPT_ROOM_BYTES, KEPT_ROOM_SHARE};
 
 pub(super) struct FreeSpace {
     folder: File,
-    /// Whether the last write was refused.
-    is_short: AtomicBool,
 }
 
 impl FreeSpace {
     pub(super) fn of(folder: &Path) -> io::Result<Self> {
-        Ok(Self { folder: File::open(folder)?, is_short: AtomicBool::new(false) })
+        Ok(Self { folder: File::open(folder)? })
     }
 
     /// How many bytes are free, and how many of them are kept.
@@ -29,19 +26,15 @@ impl FreeSpace {
         Ok((of(disk.f_bavail), KEPT_ROOM_BYTES.min(of(disk.f_blocks) / KEPT_ROOM_SHARE)))
     }
 
-    /// Whether there is room for nothing more.
-    pub(super) fn is_short(&self) -> bool {
-        self.look().is_ok_and(|(free, kept)| free <= kept)
+    /// The bytes that copies may still use.
+    pub(super) fn available(&self) -> Option<u64> {
+        self.look().ok().map(|(free, kept)| free.saturating_sub(kept))
     }
 
     /// Refuses so many bytes if too little is left with them.
     pub(super) fn admit(&self, bytes: usize) -> io::Result<()> {
         let (free, kept) = self.look()?;
-        let is_short = free < kept.saturating_add(bytes as u64);
-        if self.is_short.swap(is_short, Ordering::Relaxed) != is_short && is_short {
-            tracing::error!(free, kept, "the disk is nearly full: it accepts no more copies");
-        }
-        if is_short {
+        if free < kept.saturating_add(bytes as u64) {
             let why = format!(
                 "the disk is nearly full: {free} bytes are free, of which {kept} are reserved for the log"
             );

@@ -114,6 +114,8 @@ impl RocksStore {
     /// `db`, `packs` or `snapshots`. The store reserves these names.
     pub fn open(dir: &Path) -> Result<RocksStore, StoreError> {
         warn_of_few_files();
+        // Files are opened by name later, when the program may have changed its working directory.
+        let dir = &std::path::absolute(dir).map_err(|source| StoreError::Io { dir: dir.into(), source })?;
         format::check(dir).map_err(|source| StoreError::Io { dir: dir.into(), source })?;
         let disk = Arc::new(Disk::open(dir)?);
         let found = |source: io::Error| match source.kind() {
@@ -157,7 +159,7 @@ impl RocksStore {
     }
 
     fn stop(&self, e: &io::Error) {
-        tracing::error!(error = %e, "the store could not write and rejects further writes");
+        crate::error!(error = %e, "the store could not write and rejects further writes");
         self.flusher.fail(e);
     }
 
@@ -232,11 +234,7 @@ impl RocksStore {
 fn warn_of_few_files() {
     let allowed = getrlimit(Resource::Nofile).current;
     if let Some(allowed) = allowed.filter(|allowed| *allowed < OPEN_FILES) {
-        tracing::warn!(
-            allowed,
-            wanted = OPEN_FILES,
-            "the limit on open files is too low: the store may fail"
-        );
+        crate::warn!(allowed, wanted = OPEN_FILES, "the limit on open files is too low: the store may fail");
     }
 }
 
@@ -386,7 +384,8 @@ impl Store for RocksStore {
     }
 
     fn condition(&self) -> Condition {
-        Condition { is_full: self.room.is_short(), ..self.flusher.condition() }
+        let available = self.room.available();
+        Condition { is_full: available == Some(0), available, ..self.flusher.condition() }
     }
 
     fn drop_caches(&self) {

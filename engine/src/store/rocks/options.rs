@@ -76,8 +76,8 @@ pub(super) fn database() -> Options {
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Warn, |level, text| match level {
-        LogLevel::Error | LogLevel::Fatal => tracing::error!(target: "standin::rocksdb", "{text}"),
-        _ => tracing::debug!(target: "standin::rocksdb", "{text}"),
+        LogLevel::Error | LogLevel::Fatal => crate::error!(target: "standin::rocksdb", "{text}"),
+        _ => crate::debug!(target: "standin::rocksdb", "{text}"),
     }));
     options.set_log_level(LogLevel::Warn);
     options

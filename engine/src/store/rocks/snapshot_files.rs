@@ -108,7 +108,7 @@ impl SnapshotFiles {
     pub(super) fn remove(&self, number: u64) {
         // What is left is removed when the store is opened again.
         if let Err(e) = fs::remove_file(self.file(number)) {
-            tracing::warn!(error = %e, "cannot reclaim the disk space of an old snapshot");
+            crate::warn!(error = %e, "cannot reclaim the disk space of an old snapshot");
         }
     }
 }

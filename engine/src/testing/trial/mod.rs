@@ -167,7 +167,7 @@ impl Trial {
             let seed = self.seed.wrapping_add(run);
             let outcome = match one(seed, &calm, Duration::MAX) {
                 Err(RunFailure { why, gave_up_after: Some(length) }) if length > self.tolerated => {
-                    tracing::info!(seed, ?length, %why, "the program gave up; repeating the run with shorter faults");
+                    crate::info!(seed, ?length, %why, "the program gave up; repeating the run with shorter faults");
                     one(seed, &calm, self.tolerated)
                 }
                 outcome => outcome,

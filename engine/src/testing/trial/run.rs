@@ -242,7 +242,7 @@ impl<R: PartialEq + Debug + Send + 'static> Run<R> {
         if fault == Fault::Loss && !self.results.is_empty() {
             return false;
         }
-        tracing::info!(node = %self.supervisor.cluster.node(at), ?fault, ?length, ?step,
+        crate::info!(node = %self.supervisor.cluster.node(at), ?fault, ?length, ?step,
             "the trial is injecting a machine failure");
         if fault != Fault::Wave && length + REJOIN >= JOB_LINGER {
             self.absent.extend(affected);

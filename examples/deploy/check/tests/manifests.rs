@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 fn read(path: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(path)).unwrap()
@@ -55,6 +56,7 @@ fn check_pods(
     let value = |name: &str| env.iter().find(|v| v.name == name).and_then(|v| v.value.clone()).unwrap();
     assert_eq!(value("STANDIN_CONTACTS"), name);
     assert_eq!(value("STANDIN_PEERS"), peers.to_string());
+    assert_eq!(value("STANDIN_GIVE_UP_AFTER"), if name == "job" { "30m" } else { "never" });
 
     let mounts = container.volume_mounts.as_ref().unwrap();
     assert_eq!([&mounts[0].name, &mounts[1].name], ["token", "data"]);
@@ -125,4 +127,24 @@ fn the_stateful_set_starts_all_pods_together_on_persistent_volumes() {
     assert_eq!(spec.pod_management_policy.as_deref(), Some("Parallel"));
     assert_eq!(spec.volume_claim_templates.unwrap()[0].metadata.name.as_deref(), Some("data"));
     check_pods(service, &budget, spec.template, spec.replicas.unwrap());
+}
+
+#[test]
+fn giving_up_can_fail_the_job_only_if_it_has_savepoints() {
+    let (_, _, job) = manifest::<Job>("job");
+    let mut words = job.spec.unwrap().template.spec.unwrap().containers.remove(0).command.unwrap();
+    let program = words.pop().unwrap();
+    assert!(read("examples/deploy/docker/Dockerfile").contains(&format!("ENTRYPOINT [{program:?}]")));
+    let marker = Path::new(env!("CARGO_TARGET_TMPDIR")).join("gave-up");
+    let status = |savepoints: &str, program: &str| {
+        drop(fs::remove_file(&marker));
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]).args(["sh", "-c", program]).arg(&marker);
+        command.env("STANDIN_SAVEPOINTS", savepoints).status().unwrap().code().unwrap()
+    };
+    let gives_up_once = r#"[ -e "$0" ] || { touch "$0"; exit 69; }"#;
+    assert_eq!([status("", gives_up_once), status("/savepoints", gives_up_once)], [0, 69]);
+    assert_eq!(status("", "exit 70"), 70);
+    // The program receives the container's SIGTERM, and has time to leave.
+    assert_eq!(status("", "trap 'sleep 1; exit 75' TERM; sleep 1; kill $PPID; sleep 1; sleep 30"), 75);
 }

@@ -121,3 +121,20 @@ fn soak_needs_sshd_a_roll_does_not_restart_a_host_that_the_majority_needs() {
     roll.exits(1, &["it was not restarted", "the cluster would have no majority while"]);
     assert!(is_alive(pid));
 }
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_replaced_host_does_not_get_the_program_from_before_a_roll() {
+    let (job, attached) = Versions::start();
+    job.roll("new").exits(0, &["every host has program 1"]);
+    let (pid, jobs) = (attached.pid("c", 2), job.lab.home(2).join(".standin"));
+    fs::rename(&jobs, job.lab.desk.path("lost disk")).unwrap();
+    Signal::KILL.send_to(pid);
+    attached.expect("[c] could not be started: the job now has another program", 1);
+    assert!(!jobs.exists());
+    drop(attached);
+    let attached = job.run("new", "", &[]);
+    attached.pid("c", 1);
+    assert_eq!(job.hosts_with("new", 1), 3);
+    job.finish(attached);
+}

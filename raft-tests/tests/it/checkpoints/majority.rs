@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use standin::actor::{ActorRef, Copies, FailoverPolicy, Kind};
 use standin::testing::{Cluster, World};
-use standin::{Builder, Placement};
+use standin::{Builder, Placement, Standing};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -98,6 +98,35 @@ fn idle_actors_get_more_copies_when_the_cluster_grows_and_keep_enough_when_it_sh
         cluster.everything_lives_again().await.unwrap();
         assert!(fewest_voting_holders(&cluster) >= 4);
         assert_eq!(cluster.peer(0).report().spare_machines, Some(3));
+    });
+}
+
+/// Until they are dismissed, voters that have left can restart the cluster without the member that stayed.
+#[test]
+fn a_checkpoint_reaches_a_majority_that_has_left_but_still_votes() {
+    on_simulated_ground(async {
+        for (size, copies) in [(3, Copies::Majority), (3, Copies::Count(2)), (5, Copies::Majority)] {
+            let mut cluster = start(size, move |peer| majority(peer).default_copies(copies)).await;
+            let host = cluster.leader().await.unwrap();
+            let name = counter(&cluster, host, "c", 1).await;
+            let others = Vec::from_iter((0..size).filter(|at| *at != host));
+            for at in &others {
+                let peer = cluster.peer(*at).clone();
+                tokio::spawn(async move { peer.leave(PATIENCE).await });
+            }
+            let has_left = |at: &usize| {
+                cluster.peer(host).status().members[&cluster.node(*at)].standing == Standing::Left
+            };
+            until("the others have left", || others.iter().all(has_left)).await;
+            assert_eq!(add(&cluster, host, &name, 1).await, 2);
+            assert_eq!(voters(&cluster, host).len(), size);
+            (0..size).for_each(|at| cluster.kill(at));
+            let restarted = &others[size / 2 - 1..];
+            for at in restarted {
+                cluster.restart_unjoined(*at).await.unwrap();
+            }
+            assert_eq!(sum(&cluster, restarted[0], &name).await, 2, "{size} peers, copies: {copies}");
+        }
     });
 }
 

@@ -6,6 +6,7 @@ pub mod chunks;
 mod copies;
 mod extensions;
 mod majority;
+mod majority_cost;
 mod random_shapes;
 mod restore_storm;
 mod scrubbing;

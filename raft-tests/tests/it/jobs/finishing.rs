@@ -84,3 +84,35 @@ fn a_job_with_wide_area_timing_has_time_to_close_its_cluster() {
         }
     });
 }
+
+#[test]
+fn a_replacement_that_joins_during_the_end_can_call_the_actors_of_those_that_have_left() {
+    on_simulated_ground(async {
+        let mut cluster = start(3, |peer| counters(job::kinds(peer))).await;
+        let total = counter(&cluster, 0, "total", 7).await;
+        let first = run(&cluster, 0, async |job| job.finish(7).await);
+        sleep(PAST_LEASES).await;
+        cluster.leave(0).await.unwrap();
+        drop(first);
+        cluster.leave(2).await.unwrap();
+        cluster.replace(2).await.unwrap();
+        cluster.leave(1).await.unwrap();
+        let late = run(&cluster, 2, async move |job| job.finish(job.peer().ask(&total, Add(1)).await?).await);
+        assert_eq!(outcome(late).await.unwrap(), 7);
+    });
+}
+
+#[test]
+fn the_last_process_finishes_although_a_member_died_before_the_others_left() {
+    on_simulated_ground(async {
+        let mut cluster = start(4, job::kinds).await;
+        let _dies = run(&cluster, 3, async |job| job.result::<u8>().await);
+        sleep(PAST_LEASES).await;
+        cluster.kill(3);
+        sleep(Duration::from_secs(20)).await;
+        cluster.leave(0).await.unwrap();
+        cluster.leave(1).await.unwrap();
+        let last = run(&cluster, 2, async |job| job.finish(7).await);
+        assert_eq!(outcome(last).await.unwrap(), 7);
+    });
+}

@@ -3,7 +3,7 @@
 use serde_bytes::ByteBuf;
 use standin::job::{Job, JobError, TaskError};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -96,6 +96,152 @@ fn a_process_that_returns_after_its_failure_was_retried_gets_an_error() {
     });
 }
 
+#[test]
+fn a_frozen_process_cannot_fail_the_job_after_its_failure_was_retried() {
+    on_simulated_ground(async {
+        let is_fixed = Arc::new(AtomicBool::new(false));
+        let mut crew = Crew::start(3, {
+            let is_fixed = is_fixed.clone();
+            move |job, _| {
+                let is_fixed = is_fixed.load(Ordering::Relaxed);
+                let task =
+                    move |(): &(), _: &_| if is_fixed { Ok(()) } else { Err(TaskError::permanent("no")) };
+                async move {
+                    let loaded = job.run("load", [()], task).await;
+                    sleep(Duration::from_secs(20)).await;
+                    match loaded {
+                        Ok(_) => job.run("use", [()], task).await,
+                        Err(error) => Err(job.fail(error).await),
+                    }
+                }
+            }
+        })
+        .await;
+        sleep(Duration::from_secs(2)).await;
+        is_fixed.store(true, Ordering::Relaxed);
+        crew.cluster.process(0).freeze();
+        (1..3).for_each(|at| crew.kill(at));
+        for at in 1..3 {
+            crew.restart(at).await.unwrap();
+        }
+        sleep(Duration::from_secs(42)).await;
+        crew.cluster.process(0).thaw();
+        let outcomes = crew.outcomes().await;
+        assert!(matches!(outcomes[..], [Err(JobError::Stage(_)), Ok(_), Ok(_)]), "{outcomes:?}");
+    });
+}
+
+/// Input 2 fails in run 0. Run 2 repeats it in a new stage. Returns the sum of the loaded inputs,
+/// and whether each stage of a second branch has seen the failure, which the library cannot observe.
+async fn load_beside_branch(job: Job, diary: TaskDiary, run: u32) -> Result<(usize, Vec<bool>), JobError> {
+    let task = move |n: &usize, _: &_| {
+        diary.note(*n, 0);
+        if run == 0 && *n == 2 { Err(TaskError::permanent("no such file")) } else { Ok(*n) }
+    };
+    let has_failed = AtomicBool::new(false);
+    let load = async {
+        let (mut results, mut outcomes) = (job.run("load", 0..4, task.clone()).results(), vec![]);
+        while let Some(outcome) = results.next().await {
+            has_failed.fetch_or(outcome.is_err(), Ordering::Relaxed);
+            outcomes.push(outcome);
+        }
+        outcomes
+    };
+    let branch = async {
+        let mut seen = vec![];
+        for _ in 0..2 {
+            let has_failed = has_failed.load(Ordering::Relaxed);
+            let echo = move |(), _| async move {
+                sleep(Duration::from_secs(5)).await;
+                Ok(has_failed)
+            };
+            seen.extend(job.run_async("branch", [()], echo).await?);
+        }
+        Ok::<_, JobError>(seen)
+    };
+    let (outcomes, seen) = tokio::join!(biased; load, branch);
+    let mut sum = 0;
+    for outcome in outcomes {
+        sum += match outcome {
+            Err(JobError::Task { index, .. }) if run == 2 => {
+                job.run("load again", [index], task.clone()).await?[0]
+            }
+            other => other?.1,
+        };
+    }
+    Ok((sum, seen?))
+}
+
+#[test]
+fn a_failure_that_a_branch_has_made_final_says_so_and_its_remedy_repeats_only_that_task() {
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("warn");
+        let is_explained = || log.take().iter().any(|line| line.contains("a task's failure is final"));
+        let run = Arc::new(AtomicU32::new(0));
+        let mut crew = Crew::start(3, {
+            let run = run.clone();
+            move |job, diary| load_beside_branch(job, diary, run.load(Ordering::Relaxed))
+        })
+        .await;
+        let error = crew.error().await;
+        assert!(!is_explained());
+        run.store(1, Ordering::Relaxed);
+        crew.restart_all(3).await;
+        assert_eq!(crew.error().await, error);
+        assert!(is_explained());
+        run.store(2, Ordering::Relaxed);
+        crew.restart_all(3).await;
+        assert_eq!(crew.result().await, (6, vec![false, true]));
+        assert_eq!(Vec::from_iter(crew.diary()[4..].iter().map(|entry| entry.task)), [2]);
+    });
+}
+
+/// Input 2 fails before run 2, while a second branch continues. Each run adds a round of retries.
+async fn retry_beside_branch(job: Job, diary: TaskDiary, run: u32) -> Result<Vec<usize>, JobError> {
+    let load = job.run("load", 0..4_usize, move |n, task| {
+        diary.note(*n, 0);
+        match *n {
+            2 if run < 2 => return Err(TaskError::permanent("no such file")),
+            2 => task.spawn(4)?,
+            _ => {}
+        }
+        Ok(*n)
+    });
+    let branch = async {
+        for _ in 0..2 * (run + 1) {
+            let wait = |(), _| async {
+                sleep(Duration::from_secs(5)).await;
+                Ok(())
+            };
+            job.run_async("branch", [()], wait).await?;
+        }
+        Ok::<_, JobError>(())
+    };
+    let (loaded, branch) = tokio::join!(biased; load.retry_failed(run), branch);
+    branch.and(loaded)
+}
+
+#[test]
+fn retry_failed_repeats_only_the_tasks_whose_failures_are_final() {
+    on_simulated_ground(async {
+        let run = Arc::new(AtomicU32::new(0));
+        let mut crew = Crew::start(3, {
+            let run = run.clone();
+            move |job, diary| retry_beside_branch(job, diary, run.load(Ordering::Relaxed))
+        })
+        .await;
+        crew.error().await;
+        run.store(1, Ordering::Relaxed);
+        crew.restart_all(3).await;
+        assert!(crew.error().await.contains("retry 1 of load"));
+        let before = crew.diary().len();
+        run.store(2, Ordering::Relaxed);
+        crew.restart_all(3).await;
+        assert_eq!(crew.result().await, [0, 1, 2, 3, 4]);
+        assert_eq!(Vec::from_iter(crew.diary()[before..].iter().map(|entry| entry.task)), [2, 4]);
+    });
+}
+
 /// Task 2 fails in the first run. Returns the tasks that have failed.
 async fn pay(job: Job, diary: TaskDiary, is_first: bool, revises: bool) -> Result<Vec<usize>, JobError> {
     job.revise(u64::from(revises && !is_first))?;
@@ -143,7 +289,7 @@ fn a_finished_job_that_has_abandoned_a_stage_returns_its_result_again() {
         let mut crew = Crew::start(3, |job, diary| async move {
             let task = move |steps, task| diary.clone().count_to(steps, 0, task);
             let (mut results, mut sum) = (job.run_async("search", [1, 2, 9000], task).results(), 0);
-            while let Ok(Some(result)) = tokio::time::timeout(Duration::from_secs(20), results.next()).await {
+            while let Ok(Some(result)) = tokio::time::timeout(Duration::from_secs(40), results.next()).await {
                 sum += result?.1;
             }
             drop(results);
@@ -153,6 +299,9 @@ fn a_finished_job_that_has_abandoned_a_stage_returns_its_result_again() {
         assert_eq!(crew.result().await, 3);
         let (steps, (log, _guard)) = (crew.diary().len(), Log::begin_at("warn"));
         crew.restart_all(3).await;
+        let blockers = || crew.cluster.peer(0).report().blockers;
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        until("the wait is reported", || blockers().iter().any(|it| it.awaited.contains("drop stage"))).await;
         assert_eq!(crew.result().await, 3);
         assert_eq!(crew.diary().len(), steps);
         assert!(log.take().iter().any(|line| line.contains("waiting for the program to abandon it")));

@@ -195,7 +195,11 @@ fn a_failed_job_that_is_started_again_retries_only_what_failed() {
         crew.restart_all(3).await;
         assert_eq!(crew.result().await, Vec::from_iter(0..40));
         assert_eq!(Vec::from_iter(crew.diary()[before..].iter().map(|entry| entry.task)), [7]);
-        assert!(log.take().iter().any(|line| line.contains("reusing stored results")));
+        let lines = log.take();
+        assert!(lines.iter().any(|line| line.contains("reusing stored results")));
+        assert!(
+            lines.iter().any(|line| line.contains("reuses its finished tasks") && line.contains("tasks=39"))
+        );
     });
 }
 

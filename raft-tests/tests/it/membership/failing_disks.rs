@@ -67,6 +67,25 @@ fn a_leader_whose_disk_hangs_lets_another_lead_and_counts_as_dead() {
     on_simulated_ground(a_disk_hangs(5, true));
 }
 
+/// Its peer stays up, so every checkpoint needs a copy on it.
+#[test]
+fn checkpoints_commit_while_a_disk_is_slow_but_not_hung() {
+    for sync_ms in [1_000, 2_560, 4_500] {
+        on_simulated_ground(async {
+            let world = World::new(3);
+            let cluster = cluster_in(&world, 3).await;
+            let leader = cluster.leader().await.unwrap();
+            let slow = other_than(&cluster, &[leader]);
+            let name = counter(&cluster, leader, "apples", 1).await;
+            world.disk(cluster.dir(slow)).set_sync_delay(Some(Duration::from_millis(sync_ms)));
+            for expected in 2..6 {
+                let asked = cluster.peer(leader).ask_durable(&name, Add(1), PATIENCE).await;
+                assert_eq!(asked, Ok(expected), "syncs take {sync_ms} ms");
+            }
+        });
+    }
+}
+
 /// It counts as dead, but the cluster must not end while it lives.
 #[test]
 fn those_who_leave_last_wait_for_a_peer_whose_disk_hangs_or_say_that_they_are_needed() {

@@ -11,5 +11,6 @@ mod joint_consensus;
 mod leader_failure;
 mod removed_voters;
 mod replacement;
+mod spot;
 mod stable;
 mod unnamed;

@@ -297,3 +297,30 @@ async fn a_start_that_is_given_up_frees_its_port_and_its_directory() {
     second.joined(PATIENCE).await.unwrap();
     tokio::join!(first.shutdown(), second.shutdown());
 }
+
+/// One of three voters is down and another is destroyed. The first returns while a replacement asks for its name.
+async fn replace_a_voter_that_the_majority_needs(seed: u64) {
+    let (mut machines, peers) = cluster(seed, 3).await;
+    let first = peers.iter().position(|peer| peer.status().leads).unwrap();
+    let (needed, lost) = ((first + 1) % 3, (first + 2) % 3);
+    let [needed_name, lost_name] = [needed, lost].map(|machine| peers[machine].node_id().clone());
+    let leader = peers[first].clone();
+    drop(peers);
+    machines.kill(needed);
+    leader.wait_until(|s| s.members[&needed_name].standing == Standing::Down, PATIENCE).await.unwrap();
+    machines.destroy(lost);
+    machines.start(3, Some(needed_name.clone())).await.unwrap();
+    sleep(PAST_LEASES + Duration::from_millis(130 * seed)).await;
+    machines.start(needed, Some(needed_name)).await.unwrap();
+    joined(&machines, needed).await;
+    machines.start(lost, Some(lost_name)).await.unwrap();
+    all_vote(&joined(&machines, lost).await, 3).await;
+    machines.check().unwrap();
+}
+
+#[test]
+fn a_replacement_does_not_retire_a_voter_that_the_majority_needs() {
+    for seed in 0..8 {
+        on_simulated_ground(replace_a_voter_that_the_majority_needs(seed));
+    }
+}

@@ -74,6 +74,7 @@ fn a_token_file_is_read_as_people_save_it() {
         format!("\u{feff}{text}\r\n"),
         format!("\"{text}\" \r\n"),
         format!("'{text}'"),
+        format!("{text} # production\n"),
         format!("# production\nexport STANDIN_TOKEN=\"{text}\"\n"),
         format!("STANDIN_TOKEN={text}\n"),
     ];

@@ -218,6 +218,37 @@ fn a_batch_job_restarts_a_crashed_peer_and_reports_the_outcome() {
 }
 
 #[test]
+fn a_batch_job_ends_when_all_peers_have_given_up_and_another_job_resumes_it() {
+    let stage = slurm("echo \"$STANDIN_GIVE_UP_AFTER $STANDIN_DATA_DIR\" >>runs; exit \"$1\"");
+    let script = stage.start("slurm/job.sbatch", &["program", "69"]);
+    stage.wait_for("sleep 1\nsleep 1\n");
+    fs::write(stage.path("shared/data/7/allocation-7-0.idle-worker-1"), "").unwrap();
+    assert_eq!(end_of(script), Some(69));
+    for (earlier, status) in [("6", 2), ("7", 0)] {
+        let mut script = stage.command("slurm/job.sbatch", &["program", "0"]);
+        assert_eq!(
+            end_of(script.envs([("SLURM_JOB_ID", "8"), ("RESUME", earlier)]).spawn().unwrap()),
+            Some(status)
+        );
+    }
+    let run = format!("30m {}\n", stage.path("shared/data/7/worker-0").display());
+    assert_eq!(fs::read_to_string(stage.path("runs")).unwrap(), run.repeat(2));
+}
+
+#[test]
+fn the_unit_runs_its_hook_only_after_the_program_has_given_up() {
+    let (unit, stage) = (read("systemd/worker.service"), Stage::new(&[("on-give-up", "")]));
+    let hook = unit.lines().find_map(|line| line.strip_prefix("ExecStopPost=+/bin/sh -c ")).unwrap();
+    let hook = hook.trim_matches('\'').replace("$$", "$").replace("/etc/standin", ".");
+    for (status, calls) in [("0", 0), ("KILL", 0), ("69", 1)] {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &hook]).env("EXIT_STATUS", status).env("CALLS", stage.path("calls"));
+        assert!(shell.current_dir(stage.dir.path()).status().unwrap().success());
+        assert_eq!(stage.calls().lines().count(), calls);
+    }
+}
+
+#[test]
 fn a_batch_job_uses_certificates_if_there_are_any() {
     let stage = slurm("echo \"$STANDIN_IDENTITY,$STANDIN_TOKEN_FILE\" >credentials");
     let shared = stage.path("shared").display().to_string();
@@ -240,6 +271,7 @@ fn the_unit_restarts_only_after_a_local_error_and_drains_only_a_running_peer() {
         (JobError::Signal("SIGINT"), true, false),
         (JobError::Signal("SIGTERM"), true, false),
         (JobError::Failed(String::new()), false, true),
+        (JobError::GaveUp(String::new()), false, true),
         (JobError::Codec(String::new()), false, false),
     ] {
         assert_eq!(lists("SuccessExitStatus=", &error), is_success, "{error}");
@@ -308,7 +340,9 @@ tests:
       - { series: 'up{job="standin-d", instance="1"}', values: 1x4 stale }
       - { series: 'standin_savepoints_failing{job="standin-e"}', values: 1x20 }
       - { series: 'standin_savepoint_age_seconds{job="standin-e"}', values: 1000+60x20 }
+      - { series: 'standin_blocked_seconds{job="standin-e", kind="disk"}', values: 10+60x20 }
     alert_rule_test:
+      - { eval_time: 15m, alertname: Blocked, exp_alerts: [exp_labels: { job: standin-e, kind: disk }] }
       - { eval_time: 15m, alertname: SavepointsFailing, exp_alerts: [exp_labels: { job: standin-e }] }
       - { eval_time: 15m, alertname: SavepointOld, exp_alerts: [exp_labels: { job: standin-e }] }
       - { eval_time: 15m, alertname: PeerDown, exp_alerts: [exp_labels: { job: standin-b, instance: "1" }] }

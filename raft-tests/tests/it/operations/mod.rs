@@ -1,5 +1,6 @@
 //! What operators see and run: reports, logs, HTTP, resource use and deployment files.
 
+mod blockers;
 mod deployment;
 mod events;
 mod false_alarms;

@@ -155,7 +155,7 @@ fn a_development_cluster_belongs_to_one_executable_and_its_arguments_but_survive
     let mut rebuilt = home.command(&build("ours"), "rate=1");
     rebuilt.current_dir(built.path());
     let log = start(rebuilt, "--result 1").exits(0, "the result is 1");
-    assert!(log.contains("joining the development cluster that was started in"), "{log}");
+    assert!(log.contains("joining a development cluster that was started in"), "{log}");
     for process in [first, second] {
         process.exits(0, "the result is 1");
     }

@@ -13,10 +13,10 @@ use tokio::runtime::Builder;
 use tokio::time::{Instant, sleep};
 
 use crate::job_process::{Process, Sandbox, Signal, child_test_arguments, eventually, unique_host};
-use crate::support::PATIENCE;
+use crate::support::{Add, Counter, PATIENCE, counters};
 
 /// Names the program that a child runs.
-const PROGRAM: &str = "STANDIN_TEST_PROGRAM";
+pub(super) const PROGRAM: &str = "STANDIN_TEST_PROGRAM";
 pub(super) const JOB_EXIT_STATUS: &str = "job-exit-status = true";
 /// The suffix of a program's name that marks its machine as stable.
 pub(super) const ON_STABLE_MACHINE: &str = " on a stable machine";
@@ -30,8 +30,8 @@ async fn broken_map(job: &Job) -> Result<Vec<u32>, JobError> {
 /// The body of `main`.
 async fn program(name: &str) -> Result<(), AnyError> {
     let (name, is_stable) = name.strip_suffix(ON_STABLE_MACHINE).map_or((name, false), |name| (name, true));
-    let job =
-        Job::start_with(Settings::default(), |peer| if is_stable { peer.stable(true) } else { peer }).await?;
+    let setup = |peer: standin::Builder| counters(if is_stable { peer.stable(true) } else { peer });
+    let job = Job::start_with(Settings::default(), setup).await?;
     eprintln!("started as process {}", std::process::id());
     match name {
         "propagates" | "propagates on one thread" => drop(broken_map(&job).await?),
@@ -63,6 +63,43 @@ async fn program(name: &str) -> Result<(), AnyError> {
             });
             stage.await?;
             job.finish(()).await?;
+        }
+        "deadlocks on one thread" => loop {
+            std::thread::park()
+        },
+        "runs a subprocess on one thread" => {
+            assert!(Command::new("sleep").arg("16").status()?.success());
+            job.finish(()).await?;
+        }
+        "calls an actor" => {
+            let home = standin::Placement::On(node(2));
+            let actor = job.peer().create_if_absent("c", Counter { n: 0 }, home).await?;
+            eprintln!("the actor exists");
+            loop {
+                job.retry(|| job.peer().ask(&actor, Add(0))).await?;
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+        "outlives an actor" => {
+            let home = standin::Placement::On(node(2));
+            let actor = job.peer().create_if_absent("c", Counter { n: 0 }, home).await?;
+            eprintln!("the actor exists");
+            while job.retry(|| job.peer().ask(&actor, Add(0))).await.is_ok() {
+                sleep(Duration::from_millis(100)).await;
+            }
+            eprintln!("continuing without the actor");
+            job.result::<()>().await?;
+        }
+        "leaves an actor unused" => {
+            job.peer().create_if_absent("c", Counter { n: 0 }, standin::Placement::On(node(2))).await?;
+            eprintln!("the actor exists");
+            while !job.peer().report().blockers.iter().any(|blocker| blocker.awaited.contains("is lost")) {
+                sleep(Duration::from_millis(100)).await;
+            }
+            // This exceeds `give-up-after` by several samples.
+            sleep(Duration::from_secs(5)).await;
+            eprintln!("only an actor can finish the job now");
+            job.result::<()>().await?;
         }
         "ignores the job" => std::future::pending().await,
         _ => super::tasks::program(&job, name).await?,
@@ -163,6 +200,48 @@ impl Site {
 /// The error that the process printed last.
 fn error_in(log: &str) -> &str {
     log.lines().rev().find_map(|line| line.strip_prefix("Error: ")).unwrap_or_default()
+}
+
+#[test]
+fn a_program_that_ends_on_a_lost_actor_is_restarted_once_and_then_fails_the_job() {
+    let site = Site::new(3, &format!("{JOB_EXIT_STATUS}\ncopies = 0"));
+    let [caller, waiter, home] = site.start_all(["calls an actor", "waits", "waits"]);
+    caller.wait_for_text("the actor exists");
+    drop(home);
+    fs::remove_dir_all(site.dir(2).join("data")).unwrap();
+    let replacement = site.start(2, "waits");
+    caller.exits(1, "the actor is lost");
+    for process in [site.start(0, "calls an actor"), waiter, replacement] {
+        process.exits(70, "it needs the actor counter/c, which is lost");
+    }
+}
+
+#[test]
+fn one_process_cannot_fail_a_job_whose_other_processes_have_handled_a_lost_actor() {
+    let site = Site::new(3, &format!("{JOB_EXIT_STATUS}\ncopies = 0"));
+    let [first, second, home] = site.start_all(["outlives an actor", "outlives an actor", "waits"]);
+    first.wait_for_text("the actor exists");
+    second.wait_for_text("the actor exists");
+    drop(home);
+    fs::remove_dir_all(site.dir(2).join("data")).unwrap();
+    let replacement = site.start(2, "waits");
+    first.wait_for_text("continuing without the actor");
+    second.wait_for_text("continuing without the actor");
+    drop(replacement);
+    site.start(2, "calls an actor").exits(1, "the actor is lost");
+}
+
+#[test]
+fn an_unused_lost_actor_makes_a_job_give_up_only_when_all_processes_wait_for_the_result() {
+    let site = Site::new(3, "give-up-after = '1s'\ncopies = 0");
+    let [driver, _waiter, home] = site.start_all(["leaves an actor unused", "waits", "waits"]);
+    driver.wait_for_text("the actor exists");
+    drop(home);
+    fs::remove_dir_all(site.dir(2).join("data")).unwrap();
+    let _replacement = site.start(2, "waits");
+    driver.wait_for_text("only an actor can finish");
+    let log = driver.exits(69, "giving up, because");
+    assert!(log.find("only an actor can finish") < log.find("giving up, because"), "{log}");
 }
 
 fn fails_everywhere_and_is_retried(settings: &str, programs: [&str; 3], status: i32) {

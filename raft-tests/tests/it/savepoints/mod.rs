@@ -1,6 +1,7 @@
 //! Savepoints, recovery from them, and rescue.
 
 mod edge_cases;
+mod frozen_claimants;
 mod operators;
 mod recovery;
 mod rescue;
@@ -9,3 +10,4 @@ mod sessions;
 mod site;
 mod stores;
 mod taking;
+mod waits;

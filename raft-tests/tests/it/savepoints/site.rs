@@ -36,6 +36,8 @@ pub struct Faults {
     pub upload: Duration,
     /// How long every reply takes.
     pub latency: Duration,
+    /// If set, how long the request to list the savepoints takes, and how long its reply takes.
+    pub listing: Option<(Duration, Duration)>,
 }
 
 /// The settings of the processes that start next.
@@ -64,6 +66,9 @@ fn location(store: &MemoryLocation, machine: usize, faults: Arc<Mutex<BTreeMap<u
         fate.error = if writes { faults.writes } else { faults.reads };
         fate.request_delay = if writes && path.contains('.') { faults.upload } else { Duration::ZERO };
         fate.reply_delay = faults.latency;
+        if let Some(delays) = faults.listing.filter(|_| path == "savepoints") {
+            (fate.request_delay, fate.reply_delay) = delays;
+        }
         fate
     })
 }

@@ -18,6 +18,7 @@ const UNREACHABLE: Faults = Faults {
     writes: Some(ErrorKind::ConnectionRefused),
     upload: Duration::ZERO,
     latency: Duration::ZERO,
+    listing: None,
 };
 
 #[test]

@@ -71,11 +71,12 @@ const NARROW_IMPORTS: [(&str, &str, &[&str]); 6] = [
     ("job/", "protocol", &["level", "reliable"]),
     ("job/scheduler/", "job", &["scheduler", "Worker"]),
     ("job/scheduler/", "peer", &[]),
-    ("job/tasks/runner/machine/", "job", &["scheduler"]),
-    ("job/tasks/runner/machine/", "peer", &[]),
+    ("job/tasks/runner/state_machine/", "job", &["scheduler"]),
+    ("job/tasks/runner/state_machine/", "peer", &[]),
 ];
 
-const PURE: [&str; 3] = ["protocol/", "job/scheduler/", "job/tasks/runner/machine/"];
+const PURE: [&str; 4] =
+    ["protocol/", "job/scheduler/", "job/tasks/allocation/", "job/tasks/runner/state_machine/"];
 
 /// The parts of a peer, from the bottom up. Each knows those before it, and nothing of the peer as a whole: so each can
 /// be tested by itself.
@@ -241,7 +242,7 @@ fn each_rule_finds_what_it_forbids() {
         ("job/a.rs", "use crate::{peer::{Peer, job_host::JobHost}, wire};"),
         ("job/a.rs", "use crate::protocol::state::State;"),
         ("job/scheduler/a.rs", "use tokio::time::sleep;"),
-        ("job/tasks/runner/machine/a.rs", "use crate::job::tasks::lanes::TaskLanes;"),
+        ("job/tasks/runner/state_machine/a.rs", "use crate::job::tasks::lanes::TaskLanes;"),
     ] {
         assert_eq!(found(&format!("engine/src/{file}"), text, layers), 1, "{file}: {text}");
     }

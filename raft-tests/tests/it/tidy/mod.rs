@@ -7,6 +7,7 @@ use std::process::Command;
 
 mod ignored;
 mod layers;
+mod logging;
 mod packages;
 mod pages;
 mod randomness;
@@ -258,7 +259,7 @@ fn nothing_was_left_behind() {
 /// The texts of a file's warnings and errors, each up to its first value or clause.
 fn log_lines(source: &Source) -> Vec<(usize, String)> {
     let code: String = source.shipped().flat_map(|(_, line)| [line.trim_start(), "\n"]).collect();
-    let calls = ["tracing::warn!(", "tracing::error!("];
+    let calls = ["crate::warn!(", "crate::error!(", "crate::alert!("];
     let calls = calls.iter().flat_map(|call| code.match_indices(call).map(|(at, _)| at));
     let text = |at: usize| {
         let call = code[at..].split(");\n").next().unwrap_or_default().replace("\\\n", "");
@@ -303,7 +304,7 @@ fn each_rule_finds_what_it_forbids() {
     );
     assert_eq!(found("engine/src/a.rs", "/// The same.\npub(super) fn a()", documentation), 0);
     let (warning, error) =
-        ("tracing::warn!(a = %b, \"it is {x}; so\")", "tracing::error!(%e, \"one \\\n line: {e}\")");
+        ("crate::warn!(a = %b, \"it is {x}; so\")", "crate::error!(%e, \"one \\\n line: {e}\")");
     let logs = log_lines(&Source::new("engine/src/a.rs".to_owned(), format!("f();\n{warning};\n{error};\n")));
     assert_eq!(logs, [(2, "it is".to_owned()), (3, "one line".to_owned())]);
     let parent = Source::new(

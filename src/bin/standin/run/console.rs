@@ -1,13 +1,15 @@
 //! Everything that a run prints. One thread does the writing, so that a blocked output does not stop the supervision.
 
 use std::io::{self, Write};
-use std::sync::Arc;
+use std::mem;
+use std::pin::pin;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use standin::identity::Token;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::screen::{self, plain, plain_lines};
 
@@ -18,6 +20,10 @@ const QUEUED_WRITES: usize = 16;
 const QUEUE_CAPACITY: usize = 4096;
 /// Without a terminal, the progress is printed at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// A line of standard error that a process redraws is printed at most this often.
+const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
+/// The user is notified when the output has been blocked for this long.
+const BLOCKED_NOTICE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StdStream {
@@ -41,13 +47,18 @@ enum PrintRequest {
 pub struct Console {
     queue: mpsc::Sender<PrintRequest>,
     writes: Arc<Semaphore>,
+    blocked_notice: Arc<Once>,
 }
 
 impl Console {
     pub fn start() -> io::Result<Self> {
         let (queue, requests) = mpsc::channel(QUEUE_CAPACITY);
         std::thread::Builder::new().name("console".into()).spawn(|| Printer::default().serve(requests))?;
-        Ok(Self { queue, writes: Arc::new(Semaphore::new(QUEUED_WRITES)) })
+        Ok(Self {
+            queue,
+            writes: Arc::new(Semaphore::new(QUEUED_WRITES)),
+            blocked_notice: Arc::new(Once::new()),
+        })
     }
 
     /// Prints a message of the launcher on standard error.
@@ -65,67 +76,140 @@ impl Console {
     /// Waits until everything has been written. Fails if standard output has lost some of it.
     pub async fn flush(&self) -> Result<(), String> {
         let (done, result) = oneshot::channel();
-        drop(self.queue.send(PrintRequest::Flush(done)).await);
-        result.await.map_err(|_| "cannot write the output".to_owned())?
+        drop(self.wait_for_printer(self.queue.send(PrintRequest::Flush(done))).await);
+        self.wait_for_printer(result).await.map_err(|_| "cannot write the output".to_owned())?
+    }
+
+    /// Has no time limit, which would lose the job's output. The notice bypasses the printer, and may block too.
+    async fn wait_for_printer<T>(&self, step: impl Future<Output = T>) -> T {
+        let mut step = pin!(step);
+        if let Ok(done) = timeout(BLOCKED_NOTICE, &mut step).await {
+            return done;
+        }
+        self.blocked_notice.call_once(|| {
+            let text =
+                b"standin: waiting for this command's output to be read; check the program that reads it\n";
+            drop(std::thread::Builder::new().spawn(move || io::stderr().write_all(text)));
+        });
+        step.await
     }
 
     /// A writer for one output stream of the process with this label.
     pub fn output(&self, label: &str, stream: StdStream) -> PrefixedOutput {
-        PrefixedOutput { console: self.clone(), stream, lines: LineSplitter::new(label) }
+        PrefixedOutput { console: self.clone(), lines: LineSplitter::new(label, stream) }
     }
 }
 
 pub struct PrefixedOutput {
     console: Console,
-    stream: StdStream,
     lines: LineSplitter,
 }
 
 impl PrefixedOutput {
     pub async fn write(&mut self, bytes: &[u8]) {
-        let text = self.lines.push(bytes);
+        let text = self.lines.push(bytes, Instant::now());
         if !text.is_empty() {
-            let permit = self.console.writes.clone().acquire_owned().await.ok();
-            drop(self.console.queue.send(PrintRequest::Text(self.stream, text, permit)).await);
+            let permit =
+                self.console.wait_for_printer(self.console.writes.clone().acquire_owned()).await.ok();
+            drop(self.console.queue.send(PrintRequest::Text(self.lines.stream, text, permit)).await);
         }
     }
 
     /// Prints the last line, if it has no line end.
     pub async fn close(mut self) {
-        if !self.lines.pending.is_empty() {
+        if !self.lines.pending.is_empty() || !self.lines.skipped.is_empty() {
             self.write(b"\n").await;
         }
     }
 }
 
 /// Turns the bytes of a process into prefixed lines that a terminal shows and does not interpret.
+///
+/// A progress bar redraws its line after a carriage return. Each of its states becomes a line.
 struct LineSplitter {
     prefix: String,
+    stream: StdStream,
     pending: Vec<u8>,
+    /// When a state of the current line was last printed. `None` until the line has a carriage return.
+    redrawn: Option<Instant>,
+    /// The latest state of the current line, unless it has been printed.
+    skipped: String,
 }
 
 impl LineSplitter {
-    fn new(label: &str) -> Self {
-        Self { prefix: format!("[{}] ", plain(label)), pending: vec![] }
+    fn new(label: &str, stream: StdStream) -> Self {
+        Self {
+            prefix: format!("[{}] ", plain(label)),
+            stream,
+            pending: vec![],
+            redrawn: None,
+            skipped: String::new(),
+        }
     }
 
-    fn push(&mut self, bytes: &[u8]) -> String {
+    fn push(&mut self, bytes: &[u8], now: Instant) -> String {
         let mut text = String::new();
         for &byte in bytes {
             // A UTF-8 character has up to three continuation bytes, which stay on its line.
             let limit = if byte & 0xc0 == 0x80 { MAX_LINE_BYTES + 3 } else { MAX_LINE_BYTES };
-            if byte == b'\n' || self.pending.len() >= limit {
-                let line = String::from_utf8_lossy(self.pending.strip_suffix(b"\r").unwrap_or(&self.pending));
-                let columns: Vec<String> = Token::redact(&line).split('\t').map(plain).collect();
-                text.extend([&self.prefix, &columns.join("\t"), "\n"]);
-                self.pending.clear();
-            }
-            if byte != b'\n' {
-                self.pending.push(byte);
+            match byte {
+                b'\r' => text += &self.redraw(now),
+                b'\n' => text += &self.end_line(),
+                _ => {
+                    if self.pending.len() >= limit {
+                        text += &self.end_line();
+                    }
+                    self.pending.push(byte);
+                }
             }
         }
         text
     }
+
+    fn redraw(&mut self, now: Instant) -> String {
+        self.take_state();
+        // Standard output may be the job's result, so none of it is skipped.
+        let is_due =
+            self.stream == StdStream::Out || self.redrawn.is_none_or(|at| now >= at + REDRAW_INTERVAL);
+        if !is_due || self.skipped.is_empty() {
+            return String::new();
+        }
+        self.redrawn = Some(now);
+        mem::take(&mut self.skipped)
+    }
+
+    fn end_line(&mut self) -> String {
+        if self.redrawn.take().is_some() {
+            self.take_state();
+            return mem::take(&mut self.skipped);
+        }
+        let line = mem::take(&mut self.pending);
+        self.prefixed(&String::from_utf8_lossy(&line))
+    }
+
+    fn take_state(&mut self) {
+        let state = without_control_sequences(&String::from_utf8_lossy(&self.pending));
+        self.pending.clear();
+        if !state.is_empty() {
+            self.skipped = self.prefixed(&state);
+        }
+    }
+
+    fn prefixed(&self, line: &str) -> String {
+        let columns: Vec<String> = Token::redact(line).split('\t').map(plain).collect();
+        format!("{}{}\n", self.prefix, columns.join("\t"))
+    }
+}
+
+/// Removes the sequences with which a progress bar sets colors, erases its line and moves the cursor.
+fn without_control_sequences(text: &str) -> String {
+    let mut parts = text.split("\x1b[");
+    let first = parts.next();
+    let rest = parts.map(|part| {
+        let command = part.trim_start_matches(|c: char| c.is_ascii_digit() || ";?".contains(c));
+        command.strip_prefix(|c: char| c.is_ascii_alphabetic()).unwrap_or(part)
+    });
+    first.into_iter().chain(rest).collect()
 }
 
 #[derive(Default)]
@@ -192,21 +276,47 @@ impl Printer {
 mod tests {
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn a_blocked_output_is_reported_and_waited_for() {
+        let (queue, _unread) = mpsc::channel(1);
+        let console = Console { queue, ..Console::start().unwrap() };
+        assert!(timeout(BLOCKED_NOTICE * 2, console.flush()).await.is_err());
+        assert!(console.blocked_notice.is_completed());
+    }
+
     #[test]
     fn output_is_prefixed_by_line_and_stays_text() {
-        let mut lines = LineSplitter::new("a\x1b");
-        assert_eq!(lines.push(b"one\tcolumn\r\n\ntw\xc3"), "[a\\u{1b}] one\tcolumn\n[a\\u{1b}] \n");
-        assert_eq!(lines.push(b"\xb6 \x1b[2J\r\xff\n"), "[a\\u{1b}] twö \\u{1b}[2J\\u{d}\u{fffd}\n");
+        let mut lines = LineSplitter::new("a\x1b", StdStream::Out);
+        assert_eq!(
+            lines.push(b"one\tcolumn\r\n\ntw\xc3", Instant::now()),
+            "[a\\u{1b}] one\tcolumn\n[a\\u{1b}] \n"
+        );
+        assert_eq!(
+            lines.push(b"\xb6 \x1b[2J\x08\xff\n", Instant::now()),
+            "[a\\u{1b}] twö \\u{1b}[2J\\u{8}\u{fffd}\n"
+        );
+    }
+
+    #[test]
+    fn a_progress_bar_is_shown_before_its_line_ends_and_without_escapes() {
+        let now = Instant::now();
+        let later = now + REDRAW_INTERVAL;
+        let mut lines = LineSplitter::new("1", StdStream::Err);
+        assert_eq!(lines.push(b"\r\x1b[2K1%\r2%\r3%", now), "[1] 1%\n");
+        assert_eq!(lines.push(b"\r\x1b[1;32m4%\r", later), "[1] 3%\n");
+        assert_eq!(lines.push(b"\na\r\n\r\nb\r\n", later), "[1] 4%\n[1] a\n[1] \n[1] b\n");
+        assert_eq!(LineSplitter::new("1", StdStream::Out).push(b"a\rb\rc\n", now), "[1] a\n[1] b\n[1] c\n");
     }
 
     #[test]
     fn a_long_line_is_split_between_characters_and_loses_nothing() {
         let long = "漢".repeat(MAX_LINE_BYTES);
-        let text = LineSplitter::new("1").push(format!("{long}\n").as_bytes());
+        let text =
+            LineSplitter::new("1", StdStream::Out).push(format!("{long}\n").as_bytes(), Instant::now());
         assert!(text.lines().all(|line| line.len() < MAX_LINE_BYTES + 8));
         assert_eq!(text.replace("[1] ", "").replace('\n', ""), long);
-        let mut lines = LineSplitter::new("1");
-        lines.push(&vec![0x80; 3 * MAX_LINE_BYTES]);
+        let mut lines = LineSplitter::new("1", StdStream::Out);
+        lines.push(&vec![0x80; 3 * MAX_LINE_BYTES], Instant::now());
         assert!(lines.pending.len() <= MAX_LINE_BYTES + 3);
     }
 }

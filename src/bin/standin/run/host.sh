@@ -4,6 +4,10 @@
 # A job's directory on a host contains:
 #   job              the job's id, its fingerprint and its program's number; it is written last
 #   token, settings.toml, bin/NUMBER/, data/, stdout, stderr
+#   identity         the job's id, and a hash of its arguments
+#   started          a hash of the process's variables, and its contacts
+#   reported         exists if a launcher has delivered the output of the finished job, and has kept the job; contains
+#                    that launcher's exit status
 #   numbers          the number of each program file that the job has had
 #   previous         the earlier content of `job`, while a roll has not accepted the new program
 #   draining         exists if a roll drains the process, which must be restarted afterwards
@@ -68,14 +72,36 @@ inspect() {
     reply program "$(program)"
     reply numbers "$(content numbers)"
     [ ! -e "$dir/previous" ] || reply trial
+    # An earlier release leaves the file behind when it replaces the job.
+    [ "$(content identity | cut -d ' ' -f 1)" != "$(content job | cut -d ' ' -f 1)" ] ||
+        reply identity "$(content identity | cut -d ' ' -f 2)"
+    reply started "$(content started)"
+    # `vacate` removes the lock file, but not the directories of the store.
+    [ -z "$(ls -d "$dir/data/lock" "$dir"/data/*/ 2>/dev/null)" ] || reply data
+    [ ! -e "$dir/reported" ] || reply reported "$(content reported)"
     reply stderr "$(size stderr)"
     ! is_running || reply running
     [ ! -e "$dir/stopped" ] || reply stopped
     [ ! -e "$dir/status" ] || reply status "$(exit_status)"
 }
 
-# A process that a roll has drained is treated like one that has vanished, so any launcher restarts it.
-exit_status() { [ ! -e "$dir/draining" ] || [ "$(content status)" != "75 true" ] || return 0; content status; }
+# Prints the status, followed by the outcome that the process has recorded. A process that a roll has drained is treated
+# like one that has vanished, so any launcher restarts it.
+exit_status() {
+    [ -e "$dir/status" ] || return 0
+    [ ! -e "$dir/draining" ] || [ "$(content status)" != "75 true" ] || return 0
+    echo "$(content status) $(content data/standin-outcome)"
+}
+
+# is_final STATUS: whether the process has ended its part in the job. A task's `exit(0)` has not.
+is_final() {
+    case $1 in
+    "0 true running") return 1 ;;
+    "0 true "* | "70 true "* | "75 true "*) return 0 ;;
+    *" finished") [ "${1%% *}" -le 128 ] || [ "${1%% *}" -gt 192 ] ;;
+    *) return 1 ;;
+    esac
+}
 
 probe() { ! is_locked data/lock || reply peer; }
 
@@ -89,7 +115,7 @@ receive() {
     [ "$(size "upload.$$")" = "$1" ] || fail "the copy of the program is incomplete"
 }
 
-# install FINGERPRINT NUMBER NUMBERS SETTINGS NAME SIZE
+# install FINGERPRINT NUMBER NUMBERS SETTINGS NAME SIZE IDENTITY
 install() {
     receive "$6"
     lock
@@ -97,6 +123,7 @@ install() {
     ! has_ended || return 0
     [ ! -e "$dir/job" ] || fail "another run has just installed a job with this name"
     cd "$dir" && rm -rf bin data token running status stopped previous draining stdout stderr stdout.old stderr.old &&
+        rm -f started reported && echo "$id $7" >identity &&
         mkdir -p "bin/$2" && mv "$upload" "bin/$2/$5" && printf '%s' "$4" >settings.toml &&
         printf '%s\n' "$token" >token && echo "$3" >numbers && echo "$id $1 $2" >job.new &&
         { sync job.new token numbers settings.toml "bin/$2/$5" 2>/dev/null || :; } && mv job.new job
@@ -105,7 +132,7 @@ install() {
 # Allows a stopped job to start again.
 resume() {
     lock && is_ours && [ -e "$dir/stopped" ] || return 0
-    rm -f "$dir/stopped"
+    rm -f "$dir/stopped" "$dir/reported"
     ! is_running || return 0
     rm -f "$dir/status" "$dir/running"
     for log in stdout stderr; do
@@ -114,10 +141,24 @@ resume() {
 }
 
 # Runs in its own session, so that it outlives the connection. Finally it kills what the program has left behind.
+# It rotates the standard error at 16 MiB. The standard output stays whole, because it may be the job's result.
 # shellcheck disable=SC2016 # The inner shell expands these variables.
 runner='dir=$1 program=$2
 shift 2
 trap : HUP INT TERM
+large=268435456
+while sleep 2 && kill -0 $$; do
+    bytes=$(wc -c <"$dir/stdout")
+    if [ "$bytes" -gt "$large" ]; then
+        large=$((bytes * 2))
+        echo "standin: $dir/stdout takes $((bytes / 1048576)) MiB of the data disk;" \
+            "unless it holds results, truncate it, and log to the standard error instead" >>"$dir/stderr"
+    fi
+    [ "$(wc -c <"$dir/stderr")" -gt 16777216 ] || continue
+    tail -c 16777216 "$dir/stderr" >"$dir/stderr.old"
+    true >"$dir/stderr"
+    echo "standin: this log was rotated; the preceding lines are in $dir/stderr.old" >>"$dir/stderr"
+done 9>&- 2>/dev/null &
 (
     export STANDIN_TOKEN_FILE="$dir/token" STANDIN_SETTINGS="$dir/settings.toml" STANDIN_DATA_DIR="$dir/data"
     export STANDIN_PROGRAM="$program"
@@ -129,16 +170,18 @@ if [ -e "$dir/data/lock" ]; then had_peer=true; else had_peer=false; fi
 echo "$code $had_peer" >"$dir/status.new" && mv "$dir/status.new" "$dir/status"
 kill -s KILL 0'
 
-# start SETUP ARGUMENT...: does nothing if the program is running, or must not be restarted. SETUP is shell code that
-# exports the program's variables. It is passed in the environment, because other users can read arguments.
+# start SETUP STARTED ARGUMENT...: does nothing if the program is running, or must not be restarted. SETUP is shell code
+# that exports the program's variables. It is passed in the environment, because other users can read arguments.
 start() {
     lock && is_ours && [ ! -e "$dir/stopped" ] && ! is_running || return 0
-    case $(exit_status) in "0 true" | "70 true" | "75 true") return 0 ;; esac
-    rm -f "$dir/running" "$dir/status" "$dir/draining"
+    ! is_final "$(exit_status)" || return 0
+    enter_work
+    rm -f "$dir/running" "$dir/status" "$dir/draining" "$dir/data/standin-outcome" || exit 1
     exec 9>"$dir/running"
     flock 9 && : >>"$dir/stdout" && : >>"$dir/stderr" || exit 1
     setup=$1
-    shift
+    echo "$2" >"$dir/started"
+    shift 2
     STANDIN_RUN_SETUP=$setup setsid sh -c "$runner" standin-run "$dir" "$(program)" "$dir/bin/$(program)"/* "$@" \
         </dev/null >>"$dir/stdout" 2>>"$dir/stderr" 8>&- &
     echo $! >"$dir/pid"
@@ -149,10 +192,10 @@ ending() {
     status=$(exit_status)
     if has_ended; then
         # Another launcher has removed the job. Its status is kept until the next job is installed.
-        case $(content job)$status in "0 true") echo "$status" ;; *) echo stopped ;; esac
+        case $(content job)$status in "0 true "*) echo "0 true finished" ;; *) echo stopped ;; esac
     elif ! is_ours; then
         echo vanished
-    elif [ -e "$dir/stopped" ] && [ "$status" != "0 true" ] && [ "$status" != "70 true" ]; then
+    elif [ -e "$dir/stopped" ] && ! is_final "$status"; then
         echo stopped
     else
         echo "${status:-vanished}"
@@ -208,6 +251,25 @@ stop() {
     halt "$1"
 }
 
+# keep_finished STATUS
+keep_finished() {
+    stop TERM
+    ! is_ours || echo "$1" >"$dir/reported"
+}
+
+# Gives the job another name, so that a new job can have this one.
+set_aside() {
+    lock && is_ours || return 0
+    ! is_running || fail "another command has resumed the job"
+    aside=$base-$(printf %.8s "$id")
+    (base=$aside && umask 077 && mkdir -p "$base" && check_owner) || exit 1
+    mv "$dir" "$aside/" && mkdir -m 700 "$dir" || exit 1
+    for shared in ended kept; do
+        [ ! -e "$aside/${dir##*/}/$shared" ] || mv "$aside/${dir##*/}/$shared" "$dir/" || exit 1
+    done
+    reply "${aside##*/}"
+}
+
 # halt SIGNAL: sends SIGKILL after 30 seconds, and returns when the program has exited.
 halt() {
     deliver "$1"
@@ -224,8 +286,12 @@ halt() {
 discard() {
     stop KILL
     is_ours || return 0
+    is_final "$(exit_status)" || rm -f "$dir/status"
+    kib=$(du -sk "$dir/data" 2>/dev/null | cut -f 1)
+    reply deleted "${kib:-0}" "$dir"
+    ! has_output || reply output
     cd "$dir" && { content ended | tail -n 31 && echo "$id"; } >ended.new && mv ended.new ended &&
-        rm -rf job token settings.toml bin data numbers previous draining
+        rm -rf job token settings.toml bin data numbers previous draining identity started reported && remove_files
 }
 
 # hold FILE: keeps a lock until the launcher is gone. An earlier launcher's lock may take a moment to be released.
@@ -274,6 +340,16 @@ switch() {
         cp job previous.new && mv previous.new previous || exit 1
     fi
     echo "$id $1 $2" >job.new && { sync job.new previous 2>/dev/null || :; } && mv job.new job
+}
+
+# adopt FINGERPRINT NUMBER IDENTITY: stops the job, and makes a staged program the job's without a trial.
+adopt() {
+    lock_job
+    [ -d "$dir/bin/$2" ] || fail "the copy of the program has been removed"
+    : >"$dir/stopped"
+    vacate
+    cd "$dir" && echo "$id $3" >identity.new && echo "$id $1 $2" >job.new &&
+        { sync identity.new job.new 2>/dev/null || :; } && mv identity.new identity && mv job.new job && confirm
 }
 
 # Ends a trial, and keeps the new program.

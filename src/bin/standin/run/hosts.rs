@@ -6,9 +6,13 @@ use std::io::Read;
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 
+use standin::identity::Token;
+
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 /// The launcher keeps an `ssh` process and its pipes open for each host.
 const MAX_HOSTS: usize = 200;
+/// Open MPI's options for the number of processes. They are ignored, because one process uses all cores.
+const PROCESS_COUNT_OPTIONS: [&str; 3] = ["slots", "max_slots", "max-slots"];
 
 /// The options that become settings of one host's process, and their variables.
 const SETTINGS: [(&str, &str); 3] =
@@ -27,6 +31,15 @@ pub struct HostEntry {
 }
 
 impl HostEntry {
+    /// Advice after a failed login, if the port may be meant as a number of processes, as in MPICH.
+    pub fn port_hint(&self) -> &'static str {
+        if self.port.is_some_and(|port| port != 22 && port <= 512) {
+            " (the number after the colon is the SSH port; remove it if it is a number of processes)"
+        } else {
+            ""
+        }
+    }
+
     /// The name of the host in the output.
     pub fn label(&self) -> String {
         match self.port {
@@ -49,7 +62,7 @@ pub fn read(path: &Path) -> Result<Vec<HostEntry>, String> {
 }
 
 /// Decodes UTF-8 or UTF-16. Invalid bytes are tolerated here, because they do no harm in comments.
-fn decode(bytes: &[u8]) -> Result<String, String> {
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] | [1..=255, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, 1..=255, ..] => u16::from_be_bytes,
@@ -67,6 +80,10 @@ fn parse(text: &str) -> Result<Vec<HostEntry>, String> {
         let mut words = content.split_whitespace();
         let Some(first) = words.next() else { continue };
         let invalid = |why: String| format!("line {}: {why}", at + 1);
+        // As a host name, a token would reach DNS servers and the list of processes.
+        if Token::redact(content) != content {
+            return Err(invalid("it contains a token; pass a token file as --token-file instead".into()));
+        }
         let mut host = destination(first).map_err(invalid)?;
         words.try_for_each(|word| set_option(&mut host, word)).map_err(invalid)?;
         match hosts.iter().find(|other| other.name == host.name && other.port == host.port) {
@@ -121,6 +138,8 @@ fn set_option(host: &mut HostEntry, word: &str) -> Result<(), String> {
         host.address.replace(address).is_some()
     } else if let Some((_, variable)) = SETTINGS.iter().find(|(name, _)| *name == key) {
         host.variables.insert(variable, value.into()).is_some()
+    } else if PROCESS_COUNT_OPTIONS.contains(&key) && value.parse::<u32>().is_ok() {
+        false
     } else {
         return Err(format!(
             "\"{word}\" is not an option; write one host on each line, optionally followed by address=IP, zone=NAME, \
@@ -151,6 +170,20 @@ mod tests {
     }
 
     #[test]
+    fn the_process_counts_of_mpi_are_ignored_or_explained() {
+        assert_eq!(labels(b"a:4\nb slots=4 max_slots=8"), ["a:4", "b"]);
+        let has_hint = |line| !parse(line).unwrap()[0].port_hint().is_empty();
+        assert_eq!(["a:4", "a:64", "a:22", "a:2222"].map(has_hint), [true, true, false, false]);
+    }
+
+    #[test]
+    fn a_token_file_is_refused_without_showing_the_token() {
+        let token = Token::generate().unwrap().expose();
+        let why = parse(&token).unwrap_err();
+        assert!(why.contains("--token-file") && !why.contains(&token));
+    }
+
+    #[test]
     fn the_file_is_read_as_editors_save_it() {
         for text in ["# all\n\n a \nb # two\n", "\u{feff}a\r\nb", "a\rb\r", "a\u{a0}\n\u{feff}b\n"] {
             assert_eq!(labels(text.as_bytes()), ["a", "b"]);
@@ -164,7 +197,7 @@ mod tests {
     #[test]
     fn an_ambiguous_or_unsafe_line_is_refused_with_its_number() {
         let lines =
-            ["-oProxyCommand=x", "-l@b", "u@-b", "b;c", "b,c", "b c", "b slots=4", "b:0", "b:x", "b:", "@b"];
+            ["-oProxyCommand=x", "-l@b", "u@-b", "b;c", "b,c", "b c", "b slots=x", "b:0", "b:x", "b:", "@b"];
         let more = [
             "[workers]",
             "b[1-3]",

@@ -1,13 +1,13 @@
 //! Runs a job as child processes on this machine.
 
 use std::cell::RefCell;
-use std::fs::{self, File, TryLockError};
+use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
@@ -21,9 +21,12 @@ use tokio::time::sleep;
 
 use super::console::{Console, PrefixedOutput, StdStream};
 use super::driver::{ProcessLauncher, supervise};
+use super::kept::{self, KeptRunRecord, LockedRunDir, data_dir};
+use super::next_command::quoted;
+use super::plan;
 use super::program::{DeathWatch, JobProgram, OWNED_VARIABLES, SETTINGS_FILE, cluster_variables};
 use super::supervisor::{JobSupervisor, ProcessExit, RunEnd, RunEvent};
-use super::{DEFAULT_PORT, LauncherSignals};
+use super::{DEFAULT_PORT, LauncherSignals, RunOrder, job_token, local_resources, read_bounded};
 use crate::screen::count;
 
 /// A daemon that a process has started may keep its pipes open. After the exit, reading therefore ends when a pipe has
@@ -65,7 +68,56 @@ impl ChildSlot {
     }
 }
 
+/// Opens the job to resume, or creates a new one. `dir` contains jobs, or is one.
+async fn open_job(
+    program: &JobProgram,
+    order: &RunOrder<'_>,
+    dir: &Path,
+    processes: u16,
+    console: &Console,
+) -> Result<(LockedRunDir, Token), String> {
+    let (wanted, parent) = (program.wanted(order.intent), kept::parent_for(dir));
+    let record = KeptRunRecord {
+        name: program.path.file_name().unwrap_or_default().to_string_lossy().into(),
+        working_dir: std::env::current_dir().unwrap_or_default().to_string_lossy().into(),
+        identity: wanted.identity.clone(),
+        resume: String::new(),
+    };
+    let mut found = kept::find(dir, &record);
+    for run in found.extract_if(.., |run| order.discards && run.is_meant(&wanted)) {
+        LockedRunDir::open(&run.dir).await?.delete()?;
+        console.notify(&format!("deleted the job in {}, with all its results", run.dir.display()));
+    }
+    let resumed =
+        plan::locally(&found, &wanted, processes).map_err(|why| format!("nothing was started: {why}"))?;
+    let (job, token) = if let Some(run) = resumed {
+        let job = LockedRunDir::open(&run.dir).await?;
+        let token = Token::load(run.dir.join("token")).map_err(|e| format!("cannot resume the job: {e}"))?;
+        let token = job_token(order.token_file, Some(token))?;
+        job.prepare_resume().map_err(|e| format!("cannot write to {}: {e}", run.dir.display()))?;
+        console.notify(&format!("resuming the job in {}, with its stored results", run.dir.display()));
+        (job, token)
+    } else {
+        let earlier = found.iter().filter(|run| run.is_meant(&wanted) && !run.is_in_use).count();
+        if earlier > 0 {
+            console.notify(&format!(
+                "this is a new job. The results of {} stay unused; --resume continues from them, and --discard \
+                 deletes them",
+                count(earlier as u64, "earlier run", "earlier runs")
+            ));
+        }
+        let (token, job) =
+            (job_token(order.token_file, program.token.clone())?, LockedRunDir::create(&parent).await?);
+        token.save(job.path.join("token")).map_err(|e| e.to_string())?;
+        (job, token)
+    };
+    job.record(&KeptRunRecord { resume: order.next.resume(Some(&job.path)), ..record })?;
+    Ok((job, token))
+}
+
 struct LocalLauncher {
+    /// Contains the data directories.
+    run_dir: PathBuf,
     program: JobProgram,
     token_file: PathBuf,
     settings_file: PathBuf,
@@ -76,7 +128,8 @@ struct LocalLauncher {
 
 pub async fn run(
     program: JobProgram,
-    token: Token,
+    order: &RunOrder<'_>,
+    dir: &Path,
     processes: u16,
     port: Option<u16>,
     console: &Console,
@@ -88,13 +141,16 @@ pub async fn run(
     let slots =
         (0..processes).map(|at| port.map_or_else(ChildSlot::anywhere, |port| ChildSlot::at(port + 2 * at)));
     let slots = slots.collect::<io::Result<Vec<_>>>().map_err(|e| format!("{e}. Choose another --port"))?;
+    let (job, token) = open_job(&program, order, dir, processes, console).await?;
     let (token_file, hint) = program.save_token(&token, slots.first().map(|slot| &slot.addresses[1]))?;
     let settings_file = program.dir().join("settings.toml");
     fs::write(&settings_file, SETTINGS_FILE)
         .map_err(|e| format!("cannot write {}: {e}", settings_file.display()))?;
     console.notify(&format!("starting {}; {hint}", count(processes.into(), "process", "processes")));
+    local_resources::notice(&program, processes).inspect(|notice| console.notify(notice));
     let (slots, has_fixed_ports) = (RefCell::new(slots), port.is_some());
     let launcher = LocalLauncher {
+        run_dir: job.path.clone(),
         program,
         token_file,
         settings_file,
@@ -103,7 +159,30 @@ pub async fn run(
         console: console.clone(),
     };
     let mut supervisor = JobSupervisor::new((0..processes.into()).map(label).collect(), false, None);
-    Ok(supervise(&mut supervisor, &Rc::new(launcher), &token, console, async || signals.next().await).await)
+    let launcher = Rc::new(launcher);
+    let mut end = supervise(&mut supervisor, &launcher, &token, console, async || signals.next().await).await;
+    // Only a finished job waits for its output here, because a blocked output must not delay the reaction to a signal.
+    let mut delivered = Ok(());
+    if end == RunEnd::Finished {
+        tokio::select! {
+            biased;
+            signal = signals.next() => end = RunEnd::Interrupted(signal),
+            flushed = console.flush() => delivered = flushed,
+        }
+    }
+    match supervisor.reason_to_keep(end == RunEnd::Finished && delivered.is_ok()) {
+        None => job.delete().unwrap_or_else(|why| console.notify(&why)),
+        Some(_) if job.is_unused() => {}
+        Some(why) => {
+            if end == RunEnd::Failed {
+                console
+                    .notify(&format!("to see the tasks: standin tasks --job {}", quoted(job.path.as_ref())));
+            }
+            let resume = order.next.resume(Some(&job.path));
+            console.notify(&format!("the job's data is kept, because {why}. To continue, run:\n  {resume}"));
+        }
+    }
+    delivered.map(|()| end)
 }
 
 fn label(slot: usize) -> String {
@@ -112,7 +191,7 @@ fn label(slot: usize) -> String {
 
 impl LocalLauncher {
     fn data_dir(&self, slot: usize) -> PathBuf {
-        self.program.dir().join(format!("data-{}", label(slot)))
+        data_dir(&self.run_dir, slot)
     }
 
     fn spawn(&self, slot: usize) -> io::Result<tokio::process::Child> {
@@ -133,9 +212,8 @@ impl LocalLauncher {
             command.env_remove(name);
         }
         let http = self.program.variables.get("STANDIN_HTTP").and_then(|first| http_address(first, slot));
+        local_resources::configure(&mut command, &self.program, slot);
         command
-            .args(&self.program.arguments)
-            .envs(&self.program.variables)
             .envs(http.map(|addr| ("STANDIN_HTTP", addr.to_string())))
             .envs(cluster_variables(listen, listen, clients, &contacts, contacts.len()))
             .env("STANDIN_TOKEN_FILE", &self.token_file)
@@ -150,6 +228,11 @@ impl LocalLauncher {
 
 impl ProcessLauncher for LocalLauncher {
     async fn run(&self, slot: usize, _: &mpsc::Sender<RunEvent>) -> ProcessExit {
+        // The record of an earlier process must not count for this one.
+        let record = self.data_dir(slot).join("standin-outcome");
+        if let Some(e) = fs::remove_file(&record).err().filter(|e| e.kind() != io::ErrorKind::NotFound) {
+            return ProcessExit::Unstartable(format!("cannot remove {}: {e}", record.display()));
+        }
         let mut child = match self.spawn(slot) {
             Ok(child) => child,
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
@@ -174,7 +257,8 @@ impl ProcessLauncher for LocalLauncher {
         let code =
             status.ok().and_then(|status| status.code().or(status.signal().map(|signal| 128 + signal)));
         let had_peer = self.data_dir(slot).join("lock").exists();
-        code.map_or(ProcessExit::Vanished, |code| ProcessExit::Status { code, had_peer })
+        let record = String::from_utf8(read_bounded(&record).unwrap_or_default()).unwrap_or_default();
+        code.map_or(ProcessExit::Vanished, |code| ProcessExit::new(code, had_peer, record.trim()))
     }
 
     async fn stop(&self, slot: usize, is_forced: bool) {
@@ -184,8 +268,7 @@ impl ProcessLauncher for LocalLauncher {
     }
 
     async fn has_peer(&self, slot: usize) -> bool {
-        let lock = File::open(self.data_dir(slot).join("lock"));
-        lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+        kept::is_locked(&self.data_dir(slot).join("lock"))
     }
 
     fn client_addresses(&self) -> Vec<SocketAddr> {

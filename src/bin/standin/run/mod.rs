@@ -1,26 +1,33 @@
 //! `standin run`: starts a job on this machine or over SSH, and supervises it. docs/run.md describes the behavior.
 //!
-//! - `supervisor` decides which processes to restart and stop, and `survey` what to do with a job that is already on
-//!   the hosts. Neither has I/O.
+//! - `supervisor` decides which processes to restart and stop, and whether the job may be deleted. `plan` decides what
+//!   to do with a job that a `survey` finds on the hosts, or that is `kept` on this machine. Neither has I/O.
 //! - `driver` performs the supervisor's actions, through `local` or `remote`.
 //! - `remote` reaches the `hosts` through `ssh`, which runs the functions of `host.sh` there.
+//! - `files` sends the inputs to the hosts, and fetches the output.
 //! - `roll_plan` decides how `remote::roll` replaces the program of a running job.
 //! - `program` prepares the program and its environment, `console` prints, and `progress` polls the cluster.
 
 mod console;
 mod driver;
+mod files;
 mod hosts;
+mod kept;
 mod local;
+mod local_resources;
+mod next_command;
+mod plan;
 mod program;
 mod progress;
 mod remote;
 mod roll_plan;
+mod settings_file;
 mod ssh;
 mod supervisor;
 mod survey;
 
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -32,8 +39,12 @@ use tokio::task::LocalSet;
 use tokio::time::timeout;
 
 use console::Console;
+use files::FileArguments;
+use next_command::NextCommand;
+use plan::RunIntent;
 use program::{JobProgram, ProgramVariable};
 use remote::Fleet;
+use settings_file::FileSettings;
 use ssh::SshClient;
 use supervisor::RunEnd;
 
@@ -43,21 +54,28 @@ const DEFAULT_PORT: u16 = 7400;
 const DEFAULT_HOST_DIR: &str = ".standin";
 /// After a signal, the launcher waits this long for a blocked output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_PROCESSES: u16 = 64;
+/// The limit for the settings file and the records of a local job.
+const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 const EXIT_STATUS: &str = "\
 Exit status:
   0         the job has finished, or --roll has updated every host
-  1         the job could not start or continue, another command stopped it, or --roll stopped early
+  1         the job could not start or continue, another command stopped it, --roll stopped early,
+            or the job has finished but a process failed afterwards or the output was not delivered
   2         the arguments are invalid
+  69        the job was blocked for too long
   70        the job has failed
   75        every process was drained
-  130, 143  SIGINT or SIGTERM: a local job is stopped, and a job on hosts continues";
+  130, 143  SIGINT or SIGTERM: a local job is stopped, and a job on hosts continues
+
+Unless everything has succeeded, the job's data is kept for --resume.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_STATUS, group(ArgGroup::new("where").required(true).args(["processes", "hosts"])))]
 pub struct RunArguments {
     /// Run this many processes on this machine
-    #[arg(short = 'n', long, value_name = "N", value_parser = value_parser!(u16).range(1..=64))]
+    #[arg(short = 'n', long, value_name = "N", value_parser = value_parser!(u16).range(1..=i64::from(MAX_PROCESSES)))]
     processes: Option<u16>,
     /// Run one process on each host in this file, through ssh
     #[arg(long, value_name = "FILE")]
@@ -68,12 +86,20 @@ pub struct RunArguments {
     /// First UDP port; each process uses two. By default any free ports, or 7400 on hosts
     #[arg(long, value_parser = value_parser!(u16).range(1..65535))]
     port: Option<u16>,
-    /// Directory for the job's files. By default the temporary directory, or ~/.standin on hosts
+    /// Directory for the job's files. By default ~/.local/state/standin, or ~/.standin on hosts
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Keep the job's token in this file, so that a later run can continue from its savepoints
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
+    /// Continue the job of an earlier run with its stored results, and with this program and these settings
+    #[arg(long, conflicts_with_all = ["stop", "discard", "roll"])]
+    resume: bool,
+    /// First delete the job of an earlier run, with all its results
+    #[arg(long)]
+    discard: bool,
+    #[command(flatten)]
+    files: FileArguments,
     #[command(flatten)]
     remote: HostArguments,
     /// The program and its arguments
@@ -90,9 +116,6 @@ struct HostArguments {
     /// Stop the job on the hosts, and keep its data
     #[arg(long)]
     stop: bool,
-    /// Kill any existing job with this name on the hosts, and delete its data first
-    #[arg(long)]
-    discard: bool,
     /// Configuration file for ssh, instead of ~/.ssh/config
     #[arg(long, short = 'F', value_name = "FILE")]
     ssh_config: Option<PathBuf>,
@@ -105,6 +128,20 @@ struct HostArguments {
     /// Time limit for each step of --roll on a host
     #[arg(long, value_name = "TIME", default_value = "2m", requires = "roll", value_parser = humantime::parse_duration)]
     roll_within: Duration,
+}
+
+/// What the user wants to happen to the job, wherever it runs.
+struct RunOrder<'a> {
+    intent: RunIntent,
+    discards: bool,
+    token_file: Option<&'a Path>,
+    next: NextCommand,
+}
+
+fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![];
+    let length = std::fs::File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    if length as u64 > MAX_FILE_BYTES { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
 }
 
 fn is_name_character(c: char) -> bool {
@@ -124,7 +161,7 @@ fn new_token() -> Result<Token, String> {
     Token::generate().map_err(|e| format!("cannot create a token: {e}"))
 }
 
-/// The token of a run: that of the job on the hosts, or else the one in `file`, or else a new one. Afterwards, `file`
+/// The token of a run: the `existing` one, or else the one in `file`, or else a new one. Afterwards, `file`
 /// contains it.
 fn job_token(file: Option<&Path>, existing: Option<Token>) -> Result<Token, String> {
     let Some(kept) = file.filter(|file| file.exists()) else {
@@ -135,8 +172,7 @@ fn job_token(file: Option<&Path>, existing: Option<Token>) -> Result<Token, Stri
     let token = Token::load(kept).map_err(|e| format!("--token-file: {e}"))?;
     if existing.is_some_and(|existing| existing.expose() != token.expose()) {
         return Err(format!(
-            "the job on the hosts has a different token than {}. Omit --token-file, or add --discard to delete that \
-             job",
+            "the existing job has a different token than {}. Omit --token-file, or use --discard to delete the job",
             kept.display()
         ));
     }
@@ -173,9 +209,13 @@ impl RunArguments {
             match &end {
                 Ok(RunEnd::Finished | RunEnd::Interrupted(_)) => {}
                 Ok(RunEnd::Failed) => console.notify("the job has failed"),
+                Ok(RunEnd::FailedAfterFinish) => {
+                    console.notify("the job has finished, but a process failed afterwards")
+                }
                 Ok(RunEnd::Drained) => {
                     console.notify("every process was drained before the job had finished")
                 }
+                Ok(RunEnd::GaveUp) => console.notify("the job gave up, because it was blocked for too long"),
                 Ok(RunEnd::Stopped) => console.notify("another command has stopped the job"),
                 Ok(RunEnd::Aborted(why)) => console.notify(&format!("the job cannot run: {why}")),
                 Err(why) => console.notify(why),
@@ -192,55 +232,103 @@ impl RunArguments {
     async fn launch(&self, console: &Console, signals: &mut LauncherSignals) -> Result<RunEnd, String> {
         let (path, arguments) = self.command.split_first().ok_or("no program is given")?;
         let prepare = |parent: &Path| {
-            program::ignored_settings().inspect(|notice| console.notify(notice));
-            let program = JobProgram::prepare(path.as_ref(), arguments, &self.env, parent)?;
-            if program.variables.contains_key("STANDIN_SAVEPOINTS") && self.token_file.is_none() {
-                console.notify(
-                    "only this job's token can use its savepoints; add --token-file FILE to keep it for a later run",
-                );
-            }
-            Ok::<_, String>(program)
+            let mut program = JobProgram::prepare(path.as_ref(), arguments, &self.env, parent)?;
+            self.apply_settings(&mut program, console).map(|()| program)
         };
-        let token_file = self.token_file.as_deref();
+        let order = RunOrder {
+            intent: if self.resume { RunIntent::Resume } else { RunIntent::Run },
+            discards: self.discard,
+            token_file: self.token_file.as_deref(),
+            next: NextCommand::of_this_process(&self.command),
+        };
         let Some(file) = &self.hosts else {
-            let program = prepare(&self.dir.clone().unwrap_or_else(std::env::temp_dir))?;
-            let token = job_token(token_file, None)?;
-            return local::run(program, token, self.processes.unwrap_or(1), self.port, console, signals)
-                .await;
+            let program = prepare(&self.dir.as_deref().map_or_else(std::env::temp_dir, kept::parent_for))?;
+            let _setup = tokio::select! {
+                biased;
+                signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),
+                setup = self.files.set_up_locally(&program.variables, console) => setup?,
+            };
+            let dir = self.dir.clone().unwrap_or_else(kept::default_parent);
+            return local::run(
+                program,
+                &order,
+                &dir,
+                self.processes.unwrap_or(1),
+                self.port,
+                console,
+                signals,
+            )
+            .await;
         };
         let fleet = Fleet {
             hosts: hosts::read(file)?,
             ssh: self.ssh_client(path.as_ref())?,
             console: console.clone(),
         };
-        let HostArguments { stop, discard, roll, roll_within, .. } = self.remote;
+        let HostArguments { stop, roll, roll_within, .. } = self.remote;
+        let mut program = (!stop).then(|| prepare(&std::env::temp_dir())).transpose()?;
+        if let Some(program) = &mut program {
+            program.files = tokio::select! {
+                biased;
+                signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),
+                files = self.files.pack(program.dir(), console) => files?,
+            };
+        }
         let work = async {
-            if stop {
-                return fleet.stop(discard).await.map(|()| RunEnd::Finished);
-            }
-            let (program, port) = (prepare(&std::env::temp_dir())?, self.port.unwrap_or(DEFAULT_PORT));
+            let Some(program) = program else {
+                return fleet.stop(self.discard).await.map(|()| RunEnd::Finished);
+            };
+            let port = self.port.unwrap_or(DEFAULT_PORT);
             if roll {
                 return fleet.roll(program, port, roll_within).await.map(|()| RunEnd::Finished);
             }
-            fleet.run(program, token_file, port, discard).await
+            fleet.run(program, port, &order).await
         };
         tokio::select! {
             // Ctrl-C also ends the ssh processes, which must not be reported as lost connections.
             biased;
             signal = signals.next() => {
                 console.show_progress(None);
+                let detached = format!(
+                    "detached; the job's processes continue, but are not restarted if they crash. To stop them, use \
+                     --stop. To reattach, run:\n  {}",
+                    order.next.reattach()
+                );
                 console.notify(if stop {
                     "interrupted; the job may still be running"
                 } else if roll {
                     "interrupted; run the command again to continue the roll, or with the old program to roll back"
                 } else {
-                    "detached; the job's processes continue, but are not restarted if they crash. Run the command \
-                     again to reattach, or add --stop before the program to stop the job"
+                    &detached
                 });
                 Ok(RunEnd::Interrupted(signal))
             }
             end = work => end,
         }
+    }
+
+    fn apply_settings(&self, program: &mut JobProgram, console: &Console) -> Result<(), String> {
+        let settings = FileSettings::read()?;
+        settings.notice().inspect(|notice| console.notify(notice));
+        settings.unknown.iter().for_each(|notice| console.notify(notice));
+        program.add_settings(settings.variables.clone());
+        // Without savepoints, a new token keeps the run apart from every other cluster.
+        if !program.has_savepoints() {
+            return Ok(());
+        }
+        if self.token_file.is_none() {
+            program.token = settings.token().inspect_err(|why| console.notify(why)).unwrap_or_default();
+        }
+        if program.token.is_some() || self.token_file.as_deref().is_some_and(Path::exists) {
+            console.notify(
+                "if the savepoint location holds an earlier run with this token, its results are reused",
+            );
+        } else if self.token_file.is_none() {
+            console.notify(
+                "only this job's token can use its savepoints; add --token-file FILE to keep it for a later run",
+            );
+        }
+        Ok(())
     }
 
     fn ssh_client(&self, program: &Path) -> Result<SshClient, String> {

@@ -14,10 +14,19 @@ use std::process::{Child, Command, Stdio};
 use standin::identity::Token;
 use tempfile::TempDir;
 
+use super::files::PackedFiles;
+use super::plan::{RunIntent, WantedJob};
+use super::settings_file::is_off;
+
 /// Passes a digest of the program's own variables to the job, which treats it as one of the program's arguments.
 const DIGEST_VARIABLE: &str = "STANDIN_RUN_VARIABLES";
 /// Lets a job continue with other arguments, so it does not identify the job itself.
 const IGNORE_VARIABLE: &str = "STANDIN_IGNORE_ARGUMENTS";
+/// Does not identify the job either, so that a job which gave up can resume with another limit.
+const GIVE_UP_VARIABLE: &str = "STANDIN_GIVE_UP_AFTER";
+const DEFAULT_GIVE_UP_AFTER: &str = "30m";
+/// The start of the name of a run's directory.
+pub const RUN_DIR_PREFIX: &str = "standin-run-";
 
 /// The variables that describe a process's place in a cluster. The launcher sets or removes each of them.
 pub const OWNED_VARIABLES: [&str; 15] = [
@@ -38,8 +47,8 @@ pub const OWNED_VARIABLES: [&str; 15] = [
     DIGEST_VARIABLE,
 ];
 
-/// The settings that are passed from the launcher's environment to hosts.
-const FORWARDED_VARIABLES: [&str; 12] = [
+/// The settings that are passed from the launcher's environment and settings file to the processes.
+pub const FORWARDED_VARIABLES: [&str; 13] = [
     "STANDIN_TIMING",
     "STANDIN_COPIES",
     "STANDIN_FAILOVER_AFTER",
@@ -52,6 +61,7 @@ const FORWARDED_VARIABLES: [&str; 12] = [
     "STANDIN_SAVEPOINT_EVERY",
     "STANDIN_RECOVER_AFTER",
     IGNORE_VARIABLE,
+    GIVE_UP_VARIABLE,
 ];
 
 /// The settings file of every process. Naming one keeps a standin.toml from filling in an identity or a node id.
@@ -77,18 +87,10 @@ pub fn cluster_variables(
     ]
 }
 
-/// Describes the user's settings that this run does not use.
-pub fn ignored_settings() -> Option<String> {
-    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    let mut ignored: Vec<&str> = OWNED_VARIABLES.into_iter().filter(is_set).collect();
-    ignored.extend(Some("standin.toml").filter(|file| Path::new(file).exists()));
-    (!ignored.is_empty()).then(|| {
-        format!(
-            "ignoring {}, because this command sets up its own cluster; pass other settings as variables, such as \
-             --env STANDIN_TIMING=wan",
-            ignored.join(", ")
-        )
-    })
+/// The settings in the launcher's environment.
+pub fn inherited_settings() -> impl Iterator<Item = (String, String)> {
+    let inherited = |name: &str| Some((name.to_owned(), std::env::var(name).ok().filter(|v| !v.is_empty())?));
+    FORWARDED_VARIABLES.into_iter().filter_map(inherited)
 }
 
 /// A value of `--env`.
@@ -149,6 +151,11 @@ impl DeathWatch {
             .map(Self)
     }
 
+    /// Removes a directory. The delay lets the processes die before their files are removed.
+    pub fn removing(dir: &Path) -> io::Result<Self> {
+        Self::start("sleep 1; rm -rf -- \"$1\"", dir.as_os_str())
+    }
+
     /// The id of the process group. It cannot be reused while this value exists.
     pub fn group(&self) -> rustix::process::Pid {
         rustix::process::Pid::from_child(&self.0)
@@ -168,9 +175,14 @@ pub struct JobProgram {
     pub path: PathBuf,
     pub arguments: Vec<OsString>,
     pub variables: BTreeMap<String, String>,
-    /// The variables whose values may change between runs of one job, as credentials do.
-    secrets: Vec<String>,
+    /// The working directory on hosts, which counts as part of the program file.
+    pub files: Option<PackedFiles>,
+    /// The token of a new job, from the settings file. An existing job keeps its own.
+    pub token: Option<Token>,
+    /// The variables that the fingerprint omits: secrets, and the settings from the file.
+    unpinned: Vec<String>,
     dir: TempDir,
+    /// Deletes `dir` if the launcher is killed.
     _cleanup: DeathWatch,
 }
 
@@ -188,27 +200,66 @@ impl JobProgram {
         fs::create_dir_all(parent).map_err(failed)?;
         let mut builder = tempfile::Builder::new();
         let dir =
-            builder.prefix("standin-run-").permissions(Permissions::from_mode(0o700)).tempdir_in(parent);
+            builder.prefix(RUN_DIR_PREFIX).permissions(Permissions::from_mode(0o700)).tempdir_in(parent);
         let dir = dir.map_err(failed)?;
-        // The delay lets the processes die before their files are removed.
-        let cleanup =
-            DeathWatch::start("sleep 1; rm -rf -- \"$1\"", dir.path().as_os_str()).map_err(failed)?;
+        let cleanup = DeathWatch::removing(dir.path()).map_err(failed)?;
         let bin = dir.path().join("bin");
         let path = bin.join(source.file_name().unwrap_or("program".as_ref()));
         fs::create_dir(&bin).and_then(|()| fs::copy(&source, &path)).map_err(failed)?;
-        let inherited =
-            |name: &str| Some((name.to_owned(), std::env::var(name).ok().filter(|v| !v.is_empty())?));
-        let mut all: BTreeMap<_, _> = FORWARDED_VARIABLES.into_iter().filter_map(inherited).collect();
+        let mut all: BTreeMap<_, _> = inherited_settings().collect();
         // Color codes would be shown as escapes.
         all.insert("NO_COLOR".into(), "1".into());
         all.extend(variables.iter().map(|variable| (variable.name.clone(), variable.value.clone())));
         all.extend(digest_of(variables).map(|digest| (DIGEST_VARIABLE.into(), digest)));
-        let secrets = variables.iter().filter(|v| v.is_secret).map(|v| v.name.clone()).collect();
-        Ok(Self { path, arguments: arguments.to_vec(), variables: all, secrets, dir, _cleanup: cleanup })
+        let unpinned = variables.iter().filter(|v| v.is_secret).map(|v| v.name.clone()).collect();
+        Ok(Self {
+            path,
+            arguments: arguments.to_vec(),
+            variables: all,
+            files: None,
+            token: None,
+            unpinned,
+            dir,
+            _cleanup: cleanup,
+        })
+    }
+
+    /// Adds the settings from the file and the launcher's defaults, unless a variable overrides them.
+    pub fn add_settings(&mut self, file: BTreeMap<String, String>) {
+        for (name, value) in file.into_iter().chain([(GIVE_UP_VARIABLE.into(), DEFAULT_GIVE_UP_AFTER.into())])
+        {
+            self.variables.entry(name).or_insert_with_key(|name| {
+                self.unpinned.push(name.clone());
+                value
+            });
+        }
+    }
+
+    pub fn has_savepoints(&self) -> bool {
+        self.variables.get("STANDIN_SAVEPOINTS").is_some_and(|location| !is_off(location))
     }
 
     pub fn dir(&self) -> &Path {
         self.dir.path()
+    }
+
+    /// Identifies the arguments and variables that the job's results depend on. Kept jobs store it.
+    pub fn identity(&self) -> String {
+        let variables = self.variables.get(DIGEST_VARIABLE).map_or(&b""[..], String::as_bytes);
+        hash_of(self.arguments.iter().map(|argument| argument.as_bytes()).chain([variables]))
+    }
+
+    /// Identifies the variables of a process, including secrets. `own` are those of its host.
+    pub fn environment(&self, own: &BTreeMap<&str, String>) -> String {
+        let common = self.variables.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
+        hash_of(common.chain(own.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()])))
+    }
+
+    pub fn wanted(&self, intent: RunIntent) -> WantedJob {
+        let is_true =
+            |value: &String| ["true", "1", "yes", "on"].contains(&&*value.trim().to_ascii_lowercase());
+        let ignores_arguments = self.variables.get(IGNORE_VARIABLE).is_some_and(is_true);
+        WantedJob { intent, identity: self.identity(), ignores_arguments }
     }
 
     /// Saves the token. Returns its file, and a notice that says how to use other commands with the job.
@@ -227,14 +278,26 @@ impl JobProgram {
         let mut hasher = blake3::Hasher::new();
         let read = File::open(&self.path).and_then(|file| hasher.update_reader(file).map(drop));
         read.map_err(|e| format!("cannot read {}: {e}", self.path.display()))?;
+        if let Some(files) = &self.files {
+            hasher.update(files.digest.as_bytes());
+        }
         let arguments: Vec<&[u8]> = self.arguments.iter().map(|argument| argument.as_bytes()).collect();
         let mut variables = self.variables.clone();
         variables.retain(|name, _| {
-            !self.secrets.contains(name) && ![DIGEST_VARIABLE, IGNORE_VARIABLE].contains(&name.as_str())
+            !self.unpinned.contains(name)
+                && ![DIGEST_VARIABLE, IGNORE_VARIABLE, GIVE_UP_VARIABLE].contains(&name.as_str())
         });
         let rest = serde_json::to_vec(&(arguments, variables, port)).map_err(|e| e.to_string())?;
         Ok(format!("{:.32}.{:.32}", hasher.finalize().to_hex(), blake3::hash(&rest).to_hex()))
     }
+}
+
+fn hash_of<'a>(parts: impl Iterator<Item = &'a [u8]>) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        hasher.update(part).update(&[0]);
+    }
+    format!("{:.32}", hasher.finalize().to_hex())
 }
 
 /// Finds a program as a shell does.

@@ -1,4 +1,4 @@
-//! Polls the cluster as a viewer, to show the job's progress.
+//! Polls the cluster as a viewer, to show the job's progress and its blockers.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -6,20 +6,24 @@ use std::time::Duration;
 use standin::Client;
 use standin::id::NodeId;
 use standin::identity::{Role, Token};
-use standin::report::Report;
+use standin::report::{BlockerKind, JobReport, Report};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::console::{Console, StageProgress};
 use super::driver::ProcessLauncher;
 use super::supervisor::RunEvent;
-use crate::screen::plain;
+use crate::screen::{count, plain};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this time without a report, the launcher connects again, to the addresses that the peers have by then.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Shorter stages are not shown, in milliseconds.
 const MIN_STAGE_MS: u64 = 1000;
+/// The bar shows a percentage, so that it also advances within long tasks.
+const BAR_STEPS: u64 = 100;
+/// Without progress, blockers are over only after this time: a process needs a while to report a new wait.
+const UNBLOCKED_AFTER: Duration = Duration::from_secs(120);
 
 pub async fn watch(
     launcher: Rc<impl ProcessLauncher>,
@@ -28,6 +32,7 @@ pub async fn watch(
     events: mpsc::Sender<RunEvent>,
 ) {
     let Ok(name) = NodeId::new("standin-run") else { return };
+    let (mut notices, started) = (ReportNotices::default(), Instant::now());
     loop {
         sleep(POLL_INTERVAL).await;
         let Ok(identity) = token.issue(Role::Looker, &name) else { continue };
@@ -35,11 +40,52 @@ pub async fn watch(
         while let Ok(Ok(report)) = timeout(REPORT_TIMEOUT, client.report()).await {
             if report.holds_lease {
                 drop(events.send(RunEvent::ClusterAnswered(report.members.len())).await);
+            } else if !report.blockers.is_empty() {
+                drop(events.send(RunEvent::SilenceExplained).await);
             }
+            notices.update(&report, started.elapsed()).iter().for_each(|notice| console.notify(notice));
             console.show_progress(current_stage(&report));
             sleep(POLL_INTERVAL).await;
         }
         console.show_progress(None);
+    }
+}
+
+/// Decides what to tell the user about each report.
+#[derive(Default)]
+struct ReportNotices {
+    shown: Vec<BlockerKind>,
+    /// When the job was last blocked or without a lease.
+    blocked_at: Duration,
+    /// The highest number of finished tasks so far.
+    done: u64,
+    has_shown_reuse: bool,
+}
+
+impl ReportNotices {
+    fn update(&mut self, report: &Report, now: Duration) -> Vec<String> {
+        let new =
+            Vec::from_iter(report.blockers.iter().filter(|blocker| !self.shown.contains(&blocker.kind)));
+        let mut notices =
+            Vec::from_iter(new.iter().map(|blocker| format!("blocked ({}): {blocker}", blocker.kind)));
+        self.shown.extend(new.iter().map(|blocker| blocker.kind));
+        let done = report.job.as_ref().map_or(0, JobReport::done_tasks);
+        // A blocker also disappears when its process gives up, and a peer without a lease knows only its own.
+        if !report.holds_lease || !report.blockers.is_empty() {
+            self.blocked_at = now;
+        } else if !self.shown.is_empty() && (done > self.done || now >= self.blocked_at + UNBLOCKED_AFTER) {
+            self.shown.clear();
+            notices.push("no blocker is reported any more".into());
+        }
+        self.done = self.done.max(done);
+        let reused = report.job.as_ref().map_or(0, |job| job.reused_tasks);
+        if reused > 0 && !std::mem::replace(&mut self.has_shown_reuse, true) {
+            let tasks = count(reused, "task", "tasks");
+            notices.push(format!(
+                "reusing the stored results of {tasks}, except in stages that the program revises"
+            ));
+        }
+        notices
     }
 }
 
@@ -49,18 +95,37 @@ fn current_stage(report: &Report) -> Option<StageProgress> {
     let stage = stages.max_by_key(|stage| stage.running > 0)?;
     let text = if report.job_is_stale {
         format!("{}: progress is unknown; it was {}/{} done", stage.name, stage.done, stage.total)
+    } else if let Some(blocker) = report.blockers.first() {
+        // The estimate of the time left assumes that the job advances.
+        format!("{}: {}/{} done, blocked ({})", stage.name, stage.done, stage.total, blocker.kind)
     } else {
         format!("{}: {stage}", stage.name)
     };
-    let ended = stage.done.saturating_add(stage.failed);
+    let ended = (stage.fraction_done() * BAR_STEPS as f64).round() as u64;
     let is_shown = stage.elapsed_ms >= MIN_STAGE_MS || stage.blocked.is_some();
-    is_shown.then(|| StageProgress { ended, total: stage.total, text: plain(&Token::redact(&text)) })
+    is_shown.then(|| StageProgress { ended, total: BAR_STEPS, text: plain(&Token::redact(&text)) })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::fixtures::{sample, sample_with_job};
+
+    #[test]
+    fn a_blocker_is_over_only_when_the_job_advances_or_after_a_long_time() {
+        let mut free = sample_with_job();
+        free.job.iter_mut().flat_map(|job| &mut job.stages).for_each(|stage| stage.elapsed_ms = 5000);
+        let (mut blocked, mut advanced) = (free.clone(), free.clone());
+        let blocker = r#"{"kind":"disk","node":"a","other_nodes":0,"awaited":"x","waited_ms":1,"advice":""}"#;
+        blocked.blockers.push(serde_json::from_str(blocker).unwrap());
+        advanced.job.as_mut().unwrap().stages[0].done += 1;
+        let mut notices = ReportNotices::default();
+        let reports =
+            [(&blocked, 0), (&free, 1), (&blocked, 30), (&advanced, 31), (&blocked, 32), (&free, 152)];
+        let counts = reports.map(|(report, at)| notices.update(report, Duration::from_secs(at)).len());
+        assert_eq!(counts, [1, 0, 0, 1, 1, 1]);
+        assert!(current_stage(&blocked).unwrap().text.ends_with("30/100 done, blocked (disk)"));
+    }
 
     #[test]
     fn the_running_stage_is_shown_as_text_and_old_figures_are_marked() {

@@ -3,30 +3,29 @@
 //! The hosts hold all state of the job, including its token, so any launcher can take over. Every function of
 //! `host.sh` is idempotent, because connections fail at any time and several launchers may be attached.
 
+mod disks;
 mod roll;
+mod session;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
-use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use standin::identity::Token;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::console::{Console, PrefixedOutput, StdStream};
-use super::driver::{ProcessLauncher, supervise};
+use super::driver::ProcessLauncher;
 use super::hosts::HostEntry;
 use super::program::{JobProgram, OWNED_VARIABLES, SETTINGS_FILE, cluster_variables};
 use super::roll_plan::ProgramNumbers;
 use super::ssh::{SshClient, SshError, SshSession, shell_line};
-use super::supervisor::{JobSupervisor, ProcessExit, RunEnd, RunEvent};
-use super::survey::{ExistingJob, HostSurvey, InstalledJob, check_addresses, existing_job, parse_exit};
-use super::{job_token, new_token};
-use crate::screen::count;
+use super::supervisor::{ProcessExit, RunEvent};
+use super::survey::{HostSurvey, InstalledJob, parse_exit};
+use crate::screen::size;
 
 /// The delay before the first reconnection to a host, and the limit up to which it doubles.
 const RECONNECT_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(8));
@@ -55,12 +54,24 @@ impl Fleet {
     async fn survey(&self, discards_all: bool) -> Surveys {
         let surveys = join_all((0..self.hosts.len()).map(|slot| self.inspect(slot))).await;
         let ended = &ended_jobs(&surveys);
-        let clean = async |(slot, survey): (usize, Result<HostSurvey, SshError>)| match survey {
-            Ok(HostSurvey { job: Some(job), .. }) if discards_all || ended.contains(&job.id) => {
-                self.ssh.call(&self.hosts[slot], &job.id, &["discard"]).await?;
-                self.inspect(slot).await
+        let clean = async |(slot, survey): (usize, Result<HostSurvey, SshError>)| {
+            let survey = survey?;
+            let Some(job) = survey.job.as_ref().filter(|job| discards_all || ended.contains(&job.id)) else {
+                return Ok(survey);
+            };
+            let replies = self.ssh.call(&self.hosts[slot], &job.id, &["discard"]).await?;
+            if let Some((kib, dir)) =
+                replies.iter().find_map(|reply| reply.strip_prefix("deleted ")?.split_once(' '))
+            {
+                let bytes = size(kib.parse::<u64>().unwrap_or(0).saturating_mul(1024));
+                let (label, state) = (self.hosts[slot].label(), survey.state());
+                let output =
+                    if replies.iter().any(|reply| reply == "output") { " and its output files" } else { "" };
+                self.console.notify(&format!(
+                    "[{label}] deleted the {state} job in {dir}, with {bytes} of data{output}"
+                ));
             }
-            survey => survey,
+            self.inspect(slot).await
         };
         join_all(surveys.into_iter().enumerate().map(clean)).await
     }
@@ -84,75 +95,13 @@ impl Fleet {
         let stopped = join_all(self.hosts.iter().zip(surveys).map(stop)).await;
         self.expect_all("the job may still be running on these hosts", &stopped)?;
         self.console.notify(if stopped.contains(&Ok(true)) {
-            "the job is stopped; run the command without --stop to resume it, or add --discard to delete its data"
+            "the job is stopped; use --resume instead of --stop to continue it, or add --discard to delete its data"
         } else if discards {
             "the hosts no longer hold a job with this name"
         } else {
             "the hosts hold no job with this name"
         });
         Ok(())
-    }
-
-    pub async fn run(
-        self,
-        program: JobProgram,
-        token_file: Option<&Path>,
-        port: u16,
-        discards: bool,
-    ) -> Result<RunEnd, String> {
-        let (fingerprint, surveys) = (program.fingerprint(port)?, self.survey(discards).await);
-        let labels: Vec<String> = self.hosts.iter().map(HostEntry::label).collect();
-        let reachable =
-            labels.iter().zip(&surveys).filter_map(|(l, survey)| Some((l.clone(), survey.as_ref().ok()?)));
-        let reachable: Vec<_> = reachable.collect();
-        check_addresses(&reachable)?;
-        let existing = existing_job(&reachable, &fingerprint)?;
-        let token = existing.as_ref().map(|existing| existing.job.token.parse::<Token>()).transpose();
-        let token =
-            token.map_err(|e| format!("the job's token on the hosts is unusable: {e}. Add --discard"))?;
-        let token = job_token(token_file, token)?;
-        let job = match &existing {
-            Some(existing) => existing.job.clone(),
-            None => {
-                let what = "nothing was started, because a new job needs every host. `ssh HOST true` must work \
-                            without a prompt";
-                self.expect_all(what, &surveys)?;
-                // Hosts refuse the id of a job that has ended, and a kept token may have belonged to one.
-                let id = blake3::hash(new_token()?.expose().as_bytes()).to_hex()[..32].into();
-                InstalledJob { id, fingerprint, token: token.expose() }
-            }
-        };
-        let outcome = existing.as_ref().and_then(|existing| existing.outcome.clone());
-        let slots = surveys.iter().map(|survey| HostSlot::new(survey.as_ref().ok())).collect();
-        let mut numbers = ProgramNumbers::of(surveys.iter().flatten());
-        let number = numbers.assign(&job.fingerprint, None);
-        if reachable.iter().any(|(_, host)| host.job.is_some() && host.program != number) {
-            self.console.notify(
-                "the hosts have different programs, and each keeps its own; add --roll to update them",
-            );
-        }
-        let launcher = Rc::new(HostLauncher {
-            fleet: self,
-            program,
-            job,
-            port,
-            ended: ended_jobs(&surveys),
-            has_ended: outcome.is_some(),
-            slots: RefCell::new(slots),
-            number,
-            numbers,
-        });
-        launcher.announce(existing.as_ref(), &token)?;
-        if existing.is_none() {
-            launcher.install_everywhere().await?;
-        }
-        let mut supervisor = JobSupervisor::new(labels, existing.is_some(), outcome);
-        let console = &launcher.fleet.console;
-        let end = supervise(&mut supervisor, &launcher, &token, console, std::future::pending).await;
-        // If the result could not be written, the job stays on the hosts, and the next run prints it again.
-        console.flush().await?;
-        launcher.clean_up(&end, supervisor.has_begun()).await;
-        Ok(end)
     }
 }
 
@@ -186,7 +135,11 @@ struct HostLauncher {
     ended: Vec<String>,
     /// Whether the job had an outcome before this run, which then starts no process.
     has_ended: bool,
+    /// Whether each host gets this command's program and settings when it is first reached.
+    updates_hosts: bool,
     slots: RefCell<Vec<HostSlot>>,
+    /// The ids of all disks on which the job may have written output files.
+    disks: RefCell<BTreeSet<String>>,
     /// The number of `program`.
     number: u64,
     numbers: ProgramNumbers,
@@ -195,25 +148,6 @@ struct HostLauncher {
 impl HostLauncher {
     async fn call(&self, slot: usize, words: &[&str]) -> Result<Vec<String>, SshError> {
         self.fleet.ssh.call(&self.fleet.hosts[slot], &self.job.id, words).await
-    }
-
-    fn announce(&self, existing: Option<&ExistingJob>, token: &Token) -> Result<(), String> {
-        let hosts = count(self.fleet.hosts.len() as u64, "host", "hosts");
-        let (_, hint) = self.program.save_token(token, self.client_addresses().first())?;
-        self.fleet.console.notify(&match existing {
-            None => format!("starting a new job on {hosts}; {hint}"),
-            Some(ExistingJob { outcome: Some(_), .. }) => {
-                "the job of an earlier run has ended while no launcher was attached; this is its output"
-                    .into()
-            }
-            Some(ExistingJob { is_running: true, .. }) => {
-                format!("reattaching to the job on {hosts}; {hint}")
-            }
-            Some(_) => {
-                format!("resuming the job of an earlier run on {hosts}, with its stored results; {hint}")
-            }
-        });
-        Ok(())
     }
 
     /// Installs a new job. Of two concurrent launchers, only one succeeds on the host with the lowest address.
@@ -234,8 +168,9 @@ impl HostLauncher {
         self.upload(slot, "install").await
     }
 
-    /// Sends the token and the program to this function of `host.sh`.
+    /// Sends the files, and then the token and the program to this function of `host.sh`.
     async fn upload(&self, slot: usize, function: &str) -> Result<(), SshError> {
+        self.fleet.send_files(slot, &self.job, &self.program).await?;
         let unreadable = |e: std::io::Error| SshError::Failed(format!("cannot read the program: {e}"));
         let file = tokio::fs::File::open(&self.program.path).await.map_err(unreadable)?;
         let size = file.metadata().await.map_err(unreadable)?.len().to_string();
@@ -248,17 +183,62 @@ impl HostLauncher {
             SETTINGS_FILE,
             name.trim_start_matches('.'),
             &size,
+            &self.program.identity(),
         ])?;
         let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.job.id, &call).await?;
-        session.send(format!("{}\n", self.job.token).as_bytes()).await;
-        session.send(tokio::io::BufReader::with_capacity(READ_BYTES, file)).await;
+        session.send(format!("{}\n", self.job.token).as_bytes()).await?;
+        session.send(tokio::io::BufReader::with_capacity(READ_BYTES, file)).await?;
         session.finish().await.map(drop)
+    }
+
+    /// Stops the host's process and gives the job this command's program, unless the process is running with it.
+    async fn update(&self, slot: usize, survey: HostSurvey) -> Result<HostSurvey, SshError> {
+        let Some(held) = survey.job.as_ref().filter(|held| held.id == self.job.id) else { return Ok(survey) };
+        let environment = self.program.environment(&self.fleet.hosts[slot].variables);
+        if survey.is_running
+            && held.fingerprint == self.job.fingerprint
+            && survey.environment == Some(environment)
+        {
+            return Ok(survey);
+        }
+        if survey.program != self.number {
+            self.upload(slot, "stage").await?;
+        }
+        self.call(
+            slot,
+            &["adopt", &self.job.fingerprint, &self.number.to_string(), &self.program.identity()],
+        )
+        .await?;
+        self.fleet.inspect(slot).await
+    }
+
+    /// Fails if another command has replaced this launcher's program on all other hosts.
+    async fn check_current(&self) -> Result<(), SshError> {
+        let mut is_replaced = false;
+        for slot in (0..self.fleet.hosts.len()).filter(|slot| self.slots.borrow()[*slot].is_reachable) {
+            let awaits_update = self.updates_hosts && self.slots.borrow()[slot].offsets.is_none();
+            match self.fleet.inspect(slot).await {
+                Ok(HostSurvey { job: Some(job), program, .. }) if job.id == self.job.id => {
+                    if program == self.number || awaits_update {
+                        return Ok(());
+                    }
+                    is_replaced = true;
+                }
+                _ => {}
+            }
+        }
+        let why =
+            "the job now has another program. Detach with Ctrl-C, and run the command with that program";
+        if is_replaced { Err(SshError::Failed(why.into())) } else { Ok(()) }
     }
 
     /// Makes sure that the host has this job, and returns the calls that start its process.
     async fn prepare(&self, slot: usize) -> Result<Vec<u8>, SshError> {
-        let survey = self.fleet.inspect(slot).await?;
+        let mut survey = self.fleet.inspect(slot).await?;
         let is_first = self.slots.borrow()[slot].offsets.is_none();
+        if is_first && self.updates_hosts {
+            survey = self.update(slot, survey).await?;
+        }
         let resumes = is_first && survey.is_stopped && !self.has_ended;
         match &survey.job {
             Some(job) if job.id == self.job.id => {
@@ -276,6 +256,7 @@ impl HostLauncher {
                 if let Some(old) = old {
                     self.fleet.ssh.call(&self.fleet.hosts[slot], &old.id, &["discard"]).await?;
                 }
+                self.check_current().await?;
                 self.install(slot).await?;
                 self.slots.borrow_mut()[slot].offsets = Some([0, 0]);
             }
@@ -283,6 +264,7 @@ impl HostLauncher {
         if self.has_ended {
             return Ok(vec![]);
         }
+        self.register_disk(slot).await?;
         let unknown = || SshError::Failed("its address is unknown; add address=IP to the hosts file".into());
         let start = self.start_call(slot, survey.address.ok_or_else(unknown)?)?;
         // The subshell releases the locks before the logs are followed.
@@ -310,7 +292,9 @@ impl HostLauncher {
             host.variables.clone().into_iter().chain(cluster).map(|(name, value)| format!("{name}={value}"));
         let setup = shell_line(["export".to_owned()].into_iter().chain(variables).chain(own))?;
         let arguments = self.program.arguments.iter().map(|argument| argument.as_bytes());
-        let start = shell_line([&b"start"[..], &setup].into_iter().chain(arguments))?;
+        let contacts = Vec::from_iter(self.addresses(self.port).iter().map(|addr| addr.ip().to_string()));
+        let started = format!("{} {}", self.program.environment(&host.variables), contacts.join(" "));
+        let start = shell_line([&b"start"[..], &setup, started.as_bytes()].into_iter().chain(arguments))?;
         Ok([shell_line(["unset"].into_iter().chain(OWNED_VARIABLES))?, start].concat())
     }
 
@@ -335,14 +319,14 @@ impl HostLauncher {
         let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.job.id, &script).await?;
         self.slots.borrow_mut()[slot].is_reachable = true;
         drop(events.send(RunEvent::Reached(slot)).await);
-        while let Some(reply) = session.next_reply().await {
+        while let Some(reply) = session.next_reply().await? {
             calls.clear();
             match reply.split_once(' ') {
                 Some(("stdout", range)) => {
-                    self.print(slot, StdStream::Out, range, &mut session, outputs).await
+                    self.print(slot, StdStream::Out, range, &mut session, outputs).await?;
                 }
                 Some(("stderr", range)) => {
-                    self.print(slot, StdStream::Err, range, &mut session, outputs).await
+                    self.print(slot, StdStream::Err, range, &mut session, outputs).await?;
                 }
                 Some(("exit", why)) => return Ok(parse_exit(why)),
                 _ => {}
@@ -360,33 +344,18 @@ impl HostLauncher {
         range: &str,
         session: &mut SshSession,
         outputs: &mut [PrefixedOutput; 2],
-    ) {
+    ) -> Result<(), SshError> {
         let numbers = |(offset, length): (&str, &str)| Some((offset.parse().ok()?, length.parse().ok()?));
         let (mut offset, mut left): (u64, usize) =
             range.split_once(' ').and_then(numbers).unwrap_or_default();
         let mut buffer = vec![0; left.min(READ_BYTES)];
         while left > 0 {
-            let length @ 1.. = session.read(&mut buffer[..left.min(READ_BYTES)]).await else { return };
+            let length @ 1.. = session.read(&mut buffer[..left.min(READ_BYTES)]).await? else { break };
             outputs[stream as usize].write(&buffer[..length]).await;
             (offset, left) = (offset.saturating_add(length as u64), left - length);
             self.slots.borrow_mut()[slot].offsets.get_or_insert_default()[stream as usize] = offset;
         }
-    }
-
-    /// Leaves the hosts in the state from which the next run should start.
-    async fn clean_up(&self, end: &RunEnd, has_begun: bool) {
-        match end {
-            RunEnd::Finished => self.on_reachable_hosts(&["discard"]).await,
-            RunEnd::Aborted(_) if !has_begun => self.on_reachable_hosts(&["discard"]).await,
-            RunEnd::Failed | RunEnd::Drained | RunEnd::Aborted(_) => {
-                self.on_reachable_hosts(&["stop", "TERM"]).await;
-                self.fleet.console.notify(
-                    "the job's data stays on the hosts; run the command again to continue with it, or add --discard \
-                     to start a new job",
-                );
-            }
-            RunEnd::Stopped | RunEnd::Interrupted(_) => {}
-        }
+        Ok(())
     }
 
     async fn on_reachable_hosts(&self, words: &[&str]) {

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use standin::id::NodeId;
-use standin::report::{MemberReport, MemberState, Report};
+use standin::report::{BlockerKind, MemberReport, MemberState, Report};
 
 use super::supervisor::{ProcessExit, RunEnd};
-use super::survey::{HostSurvey, InstalledJob, fingerprint_parts};
+use super::survey::{HostSurvey, fingerprint_parts};
 use crate::screen::count;
 
 /// A new process must stay up this long, so that one which crashes soon after joining stops the roll.
@@ -50,38 +50,7 @@ impl ProgramNumbers {
     }
 }
 
-pub const JOB_HAS_ENDED: &str =
-    "the job has ended. To see its output, run the command with the job's program and without --roll";
-
-/// Finds the job that a program with this fingerprint can be rolled through.
-pub fn job_to_roll(hosts: &[(String, &HostSurvey)], fingerprint: &str) -> Result<InstalledJob, String> {
-    let attach = "Run the command with the job's current program and without --roll first";
-    let Some((first, job)) = hosts.iter().find_map(|(label, host)| Some((label, host.job.as_ref()?))) else {
-        return Err(
-            "the hosts hold no job with this name. If the program's file name has changed, add --name".into(),
-        );
-    };
-    if let Some((other, _)) = hosts.iter().find(|(_, host)| host.job.as_ref().is_none_or(|j| j.id != job.id))
-    {
-        return Err(format!("{other} does not hold the job that {first} holds. {attach}"));
-    }
-    if fingerprint_parts(&job.fingerprint).1 != fingerprint_parts(fingerprint).1 {
-        return Err(
-            "the job was started with other arguments, variables or ports; --roll changes only the program"
-                .into(),
-        );
-    }
-    if hosts.iter().any(|(_, host)| host.is_stopped) {
-        return Err(format!("the job is stopped. {attach}"));
-    }
-    // A failure of a program on trial is handled by restoring the previous one.
-    let has_ended =
-        |host: &HostSurvey| host.outcome().is_some_and(|end| end == RunEnd::Finished || !host.is_on_trial);
-    if hosts.iter().any(|(_, host)| has_ended(host)) {
-        return Err(JOB_HAS_ENDED.into());
-    }
-    Ok(job.clone())
-}
+pub const JOB_HAS_ENDED: &str = "the job has ended. To see its output, run the command without --roll";
 
 /// Refuses a program that the cluster would not admit.
 pub fn check_admitted(program: u64, report: &Report) -> Result<(), String> {
@@ -96,6 +65,17 @@ pub fn check_admitted(program: u64, report: &Report) -> Result<(), String> {
         )),
         Some(_) => Ok(()),
     }
+}
+
+/// A roll that restarts nothing must not look like the cure for a job that needs a restart.
+pub fn check_working(report: Option<&Report>) -> Result<(), String> {
+    let blocker = report.map(|report| report.blockers.iter().find(|b| b.kind == BlockerKind::SavepointStore));
+    let problem = match blocker {
+        None => "no peer that holds a lease answers.".into(),
+        Some(Some(blocker)) => blocker.to_string(),
+        Some(None) => return Ok(()),
+    };
+    Err(format!("every host has this program already, but {problem} To apply new credentials, use --resume"))
 }
 
 /// A host that the roll has not finished.

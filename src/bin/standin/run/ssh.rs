@@ -1,11 +1,11 @@
-//! Calls the functions of `host.sh` on a host, through the system's `ssh`.
+//! Calls the functions of `host.sh` and `files.sh` on a host, through the system's `ssh`.
 
 use std::ffi::OsString;
 use std::fmt;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::hosts::HostEntry;
 
-const FUNCTIONS: &str = include_str!("host.sh");
+const FUNCTIONS: &str = concat!(include_str!("host.sh"), include_str!("files.sh"));
 
 /// The remote command. It reads the script from its input, preceded by its length, and leaves the rest of the input to
 /// that script. It is constant, so it contains no secret, and every login shell parses it in the same way.
@@ -32,9 +32,12 @@ const OPTIONS: [&str; 6] = [
 /// By default, sshd drops connections while ten are logging in. All hosts may be behind one jump host.
 const CONCURRENT_LOGINS: usize = 8;
 const MAX_REPLY_BYTES: u64 = 8 * 1024;
+const SEND_BYTES: u64 = 64 * 1024;
 const MAX_REPLIES: usize = 64;
 /// A shared connection (`ControlPersist`) can keep the standard error of ssh open after it has exited.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
+/// A host can keep its connection alive and still hang, for example on a network file system.
+const HOST_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SshError {
@@ -90,18 +93,28 @@ impl SshClient {
         let child = command.spawn().map_err(|e| SshError::Failed(format!("cannot run ssh: {e}")))?;
         let mut session =
             SshSession::new(child).ok_or_else(|| SshError::Failed("ssh has no pipes".into()))?;
-        session.send(&[format!("{}\n", script.len()).as_bytes(), &script].concat()[..]).await;
-        if session.next_reply().await.is_some() {
+        session.send(&[format!("{}\n", script.len()).as_bytes(), &script].concat()[..]).await?;
+        if session.next_reply().await?.is_some() {
             return Ok(session);
         }
-        session.finish().await?;
+        session.finish().await.map_err(|error| match error {
+            SshError::Unreachable(why) => SshError::Unreachable(why + host.port_hint()),
+            SshError::Failed(_) => error,
+        })?;
         Err(SshError::Failed("the login did not run the command; does the account have a shell?".into()))
     }
 }
 
+async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, SshError> {
+    let late =
+        |_| SshError::Unreachable(format!("the host has not answered for {} s", HOST_TIMEOUT.as_secs()));
+    timeout(HOST_TIMEOUT, step).await.map_err(late)
+}
+
+/// Every method fails if the host makes no progress for [`HOST_TIMEOUT`].
 pub struct SshSession {
     child: Child,
-    input: ChildStdin,
+    input: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
     last_error: watch::Receiver<String>,
     _stderr_reader: JoinSet<()>,
@@ -109,30 +122,41 @@ pub struct SshSession {
 
 impl SshSession {
     fn new(mut child: Child) -> Option<Self> {
-        let (input, output) = (child.stdin.take()?, BufReader::new(child.stdout.take()?));
+        let (input, output) = (child.stdin.take(), BufReader::new(child.stdout.take()?));
         let (errors, last_error) = watch::channel(String::new());
         let mut reader = JoinSet::new();
         reader.spawn_local(keep_last_line(child.stderr.take()?, errors));
         Some(Self { child, input, output, last_error, _stderr_reader: reader })
     }
 
-    /// Sends input to the script. If that fails, so does [`Self::finish`], with a better explanation.
-    pub async fn send(&mut self, mut bytes: impl AsyncRead + Unpin) {
-        drop(tokio::io::copy(&mut bytes, &mut self.input).await);
-        drop(self.input.flush().await);
+    /// Sends input to the script. I/O errors are left to [`Self::finish`], which has a better explanation.
+    pub async fn send(&mut self, mut bytes: impl AsyncRead + Unpin) -> Result<(), SshError> {
+        let Some(input) = &mut self.input else { return Ok(()) };
+        loop {
+            let mut chunk = (&mut bytes).take(SEND_BYTES);
+            let Ok(1..) = in_time(tokio::io::copy(&mut chunk, input)).await? else { return Ok(()) };
+        }
     }
 
-    pub async fn next_reply(&mut self) -> Option<String> {
-        next_reply(&mut self.output).await
+    pub fn close_input(&mut self) {
+        self.input = None;
+    }
+
+    pub async fn next_reply(&mut self) -> Result<Option<String>, SshError> {
+        in_time(next_reply(&mut self.output)).await
     }
 
     /// Reads the raw bytes that a reply has announced. Returns 0 if the connection has ended.
-    pub async fn read(&mut self, buffer: &mut [u8]) -> usize {
-        self.output.read(buffer).await.unwrap_or(0)
+    pub async fn read(&mut self, buffer: &mut [u8]) -> Result<usize, SshError> {
+        Ok(in_time(self.output.read(buffer)).await?.unwrap_or(0))
     }
 
     /// Closes the input, waits for the script, and returns its remaining replies.
     pub async fn finish(self) -> Result<Vec<String>, SshError> {
+        in_time(self.wait_for_exit()).await?
+    }
+
+    async fn wait_for_exit(self) -> Result<Vec<String>, SshError> {
         let Self { mut child, input, mut output, mut last_error, _stderr_reader } = self;
         drop(input);
         let mut replies = vec![];
@@ -178,5 +202,24 @@ async fn keep_last_line(stderr: ChildStderr, last: watch::Sender<String>) {
         if !line.is_empty() {
             last.send_replace(line);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn no_step_waits_forever_for_a_host_that_hangs() {
+        let steps = async {
+            let mut command = Command::new("sleep");
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+            let mut session = SshSession::new(command.arg("60").spawn().unwrap()).unwrap();
+            assert!(session.send(tokio::io::repeat(0)).await.is_err());
+            assert!(session.next_reply().await.is_err());
+            assert!(session.read(&mut [0]).await.is_err());
+            assert!(matches!(session.finish().await, Err(SshError::Unreachable(_))));
+        };
+        tokio::task::LocalSet::new().run_until(steps).await;
     }
 }

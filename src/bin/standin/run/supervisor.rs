@@ -22,7 +22,10 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The user is notified when the cluster has not answered for this long.
 const SILENCE_NOTICE: Duration = Duration::from_secs(30);
+/// While no host is reachable, the user is reminded at this interval.
+const OUTAGE_NOTICE: Duration = Duration::from_secs(600);
 
+const GAVE_UP: i32 = 69;
 const FAILED: i32 = 70;
 pub const DRAINED: i32 = 75;
 const OTHER_ARGUMENTS: i32 = 78;
@@ -34,6 +37,14 @@ const UNUSABLE: [i32; 3] = [2, 126, 127];
 pub enum ProcessExit {
     /// It exited, with 128 + N for signal N. `had_peer` says whether a peer has ever opened the slot's data directory.
     Status { code: i32, had_peer: bool },
+    /// It exited with status 0 in the middle of the job, as when a task calls `exit(0)`.
+    Premature,
+    /// It exited with status 0, and no record shows that the job has finished. Earlier releases write none.
+    Unconfirmed,
+    /// It received the job's result, and then exited with this status, which is not 0.
+    AfterFinish(i32),
+    /// The savepoint location has refused it.
+    Refused,
     /// It disappeared without a status, as when its host is rebooted or replaced.
     Vanished,
     /// A `standin run` command stopped it.
@@ -43,10 +54,32 @@ pub enum ProcessExit {
 }
 
 impl ProcessExit {
-    /// The outcome of the job, if this exit reports one.
+    /// `record` is the content of the file `standin-outcome` in the process's data directory.
+    pub fn new(code: i32, had_peer: bool, record: &str) -> Self {
+        match (code, record) {
+            (0 | FAILED | DRAINED, "finished") => Self::Status { code, had_peer: true },
+            (_, "finished") => Self::AfterFinish(code),
+            (_, "refused") => Self::Refused,
+            (0, "failed" | "cancelled") => Self::Status { code: FAILED, had_peer: true },
+            (0, "running") if had_peer => Self::Premature,
+            (0, _) if had_peer => Self::Unconfirmed,
+            _ => Self::Status { code, had_peer },
+        }
+    }
+
+    /// Whether the process has done all that it should: it has finished the job, or was drained.
+    pub fn is_success(&self) -> bool {
+        matches!(self, Self::Status { code: 0 | DRAINED, had_peer: true })
+    }
+
+    /// The outcome of the job, if this exit reports one. A process that was killed gets another chance to use the
+    /// result, but the program's own error would only repeat.
     pub fn outcome(&self) -> Option<RunEnd> {
         match self {
-            Self::Status { code: 0, had_peer: true } => Some(RunEnd::Finished),
+            Self::AfterFinish(129..=192) => None,
+            Self::Status { code: 0, had_peer: true } | Self::Unconfirmed | Self::AfterFinish(_) => {
+                Some(RunEnd::Finished)
+            }
             Self::Status { code: FAILED, had_peer: true } => Some(RunEnd::Failed),
             _ => None,
         }
@@ -61,6 +94,16 @@ impl fmt::Display for ProcessExit {
             }
             Self::Status { code: code @ 129..=192, .. } => write!(f, "was killed by signal {}", code - 128),
             Self::Status { code, .. } => write!(f, "exited with status {code}"),
+            Self::Premature => {
+                f.write_str("exited with status 0 before the job had finished (does a task call exit?)")
+            }
+            Self::Unconfirmed => f.write_str(
+                "exited without recording a result (it never calls job.finish, or uses an earlier release)",
+            ),
+            Self::AfterFinish(code) => {
+                write!(f, "{} after the job had finished", Self::Status { code: *code, had_peer: true })
+            }
+            Self::Refused => f.write_str("was refused by the savepoint location"),
             Self::Vanished => f.write_str("disappeared without an exit status"),
             Self::Stopped => f.write_str("was stopped"),
             Self::Unstartable(why) => write!(f, "could not be started: {why}"),
@@ -73,8 +116,12 @@ impl fmt::Display for ProcessExit {
 pub enum RunEnd {
     Finished,
     Failed,
+    /// The job has finished, but a process failed afterwards, so its result may not have been saved.
+    FailedAfterFinish,
     /// Every process was drained.
     Drained,
+    /// Processes were blocked for too long, and no other has finished the job.
+    GaveUp,
     /// The launcher received this signal.
     Interrupted(u8),
     /// Another command stopped the job.
@@ -87,10 +134,11 @@ impl RunEnd {
     pub fn exit_status(&self) -> u8 {
         match self {
             Self::Finished => 0,
+            Self::GaveUp => 69,
             Self::Failed => 70,
             Self::Drained => 75,
             Self::Interrupted(signal) => 128 + signal,
-            Self::Stopped | Self::Aborted(_) => 1,
+            Self::FailedAfterFinish | Self::Stopped | Self::Aborted(_) => 1,
         }
     }
 
@@ -113,6 +161,8 @@ pub enum RunEvent {
     },
     /// A peer with a lease has reported this number of members.
     ClusterAnswered(usize),
+    /// A peer without a lease has reported why it waits, so the user needs no guess.
+    SilenceExplained,
     Signal(u8),
 }
 
@@ -139,12 +189,19 @@ struct LiveProcess {
     peer_since: Option<Duration>,
 }
 
+impl LiveProcess {
+    fn is_long_unreachable(&self, now: Duration) -> bool {
+        self.outage.as_ref().is_some_and(|(since, _)| now >= *since + STRAGGLER_TIMEOUT)
+    }
+}
+
 #[derive(Debug)]
 enum SlotPhase {
     StartsAt(Duration),
     Running(LiveProcess),
     Drained,
     Abandoned,
+    GaveUp,
     Done,
 }
 
@@ -153,6 +210,9 @@ struct SupervisedSlot {
     label: String,
     phase: SlotPhase,
     crashes: u32,
+    last_exit: Option<ProcessExit>,
+    /// Whether a process has failed after it had received the result, and no later one has succeeded.
+    has_failed_after_finish: bool,
 }
 
 #[derive(Debug)]
@@ -163,6 +223,8 @@ pub struct JobSupervisor {
     has_begun: bool,
     answered: Option<Duration>,
     has_noted_silence: bool,
+    /// When a host was last reachable, or the user was last notified that none is.
+    outage_noted: Duration,
     actions: Vec<RunAction>,
 }
 
@@ -170,20 +232,55 @@ impl JobSupervisor {
     /// The first event starts all processes. `outcome` is that of a job which ended before this run.
     pub fn new(labels: Vec<String>, has_begun: bool, outcome: Option<RunEnd>) -> Self {
         let actions = (0..labels.len()).map(RunAction::Start).collect();
-        let slot = |label| SupervisedSlot { label, phase: running(Duration::ZERO), crashes: 0 };
+        let slot = |label| SupervisedSlot {
+            label,
+            phase: running(Duration::ZERO),
+            crashes: 0,
+            last_exit: None,
+            has_failed_after_finish: false,
+        };
         let slots = labels.into_iter().map(slot).collect();
-        Self { slots, end: outcome, has_begun, answered: None, has_noted_silence: false, actions }
+        Self {
+            slots,
+            end: outcome,
+            has_begun,
+            answered: None,
+            has_noted_silence: false,
+            outage_noted: Duration::ZERO,
+            actions,
+        }
     }
 
-    pub fn has_begun(&self) -> bool {
-        self.has_begun
+    /// Why the job must not be deleted after the run. An exit status alone never allows the deletion.
+    pub fn reason_to_keep(&self, is_delivered: bool) -> Option<String> {
+        if self.end != Some(RunEnd::Finished) {
+            return Some("the run has not succeeded".into());
+        }
+        let fault = |slot: &SupervisedSlot| match &slot.last_exit {
+            Some(exit) if exit.is_success() => None,
+            Some(exit) => Some(format!("[{}] {exit}", slot.label)),
+            None => Some(format!("[{}] is unreachable", slot.label)),
+        };
+        self.slots
+            .iter()
+            .find_map(fault)
+            .or_else(|| (!is_delivered).then(|| "its output was not delivered".into()))
+    }
+
+    fn has_given_up(&self) -> bool {
+        self.count(|phase| matches!(phase, SlotPhase::GaveUp)) > 0
     }
 
     /// How the run has ended, once there is no process left to wait for.
     pub fn end(&self) -> Option<RunEnd> {
         let is_over =
             self.count(|phase| matches!(phase, SlotPhase::StartsAt(_) | SlotPhase::Running(_))) == 0;
-        is_over.then(|| self.end.clone().unwrap_or(RunEnd::Drained))
+        is_over.then(|| match &self.end {
+            Some(RunEnd::Finished) if self.slots.iter().any(|slot| slot.has_failed_after_finish) => {
+                RunEnd::FailedAfterFinish
+            }
+            end => end.clone().unwrap_or(RunEnd::Drained),
+        })
     }
 
     pub fn handle(&mut self, event: RunEvent, now: Duration) -> Vec<RunAction> {
@@ -201,8 +298,11 @@ impl JobSupervisor {
                 (self.answered, self.has_noted_silence) = (Some(now), false);
                 self.has_begun |= members >= self.slots.len();
             }
+            RunEvent::SilenceExplained => self.has_noted_silence = true,
             RunEvent::Signal(signal) => self.interrupt(signal),
         }
+        self.check_given_up(now);
+        self.note_outage(now);
         (0..self.slots.len()).for_each(|slot| self.advance(slot, now));
         std::mem::take(&mut self.actions)
     }
@@ -226,12 +326,32 @@ impl JobSupervisor {
         let is_silent = now >= self.answered.unwrap_or_default() + SILENCE_NOTICE;
         if is_silent && self.end.is_none() && !std::mem::replace(&mut self.has_noted_silence, true) {
             let causes = match self.answered {
-                Some(_) => "it may have lost its majority",
+                _ if !self.has_active_slot(now) => "this machine reaches no host, and the job may be running",
+                Some(_) => "the processes' own warnings state what they wait for",
                 None => "the program may not have called Job::start yet, or its UDP ports may be blocked",
             };
             let text = format!("the cluster does not answer, so the job's progress is unknown: {causes}");
             self.actions.push(RunAction::Notify(text));
         }
+    }
+
+    /// The run continues, because the fault may be in this machine's network, and the hosts may return.
+    fn note_outage(&mut self, now: Duration) {
+        if self.end.is_some() || self.has_active_slot(now) {
+            self.outage_noted = now;
+        } else if now >= self.outage_noted + OUTAGE_NOTICE {
+            self.outage_noted = now;
+            let text = "still waiting for any host to be reachable; the job may be running. Check the network and \
+                        the hosts, or detach with Ctrl-C";
+            self.actions.push(RunAction::Notify(text.into()));
+        }
+    }
+
+    fn has_active_slot(&self, now: Duration) -> bool {
+        self.slots.iter().any(|slot| match &slot.phase {
+            SlotPhase::Running(process) => !process.is_long_unreachable(now),
+            phase => matches!(phase, SlotPhase::StartsAt(_)),
+        })
     }
 
     /// A new reason is reported too: a replaced host first does not answer, and then has an unknown host key.
@@ -261,6 +381,9 @@ impl JobSupervisor {
         let Some(process) = self.process(slot) else { return };
         let (is_stable, was_signalled) = (now >= process.started + STABLE_AFTER, process.signalled.is_some());
         self.slots[slot].phase = SlotPhase::Done;
+        self.slots[slot].last_exit = Some(exit.clone());
+        self.slots[slot].has_failed_after_finish &= !exit.is_success();
+        self.slots[slot].has_failed_after_finish |= matches!(exit, ProcessExit::AfterFinish(_));
         match (exit.outcome(), &self.end) {
             (Some(outcome), None | Some(RunEnd::Stopped)) => self.end = Some(outcome),
             // A failure that any process reports must not be hidden by another's success.
@@ -276,6 +399,12 @@ impl JobSupervisor {
                     self.notify(slot, "was drained, and is not restarted");
                     self.check_majority();
                 }
+                // The others may be advancing, so each decides for itself.
+                ProcessExit::Status { code: GAVE_UP, had_peer: true } => {
+                    self.slots[slot].phase = SlotPhase::GaveUp;
+                    self.has_begun = true;
+                    self.notify(slot, "gave up because it was blocked, and is not restarted");
+                }
                 ProcessExit::Status { code: OTHER_ARGUMENTS, had_peer: true } => {
                     let why = "the stored job was started with other arguments or --env values";
                     self.end = Some(RunEnd::Aborted(why.into()));
@@ -288,6 +417,7 @@ impl JobSupervisor {
     fn crashed(&mut self, slot: usize, exit: &ProcessExit, is_stable: bool, now: Duration) {
         let limit = match exit {
             ProcessExit::Status { code, had_peer: false } if *code == 0 || UNUSABLE.contains(code) => 1,
+            ProcessExit::Refused => 1,
             ProcessExit::Status { had_peer: false, .. } | ProcessExit::Unstartable(_) => MAX_FAILED_STARTS,
             _ => MAX_CRASHES,
         };
@@ -309,6 +439,13 @@ impl JobSupervisor {
             self.check_majority();
         } else {
             self.end = Some(RunEnd::Aborted(format!("[{}] {text}", self.slots[slot].label)));
+        }
+    }
+
+    /// Once a process has given up, the run does not wait for unreachable hosts alone: they are the likely cause.
+    fn check_given_up(&mut self, now: Duration) {
+        if !self.has_active_slot(now) && self.has_given_up() {
+            self.end.get_or_insert(RunEnd::GaveUp);
         }
     }
 
@@ -345,6 +482,9 @@ impl JobSupervisor {
             Some(_) => return,
         };
         process.signalled = Some(now);
+        if action == RunAction::Kill(slot) {
+            self.notify(slot, "has not exited yet; sending SIGKILL");
+        }
         self.actions.push(action);
     }
 
@@ -355,10 +495,11 @@ impl JobSupervisor {
             (SlotPhase::StartsAt(_), Some(_)) => *phase = SlotPhase::Done,
             (SlotPhase::StartsAt(at), None) if now >= *at => {
                 *phase = running(now);
+                self.slots[slot].last_exit = None;
                 self.actions.push(RunAction::Start(slot));
             }
             (SlotPhase::Running(process), Some(end)) => {
-                if process.outage.as_ref().is_some_and(|(since, _)| now >= *since + STRAGGLER_TIMEOUT) {
+                if process.is_long_unreachable(now) {
                     *phase = SlotPhase::Done;
                     self.notify(
                         slot,

@@ -1,4 +1,4 @@
-//! What the hosts hold, and what that means for a run. This module has no I/O.
+//! What the hosts hold. This module has no I/O.
 
 use std::net::IpAddr;
 
@@ -32,6 +32,16 @@ pub struct HostSurvey {
     pub numbers: ProgramNumbers,
     /// Whether a roll has installed the program, and has not accepted it yet.
     pub is_on_trial: bool,
+    /// Identifies the job's arguments. Earlier releases have recorded neither this field nor the next two.
+    pub identity: Option<String>,
+    /// Identifies the variables with which the process was started.
+    pub environment: Option<String>,
+    /// The hosts with which the process was started.
+    contacts: Vec<IpAddr>,
+    /// Whether a peer has opened the data directory.
+    pub has_data: bool,
+    /// The exit status of a launcher that has delivered the output of the finished job, and has kept the job.
+    pub reported: Option<u8>,
 }
 
 impl HostSurvey {
@@ -55,6 +65,13 @@ impl HostSurvey {
                 "program" => this.program = value.parse().unwrap_or(0),
                 "numbers" => this.numbers = ProgramNumbers::parse(value),
                 "trial" => this.is_on_trial = true,
+                "identity" => this.identity = words.next(),
+                "started" => {
+                    this.environment = words.next();
+                    this.contacts = words.filter_map(|word| word.parse().ok()).collect();
+                }
+                "data" => this.has_data = true,
+                "reported" => this.reported = Some(value.parse().unwrap_or(1)),
                 _ => {}
             }
         }
@@ -69,16 +86,22 @@ impl HostSurvey {
         self.exit == Some(ProcessExit::Status { code: DRAINED, had_peer: true })
     }
 
-    /// The job's outcome, unless a launcher has reported it. A launcher stops a failed job, and removes a finished one.
-    fn unreported_outcome(&self) -> Option<RunEnd> {
-        self.outcome().filter(|end| *end == RunEnd::Finished || !self.is_stopped)
+    /// Describes the job with one adjective.
+    pub fn state(&self) -> &'static str {
+        match self.outcome() {
+            _ if self.is_running => "running",
+            Some(RunEnd::Finished) => "finished",
+            Some(_) => "failed",
+            None => "stopped",
+        }
     }
 }
 
 /// Parses what the function `ending` in `host.sh` prints.
 pub fn parse_exit(text: &str) -> ProcessExit {
-    let status = |(code, had_peer): (&str, &str)| {
-        Some(ProcessExit::Status { code: code.parse().ok()?, had_peer: had_peer.parse().ok()? })
+    let status = |(code, rest): (&str, &str)| {
+        let (had_peer, record) = rest.split_once(' ').unwrap_or((rest, ""));
+        Some(ProcessExit::new(code.parse().ok()?, had_peer.parse().ok()?, record))
     };
     let otherwise = if text == "stopped" { ProcessExit::Stopped } else { ProcessExit::Vanished };
     text.split_once(' ').and_then(status).unwrap_or(otherwise)
@@ -89,37 +112,10 @@ pub fn fingerprint_parts(fingerprint: &str) -> (&str, &str) {
     fingerprint.split_once('.').unwrap_or((fingerprint, ""))
 }
 
-/// A job that an earlier run has left on the hosts.
-pub struct ExistingJob {
-    pub job: InstalledJob,
-    pub is_running: bool,
-    pub outcome: Option<RunEnd>,
-}
-
-/// Finds the job to continue, if there is one. `hosts` are the reachable hosts with their labels.
-pub fn existing_job(
-    hosts: &[(String, &HostSurvey)],
-    fingerprint: &str,
-) -> Result<Option<ExistingJob>, String> {
-    let holders = || hosts.iter().filter_map(|(label, host)| Some((label, *host, host.job.as_ref()?)));
-    let Some((first, _, job)) = holders().next() else { return Ok(None) };
-    let remedy =
-        "Add --discard to delete the existing data and start a new job, or choose another --name and --port";
-    if let Some((other, ..)) = holders().find(|(.., other)| other.id != job.id) {
-        return Err(format!("{first} and {other} hold different jobs with this name. {remedy}"));
-    }
-    // During a roll, the hosts have different programs, and each of them identifies the job.
-    let Some((.., job)) = holders().find(|(.., job)| job.fingerprint == fingerprint) else {
-        return Err(format!(
-            "{first} holds a job with this name, but with another program, or other arguments, variables or ports. \
-             Repeat the original command to resume that job. To replace only the program file of the running job, add \
-             --roll. {remedy}"
-        ));
-    };
-    let outcome =
-        holders().filter_map(|(_, host, _)| host.unreported_outcome()).max_by_key(RunEnd::exit_status);
-    let is_running = holders().any(|(_, host, _)| host.is_running);
-    Ok(Some(ExistingJob { job: job.clone(), is_running, outcome }))
+/// Whether an empty host is missing from the contacts of a running process.
+pub fn has_unknown_host(hosts: &[&HostSurvey]) -> bool {
+    let mut added = hosts.iter().filter(|host| host.job.is_none()).filter_map(|host| host.address);
+    added.any(|address| hosts.iter().any(|host| host.is_running && !host.contacts.contains(&address)))
 }
 
 /// Checks that the hosts are distinct machines, with addresses at which they can reach each other.
@@ -161,29 +157,15 @@ mod tests {
         decide(&hosts.iter().enumerate().map(|(at, host)| (format!("h{at}"), host)).collect::<Vec<_>>())
     }
 
-    fn found(hosts: &[&str]) -> Result<Option<(bool, Option<RunEnd>)>, String> {
-        with_hosts(hosts, |hosts| Ok(existing_job(hosts, "f")?.map(|job| (job.is_running, job.outcome))))
-    }
-
     #[test]
-    fn a_run_continues_the_job_on_the_hosts_and_reports_each_outcome_once() {
-        assert_eq!(found(&["", "ended 1"]), Ok(None));
-        assert_eq!(found(&["", "job 1 f t;running", "job 1 f t;status 137 true"]), Ok(Some((true, None))));
-        assert_eq!(found(&["job 1 f t;status 0 true;stopped"]), Ok(Some((false, Some(RunEnd::Finished)))));
-        assert_eq!(found(&["job 1 g t;running", "job 1 f t;running"]), Ok(Some((true, None))));
-        let failed = ["job 1 f t;status 70 true", "job 1 f t;status 0 true"];
-        assert_eq!(found(&failed), Ok(Some((false, Some(RunEnd::Failed)))));
-        assert_eq!(found(&["job 1 f t;status 70 true;stopped"]), Ok(Some((false, None))));
-        assert_eq!(found(&["job 1 f t;status 0 false"]), Ok(Some((false, None))));
-    }
-
-    #[test]
-    fn programs_and_jobs_are_never_mixed() {
-        assert!(found(&["job 1 g t"]).unwrap_err().contains("add --roll"));
-        assert!(
-            found(&["", "job 1 g t"]).unwrap_err().starts_with("h1 holds a job with this name, but with")
-        );
-        assert!(found(&["job 1 f t", "job 2 f u"]).unwrap_err().starts_with("h0 and h1 hold different jobs"));
+    fn a_host_is_unknown_only_if_it_is_empty_and_has_a_new_address() {
+        let is_unknown = |second: &str| {
+            with_hosts(&["job 1 f t;running;started e 10.0.0.1 10.0.0.2", second], |hosts| {
+                has_unknown_host(&Vec::from_iter(hosts.iter().map(|(_, host)| *host)))
+            })
+        };
+        let hosts = ["address 10.0.0.3", "address 10.0.0.2", "address 10.0.0.3;job 1 f t"];
+        assert_eq!(hosts.map(is_unknown), [true, false, false]);
     }
 
     #[test]

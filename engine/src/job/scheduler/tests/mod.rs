@@ -1,5 +1,8 @@
 //! The scheduler with modelled processes. Its state goes through the codec, and rolls back when its host dies.
 
+mod failures;
+mod fleet;
+mod records;
 mod scenarios;
 mod ten_hours;
 
@@ -8,12 +11,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::messages::{
-    Assignment, Payload, ReadStage, RetryPolicy, StageNews, StageSpec, SyncTasks, TaskDemand, TaskOrders,
-    TaskRecord, TaskUpdates,
+    Assignment, Payload, ReadStage, RetryPolicy, SpecExtension, StageNews, StageSpec, SyncTasks, TaskDemand,
+    TaskOrders, TaskRecord, TaskUpdates,
 };
 use super::{MemberViews, Presence, ProcessView, Scheduler, Step, TaskSet};
-use crate::clock::Mono;
-use crate::id::{Incarnation, NodeId};
+use crate::clock::{Mono, millis};
+use crate::id::{Incarnation, NodeId, RaftId};
 use crate::job::Worker;
 
 struct SchedulerBench {
@@ -25,6 +28,13 @@ struct SchedulerBench {
     sequence: u64,
     /// What each process believes it has: the tasks, each with its fence.
     held: BTreeMap<u64, BTreeMap<u32, u32>>,
+    /// When each process received each task.
+    started: BTreeMap<(u64, u32), Mono>,
+    extension: SpecExtension,
+}
+
+fn node(process: u64) -> NodeId {
+    NodeId::new(format!("w{process}")).unwrap()
 }
 
 fn number(value: u64) -> Payload {
@@ -39,7 +49,17 @@ impl SchedulerBench {
             MemberViews { index: 0, host: Incarnation(1), lease, processes: BTreeMap::new(), restored_at: 0 };
         let (scheduler, held) = (Scheduler::default(), BTreeMap::new());
         let checkpoint = rmp_serde::to_vec_named(&scheduler).unwrap();
-        let mut bench = Self { scheduler, checkpoint, cluster, now: Mono(0), count, sequence: 0, held };
+        let mut bench = Self {
+            scheduler,
+            checkpoint,
+            cluster,
+            now: Mono(0),
+            count,
+            sequence: 0,
+            held,
+            started: BTreeMap::new(),
+            extension: SpecExtension::default(),
+        };
         for _ in 0..processes {
             bench.admit();
         }
@@ -48,9 +68,19 @@ impl SchedulerBench {
 
     fn admit(&mut self) -> u64 {
         self.cluster.index += 1;
-        let view = ProcessView { presence: Presence::Up, votes: true, program: 0, is_expendable: true };
+        let (node, disk) = (node(self.cluster.index), RaftId(self.cluster.index));
+        let view =
+            ProcessView { node, disk, presence: Presence::Up, votes: true, program: 0, is_expendable: true };
         self.cluster.processes.insert(Incarnation(self.cluster.index), view);
         self.cluster.index
+    }
+
+    /// Starts a successor on the same disk.
+    fn restart(&mut self, process: u64) -> u64 {
+        let old = self.cluster.processes.remove(&Incarnation(process)).unwrap();
+        let successor = self.admit();
+        *self.view(successor) = ProcessView { presence: Presence::Up, ..old };
+        successor
     }
 
     fn view(&mut self, process: u64) -> &mut ProcessView {
@@ -62,7 +92,11 @@ impl SchedulerBench {
             key: "map0".into(),
             name: "map 1".into(),
             worker: Worker {
-                node: NodeId::new(format!("w{process}")).unwrap(),
+                node: self
+                    .cluster
+                    .processes
+                    .get(&Incarnation(process))
+                    .map_or(node(process), |view| view.node.clone()),
                 incarnation: Incarnation(process),
             },
             digest: ByteBuf::new(),
@@ -75,7 +109,7 @@ impl SchedulerBench {
             inherited: TaskSet::default(),
             needs: String::new(),
             program: 0,
-            extension: Default::default(),
+            extension: self.extension.clone(),
         }
     }
 
@@ -110,7 +144,10 @@ impl SchedulerBench {
             sequence: self.sequence,
             held: held.keys().copied().collect(),
             fences: held.iter().map(|(task, fence)| (*task, *fence)).collect(),
-            running: held.keys().map(|task| (*task, 1000)).collect(),
+            running: held
+                .keys()
+                .map(|task| (*task, millis(self.now.since(self.started[&(process, *task)]))))
+                .collect(),
             unsaved_ms: 0,
             updates,
             demand: TaskDemand { is_able: true, known: self.count, idle, ahead: 0 },
@@ -119,14 +156,24 @@ impl SchedulerBench {
 
     /// Sends a report and obeys the reply. Returns the revoked tasks and the new ones.
     fn sync(&mut self, process: u64, idle: u32, updates: TaskUpdates) -> (TaskSet, Vec<Assignment>) {
+        self.try_sync(process, idle, updates).unwrap()
+    }
+
+    /// Returns nothing if the process must send the report again.
+    fn try_sync(
+        &mut self,
+        process: u64,
+        idle: u32,
+        updates: TaskUpdates,
+    ) -> Option<(TaskSet, Vec<Assignment>)> {
         let message = self.message(process, idle, updates);
-        let TaskOrders { revoked, mut resumed, fresh, .. } =
-            self.step(|s, step| s.sync(message, step)).unwrap();
+        let TaskOrders { revoked, mut resumed, fresh, .. } = self.step(|s, step| s.sync(message, step))?;
         resumed.extend(fresh.iter().map(|task| Assignment { task, ..Assignment::default() }));
         let held = self.held.entry(process).or_default();
         held.retain(|task, _| !revoked.contains(*task));
         held.extend(resumed.iter().map(|assignment| (assignment.task, assignment.fence)));
-        (revoked, resumed)
+        self.started.extend(resumed.iter().map(|assignment| ((process, assignment.task), self.now)));
+        Some((revoked, resumed))
     }
 
     fn take(&mut self, process: u64, idle: u32) -> Vec<u32> {

@@ -4,11 +4,11 @@ use super::{Presence, SchedulerBench, TaskRecord, TaskUpdates, number};
 use crate::job::scheduler::TaskChore;
 use crate::job::scheduler::messages::{FailedAttempt, Payload, TaskResult, ValueRef};
 
-fn saved(task: u32, progress: u64) -> TaskUpdates {
+pub(super) fn saved(task: u32, progress: u64) -> TaskUpdates {
     TaskUpdates { saves: vec![(task, number(progress))], ..TaskUpdates::default() }
 }
 
-fn done(task: u32, result: u64) -> TaskUpdates {
+pub(super) fn done(task: u32, result: u64) -> TaskUpdates {
     TaskUpdates {
         results: vec![TaskRecord(task, TaskResult::Done(number(result)))],
         ..TaskUpdates::default()
@@ -16,7 +16,15 @@ fn done(task: u32, result: u64) -> TaskUpdates {
 }
 
 impl SchedulerBench {
-    fn lose(&mut self, process: u64) {
+    /// Lets time pass while a process reports and asks for nothing.
+    pub(super) fn attend(&mut self, process: u64, seconds: u64) {
+        for _ in 0..seconds {
+            self.take(process, 0);
+            self.pass(1);
+        }
+    }
+
+    pub(super) fn lose(&mut self, process: u64) {
         self.view(process).presence = Presence::Down;
         self.pass(1);
     }
@@ -105,6 +113,7 @@ fn a_task_that_kills_the_schedulers_own_process_is_still_suspected() {
         bench.fail_over(host + 1);
         bench.lose(host);
     }
+    bench.attend(7, 30);
     assert!(
         matches!(&bench.read().0[..], [TaskRecord(0, TaskResult::Failed(why))] if why.contains("w1, w2, w3"))
     );
@@ -127,7 +136,7 @@ fn recoveries_from_savepoints_count_against_no_task_even_on_a_single_machine() {
 
 #[test]
 fn a_task_with_two_deaths_runs_only_on_an_expendable_machine_and_prefers_a_non_voter() {
-    let mut bench = SchedulerBench::new(6, 1);
+    let mut bench = SchedulerBench::new(7, 1);
     for victim in [2, 3] {
         assert_eq!(bench.take(victim, 1), [0]);
         bench.lose(victim);
@@ -143,18 +152,19 @@ fn a_task_with_two_deaths_runs_only_on_an_expendable_machine_and_prefers_a_non_v
 
 #[test]
 fn deaths_of_other_machines_make_a_suspect_less_suspicious() {
-    let mut bench = SchedulerBench::new(9, 2);
+    let mut bench = SchedulerBench::new(17, 2);
     assert_eq!((bench.take(2, 1), bench.take(3, 1)), (vec![0], vec![1]));
     bench.lose(2);
     assert_eq!(bench.take(4, 1), [0]);
     bench.lose(3);
-    bench.sync(9, 0, done(1, 1));
-    for victim in 4..=6 {
+    bench.sync(10, 0, done(1, 1));
+    for victim in 4..=9 {
         assert!(!bench.read().1);
         bench.take(victim, 1);
         bench.lose(victim);
+        bench.attend(10, 30);
     }
-    assert!(bench.read().1, "the fourth death fails the task");
+    assert!(bench.read().1, "the seventh death fails the task");
 }
 
 #[test]
@@ -185,15 +195,19 @@ fn a_series_of_deaths_waits_for_a_spare_machine_although_the_task_saves() {
 }
 
 #[test]
-fn a_death_counts_once_although_the_process_had_tasks_of_two_stages() {
+fn a_task_is_blamed_only_for_crashes_without_tasks_of_other_stages() {
     let mut bench = SchedulerBench::new(7, 3);
     for victim in 2..=4 {
+        assert_eq!(bench.take(victim, 1), [0]);
         let mut other = bench.message(victim, 1, TaskUpdates::default());
         other.spec.key = format!("other-{victim}");
-        bench.step(|scheduler, step| scheduler.sync(other, step));
-        assert_eq!(bench.take(victim, 1), [0]);
+        other.held = Default::default();
+        let orders = bench.step(|scheduler, step| scheduler.sync(other, step)).unwrap();
+        assert_eq!(orders.fresh.is_empty(), victim > 2);
         bench.lose(victim);
     }
+    // The first death has counted once, or the limit would be higher.
+    bench.attend(7, 30);
     assert!(matches!(&bench.read().0[..], [TaskRecord(0, TaskResult::Failed(_))]));
 }
 

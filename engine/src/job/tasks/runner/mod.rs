@@ -1,6 +1,6 @@
-//! Exchanges one stage's tasks with the scheduler. `machine` makes the decisions, and this adapter carries them out.
+//! Exchanges one stage's tasks with the scheduler. `state_machine` decides, and this adapter carries that out.
 
-mod machine;
+mod state_machine;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -11,9 +11,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
-use self::machine::StageRunner;
-pub(super) use self::machine::events::{AttemptId, AttemptUpdate, LaneLoad, ProcessLoad, RunningAttempt};
-use self::machine::events::{PendingOutcome, RunnerEffect, RunnerInput, RunnerReport};
+use self::state_machine::StageRunner;
+pub(super) use self::state_machine::events::{
+    AttemptId, AttemptUpdate, LaneLoad, ProcessLoad, RunningAttempt,
+};
+use self::state_machine::events::{PendingOutcome, RunnerEffect, RunnerInput, RunnerReport};
 use crate::clock::Mono;
 use crate::job::scheduler::TICK;
 use crate::job::scheduler::messages::{AwaitTasks, SyncTasks};
@@ -97,11 +99,11 @@ impl RunnerAdapter {
 
     /// Returns when the runner is closed and all lanes have ended.
     async fn work(&mut self) -> Result<(), JobError> {
-        let (changed, mut resources) = (self.lanes.changed.clone(), self.stage.resources.changes());
+        let changed = self.lanes.changed.clone();
         loop {
             let (checked_at, deadline) = (self.now(), self.lanes.enforce_deadlines(self.runner.is_closing()));
             self.feed([RunnerInput::CheckQueue(self.lanes.load())]);
-            self.lanes.fill();
+            self.lanes.fill(self.runner.awaits_lane());
             if self.runner.is_closed() {
                 self.in_flight.clear();
                 if self.lanes.load().busy == 0 {
@@ -119,7 +121,6 @@ impl RunnerAdapter {
                 biased;
                 Some(inputs) = self.in_flight.next() => self.feed(inputs?),
                 () = changed.notified() => {}
-                _ = resources.changed() => {}
                 () = sleep(wake_at.since(now)) => {}
             }
         }
@@ -185,7 +186,13 @@ impl RunnerAdapter {
                 updates,
                 demand,
             }) => {
-                let spec = stage.spec();
+                let mut spec = stage.spec();
+                spec.extension.is_closing = self.runner.is_closing();
+                spec.extension.is_stuck = !demand.is_able && self.lanes.concurrency > 0;
+                spec.extension.fractions = self.lanes.fractions();
+                if !stage.plan.needs.is_empty() {
+                    spec.extension.hung = self.lanes.share.abandoned().into_iter().collect();
+                }
                 let sync = SyncTasks { spec, sequence, held, fences, running, unsaved_ms, updates, demand };
                 self.start(async move {
                     let orders = ask(&stage.peer, &sync).await?;
@@ -198,7 +205,7 @@ impl RunnerAdapter {
             RunnerEffect::AwaitTasks => self.start(async move {
                 let wait = AwaitTasks { key: stage.plan.name.key.clone(), process: stage.worker.incarnation };
                 ask(&stage.peer, &wait).await?;
-                Ok(vec![RunnerInput::Called])
+                Ok(vec![RunnerInput::TasksAvailable])
             }),
             RunnerEffect::Reassign { revoked, assigned, grant } => {
                 self.lanes.reassign(&revoked, assigned, grant)

@@ -44,7 +44,7 @@ fn append_through_a_shortage(store: &RocksStore, count: u64, end_it: impl FnOnce
         loop {
             thread::park_timeout(Duration::from_millis(500));
             let now = store.condition();
-            if now.is_awaited && now == before {
+            if now.is_awaited && before.is_awaited && (now.done, now.bytes) == (before.done, before.bytes) {
                 return;
             }
             assert!(BootClock.now() < deadline, "the store never had to wait");

@@ -1,5 +1,7 @@
 //! An autoscaling group: every machine starts the same program with the same variables, and gets no other command.
 
+mod waves;
+
 use chaos_process::monotonic_us;
 use serde::{Deserialize, Serialize};
 use standin::actor::{Actor, ActorRef, Context, Handler, Kind, Message};
@@ -127,7 +129,7 @@ async fn program(dir: PathBuf, tasks: u64) -> Result<(), JobError> {
 #[expect(clippy::disallowed_methods, reason = "the process must end when the test does")]
 fn child_process() {
     let dir = PathBuf::from(std::env::var_os(DISK).expect("this is not a test; other tests start it"));
-    let tasks = std::env::var(TASKS).unwrap().parse().unwrap();
+    let number = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
     std::thread::spawn(|| {
         drop(std::io::stdin().read_line(&mut String::new()));
         std::process::exit(1);
@@ -135,7 +137,14 @@ fn child_process() {
     let logs = tracing_subscriber::fmt().with_env_filter("info,openraft=off").with_ansi(false);
     logs.with_writer(std::io::stderr).init();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(program(dir, tasks)).unwrap();
+    let ended = match number(TASKS) {
+        Some(tasks) => runtime.block_on(program(dir, tasks)),
+        None => runtime.block_on(waves::program(number(waves::END_US).unwrap())),
+    };
+    if let Err(error) = ended {
+        eprintln!("Error: {error}");
+        std::process::exit(error.exit_status().into());
+    }
 }
 
 struct ScalingGroup {
@@ -152,21 +161,27 @@ struct ScalingGroup {
 
 impl ScalingGroup {
     async fn start(peers: usize, tasks: u64) -> Self {
+        let group = Self { tasks, ..Self::launch_all(peers, (TASKS, tasks.to_string())).await };
+        group.wait_until_redundant().await;
+        group
+    }
+
+    /// `input` is the variable that selects the program and its amount of work.
+    async fn launch_all(peers: usize, input: (&'static str, String)) -> Self {
         let (mut sandbox, token) = (Sandbox::new(), Token::generate().unwrap().expose());
         let switch = Switch::new(sandbox.path("network"), Wiring { mtu: 1500, round_trip: Duration::ZERO });
         sandbox.set([
             ("STANDIN_TOKEN", token.clone()),
             ("STANDIN_CONTACTS", "workers.internal".into()),
             ("STANDIN_PEERS", peers.to_string()),
-            (TASKS, tasks.to_string()),
+            input,
         ]);
         let (instances, processes) = Default::default();
-        let mut group = Self { switch, instances, processes, launched: 0, token, tasks, sandbox };
+        let mut group = Self { switch, instances, processes, launched: 0, token, tasks: 0, sandbox };
         for _ in 0..peers {
             let machine = group.provision().await;
             group.launch(machine, None);
         }
-        group.wait_until_redundant().await;
         group
     }
 
@@ -186,13 +201,19 @@ impl ScalingGroup {
         let records: String =
             all().map(|machine| format!("{} workers.internal\n", machine.address)).collect();
         all().for_each(|machine| machine.set_hosts(&records));
-        let wrapped = machine.wrap(&self.sandbox.child_test(module_path!()));
-        let mut command = self.sandbox.command(wrapped.get_program());
-        command.args(wrapped.get_args()).env(DISK, self.sandbox.create_dir(host.to_string()));
-        command.envs(node.map(|node| ("STANDIN_NODE", node.as_str()))).stdin(Stdio::piped());
-        self.processes.insert(host, Process::spawn(&mut command));
+        self.sandbox.create_dir(host.to_string());
         self.instances.insert(host, machine);
+        self.spawn(host, node);
         host
+    }
+
+    /// Starts the program on a machine, and returns its previous process.
+    fn spawn(&mut self, host: u8, node: Option<&NodeId>) -> Option<Process> {
+        let wrapped = self.instances[&host].wrap(&self.sandbox.child_test(module_path!()));
+        let mut command = self.sandbox.command(wrapped.get_program());
+        command.args(wrapped.get_args()).env(DISK, self.dir(host)).env("HOME", self.dir(host));
+        command.envs(node.map(|node| ("STANDIN_NODE", node.as_str()))).stdin(Stdio::piped());
+        self.processes.insert(host, Process::spawn(&mut command))
     }
 
     fn report(&self, host: u8) -> Option<SelfReport> {

@@ -4,6 +4,7 @@
 //! metadata service.
 
 mod ballast;
+mod credentials;
 mod faults;
 mod jobs;
 mod measure;

@@ -42,6 +42,7 @@ fn a_directory_must_exist() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("missing");
     assert!(refusal(Location::open(path.to_str().unwrap())).contains("does not exist: create or mount it"));
+    assert!(refusal(Location::open("s3:/bucket")).contains("must start with s3://"));
     fs::write(&path, "").unwrap();
     assert!(refusal(Location::open(path.to_str().unwrap())).contains("not a directory"));
     assert!(refusal(Location::open("")).contains("is empty"));

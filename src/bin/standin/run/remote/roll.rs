@@ -14,15 +14,17 @@ use standin::identity::{Identity, Role, Token};
 use standin::report::Report;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::session::job_for;
 use super::{Fleet, HostLauncher, HostSlot};
 use crate::run::hosts::HostEntry;
+use crate::run::plan::RunIntent;
 use crate::run::program::JobProgram;
 use crate::run::roll_plan::{
     ClusterHealth, JOB_HAS_ENDED, PendingHost, ProgramNumbers, ProgramTrial, TrialVerdict, check_admitted,
-    job_to_roll, member_at, next_hosts,
+    check_working, member_at, next_hosts,
 };
 use crate::run::ssh::{SshError, SshSession, shell_line};
-use crate::run::survey::{HostSurvey, InstalledJob, check_addresses};
+use crate::run::survey::HostSurvey;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// After this time without an answer, the command connects to the cluster again.
@@ -33,7 +35,7 @@ impl Fleet {
     /// Takes one of a host's locks, until the session is dropped.
     async fn hold(&self, slot: usize, function: &str) -> Result<SshSession, SshError> {
         let mut session = self.ssh.open(&self.hosts[slot], "", &shell_line([function])?).await?;
-        if session.next_reply().await.is_some() {
+        if session.next_reply().await?.is_some() {
             return Ok(session);
         }
         session.finish().await?;
@@ -47,54 +49,57 @@ impl Fleet {
         let only_roll = self.hold(first, "hold_roll").await;
         let _only_roll = only_roll.map_err(|why| unchanged(format!("{}: {why}", labels[first])))?;
         let (fingerprint, surveys) = (program.fingerprint(port)?, self.survey(false).await);
-        self.expect_all("nothing was rolled, because a roll needs every host", &surveys)?;
+        self.plan(&surveys, &program, &fingerprint, RunIntent::Roll).map_err(unchanged)?;
         let hosts: Vec<_> = labels.into_iter().zip(surveys.iter().flatten()).collect();
-        check_addresses(&hosts)?;
-        let job = job_to_roll(&hosts, &fingerprint).map_err(unchanged)?;
-        let token = job.token.parse::<Token>().map_err(|e| format!("the job's token is unusable: {e}"))?;
-        let name = NodeId::new("standin-run").map_err(|e| e.to_string())?;
-        let mut cluster = ClusterLink {
-            identity: token.issue(Role::Operator, &name).map_err(|e| e.to_string())?,
-            ports: hosts
-                .iter()
-                .filter_map(|(_, host)| Some(SocketAddr::new(host.address?, port + 1)))
-                .collect(),
-            client: None,
-        };
+        let (job, token) = job_for(&surveys, fingerprint, None, None)?;
+        let ports = hosts.iter().filter_map(|(_, host)| Some(SocketAddr::new(host.address?, port + 1)));
+        let mut cluster = ClusterLink::new(&token, ports.collect())?;
         let report = cluster.report().await;
         let mut numbers = ProgramNumbers::of(surveys.iter().flatten());
         let newest = report.as_ref().and_then(|report| Some(report.upgrade.as_ref()?.newest_program));
-        let number = numbers.assign(&fingerprint, newest);
-        report.map_or(Ok(()), |report| check_admitted(number, &report)).map_err(unchanged)?;
+        let number = numbers.assign(&job.fingerprint, newest);
+        report.as_ref().map_or(Ok(()), |report| check_admitted(number, report)).map_err(unchanged)?;
         let pending = hosts.iter().enumerate().filter_map(|(slot, (_, host))| {
             PendingHost::of(slot, SocketAddr::new(host.address?, port), host, number)
         });
+        let pending: Vec<PendingHost> = pending.collect();
+        if pending.is_empty() {
+            check_working(report.as_ref()).map_err(unchanged)?;
+        }
         let launcher = HostLauncher {
             fleet: self,
             program,
-            job: InstalledJob { fingerprint, ..job },
+            job,
             port,
             ended: vec![],
             has_ended: false,
+            updates_hosts: false,
+            disks: RefCell::default(),
             slots: RefCell::new(hosts.iter().map(|(_, host)| HostSlot::new(Some(host))).collect()),
             number,
             numbers,
         };
-        ProgramRoll { launcher, within }.run(pending.collect(), &mut cluster).await
+        ProgramRoll { launcher, within }.run(pending, &mut cluster).await
     }
 }
 
 /// A client that reconnects when its peer has stopped.
 #[derive(Clone)]
-struct ClusterLink {
+pub(super) struct ClusterLink {
     identity: Identity,
     ports: Vec<SocketAddr>,
     client: Option<Client>,
 }
 
 impl ClusterLink {
+    pub(super) fn new(token: &Token, ports: Vec<SocketAddr>) -> Result<Self, String> {
+        let name = NodeId::new("standin-run").map_err(|e| e.to_string())?;
+        let identity = token.issue(Role::Operator, &name).map_err(|e| e.to_string())?;
+        Ok(Self { identity, ports, client: None })
+    }
+
     /// A report from a peer with a lease. If there is one, `client` is connected.
-    async fn report(&mut self) -> Option<Report> {
+    pub(super) async fn report(&mut self) -> Option<Report> {
         let ask = async {
             let client = match self.client.take() {
                 Some(client) => client,
@@ -204,7 +209,9 @@ impl ProgramRoll {
             if self.launcher.fleet.inspect(host.slot).await.is_ok_and(|survey| survey.outcome().is_some()) {
                 return Err(JOB_HAS_ENDED.into());
             } else if started.elapsed() >= self.within {
-                return Err(format!("it was not restarted, because {why}. {CONTINUE}"));
+                return Err(format!(
+                    "it was not restarted, because {why}. {CONTINUE}. To restart all processes together, use --resume"
+                ));
             } else if why != noted {
                 self.notify(host, &format!("is waiting, because {why}"));
                 noted = why;

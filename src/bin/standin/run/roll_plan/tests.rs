@@ -24,20 +24,7 @@ fn a_file_keeps_its_number_and_a_new_one_gets_the_highest() {
 }
 
 #[test]
-fn only_the_file_of_a_running_job_can_be_rolled() {
-    let refusal = |first: &str, second: &str| {
-        job_to_roll(&[("h0".into(), &host(first)), ("h1".into(), &host(second))], "new.x").err()
-    };
-    assert_eq!(refusal("job 1 old.x t;running", "job 1 new.x t;trial;status 70 true"), None);
-    for (first, second, why) in [
-        ("", "", "--name"),
-        ("job 1 old.x t", "", "h1 does not hold the job"),
-        ("job 1 old.y t", "job 1 old.y t", "other arguments"),
-        ("job 1 old.x t", "job 1 old.x t;stopped", "is stopped"),
-        ("job 1 old.x t", "job 1 old.x t;status 0 true", "has ended"),
-    ] {
-        assert!(refusal(first, second).unwrap().contains(why), "{why}");
-    }
+fn a_finalized_upgrade_cannot_be_rolled_back() {
     let mut report = sample_with_programs([2, 2, 2]);
     assert_eq!(check_admitted(1, &report), Ok(()));
     report.upgrade.as_mut().unwrap().finalized_program = 2;

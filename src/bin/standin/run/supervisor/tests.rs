@@ -111,7 +111,7 @@ fn a_job_that_has_not_begun_needs_every_process() {
     let mut run = Scenario::new(3);
     run.send(RunEvent::ClusterAnswered(2));
     assert_eq!(run.crash_until_abandoned(0), [Terminate(1), Terminate(2)]);
-    assert!(!run.supervisor.has_begun());
+    assert!(!run.supervisor.has_begun);
 }
 
 #[test]
@@ -217,4 +217,99 @@ fn a_job_that_another_command_stops_is_left_alone() {
     assert_eq!(run.wait(60_000), []);
     run.exit(1, 143);
     assert_eq!(run.supervisor.end(), Some(RunEnd::Stopped));
+}
+
+#[test]
+fn a_process_that_gives_up_is_not_restarted_and_does_not_stop_the_others() {
+    for (last, status) in [(69, 69), (75, 69), (0, 0), (70, 70)] {
+        let mut run = Scenario::new(2);
+        assert_eq!(run.exit(0, 69), []);
+        assert_eq!((run.wait(60_000), run.status()), (vec![], None));
+        run.exit(1, last);
+        assert_eq!(run.status(), Some(status));
+    }
+}
+
+#[test]
+fn a_run_gives_up_without_its_unreachable_hosts() {
+    let mut run = Scenario::begun(2);
+    run.send(RunEvent::Unreachable(1, "timed out".into()));
+    run.wait(60_000);
+    run.exit(0, 69);
+    assert_eq!(run.status(), Some(69));
+}
+
+#[test]
+fn the_user_is_reminded_while_no_host_is_reachable() {
+    let mut run = Scenario::begun(2);
+    for (slot, reminders) in [(0, 0), (1, 2)] {
+        run.send(RunEvent::Unreachable(slot, "timed out".into()));
+        for _ in 0..25 {
+            run.wait(60_000);
+        }
+        assert_eq!((run.notices.matches("any host").count(), run.status()), (reminders, None));
+    }
+}
+
+#[test]
+fn the_cause_of_a_silence_is_not_guessed_if_a_blocker_states_it() {
+    let mut run = Scenario::begun(2);
+    run.send(RunEvent::SilenceExplained);
+    run.wait(60_000);
+    assert_eq!(run.notices, "");
+}
+
+#[test]
+fn a_job_is_deleted_only_after_a_recorded_result_successful_exits_and_delivered_output() {
+    let records = ["", "running", "returned", "finished", "failed", "cancelled", "refused"];
+    let exits = Vec::from_iter(
+        records.iter().flat_map(|record| [0, 1, 69, 70, 75, 78, 137].map(|code| (code, *record))),
+    );
+    for pair in exits.iter().flat_map(|first| exits.iter().map(|second| [*first, *second])) {
+        let mut run = Scenario::begun(2);
+        for (slot, (code, record)) in pair.into_iter().enumerate() {
+            run.send(RunEvent::Exited(slot, ProcessExit::new(code, true, record)));
+        }
+        let finished = pair.iter().filter(|exit| **exit == (0, "finished")).count();
+        let drained = pair
+            .iter()
+            .filter(|(code, record)| *code == 75 && !["finished", "refused"].contains(record))
+            .count();
+        assert_eq!(
+            run.supervisor.reason_to_keep(true).is_none(),
+            finished > 0 && finished + drained == 2,
+            "{pair:?}"
+        );
+        assert!(run.supervisor.reason_to_keep(false).is_some(), "{pair:?}");
+    }
+}
+
+#[test]
+fn the_record_of_a_process_decides_what_its_status_means() {
+    for (code, record, status) in [
+        (0, "running", None),
+        (0, "", Some(0)),
+        (0, "failed", Some(70)),
+        (70, "finished", Some(70)),
+        (1, "finished", Some(1)),
+        (137, "finished", None),
+        (1, "refused", Some(1)),
+    ] {
+        let mut run = Scenario::begun(1);
+        run.send(RunEvent::Exited(0, ProcessExit::new(code, true, record)));
+        assert_eq!(run.status(), status, "{code} {record}");
+        if status.is_none() {
+            assert_eq!(run.wait(250), [Start(0)]);
+            run.exit(0, 0);
+            assert_eq!((run.status(), run.supervisor.reason_to_keep(true)), (Some(0), None));
+        }
+    }
+}
+
+#[test]
+fn the_launchers_own_outage_is_not_blamed_on_the_job() {
+    let mut run = Scenario::begun(1);
+    run.send(RunEvent::Unreachable(0, "no route".into()));
+    run.wait(30_000);
+    assert!(run.notices.contains("this machine reaches no host"), "{}", run.notices);
 }

@@ -61,7 +61,7 @@ impl Scenario {
 
     /// Makes a report due, and answers it without orders.
     fn demand(&mut self) -> TaskDemand {
-        self.step(Called);
+        self.step(TasksAvailable);
         let demand = self.report().demand;
         self.reply(TaskOrders::default());
         demand
@@ -151,7 +151,7 @@ fn a_refused_report_is_repeated_with_the_newer_updates() {
         (vec![(1, Payload::Stored(value("large"))), (1, inline(2))], vec![result(0), result(2)]);
     assert_eq!(
         it.report().updates,
-        TaskUpdates { saves, results, errors: vec![error(1)], released: vec![3] }
+        TaskUpdates { saves, results, errors: vec![error(1)], released: vec![3], notes: vec![] }
     );
 }
 
@@ -231,10 +231,24 @@ fn a_backlog_or_stuck_threads_stop_the_demand() {
     ];
     for (abandoned, available, is_backlogged, expected) in cases {
         it.load.abandoned = abandoned;
-        it.load.lanes = LaneLoad { available, is_backlogged, ..LaneLoad::default() };
+        it.load.lanes =
+            LaneLoad { available, is_exhausted: available == 0, is_backlogged, ..LaneLoad::default() };
         let demand = it.demand();
         assert_eq!((demand.is_able, demand.idle), expected);
     }
+}
+
+#[test]
+fn a_stage_without_a_lane_asks_for_one_task_and_keeps_its_turn_while_tasks_wait() {
+    let (mut it, []) = Scenario::running([]);
+    it.load.lanes = LaneLoad { is_contended: true, ..LaneLoad::default() };
+    assert_eq!((it.demand().idle, it.runner.awaits_lane()), (1, false));
+    it.step(Dequeued(vec![0]));
+    assert_eq!((it.after(9999).demand().idle, it.runner.awaits_lane()), (0, true));
+    assert_eq!(it.runner.next_check(it.now, it.now), it.now + MS * 250);
+    assert_eq!((it.after(1).report().demand.idle, it.runner.awaits_lane()), (1, true));
+    it.reply(TaskOrders::default());
+    assert!(!it.runner.awaits_lane());
 }
 
 #[test]
@@ -257,7 +271,7 @@ fn a_runner_closes_when_the_scheduler_has_taken_its_tasks_back() {
 #[test]
 fn a_finished_stage_is_checked_again_until_the_runner_closes() {
     let (mut it, []) = Scenario::running([]);
-    it.step(Called);
+    it.step(TasksAvailable);
     for _ in 0..2 {
         it.after(1).report();
         let effects = it.reply(TaskOrders { is_over: true, ..TaskOrders::default() });

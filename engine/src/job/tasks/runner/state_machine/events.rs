@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::clock::Mono;
 use crate::job::scheduler::TaskSet;
 use crate::job::scheduler::messages::{
-    Assignment, FailedAttempt, Payload, TaskDemand, TaskOrders, TaskRecord, TaskUpdates, ValueRef,
+    Assignment, AttemptNote, FailedAttempt, Payload, TaskDemand, TaskOrders, TaskRecord, TaskUpdates,
+    ValueRef,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +19,8 @@ pub(crate) struct AttemptId {
 /// One thing to tell the scheduler about an attempt.
 pub(crate) enum AttemptUpdate {
     Saved(Payload),
+    /// Directly precedes the outcome that it describes.
+    Noted(AttemptNote),
     Done(TaskRecord),
     Failed(FailedAttempt),
     Stopped,
@@ -29,6 +32,10 @@ pub(crate) struct LaneLoad {
     pub(crate) busy: usize,
     /// For how many more tasks the machine has free resources.
     pub(crate) available: usize,
+    /// Whether other stages or broken units reduce that number.
+    pub(crate) is_contended: bool,
+    /// Whether abandoned threads of any stage leave too few resources for a single task.
+    pub(crate) is_exhausted: bool,
     pub(crate) queued: usize,
     /// When the first task in the queue arrived.
     pub(crate) queued_since: Option<Mono>,
@@ -90,7 +97,7 @@ pub(crate) enum RunnerInput<A> {
     /// The reply to [`RunnerEffect::Report`]. There are no orders if the scheduler has not accepted the report.
     Replied(Option<TaskOrders>),
     /// The reply to [`RunnerEffect::AwaitTasks`].
-    Called,
+    TasksAvailable,
     /// This process leaves the stage, and should return its tasks.
     Close,
     /// This process leaves the stage without another report, because an operation has failed or the peer has stopped.

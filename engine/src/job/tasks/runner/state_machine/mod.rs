@@ -14,7 +14,9 @@ use self::events::{
 };
 use self::prefetch::TaskPrefetch;
 use crate::clock::{Mono, millis};
-use crate::job::scheduler::messages::{Assignment, Payload, TaskDemand, TaskOrders, TaskUpdates};
+use crate::job::scheduler::messages::{
+    Assignment, AttemptNote, Payload, TaskDemand, TaskOrders, TaskUpdates,
+};
 
 /// The interval between reports of a process that has tasks. A report renews its lease on them.
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,6 +28,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 const PUBLICATIONS_IN_FLIGHT: usize = 3;
 /// A process takes no more tasks of a stage while this many of its threads ignore their timeouts.
 const MAX_ABANDONED: usize = 256;
+/// The number of errors in one report that are sent in full. The scheduler could not keep more.
+const WHOLE_ERRORS: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RunnerPhase {
@@ -44,6 +48,7 @@ struct HeldTask {
 struct ReportInFlight {
     updates: TaskUpdates,
     sent_at: Mono,
+    asks_for_tasks: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -77,6 +82,8 @@ pub(super) struct StageRunner<A> {
     publications_in_flight: usize,
     reports: ReportState,
     prefetch: TaskPrefetch,
+    /// When tasks were returned for lack of a lane, unless the scheduler has been asked for tasks since.
+    returned_at: Option<Mono>,
 }
 
 type RunnerEffects<A> = Vec<RunnerEffect<A>>;
@@ -92,6 +99,7 @@ impl<A> StageRunner<A> {
             publications_in_flight: 0,
             reports: ReportState::default(),
             prefetch: TaskPrefetch::new(had_short_tasks),
+            returned_at: None,
         }
     }
 
@@ -101,7 +109,10 @@ impl<A> StageRunner<A> {
             RunnerInput::CheckQueue(lanes) => effects.extend(self.trim_queue(now, lanes)),
             RunnerInput::CheckOutcomes { is_leaving } => effects.extend(self.publish(now, is_leaving)),
             RunnerInput::CheckReport(load) => self.check_report(now, &load, &mut effects),
-            RunnerInput::Dequeued(tasks) => self.reports.unsent.released.extend(tasks),
+            RunnerInput::Dequeued(tasks) => {
+                self.returned_at = (!tasks.is_empty()).then_some(now).or(self.returned_at);
+                self.reports.unsent.released.extend(tasks);
+            }
             RunnerInput::Ended { took, is_success } => self.prefetch.note_attempt(took, is_success),
             RunnerInput::Confirmed(outcome) => self.unpublished.push(outcome),
             RunnerInput::SaveStarted(id) => _ = self.saving.insert(id),
@@ -109,12 +120,19 @@ impl<A> StageRunner<A> {
             RunnerInput::Updated(id, update) => self.queue_update(id, update, &mut effects),
             RunnerInput::Published => self.publications_in_flight -= 1,
             RunnerInput::Replied(Some(orders)) => self.obey(now, orders, &mut effects),
-            RunnerInput::Replied(None) => self.reports.requeue(),
-            RunnerInput::Called => {
+            RunnerInput::Replied(None) => {
+                self.returned_at = None;
+                self.reports.requeue();
+            }
+            RunnerInput::TasksAvailable => {
                 self.reports.is_awaiting_tasks = false;
                 self.reports.last = None;
             }
-            RunnerInput::Close => self.phase = RunnerPhase::Closing,
+            RunnerInput::Close => {
+                self.phase = RunnerPhase::Closing;
+                // Without another report, the scheduler would keep showing the stage as blocked.
+                self.reports.last.take_if(|last| !last.demand.is_able);
+            }
             RunnerInput::Abort => self.phase = RunnerPhase::Closed,
         }
         effects
@@ -129,6 +147,11 @@ impl<A> StageRunner<A> {
         self.phase == RunnerPhase::Closed
     }
 
+    /// Whether this stage keeps its turn for a lane, although it has returned the tasks that waited for one.
+    pub(super) fn awaits_lane(&self) -> bool {
+        self.returned_at.is_some() && !self.is_closing()
+    }
+
     /// Whether [`RunnerInput::CheckReport`] can have an effect. At most one report is in flight.
     pub(super) fn can_report(&self) -> bool {
         self.reports.in_flight.is_none() && !self.is_closed()
@@ -136,7 +159,7 @@ impl<A> StageRunner<A> {
 
     /// When to repeat the checks that began at `checked_at`, if nothing happens before.
     pub(super) fn next_check(&self, checked_at: Mono, now: Mono) -> Mono {
-        let is_idle = self.held.is_empty() && self.reports.recheck_at.is_none();
+        let is_idle = self.held.is_empty() && self.reports.recheck_at.is_none() && !self.awaits_lane();
         let latest = now + if is_idle { IDLE_INTERVAL } else { PROGRESS_INTERVAL };
         let settling = self.unpublished.iter().map(|outcome| outcome.settles_at);
         settling.filter(|at| *at > checked_at).fold(latest, Mono::min)
@@ -180,11 +203,14 @@ impl<A> StageRunner<A> {
 
     fn demand(&mut self, now: Mono, load: &ProcessLoad, effects: &mut RunnerEffects<A>) -> TaskDemand {
         let ProcessLoad { lanes, abandoned, known, .. } = *load;
-        let free = self.free_lanes(lanes);
+        // Only an assignment shows that tasks wait, and that the stage should compete with others for a lane.
+        let probes = lanes.is_contended && self.returned_at.is_none_or(|at| now.since(at) >= IDLE_INTERVAL);
+        let free = self.free_lanes(lanes).max(probes.into());
         let has_no_lane = lanes.busy + free == 0;
-        let is_stuck = abandoned >= MAX_ABANDONED || (abandoned > 0 && has_no_lane);
+        let is_stuck = abandoned >= MAX_ABANDONED || lanes.is_exhausted;
         let is_able = self.concurrency > 0 && !self.is_closing() && !is_stuck;
         if !is_able || lanes.is_backlogged {
+            self.returned_at = None;
             return TaskDemand { is_able, known, idle: 0, ahead: 0 };
         }
         effects.extend(self.prefetch.adapt(self.concurrency).map(RunnerEffect::NoteShortTasks));
@@ -229,7 +255,8 @@ impl<A> StageRunner<A> {
         let updates = std::mem::take(&mut self.reports.unsent);
         // Based on the clock, so that it also exceeds those of an earlier runner of this stage in this process.
         self.reports.sequence = now.0.max(self.reports.sequence + 1);
-        self.reports.in_flight = Some(ReportInFlight { updates: updates.clone(), sent_at: now });
+        self.reports.in_flight =
+            Some(ReportInFlight { updates: updates.clone(), sent_at: now, asks_for_tasks: demand.idle > 0 });
         self.reports.last = Some(ReportedDemand { demand, at: now });
         self.prefetch.start_batch();
         let running = || load.running.iter().filter(|attempt| self.holds(attempt.id));
@@ -254,7 +281,8 @@ impl<A> StageRunner<A> {
             AttemptUpdate::Saved(progress) => effects.extend(discard(progress)),
             AttemptUpdate::Failed(error) if is_held => self.reports.unsent.errors.push(error),
             AttemptUpdate::Stopped if is_held => self.reports.unsent.released.push(id.task),
-            AttemptUpdate::Failed(_) | AttemptUpdate::Stopped => {}
+            AttemptUpdate::Noted(note) if is_held => self.reports.queue_note(note),
+            AttemptUpdate::Noted(_) | AttemptUpdate::Failed(_) | AttemptUpdate::Stopped => {}
         }
     }
 
@@ -263,12 +291,14 @@ impl<A> StageRunner<A> {
         let ReportState { unsent, in_flight, sequence: grant, last, recheck_at, .. } = &mut self.reports;
         if let Some(report) = in_flight.take() {
             self.prefetch.note_round_trip(now.since(report.sent_at));
+            self.returned_at.take_if(|_| is_over || (report.asks_for_tasks && unsent.released.is_empty()));
         }
         *recheck_at = is_over.then_some(now + BUSY_INTERVAL);
         effects.extend((!is_over).then_some(RunnerEffect::NoteOpenStage));
 
         self.held.retain(|task, _| !revoked.contains(*task));
         unsent.errors.retain(|error| !revoked.contains(error.task));
+        unsent.notes.retain(|note| !revoked.contains(note.task));
         unsent.released.retain(|task| !revoked.contains(*task));
         let obsolete = unsent.saves.extract_if(.., |(task, _)| revoked.contains(*task));
         effects.extend(obsolete.filter_map(|(_, progress)| discard(progress)));
@@ -290,12 +320,20 @@ impl ReportState {
         self.unsent.saves.push((task, progress));
     }
 
+    fn queue_note(&mut self, mut note: AttemptNote) {
+        if self.unsent.errors.len() >= WHOLE_ERRORS {
+            note.error = String::new();
+        }
+        self.unsent.notes.push(note);
+    }
+
     /// Puts the updates of a refused report back in front of the newer ones.
     fn requeue(&mut self) {
         let refused = self.in_flight.take().map(|report| report.updates).unwrap_or_default();
         let newer = std::mem::replace(&mut self.unsent, refused);
         newer.saves.into_iter().for_each(|(task, progress)| self.queue_save(task, progress));
         self.unsent.results.extend(newer.results);
+        newer.notes.into_iter().for_each(|note| self.queue_note(note));
         self.unsent.errors.extend(newer.errors);
         self.unsent.released.extend(newer.released);
         self.last = None;

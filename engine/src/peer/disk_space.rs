@@ -1,0 +1,44 @@
+//! Reports checkpoints that wait for disk space as a blocker.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::id::{ActorId, NodeId};
+use crate::lock::lock;
+use crate::peer::own_process::waits::WaitCause;
+use crate::peer::shared::Shared;
+use crate::report::BlockerKind;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A creation that times out is cancelled and tried again. The wait must continue across that gap.
+const RETRY_GAP: Duration = Duration::from_secs(3);
+
+impl Shared {
+    pub(super) fn has_space_elsewhere(&self) -> bool {
+        let full = lock(&self.disks.full).clone();
+        let has_space = |node: &NodeId| *node != self.own.node && !full.contains(node);
+        self.own.state(|s| s.living().any(|(node, _)| has_space(node))) == Some(true)
+    }
+
+    pub(super) async fn watch_disk_space(self: Arc<Self>) {
+        let (wait, mut last_seen) = (self.own.waits.track(), self.own.now());
+        while self.own.pause(CHECK_INTERVAL).await {
+            if let Some((actor, full_disks)) = self.checkpoints.waiting_for_space() {
+                last_seen = self.own.now();
+                wait.set(cause(&actor, &full_disks));
+            } else if self.own.now().since(last_seen) >= RETRY_GAP {
+                wait.set(None);
+            }
+        }
+    }
+}
+
+fn cause(actor: &ActorId, full_disks: &[NodeId]) -> WaitCause {
+    let nodes = Vec::from_iter(full_disks.iter().map(NodeId::as_str)).join(", ");
+    WaitCause::new(
+        BlockerKind::Disk,
+        format!("disk space on {nodes} to save {actor}"),
+        "Enlarge these disks, delete other files on them, or add machines with free space. Work then continues \
+         automatically. Do not delete anything in a data directory.",
+    )
+}

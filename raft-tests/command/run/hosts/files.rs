@@ -1,0 +1,114 @@
+//! `--send`, `--setup`, `--output`, and the rotation of logs.
+
+use std::fs;
+
+use super::{Lab, disconnect, pids};
+use crate::job_process::{Signal, wait_until};
+use crate::run::{Desk, Launcher, PROGRAM};
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_files_reach_a_replaced_host_and_the_job_is_kept_until_its_output_has_arrived() {
+    let lab = Lab::new();
+    let read = |name: &str| lab.desk.read(name);
+    fs::create_dir(lab.desk.path("in put")).unwrap();
+    lab.desk.write("in put/it's", "first\n");
+    lab.desk.prepend_to_program(
+        "cp prepared out/same; cp prepared \"out/${HOME##* }\nä\"; echo \"$HOME\" >out/differs\n\
+         echo note >stray",
+    );
+    let options = |setup| ["--send", "./in put/", "--output", "out", "--setup", setup];
+    let failing = lab.start(&options("echo no such package; exit 3"));
+    failing.exits(1, &["[a] setup: no such package", "exited with status 3"]);
+
+    let options = options("cat 'in put'/* >>prepared");
+    let run = lab.start(&options);
+    let before = pids(&run);
+    lab.desk.write("in put/it's", "edited during the run\n");
+    fs::rename(lab.home(2).join(".standin"), lab.desk.path("lost disk")).unwrap();
+    Signal::KILL.send_to(before[2]);
+    run.pid("c", 2);
+    fs::create_dir(lab.desk.path("out/same")).unwrap();
+    lab.desk.write("go", "");
+    let output = run.exits(1, &["cannot write out/same"]);
+    assert_eq!(output.matches("running the setup command").count(), 4, "{output}");
+    assert!((0..3).all(|at| lab.holds_job(at)));
+
+    fs::remove_dir_all(lab.desk.path("out")).unwrap();
+    lab.start(&[]).exits(1, &["add --output DIR"]);
+    // Each host writes other files, and only the hosts can tell this launcher of the lost disk.
+    let lost = "may be incomplete, because the files of 1 host are missing";
+    lab.start(&options)
+        .exits(1, &["fetched 7 files into out", "differs between hosts", "such as ./stray", lost]);
+    assert!((0..3).all(|at| lab.holds_job(at)));
+    lab.start(&["--stop", "--discard"]).exits(0, &["of data and its output files"]);
+    assert_eq!(["out/same", "out/a\nä", "out/b\nä", "out/c\nä"].map(read), ["first\n"; 4]);
+    assert_eq!(fs::read_dir(lab.desk.path("out")).unwrap().count(), 7);
+    assert!(!(0..3).any(|at| lab.holds_job(at) || lab.job_dir(at).join("work").exists()));
+    assert!(lab.job_dir(0).join("kept/stray").exists());
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_the_error_log_is_rotated_without_a_launcher() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a");
+    lab.start(&[]).pid("a", 1);
+    let [log, old] = ["stderr", "stderr.old"].map(|name| lab.job_dir(0).join(name));
+    fs::File::options().append(true).open(&log).unwrap().set_len(20 << 20).unwrap();
+    wait_until("the log is rotated", || fs::metadata(&log).unwrap().len() < 1 << 20);
+    assert_eq!(fs::metadata(old).unwrap().len(), 16 << 20);
+    let output = fs::File::options().append(true).open(lab.job_dir(0).join("stdout")).unwrap();
+    output.set_len(300 << 20).unwrap();
+    wait_until("the large output is reported", || {
+        fs::read_to_string(&log).unwrap().contains("takes 300 MiB")
+    });
+    assert!(output.metadata().unwrap().len() >= 300 << 20);
+    output.set_len(0).unwrap();
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_result_that_every_process_writes_arrives_despite_an_unreachable_host() {
+    let mut lab = Lab::new();
+    lab.desk.prepend_to_program("export TEST_RESULT_FILE=out/sum");
+    let run = lab.start(&["--output", "out"]);
+    pids(&run);
+    lab.servers[0] = None;
+    disconnect(&run);
+    lab.desk.write("go", "");
+    run.exits(0, &["[a] cannot deliver its files", "the files of 1 host are missing"]);
+    assert_eq!(lab.desk.read("out/sum"), "285");
+    assert!((0..3).all(|at| lab.holds_job(at)));
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_the_files_of_a_host_that_is_no_longer_listed_are_missed() {
+    let lab = Lab::new();
+    let options = ["--output", "out"];
+    lab.desk.prepend_to_program("touch \"out/${HOME##* }\"");
+    pids(&lab.start(&options));
+    lab.desk.write("go", "");
+    wait_until("the job finishes", || (0..3).all(|at| lab.job_dir(at).join("status").exists()));
+    lab.desk.write("hosts", "a\nb");
+    lab.start(&options).exits(1, &["fetched 2 files", "the output may be incomplete"]);
+    lab.desk.write("hosts", "a\nb\nc");
+    lab.start(&options).exits(0, &["fetched 3 files"]);
+    assert!(!(0..3).any(|at| lab.holds_job(at)));
+}
+
+#[test]
+fn ctrl_c_does_not_wait_for_the_snapshot_of_the_sent_files() {
+    let desk = Desk::new();
+    // This tar runs until its directory is removed. The path has no ssh, so no host is contacted.
+    desk.write_program(": >../../packing; while [ -e complete ]; do /bin/sleep 0.1; done; exit 1");
+    std::os::unix::fs::symlink(PROGRAM, desk.path("tar")).unwrap();
+    desk.write("hosts", "a");
+    let mut command = desk.command(&["--hosts", "hosts", "--send", "hosts"]);
+    let run = Launcher::start(command.env("PATH", desk.0.root()).arg(PROGRAM));
+    wait_until("tar runs", || desk.path("packing").exists());
+    run.signal(Signal::INT);
+    assert!(!run.exits(130, &[]).contains("detached"));
+    assert_eq!(fs::read_dir(desk.path("tmp")).unwrap().count(), 0);
+}

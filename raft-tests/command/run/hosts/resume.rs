@@ -1,0 +1,108 @@
+//! `standin run --hosts` after something has gone wrong.
+
+use std::fs;
+
+use super::{HOSTS, Lab, pids};
+use crate::job_process::wait_until;
+use crate::run::{Launcher, PROGRAM, is_alive};
+
+/// Run it with `--nocapture` for a transcript.
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_fixed_program_repeats_only_the_failed_task_and_its_result_file_arrives() {
+    let lab = Lab::new();
+    let (desk, options) = (&lab.desk, ["--output", "results"]);
+    let fixed = format!("export TEST_RESULT_FILE=results/sum\n{}", desk.read(PROGRAM));
+    desk.write_program(&format!("export TEST_BUG=1\n{fixed}"));
+    let run = lab.start(&options);
+    pids(&run);
+    run.expect("squares: 9/10 done", 1);
+    desk.write("go", "");
+    let failed = run.exits(70, &["a bug in task 9"]);
+    assert_eq!(desk.take_started_tasks(), Vec::from_iter(0..10));
+
+    desk.write_program(&fixed);
+    let refused = lab.start(&options).exits(1, &["with another program", "use --resume"]);
+    let resumed = desk.continue_after(&failed).exits(0, &["reuses its finished tasks", "tasks=9"]);
+    assert_eq!(desk.take_started_tasks(), [9]);
+    assert_eq!(desk.read("results/sum"), "285");
+    assert!(!(0..3).any(|at| lab.holds_job(at)));
+    println!("# With the bug\n{failed}\n# After the fix\n{refused}\n# The printed command\n{resumed}");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_result_survives_a_rebuild_and_a_failure_to_write_it() {
+    let lab = Lab::new();
+    lab.desk.write_program(&format!("export TEST_RESULT_FILE=out/sum\n{}", lab.desk.read(PROGRAM)));
+    let create_dir = |at| fs::create_dir(lab.home(at).join("out")).unwrap();
+    (1..3).for_each(create_dir);
+    pids(&lab.start(&[]));
+    lab.desk.write("go", "");
+    wait_until("the job finishes", || (0..3).all(|at| lab.job_dir(at).join("status").exists()));
+    lab.desk.take_started_tasks();
+
+    lab.desk.write(PROGRAM, &(lab.desk.read(PROGRAM) + "# rebuilt\n"));
+    let texts = ["[b] sum 285\n", "another build", "[a] exited with status 101 after the job had finished"];
+    let output = lab.start(&[]).exits(1, &texts);
+    lab.start(&[]).exits(1, &["still hold the finished job", "use --resume"]);
+    create_dir(0);
+    lab.desk.continue_after(&output).exits(0, &[]);
+    assert_eq!(fs::read_to_string(lab.home(0).join("out/sum")).unwrap(), "285");
+    assert!(lab.desk.take_started_tasks().is_empty() && !(0..3).any(|at| lab.holds_job(at)));
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_resuming_gives_new_credentials_to_a_running_job() {
+    let lab = Lab::new();
+    lab.desk.write_program(&format!("echo \"the key is $KEY\"\n{}", lab.desk.read(PROGRAM)));
+    let start = |key: &str, options: &[&str]| {
+        let port = lab.port.to_string();
+        let mut command = lab.desk.command(&["--hosts", "hosts", "-F", "ssh-config", "--port", &port]);
+        Launcher::start(command.env("KEY", key).args(["--env", "KEY"]).args(options).arg(PROGRAM))
+    };
+    let before = pids(&start("expired", &[]));
+    assert_eq!(pids(&start("expired", &["--resume"])), before);
+    start("new", &[]).expect("keep their old credentials", 1);
+    start("new", &["--roll"]).exits(1, &["nothing was rolled", "use --resume"]);
+    let resumed = start("new", &["--resume"]);
+    resumed.expect("] the key is new\n", HOSTS.len());
+    assert!(!before.into_iter().any(is_alive));
+    pids(&resumed);
+    lab.desk.write("go", "");
+    resumed.exits(0, &["[a] sum 285\n"]);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_host_that_is_lost_before_the_cluster_forms_can_be_replaced() {
+    let lab = Lab::new();
+    let hang = "while [ \"$STANDIN_ZONE\" = lost ]; do [ -d \"$TEST_GATES\" ] || exit 1; sleep 0.2; done";
+    lab.desk.write_program(&format!("{hang}\n{}", lab.desk.read(PROGRAM)));
+    lab.desk.write("hosts", "a\nb zone=lost");
+    let first = lab.start(&[]);
+    first.expect("[a] token 600", 1);
+    wait_until("a starts its peer", || lab.job_dir(0).join("data/lock").exists());
+    drop(first);
+    lab.desk.write("hosts", "a\nc");
+    lab.desk.write("go", "");
+    lab.start(&[]).exits(0, &["restarting the processes", "[a] sum 285\n", "[c] sum 285\n"]);
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_program_that_records_no_outcome_can_run_again_and_loses_no_data() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a");
+    // The launcher sees the same of a program that uses an earlier release.
+    lab.desk.write_program(
+        "mkdir -p \"$STANDIN_DATA_DIR\"; cd \"$STANDIN_DATA_DIR\"; touch lock; printf x >>runs; echo \"<$(cat runs)>\"",
+    );
+    lab.start(&[]).exits(0, &["[a] <x>", "data stays on the hosts"]);
+    let output = lab.start(&["--env", "SEED=2"]).exits(0, &["starting a new job", "[a] <x>"]);
+    let name = output.split_once("with --name ").unwrap().1.lines().next().unwrap();
+    lab.start(&["--name", name, "--resume"]).exits(0, &["[a] <xx>"]);
+    lab.start(&["--name", name, "--stop", "--discard"]).exits(0, &["[a] deleted the finished job"]);
+    assert!(lab.holds_job(0));
+}

@@ -1,0 +1,177 @@
+//! Processes that wait for the store, or for machines that never arrive.
+
+use standin::actor::{FailoverPolicy, Kind};
+use standin::job::{self, Job, JobError};
+use standin::report::BlockerKind;
+use standin::testing::{IdenticalMachines, MemoryLocation, RequestFate, World};
+use standin::{Builder, Peer, Placement};
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+use crate::savepoints::site::{Faults, RECOVER_AFTER, Site, add_to_all};
+use crate::support::{Add, Counter, PATIENCE, on_simulated_ground, until};
+
+#[test]
+fn the_time_in_which_a_store_rejects_writes_does_not_count_towards_a_recovery() {
+    on_simulated_ground(async {
+        let mut site = Site::running(1, 3, Some(RECOVER_AFTER)).await;
+        (0..3).for_each(|machine| site.world.network().cut(World::host(3), World::host(machine)));
+        site.start(3..4).await;
+        sleep(RECOVER_AFTER).await;
+        site.set_faults(0..4, Faults { writes: Some(ErrorKind::StorageFull), ..Faults::default() });
+        sleep(RECOVER_AFTER * 4 / 5).await;
+        // The empty machine's write is the first to succeed.
+        site.set_faults(3..4, Faults::default());
+        sleep(RECOVER_AFTER * 2 / 5).await;
+        site.set_faults(0..3, Faults::default());
+        sleep(RECOVER_AFTER).await;
+        assert_eq!(site.generations(), 1);
+    });
+}
+
+#[test]
+fn a_store_that_denies_access_is_a_blocker_only_while_it_pauses_the_actors() {
+    for recover_after in [Some(RECOVER_AFTER), None] {
+        on_simulated_ground(async {
+            let site = Site::running(2, 3, recover_after).await;
+            let denied = Some(ErrorKind::PermissionDenied);
+            site.set_faults(0..3, Faults { reads: denied, writes: denied, ..Faults::default() });
+            sleep(Duration::from_secs(20)).await;
+            for machine in 0..3 {
+                let blockers = site.peer(machine).report().blockers;
+                let expected = recover_after.map(|_| BlockerKind::SavepointStore);
+                assert!(blockers.iter().map(|it| it.kind).eq(expected), "{blockers:?}");
+                assert!(blockers.iter().all(|it| it.awaited.contains("memory://job: permission denied")));
+            }
+            site.set_faults(0..3, Faults::default());
+            add_to_all(&site.peer(0), 1, 2).await;
+            until("the blocker has ended", || site.peer(0).report().blockers.is_empty()).await;
+        });
+    }
+}
+
+#[test]
+fn a_refusal_shows_the_settings_of_the_cluster_and_of_the_process() {
+    on_simulated_ground(async {
+        let mut site = Site::running(3, 1, Some(RECOVER_AFTER)).await;
+        site.configure(|template| template.recover_after = None);
+        site.start(1..2).await;
+        let why = site.failure(1).await;
+        assert!(why.contains("= 5s, and this peer has `recover-after` = never"), "{why}");
+        site.configure(|template| template.store = Some(MemoryLocation::new("typo")));
+        site.start(1..2).await;
+        let why = site.failure(1).await;
+        assert!(why.contains("cluster has `savepoints` = memory://job and `recover-after` = 5s"), "{why}");
+        assert!(
+            why.contains("process has `savepoints` = memory://typo and `recover-after` = never"),
+            "{why}"
+        );
+    });
+}
+
+async fn sum_of_counters(peer: Peer) -> Result<u64, JobError> {
+    let (job, mut sum) = (Job::on(peer).await?, 0);
+    // Longer than it takes the machines to join, and than the interval of the savepoints.
+    sleep(PATIENCE * 2).await;
+    for n in 1..=9 {
+        let counter = job.peer().create_if_absent(n.to_string(), Counter { n }, Placement::Spread).await?;
+        sum += job.peer().ask(&counter, Add(0)).await?;
+    }
+    job.finish(sum).await
+}
+
+async fn run_to_the_end(machines: &mut IdenticalMachines, which: Range<usize>) {
+    let mut programs = vec![];
+    for machine in which.clone() {
+        machines.start(machine, None).await.unwrap();
+    }
+    for machine in which.clone() {
+        until("the machine has joined", || machines.peer(machine).is_some()).await;
+        let peer = machines.peer(machine).unwrap();
+        peer.joined(PATIENCE).await.unwrap();
+        programs.push(machines.process(machine).unwrap().spawn(sum_of_counters(peer)));
+    }
+    for program in programs {
+        assert_eq!(timeout(PATIENCE * 5, program).await.unwrap().unwrap().unwrap(), 45);
+    }
+    which.for_each(|machine| machines.destroy(machine));
+}
+
+#[test]
+fn late_machines_run_the_actors_of_a_finished_job_and_take_no_periodic_savepoints() {
+    on_simulated_ground(async {
+        let store = MemoryLocation::new("job");
+        let location = store.location();
+        let setup = move |peer: Builder| {
+            job::kinds(peer)
+                .kind(Kind::of::<Counter>().handles::<Add>().failover(FailoverPolicy::Wait))
+                .contacts((0..3).map(IdenticalMachines::addr))
+                .bootstrap_expect(3)
+                .savepoints(location.clone())
+                .savepoint_every(Duration::from_secs(25))
+                .recover_after(RECOVER_AFTER)
+        };
+        let mut machines = IdenticalMachines::new(World::new(4), setup).unwrap();
+        let newest = async || store.location().list().await.unwrap().remove(0).name;
+        run_to_the_end(&mut machines, 0..3).await;
+        for late in [0..1, 0..2] {
+            let restored = newest().await;
+            let before_finish = async {
+                sleep(PATIENCE * 2).await;
+                assert_eq!(newest().await, restored);
+            };
+            tokio::join!(run_to_the_end(&mut machines, late), before_finish);
+        }
+    });
+}
+
+async fn start_job(machines: &mut IdenticalMachines) -> Job {
+    machines.start(0, None).await.unwrap();
+    until("the machine has joined", || machines.peer(0).is_some()).await;
+    let peer = machines.peer(0).unwrap();
+    peer.joined(PATIENCE).await.unwrap();
+    timeout(PATIENCE, machines.process(0).unwrap().spawn(Job::on(peer))).await.unwrap().unwrap().unwrap()
+}
+
+#[test]
+fn a_result_is_returned_only_once_a_savepoint_contains_it() {
+    on_simulated_ground(async {
+        let is_full = Arc::new(AtomicBool::new(false));
+        let rejects = is_full.clone();
+        let location = MemoryLocation::new("job").with_faults(move |_, writes| {
+            let mut fate = RequestFate::default();
+            fate.error = (writes && rejects.load(Ordering::Relaxed)).then_some(ErrorKind::StorageFull);
+            fate
+        });
+        let setup = move |peer: Builder| {
+            job::kinds(peer)
+                .contacts([IdenticalMachines::addr(0)])
+                .bootstrap_expect(1)
+                .savepoints(location.clone())
+                .recover_after(RECOVER_AFTER)
+        };
+        let mut machines = IdenticalMachines::new(World::new(1), setup).unwrap();
+        let job = start_job(&mut machines).await;
+        job.peer().savepoint(PATIENCE).await.unwrap();
+
+        is_full.store(true, Ordering::Relaxed);
+        let first = machines.process(0).unwrap().spawn(async move { job.finish(1_u64).await });
+        sleep(PATIENCE * 4).await;
+        assert!(!first.is_finished(), "a recovery could still compute another result");
+        let blockers = machines.peer(0).unwrap().report().blockers;
+        assert!(blockers.iter().any(|it| it.kind == BlockerKind::SavepointStore), "{blockers:?}");
+        is_full.store(false, Ordering::Relaxed);
+        assert_eq!(timeout(PATIENCE, first).await.unwrap().unwrap().unwrap(), 1);
+
+        // A late machine needs no further savepoint.
+        machines.destroy(0);
+        let job = start_job(&mut machines).await;
+        is_full.store(true, Ordering::Relaxed);
+        let late = machines.process(0).unwrap().spawn(async move { job.finish(2_u64).await });
+        assert_eq!(timeout(PATIENCE * 2, late).await.unwrap().unwrap().unwrap(), 1);
+    });
+}

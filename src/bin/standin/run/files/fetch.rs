@@ -1,0 +1,366 @@
+//! Merges the output directories of all hosts into the local one.
+//!
+//! Contents are downloaded into a temporary directory and then renamed, so a file in the output is always complete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use futures_util::future::join_all;
+use tempfile::TempDir;
+
+use super::{PackedFiles, output_path};
+use crate::run::program::JobProgram;
+use crate::run::remote::Fleet;
+use crate::run::ssh::{SshError, SshSession, shell_line};
+use crate::screen::count;
+
+const MAX_FILES_PER_HOST: usize = 1_000_000;
+const MAX_NAME_BYTES: u64 = 4096;
+/// The other hosts do not send the contents of this many of the first host's largest files again.
+const KNOWN_CONTENTS: usize = 256;
+const CONFLICTS_SHOWN: usize = 10;
+const READ_BYTES: u64 = 64 * 1024;
+
+/// A file in the output directory of one host.
+#[derive(Default)]
+struct OutputFile {
+    host: String,
+    path: PathBuf,
+    hash: String,
+    bytes: u64,
+    mode: u32,
+    /// A time in UTC, in a form that sorts as text.
+    modified: String,
+    /// The local file with the content. Several entries can share it.
+    download: PathBuf,
+}
+
+impl OutputFile {
+    /// Parses a reply of `file_sender` in `files.sh`. Also returns the length of the name that follows it.
+    fn parse(header: &str) -> Option<(Self, u64)> {
+        let mut words = header.splitn(5, ' ');
+        let name_bytes = words.next()?.parse().ok().filter(|bytes| *bytes <= MAX_NAME_BYTES)?;
+        let file = Self {
+            hash: words.next()?.into(),
+            bytes: words.next()?.parse().ok()?,
+            mode: u32::from_str_radix(words.next()?, 8).ok()?,
+            modified: words.next()?.into(),
+            ..Self::default()
+        };
+        Some((file, name_bytes))
+    }
+}
+
+/// What one host has delivered.
+#[derive(Default)]
+struct HostOutput {
+    files: Vec<OutputFile>,
+    disk: String,
+    /// The disks that the job has used, as far as this host knows.
+    known_disks: Vec<String>,
+}
+
+/// Whether there are files, and several hosts have each of them. That is so if every process writes the whole result,
+/// but not if tasks write the files.
+fn is_replicated(files: &[OutputFile]) -> bool {
+    let mut copies = BTreeMap::new();
+    for file in files {
+        *copies.entry((&file.path, &file.hash)).or_insert(0_usize) += 1;
+    }
+    copies.into_values().min().is_some_and(|fewest| fewest > 1)
+}
+
+/// Chooses the local path of each distinct version of a file. The newest version keeps its name, because an older one
+/// may be left from an interrupted attempt.
+fn local_names(files: &[OutputFile]) -> BTreeMap<PathBuf, &OutputFile> {
+    let mut newest_first = Vec::from_iter(files);
+    newest_first.sort_by(|a, b| b.modified.cmp(&a.modified));
+    let directories: BTreeSet<&Path> = files.iter().flat_map(|file| file.path.ancestors().skip(1)).collect();
+    let originals: BTreeSet<&Path> = files.iter().map(|file| &*file.path).collect();
+    let mut versions = BTreeSet::new();
+    let mut names = BTreeMap::new();
+    for file in newest_first.into_iter().filter(|file| versions.insert((&file.path, &file.hash))) {
+        let mut name = file.path.clone();
+        while names.contains_key(&name)
+            || directories.contains(&*name)
+            || (name != file.path && originals.contains(&*name))
+        {
+            name.as_mut_os_string().push(format!(".from-{}", file.host));
+        }
+        names.insert(name, file);
+    }
+    names
+}
+
+/// Moves the downloads into `dir`, and makes them durable, because the hosts' copies are deleted next.
+fn store(names: &BTreeMap<PathBuf, &OutputFile>, dir: &Path) -> Result<(), String> {
+    let mut moved = BTreeMap::new();
+    for (name, file) in names {
+        let target = dir.join(name);
+        let mut store_file = || {
+            if let Some(same_content) = moved.insert(&file.download, target.clone()) {
+                fs::copy(same_content, &file.download)?;
+            }
+            fs::set_permissions(&file.download, Permissions::from_mode((file.mode & 0o755) | 0o600))?;
+            File::open(&file.download)?.sync_all()?;
+            target.parent().map_or(Ok(()), fs::create_dir_all)?;
+            fs::rename(&file.download, &target)
+        };
+        store_file().map_err(|e| format!("cannot write {}: {e}", target.display()))?;
+    }
+    for parent in names.keys().flat_map(|name| name.ancestors().skip(1)).collect::<BTreeSet<_>>() {
+        // Some file systems cannot sync a directory.
+        drop(File::open(dir.join(parent)).and_then(|parent| parent.sync_all()));
+    }
+    Ok(())
+}
+
+fn unwritable(error: &io::Error) -> SshError {
+    SshError::Failed(format!("cannot write to the output directory on this machine: {error}"))
+}
+
+/// Copies bytes that a reply has announced. Returns false if the connection ends first.
+async fn receive(session: &mut SshSession, mut left: u64, target: &mut impl Write) -> Result<bool, SshError> {
+    let mut buffer = vec![0; left.min(READ_BYTES) as usize];
+    while left > 0 {
+        let length @ 1.. = session.read(&mut buffer[..left.min(READ_BYTES) as usize]).await? else { break };
+        target.write_all(&buffer[..length]).map_err(|e| unwritable(&e))?;
+        left -= length as u64;
+    }
+    Ok(left == 0)
+}
+
+struct OutputFetch<'a> {
+    fleet: &'a Fleet,
+    id: &'a str,
+    /// `None` without `--output`. The hosts are asked anyway, because an earlier run may have had that option.
+    downloads: Option<TempDir>,
+    /// The downloads that hosts need not send again, by hash.
+    known: BTreeMap<String, PathBuf>,
+}
+
+impl OutputFetch<'_> {
+    /// Returns all files of a host, or none.
+    async fn download(&self, slot: usize) -> Result<HostOutput, SshError> {
+        let host = &self.fleet.hosts[slot];
+        let known = Vec::from_iter(self.known.keys().map(String::as_str)).join(" ");
+        let mut session = self.fleet.ssh.open(host, self.id, &shell_line(["send_output", &known])?).await?;
+        let failed = |why: &str| SshError::Failed(why.into());
+        let mut output = HostOutput::default();
+        while let Some(reply) = session.next_reply().await? {
+            match (reply.split_once(' ').unwrap_or((&reply, "")), &self.downloads) {
+                (("notice", text), _) => self.fleet.console.notify(&format!("[{}] {text}", host.label())),
+                (("disk", id), _) => output.disk = id.into(),
+                (("disks", ids), _) => output.known_disks = ids.split_whitespace().map(Into::into).collect(),
+                (("removed", _), Some(_)) => {
+                    return Err(failed("another command has fetched or discarded the files"));
+                }
+                (("file", _), None) => return Err(failed("the job has output files; add --output DIR")),
+                (("file", _), _) if output.files.len() == MAX_FILES_PER_HOST => {
+                    return Err(failed(
+                        "there are too many files; copy them from the job's directory with rsync",
+                    ));
+                }
+                (("file", header), Some(dir)) => {
+                    let download = dir.path().join(format!("{slot}-{}", output.files.len()));
+                    let Some(file) = self.receive_file(&mut session, header, download).await? else {
+                        session.finish().await?;
+                        return Err(failed("the copy of a file is incomplete"));
+                    };
+                    output.files.push(OutputFile { host: host.label(), ..file });
+                }
+                _ => {}
+            }
+        }
+        session.finish().await.map(|_| output)
+    }
+
+    /// Returns `None` if the connection ends first.
+    async fn receive_file(
+        &self,
+        session: &mut SshSession,
+        header: &str,
+        download: PathBuf,
+    ) -> Result<Option<OutputFile>, SshError> {
+        let invalid = || SshError::Failed("the host sent an invalid file name or size".into());
+        let (file, name_bytes) = OutputFile::parse(header).ok_or_else(invalid)?;
+        let mut name = vec![];
+        if !receive(session, name_bytes, &mut name).await? {
+            return Ok(None);
+        }
+        let path = output_path(OsStr::from_bytes(&name).into()).map_err(|_| invalid())?;
+        if let Some(download) = self.known.get(&file.hash).cloned() {
+            return Ok(Some(OutputFile { path, download, ..file }));
+        }
+        let mut target = File::create(&download).map_err(|e| unwritable(&e))?;
+        let is_complete = receive(session, file.bytes, &mut target).await?;
+        Ok(is_complete.then_some(OutputFile { path, download, ..file }))
+    }
+
+    /// Every process usually writes the same result, so the first host is asked before the others.
+    async fn download_all(&mut self, slots: &[usize]) -> Vec<Result<HostOutput, SshError>> {
+        let Some((first, others)) = slots.split_first() else { return vec![] };
+        let first = self.download(*first).await;
+        let mut by_size = Vec::from_iter(first.iter().flat_map(|output| &output.files));
+        by_size.sort_by_key(|file| file.bytes);
+        let largest = by_size.into_iter().rev().take(KNOWN_CONTENTS);
+        self.known = largest.map(|file| (file.hash.clone(), file.download.clone())).collect();
+        [first].into_iter().chain(join_all(others.iter().map(|slot| self.download(*slot))).await).collect()
+    }
+}
+
+impl Fleet {
+    /// Fetches what the hosts can deliver. After an error, files may be missing, so the job must not be deleted.
+    /// `disks` are those that the job has used. Returns false if a host was unreachable, which also forbids that.
+    pub async fn fetch_output(
+        &self,
+        id: &str,
+        program: &JobProgram,
+        mut disks: BTreeSet<String>,
+        is_reachable: impl Fn(usize) -> bool,
+    ) -> Result<bool, String> {
+        let dir = program.files.as_ref().and_then(PackedFiles::output);
+        let downloads = dir.map(|dir| {
+            self.console.notify(&format!("fetching the output into {}", dir.display()));
+            let downloads = fs::create_dir_all(dir).and_then(|()| TempDir::with_prefix_in(".standin-", dir));
+            downloads.map_err(|e| format!("cannot write to {}: {e}", dir.display()))
+        });
+        let mut fetch =
+            OutputFetch { fleet: self, id, downloads: downloads.transpose()?, known: BTreeMap::new() };
+        let slots = Vec::from_iter((0..self.hosts.len()).filter(|slot| dir.is_some() || is_reachable(*slot)));
+        let mut files = vec![];
+        let mut failures = vec![];
+        let mut delivered = BTreeSet::new();
+        let mut unreachable = 0;
+        for (slot, result) in slots.iter().zip(fetch.download_all(&slots).await) {
+            let label = self.hosts[*slot].label();
+            match result {
+                Ok(output) => {
+                    files.extend(output.files);
+                    disks.extend(output.known_disks);
+                    delivered.insert(output.disk);
+                }
+                Err(SshError::Failed(why)) => failures.push(format!("{label}: {why}")),
+                Err(SshError::Unreachable(why)) => {
+                    unreachable += 1;
+                    self.console.notify(&format!("[{label}] cannot deliver its files: {why}"));
+                }
+            }
+        }
+        if let Some(dir) = dir {
+            let names = local_names(&files);
+            store(&names, dir)?;
+            self.report_fetched(&names, dir);
+        }
+        if !failures.is_empty() {
+            return Err(format!(
+                "cannot fetch the output files of these hosts:\n  {}",
+                failures.join("\n  ")
+            ));
+        }
+        if dir.is_some() || !disks.is_empty() {
+            self.check_complete(&files, disks.difference(&delivered).count().max(unreachable), program)?;
+        }
+        Ok(unreachable == 0)
+    }
+
+    /// `missing` is the number of the job's disks that have delivered nothing.
+    fn check_complete(
+        &self,
+        files: &[OutputFile],
+        missing: usize,
+        program: &JobProgram,
+    ) -> Result<(), String> {
+        let hosts = count(missing as u64, "host", "hosts");
+        let cause = format!("the files of {hosts} are missing (unreachable, replaced, or no longer listed)");
+        match (missing, is_replicated(files)) {
+            (0, false) if program.has_savepoints() => self.console.notify(
+                "savepoints contain no output files. If this job continues an earlier run from a savepoint, the files \
+                 that tasks wrote in that run were not fetched",
+            ),
+            (0, _) => {}
+            (_, true) => self.console.notify(&format!(
+                "{cause}. Several hosts have written each fetched file, so the output is complete unless a task \
+                 writes files too"
+            )),
+            (_, false) => {
+                return Err(format!(
+                    "the output may be incomplete, because {cause}\n  \
+                     - if the files still exist, list their host, and run the command again when it is reachable\n  \
+                     - if you have all that you need, delete the job with --stop --discard\n  \
+                     - to compute everything again, use --discard. Files that are written after job.finish survive \
+                     the loss of a host"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn report_fetched(&self, names: &BTreeMap<PathBuf, &OutputFile>, dir: &Path) {
+        let mut conflicts = names.iter().filter(|(name, file)| **name != file.path);
+        for (name, file) in conflicts.by_ref().take(CONFLICTS_SHOWN) {
+            let [path, name] = [&file.path, name].map(|path| path.display());
+            self.console.notify(&format!("{path} differs between hosts; another version is saved as {name}"));
+        }
+        if let more @ 1.. = conflicts.count() {
+            self.console.notify(&format!("other versions that are saved as NAME.from-HOST: {more}"));
+        }
+        let files = count(names.len() as u64, "file", "files");
+        self.console.notify(&format!("fetched {files} into {}", dir.display()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_version_of_a_file_gets_a_name_and_the_newest_keeps_its_own() {
+        let files = [
+            ["a", "same", "x", "1"],
+            ["b", "same", "x", "2"],
+            ["a", "log", "partial", "2"],
+            ["b", "log", "whole", "3"],
+            ["c", "log.from-a", "unrelated", "1"],
+            ["a", "d", "file", "2"],
+            ["b", "d/e", "nested", "1"],
+        ];
+        let files = files.map(|words| {
+            let [host, path, hash, modified] = words.map(String::from);
+            OutputFile { host, path: path.into(), hash, modified, ..OutputFile::default() }
+        });
+        let names = local_names(&files);
+        let names =
+            Vec::from_iter(names.iter().map(|(name, file)| format!("{}={}", name.display(), file.hash)));
+        let expected =
+            "d/e=nested d.from-a=file log=whole log.from-a=unrelated log.from-a.from-a=partial same=x";
+        assert_eq!(names.join(" "), expected);
+    }
+
+    #[test]
+    fn the_output_is_replicated_only_if_every_version_of_every_file_has_a_second_copy() {
+        let file = |(path, hash): (&str, &str)| OutputFile {
+            path: path.into(),
+            hash: hash.into(),
+            ..OutputFile::default()
+        };
+        let check = |files: &str| {
+            is_replicated(&Vec::from_iter(files.split(' ').filter_map(|word| word.split_once('=')).map(file)))
+        };
+        assert!(check("a=1 a=1 b=2 b=2 b=2"));
+        assert_eq!(["", "a=1", "a=1 a=2", "a=1 a=1 b=1"].map(check), [false; 4]);
+    }
+
+    #[test]
+    fn an_invalid_header_is_refused() {
+        assert!(OutputFile::parse("3 ab 10 644 2026-01-01 10:00:00.5 +0000").is_some());
+        for header in ["", "3 ab 10 644", "99999999999 ab 10 644 t", "3 ab -1 644 t", "3 ab 1 9 t"] {
+            assert!(OutputFile::parse(header).is_none(), "{header}");
+        }
+    }
+}

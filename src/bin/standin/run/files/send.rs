@@ -1,0 +1,208 @@
+//! Packs the files of `--send`, and installs them on a host.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use tokio::io::BufReader;
+use tokio::sync::oneshot;
+use walkdir::{DirEntry, WalkDir};
+
+use super::FileArguments;
+use crate::run::console::Console;
+use crate::run::program::{DeathWatch, JobProgram, RUN_DIR_PREFIX};
+use crate::run::remote::Fleet;
+use crate::run::ssh::{SshError, shell_line};
+use crate::run::survey::{InstalledJob, fingerprint_parts};
+use crate::screen::size;
+
+const ARCHIVE: &str = "files.tar";
+const READ_BYTES: usize = 64 * 1024;
+
+/// A snapshot of the sent files, so that a host which is replaced hours later gets the same ones as the others.
+pub struct PackedFiles {
+    arguments: FileArguments,
+    archive: PathBuf,
+    /// Covers the files, the setup command and the name of the output directory. It is part of the fingerprint that
+    /// hosts store, so later releases must compute the same one.
+    pub digest: String,
+}
+
+impl PackedFiles {
+    pub fn output(&self) -> Option<&Path> {
+        self.arguments.output.as_deref()
+    }
+}
+
+impl FileArguments {
+    /// Creates an archive in `scratch`. Returns `None` if the program needs no working directory.
+    /// Cancelling it deletes `scratch`.
+    pub async fn pack(&self, scratch: &Path, console: &Console) -> Result<Option<PackedFiles>, String> {
+        if *self == Self::default() {
+            return Ok(None);
+        }
+        self.check()?;
+        if !self.send.is_empty() {
+            console.notify("reading the files to send");
+        }
+        let failed = |e: io::Error| format!("cannot pack the files: {e}");
+        // The launcher does not wait for the thread, which may create files until the process exits.
+        let cleanup = DeathWatch::removing(scratch).map_err(failed)?;
+        let (arguments, scratch) = (self.clone(), scratch.to_owned());
+        let (sender, packed) = oneshot::channel();
+        let work = move || {
+            if sender.send(arguments.pack_blocking(&scratch)).is_err() {
+                drop(fs::remove_dir_all(scratch));
+            }
+            drop(cleanup);
+        };
+        std::thread::Builder::new().name("pack".into()).spawn(work).map_err(failed)?;
+        packed.await.map_err(|e| failed(io::Error::other(e)))?.map(Some)
+    }
+
+    fn pack_blocking(self, scratch: &Path) -> Result<PackedFiles, String> {
+        let digest = self.snapshot(".".as_ref(), &scratch.join("files"))?;
+        create_archive(scratch).map_err(|e| {
+            format!(
+                "cannot pack the files with tar in {}: {e}. TMPDIR selects that directory",
+                scratch.display()
+            )
+        })?;
+        Ok(PackedFiles { arguments: self, archive: scratch.join(ARCHIVE), digest })
+    }
+
+    /// Copies the files from `base` to `copy`, and returns the digest of the copy.
+    fn snapshot(&self, base: &Path, copy: &Path) -> Result<String, String> {
+        let output = self.output.as_ref().map(|output| base.join(output));
+        let is_input = |entry: &DirEntry| {
+            Some(entry.path()) != output.as_deref()
+                && !entry.file_name().as_bytes().starts_with(RUN_DIR_PREFIX.as_bytes())
+        };
+        let walk = |path| WalkDir::new(base.join(path)).follow_links(true).into_iter().filter_entry(is_input);
+        let mut copied = BTreeMap::new();
+        for entry in self.send.iter().flat_map(walk) {
+            let entry = entry.map_err(|e| format!("--send: {e}"))?;
+            let path = entry.path().strip_prefix(base).map_err(|e| format!("--send: {e}"))?;
+            if !copied.contains_key(path) {
+                let failed = |e| format!("--send: cannot copy {} to {}: {e}", path.display(), copy.display());
+                copied.insert(path.to_owned(), copy_entry(&entry, &copy.join(path)).map_err(failed)?);
+            }
+        }
+        let mut hasher = blake3::Hasher::new();
+        let files =
+            copied.iter().flat_map(|(path, content)| [path.as_os_str().as_bytes(), content.as_bytes()]);
+        for part in [self.setup_bytes(), self.output_bytes()].into_iter().chain(files) {
+            hasher.update(part).update(&[0]);
+        }
+        Ok(format!("{:.32}", hasher.finalize().to_hex()))
+    }
+
+    fn setup_bytes(&self) -> &[u8] {
+        self.setup.as_deref().unwrap_or_default().as_bytes()
+    }
+
+    fn output_bytes(&self) -> &[u8] {
+        self.output.as_ref().map_or(&[], |path| path.as_os_str().as_bytes())
+    }
+}
+
+/// Returns a text that identifies the content. It omits times and most permissions, which differ between checkouts.
+fn copy_entry(entry: &DirEntry, target: &Path) -> io::Result<String> {
+    if entry.file_type().is_dir() {
+        return fs::create_dir_all(target).map(|()| "directory".into());
+    }
+    if !entry.file_type().is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    target.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::copy(entry.path(), target)?;
+    let file = File::open(target)?;
+    let is_executable = file.metadata()?.permissions().mode() & 0o100 != 0;
+    Ok(format!("{} {is_executable}", blake3::Hasher::new().update_reader(file)?.finalize()))
+}
+
+/// Replaces the directory `files` by an archive. Its last member shows a host that nothing is missing.
+fn create_archive(scratch: &Path) -> io::Result<()> {
+    fs::create_dir_all(scratch.join("files"))?;
+    fs::write(scratch.join("complete"), "")?;
+    let mut tar = Command::new("tar");
+    // On macOS, tar would add a file with the extended attributes of each file.
+    tar.env("COPYFILE_DISABLE", "1").env_remove("TAR_OPTIONS");
+    let output = tar.current_dir(scratch).args(["-cf", ARCHIVE, "files", "complete"]).output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()));
+    }
+    fs::remove_dir_all(scratch.join("files"))
+}
+
+impl Fleet {
+    /// Creates the program's working directory on a host and runs the setup command, unless that has been done.
+    pub async fn send_files(
+        &self,
+        slot: usize,
+        job: &InstalledJob,
+        program: &JobProgram,
+    ) -> Result<(), SshError> {
+        let Some(files) = &program.files else { return Ok(()) };
+        let variables = program.variables.iter().map(|(name, value)| format!("{name}={value}"));
+        let call = shell_line([
+            &b"receive_files"[..],
+            fingerprint_parts(&job.fingerprint).0.as_bytes(),
+            files.digest.as_bytes(),
+            files.arguments.output_bytes(),
+            &shell_line(["export".to_owned()].into_iter().chain(variables))?,
+            files.arguments.setup_bytes(),
+        ])?;
+        let host = &self.hosts[slot];
+        let mut session = self.ssh.open(host, &job.id, &call).await?;
+        while let Some(reply) = session.next_reply().await? {
+            if let Some(text) = reply.strip_prefix("notice ") {
+                self.console.notify(&format!("[{}] {text}", host.label()));
+            } else if reply == "send" {
+                let unreadable =
+                    |e| SshError::Failed(format!("cannot read {}: {e}", files.archive.display()));
+                let archive = tokio::fs::File::open(&files.archive).await.map_err(unreadable)?;
+                let bytes = archive.metadata().await.map_err(unreadable)?.len();
+                if !files.arguments.send.is_empty() {
+                    self.console.notify(&format!("[{}] sending {} of files", host.label(), size(bytes)));
+                }
+                session.send(BufReader::with_capacity(READ_BYTES, archive)).await?;
+                session.close_input();
+            }
+        }
+        session.finish().await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_digest_covers_the_inputs_and_the_setup_but_not_the_output_files() {
+        let base = tempfile::tempdir().unwrap();
+        let path = |name: &str| base.path().join(name);
+        let digest = |send: &[&str], setup: &str| {
+            let send = send.iter().map(PathBuf::from).collect();
+            let arguments = FileArguments { send, setup: Some(setup.into()), output: Some("in/out".into()) };
+            arguments.snapshot(base.path(), tempfile::tempdir().unwrap().path())
+        };
+        fs::create_dir_all(path("in/out")).unwrap();
+        fs::write(path("in/a"), "1").unwrap();
+        let first = digest(&["in"], "make").unwrap();
+        fs::write(path("in/out/result"), "1").unwrap();
+        assert_eq!(digest(&["in/a", "in"], "make").unwrap(), first);
+        assert_ne!(digest(&["in"], "make all").unwrap(), first);
+        fs::rename(path("in/a"), path("in/b")).unwrap();
+        let renamed = digest(&["in"], "make").unwrap();
+        assert_ne!(renamed, first);
+        fs::write(path("in/b"), "2").unwrap();
+        assert_ne!(digest(&["in"], "make").unwrap(), renamed);
+        std::os::unix::fs::symlink(".", path("in/cycle")).unwrap();
+        assert!(digest(&["in"], "make").unwrap_err().contains("in/cycle"));
+    }
+}

@@ -1,0 +1,81 @@
+//! The command line that continues a job.
+
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+
+use super::program::inherited_settings;
+
+/// Quotes one word for a shell.
+pub fn quoted(word: &OsStr) -> String {
+    let word = word.to_string_lossy();
+    shlex::try_quote(&word).unwrap_or_default().into_owned()
+}
+
+/// The launcher's own command line, without the options that say what to do with an existing job.
+pub struct NextCommand {
+    /// Assignments of the settings from the environment, which another shell would lack.
+    settings: Vec<String>,
+    /// The words before the program.
+    launcher: Vec<OsString>,
+    program: Vec<OsString>,
+}
+
+impl NextCommand {
+    /// `program` is the end of this process's command line.
+    pub fn of_this_process(program: &[OsString]) -> Self {
+        // A URL can contain a secret in these two places.
+        let settings = inherited_settings().filter(|(_, value)| !value.contains(['@', '?']));
+        let settings = settings.map(|(name, value)| format!("{name}={}", quoted(value.as_ref())));
+        Self::new(settings.collect(), std::env::args_os().collect(), program.len())
+    }
+
+    fn new(settings: Vec<String>, mut launcher: Vec<OsString>, program_words: usize) -> Self {
+        let program = launcher.split_off(launcher.len().saturating_sub(program_words));
+        launcher.retain(|word| !matches!(word.to_str(), Some("--" | "--resume" | "--discard")));
+        Self { settings, launcher, program }
+    }
+
+    /// `dir` replaces the value of `--dir`.
+    pub fn resume(&self, dir: Option<&Path>) -> String {
+        let mut options = self.launcher.clone();
+        options.push("--resume".into());
+        if let Some(dir) = dir {
+            if let Some(at) = options.iter().position(|word| word == "--dir") {
+                options.drain(at..at + 2);
+            }
+            options.retain(|word| !word.as_encoded_bytes().starts_with(b"--dir="));
+            options.extend(["--dir".into(), dir.into()]);
+        }
+        self.line(options)
+    }
+
+    /// Unlike `--resume`, this command does not install a program that has been rebuilt in the meantime.
+    pub fn reattach(&self) -> String {
+        self.line(self.launcher.clone())
+    }
+
+    fn line(&self, mut options: Vec<OsString>) -> String {
+        options.push("--".into());
+        let words = options.iter().chain(&self.program).map(|word| quoted(word));
+        Vec::from_iter(self.settings.iter().cloned().chain(words)).join(" ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_command_never_discards_and_leaves_the_programs_arguments_alone() {
+        let next = |options: &str, dir: Option<&str>| {
+            let line = format!("standin run {options} ./job --discard --dir");
+            let words = line.split(' ').map(OsString::from).collect();
+            NextCommand::new(vec!["A=1".into()], words, 3).resume(dir.map(Path::new))
+        };
+        for options in ["-n 2", "--discard -n 2 --dir x --", "--dir=x --resume -n 2"] {
+            let expected = "A=1 standin run -n 2 --resume --dir 'a b' -- ./job --discard --dir";
+            assert_eq!(next(options, Some("a b")), expected);
+        }
+        assert_eq!(next("--dir x", None), "A=1 standin run --dir x --resume -- ./job --discard --dir");
+    }
+}

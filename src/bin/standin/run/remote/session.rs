@@ -1,0 +1,214 @@
+//! One run on hosts, from the survey to the clean-up. `plan` has the decisions.
+
+use std::cell::RefCell;
+use std::path::Path;
+use std::rc::Rc;
+
+use futures_util::future::join_all;
+use standin::identity::Token;
+
+use super::roll::ClusterLink;
+use super::{Fleet, HostLauncher, HostSlot, Surveys, ended_jobs};
+use crate::run::driver::{ProcessLauncher, supervise};
+use crate::run::hosts::HostEntry;
+use crate::run::plan::{self, HostPlan, ListedHost, RunIntent, RunRemedy};
+use crate::run::program::JobProgram;
+use crate::run::roll_plan::ProgramNumbers;
+use crate::run::supervisor::{JobSupervisor, RunEnd};
+use crate::run::survey::{InstalledJob, check_addresses, has_unknown_host};
+use crate::run::{RunOrder, job_token, new_token};
+use crate::screen::count;
+
+impl Fleet {
+    pub(super) fn plan(
+        &self,
+        surveys: &Surveys,
+        program: &JobProgram,
+        fingerprint: &str,
+        intent: RunIntent,
+    ) -> Result<HostPlan, String> {
+        let listed = self.hosts.iter().zip(surveys).map(|(host, survey)| ListedHost {
+            label: host.label(),
+            survey: survey.as_ref().ok(),
+            environment: program.environment(&host.variables),
+        });
+        let hosts: Vec<_> = listed.collect();
+        check_addresses(&Vec::from_iter(
+            hosts.iter().filter_map(|host| Some((host.label.clone(), host.survey?))),
+        ))?;
+        let plan = plan::on_hosts(&hosts, &program.wanted(intent), fingerprint).map_err(|refusal| {
+            let unreachable = self.expect_all("\nThese hosts do not answer", surveys).err();
+            let unreachable = unreachable.filter(|_| refusal.remedies.contains(&RunRemedy::ReachHosts));
+            format!("{refusal}{}", unreachable.unwrap_or_default())
+        })?;
+        if plan == HostPlan::Attach && hosts.iter().any(ListedHost::has_other_environment) {
+            self.console.notify(
+                "the running processes keep their old credentials and settings; to restart them with the new ones, \
+                 detach and use --resume",
+            );
+        }
+        Ok(plan)
+    }
+
+    /// Renames the job on every host. All hosts are marked first, so the next run completes an interrupted renaming.
+    async fn set_aside(&self, surveys: &Surveys) -> Result<(), String> {
+        let Some(job) = surveys.iter().flatten().find_map(|host| host.job.as_ref()) else { return Ok(()) };
+        let mut replies = vec![];
+        for words in [&["keep_finished", "0"][..], &["set_aside"]] {
+            replies = join_all(self.hosts.iter().map(|host| self.ssh.call(host, &job.id, words))).await;
+            self.expect_all(
+                "nothing was started, because the job of an earlier run cannot be renamed",
+                &replies,
+            )?;
+        }
+        if let Some(name) = replies.iter().flatten().flatten().next() {
+            self.console.notify(&format!(
+                "the results of an earlier run stay unused on the hosts. To use them or to delete them, add --resume \
+                 or --stop --discard to that run's command, with --name {name}"
+            ));
+        }
+        Ok(())
+    }
+
+    pub async fn run(self, program: JobProgram, port: u16, order: &RunOrder<'_>) -> Result<RunEnd, String> {
+        let (fingerprint, mut surveys) = (program.fingerprint(port)?, self.survey(order.discards).await);
+        let decide = |surveys: &Surveys| {
+            let plan = self.plan(surveys, &program, &fingerprint, order.intent);
+            plan.map_err(|why| format!("nothing was started: {why}"))
+        };
+        let mut plan = decide(&surveys)?;
+        if plan == HostPlan::SetAside {
+            self.set_aside(&surveys).await?;
+            surveys = self.survey(false).await;
+            plan = decide(&surveys)?;
+        }
+        let (job, token) = job_for(&surveys, fingerprint, order.token_file, program.token.clone())?;
+        let outcome = if let HostPlan::Collect(outcome) = &plan { Some(outcome.clone()) } else { None };
+        let labels = self.hosts.iter().map(HostEntry::label).collect();
+        let mut numbers = ProgramNumbers::of(surveys.iter().flatten());
+        let launcher = Rc::new(HostLauncher {
+            fleet: self,
+            program,
+            number: numbers.assign(&job.fingerprint, None),
+            numbers,
+            job,
+            port,
+            ended: ended_jobs(&surveys),
+            has_ended: outcome.is_some(),
+            updates_hosts: order.intent == RunIntent::Resume && outcome.is_none(),
+            disks: RefCell::default(),
+            slots: RefCell::new(surveys.iter().map(|survey| HostSlot::new(survey.as_ref().ok())).collect()),
+        });
+        launcher.begin(&plan, &surveys, &token).await?;
+        launcher.share_disks().await;
+        let mut supervisor = JobSupervisor::new(labels, plan != HostPlan::StartNew, outcome);
+        let console = &launcher.fleet.console;
+        let end = supervise(&mut supervisor, &launcher, &token, console, std::future::pending).await;
+        let delivered = console.flush().await.and(launcher.fetch_output(&end).await);
+        match supervisor.reason_to_keep(delivered == Ok(true)) {
+            Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => {
+                match end {
+                    // The other command may have resumed the job already.
+                    RunEnd::Stopped => {}
+                    RunEnd::Finished | RunEnd::FailedAfterFinish if delivered.is_ok() => {
+                        launcher.on_reachable_hosts(&["keep_finished", &end.exit_status().to_string()]).await;
+                    }
+                    _ => launcher.on_reachable_hosts(&["stop", "TERM"]).await,
+                }
+                let resume = order.next.resume(None);
+                console.notify(&format!(
+                    "the job's data stays on the hosts until you use --discard, because {why}. To continue, run:\n  \
+                     {resume}"
+                ));
+            }
+            _ => launcher.on_reachable_hosts(&["discard"]).await,
+        }
+        delivered.map(|_| end)
+    }
+}
+
+/// The job that the hosts hold, or else a new one, with this command's fingerprint.
+pub(super) fn job_for(
+    surveys: &Surveys,
+    fingerprint: String,
+    token_file: Option<&Path>,
+    token_if_new: Option<Token>,
+) -> Result<(InstalledJob, Token), String> {
+    let mut held = surveys.iter().flatten().filter_map(|host| host.job.as_ref()).peekable();
+    let (id, token) = match held.peek() {
+        Some(job) => {
+            let id = job.id.clone();
+            let token = held.find_map(|job| job.token.parse::<Token>().ok());
+            (id, Some(token.ok_or("the job's token is unusable on every host; use --discard")?))
+        }
+        // Hosts refuse the id of a job that has ended, and a kept token may have belonged to one.
+        None => (blake3::hash(new_token()?.expose().as_bytes()).to_hex()[..32].into(), token_if_new),
+    };
+    let token = job_token(token_file, token)?;
+    Ok((InstalledJob { id, fingerprint, token: token.expose() }, token))
+}
+
+impl HostLauncher {
+    /// Announces the plan, and takes the steps that must precede the start of any process.
+    async fn begin(&self, plan: &HostPlan, surveys: &Surveys, token: &Token) -> Result<(), String> {
+        let console = &self.fleet.console;
+        let hosts = count(self.fleet.hosts.len() as u64, "host", "hosts");
+        let (_, hint) = self.program.save_token(token, self.client_addresses().first())?;
+        let differs = surveys.iter().flatten().any(|host| host.job.is_some() && host.program != self.number);
+        match plan {
+            HostPlan::StartNew => {
+                console.notify(&format!("starting a new job on {hosts}; {hint}"));
+                return self.install_everywhere().await;
+            }
+            HostPlan::SetAside => {
+                return Err("another command has changed the hosts; run this one again".into());
+            }
+            HostPlan::Collect(_) => {
+                let origin = if differs { ", which comes from another build of the program" } else { "" };
+                console.notify(&format!(
+                    "the job of an earlier run has ended while no launcher was attached, or was not cleaned up; this \
+                     is its output{origin}"
+                ));
+                return Ok(());
+            }
+            HostPlan::Attach | HostPlan::Roll => {
+                console.notify(&format!("reattaching to the job on {hosts}; {hint}"))
+            }
+            HostPlan::Resume | HostPlan::Restart => console.notify(&format!(
+                "resuming the job of an earlier run on {hosts}, with its stored results; {hint}"
+            )),
+        }
+        if differs && !self.updates_hosts {
+            console.notify(
+                "the hosts have different programs, and each keeps its own; add --roll to update them",
+            );
+        }
+        // A new host can join a working cluster, but processes that have yet to form one wait for their old contacts.
+        let needs_contacts = has_unknown_host(&Vec::from_iter(surveys.iter().flatten()))
+            && ClusterLink::new(token, self.client_addresses())?.report().await.is_none();
+        if *plan == HostPlan::Restart || needs_contacts {
+            console.notify("restarting the processes, so that they match this command");
+            self.on_reachable_hosts(&["stop", "TERM"]).await;
+        }
+        Ok(())
+    }
+
+    /// Returns whether every host has delivered its files.
+    async fn fetch_output(&self, end: &RunEnd) -> Result<bool, String> {
+        if !matches!(end, RunEnd::Finished | RunEnd::FailedAfterFinish) {
+            return Ok(false);
+        }
+        let is_reachable = |slot: usize| self.slots.borrow()[slot].is_reachable;
+        self.fleet.fetch_output(&self.job.id, &self.program, self.disks.take(), is_reachable).await
+    }
+
+    /// False only if every host shows that no peer has opened its data directory.
+    async fn may_have_data(&self) -> bool {
+        for slot in 0..self.fleet.hosts.len() {
+            if !self.fleet.inspect(slot).await.is_ok_and(|host| !host.has_data) {
+                return true;
+            }
+        }
+        false
+    }
+}

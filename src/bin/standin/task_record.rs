@@ -1,0 +1,90 @@
+//! `standin tasks` for one task, and for a job that has ended.
+
+use clap::Args;
+use standin::identity::Role;
+use standin::report::{JobReport, TaskReport};
+
+use crate::access::Access;
+use crate::jobs::directory::{EndReport, JobDirectory, LocalState};
+use crate::screen::{Screen, count, json, plain_lines, write};
+use crate::{Finding, tasks, watch};
+
+#[derive(Args)]
+pub struct TaskQuery {
+    /// Show the attempts, machines, durations and errors of the task with this index, counted from 0.
+    index: Option<u64>,
+    /// The task's stage. By default, every stage that has a record of this index.
+    #[arg(long, value_name = "NAME", requires = "index")]
+    stage: Option<String>,
+}
+
+impl TaskQuery {
+    pub fn run(&self, access: Access) -> Result<Finding, String> {
+        let local = access.local_job()?;
+        if let Some(job) = local.as_ref().filter(|job| job.state() != LocalState::Running) {
+            return self.show_ended(job, access.json);
+        }
+        access.run_on(local.as_ref(), async |visit| {
+            let Some(index) = self.index else { return watch::tasks(visit).await };
+            let report = visit.client.report().await.map_err(|e| visit.explain(&e, Role::Looker))?;
+            let is_stale = tasks::is_stale(&report);
+            let finding = warn_if_stale(is_stale);
+            write(&self.task(index, &report.job.unwrap_or_default(), is_stale, visit.json)?)?;
+            Ok(finding)
+        })
+    }
+
+    fn show_ended(&self, local: &JobDirectory, is_json: bool) -> Result<Finding, String> {
+        let EndReport { failure, job, is_stale } = local.end_report().ok_or_else(|| {
+            format!("the job {} has stopped here without a report; resume it to see its tasks", local.name())
+        })?;
+        let (job, finding) = (job.unwrap_or_default(), warn_if_stale(is_stale));
+        let outcome = failure.as_ref().map_or("The job has finished.".into(), |why| {
+            format!("The job has failed: {}", plain_lines(why))
+        });
+        write(&match self.index {
+            Some(index) => {
+                self.task(index, &job, is_stale, is_json).map_err(|why| format!("{why}\n{outcome}"))?
+            }
+            None if is_json => {
+                let mut value = serde_json::json!(job);
+                value["is_stale"] = is_stale.into();
+                value["failure"] = failure.into();
+                json(&value)? + "\n"
+            }
+            None => format!("{outcome}\n\n{}", tasks::stages(&job, &Screen::of_stdout())),
+        })?;
+        Ok(finding)
+    }
+
+    fn task(&self, index: u64, job: &JobReport, is_stale: bool, is_json: bool) -> Result<String, String> {
+        let is_wanted = |task: &&TaskReport| {
+            task.index == index && self.stage.as_ref().is_none_or(|name| *name == task.stage)
+        };
+        let found = Vec::from_iter(job.tasks.iter().filter(is_wanted));
+        if found.is_empty() {
+            let stage = self.stage.as_ref().map(|name| format!(" in stage {name:?}")).unwrap_or_default();
+            let mut why = format!(
+                "there is no record of task {index}{stage}. A task has none if it has not started, or has succeeded \
+                 quickly at its first attempt."
+            );
+            if job.omitted_tasks > 0 {
+                let records = count(job.omitted_tasks, "record was", "records were");
+                why += &format!(" {records} dropped for lack of space; see the logs of the processes.");
+            }
+            return Err(why);
+        }
+        if is_json {
+            return Ok(json(&serde_json::json!({ "tasks": found, "is_stale": is_stale }))? + "\n");
+        }
+        Ok(Vec::from_iter(found.iter().map(|task| task.to_string())).join("\n\n") + "\n")
+    }
+}
+
+fn warn_if_stale(is_stale: bool) -> Finding {
+    if !is_stale {
+        return Finding::Fine;
+    }
+    eprintln!("standin: the task scheduler did not answer, so the records may be outdated or missing");
+    Finding::SomethingWaits
+}
