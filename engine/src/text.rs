@@ -25,6 +25,19 @@ pub(crate) fn needs_escape(c: char) -> bool {
     c.is_control() || is_bidi || matches!(c, '\u{2028}' | '\u{2029}')
 }
 
+/// Omits the middle of a text of more than `limit` bytes. The cause of an error is often in its last line.
+#[cfg(feature = "peer")]
+pub(crate) fn abridge(text: &str, limit: usize) -> String {
+    const GAP: &str = " [...] ";
+    if text.len() <= limit {
+        return text.to_owned();
+    }
+    let half = limit.saturating_sub(GAP.len()) / 2;
+    let (start, _) = text.split_at(text.floor_char_boundary(half));
+    let (_, end) = text.split_at(text.ceil_char_boundary(text.len() - half));
+    [start, GAP, end].concat()
+}
+
 /// Reads a file of at most so many bytes.
 pub(crate) fn read_file(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;

@@ -8,7 +8,7 @@ use crate::actor::{CodecError, MARK, decode_value, encode_unchecked_value, encod
 use crate::job::JobError;
 use crate::limits::MAX_PANIC_TEXT_BYTES;
 use crate::msgpack::{DecodeError, Input, MAX_DEPTH, MsgpackToken};
-use crate::text::escape;
+use crate::text::{abridge, escape};
 
 /// The length at which the description of an input is cut off, in bytes.
 const DESCRIPTION_BYTES: usize = 200;
@@ -130,16 +130,4 @@ fn write_value(input: &mut Input<'_>, text: &mut String) -> Option<()> {
 /// A user's error message as one line of bounded length, without terminal control characters.
 pub(super) fn one_line(message: &str) -> String {
     abridge(&escape(&abridge(message, 2 * MAX_PANIC_TEXT_BYTES)), MAX_PANIC_TEXT_BYTES)
-}
-
-/// Omits the middle of a text of more than `limit` bytes. The cause of an error is often in its last line.
-pub(super) fn abridge(text: &str, limit: usize) -> String {
-    const GAP: &str = " [...] ";
-    if text.len() <= limit {
-        return text.to_owned();
-    }
-    let half = limit.saturating_sub(GAP.len()) / 2;
-    let (start, _) = text.split_at(text.floor_char_boundary(half));
-    let (_, end) = text.split_at(text.ceil_char_boundary(text.len() - half));
-    [start, GAP, end].concat()
 }

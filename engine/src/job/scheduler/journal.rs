@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 use crate::id::NodeId;
-use crate::job::codec::abridge;
 use crate::job::scheduler::TaskSet;
 use crate::job::scheduler::messages::{
     AttemptNote, RECORDED_AFTER_MS, RECORDED_ERROR_BYTES, TaskRecord, TaskResult,
 };
 use crate::job::scheduler::stage::{Stage, TaskHolder};
 use crate::report::AttemptOutcome;
+use crate::text::abridge;
 
 const ATTEMPTS_KEPT: usize = 8;
-/// An error is shortened to this length once its task has a newer one.
+/// An error is shortened to this length once its task has a newer one, or has succeeded.
 const EARLIER_ERROR_BYTES: usize = 256;
 /// An upper bound on the encoded size of an entry or attempt, without its texts.
 const OVERHEAD_BYTES: usize = 80;
@@ -88,14 +88,17 @@ impl JournaledTask {
 
     /// Sets the error of the last attempt, unless it has one.
     fn explain(&mut self, error: &str) {
-        if let [earlier @ .., last] = &mut self.attempts[..]
-            && last.error.is_empty()
-            && !error.is_empty()
-        {
-            last.error = abridge(error, RECORDED_ERROR_BYTES);
-            for attempt in earlier {
-                attempt.error = abridge(&attempt.error, EARLIER_ERROR_BYTES);
+        if self.attempts.last().is_some_and(|last| last.error.is_empty()) && !error.is_empty() {
+            self.shorten_errors();
+            if let Some(last) = self.attempts.last_mut() {
+                last.error = abridge(error, RECORDED_ERROR_BYTES);
             }
+        }
+    }
+
+    fn shorten_errors(&mut self) {
+        for attempt in &mut self.attempts {
+            attempt.error = abridge(&attempt.error, EARLIER_ERROR_BYTES);
         }
     }
 }
@@ -133,9 +136,7 @@ impl TaskJournal {
     pub(super) fn compact(&mut self, is_past: impl Fn(&str) -> bool) {
         let mut bytes = 0;
         for entry in self.entries.iter_mut().filter(|entry| is_past(&entry.key)) {
-            for attempt in &mut entry.attempts {
-                attempt.error = abridge(&attempt.error, EARLIER_ERROR_BYTES);
-            }
+            entry.shorten_errors();
             bytes += entry.weight();
         }
         for is_failed in [false, true] {
@@ -182,6 +183,9 @@ impl TaskJournal {
             error: String::new(),
         });
         entry.explain(&note.error);
+        if outcome == AttemptOutcome::Done {
+            entry.shorten_errors();
+        }
         entry.is_failed = stage.failed.contains(note.task);
         self.insert(entry, stage);
     }

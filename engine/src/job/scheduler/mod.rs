@@ -317,6 +317,7 @@ impl Scheduler {
             ..
         } = sync;
         let (process, node) = (worker.incarnation, worker.node);
+        stage.note_fractions(process, &extension.fractions);
         stage.offers.insert(
             process,
             Offer {

@@ -1,8 +1,11 @@
 //! Why a stage does not advance. Reports, blockers and the log all take their reasons from here.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::id::Incarnation;
 use crate::job::scheduler::history::well_past_ms;
+use crate::job::scheduler::messages::TaskFraction;
 use crate::job::scheduler::stage::{Offer, Stage};
 use crate::job::scheduler::{Notice, Scheduler, Step};
 use crate::limits::MAX_TASK_LOSSES;
@@ -160,19 +163,20 @@ impl Stage {
     fn slow_task(&self) -> Option<StageObstacle> {
         let usual = self.extension.longest_step_ms;
         let limit = usual.map_or(FIRST_STALL_MS, stall_limit_ms);
-        if self.has_timeout || self.extension.quiet_ms < limit {
+        let quiet_ms = self.extension.quiet_ms.saturating_sub(self.quiet_before_fraction_ms);
+        if self.has_timeout || quiet_ms < limit {
             return None;
         }
         let tasks =
             self.holders.values().flat_map(|holder| holder.tasks.iter().map(move |task| (task, holder)));
         let (task, holder) = tasks.max_by_key(|(task, holder)| holder.age(*task))?;
-        let quiet = holder.age(task).min(Duration::from_millis(self.extension.quiet_ms));
+        let quiet = holder.age(task).min(Duration::from_millis(quiet_ms));
         (quiet >= Duration::from_millis(limit)).then(|| StageObstacle {
             kind: BlockerKind::SlowTask,
             stage: self.name.clone(),
             why: format!("task {task} on {} has shown no progress for over {} minutes", holder.node, limit / 60_000),
-            advice: "If the task hangs, restart that process. If it is only long, make it call `Task::save`, or set \
-                     the stage's `timeout`.",
+            advice: "If the task hangs, restart that process. If it is only long, make it call `Task::save` or \
+                     `Task::report_progress`, or set the stage's `timeout`.",
         })
     }
 
@@ -183,9 +187,18 @@ impl Stage {
         series.longest_ms = series.longest_ms.max(age_ms.unwrap_or(0));
     }
 
+    /// A rising fraction shows that a task does not hang. Unlike saved progress, it does not outlast the attempt.
+    pub(super) fn note_fractions(&mut self, process: Incarnation, fractions: &BTreeMap<u32, TaskFraction>) {
+        let earlier = |task| self.offers.get(&process)?.fractions.get(task).map(|it| it.millionths);
+        if fractions.iter().any(|(task, fraction)| fraction.millionths > earlier(task).unwrap_or(0)) {
+            self.quiet_before_fraction_ms = self.extension.quiet_ms;
+        }
+    }
+
     /// A task has saved progress or finished, after running for `step_ms` without either.
     pub(super) fn note_progress(&mut self, step_ms: u64) {
         self.extension.failing = None;
+        self.quiet_before_fraction_ms = 0;
         let step_ms = step_ms.max(std::mem::take(&mut self.extension.quiet_ms));
         self.extension.longest_step_ms = self.extension.longest_step_ms.max(Some(step_ms));
     }

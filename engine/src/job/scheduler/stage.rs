@@ -77,6 +77,9 @@ pub(crate) struct Stage {
     /// When to log that no task can start.
     #[serde(skip)]
     pub(super) warn_at: Option<Mono>,
+    /// The part of `quiet_ms` that had passed when a task last reported a higher fraction done.
+    #[serde(skip)]
+    pub(super) quiet_before_fraction_ms: u64,
 }
 
 extension! {
@@ -184,6 +187,7 @@ impl Stage {
             offers: BTreeMap::new(),
             has_changed: true,
             warn_at: None,
+            quiet_before_fraction_ms: 0,
         }
     }
 

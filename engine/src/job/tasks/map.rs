@@ -25,6 +25,7 @@ use crate::job::{Job, JobError, codec};
 use crate::limits::TASK_ATTEMPTS;
 use crate::lock::lock;
 use crate::peer::job_host::CallScope;
+use crate::text::abridge;
 
 /// The delay before a task's first retry, unless the stage sets another.
 const DEFAULT_BACKOFF: Duration = Duration::from_secs(2);
@@ -250,7 +251,7 @@ impl Job {
         round: u32,
         failed: &TaskSet,
     ) -> Result<(InProgress, StagePlan), JobError> {
-        let title = codec::abridge(&first.name.title, RETRY_TITLE_BYTES);
+        let title = abridge(&first.name.title, RETRY_TITLE_BYTES);
         let name = first.name.scope.clone().named(&format!("retry {round} of {title}"))?;
         let count = first.inputs.count();
         let mut succeeded = TaskSet::default();

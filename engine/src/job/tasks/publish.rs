@@ -19,7 +19,7 @@ use crate::job::{JobError, codec, values};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
 use crate::peer::job_host::LostCalls;
-use crate::text::escape;
+use crate::text::{abridge, escape};
 
 /// Progress of up to this many bytes stays in the scheduler's state.
 const INLINE_PROGRESS_BYTES: usize = 1 << 10;
@@ -156,7 +156,7 @@ impl ValuePacks {
 /// Describes an attempt for its task's record, unless it is one of the quick ones that need none.
 fn note(attempt: &TaskAttempt, end: &AttemptEnd, took: Duration) -> Option<AttemptNote> {
     let error = match end {
-        AttemptEnd::Failed(error) => codec::abridge(&error.message, RECORDED_ERROR_BYTES),
+        AttemptEnd::Failed(error) => abridge(&error.message, RECORDED_ERROR_BYTES),
         _ if millis(took) >= RECORDED_AFTER_MS || attempt.assignment.fence > 0 => String::new(),
         _ => return None,
     };
@@ -187,7 +187,7 @@ pub(super) async fn ended(
         let update = match end {
             AttemptEnd::Stopped => AttemptUpdate::Stopped,
             AttemptEnd::Failed(error) => {
-                let why = escape(&codec::abridge(&error.message, LOGGED_ERROR_BYTES)).into_owned();
+                let why = escape(&abridge(&error.message, LOGGED_ERROR_BYTES)).into_owned();
                 let input = stage.plan.inputs.describe(task);
                 let (node, stage) = (stage.peer.node_id(), &stage.plan.name.title);
                 crate::warn!(%node, stage, task, %input, why, "a task attempt failed");

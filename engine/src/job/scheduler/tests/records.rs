@@ -114,3 +114,30 @@ fn a_quick_first_attempt_gets_no_record_even_with_a_note() {
     bench.sync(1, 0, TaskUpdates { notes, ..done(0, 7) });
     assert!(bench.job_report().tasks.is_empty());
 }
+
+#[test]
+fn a_task_is_not_slow_while_its_fraction_rises() {
+    let mut bench = SchedulerBench::new(2, 2);
+    bench.take(2, 2);
+    bench.sync(2, 0, done(0, 0));
+    for millionths in 1..=4 {
+        bench.extension.fractions = [(1, TaskFraction { millionths, remaining_ms: None })].into();
+        bench.attend(2, 500);
+        assert_eq!(bench.reason(), None);
+    }
+    bench.attend(2, 200);
+    assert_eq!(bench.reason().unwrap(), "task 1 on w2 has shown no progress for over 10 minutes");
+}
+
+#[test]
+fn the_traceback_of_a_task_that_has_succeeded_since_is_shortened() {
+    let mut bench = SchedulerBench::new(2, 2);
+    let error_bytes =
+        |bench: &mut SchedulerBench| bench.job_report().tasks[0].attempts[0].error.as_ref().unwrap().len();
+    assert_eq!(bench.take(1, 1), [0]);
+    bench.sync(1, 0, failed(0, &"frame\n".repeat(500), false));
+    assert_eq!(error_bytes(&mut bench), 3000);
+    assert_eq!(bench.take(2, 1), [0]);
+    bench.sync(2, 0, done(0, 7));
+    assert!(error_bytes(&mut bench) <= 256);
+}
