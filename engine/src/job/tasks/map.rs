@@ -252,7 +252,7 @@ impl Job {
         failed: &TaskSet,
     ) -> Result<(InProgress, StagePlan), JobError> {
         let title = abridge(&first.name.title, RETRY_TITLE_BYTES);
-        let name = first.name.scope.clone().named(&format!("retry {round} of {title}"))?;
+        let name = first.name.scope.clone().named_retry(&format!("retry {round} of {title}"))?;
         let count = first.inputs.count();
         let mut succeeded = TaskSet::default();
         succeeded.add_range(0..count);

@@ -63,6 +63,8 @@ pub(crate) struct StageScope {
 #[derive(Default)]
 struct UsedNames {
     uses: NameUses,
+    /// How many of those uses are retries of failed tasks.
+    retries: u64,
     /// The keys of the stages that the program has started to await.
     running: BTreeSet<String>,
     /// The loops in progress, by their keys.
@@ -242,7 +244,7 @@ impl StageScope {
             ));
         }
         let mut names = lock(&self.names);
-        let (earlier, position) = (names.revision, names.uses.values().sum::<u64>());
+        let (earlier, position) = (names.revision, names.uses.values().sum::<u64>() - names.retries);
         if number > 0 {
             let parts = [earlier.map_or(0, |(_, digest)| digest), position, number].map(u64::to_le_bytes);
             let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(parts.as_flattened()).as_bytes();
@@ -282,6 +284,13 @@ impl StageScope {
             )));
         }
         self.start(name, 0)
+    }
+
+    /// Like [`Self::named`], but later revisions keep their keys, so that adding a retry repeats no other work.
+    pub(super) fn named_retry(self: Arc<Self>, name: &str) -> Result<InProgress, JobError> {
+        let retry = self.clone().named(name)?;
+        lock(&self.names).retries += 1;
+        Ok(retry)
     }
 
     fn start(self: Arc<Self>, name: &str, site: u64) -> Result<InProgress, JobError> {

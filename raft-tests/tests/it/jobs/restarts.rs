@@ -242,6 +242,38 @@ fn retry_failed_repeats_only_the_tasks_whose_failures_are_final() {
     });
 }
 
+/// The last stage follows a call of `revise`, and its task 11 fails in the first run. The second run adds a retry.
+async fn retry_before_revision(job: Job, diary: TaskDiary, run: u32) -> Result<bool, JobError> {
+    let load =
+        move |(): &(), _: &_| if run == 0 { Err(TaskError::permanent("no such file")) } else { Ok(()) };
+    let is_loaded = job.run("load", [()], load).retry_failed(run).await.is_ok();
+    job.revise(1)?;
+    let train = move |n: &usize, _: &_| {
+        diary.note(*n, 0);
+        if run == 0 && *n == 11 { Err(TaskError::permanent("a bug")) } else { Ok(()) }
+    };
+    job.run("train", 10..12, train).await?;
+    Ok(is_loaded)
+}
+
+#[test]
+fn an_added_retry_does_not_repeat_the_stages_after_a_later_revision() {
+    on_simulated_ground(async {
+        let run = Arc::new(AtomicU32::new(0));
+        let mut crew = Crew::start(3, {
+            let run = run.clone();
+            move |job, diary| retry_before_revision(job, diary, run.load(Ordering::Relaxed))
+        })
+        .await;
+        crew.error().await;
+        let before = crew.diary().len();
+        run.store(1, Ordering::Relaxed);
+        crew.restart_all(3).await;
+        assert!(crew.result().await);
+        assert_eq!(Vec::from_iter(crew.diary()[before..].iter().map(|entry| entry.task)), [11]);
+    });
+}
+
 /// Task 2 fails in the first run. Returns the tasks that have failed.
 async fn pay(job: Job, diary: TaskDiary, is_first: bool, revises: bool) -> Result<Vec<usize>, JobError> {
     job.revise(u64::from(revises && !is_first))?;
