@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 use crate::canary::{Mistake, made};
 use crate::clock::millis;
@@ -26,6 +27,7 @@ use crate::raft::link::RaftLink;
 use crate::raft::log::{Log, READ_BYTES, VoteCell};
 use crate::raft::log_filter::quietly;
 use crate::raft::network::Networks;
+use crate::raft::serve::MAX_PENDING_APPENDS;
 use crate::raft::state_machine::{Applied, RaftMachine};
 use crate::raft::types::{LogEntry, LogId, Raft, TypeConfig};
 use crate::raft::write_batcher::WriteBatcher;
@@ -120,6 +122,7 @@ struct RaftMember {
     admissions: Admissions,
     batcher: WriteBatcher,
     heard: LeaderContact,
+    append_permits: Semaphore,
 }
 
 fn openraft_config(c: &ConsensusConfig) -> Result<Arc<Config>, ConsensusError> {
@@ -171,7 +174,8 @@ impl Consensus {
             .map_err(|e| ConsensusError::Raft(e.to_string()))?;
         let batcher = WriteBatcher::start(raft.clone());
         let heard = LeaderContact::default();
-        Ok(Self(Arc::new(RaftMember { raft, applied, vote, admissions, batcher, heard })))
+        let append_permits = Semaphore::new(MAX_PENDING_APPENDS);
+        Ok(Self(Arc::new(RaftMember { raft, applied, vote, admissions, batcher, heard, append_permits })))
     }
 
     pub(super) fn raft(&self) -> &Raft {
@@ -181,6 +185,10 @@ impl Consensus {
     /// When this voter's leader was heard last.
     pub(super) fn heard(&self) -> &LeaderContact {
         &self.0.heard
+    }
+
+    pub(super) fn append_permits(&self) -> &Semaphore {
+        &self.0.append_permits
     }
 
     /// The disk that this runs on.

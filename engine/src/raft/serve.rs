@@ -3,6 +3,8 @@
 use futures_util::{StreamExt, stream};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError};
 use std::io;
+use std::time::Duration;
+use tokio::sync::SemaphorePermit;
 
 use crate::limits::STREAM_IDLE_DEADLINE;
 use crate::raft::codec::{decode, encode};
@@ -16,6 +18,11 @@ use crate::raft::types::{Raft, RaftSnapshot, SnapshotMeta, TypeConfig, Vote};
 
 /// Largest state that is taken from another peer, in bytes.
 const MAX_SNAPSHOT_BYTES: u64 = 4 << 30;
+/// The maximum number of appends and streams in progress. While a disk hangs, the leader keeps sending new ones, and
+/// openraft holds each until the disk responds.
+pub(super) const MAX_PENDING_APPENDS: usize = 512;
+/// Keeps the leader from retrying a refused append without a pause.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 fn refused(what: impl std::fmt::Display) -> io::Error {
     io::Error::other(what.to_string())
@@ -31,6 +38,7 @@ impl Consensus {
         let raft = self.raft();
         match decode(body)? {
             Rpc::Append(rpc) => {
+                let _pending = self.admit_append().await?;
                 let answer = raft.append_entries(guarded(rpc)).await.map_err(refused)?;
                 if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
                     self.heard().note();
@@ -61,7 +69,16 @@ impl Consensus {
         sink.finish().await.map_err(refused)
     }
 
+    async fn admit_append(&self) -> io::Result<SemaphorePermit<'_>> {
+        if let Ok(permit) = self.append_permits().try_acquire() {
+            return Ok(permit);
+        }
+        tokio::time::sleep(REFUSAL_DELAY).await;
+        Err(refused("too many log entries are waiting for this peer's disk"))
+    }
+
     async fn append(&self, sink: &mut dyn FrameSink, source: Box<dyn FrameSource>) -> io::Result<()> {
+        let _pending = self.admit_append().await?;
         let requests = stream::unfold(source, |mut source| async move {
             let frame = source.recv().await.ok().flatten()?;
             let request: AppendEntriesRequest<TypeConfig> =

@@ -3,6 +3,7 @@
 mod apply;
 mod commit_guard;
 mod history;
+mod hung_disk;
 mod log;
 mod net;
 mod patience;
