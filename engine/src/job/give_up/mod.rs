@@ -148,7 +148,7 @@ fn announce(why: String) -> JobError {
 }
 
 impl Job {
-    /// Saves what can be saved, leaves, and exits. A program that has the job's result continues instead.
+    /// Saves what can be saved, and exits. A program that has the job's result continues instead.
     async fn give_up(self, cause: JobError) {
         let (peer, host) = (self.peer(), self.host());
         if host.holds_lease() {
@@ -160,7 +160,7 @@ impl Job {
         let cause = self.ended_by().unwrap_or(cause);
         let cause = self.inner.end.cause.get_or_init(|| cause);
         let stop = async {
-            if host.holds_lease() { self.leave(Departure::Leave).await } else { peer.shutdown().await }
+            if host.holds_lease() { self.leave(Departure::Suspend).await } else { peer.shutdown().await }
         };
         drop(timeout(self.leave_deadline() + CLEANUP_GRACE, stop).await);
         sleep(CLEANUP_GRACE).await;

@@ -47,6 +47,10 @@ pub(crate) enum Departure {
     End,
     /// A drain that an operator requested, possibly through this peer.
     OperatorDrain,
+    /// The job is blocked, and all its processes may stop in turn. This peer saves its work but stays a voter, so that
+    /// any majority of the disks can resume the job.
+    #[cfg(feature = "job")]
+    Suspend,
 }
 
 impl Peer {
@@ -111,8 +115,8 @@ impl Peer {
     ///
     /// Members are also forgotten automatically, one hour after they leave or one day after they die. A node that is
     /// still the home of actors is forgotten after one day, but only if all of those actors run elsewhere. It is never
-    /// forgotten automatically while an actor waits for it. If departures leave a single peer, dead members are
-    /// forgotten after one minute instead of one day.
+    /// forgotten automatically while an actor waits for it. If departures leave a single peer of a job, dead members
+    /// are forgotten after one minute instead of one day.
     ///
     /// # Errors
     /// Fails with [`Reason::Unavailable`], and changes nothing, if the node is not a member, if it is up, if its disk
@@ -191,6 +195,10 @@ impl Shared {
         self.gate.retire();
         // They would wait for a lease that never comes.
         self.local_actors.end();
+        #[cfg(feature = "job")]
+        if departure == Departure::Suspend {
+            return Ok(());
+        }
         let left = end.saturating_duration_since(Instant::now());
         let command = Command::Leave { node: self.own.node.clone(), incarnation };
         let proposed = tokio::select! {

@@ -29,6 +29,17 @@ fn a_deadlocked_process_is_reported_by_the_others_and_gives_up() {
 }
 
 #[test]
+fn a_process_that_has_given_up_still_counts_towards_the_majority() {
+    let site = Site::new(3, "give-up-after = '2s'");
+    let [first, second, lost] = site.start_all(["deadlocks on one thread", "waits", "waits"]);
+    first.exits(69, "giving up");
+    drop((second, lost));
+    for process in site.start_all(["waits"; 2]).each_ref() {
+        process.wait_for_text("started as");
+    }
+}
+
+#[test]
 fn a_process_that_never_gets_a_name_gives_up() {
     let (mut sandbox, host) = (Sandbox::new(), unique_host());
     sandbox.set([
