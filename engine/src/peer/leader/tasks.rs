@@ -248,9 +248,10 @@ impl LeaderTasks {
         let now = leader.own.now();
         let (left, dead) = FORGOTTEN_AFTER;
         // A checkpoint needs a second disk while any member is down. If departures have left this peer alone, members
-        // that died earlier would block all of its actors for a day.
+        // that died earlier would block its job for a day. Outside a job, nothing may restart a member that was only
+        // cut off, so it must be able to return.
         let is_left_alone = consensus.applied().read(|s| {
-            if s.living().count() != 1 {
+            if s.living().count() != 1 || !s.living().all(|(_, m)| m.kinds.contains("standin.scheduler")) {
                 return false;
             }
             let shortest_absence = |standing: Standing| {

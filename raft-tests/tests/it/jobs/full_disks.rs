@@ -144,7 +144,8 @@ fn a_refusal_for_lack_of_space_passes_through_a_relay() {
 fn a_peer_that_is_left_alone_keeps_the_dead_member_with_the_last_copy() {
     on_simulated_ground(async {
         let world = World::new(1);
-        let mut cluster = Cluster::simulated(world.clone(), 3, counters).await.unwrap();
+        let mut cluster =
+            Cluster::simulated(world.clone(), 3, |peer| job::kinds(counters(peer))).await.unwrap();
         cluster.everything_lives_again().await.unwrap();
         world.disk(cluster.dir(0)).set_capacity(Some(0));
         let name = cluster.peer(1).create("c", Counter { n: 7 }, Placement::Here).await.unwrap();
