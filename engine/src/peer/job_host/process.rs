@@ -8,7 +8,7 @@ use crate::lock::lock;
 use crate::peer::health::{ACTORS_BLOCKED, RUNTIME_BLOCKED};
 use crate::peer::job_host::JobHost;
 use crate::peer::own_process::Phase;
-use crate::peer::savepoints::LOCATION_PROBLEM;
+use crate::peer::savepoints::{LOCATION_PROBLEM, OTHER_SETTINGS};
 use crate::peer::{Builder, Peer};
 use crate::report::Blocker;
 use crate::task::Spawner;
@@ -65,7 +65,7 @@ impl Builder {
 impl JobHost<'_> {
     /// Whether the error with which a peer has failed comes from its savepoint location.
     pub(crate) fn is_location_error(error: &str) -> bool {
-        error.starts_with(LOCATION_PROBLEM)
+        error.starts_with(LOCATION_PROBLEM) || error.starts_with(OTHER_SETTINGS)
     }
 
     /// The number of machines that have joined. Members that have died since count.

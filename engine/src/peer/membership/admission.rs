@@ -106,7 +106,7 @@ impl Shared {
         let (first, known) = consensus.applied().read(|s| {
             // A new leader knows from the log how long it was already silent when it was marked down.
             let down_ms = |m: &Member| if m.standing == Standing::Down { m.silent_ms } else { 0 };
-            let unfenced = || s.lacks_fence(&join.labels).then(|| JoinAnswer::Refused(self.fence_refusal()));
+            let unfenced = || s.lacks_fence(&join.labels).then(|| JoinAnswer::Refused(self.fence_refusal(s)));
             let first = first_answer(s, &join).or_else(|| no_place(s, &join)).or_else(unfenced);
             (first, s.members.get(&join.node).map(down_ms))
         });

@@ -36,6 +36,7 @@ use crate::peer::savepoints::upload::PartUpload;
 use crate::peer::shared::Shared;
 use crate::protocol::fence::poll_interval;
 use crate::protocol::savepoint::{TakenSavepoint, describe_recovery};
+use crate::protocol::state::State;
 use crate::report::SavepointReport;
 use crate::watch;
 
@@ -45,8 +46,8 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(120);
 const EMPTIED: &str = "it is empty: mount it again, put its files back, or run `standin rescue`";
 
 /// The start of a refusal. Leaders of earlier releases send the same words.
-const OTHER_SETTINGS: &str = "this cluster recovers from savepoints automatically: give this process the same \
-                              `savepoints` and `recover-after` with which the cluster took its savepoints";
+pub(super) const OTHER_SETTINGS: &str = "this cluster recovers from savepoints automatically: give this \
+    process the same `savepoints` and `recover-after` with which the cluster took its savepoints";
 
 /// What a builder knows about savepoints.
 #[derive(Clone, Default)]
@@ -178,10 +179,17 @@ impl Shared {
     }
 
     /// On the leader, the reason for refusing a process that would not obey this cluster's fence.
-    pub(in crate::peer) fn fence_refusal(&self) -> String {
-        format!(
-            "{OTHER_SETTINGS}. Only `standin savepoint restore` changes them. The cluster has {}",
+    pub(in crate::peer) fn fence_refusal(&self, state: &State) -> String {
+        let required = state.extension.savepoints.required.as_deref().unwrap_or_default();
+        // After a restart of all processes, the leader may have other settings too. The log has only their digest.
+        let settings = if self.savepoints.as_ref().is_some_and(|own| own.settings == required) {
             self.describe_savepoint_settings()
+        } else {
+            format!("the `savepoints` of its earlier run and {}", describe_recovery(required))
+        };
+        format!(
+            "{OTHER_SETTINGS}. Only `standin savepoint restore` changes them, after `standin rescue` if that location \
+             is unusable. The cluster has {settings}"
         )
     }
 

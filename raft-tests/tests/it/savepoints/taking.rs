@@ -166,6 +166,22 @@ fn a_directory_that_is_not_shared_is_reported() {
 }
 
 #[test]
+fn a_leader_with_other_settings_does_not_present_them_as_the_clusters() {
+    on_simulated_ground(async {
+        let mut site = Site::running(9, 1, Some(RECOVER_AFTER)).await;
+        site.peer(0).savepoint(PATIENCE).await.unwrap();
+        site.machines.kill(0);
+        site.configure(|template| template.store = None);
+        site.start(0..1).await;
+        let why = site.failure(0).await;
+        assert!(
+            why.contains("its earlier run and `recover-after` = 5s; this process has no `savepoints`"),
+            "{why}"
+        );
+    });
+}
+
+#[test]
 fn a_process_with_other_settings_is_refused_and_changes_nothing() {
     on_simulated_ground(async {
         let mut site = Site::running(9, 3, Some(RECOVER_AFTER)).await;
