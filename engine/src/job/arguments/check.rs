@@ -2,7 +2,7 @@
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{ArgumentVerdict, DeclareArguments, has_work};
 use crate::Standing;
@@ -13,7 +13,7 @@ use crate::limits::JOB_POLL;
 use crate::peer::job_host::Departure;
 use crate::protocol::level::Level;
 
-/// For how many leases a process stays in the cluster after it was refused.
+/// For how many leases a process stays in the cluster before its refusal is final.
 const REFUSAL_LEASES: u32 = 5;
 
 /// The program's own arguments in this process.
@@ -28,12 +28,8 @@ impl Job {
     /// Records this process's arguments, or leaves the cluster if they belong to another job.
     pub(in crate::job) async fn check_arguments(&self) -> Result<(), JobError> {
         let is_upgrading = !self.of_earlier_releases().is_empty();
-        if !self.is_admitted().await? {
+        if !self.is_admitted().await? && !self.is_admitted_later().await {
             drop(self.inner.end.cause.set(JobError::OtherArguments));
-            // Processes that started with this one may need its vote to get the same answer.
-            if workers(self.peer(), |member| member.standing == Standing::Up).len() > 1 {
-                sleep(self.host().timing().lease * REFUSAL_LEASES).await;
-            }
             self.leave(Departure::Leave).await;
             return Err(JobError::OtherArguments);
         }
@@ -60,6 +56,17 @@ impl Job {
             dead = known;
         }
         Ok(true)
+    }
+
+    /// Processes that started with this one may need its vote to get the same answer, or may be about to declare the
+    /// job's arguments.
+    async fn is_admitted_later(&self) -> bool {
+        if workers(self.peer(), |member| member.standing == Standing::Up).len() <= 1 {
+            return false;
+        }
+        let lease = self.host().timing().lease;
+        sleep(lease * REFUSAL_LEASES).await;
+        matches!(timeout(lease * 2, self.is_admitted()).await, Ok(Ok(true)))
     }
 
     /// The processes that are up and may belong to the job without being recorded.

@@ -120,7 +120,8 @@ fn a_killed_job_continues_with_other_arguments_only_on_request() {
 #[test]
 fn the_machines_of_one_run_may_have_different_arguments_and_each_says_so() {
     let machines = Machines::new(2);
-    for process in [machines.start(0, "rank=0", "--result 1"), machines.start(1, "rank=1", "")] {
+    // Only the second machine can run the stage, so the first one's result depends on it.
+    for process in [machines.start(0, "rank=0", "--zone a --result 1"), machines.start(1, "rank=1", STAGE)] {
         let log = process.exits(0, "the result is 1");
         assert!(log.contains(MIXED), "{log}");
     }
