@@ -139,7 +139,7 @@ fn draw(progress: &KnownProgress) {
     if let others @ 1.. = unfinished(progress).count() - 1 {
         text += &format!(" (and {others} more)");
     }
-    let ended = (stage.fraction_done() * BAR_STEPS as f64) as u64;
+    let ended = (stage.fraction_done() * BAR_STEPS as f64).ceil() as u64;
     let bar = terminal.bar.get_or_insert_with(|| {
         let style = ProgressStyle::with_template(TEMPLATE).unwrap_or_else(|_| ProgressStyle::default_bar());
         ProgressBar::new(BAR_STEPS).with_style(style.progress_chars("=> ")).with_position(ended)
