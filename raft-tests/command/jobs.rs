@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::job_process::{Process, Sandbox, TIMEOUT, poll};
+use crate::job_process::{Process, Sandbox, TIMEOUT, poll, unique_host};
 
 const POLL: Duration = Duration::from_millis(100);
 const DELETE_ALL: &str = "jobs delete --older-than 0s --unfinished";
@@ -27,6 +27,10 @@ async fn pass(gate: &str) {
 
 async fn job() -> Result<(), JobError> {
     let job = Job::start_with(Settings::default(), |peer| peer).await?;
+    if Path::new("busy").exists() {
+        println!("preparing");
+        pass("go").await;
+    }
     let stage = job.run_async("fit", 0..3_u64, |n, _| async move {
         println!("computing {n}");
         if n == 2 {
@@ -119,4 +123,36 @@ fn commands_find_a_development_cluster_without_flags() {
         process.exits(70, "cancelled by developer");
     }
     standin(&home, "tasks").exits(0, "2/3");
+}
+
+#[test]
+fn status_shows_the_blocker_of_a_process_that_has_no_node_id_yet() {
+    let (mut home, hosts) = (Sandbox::new(), [unique_host(), unique_host()]);
+    standin(&home, "token new --out token").exits_with(0);
+    let contacts = hosts.map(|host| format!("{host}:17400")).join(",");
+    home.set([("STANDIN_TOKEN_FILE", "token"), ("STANDIN_PEERS", "2"), ("STANDIN_CONTACTS", &contacts)]);
+    let start = |host| {
+        let mut command = home.child_test(module_path!());
+        command.env("STANDIN_LISTEN", format!("{host}:17400")).env("STANDIN_DATA_DIR", format!("{host}"));
+        Process::spawn(&mut command)
+    };
+    let status = || standin(&home, &format!("status --peer {}:17401", hosts[0]));
+    let first = start(hosts[0]);
+    first.wait_for_text("kind=startup");
+    status().exits(4, "Blocked (startup)");
+    let _second = start(hosts[1]);
+    poll(TIMEOUT, POLL, || status().stdout().contains("node-2").then_some(())).unwrap();
+}
+
+#[test]
+fn cancelling_ends_a_program_that_is_busy_outside_the_jobs_calls() {
+    let mut home = Sandbox::new();
+    home.set([("STANDIN_PEERS", "1")]);
+    fs::write(home.path("busy"), "").unwrap();
+    let process = Process::spawn(&mut home.child_test(module_path!()));
+    process.wait_for_text("preparing");
+    let listed =
+        json(&standin(&home, &format!("jobs --json --dir standin-{}", rustix::process::getuid().as_raw())));
+    standin(&home, &format!("cancel --job {}", listed["jobs"][0]["name"].as_str().unwrap())).exits_with(0);
+    process.exits(70, "cancelled by developer");
 }

@@ -9,12 +9,16 @@
 use std::convert::Infallible;
 use std::sync::{Arc, mpsc};
 use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::time::sleep;
 
+use crate::job::cancel::is_cancellation;
 use crate::job::failure::VOTE_LEASES;
 use crate::job::record::RecordedOutcome;
+use crate::job::signals::CLEANUP_GRACE;
 use crate::job::{Job, JobError, progress_bar};
 use crate::lock::lock;
 use crate::peer::job_host::Departure;
+use crate::task::Spawner;
 
 /// Replaces [`VOTE_LEASES`] once the runtime has ended: other processes may be waiting for this peer's actors.
 const LATE_VOTE_LEASES: u32 = 3;
@@ -95,9 +99,19 @@ impl Job {
     pub(super) fn owned_by_program(&self, thread: &'static Handle, sets_exit_status: bool) -> Self {
         self.host().outlive_runtime();
         drop_with_runtime(RuntimeGuard { job: self.clone(), thread, sets_exit_status });
+        Spawner::on(thread.clone()).spawn(self.clone().exit_if_cancelled());
         let is_multi_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let owner = JobOwner { job: self.clone(), thread, is_multi_threaded };
         Self { inner: self.inner.clone(), _owner: Some(Arc::new(owner)) }
+    }
+
+    /// A cancellation also ends a program that is busy outside the job's calls, and so does not receive the error.
+    async fn exit_if_cancelled(self) {
+        self.host().stopped().await;
+        let is_cancelled = |cause: &JobError| matches!(cause, JobError::Failed(why) if is_cancellation(why));
+        let Some(cause) = self.ended_by().filter(is_cancelled) else { return };
+        sleep(CLEANUP_GRACE).await;
+        drop(ExitOnDrop(cause));
     }
 }
 

@@ -4,6 +4,7 @@
 //! have a prefix, because a data directory may also hold the user's files.
 
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -175,8 +176,11 @@ impl Job {
                     (known.job, known.is_stale)
                 }
             };
-            record
-                .write(REPORT, &json!({ "failure": failure, "job": job, "is_stale": is_stale }).to_string());
+            let members = self.peer().status().members.into_iter();
+            let addresses = BTreeMap::from_iter(members.map(|(node, member)| (node, member.addr)));
+            let report =
+                json!({ "failure": failure, "job": job, "is_stale": is_stale, "addresses": addresses });
+            record.write(REPORT, &report.to_string());
         };
         // Another caller may be writing, in a task whose runtime no longer polls it.
         let _ = timeout(REPORT_TIMEOUT * 2, record.has_ended.get_or_init(|| write)).await;

@@ -7,16 +7,19 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep_until};
 
 use crate::disk_identity::DiskRecord;
 use crate::id::NodeId;
 use crate::identity::Token;
 use crate::lock::lock;
+use crate::peer::access::ClientPort;
 use crate::peer::membership::joining::{NameSource, Rename};
 use crate::peer::own_process::Phase;
-use crate::peer::own_process::waits::WaitCause;
+use crate::peer::own_process::waits::{BLOCKED_AFTER, WaitCause};
 use crate::peer::{Builder, Peer, Shared, StartError};
 use crate::report::BlockerKind;
+use crate::transport::TransportConfig;
 
 /// The number of peers that a process starts if it loses its name three times.
 const USUAL_ATTEMPTS: u64 = 8;
@@ -101,7 +104,9 @@ impl Builder {
                     // The cluster is told this port.
                     self.listen.set_port(peer.shared.own_addr().port());
                 }
-                let Some(rename) = next_name(&peer.shared).await? else { return Ok(peer) };
+                let clients = self.client_port(&peer.shared.identity.borrow());
+                let clients = clients.filter(|_| peer.client_addr().is_none());
+                let Some(rename) = next_name(&peer.shared, clients).await? else { return Ok(peer) };
                 next = rename;
                 self.joining.pledger = Some(Box::new(lock(&peer.shared.joining.pledger).clone()));
                 self.network = self.network.map(|network| network.for_successor());
@@ -126,7 +131,12 @@ impl Builder {
 
 /// Waits until a peer is a member, or else shuts it down and returns its next name. If this future is dropped, the peer
 /// is shut down as well.
-async fn next_name(shared: &Arc<Shared>) -> Result<Option<Rename>, StartError> {
+///
+/// A provisional peer is of no use to clients until it has a blocker to report, so its port for `clients` opens then.
+async fn next_name(
+    shared: &Arc<Shared>,
+    mut clients: Option<TransportConfig>,
+) -> Result<Option<Rename>, StartError> {
     let ((keep, is_kept), abandoned) = (oneshot::channel(), shared.clone());
     shared.own.spawn(async move {
         if is_kept.await.is_err() {
@@ -134,6 +144,7 @@ async fn next_name(shared: &Arc<Shared>) -> Result<Option<Rename>, StartError> {
         }
     });
     let (mut phases, mut renames) = (shared.own.phase.subscribe(), shared.joining.rename.subscribe());
+    let blocked_at = Instant::now() + BLOCKED_AFTER;
     let outcome = loop {
         if let Some(rename) = renames.borrow_and_update().clone() {
             break Ok(Some(rename));
@@ -152,6 +163,12 @@ async fn next_name(shared: &Arc<Shared>) -> Result<Option<Rename>, StartError> {
             biased;
             _ = renames.changed() => {}
             _ = phases.changed() => {}
+            () = sleep_until(blocked_at), if clients.is_some() => {
+                // The peer that gets a name reports a port that cannot be opened.
+                if let Some(Ok(port)) = clients.take().map(|config| ClientPort::open(shared, config)) {
+                    drop(shared.client_port.set(port));
+                }
+            }
         }
     };
     shared.shutdown().await;
