@@ -89,11 +89,43 @@ fn a_later_run_with_the_same_token_continues_from_the_savepoints() {
     let output = changed.exits(1, &["cannot run: the stored job was started with other arguments"]);
     assert!(!output.contains("sum 285") && !output.contains("restarting it"), "{output}");
     desk.write("standin.toml", &settings);
+    let kept = desk.kept_jobs().len();
     let other = start(&["-n", "1"]);
     other.expect("add --token-file FILE", 1);
     other.expect("belongs to another job", 1);
-    let output = other.exits(1, &["was refused by the savepoint location"]);
+    let output = other.exits(1, &["was refused by the savepoint location", "choose a new location"]);
     assert!(!output.contains("restarting it"), "{output}");
+    assert_eq!(desk.kept_jobs().len(), kept);
+}
+
+#[test]
+fn a_kept_job_is_neither_mixed_with_a_new_one_nor_deleted_unread() {
+    let desk = Desk::new();
+    for dir in ["saved", "other"] {
+        fs::create_dir(desk.path(dir)).unwrap();
+    }
+    desk.write("settings.toml", "savepoints = 'saved'");
+    desk.write("go", "");
+    desk.write("fail", "");
+    let command = |options: &[&str]| {
+        let mut command = desk.command(&[&["-n", "1"], options].concat());
+        command.env("STANDIN_SETTINGS", desk.path("settings.toml")).arg(desk.path(PROGRAM));
+        command
+    };
+    Launcher::start(&mut command(&[])).exits(70, &[]);
+    let kept = desk.kept_jobs();
+    Launcher::start(&mut command(&["--discard"])).exits(1, &["--discard deletes no savepoints"]);
+    let mut elsewhere = command(&["--dir", kept[0].to_str().unwrap()]);
+    Launcher::start(elsewhere.current_dir(desk.path("other"))).exits(1, &["has run in another directory"]);
+
+    fs::remove_file(desk.path("fail")).unwrap();
+    let listed = desk.standin("jobs --dir .local/state/standin").exits(0, &[]);
+    let (_, line) = listed.split_once("To continue ").unwrap().1.split_once(": ").unwrap();
+    let mut shell = desk.0.command("sh");
+    shell.args(["-c", &format!("{} | true", line.trim())]).current_dir(desk.path("other"));
+    Launcher::start(&mut shell).exits(0, &["its output was not delivered"]);
+    Launcher::start(&mut command(&["--resume"])).exits(0, &["[1] sum 285\n"]);
+    assert!(desk.kept_jobs().is_empty());
 }
 
 #[test]

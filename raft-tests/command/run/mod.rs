@@ -146,6 +146,11 @@ impl Desk {
         Launcher::start(self.0.command("sh").args(["-c", &format!("exec env {line}")]))
     }
 
+    /// Starts another command than `standin run`.
+    fn standin(&self, line: &str) -> Launcher {
+        Launcher::start(self.0.command(env!("CARGO_BIN_EXE_standin")).args(line.split(' ')))
+    }
+
     fn prepend_to_program(&self, script: &str) {
         self.write_program(&format!("{script}\n{}", self.read(PROGRAM)));
     }

@@ -13,7 +13,7 @@ use standin::report::Report;
 use standin::{CallError, Client, Reason};
 
 use crate::Finding;
-use crate::jobs::directory::{JobDirectory, JobLayout, LocalState};
+use crate::jobs::directory::{JobDirectory, JobLayout};
 use crate::jobs::find;
 use crate::screen::{Screen, plain};
 use crate::{status, token};
@@ -147,14 +147,18 @@ impl Access {
 fn client_addresses(job: &JobDirectory) -> Result<Vec<String>, String> {
     let (name, state) = (job.name(), job.state());
     // Another job may have its ports by now.
-    if state != LocalState::Running {
+    if !job.may_be_running() {
         return Err(format!(
             "the job {name} is not running on this machine (state: {}). To reach a cluster on other machines, pass \
              --peer, and --token-file or --identity",
             state.as_str()
         ));
     }
-    let found = Vec::from_iter(job.processes().filter_map(|process| Some(process.clients?.to_string())));
+    let found = Vec::from_iter(
+        job.processes()
+            .flat_map(|process| process.clients.into_iter().chain(process.hosts))
+            .map(|addr| addr.to_string()),
+    );
     if found.is_empty() {
         return Err(format!(
             "the job {name} has recorded no client address. If it is still starting, check its log. Otherwise check \

@@ -1,11 +1,15 @@
 //! `standin tasks` for one task, and for a job that has ended.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use clap::Args;
+use standin::id::NodeId;
 use standin::identity::Role;
-use standin::report::{JobReport, TaskReport};
+use standin::report::{AttemptOutcome, JobReport, TaskReport};
 
 use crate::access::Access;
-use crate::jobs::directory::{EndReport, JobDirectory, LocalState};
+use crate::jobs::directory::{EndReport, JobDirectory};
 use crate::screen::{Screen, count, json, plain_lines, write};
 use crate::{Finding, tasks, watch};
 
@@ -21,7 +25,7 @@ pub struct TaskQuery {
 impl TaskQuery {
     pub fn run(&self, access: Access) -> Result<Finding, String> {
         let local = access.local_job()?;
-        if let Some(job) = local.as_ref().filter(|job| job.state() != LocalState::Running) {
+        if let Some(job) = local.as_ref().filter(|job| !job.may_be_running()) {
             return self.show_ended(job, access.json);
         }
         access.run_on(local.as_ref(), async |visit| {
@@ -29,23 +33,33 @@ impl TaskQuery {
             let report = visit.client.report().await.map_err(|e| visit.explain(&e, Role::Looker))?;
             let is_stale = tasks::is_stale(&report);
             let finding = warn_if_stale(is_stale);
-            write(&self.task(index, &report.job.unwrap_or_default(), is_stale, visit.json)?)?;
+            let addresses = report.members.into_iter().map(|(node, member)| (node, member.addr)).collect();
+            write(&self.task(index, &report.job.unwrap_or_default(), &addresses, is_stale, visit.json)?)?;
             Ok(finding)
         })
     }
 
     fn show_ended(&self, local: &JobDirectory, is_json: bool) -> Result<Finding, String> {
-        let EndReport { failure, job, is_stale } = local.end_report().ok_or_else(|| {
+        let EndReport { failure, job, is_stale, addresses } = local.end_report().ok_or_else(|| {
             format!("the job {} has stopped here without a report; resume it to see its tasks", local.name())
         })?;
-        let (job, finding) = (job.unwrap_or_default(), warn_if_stale(is_stale));
+        let (mut job, finding) = (job.unwrap_or_default(), warn_if_stale(is_stale));
+        // The report was written while the processes were still stopping their tasks.
+        for stage in &mut job.stages {
+            stage.waiting = stage.waiting.saturating_add(std::mem::take(&mut stage.running));
+            (stage.oldest, stage.remaining_ms) = (None, None);
+        }
+        let attempts = job.tasks.iter_mut().flat_map(|task| &mut task.attempts);
+        for attempt in attempts.filter(|attempt| attempt.outcome == AttemptOutcome::Running) {
+            attempt.outcome = AttemptOutcome::Stopped;
+        }
         let outcome = failure.as_ref().map_or("The job has finished.".into(), |why| {
             format!("The job has failed: {}", plain_lines(why))
         });
         write(&match self.index {
-            Some(index) => {
-                self.task(index, &job, is_stale, is_json).map_err(|why| format!("{why}\n{outcome}"))?
-            }
+            Some(index) => self
+                .task(index, &job, &addresses, is_stale, is_json)
+                .map_err(|why| format!("{why}\n{outcome}"))?,
             None if is_json => {
                 let mut value = serde_json::json!(job);
                 value["is_stale"] = is_stale.into();
@@ -57,7 +71,14 @@ impl TaskQuery {
         Ok(finding)
     }
 
-    fn task(&self, index: u64, job: &JobReport, is_stale: bool, is_json: bool) -> Result<String, String> {
+    fn task(
+        &self,
+        index: u64,
+        job: &JobReport,
+        addresses: &BTreeMap<NodeId, SocketAddr>,
+        is_stale: bool,
+        is_json: bool,
+    ) -> Result<String, String> {
         let is_wanted = |task: &&TaskReport| {
             task.index == index && self.stage.as_ref().is_none_or(|name| *name == task.stage)
         };
@@ -77,7 +98,13 @@ impl TaskQuery {
         if is_json {
             return Ok(json(&serde_json::json!({ "tasks": found, "is_stale": is_stale }))? + "\n");
         }
-        Ok(Vec::from_iter(found.iter().map(|task| task.to_string())).join("\n\n") + "\n")
+        let mut text = Vec::from_iter(found.iter().map(|task| task.to_string())).join("\n\n") + "\n";
+        for (node, addr) in addresses {
+            if found.iter().flat_map(|task| &task.attempts).any(|attempt| attempt.node == *node) {
+                text += &format!("The latest address of {node} is {addr}.\n");
+            }
+        }
+        Ok(text)
     }
 }
 

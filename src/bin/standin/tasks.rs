@@ -151,9 +151,11 @@ fn row(stage: &StageReport) -> [String; 8] {
     let rate = |rate: f64| format!("{rate:.*}", if rate < 0.1 { 4 } else { 1 });
     let left = stage.remaining_ms.filter(|_| stage.blocked.is_none()).map(time);
     let oldest = stage.oldest.as_ref();
+    let percent = (stage.partly_done > 0.0).then(|| format!(" ({}%)", (stage.fraction_done() * 100.0) as u8));
+    let percent = percent.unwrap_or_default();
     [
         stage.name.clone(),
-        format!("{}/{}", stage.done, stage.total),
+        format!("{}/{}{percent}", stage.done, stage.total),
         stage.running.to_string(),
         stage.waiting.to_string(),
         stage.failed.to_string(),
@@ -189,6 +191,13 @@ Stage render is blocked: no process has a GPU.
         };
         assert_eq!(words(&as_text(&sample_with_job(), &FILE)), words(expected));
         assert_eq!(as_text(&sample(), &FILE), "worker-1 reports no tasks.\n");
+    }
+
+    #[test]
+    fn the_table_includes_the_fractions_of_running_tasks() {
+        let mut stage = sample_with_job().job.unwrap().stages.remove(1);
+        stage.partly_done = 4.5;
+        assert_eq!(row(&stage)[1], "30/100 (36%)");
     }
 
     #[test]

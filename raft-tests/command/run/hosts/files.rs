@@ -1,6 +1,7 @@
 //! `--send`, `--setup`, `--output`, and the rotation of logs.
 
 use std::fs;
+use std::time::{Duration, SystemTime};
 
 use super::{Lab, disconnect, pids};
 use crate::job_process::{Signal, wait_until};
@@ -36,6 +37,8 @@ fn needs_sshd_files_reach_a_replaced_host_and_the_job_is_kept_until_its_output_h
 
     fs::remove_dir_all(lab.desk.path("out")).unwrap();
     lab.start(&[]).exits(1, &["add --output DIR"]);
+    lab.start(&options).exits(1, &["the files of --send have changed"]);
+    lab.desk.write("in put/it's", "first\n");
     // Each host writes other files, and only the hosts can tell this launcher of the lost disk.
     let lost = "may be incomplete, because the files of 1 host are missing";
     lab.start(&options)
@@ -45,7 +48,38 @@ fn needs_sshd_files_reach_a_replaced_host_and_the_job_is_kept_until_its_output_h
     assert_eq!(["out/same", "out/a\nä", "out/b\nä", "out/c\nä"].map(read), ["first\n"; 4]);
     assert_eq!(fs::read_dir(lab.desk.path("out")).unwrap().count(), 7);
     assert!(!(0..3).any(|at| lab.holds_job(at) || lab.job_dir(at).join("work").exists()));
-    assert!(lab.job_dir(0).join("kept/stray").exists());
+    assert!(kept_file(&lab, "stray"));
+}
+
+fn kept_file(lab: &Lab, name: &str) -> bool {
+    fs::read_dir(lab.job_dir(0).join("kept")).unwrap().any(|dir| dir.unwrap().path().join(name).exists())
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_the_files_of_a_failed_run_arrive_after_a_resume_with_other_files() {
+    let lab = Lab::new();
+    let desk = &lab.desk;
+    desk.write("hosts", "a");
+    desk.write("go", "");
+    desk.write("input", "1");
+    let old = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000);
+    fs::File::open(desk.path("input")).unwrap().set_modified(old).unwrap();
+    fs::create_dir_all(lab.home(0).join("decoy/files")).unwrap();
+    fs::write(lab.home(0).join(".bashrc"), "export CDPATH=\"$HOME/decoy\"").unwrap();
+    let fixed = desk.read(PROGRAM);
+    desk.prepend_to_program(
+        "export TEST_BUG=1; mkdir out work; stat -c %Y input >out/time; cp -p input moved\n\
+         echo linked >work/model; ln -s \"$PWD/work/model\" out/model; ln -s . out/latest",
+    );
+    lab.start(&["--send", "input"]).exits(70, &[]);
+
+    desk.write_program(&fixed);
+    desk.write("input", "2");
+    let texts = ["finished tasks have used the old ones", "fetched 2 files"];
+    lab.start(&["--send", "input", "--output", "out", "--resume"]).exits(0, &texts);
+    assert_eq!(["out/time", "out/model"].map(|name| desk.read(name)), ["1000000000\n", "linked\n"]);
+    assert!(kept_file(&lab, "moved"));
 }
 
 #[test]

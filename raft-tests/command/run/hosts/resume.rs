@@ -20,6 +20,7 @@ fn needs_sshd_a_fixed_program_repeats_only_the_failed_task_and_its_result_file_a
     desk.write("go", "");
     let failed = run.exits(70, &["a bug in task 9"]);
     assert_eq!(desk.take_started_tasks(), Vec::from_iter(0..10));
+    desk.standin("tasks 9").exits(0, &["a bug in task 9", "The latest address of node-"]);
 
     desk.write_program(&fixed);
     let refused = lab.start(&options).exits(1, &["with another program", "use --resume"]);
@@ -27,7 +28,54 @@ fn needs_sshd_a_fixed_program_repeats_only_the_failed_task_and_its_result_file_a
     assert_eq!(desk.take_started_tasks(), [9]);
     assert_eq!(desk.read("results/sum"), "285");
     assert!(!(0..3).any(|at| lab.holds_job(at)));
+    assert!(desk.kept_jobs().is_empty());
     println!("# With the bug\n{failed}\n# After the fix\n{refused}\n# The printed command\n{resumed}");
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_job_outlasts_the_cleaning_of_one_host_and_is_cancelled_without_flags() {
+    let lab = Lab::new();
+    let desk = &lab.desk;
+    // The program has its own exit status for errors.
+    desk.write(PROGRAM, &(desk.read(PROGRAM).replace("exec ", "") + "[ $? = 0 ]\n"));
+    let first = lab.start(&[]);
+    let before = pids(&first);
+    first.expect("squares: 9/10 done", 1);
+    drop(first);
+    desk.take_started_tasks();
+    desk.standin("tasks").exits(0, &["9/10"]);
+    let all = desk.read("hosts");
+    desk.write("hosts", "a");
+    lab.start(&["--stop", "--discard"]).exits(0, &["[a] deleted the running job"]);
+
+    desk.write("hosts", &all);
+    let second = lab.start(&[]);
+    assert_eq!(pids(&second)[1..], before[1..]);
+    desk.standin("cancel").exits(0, &[]);
+    let cancelled = second.exits(70, &["[a] does not hold the job", "to see the tasks"]);
+    assert!(!cancelled.contains("restarting it"), "{cancelled}");
+    desk.standin("jobs --dir .local/state/standin").exits(0, &["cancelled", "--resume"]);
+    desk.write("go", "");
+    desk.continue_after(&cancelled).exits(0, &["[a] sum 285\n"]);
+    assert_eq!(desk.take_started_tasks(), [9]);
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_job_of_the_released_launcher_keeps_its_arguments() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a");
+    lab.desk.write_program(
+        "mkdir -p \"$STANDIN_DATA_DIR\"; : >\"$STANDIN_DATA_DIR/lock\"\n\
+         echo \"<${STANDIN_RUN_VARIABLES:+set}>\"; exit 70",
+    );
+    lab.start(&[]).exits(70, &["[a] <set>"]);
+    // Release ca39c9c writes no such file, and does not set that variable.
+    fs::remove_file(lab.job_dir(0).join("origin")).unwrap();
+    for options in [&[][..], &["--resume"], &[]] {
+        lab.start(options).exits(70, &["[a] <>"]);
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! Symbolic links and the directories of other users are never followed. Only files that standin creates are deleted.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read};
 use std::net::SocketAddr;
@@ -11,20 +12,23 @@ use std::time::SystemTime;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use standin::id::NodeId;
 use standin::report::JobReport;
 use walkdir::WalkDir;
 
-const DESCRIPTION: &str = "standin-job.json";
-const OUTCOME: &str = "standin-outcome";
-const REPORT: &str = "standin-report.json";
+pub const DESCRIPTION: &str = "standin-job.json";
+pub const OUTCOME: &str = "standin-outcome";
+pub const REPORT: &str = "standin-report.json";
 /// The locks of the process and of its store. A new process waits for the first, so it never finds the second taken.
-const LOCKS: [&str; 2] = ["standin-job.lock", "lock"];
+pub const LOCKS: [&str; 2] = ["standin-job.lock", "lock"];
 /// In the order of deletion. The files that identify a job come last, so an interrupted deletion can be repeated.
 const DATA_FILES: [&str; 7] = ["db", "packs", "snapshots", REPORT, OUTCOME, "mark", DESCRIPTION];
 const RUN_FILES: [&str; 5] = ["settings.toml", "resumed", "run.json", "token", "launcher"];
+/// The start of the name of a [`JobLayout::Remote`] directory.
+pub const REMOTE_PREFIX: &str = "standin-hosts-";
 /// The start of a store's file `mark`.
 const STORE_MAGIC: &[u8] = b"standin1";
-const MAX_RECORD_BYTES: u64 = 16 << 20;
+pub const MAX_RECORD_BYTES: u64 = 16 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobLayout {
@@ -37,6 +41,8 @@ pub enum JobLayout {
     LocalRun,
     /// This host's part of a job of `standin run --hosts`.
     Host,
+    /// The launcher's entry for a job of `standin run --hosts`, whose data is on the hosts.
+    Remote,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +77,9 @@ pub struct ProcessDescription {
     program: Option<String>,
     host: Option<String>,
     pub clients: Option<SocketAddr>,
+    /// The client addresses of a [`JobLayout::Remote`] job.
+    #[serde(default)]
+    pub hosts: Vec<SocketAddr>,
     pub token_file: Option<PathBuf>,
     pub identity: Option<PathBuf>,
 }
@@ -81,6 +90,8 @@ pub struct EndReport {
     pub failure: Option<String>,
     pub job: Option<JobReport>,
     pub is_stale: bool,
+    #[serde(default)]
+    pub addresses: BTreeMap<NodeId, SocketAddr>,
 }
 
 /// The part of the launcher's `run.json` that is shown.
@@ -107,7 +118,7 @@ impl Drop for JobLocks {
     }
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobDirectory {
     pub path: PathBuf,
     pub layout: JobLayout,
@@ -118,6 +129,12 @@ pub struct JobDirectory {
 impl JobDirectory {
     /// Returns the job whose directory has this canonical path. A part of a job is not a job.
     pub fn at(path: &Path) -> Option<Self> {
+        if file_name(path).starts_with(REMOTE_PREFIX)
+            && is_own_directory(path)
+            && is_file(&path.join("run.json"))
+        {
+            return Some(Self { path: path.into(), layout: JobLayout::Remote, data: vec![path.into()] });
+        }
         if !is_store(path) {
             return Self::around_stores(path);
         }
@@ -162,8 +179,17 @@ impl JobDirectory {
     }
 
     pub fn launch(&self) -> LaunchSummary {
-        let is_run = self.layout == JobLayout::LocalRun;
-        is_run.then(|| read_json(&self.path.join("run.json"))).flatten().unwrap_or_default()
+        self.has_run_files().then(|| read_json(&self.path.join("run.json"))).flatten().unwrap_or_default()
+    }
+
+    fn has_run_files(&self) -> bool {
+        matches!(self.layout, JobLayout::LocalRun | JobLayout::Remote)
+    }
+
+    /// Whether the recorded addresses may lead to the job. A job on hosts continues without its launcher.
+    pub fn may_be_running(&self) -> bool {
+        let state = self.state();
+        state == LocalState::Running || (self.layout, state) == (JobLayout::Remote, LocalState::Elsewhere)
     }
 
     pub fn processes(&self) -> impl Iterator<Item = ProcessDescription> {
@@ -201,9 +227,8 @@ impl JobDirectory {
     /// The state, provided that no process on this machine uses the job.
     pub fn recorded_state(&self) -> LocalState {
         let outcome = |dir: &PathBuf| match read(&dir.join(OUTCOME)).unwrap_or_default().trim_ascii() {
-            b"finished" if matches!(self.layout, JobLayout::LocalRun | JobLayout::Host) => {
-                LocalState::Undelivered
-            }
+            b"" if self.layout == JobLayout::Remote => LocalState::Elsewhere,
+            b"finished" if self.has_run_files() || self.layout == JobLayout::Host => LocalState::Undelivered,
             b"finished" => LocalState::Finished,
             b"failed" => LocalState::Failed,
             b"cancelled" => LocalState::Cancelled,
@@ -228,11 +253,14 @@ impl JobDirectory {
                 .split('-')
                 .next()
                 .map(|peers| self.path.with_file_name(peers).join("lock")),
-            JobLayout::Chosen | JobLayout::Default | JobLayout::Host => None,
+            JobLayout::Chosen | JobLayout::Default | JobLayout::Host | JobLayout::Remote => None,
         };
         // A process that is starting has no store yet.
-        let dirs =
-            if self.layout == JobLayout::Chosen { self.data.clone() } else { subdirectories(&self.path) };
+        let dirs = if matches!(self.layout, JobLayout::Chosen | JobLayout::Remote) {
+            self.data.clone()
+        } else {
+            subdirectories(&self.path)
+        };
         let mut locks = JobLocks(vec![]);
         for path in starter.into_iter().chain(dirs.iter().flat_map(|dir| LOCKS.map(|name| dir.join(name)))) {
             match File::options().read(true).write(true).open(path) {
@@ -252,7 +280,7 @@ impl JobDirectory {
         for dir in self.data.iter().rev() {
             DATA_FILES.iter().try_for_each(|name| remove(&dir.join(name)))?;
         }
-        if self.layout == JobLayout::LocalRun {
+        if self.has_run_files() {
             RUN_FILES.iter().try_for_each(|name| remove(&self.path.join(name)))?;
         }
         // A new process can start as soon as the lock files are gone, so no other file is deleted after them.

@@ -54,13 +54,13 @@ fn search(dir: &Path, depth: usize) -> Vec<JobDirectory> {
     }
 }
 
-/// The job that has exactly this name or directory.
-pub fn named(name: &Path, dir: Option<&Path>) -> Result<JobDirectory, String> {
+/// The job that has exactly this directory, or this name among the `known` jobs.
+pub fn named(name: &Path, known: &[JobDirectory]) -> Result<JobDirectory, String> {
     let by_path = name.canonicalize().ok().and_then(|path| JobDirectory::at(&path));
-    let mut jobs = all(dir)?;
-    jobs.retain(|job| {
+    let has_name = |job: &&JobDirectory| {
         name == Path::new(&job.name()) && by_path.as_ref().is_none_or(|it| it.path != job.path)
-    });
+    };
+    let mut jobs = Vec::from_iter(known.iter().filter(has_name).cloned());
     jobs.extend(by_path);
     if jobs.len() > 1 {
         let paths = Vec::from_iter(jobs.iter().map(|job| job.path.display().to_string())).join(", ");
@@ -74,13 +74,17 @@ pub fn named(name: &Path, dir: Option<&Path>) -> Result<JobDirectory, String> {
 /// The job that `--job` selects. Any of a job's data directories stands for the job.
 pub fn selected(name: &Path) -> Result<JobDirectory, String> {
     let around = || JobDirectory::at(name.canonicalize().ok().filter(|dir| is_store(dir))?.parent()?);
-    named(name, None).or_else(|why| around().ok_or(why))
+    named(name, &all(None)?).or_else(|why| around().ok_or(why))
 }
 
 /// The only running job or, if none is running, the most recently used one.
 pub fn current(jobs: Vec<JobDirectory>) -> Result<Option<JobDirectory>, String> {
     let (mut running, mut ended): (Vec<_>, Vec<_>) =
         jobs.into_iter().partition(|job| job.state() == LocalState::Running);
+    // The launcher's machine may be one of its hosts.
+    let launched = running.iter().filter(|job| job.layout == JobLayout::Remote).map(JobDirectory::program);
+    let launched = Vec::from_iter(launched);
+    running.retain(|job| job.layout != JobLayout::Host || !launched.contains(&job.program()));
     if running.len() > 1 {
         let names = Vec::from_iter(running.iter().map(JobDirectory::name)).join(", ");
         return Err(format!("several jobs are running on this machine; choose one with --job: {names}"));

@@ -120,10 +120,11 @@ enum NotDeleted {
 impl JobDeletion {
     fn run(&self, dir: Option<&Path>, is_json: bool) -> Result<(), String> {
         // A misspelled name stops the command before it deletes anything.
+        let all = find::all(dir)?;
         let mut jobs: Vec<_> =
-            self.names.iter().map(|name| find::named(name, dir)).collect::<Result<_, _>>()?;
+            self.names.iter().map(|name| find::named(name, &all)).collect::<Result<_, _>>()?;
         if let Some(limit) = self.older_than {
-            jobs.extend(find::all(dir)?.into_iter().filter(|job| age(job) >= limit));
+            jobs.extend(all.into_iter().filter(|job| age(job) >= limit));
         }
         let verb = if self.dry_run { "Would delete" } else { "Deleted" };
         let (mut deleted, mut text, mut errors) = (vec![], String::new(), vec![]);
@@ -135,6 +136,9 @@ impl JobDeletion {
                     text += &format!("{verb} the {} job in {path} ({}).\n", listed.state, size(listed.bytes));
                     if !self.dry_run && job.layout != JobLayout::Development && job.path.exists() {
                         text += "The directory has other files, which were kept.\n";
+                    }
+                    if job.layout == JobLayout::Remote {
+                        text += "That is only this machine's entry for it. Its data stays on its hosts.\n";
                     }
                     deleted.push(listed);
                 }
@@ -177,6 +181,10 @@ fn protection(layout: JobLayout, state: LocalState, includes_unfinished: bool) -
         (_, LocalState::Running) => Some(RUNNING),
         (JobLayout::Host, _) => Some(
             "it may be running on other hosts; to delete it, add --stop --discard to its `standin run` command",
+        ),
+        (JobLayout::Remote, _) => (!includes_unfinished).then_some(
+            "its data is on its hosts; add --stop --discard to its `standin run` command, or add --unfinished here to \
+             remove it from the list",
         ),
         (_, LocalState::Elsewhere) => Some(
             "another machine may be using it; if the job has stopped everywhere, remove the directory yourself",

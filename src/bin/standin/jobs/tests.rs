@@ -169,7 +169,7 @@ fn a_command_never_guesses_between_jobs_that_run_or_have_one_name() {
     for dir in ["a", "b", "more/b"] {
         shelf.job(dir, "running");
     }
-    assert!(find::named(Path::new("b"), Some(shelf.0.path())).unwrap_err().contains("several jobs"));
+    assert!(find::named(Path::new("b"), &shelf.jobs()).unwrap_err().contains("several jobs"));
     let _first = shelf.hold("a/lock");
     assert_eq!(find::current(shelf.jobs()).unwrap().unwrap().name(), "a");
     let _second = shelf.hold("b/lock");

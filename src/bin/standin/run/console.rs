@@ -40,7 +40,7 @@ pub struct StageProgress {
 enum PrintRequest {
     Text(StdStream, String, Option<OwnedSemaphorePermit>),
     Progress(Option<StageProgress>),
-    Flush(oneshot::Sender<Result<(), String>>),
+    Flush(oneshot::Sender<Result<bool, String>>),
 }
 
 #[derive(Clone)]
@@ -73,8 +73,9 @@ impl Console {
         }
     }
 
-    /// Waits until everything has been written. Fails if standard output has lost some of it.
-    pub async fn flush(&self) -> Result<(), String> {
+    /// Waits until everything has been written. Fails if standard output has lost some of it, and returns false if
+    /// its reader has stopped reading.
+    pub async fn flush(&self) -> Result<bool, String> {
         let (done, result) = oneshot::channel();
         drop(self.wait_for_printer(self.queue.send(PrintRequest::Flush(done))).await);
         self.wait_for_printer(result).await.map_err(|_| "cannot write the output".to_owned())?
@@ -154,7 +155,13 @@ impl LineSplitter {
             let limit = if byte & 0xc0 == 0x80 { MAX_LINE_BYTES + 3 } else { MAX_LINE_BYTES };
             match byte {
                 b'\r' => text += &self.redraw(now),
+                // The inner one of two progress bars has its own line, and moves the cursor back up after each state.
+                b'\n' if self.stream == StdStream::Err && self.pending.ends_with(b"\x1b[A") => {
+                    text += &self.redraw(now);
+                }
                 b'\n' => text += &self.end_line(),
+                // A host pads a log with zeros if it is rotated while it is being sent.
+                0 if self.stream == StdStream::Err => {}
                 _ => {
                     if self.pending.len() >= limit {
                         text += &self.end_line();
@@ -218,6 +225,7 @@ struct Printer {
     /// The last progress that was printed as a line, and when.
     printed: Option<(String, Instant)>,
     error: Option<String>,
+    is_output_closed: bool,
 }
 
 impl Printer {
@@ -234,7 +242,7 @@ impl Printer {
                 PrintRequest::Progress(None) => self.erase(),
                 PrintRequest::Flush(done) => {
                     self.erase();
-                    drop(done.send(self.error.take().map_or(Ok(()), Err)));
+                    drop(done.send(self.error.take().map_or(Ok(!self.is_output_closed), Err)));
                 }
             }
         }
@@ -242,7 +250,10 @@ impl Printer {
 
     fn write(&mut self, stream: StdStream, text: &str) {
         match stream {
-            StdStream::Out => self.error = screen::write(text).err().or(self.error.take()),
+            StdStream::Out => match screen::write(text) {
+                Ok(is_read) => self.is_output_closed |= !is_read,
+                Err(why) => self.error = Some(why),
+            },
             StdStream::Err => drop(io::stderr().write_all(text.as_bytes())),
         }
     }
@@ -306,6 +317,14 @@ mod tests {
         assert_eq!(lines.push(b"\r\x1b[1;32m4%\r", later), "[1] 3%\n");
         assert_eq!(lines.push(b"\na\r\n\r\nb\r\n", later), "[1] 4%\n[1] a\n[1] \n[1] b\n");
         assert_eq!(LineSplitter::new("1", StdStream::Out).push(b"a\rb\rc\n", now), "[1] a\n[1] b\n[1] c\n");
+    }
+
+    #[test]
+    fn a_nested_progress_bar_is_throttled_and_padding_is_dropped() {
+        let mut lines = LineSplitter::new("1", StdStream::Err);
+        let bars = "\n\r5%\x1b[A".repeat(100);
+        assert_eq!(lines.push(format!("\r1%{bars}").as_bytes(), Instant::now()), "[1] 1%\n[1] 5%\n");
+        assert_eq!(LineSplitter::new("1", StdStream::Err).push(b"a\0\0b\n", Instant::now()), "[1] ab\n");
     }
 
     #[test]

@@ -18,6 +18,7 @@ use tokio::process::Command;
 
 use super::console::Console;
 use super::program::DeathWatch;
+pub use fetch::receive;
 pub use send::PackedFiles;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]

@@ -3,9 +3,10 @@
 #   work/ID/set-DIGEST/files/   a working directory, for one version of the sent files and the setup command
 #   work/ID/set-DIGEST/ready    written after the setup; contains the relative path of the output directory, if any
 #   work/ID/program-HASH        a link to the set of the program whose fingerprint starts with HASH
-#   work/ID/current             a link to the set that holds the job's output
+#   work/ID/current             a link to the set that holds the job's output, or else to the last one in use
 #   work/ID/disk, disks         the random id of this copy of the job's directory, and the ids of all known copies
-#   kept/                       the other files that jobs have written to a working directory; never deleted
+#   work/ID/ran-at-home         exists if the job had data before it got a working directory
+#   kept/ID-DIGEST/             the other files that jobs have written to a working directory; never deleted
 #   setup.log                   the output of the last setup command
 
 # program_link FILE: the link for the program that this file names.
@@ -21,14 +22,20 @@ written() (
     [ -f "$1/ready" ] && cd "$1/files" || exit 0
     shift
     pattern=$(sed 's/[][*?\\]/\\&/g' ../ready)
-    find . \( -path "./${pattern:-.}" -o -name __pycache__ \) -prune -o -type f -newer ../ready "$@"
+    # A moved or unpacked file has an old modification time. A new link to a package's file changes its status too.
+    changed=-cnewer
+    find ../ready "$changed" ../ready >/dev/null 2>&1 || changed=-newer
+    find . \( -path "./${pattern:-.}" -o -name __pycache__ \) -prune -o -type f \
+        \( -newer ../ready -o "$changed" ../ready -links 1 \) "$@"
 )
 
 # remove_set SET
 remove_set() {
+    kept=${1%/*}
+    kept=$dir/kept/$(printf '%.8s-%.8s' "${kept##*/}" "${1##*/set-}")
     # shellcheck disable=SC2016 # The inner shell expands these variables.
-    written "$1" -exec sh -c 'for f; do mkdir -p "$0/${f%/*}" && mv -f "$f" "$0/$f" || exit; done' "$dir/kept" {} + ||
-        fail "cannot move the files that the job has written from $1/files to $dir/kept"
+    written "$1" -exec sh -c 'for f; do mkdir -p "$0/${f%/*}" && mv -f "$f" "$0/$f" || exit; done' "$kept" {} + ||
+        fail "cannot move the files that the job has written from $1/files to $kept"
     # Some package managers create read-only directories.
     rm -f "$1/ready" && { rm -rf "$1" 2>/dev/null || { chmod -R u+w "$1" && rm -rf "$1"; }; }
 }
@@ -56,7 +63,7 @@ receive_files() {
         trap '[ -z "$setup_group" ] || kill -s KILL -- "-$setup_group"; remove_set "$new"' EXIT
         remove_set "$new" && mkdir "$new" && cd "$new" && reply send || exit 1
         # tar states the cause first, and accepts an archive that ends between two files.
-        why=$(tar -xmof - 2>&1) || fail "cannot unpack the sent files: $(echo "$why" | head -n 1)"
+        why=$(tar -xof - 2>&1) || fail "cannot unpack the sent files: $(echo "$why" | grep -v 'time stamp' | head -n 1)"
         [ -f complete ] || fail "the copy of the sent files is incomplete"
         mkdir -p "files/$3" && cd files || exit 1
         [ -z "$5" ] || run_setup "$4" "$5"
@@ -87,16 +94,38 @@ run_setup() {
     fail "the setup command exited with status $code; correct --setup, and run the command again"
 }
 
-# Enters the program's working directory, if it has one. The output of the previous program moves there.
+# Replaces each link among the arguments by its target, if that is in the directory $0 and does not contain the link.
+# shellcheck disable=SC2016 # The inner shell expands these variables.
+link_resolver='for link; do
+    target=$(readlink -f "$link") && [ -e "$target" ] || continue
+    case $link in "$target"/*) continue ;; esac
+    case $target in "$0"/*) cp -al "$target" "$link.$$" && rm "$link" && mv "$link.$$" "$link" || exit ;; esac
+done'
+
+# move_output SET FROM TO: moves a directory out of a set that is going to be removed.
+move_output() (
+    [ -d "$2" ] && cd -P "$2" || exit 0
+    find "$PWD" -type l -exec sh -c "$link_resolver" "$(readlink -f "$1")" {} + && cp -alf . "$3" && cd / && rm -rf "$2"
+)
+
+# Enters the program's working directory, if it has one. The output of the previous program moves there, together with
+# what that program has written to the directory that is now the output.
 enter_work() {
     new=$(readlink "$(program_link job)") || return 0
     work=$dir/work/$id
     old=$(readlink "$work/current")
     cd "$work/$new/files" || fail "the sent files have been removed from $work"
-    [ "$old" != "$new" ] && to=$(output_of "$work/$new") || return 0
-    from=$(output_of "$work/$old")
-    mkdir -p "$to" && { [ ! -d "$from" ] || cp -alf "$from/." "$to"; } && ln -sfn "$new" "$work/current" || exit 1
-    [ ! -d "$from" ] || rm -rf "$from"
+    [ "$old" != "$new" ] || return 0
+    [ -n "$old" ] || [ ! -d "$dir/data/db" ] || : >"$work/ran-at-home"
+    if to=$(output_of "$work/$new"); then
+        mkdir -p "$to" || exit 1
+        for from in "$(output_of "$work/$old")" "$work/$old/files/$(cat "$work/$new/ready")"; do
+            move_output "$work/$old" "$from" "$to" || fail "cannot move $from to $to"
+        done
+    elif [ -s "$work/$old/ready" ]; then
+        return 0
+    fi
+    ln -sfn "$new" "$work/current" || exit 1
 }
 
 # Sends each argument as a reply, its name and its content. It omits contents whose hash is in $0.
@@ -141,5 +170,15 @@ send_output() {
     [ -z "$other" ] ||
         reply notice "files outside --output, such as $other, are not fetched; deleting the job moves them to $dir/kept"
     from=$(output_of "$dir/work/$id/current") && [ -e "$from" ] || return 0
-    cd "$from" && find -L . -type f -exec sh -c "$file_sender" "known $1" {} +
+    early=$HOME/$(cat "$dir/work/$id/current/ready")
+    [ ! -e "$dir/work/$id/ran-at-home" ] || [ -z "$(ls -A "$early" 2>/dev/null)" ] ||
+        reply notice "the job first ran without --output; the files that it wrote to $early stay there"
+    cd "$from" || exit 1
+    broken=$(find -L . -type l 2>/dev/null | head -n 1)
+    [ -z "$broken" ] || reply notice "links that lead nowhere, such as $broken, are not fetched"
+    { errors=$(LC_ALL=C find -L . -type f -exec sh -c "$file_sender" "known $1" {} + 2>&1 >&3) && return; } 3>&1
+    # A link to a directory that contains it adds no files.
+    [ -n "$errors" ] || exit 1
+    errors=$(echo "$errors" | grep -v -e 'File system loop detected' -e 'Too many levels of symbolic links') || return 0
+    fail "$errors"
 }

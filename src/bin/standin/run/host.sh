@@ -4,10 +4,10 @@
 # A job's directory on a host contains:
 #   job              the job's id, its fingerprint and its program's number; it is written last
 #   token, settings.toml, bin/NUMBER/, data/, stdout, stderr
-#   identity         the job's id, and a hash of its arguments
-#   started          a hash of the process's variables, and its contacts
+#   origin           the job's id, and what its results depend on
+#   started          the job's id, a hash of the process's variables, and its contacts
 #   reported         exists if a launcher has delivered the output of the finished job, and has kept the job; contains
-#                    that launcher's exit status
+#                    the job's id and that launcher's exit status
 #   numbers          the number of each program file that the job has had
 #   previous         the earlier content of `job`, while a roll has not accepted the new program
 #   draining         exists if a roll drains the process, which must be restarted afterwards
@@ -17,6 +17,7 @@
 #   status           the program's exit status, and whether it has ever started a peer
 #   stopped          exists if the program must not be restarted until a new launcher resumes the job
 #   ended            the ids of recent jobs that have been removed
+#   vacated          those among them that a command has removed without listing all their hosts
 #   control          locked while a launcher changes any of these
 
 # The first newline ends anything that a login script has printed.
@@ -33,6 +34,7 @@ enter() {
     for tool in flock setsid; do
         command -v "$tool" >/dev/null || fail "$tool is not installed; it is part of util-linux"
     done
+    unset CDPATH
     cd || exit 1
     case $1 in
     /*) base=$1 ;;
@@ -63,22 +65,25 @@ is_ours() { [ "$(content job | cut -d ' ' -f 1)" = "$id" ]; }
 program() { content job | cut -d ' ' -f 3; }
 has_ended() { content ended | grep -q -x -F -e "$id"; }
 
+# describe FILE: replies with the file if it is about the current job. An earlier release leaves the file behind.
+describe() {
+    line=$(content "$1")
+    [ "${line%% *}" != "$(content job | cut -d ' ' -f 1)" ] || reply "$1" "${line#* }"
+}
+
 inspect() {
     reply address "$(echo "${SSH_CONNECTION-}" | cut -d ' ' -f 3)"
     reply machine "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)" "$dir"
     reply ended "$(content ended | tr '\n' ' ')"
+    reply vacated "$(content vacated | tail -n 32 | tr '\n' ' ')"
     [ -f "$dir/job" ] || return 0
     reply job "$(content job | cut -d ' ' -f 1,2)" "$(content token)"
     reply program "$(program)"
     reply numbers "$(content numbers)"
     [ ! -e "$dir/previous" ] || reply trial
-    # An earlier release leaves the file behind when it replaces the job.
-    [ "$(content identity | cut -d ' ' -f 1)" != "$(content job | cut -d ' ' -f 1)" ] ||
-        reply identity "$(content identity | cut -d ' ' -f 2)"
-    reply started "$(content started)"
+    for file in origin started reported; do describe "$file"; done
     # `vacate` removes the lock file, but not the directories of the store.
     [ -z "$(ls -d "$dir/data/lock" "$dir"/data/*/ 2>/dev/null)" ] || reply data
-    [ ! -e "$dir/reported" ] || reply reported "$(content reported)"
     reply stderr "$(size stderr)"
     ! is_running || reply running
     [ ! -e "$dir/stopped" ] || reply stopped
@@ -97,7 +102,7 @@ exit_status() {
 is_final() {
     case $1 in
     "0 true running") return 1 ;;
-    "0 true "* | "70 true "* | "75 true "*) return 0 ;;
+    "0 true "* | "70 true "* | "75 true "* | *" failed" | *" cancelled") return 0 ;;
     *" finished") [ "${1%% *}" -le 128 ] || [ "${1%% *}" -gt 192 ] ;;
     *) return 1 ;;
     esac
@@ -115,7 +120,7 @@ receive() {
     [ "$(size "upload.$$")" = "$1" ] || fail "the copy of the program is incomplete"
 }
 
-# install FINGERPRINT NUMBER NUMBERS SETTINGS NAME SIZE IDENTITY
+# install FINGERPRINT NUMBER NUMBERS SETTINGS NAME SIZE ORIGIN
 install() {
     receive "$6"
     lock
@@ -123,7 +128,7 @@ install() {
     ! has_ended || return 0
     [ ! -e "$dir/job" ] || fail "another run has just installed a job with this name"
     cd "$dir" && rm -rf bin data token running status stopped previous draining stdout stderr stdout.old stderr.old &&
-        rm -f started reported && echo "$id $7" >identity &&
+        rm -f started reported && echo "$id $7" >origin &&
         mkdir -p "bin/$2" && mv "$upload" "bin/$2/$5" && printf '%s' "$4" >settings.toml &&
         printf '%s\n' "$token" >token && echo "$3" >numbers && echo "$id $1 $2" >job.new &&
         { sync job.new token numbers settings.toml "bin/$2/$5" 2>/dev/null || :; } && mv job.new job
@@ -180,7 +185,7 @@ start() {
     exec 9>"$dir/running"
     flock 9 && : >>"$dir/stdout" && : >>"$dir/stderr" || exit 1
     setup=$1
-    echo "$2" >"$dir/started"
+    echo "$id $2" >"$dir/started"
     shift 2
     STANDIN_RUN_SETUP=$setup setsid sh -c "$runner" standin-run "$dir" "$(program)" "$dir/bin/$(program)"/* "$@" \
         </dev/null >>"$dir/stdout" 2>>"$dir/stderr" 8>&- &
@@ -208,9 +213,11 @@ forward() {
     [ "$offset" -ge "$from" ] || from=0
     [ "$offset" -gt "$from" ] || return 0
     reply "$1" "$from" $((offset - from))
-    # If the log is truncated meanwhile, the padding keeps the announced length.
-    { tail -c +$((from + 1)) "$dir/$1" && yes ''; } 2>/dev/null | head -c $((offset - from))
+    { tail -c +$((from + 1)) "$dir/$1" && pad "$1"; } 2>/dev/null | head -c $((offset - from))
 }
+
+# pad LOG: keeps the announced length if the log is truncated meanwhile. The launcher drops zeros from the error log.
+pad() { if [ "$1" = stderr ]; then cat /dev/zero; else yes ''; fi; }
 
 # follow STDOUT_OFFSET STDERR_OFFSET: sends the logs until the program exits.
 follow() {
@@ -254,7 +261,7 @@ stop() {
 # keep_finished STATUS
 keep_finished() {
     stop TERM
-    ! is_ours || echo "$1" >"$dir/reported"
+    ! is_ours || echo "$id $1" >"$dir/reported"
 }
 
 # Gives the job another name, so that a new job can have this one.
@@ -264,7 +271,7 @@ set_aside() {
     aside=$base-$(printf %.8s "$id")
     (base=$aside && umask 077 && mkdir -p "$base" && check_owner) || exit 1
     mv "$dir" "$aside/" && mkdir -m 700 "$dir" || exit 1
-    for shared in ended kept; do
+    for shared in ended vacated kept; do
         [ ! -e "$aside/${dir##*/}/$shared" ] || mv "$aside/${dir##*/}/$shared" "$dir/" || exit 1
     done
     reply "${aside##*/}"
@@ -282,16 +289,32 @@ halt() {
     done
 }
 
-# Removes the job, except for its logs and its status.
+# Lets a job that this host has vacated be installed again.
+readmit() {
+    lock && cd "$dir" && grep -q -s -x -F -e "$id" vacated || return 0
+    for list in ended vacated; do
+        { grep -v -x -F -e "$id" "$list" || [ $? = 1 ]; } >"$list.new" && mv "$list.new" "$list" || exit 1
+    done
+}
+
+# Sends the report that the process has written at the end of the job, after its outcome and its length.
+send_report() {
+    is_ours && [ -s "$dir/data/standin-report.json" ] || return 0
+    reply report "$(content data/standin-outcome)" "$(size data/standin-report.json)"
+    content data/standin-report.json
+}
+
+# discard [partly]: removes the job, except for its logs and its status. With the argument, other hosts keep the job.
 discard() {
     stop KILL
     is_ours || return 0
+    [ -z "${1-}" ] || echo "$id" >>"$dir/vacated" || exit 1
     is_final "$(exit_status)" || rm -f "$dir/status"
     kib=$(du -sk "$dir/data" 2>/dev/null | cut -f 1)
     reply deleted "${kib:-0}" "$dir"
     ! has_output || reply output
     cd "$dir" && { content ended | tail -n 31 && echo "$id"; } >ended.new && mv ended.new ended &&
-        rm -rf job token settings.toml bin data numbers previous draining identity started reported && remove_files
+        rm -rf job token settings.toml bin data numbers previous draining origin started reported && remove_files
 }
 
 # hold FILE: keeps a lock until the launcher is gone. An earlier launcher's lock may take a moment to be released.
@@ -335,21 +358,21 @@ switch() {
     vacate
     cd "$dir" || exit 1
     if [ -e previous ]; then
-        [ "$(content status)" != "70 true" ] || rm -f status
+        case $(exit_status) in "70 true "* | *" failed") rm -f status ;; esac
     else
         cp job previous.new && mv previous.new previous || exit 1
     fi
     echo "$id $1 $2" >job.new && { sync job.new previous 2>/dev/null || :; } && mv job.new job
 }
 
-# adopt FINGERPRINT NUMBER IDENTITY: stops the job, and makes a staged program the job's without a trial.
+# adopt FINGERPRINT NUMBER ORIGIN: stops the job, and makes a staged program the job's without a trial.
 adopt() {
     lock_job
     [ -d "$dir/bin/$2" ] || fail "the copy of the program has been removed"
     : >"$dir/stopped"
     vacate
-    cd "$dir" && echo "$id $3" >identity.new && echo "$id $1 $2" >job.new &&
-        { sync identity.new job.new 2>/dev/null || :; } && mv identity.new identity && mv job.new job && confirm
+    cd "$dir" && echo "$id $3" >origin.new && echo "$id $1 $2" >job.new &&
+        { sync origin.new job.new 2>/dev/null || :; } && mv origin.new origin && mv job.new job && confirm
 }
 
 # Ends a trial, and keeps the new program.

@@ -7,7 +7,7 @@
 //! - `launcher`: locked while a launcher uses the directory
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,8 +15,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::origin::JobOrigin;
 use super::plan::KeptRun;
-use super::program::{DeathWatch, RUN_DIR_PREFIX};
+use super::program::{DeathWatch, JobProgram, RUN_DIR_PREFIX};
 use super::read_bounded;
 
 /// Other commands hold the lock for an instant in order to test it.
@@ -34,9 +35,22 @@ pub struct KeptRunRecord {
     pub name: String,
     /// Equal arguments can name different inputs in another directory.
     pub working_dir: String,
-    pub identity: String,
+    /// A [`JobOrigin`].
+    pub origin: String,
     /// The command line that continues the job.
     pub resume: String,
+}
+
+impl KeptRunRecord {
+    /// The record of a job that starts in the current directory, without its command line.
+    pub fn of(program: &JobProgram) -> Self {
+        Self {
+            name: program.path.file_name().unwrap_or_default().to_string_lossy().into(),
+            working_dir: std::env::current_dir().unwrap_or_default().to_string_lossy().into(),
+            origin: program.origin().to_line(),
+            resume: String::new(),
+        }
+    }
 }
 
 /// The directory for jobs if there is no `--dir`. The temporary directory comes last, because a reboot may empty it.
@@ -53,8 +67,16 @@ pub fn parent_for(dir: &Path) -> PathBuf {
     resolved.parent().filter(|_| inspect(&resolved).is_some()).unwrap_or(dir).into()
 }
 
-fn create_private(dir: &Path) -> io::Result<()> {
+pub fn create_private(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
+/// Replaces a file atomically and durably.
+pub fn write_json(dir: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    file.write_all(&serde_json::to_vec(value)?)?;
+    file.as_file().sync_all()?;
+    file.persist(dir.join(name)).map(drop).map_err(|e| e.error)
 }
 
 pub fn data_dir(run_dir: &Path, slot: usize) -> PathBuf {
@@ -68,8 +90,9 @@ fn slots() -> std::ops::Range<u16> {
 /// Returns the job that `dir` is, or else the jobs in it that have the program and working directory of `own`.
 pub fn find(dir: &Path, own: &KeptRunRecord) -> Vec<KeptRun> {
     let Ok(dir) = dir.canonicalize() else { return vec![] };
-    if let Some((run, _)) = inspect(&dir) {
-        return vec![KeptRun { is_named: true, ..run }];
+    if let Some((run, record)) = inspect(&dir) {
+        let other = record.map(|record| record.working_dir).filter(|dir| *dir != own.working_dir);
+        return vec![KeptRun { is_named: true, other_working_dir: other.map(PathBuf::from), ..run }];
     }
     let all = fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| inspect(&entry.path()));
     let is_own = |record: &KeptRunRecord| record.name == own.name && record.working_dir == own.working_dir;
@@ -88,7 +111,8 @@ fn inspect(dir: &Path) -> Option<(KeptRun, Option<KeptRunRecord>)> {
     let run = KeptRun {
         dir: dir.into(),
         is_named: false,
-        identity: record.as_ref().map(|record| record.identity.clone()),
+        origin: record.as_ref().map(|record| JobOrigin::parse(&record.origin)).unwrap_or_default(),
+        other_working_dir: None,
         processes,
         is_in_use: is_locked(&dir.join("launcher")),
     };
@@ -102,7 +126,7 @@ pub fn is_locked(path: &Path) -> bool {
 /// A job's directory, which no other launcher uses while this value exists.
 pub struct LockedRunDir {
     pub path: PathBuf,
-    _lock: File,
+    lock: Option<File>,
     /// Exists if this run has created the directory.
     creation: Option<DeathWatch>,
 }
@@ -125,7 +149,7 @@ impl LockedRunDir {
         let lock = File::create(path.join("launcher")).map_err(failed)?;
         for _ in 0..LOCK_ATTEMPTS {
             match lock.try_lock() {
-                Ok(()) => return Ok(Self { path: path.into(), _lock: lock, creation: None }),
+                Ok(()) => return Ok(Self { path: path.into(), lock: Some(lock), creation: None }),
                 Err(TryLockError::WouldBlock) => sleep(LOCK_INTERVAL).await,
                 Err(TryLockError::Error(e)) => return Err(failed(e)),
             }
@@ -134,13 +158,8 @@ impl LockedRunDir {
     }
 
     pub fn record(&self, record: &KeptRunRecord) -> Result<(), String> {
-        let write = || {
-            let mut file = tempfile::NamedTempFile::new_in(&self.path)?;
-            serde_json::to_writer(&mut file, record)?;
-            file.as_file().sync_all()?;
-            file.persist(self.path.join("run.json")).map(drop).map_err(|e| e.error)
-        };
-        write().map_err(|e: io::Error| format!("cannot write to {}: {e}", self.path.display()))
+        write_json(&self.path, "run.json", record)
+            .map_err(|e| format!("cannot write to {}: {e}", self.path.display()))
     }
 
     /// Removes the lock files of earlier peers, so that each exit shows whether this run's program has started one.
@@ -151,14 +170,22 @@ impl LockedRunDir {
         Ok(())
     }
 
-    /// Whether the directory is new, and no peer has opened a data directory in it.
-    pub fn is_unused(&self) -> bool {
+    pub fn is_new(&self) -> bool {
         self.creation.is_some()
-            && !slots().any(|slot| data_dir(&self.path, slot.into()).join("lock").exists())
     }
 
-    pub fn delete(&self) -> Result<(), String> {
-        fs::remove_dir_all(&self.path).map_err(|e| format!("cannot delete {}: {e}", self.path.display()))
+    /// Whether the directory is new, and no peer has opened a data directory in it.
+    pub fn is_unused(&self) -> bool {
+        self.is_new() && !slots().any(|slot| data_dir(&self.path, slot.into()).join("lock").exists())
+    }
+
+    pub fn delete(&mut self) -> Result<(), String> {
+        let first = fs::remove_dir_all(&self.path);
+        // NFS keeps a deleted file in its directory for as long as it is open.
+        self.lock.take();
+        first
+            .or_else(|_| fs::remove_dir_all(&self.path))
+            .map_err(|e| format!("cannot delete {}: {e}", self.path.display()))
     }
 }
 
@@ -175,7 +202,8 @@ mod tests {
     use super::*;
 
     /// Later releases must read this record.
-    const GOLDEN: &str = r#"{"name":"job","working_dir":"/a","identity":"1f","resume":"standin run"}"#;
+    const GOLDEN: &str =
+        r#"{"name":"job","working_dir":"/a","origin":"arguments=1f","resume":"standin run"}"#;
 
     #[tokio::test]
     async fn a_job_is_found_from_its_working_directory_or_by_its_path() {
@@ -191,6 +219,7 @@ mod tests {
         assert_eq!(found(parent.path(), &own), [(false, 2, true)]);
         let elsewhere = KeptRunRecord { working_dir: "/b".into(), ..own };
         assert_eq!(found(parent.path(), &elsewhere), []);
+        assert_eq!(find(&dir.path, &elsewhere)[0].other_working_dir, Some("/a".into()));
         // An earlier release has written no record.
         fs::remove_file(dir.path.join("run.json")).unwrap();
         assert_eq!(found(&dir.path, &elsewhere), [(true, 2, true)]);

@@ -77,19 +77,16 @@ async fn open_job(
     console: &Console,
 ) -> Result<(LockedRunDir, Token), String> {
     let (wanted, parent) = (program.wanted(order.intent), kept::parent_for(dir));
-    let record = KeptRunRecord {
-        name: program.path.file_name().unwrap_or_default().to_string_lossy().into(),
-        working_dir: std::env::current_dir().unwrap_or_default().to_string_lossy().into(),
-        identity: wanted.identity.clone(),
-        resume: String::new(),
-    };
+    let record = KeptRunRecord::of(program);
+    let refused = |why| format!("nothing was started: {why}");
     let mut found = kept::find(dir, &record);
-    for run in found.extract_if(.., |run| order.discards && run.is_meant(&wanted)) {
+    let discarded = Vec::from_iter(found.extract_if(.., |run| order.discards && run.is_meant(&wanted)));
+    discarded.iter().try_for_each(|run| plan::check_discard(&run.origin, &wanted)).map_err(refused)?;
+    for run in discarded {
         LockedRunDir::open(&run.dir).await?.delete()?;
         console.notify(&format!("deleted the job in {}, with all its results", run.dir.display()));
     }
-    let resumed =
-        plan::locally(&found, &wanted, processes).map_err(|why| format!("nothing was started: {why}"))?;
+    let resumed = plan::locally(&found, &wanted, processes).map_err(refused)?;
     let (job, token) = if let Some(run) = resumed {
         let job = LockedRunDir::open(&run.dir).await?;
         let token = Token::load(run.dir.join("token")).map_err(|e| format!("cannot resume the job: {e}"))?;
@@ -111,7 +108,7 @@ async fn open_job(
         token.save(job.path.join("token")).map_err(|e| e.to_string())?;
         (job, token)
     };
-    job.record(&KeptRunRecord { resume: order.next.resume(Some(&job.path)), ..record })?;
+    job.record(&KeptRunRecord { resume: order.next.resume_from_anywhere(Some(&job.path)), ..record })?;
     Ok((job, token))
 }
 
@@ -141,7 +138,7 @@ pub async fn run(
     let slots =
         (0..processes).map(|at| port.map_or_else(ChildSlot::anywhere, |port| ChildSlot::at(port + 2 * at)));
     let slots = slots.collect::<io::Result<Vec<_>>>().map_err(|e| format!("{e}. Choose another --port"))?;
-    let (job, token) = open_job(&program, order, dir, processes, console).await?;
+    let (mut job, token) = open_job(&program, order, dir, processes, console).await?;
     let (token_file, hint) = program.save_token(&token, slots.first().map(|slot| &slot.addresses[1]))?;
     let settings_file = program.dir().join("settings.toml");
     fs::write(&settings_file, SETTINGS_FILE)
@@ -162,7 +159,7 @@ pub async fn run(
     let launcher = Rc::new(launcher);
     let mut end = supervise(&mut supervisor, &launcher, &token, console, async || signals.next().await).await;
     // Only a finished job waits for its output here, because a blocked output must not delay the reaction to a signal.
-    let mut delivered = Ok(());
+    let mut delivered = Ok(true);
     if end == RunEnd::Finished {
         tokio::select! {
             biased;
@@ -170,9 +167,17 @@ pub async fn run(
             flushed = console.flush() => delivered = flushed,
         }
     }
-    match supervisor.reason_to_keep(end == RunEnd::Finished && delivered.is_ok()) {
+    match supervisor.reason_to_keep(end == RunEnd::Finished && delivered == Ok(true)) {
         None => job.delete().unwrap_or_else(|why| console.notify(&why)),
         Some(_) if job.is_unused() => {}
+        // It has no results, and would make `--resume` ambiguous.
+        Some(_) if job.is_new() && supervisor.was_refused() => {
+            job.delete()?;
+            console.notify(
+                "correct the setting `savepoints`. If the location holds an earlier job, continue that job with \
+                 --resume or with its --token-file, or choose a new location",
+            );
+        }
         Some(why) => {
             if end == RunEnd::Failed {
                 console
@@ -182,7 +187,7 @@ pub async fn run(
             console.notify(&format!("the job's data is kept, because {why}. To continue, run:\n  {resume}"));
         }
     }
-    delivered.map(|()| end)
+    delivered.map(|_| end)
 }
 
 fn label(slot: usize) -> String {

@@ -16,6 +16,7 @@ mod kept;
 mod local;
 mod local_resources;
 mod next_command;
+mod origin;
 mod plan;
 mod program;
 mod progress;
@@ -222,9 +223,9 @@ impl RunArguments {
             }
             let limit = if matches!(end, Ok(RunEnd::Interrupted(_))) { FLUSH_TIMEOUT } else { Duration::MAX };
             tokio::select! {
-                flushed = timeout(limit, console.flush()) => flushed.unwrap_or(Ok(()))?,
+                flushed = timeout(limit, console.flush()) => flushed.unwrap_or(Ok(true))?,
                 signal = signals.next() => return Ok(RunEnd::Interrupted(signal).exit_status()),
-            }
+            };
             Ok(end.map_or(1, |end| end.exit_status()))
         })
     }
@@ -271,7 +272,7 @@ impl RunArguments {
             program.files = tokio::select! {
                 biased;
                 signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),
-                files = self.files.pack(program.dir(), console) => files?,
+                files = self.files.pack(program.dir(), self.token_file.as_deref(), console) => files?,
             };
         }
         let work = async {

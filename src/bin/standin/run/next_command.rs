@@ -4,11 +4,15 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use super::program::inherited_settings;
+use super::settings_file::FILE_VARIABLE;
+use crate::screen::plain;
 
-/// Quotes one word for a shell.
+/// Quotes one word for a shell. Characters that the console would escape are written as bytes.
 pub fn quoted(word: &OsStr) -> String {
-    let word = word.to_string_lossy();
-    shlex::try_quote(&word).unwrap_or_default().into_owned()
+    match word.to_str().filter(|text| plain(text) == *text) {
+        Some(text) => shlex::try_quote(text).unwrap_or_default().into_owned(),
+        None => format!("$'{}'", word.as_encoded_bytes().escape_ascii()),
+    }
 }
 
 /// The launcher's own command line, without the options that say what to do with an existing job.
@@ -25,7 +29,9 @@ impl NextCommand {
     pub fn of_this_process(program: &[OsString]) -> Self {
         // A URL can contain a secret in these two places.
         let settings = inherited_settings().filter(|(_, value)| !value.contains(['@', '?']));
-        let settings = settings.map(|(name, value)| format!("{name}={}", quoted(value.as_ref())));
+        let file = std::env::var_os(FILE_VARIABLE).map(|path| (FILE_VARIABLE.to_owned(), path));
+        let settings = settings.map(|(name, value)| (name, OsString::from(value))).chain(file);
+        let settings = settings.map(|(name, value)| format!("{name}={}", quoted(&value)));
         Self::new(settings.collect(), std::env::args_os().collect(), program.len())
     }
 
@@ -49,6 +55,12 @@ impl NextCommand {
         self.line(options)
     }
 
+    /// Like [`Self::resume`], for a shell that may be in another directory.
+    pub fn resume_from_anywhere(&self, dir: Option<&Path>) -> String {
+        let working_dir = std::env::current_dir().unwrap_or_default();
+        format!("cd {} && {}", quoted(working_dir.as_ref()), self.resume(dir))
+    }
+
     /// Unlike `--resume`, this command does not install a program that has been rebuilt in the meantime.
     pub fn reattach(&self) -> String {
         self.line(self.launcher.clone())
@@ -63,7 +75,18 @@ impl NextCommand {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::ffi::OsStrExt;
+    use std::process::Command;
+
     use super::*;
+
+    #[test]
+    fn a_shell_reads_any_quoted_word_unchanged() {
+        for word in [&b"a b's"[..], b"\t\\n\n'\"$x", b"\xff0"] {
+            let line = format!("printf %s {}", plain(&quoted(OsStr::from_bytes(word))));
+            assert_eq!(Command::new("bash").args(["-c", &line]).output().unwrap().stdout, word);
+        }
+    }
 
     #[test]
     fn the_next_command_never_discards_and_leaves_the_programs_arguments_alone() {

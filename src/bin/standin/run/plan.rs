@@ -5,6 +5,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use super::next_command::quoted;
+use super::origin::JobOrigin;
 use super::supervisor::{ProcessExit, RunEnd};
 use super::survey::{HostSurvey, InstalledJob, fingerprint_parts};
 
@@ -20,8 +22,7 @@ pub enum RunIntent {
 #[derive(Debug, Clone)]
 pub struct WantedJob {
     pub intent: RunIntent,
-    /// Identifies the arguments and variables that the results depend on.
-    pub identity: String,
+    pub origin: JobOrigin,
     pub ignores_arguments: bool,
 }
 
@@ -43,6 +44,8 @@ pub enum RunRemedy {
     OtherName,
     ReachHosts,
     ResumeDir(PathBuf),
+    WorkingDir(PathBuf),
+    NewLocation,
     Processes(u16),
     StopLauncher,
 }
@@ -61,13 +64,18 @@ impl fmt::Display for RunRemedy {
             Self::StartNew => {
                 "to start a new job, or to recover one from savepoints, omit --resume or --roll"
             }
-            Self::Discard => "to delete it with all its results and start a new job, use --discard",
+            Self::Discard => {
+                "to delete it with all its results and start a new job, use --discard, with a new location for any \
+                 savepoints"
+            }
+            Self::NewLocation => "to compute everything again, choose a new location in the setting `savepoints`",
             Self::OtherName => "to keep it and start a new job, run with another --name and --port",
             Self::ReachHosts => "check this machine's network; `ssh HOST true` must work without a prompt",
             Self::StopLauncher => "wait for that command, or stop it with Ctrl-C",
             Self::Processes(processes) => return write!(f, "pass its original -n {processes}"),
+            Self::WorkingDir(dir) => return write!(f, "run the command in {}", quoted(dir.as_os_str())),
             Self::ResumeDir(dir) => {
-                return write!(f, "use --resume --dir {}", super::next_command::quoted(dir.as_os_str()));
+                return write!(f, "use --resume --dir {}", quoted(dir.as_os_str()));
             }
         })
     }
@@ -89,6 +97,15 @@ impl fmt::Display for RunRefusal {
 
 fn refuse<T>(why: &str, remedies: &[RunRemedy]) -> Result<T, RunRefusal> {
     Err(RunRefusal { why: why.into(), remedies: remedies.into() })
+}
+
+/// `--discard` deletes no savepoints, so the new job would recover the results of the `held` one that it deletes.
+pub fn check_discard(held: &JobOrigin, wanted: &WantedJob) -> Result<(), RunRefusal> {
+    if !held.shares_savepoints(&wanted.origin) {
+        return Ok(());
+    }
+    let why = "--discard deletes no savepoints, so a new job with the same location would not start from the beginning";
+    refuse(why, &[RunRemedy::NewLocation, RunRemedy::Resume])
 }
 
 /// A line of the hosts file.
@@ -194,14 +211,14 @@ fn decide_on_hosts(
     }
     let parts = fingerprint_parts(fingerprint);
     // An earlier release has stored only the fingerprint, which does not separate the arguments from the settings.
-    let has_arguments = holders.any(|host| host.identity.as_ref() == Some(&wanted.identity))
+    let has_arguments = holders.any(|host| host.origin.arguments == wanted.origin.arguments)
         || holders.fingerprints().any(|(_, rest)| rest == parts.1);
     if !has_arguments && !wanted.accepts_other_arguments() {
         let why = format!("{first} holds a job with this name, but with other arguments or variables");
         return refuse(&why, &[OriginalArguments, IgnoreArguments, OtherName, Discard]);
     }
     match wanted.intent {
-        RunIntent::Run => run(hosts, &holders, parts),
+        RunIntent::Run => run(hosts, &holders, wanted, parts),
         RunIntent::Resume => Ok(resume(hosts, &holders, parts)),
         RunIntent::Roll => roll(hosts, &holders, parts),
     }
@@ -210,6 +227,7 @@ fn decide_on_hosts(
 fn run(
     hosts: &[ListedHost<'_>],
     holders: &JobHolders<'_>,
+    wanted: &WantedJob,
     parts: (&str, &str),
 ) -> Result<HostPlan, RunRefusal> {
     use RunRemedy::{Discard, Resume, Roll};
@@ -217,15 +235,21 @@ fn run(
     if holders.any(|host| host.reported.is_some()) {
         return refuse("the hosts still hold the finished job of an earlier run", &[Resume, Discard]);
     }
-    if let Some(outcome) = holders.outcome() {
+    // During a roll, the hosts have different programs, and each of them identifies the job.
+    let is_same = holders.fingerprints().any(|held| held == parts);
+    let has_other_files = !is_same && holders.any(|host| host.origin.has_other_files(&wanted.origin));
+    if let Some(outcome) = holders.outcome().filter(|end| *end != RunEnd::Finished || !has_other_files) {
         return Ok(HostPlan::Collect(outcome));
     }
     let is_running = holders.any(|host| host.is_running);
-    // During a roll, the hosts have different programs, and each of them identifies the job.
-    if holders.fingerprints().any(|held| held == parts) {
+    if is_same {
         return Ok(if is_running { HostPlan::Attach } else { HostPlan::Resume });
     }
-    let why = "the hosts hold this job with another program, or with other settings or ports";
+    let why = if has_other_files {
+        "the files of --send have changed, and the stored results of the job on the hosts come from the old ones"
+    } else {
+        "the hosts hold this job with another program, or with other settings or ports"
+    };
     if is_running && roll(hosts, holders, parts).is_ok() {
         refuse(why, &[Roll, Resume, Discard])
     } else {
@@ -292,7 +316,9 @@ pub struct KeptRun {
     /// Whether `--dir` names this job, and not its parent directory.
     pub is_named: bool,
     /// An earlier release has not recorded it. The processes check their arguments too.
-    pub identity: Option<String>,
+    pub origin: JobOrigin,
+    /// The job's working directory, if the command has another. Equal arguments may name other inputs there.
+    pub other_working_dir: Option<PathBuf>,
     pub processes: u16,
     pub is_in_use: bool,
 }
@@ -300,7 +326,7 @@ pub struct KeptRun {
 impl KeptRun {
     /// Whether the command refers to this job.
     pub fn is_meant(&self, wanted: &WantedJob) -> bool {
-        self.is_named || self.identity.as_ref() == Some(&wanted.identity)
+        self.is_named || self.origin.arguments == wanted.origin.arguments
     }
 }
 
@@ -314,7 +340,8 @@ pub fn locally<'a>(
     if wanted.intent == RunIntent::Run && !kept.iter().any(|run| run.is_named) {
         return Ok(None);
     }
-    let has_arguments = |run: &&KeptRun| run.identity.as_ref().is_none_or(|held| *held == wanted.identity);
+    let has_arguments =
+        |run: &&KeptRun| run.origin.arguments.is_none() || run.origin.arguments == wanted.origin.arguments;
     let mut matching: Vec<&KeptRun> = kept.iter().filter(has_arguments).collect();
     if matching.is_empty() && wanted.accepts_other_arguments() {
         matching.extend(kept);
@@ -333,6 +360,10 @@ pub fn locally<'a>(
         [run] if run.processes > processes => {
             refuse("the job had more processes", &[Processes(run.processes)])
         }
+        [KeptRun { other_working_dir: Some(dir), .. }] if !wanted.accepts_other_arguments() => refuse(
+            "the job has run in another directory, where its arguments may name other files",
+            &[RunRemedy::WorkingDir(dir.clone()), IgnoreArguments],
+        ),
         [run] => Ok(Some(run)),
         _ => refuse(
             "several jobs with these arguments are kept; `standin jobs` shows their age and size",

@@ -15,6 +15,7 @@ use standin::identity::Token;
 use tempfile::TempDir;
 
 use super::files::PackedFiles;
+use super::origin::JobOrigin;
 use super::plan::{RunIntent, WantedJob};
 use super::settings_file::is_off;
 
@@ -179,6 +180,8 @@ pub struct JobProgram {
     pub files: Option<PackedFiles>,
     /// The token of a new job, from the settings file. An existing job keeps its own.
     pub token: Option<Token>,
+    /// See [`JobOrigin::checks_variables`].
+    pub checks_variables: bool,
     /// The variables that the fingerprint omits: secrets, and the settings from the file.
     unpinned: Vec<String>,
     dir: TempDir,
@@ -218,6 +221,7 @@ impl JobProgram {
             variables: all,
             files: None,
             token: None,
+            checks_variables: true,
             unpinned,
             dir,
             _cleanup: cleanup,
@@ -236,17 +240,36 @@ impl JobProgram {
     }
 
     pub fn has_savepoints(&self) -> bool {
-        self.variables.get("STANDIN_SAVEPOINTS").is_some_and(|location| !is_off(location))
+        self.savepoints().is_some()
+    }
+
+    fn savepoints(&self) -> Option<&String> {
+        self.variables.get("STANDIN_SAVEPOINTS").filter(|location| !is_off(location))
+    }
+
+    /// The variables of a process on a host, as `NAME=VALUE`.
+    pub fn assignments(&self) -> impl Iterator<Item = String> {
+        let variables =
+            self.variables.iter().filter(|(name, _)| self.checks_variables || *name != DIGEST_VARIABLE);
+        variables.map(|(name, value)| format!("{name}={value}"))
     }
 
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Identifies the arguments and variables that the job's results depend on. Kept jobs store it.
-    pub fn identity(&self) -> String {
+    pub fn origin(&self) -> JobOrigin {
         let variables = self.variables.get(DIGEST_VARIABLE).map_or(&b""[..], String::as_bytes);
-        hash_of(self.arguments.iter().map(|argument| argument.as_bytes()).chain([variables]))
+        let hash_location =
+            |location: &String| hash_of([location.trim().trim_end_matches('/').as_bytes()].into_iter());
+        JobOrigin {
+            arguments: Some(hash_of(
+                self.arguments.iter().map(|argument| argument.as_bytes()).chain([variables]),
+            )),
+            sent_files: self.files.as_ref().and_then(|files| files.digests.sent.clone()),
+            savepoints: self.savepoints().map(hash_location),
+            checks_variables: self.checks_variables,
+        }
     }
 
     /// Identifies the variables of a process, including secrets. `own` are those of its host.
@@ -259,7 +282,7 @@ impl JobProgram {
         let is_true =
             |value: &String| ["true", "1", "yes", "on"].contains(&&*value.trim().to_ascii_lowercase());
         let ignores_arguments = self.variables.get(IGNORE_VARIABLE).is_some_and(is_true);
-        WantedJob { intent, identity: self.identity(), ignores_arguments }
+        WantedJob { intent, origin: self.origin(), ignores_arguments }
     }
 
     /// Saves the token. Returns its file, and a notice that says how to use other commands with the job.
@@ -279,7 +302,7 @@ impl JobProgram {
         let read = File::open(&self.path).and_then(|file| hasher.update_reader(file).map(drop));
         read.map_err(|e| format!("cannot read {}: {e}", self.path.display()))?;
         if let Some(files) = &self.files {
-            hasher.update(files.digest.as_bytes());
+            hasher.update(files.digests.all.as_bytes());
         }
         let arguments: Vec<&[u8]> = self.arguments.iter().map(|argument| argument.as_bytes()).collect();
         let mut variables = self.variables.clone();
@@ -292,7 +315,7 @@ impl JobProgram {
     }
 }
 
-fn hash_of<'a>(parts: impl Iterator<Item = &'a [u8]>) -> String {
+pub fn hash_of<'a>(parts: impl Iterator<Item = &'a [u8]>) -> String {
     let mut hasher = blake3::Hasher::new();
     for part in parts {
         hasher.update(part).update(&[0]);

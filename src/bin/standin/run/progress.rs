@@ -24,6 +24,8 @@ const MIN_STAGE_MS: u64 = 1000;
 const BAR_STEPS: u64 = 100;
 /// Without progress, blockers are over only after this time: a process needs a while to report a new wait.
 const UNBLOCKED_AFTER: Duration = Duration::from_secs(120);
+const STARTED_OVER: &str = "all disks of the job were lost, so it has started again from the beginning. With the \
+                            setting `savepoints`, a job survives that";
 
 pub async fn watch(
     launcher: Rc<impl ProcessLauncher>,
@@ -60,6 +62,8 @@ struct ReportNotices {
     /// The highest number of finished tasks so far.
     done: u64,
     has_shown_reuse: bool,
+    /// The highest index of the cluster's log so far.
+    applied: u64,
 }
 
 impl ReportNotices {
@@ -69,6 +73,14 @@ impl ReportNotices {
         let mut notices =
             Vec::from_iter(new.iter().map(|blocker| format!("blocked ({}): {blocker}", blocker.kind)));
         self.shown.extend(new.iter().map(|blocker| blocker.kind));
+        if report.holds_lease {
+            // A peer with a lease is nearly up to date, and a recovery from a savepoint continues the numbering.
+            if self.done > 0 && report.applied < self.applied / 2 {
+                (self.done, self.applied) = (0, 0);
+                notices.push(STARTED_OVER.into());
+            }
+            self.applied = self.applied.max(report.applied);
+        }
         let done = report.job.as_ref().map_or(0, JobReport::done_tasks);
         // A blocker also disappears when its process gives up, and a peer without a lease knows only its own.
         if !report.holds_lease || !report.blockers.is_empty() {
@@ -125,6 +137,17 @@ mod tests {
         let counts = reports.map(|(report, at)| notices.update(report, Duration::from_secs(at)).len());
         assert_eq!(counts, [1, 0, 0, 1, 1, 1]);
         assert!(current_stage(&blocked).unwrap().text.ends_with("30/100 done, blocked (disk)"));
+    }
+
+    #[test]
+    fn a_new_cluster_in_place_of_the_jobs_is_announced_once() {
+        let mut notices = ReportNotices::default();
+        let is_announced = [400, 390, 12, 13].map(|applied| {
+            let mut report = sample_with_job();
+            report.applied = applied;
+            notices.update(&report, Duration::ZERO) == [STARTED_OVER]
+        });
+        assert_eq!(is_announced, [false, false, true, false]);
     }
 
     #[test]

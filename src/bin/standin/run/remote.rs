@@ -4,6 +4,7 @@
 //! `host.sh` is idempotent, because connections fail at any time and several launchers may be attached.
 
 mod disks;
+mod local_entry;
 mod roll;
 mod session;
 
@@ -17,6 +18,7 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+use self::local_entry::LocalEntry;
 use super::console::{Console, PrefixedOutput, StdStream};
 use super::driver::ProcessLauncher;
 use super::hosts::HostEntry;
@@ -24,7 +26,7 @@ use super::program::{JobProgram, OWNED_VARIABLES, SETTINGS_FILE, cluster_variabl
 use super::roll_plan::ProgramNumbers;
 use super::ssh::{SshClient, SshError, SshSession, shell_line};
 use super::supervisor::{ProcessExit, RunEvent};
-use super::survey::{HostSurvey, InstalledJob, parse_exit};
+use super::survey::{HostSurvey, InstalledJob, has_unlisted_host, parse_exit};
 use crate::screen::size;
 
 /// The delay before the first reconnection to a host, and the limit up to which it doubles.
@@ -54,12 +56,18 @@ impl Fleet {
     async fn survey(&self, discards_all: bool) -> Surveys {
         let surveys = join_all((0..self.hosts.len()).map(|slot| self.inspect(slot))).await;
         let ended = &ended_jobs(&surveys);
+        let listed = &Vec::from_iter(surveys.iter().map(|survey| survey.as_ref().ok()?.address));
         let clean = async |(slot, survey): (usize, Result<HostSurvey, SshError>)| {
             let survey = survey?;
             let Some(job) = survey.job.as_ref().filter(|job| discards_all || ended.contains(&job.id)) else {
                 return Ok(survey);
             };
-            let replies = self.ssh.call(&self.hosts[slot], &job.id, &["discard"]).await?;
+            let is_partial = discards_all && has_unlisted_host(&survey, listed);
+            let words = ["discard", if is_partial { "partly" } else { "" }];
+            let replies = self.ssh.call(&self.hosts[slot], &job.id, &words).await?;
+            if !is_partial {
+                LocalEntry::remove(&job.id);
+            }
             if let Some((kib, dir)) =
                 replies.iter().find_map(|reply| reply.strip_prefix("deleted ")?.split_once(' '))
             {
@@ -89,7 +97,10 @@ impl Fleet {
     pub async fn stop(&self, discards: bool) -> Result<(), String> {
         let surveys = self.survey(discards).await;
         let stop = async |(host, survey): (&HostEntry, Result<HostSurvey, SshError>)| match survey?.job {
-            Some(job) => self.ssh.call(host, &job.id, &["stop", "TERM"]).await.map(|_| true),
+            Some(job) => {
+                LocalEntry::note_stop(&job.id);
+                self.ssh.call(host, &job.id, &["stop", "TERM"]).await.map(|_| true)
+            }
             None => Ok(false),
         };
         let stopped = join_all(self.hosts.iter().zip(surveys).map(stop)).await;
@@ -105,8 +116,11 @@ impl Fleet {
     }
 }
 
+/// The jobs that a command has tried to delete on all their hosts.
 fn ended_jobs(surveys: &Surveys) -> Vec<String> {
-    surveys.iter().flatten().flat_map(|survey| survey.ended.clone()).collect()
+    let mut ended = Vec::from_iter(surveys.iter().flatten().flat_map(|survey| survey.ended.clone()));
+    ended.retain(|id| !surveys.iter().flatten().any(|survey| survey.vacated.contains(id)));
+    ended
 }
 
 struct HostSlot {
@@ -183,7 +197,7 @@ impl HostLauncher {
             SETTINGS_FILE,
             name.trim_start_matches('.'),
             &size,
-            &self.program.identity(),
+            &self.program.origin().to_line(),
         ])?;
         let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.job.id, &call).await?;
         session.send(format!("{}\n", self.job.token).as_bytes()).await?;
@@ -206,7 +220,7 @@ impl HostLauncher {
         }
         self.call(
             slot,
-            &["adopt", &self.job.fingerprint, &self.number.to_string(), &self.program.identity()],
+            &["adopt", &self.job.fingerprint, &self.number.to_string(), &self.program.origin().to_line()],
         )
         .await?;
         self.fleet.inspect(slot).await
@@ -239,6 +253,10 @@ impl HostLauncher {
         if is_first && self.updates_hosts {
             survey = self.update(slot, survey).await?;
         }
+        if is_first && !self.has_ended && survey.vacated.contains(&self.job.id) {
+            self.call(slot, &["readmit"]).await?;
+            survey = self.fleet.inspect(slot).await?;
+        }
         let resumes = is_first && survey.is_stopped && !self.has_ended;
         match &survey.job {
             Some(job) if job.id == self.job.id => {
@@ -257,6 +275,8 @@ impl HostLauncher {
                     self.fleet.ssh.call(&self.fleet.hosts[slot], &old.id, &["discard"]).await?;
                 }
                 self.check_current().await?;
+                let label = self.fleet.hosts[slot].label();
+                self.fleet.console.notify(&format!("[{label}] does not hold the job; installing it there"));
                 self.install(slot).await?;
                 self.slots.borrow_mut()[slot].offsets = Some([0, 0]);
             }
@@ -287,10 +307,10 @@ impl HostLauncher {
             &self.addresses(self.port),
             self.fleet.hosts.len(),
         );
-        let variables = self.program.variables.iter().map(|(name, value)| format!("{name}={value}"));
         let own =
             host.variables.clone().into_iter().chain(cluster).map(|(name, value)| format!("{name}={value}"));
-        let setup = shell_line(["export".to_owned()].into_iter().chain(variables).chain(own))?;
+        let setup =
+            shell_line(["export".to_owned()].into_iter().chain(self.program.assignments()).chain(own))?;
         let arguments = self.program.arguments.iter().map(|argument| argument.as_bytes());
         let contacts = Vec::from_iter(self.addresses(self.port).iter().map(|addr| addr.ip().to_string()));
         let started = format!("{} {}", self.program.environment(&host.variables), contacts.join(" "));

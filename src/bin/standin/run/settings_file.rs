@@ -11,7 +11,7 @@ use super::program::{FORWARDED_VARIABLES, OWNED_VARIABLES};
 use super::{hosts, read_bounded};
 use crate::savepoint::expanded;
 
-const FILE_VARIABLE: &str = "STANDIN_SETTINGS";
+pub const FILE_VARIABLE: &str = "STANDIN_SETTINGS";
 
 #[derive(Debug, Default)]
 pub struct FileSettings {
@@ -63,7 +63,9 @@ impl FileSettings {
             }
             let value = as_variable(value)
                 .ok_or_else(|| format!("`{key}` must be a string, a whole number, true or false"))?;
-            if !value.is_empty() {
+            if value.contains(char::REPLACEMENT_CHARACTER) {
+                return Err(format!("`{key}` is not valid text; save the file as UTF-8"));
+            } else if !value.is_empty() {
                 let value = if name == "STANDIN_SAVEPOINTS" { resolve(value, path)? } else { value };
                 this.variables.insert(name, value);
             }
@@ -161,7 +163,9 @@ mod tests {
 
     #[test]
     fn a_mistake_is_named_without_quoting_its_value() {
-        for (text, why) in [("\nzone = 'secret", "line 2"), ("zone = []", "`zone`")] {
+        for (text, why) in
+            [("\nzone = 'secret", "line 2"), ("zone = []", "`zone`"), ("zone = 'secret\u{fffd}'", "UTF-8")]
+        {
             let error = read(text).unwrap_err();
             assert!(error.contains(why) && !error.contains("secret"), "{error}");
         }

@@ -60,7 +60,7 @@ impl ProcessExit {
             (0 | FAILED | DRAINED, "finished") => Self::Status { code, had_peer: true },
             (_, "finished") => Self::AfterFinish(code),
             (_, "refused") => Self::Refused,
-            (0, "failed" | "cancelled") => Self::Status { code: FAILED, had_peer: true },
+            (_, "failed" | "cancelled") => Self::Status { code: FAILED, had_peer: true },
             (0, "running") if had_peer => Self::Premature,
             (0, _) if had_peer => Self::Unconfirmed,
             _ => Self::Status { code, had_peer },
@@ -265,6 +265,12 @@ impl JobSupervisor {
             .iter()
             .find_map(fault)
             .or_else(|| (!is_delivered).then(|| "its output was not delivered".into()))
+    }
+
+    /// Whether the savepoint location has refused a process before any cluster had formed.
+    pub fn was_refused(&self) -> bool {
+        let is_refused = |slot: &SupervisedSlot| slot.last_exit == Some(ProcessExit::Refused);
+        !self.has_begun && self.answered.is_none() && self.slots.iter().any(is_refused)
     }
 
     fn has_given_up(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use super::origin::JobOrigin;
 use super::roll_plan::ProgramNumbers;
 use super::supervisor::{DRAINED, ProcessExit, RunEnd};
 
@@ -22,6 +23,8 @@ pub struct HostSurvey {
     machine: String,
     /// The ids of jobs that have been removed from this host.
     pub ended: Vec<String>,
+    /// Those among them that other hosts were meant to keep.
+    pub vacated: Vec<String>,
     pub job: Option<InstalledJob>,
     pub stderr_bytes: u64,
     pub is_running: bool,
@@ -32,8 +35,8 @@ pub struct HostSurvey {
     pub numbers: ProgramNumbers,
     /// Whether a roll has installed the program, and has not accepted it yet.
     pub is_on_trial: bool,
-    /// Identifies the job's arguments. Earlier releases have recorded neither this field nor the next two.
-    pub identity: Option<String>,
+    /// Earlier releases have recorded neither this field nor the next two.
+    pub origin: JobOrigin,
     /// Identifies the variables with which the process was started.
     pub environment: Option<String>,
     /// The hosts with which the process was started.
@@ -54,6 +57,7 @@ impl HostSurvey {
                 "address" => this.address = value.parse().ok().map(|ip: IpAddr| ip.to_canonical()),
                 "machine" => this.machine = value.into(),
                 "ended" => this.ended = words.collect(),
+                "vacated" => this.vacated = words.collect(),
                 "job" => {
                     let [id, fingerprint, token] = [(); 3].map(|()| words.next().unwrap_or_default());
                     this.job = Some(InstalledJob { id, fingerprint, token });
@@ -65,7 +69,7 @@ impl HostSurvey {
                 "program" => this.program = value.parse().unwrap_or(0),
                 "numbers" => this.numbers = ProgramNumbers::parse(value),
                 "trial" => this.is_on_trial = true,
-                "identity" => this.identity = words.next(),
+                "origin" => this.origin = JobOrigin::parse(value),
                 "started" => {
                     this.environment = words.next();
                     this.contacts = words.filter_map(|word| word.parse().ok()).collect();
@@ -118,6 +122,12 @@ pub fn has_unknown_host(hosts: &[&HostSurvey]) -> bool {
     added.any(|address| hosts.iter().any(|host| host.is_running && !host.contacts.contains(&address)))
 }
 
+/// Whether the job of `host` has a host that is not listed. An unreachable one, which is `None`, may be any host.
+pub fn has_unlisted_host(host: &HostSurvey, listed: &[Option<IpAddr>]) -> bool {
+    let unknown = host.contacts.iter().filter(|contact| !listed.contains(&Some(**contact)));
+    unknown.count() > listed.iter().filter(|address| address.is_none()).count()
+}
+
 /// Checks that the hosts are distinct machines, with addresses at which they can reach each other.
 pub fn check_addresses(hosts: &[(String, &HostSurvey)]) -> Result<(), String> {
     let remedy = "add address=IP to its line in the hosts file";
@@ -166,6 +176,16 @@ mod tests {
         };
         let hosts = ["address 10.0.0.3", "address 10.0.0.2", "address 10.0.0.3;job 1 f t"];
         assert_eq!(hosts.map(is_unknown), [true, false, false]);
+    }
+
+    #[test]
+    fn an_unreachable_host_stands_for_one_contact() {
+        let [a, b] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().ok());
+        let lists = [&[a, b][..], &[a, None], &[a], &[None]];
+        let has_unlisted = with_hosts(&["started e 10.0.0.1 10.0.0.2"], |hosts| {
+            lists.map(|listed| has_unlisted_host(hosts[0].1, listed))
+        });
+        assert_eq!(has_unlisted, [false, false, true, true]);
     }
 
     #[test]

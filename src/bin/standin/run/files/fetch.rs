@@ -7,11 +7,13 @@ use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 use super::{PackedFiles, output_path};
 use crate::run::program::JobProgram;
@@ -24,6 +26,7 @@ const MAX_NAME_BYTES: u64 = 4096;
 /// The other hosts do not send the contents of this many of the first host's largest files again.
 const KNOWN_CONTENTS: usize = 256;
 const CONFLICTS_SHOWN: usize = 10;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const READ_BYTES: u64 = 64 * 1024;
 
 /// A file in the output directory of one host.
@@ -99,17 +102,24 @@ fn local_names(files: &[OutputFile]) -> BTreeMap<PathBuf, &OutputFile> {
 
 /// Moves the downloads into `dir`, and makes them durable, because the hosts' copies are deleted next.
 fn store(names: &BTreeMap<PathBuf, &OutputFile>, dir: &Path) -> Result<(), String> {
-    let mut moved = BTreeMap::new();
+    let (mut moved, mut stored) = (BTreeMap::new(), BTreeSet::new());
+    let inode = |path: &Path| fs::symlink_metadata(path).map(|file| (file.dev(), file.ino()));
     for (name, file) in names {
         let target = dir.join(name);
         let mut store_file = || {
+            if inode(&target).is_ok_and(|inode| stored.contains(&inode)) {
+                return Err(io::Error::other(
+                    "it would replace another output file, because of a link or a file system that ignores case",
+                ));
+            }
             if let Some(same_content) = moved.insert(&file.download, target.clone()) {
                 fs::copy(same_content, &file.download)?;
             }
             fs::set_permissions(&file.download, Permissions::from_mode((file.mode & 0o755) | 0o600))?;
             File::open(&file.download)?.sync_all()?;
             target.parent().map_or(Ok(()), fs::create_dir_all)?;
-            fs::rename(&file.download, &target)
+            fs::rename(&file.download, &target)?;
+            inode(&target).map(|inode| stored.extend([inode]))
         };
         store_file().map_err(|e| format!("cannot write {}: {e}", target.display()))?;
     }
@@ -125,7 +135,11 @@ fn unwritable(error: &io::Error) -> SshError {
 }
 
 /// Copies bytes that a reply has announced. Returns false if the connection ends first.
-async fn receive(session: &mut SshSession, mut left: u64, target: &mut impl Write) -> Result<bool, SshError> {
+pub async fn receive(
+    session: &mut SshSession,
+    mut left: u64,
+    target: &mut impl Write,
+) -> Result<bool, SshError> {
     let mut buffer = vec![0; left.min(READ_BYTES) as usize];
     while left > 0 {
         let length @ 1.. = session.read(&mut buffer[..left.min(READ_BYTES) as usize]).await? else { break };
@@ -151,8 +165,13 @@ impl OutputFetch<'_> {
         let known = Vec::from_iter(self.known.keys().map(String::as_str)).join(" ");
         let mut session = self.fleet.ssh.open(host, self.id, &shell_line(["send_output", &known])?).await?;
         let failed = |why: &str| SshError::Failed(why.into());
-        let mut output = HostOutput::default();
+        let (mut output, mut reported) = (HostOutput::default(), Instant::now());
         while let Some(reply) = session.next_reply().await? {
+            if reported.elapsed() >= PROGRESS_INTERVAL {
+                reported = Instant::now();
+                let files = count(output.files.len() as u64, "file", "files");
+                self.fleet.console.notify(&format!("[{}] has delivered {files} so far", host.label()));
+            }
             match (reply.split_once(' ').unwrap_or((&reply, "")), &self.downloads) {
                 (("notice", text), _) => self.fleet.console.notify(&format!("[{}] {text}", host.label())),
                 (("disk", id), _) => output.disk = id.into(),
@@ -354,6 +373,18 @@ mod tests {
         };
         assert!(check("a=1 a=1 b=2 b=2 b=2"));
         assert_eq!(["", "a=1", "a=1 a=2", "a=1 a=1 b=1"].map(check), [false; 4]);
+    }
+
+    #[test]
+    fn a_file_never_replaces_another_one_that_has_the_same_local_path() {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(".", dir.path().join("alias")).unwrap();
+        let files = [("alias/x", "1"), ("x", "2")].map(|(path, content)| {
+            let download = dir.path().join(content);
+            fs::write(&download, content).unwrap();
+            OutputFile { path: path.into(), download, ..OutputFile::default() }
+        });
+        assert!(store(&local_names(&files), dir.path()).unwrap_err().contains("another output file"));
     }
 
     #[test]

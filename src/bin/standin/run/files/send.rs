@@ -14,7 +14,7 @@ use walkdir::{DirEntry, WalkDir};
 
 use super::FileArguments;
 use crate::run::console::Console;
-use crate::run::program::{DeathWatch, JobProgram, RUN_DIR_PREFIX};
+use crate::run::program::{DeathWatch, JobProgram, RUN_DIR_PREFIX, hash_of};
 use crate::run::remote::Fleet;
 use crate::run::ssh::{SshError, shell_line};
 use crate::run::survey::{InstalledJob, fingerprint_parts};
@@ -27,9 +27,16 @@ const READ_BYTES: usize = 64 * 1024;
 pub struct PackedFiles {
     arguments: FileArguments,
     archive: PathBuf,
-    /// Covers the files, the setup command and the name of the output directory. It is part of the fingerprint that
-    /// hosts store, so later releases must compute the same one.
-    pub digest: String,
+    pub digests: FileDigests,
+}
+
+/// Hosts store these, so later releases must compute the same ones.
+#[derive(Debug)]
+pub struct FileDigests {
+    /// Covers the sent files, if there are any.
+    pub sent: Option<String>,
+    /// Also covers the setup command and the name of the output directory.
+    pub all: String,
 }
 
 impl PackedFiles {
@@ -40,8 +47,13 @@ impl PackedFiles {
 
 impl FileArguments {
     /// Creates an archive in `scratch`. Returns `None` if the program needs no working directory.
-    /// Cancelling it deletes `scratch`.
-    pub async fn pack(&self, scratch: &Path, console: &Console) -> Result<Option<PackedFiles>, String> {
+    /// Cancelling it deletes `scratch`. The `token_file` is omitted, because the run may be about to create it.
+    pub async fn pack(
+        &self,
+        scratch: &Path,
+        token_file: Option<&Path>,
+        console: &Console,
+    ) -> Result<Option<PackedFiles>, String> {
         if *self == Self::default() {
             return Ok(None);
         }
@@ -53,9 +65,10 @@ impl FileArguments {
         // The launcher does not wait for the thread, which may create files until the process exits.
         let cleanup = DeathWatch::removing(scratch).map_err(failed)?;
         let (arguments, scratch) = (self.clone(), scratch.to_owned());
+        let token_file = token_file.and_then(|file| file.canonicalize().ok());
         let (sender, packed) = oneshot::channel();
         let work = move || {
-            if sender.send(arguments.pack_blocking(&scratch)).is_err() {
+            if sender.send(arguments.pack_blocking(&scratch, token_file.as_deref())).is_err() {
                 drop(fs::remove_dir_all(scratch));
             }
             drop(cleanup);
@@ -64,23 +77,26 @@ impl FileArguments {
         packed.await.map_err(|e| failed(io::Error::other(e)))?.map(Some)
     }
 
-    fn pack_blocking(self, scratch: &Path) -> Result<PackedFiles, String> {
-        let digest = self.snapshot(".".as_ref(), &scratch.join("files"))?;
+    fn pack_blocking(self, scratch: &Path, omitted: Option<&Path>) -> Result<PackedFiles, String> {
+        let digests = self.snapshot(".".as_ref(), &scratch.join("files"), omitted)?;
         create_archive(scratch).map_err(|e| {
             format!(
                 "cannot pack the files with tar in {}: {e}. TMPDIR selects that directory",
                 scratch.display()
             )
         })?;
-        Ok(PackedFiles { arguments: self, archive: scratch.join(ARCHIVE), digest })
+        Ok(PackedFiles { arguments: self, archive: scratch.join(ARCHIVE), digests })
     }
 
-    /// Copies the files from `base` to `copy`, and returns the digest of the copy.
-    fn snapshot(&self, base: &Path, copy: &Path) -> Result<String, String> {
+    /// Copies the files from `base` to `copy`, and returns the digests of the copy. `omitted` is a canonical path.
+    fn snapshot(&self, base: &Path, copy: &Path, omitted: Option<&Path>) -> Result<FileDigests, String> {
         let output = self.output.as_ref().map(|output| base.join(output));
         let is_input = |entry: &DirEntry| {
-            Some(entry.path()) != output.as_deref()
-                && !entry.file_name().as_bytes().starts_with(RUN_DIR_PREFIX.as_bytes())
+            let is_job = entry.file_type().is_dir()
+                && entry.file_name().as_bytes().starts_with(RUN_DIR_PREFIX.as_bytes());
+            let is_omitted = entry.depth() > 0
+                && omitted.is_some_and(|file| entry.path().canonicalize().is_ok_and(|path| path == file));
+            Some(entry.path()) != output.as_deref() && !is_job && !is_omitted
         };
         let walk = |path| WalkDir::new(base.join(path)).follow_links(true).into_iter().filter_entry(is_input);
         let mut copied = BTreeMap::new();
@@ -92,13 +108,11 @@ impl FileArguments {
                 copied.insert(path.to_owned(), copy_entry(&entry, &copy.join(path)).map_err(failed)?);
             }
         }
-        let mut hasher = blake3::Hasher::new();
-        let files =
-            copied.iter().flat_map(|(path, content)| [path.as_os_str().as_bytes(), content.as_bytes()]);
-        for part in [self.setup_bytes(), self.output_bytes()].into_iter().chain(files) {
-            hasher.update(part).update(&[0]);
-        }
-        Ok(format!("{:.32}", hasher.finalize().to_hex()))
+        let sent = hash_of(
+            copied.iter().flat_map(|(path, content)| [path.as_os_str().as_bytes(), content.as_bytes()]),
+        );
+        let all = hash_of([self.setup_bytes(), self.output_bytes(), sent.as_bytes()].into_iter());
+        Ok(FileDigests { sent: (!self.send.is_empty()).then_some(sent), all })
     }
 
     fn setup_bytes(&self) -> &[u8] {
@@ -121,6 +135,8 @@ fn copy_entry(entry: &DirEntry, target: &Path) -> io::Result<String> {
     target.parent().map_or(Ok(()), fs::create_dir_all)?;
     fs::copy(entry.path(), target)?;
     let file = File::open(target)?;
+    // A setup command such as `make` compares these times.
+    file.set_modified(entry.metadata()?.modified()?)?;
     let is_executable = file.metadata()?.permissions().mode() & 0o100 != 0;
     Ok(format!("{} {is_executable}", blake3::Hasher::new().update_reader(file)?.finalize()))
 }
@@ -148,13 +164,12 @@ impl Fleet {
         program: &JobProgram,
     ) -> Result<(), SshError> {
         let Some(files) = &program.files else { return Ok(()) };
-        let variables = program.variables.iter().map(|(name, value)| format!("{name}={value}"));
         let call = shell_line([
             &b"receive_files"[..],
             fingerprint_parts(&job.fingerprint).0.as_bytes(),
-            files.digest.as_bytes(),
+            files.digests.all.as_bytes(),
             files.arguments.output_bytes(),
-            &shell_line(["export".to_owned()].into_iter().chain(variables))?,
+            &shell_line(["export".to_owned()].into_iter().chain(program.assignments()))?,
             files.arguments.setup_bytes(),
         ])?;
         let host = &self.hosts[slot];
@@ -186,15 +201,19 @@ mod tests {
     fn the_digest_covers_the_inputs_and_the_setup_but_not_the_output_files() {
         let base = tempfile::tempdir().unwrap();
         let path = |name: &str| base.path().join(name);
+        let token = base.path().canonicalize().unwrap().join("in/token");
         let digest = |send: &[&str], setup: &str| {
             let send = send.iter().map(PathBuf::from).collect();
             let arguments = FileArguments { send, setup: Some(setup.into()), output: Some("in/out".into()) };
-            arguments.snapshot(base.path(), tempfile::tempdir().unwrap().path())
+            arguments
+                .snapshot(base.path(), tempfile::tempdir().unwrap().path(), Some(&token))
+                .map(|digests| digests.all)
         };
         fs::create_dir_all(path("in/out")).unwrap();
         fs::write(path("in/a"), "1").unwrap();
         let first = digest(&["in"], "make").unwrap();
         fs::write(path("in/out/result"), "1").unwrap();
+        fs::write(&token, "1").unwrap();
         assert_eq!(digest(&["in/a", "in"], "make").unwrap(), first);
         assert_ne!(digest(&["in"], "make all").unwrap(), first);
         fs::rename(path("in/a"), path("in/b")).unwrap();

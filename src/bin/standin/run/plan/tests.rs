@@ -13,18 +13,24 @@ enum CommandChange {
     Secret,
     Setting,
     Program,
+    SentFiles,
     Arguments,
     IgnoredArguments,
 }
 
-use CommandChange::{Arguments, IgnoredArguments, Nothing, Program, Secret, Setting};
+use CommandChange::{Arguments, IgnoredArguments, Nothing, Program, Secret, SentFiles, Setting};
 
 /// The order of the letters within each group of a row.
-const CHANGES: [CommandChange; 6] = [Nothing, Secret, Setting, Program, Arguments, IgnoredArguments];
+const CHANGES: [CommandChange; 7] =
+    [Nothing, Secret, Setting, Program, SentFiles, Arguments, IgnoredArguments];
 
 fn wanted(intent: RunIntent, change: CommandChange) -> WantedJob {
-    let identity = if matches!(change, Arguments | IgnoredArguments) { "other" } else { "i" };
-    WantedJob { intent, identity: identity.into(), ignores_arguments: change == IgnoredArguments }
+    let origin = JobOrigin::parse(match change {
+        Arguments | IgnoredArguments => "arguments=other files=f",
+        SentFiles => "arguments=i files=other",
+        _ => "arguments=i files=f",
+    });
+    WantedJob { intent, origin, ignores_arguments: change == IgnoredArguments }
 }
 
 /// The replies of a host in each state, or `None` if it is unreachable.
@@ -51,59 +57,59 @@ fn survey(state: &str) -> Option<HostSurvey> {
         "kept-result" => "stopped;reported 1;status 0 true finished",
         "kept-success" => "stopped;reported 0;status 0 true",
         // An earlier release has left these.
-        "old-running" => "identity;started;running",
-        "old-failure" => "identity;started;stopped;status 70 true",
-        "old-result" => "identity;started;status 0 true",
+        "old-running" => "origin;started;running",
+        "old-failure" => "origin;started;stopped;status 70 true",
+        "old-result" => "origin;started;status 0 true",
         _ => panic!("{state}"),
     };
-    let replies = format!("job 1 old.x t;identity i;started e;{replies}");
+    let replies = format!("job 1 old.x t;origin arguments=i files=f;started e;{replies}");
     Some(HostSurvey::parse(&Vec::from_iter(replies.split(';').map(str::to_owned))))
 }
 
 /// The states of two hosts, and the plans for a plain run, for `--resume` and for `--roll`.
 const HOST_TABLE: &str = "\
-    empty         empty         NNNNNN ------ ------
-    down          down          ------ ------ ------
-    empty         down          ------ ------ ------
-    running       other-job     ------ ------ ------
-    running       running       AA---- ASSS-S O--O--
-    running       crashed       AA---- ASSS-S O--O--
-    running       empty         AA---- ASSS-S ------
-    running       down          AA---- ASSS-S ------
-    running       rolled        AA-A-- SSSS-S OO-O--
-    running       bad-trial     FFFF-- SSSS-S OO-O--
-    rebooted      rebooted      RR---- RRRR-R ---O--
-    exit-0        no-peer       RR---- RRRR-R ---O--
-    gave-up       drained       RR---- RRRR-R ---O--
-    stopped       stopped       RR---- RRRR-R ------
-    failed        failed        FFFF-- RRRR-R ------
-    failed        running       FFFF-- SSSS-S ------
-    failed        finished      FFFF-- RRRR-R ------
-    kept-failure  kept-failure  RR---- RRRR-R ------
-    kept-failure  empty         RR---- RRRR-R ------
-    finished      finished      CCCC-- CCRR-R ------
-    finished      drained       CCCC-- CCRR-R ------
-    finished      running       CCCC-- CCCC-C ------
-    finished      unsaved       CCCC-- RRRR-R ------
-    undelivered   undelivered   CCCC-- CCRR-R ------
-    kept-result   unsaved       ------ RRRR-R ------
-    kept-result   finished      ------ CCRR-R ------
-    kept-result   running       ------ SSSS-S ------
-    kept-result   down          ------ RRRR-R ------
-    kept-success  kept-success  KKKKKK RRRR-R ------
-    kept-success  rebooted      KKKKKK RRRR-R ------
-    kept-success  empty         KKKKKK RRRR-R ------
-    kept-success  running       ------ SSSS-S ------
-    kept-success  down          ------ RRRR-R ------
-    old-running   old-running   AA---- SS-S-S OO-O--
-    old-failure   old-failure   RR---- RR-R-R ------
-    old-result    old-result    CC-C-- RR-R-R ------";
+    empty         empty         NNNNNNN ------- -------
+    down          down          ------- ------- -------
+    empty         down          ------- ------- -------
+    running       other-job     ------- ------- -------
+    running       running       AA----- ASSSS-S O--OO--
+    running       crashed       AA----- ASSSS-S O--OO--
+    running       empty         AA----- ASSSS-S -------
+    running       down          AA----- ASSSS-S -------
+    running       rolled        AA-AA-- SSSSS-S OO-OO--
+    running       bad-trial     FFFFF-- SSSSS-S OO-OO--
+    rebooted      rebooted      RR----- RRRRR-R ---OO--
+    exit-0        no-peer       RR----- RRRRR-R ---OO--
+    gave-up       drained       RR----- RRRRR-R ---OO--
+    stopped       stopped       RR----- RRRRR-R -------
+    failed        failed        FFFFF-- RRRRR-R -------
+    failed        running       FFFFF-- SSSSS-S -------
+    failed        finished      FFFFF-- RRRRR-R -------
+    kept-failure  kept-failure  RR----- RRRRR-R -------
+    kept-failure  empty         RR----- RRRRR-R -------
+    finished      finished      CCCC--- CCRRR-R -------
+    finished      drained       CCCC--- CCRRR-R -------
+    finished      running       CCCC--- CCCCC-C -------
+    finished      unsaved       CCCC--- RRRRR-R -------
+    undelivered   undelivered   CCCC--- CCRRR-R -------
+    kept-result   unsaved       ------- RRRRR-R -------
+    kept-result   finished      ------- CCRRR-R -------
+    kept-result   running       ------- SSSSS-S -------
+    kept-result   down          ------- RRRRR-R -------
+    kept-success  kept-success  KKKKKKK RRRRR-R -------
+    kept-success  rebooted      KKKKKKK RRRRR-R -------
+    kept-success  empty         KKKKKKK RRRRR-R -------
+    kept-success  running       ------- SSSSS-S -------
+    kept-success  down          ------- RRRRR-R -------
+    old-running   old-running   AA----- SS-SS-S OO-OO--
+    old-failure   old-failure   RR----- RR-RR-R -------
+    old-result    old-result    CC-CC-- RR-RR-R -------";
 
 fn decide(states: [&str; 2], intent: RunIntent, change: CommandChange) -> Result<HostPlan, RunRefusal> {
     let (fingerprint, environment) = match change {
         Nothing => ("old.x", "e"),
         Secret => ("old.x", "other"),
-        Program => ("new.x", "e"),
+        Program | SentFiles => ("new.x", "e"),
         Setting | Arguments | IgnoredArguments => ("old.y", "other"),
     };
     let surveys = states.map(survey);
@@ -187,23 +193,29 @@ fn following_any_advice_on_hosts_succeeds() {
 
 /// The kept jobs, and the plans for a plain run and for `--resume`, both with `-n 3`. `named` means by `--dir`.
 const LOCAL_TABLE: &str = "\
-    none          NNNNNN ------
-    kept          NNNNNN RRRR-R
-    kept,kept     NNNNNN ------
-    kept,foreign  NNNNNN RRRR--
-    kept,busy     NNNNNN RRRR-R
-    busy          NNNNNN ------
-    larger        NNNNNN ------
-    named         RRRR-- RRRR-R
-    named-busy    ------ ------
-    named-larger  ------ ------
-    named-old     RRRRRR RRRRRR";
+    none          NNNNNNN -------
+    kept          NNNNNNN RRRRR-R
+    kept,kept     NNNNNNN -------
+    kept,foreign  NNNNNNN RRRRR--
+    kept,busy     NNNNNNN RRRRR-R
+    busy          NNNNNNN -------
+    larger        NNNNNNN -------
+    named         RRRRR-- RRRRR-R
+    named-busy    ------- -------
+    named-larger  ------- -------
+    named-moved   ------- ------R
+    named-old     RRRRRRR RRRRRRR";
 
 fn kept_runs(states: &str) -> Vec<KeptRun> {
     let run = |(at, state): (usize, &str)| KeptRun {
         dir: at.to_string().into(),
         is_named: state.contains("named"),
-        identity: (!state.contains("old")).then(|| if state == "foreign" { "foreign" } else { "i" }.into()),
+        origin: JobOrigin::parse(match state {
+            "named-old" => "",
+            "foreign" => "arguments=foreign",
+            _ => "arguments=i",
+        }),
+        other_working_dir: state.contains("moved").then(|| "/other".into()),
         processes: if state.contains("larger") { 5 } else { 3 },
         is_in_use: state.contains("busy"),
     };
@@ -221,6 +233,7 @@ fn refusals(kept: &[KeptRun], job: &WantedJob, processes: u16) -> usize {
             RunRemedy::IgnoreArguments => job = wanted(Resume, IgnoredArguments),
             RunRemedy::Processes(original) => processes = original,
             RunRemedy::StopLauncher => kept.iter_mut().for_each(|run| run.is_in_use = false),
+            RunRemedy::WorkingDir(_) => kept.iter_mut().for_each(|run| run.other_working_dir = None),
             RunRemedy::ResumeDir(dir) => kept.retain(|run| run.dir == dir),
             _ => panic!("{remedy:?} does not continue the job"),
         }
@@ -237,7 +250,7 @@ fn every_cell_of_the_local_table_has_its_plan_and_following_any_advice_succeeds(
         let letter = |intent, change| {
             let job = wanted(intent, change);
             // Other arguments are a second mistake, with a separate refusal.
-            let mistakes = 1 + usize::from(job.identity != "i");
+            let mistakes = 1 + usize::from(matches!(change, Arguments | IgnoredArguments));
             assert!(refusals(&kept, &job, 3) <= mistakes, "{row} {job:?}");
             locally(&kept, &job, 3).map_or('-', |resumed| if resumed.is_some() { 'R' } else { 'N' })
         };
@@ -245,4 +258,14 @@ fn every_cell_of_the_local_table_has_its_plan_and_following_any_advice_succeeds(
             [Run, Resume].map(|intent| String::from_iter(CHANGES.map(|change| letter(intent, change))));
         assert_eq!(cells, words[1..], "{row}");
     }
+}
+
+#[test]
+fn a_job_is_not_discarded_for_one_that_would_recover_its_savepoints() {
+    let is_allowed = |[held, new]: [&str; 2]| {
+        let job = WantedJob { origin: JobOrigin::parse(new), ..wanted(Run, Nothing) };
+        check_discard(&JobOrigin::parse(held), &job).is_ok()
+    };
+    let cases = [["savepoints=1"; 2], ["savepoints=1", "savepoints=2"], ["savepoints=1", ""], [""; 2]];
+    assert_eq!(cases.map(is_allowed), [false, true, true, true]);
 }

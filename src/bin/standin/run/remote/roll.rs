@@ -42,7 +42,7 @@ impl Fleet {
         Err(SshError::Unreachable("the connection was closed".into()))
     }
 
-    pub async fn roll(self, program: JobProgram, port: u16, within: Duration) -> Result<(), String> {
+    pub async fn roll(self, mut program: JobProgram, port: u16, within: Duration) -> Result<(), String> {
         let unchanged = |why: String| format!("nothing was rolled: {why}");
         let labels: Vec<String> = self.hosts.iter().map(HostEntry::label).collect();
         let first = (0..labels.len()).min_by_key(|slot| &labels[*slot]).unwrap_or(0);
@@ -51,7 +51,7 @@ impl Fleet {
         let (fingerprint, surveys) = (program.fingerprint(port)?, self.survey(false).await);
         self.plan(&surveys, &program, &fingerprint, RunIntent::Roll).map_err(unchanged)?;
         let hosts: Vec<_> = labels.into_iter().zip(surveys.iter().flatten()).collect();
-        let (job, token) = job_for(&surveys, fingerprint, None, None)?;
+        let (job, token) = job_for(&surveys, fingerprint, None, &mut program)?;
         let ports = hosts.iter().filter_map(|(_, host)| Some(SocketAddr::new(host.address?, port + 1)));
         let mut cluster = ClusterLink::new(&token, ports.collect())?;
         let report = cluster.report().await;

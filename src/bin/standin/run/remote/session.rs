@@ -7,6 +7,7 @@ use std::rc::Rc;
 use futures_util::future::join_all;
 use standin::identity::Token;
 
+use super::local_entry::LocalEntry;
 use super::roll::ClusterLink;
 use super::{Fleet, HostLauncher, HostSlot, Surveys, ended_jobs};
 use crate::run::driver::{ProcessLauncher, supervise};
@@ -70,7 +71,19 @@ impl Fleet {
         Ok(())
     }
 
-    pub async fn run(self, program: JobProgram, port: u16, order: &RunOrder<'_>) -> Result<RunEnd, String> {
+    pub async fn run(
+        self,
+        mut program: JobProgram,
+        port: u16,
+        order: &RunOrder<'_>,
+    ) -> Result<RunEnd, String> {
+        if order.discards && program.has_savepoints() {
+            let wanted = program.wanted(order.intent);
+            for host in self.survey(false).await.iter().flatten() {
+                plan::check_discard(&host.origin, &wanted)
+                    .map_err(|why| format!("nothing was started: {why}"))?;
+            }
+        }
         let (fingerprint, mut surveys) = (program.fingerprint(port)?, self.survey(order.discards).await);
         let decide = |surveys: &Surveys| {
             let plan = self.plan(surveys, &program, &fingerprint, order.intent);
@@ -82,7 +95,7 @@ impl Fleet {
             surveys = self.survey(false).await;
             plan = decide(&surveys)?;
         }
-        let (job, token) = job_for(&surveys, fingerprint, order.token_file, program.token.clone())?;
+        let (job, token) = job_for(&surveys, fingerprint, order.token_file, &mut program)?;
         let outcome = if let HostPlan::Collect(outcome) = &plan { Some(outcome.clone()) } else { None };
         let labels = self.hosts.iter().map(HostEntry::label).collect();
         let mut numbers = ProgramNumbers::of(surveys.iter().flatten());
@@ -101,10 +114,12 @@ impl Fleet {
         });
         launcher.begin(&plan, &surveys, &token).await?;
         launcher.share_disks().await;
+        let entry = launcher.create_entry(&token, &order.next);
         let mut supervisor = JobSupervisor::new(labels, plan != HostPlan::StartNew, outcome);
         let console = &launcher.fleet.console;
         let end = supervise(&mut supervisor, &launcher, &token, console, std::future::pending).await;
-        let delivered = console.flush().await.and(launcher.fetch_output(&end).await);
+        let (printed, fetched) = (console.flush().await, launcher.fetch_output(&end).await);
+        let delivered = printed.and_then(|is_printed| Ok(fetched? && is_printed));
         match supervisor.reason_to_keep(delivered == Ok(true)) {
             Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => {
                 match end {
@@ -115,25 +130,35 @@ impl Fleet {
                     }
                     _ => launcher.on_reachable_hosts(&["stop", "TERM"]).await,
                 }
+                if let Some(entry) = entry.filter(|_| end != RunEnd::Stopped) {
+                    launcher.complete_entry(entry, &end).await;
+                }
                 let resume = order.next.resume(None);
                 console.notify(&format!(
                     "the job's data stays on the hosts until you use --discard, because {why}. To continue, run:\n  \
                      {resume}"
                 ));
             }
-            _ => launcher.on_reachable_hosts(&["discard"]).await,
+            _ => {
+                launcher.on_reachable_hosts(&["discard"]).await;
+                // NFS cannot remove a directory with an open file.
+                drop(entry);
+                LocalEntry::remove(&launcher.job.id);
+            }
         }
         delivered.map(|_| end)
     }
 }
 
-/// The job that the hosts hold, or else a new one, with this command's fingerprint.
+/// The job that the hosts hold, or else a new one, with this command's fingerprint. Adapts `program` to the former.
 pub(super) fn job_for(
     surveys: &Surveys,
     fingerprint: String,
     token_file: Option<&Path>,
-    token_if_new: Option<Token>,
+    program: &mut JobProgram,
 ) -> Result<(InstalledJob, Token), String> {
+    program.checks_variables =
+        surveys.iter().flatten().all(|host| host.job.is_none() || host.origin.checks_variables);
     let mut held = surveys.iter().flatten().filter_map(|host| host.job.as_ref()).peekable();
     let (id, token) = match held.peek() {
         Some(job) => {
@@ -142,7 +167,7 @@ pub(super) fn job_for(
             (id, Some(token.ok_or("the job's token is unusable on every host; use --discard")?))
         }
         // Hosts refuse the id of a job that has ended, and a kept token may have belonged to one.
-        None => (blake3::hash(new_token()?.expose().as_bytes()).to_hex()[..32].into(), token_if_new),
+        None => (blake3::hash(new_token()?.expose().as_bytes()).to_hex()[..32].into(), program.token.clone()),
     };
     let token = job_token(token_file, token)?;
     Ok((InstalledJob { id, fingerprint, token: token.expose() }, token))
@@ -177,6 +202,12 @@ impl HostLauncher {
             HostPlan::Resume | HostPlan::Restart => console.notify(&format!(
                 "resuming the job of an earlier run on {hosts}, with its stored results; {hint}"
             )),
+        }
+        let origin = self.program.origin();
+        if self.updates_hosts && surveys.iter().flatten().any(|host| host.origin.has_other_files(&origin)) {
+            console.notify(
+                "the files of --send have changed; finished tasks have used the old ones, and are not repeated",
+            );
         }
         if differs && !self.updates_hosts {
             console.notify(

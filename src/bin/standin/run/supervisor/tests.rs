@@ -273,7 +273,7 @@ fn a_job_is_deleted_only_after_a_recorded_result_successful_exits_and_delivered_
         let finished = pair.iter().filter(|exit| **exit == (0, "finished")).count();
         let drained = pair
             .iter()
-            .filter(|(code, record)| *code == 75 && !["finished", "refused"].contains(record))
+            .filter(|(code, record)| *code == 75 && !["failed", "cancelled", "refused"].contains(record))
             .count();
         assert_eq!(
             run.supervisor.reason_to_keep(true).is_none(),
@@ -290,6 +290,8 @@ fn the_record_of_a_process_decides_what_its_status_means() {
         (0, "running", None),
         (0, "", Some(0)),
         (0, "failed", Some(70)),
+        (1, "cancelled", Some(70)),
+        (137, "failed", Some(70)),
         (70, "finished", Some(70)),
         (1, "finished", Some(1)),
         (137, "finished", None),
