@@ -27,7 +27,7 @@ use crate::raft::link::RaftLink;
 use crate::raft::log::{Log, READ_BYTES, VoteCell};
 use crate::raft::log_filter::quietly;
 use crate::raft::network::Networks;
-use crate::raft::serve::MAX_PENDING_APPENDS;
+use crate::raft::serve::MAX_PENDING_REQUESTS;
 use crate::raft::state_machine::{Applied, RaftMachine};
 use crate::raft::types::{LogEntry, LogId, Raft, TypeConfig};
 use crate::raft::write_batcher::WriteBatcher;
@@ -122,7 +122,7 @@ struct RaftMember {
     admissions: Admissions,
     batcher: WriteBatcher,
     heard: LeaderContact,
-    append_permits: Semaphore,
+    request_permits: Semaphore,
 }
 
 fn openraft_config(c: &ConsensusConfig) -> Result<Arc<Config>, ConsensusError> {
@@ -174,8 +174,8 @@ impl Consensus {
             .map_err(|e| ConsensusError::Raft(e.to_string()))?;
         let batcher = WriteBatcher::start(raft.clone());
         let heard = LeaderContact::default();
-        let append_permits = Semaphore::new(MAX_PENDING_APPENDS);
-        Ok(Self(Arc::new(RaftMember { raft, applied, vote, admissions, batcher, heard, append_permits })))
+        let request_permits = Semaphore::new(MAX_PENDING_REQUESTS);
+        Ok(Self(Arc::new(RaftMember { raft, applied, vote, admissions, batcher, heard, request_permits })))
     }
 
     pub(super) fn raft(&self) -> &Raft {
@@ -187,8 +187,8 @@ impl Consensus {
         &self.0.heard
     }
 
-    pub(super) fn append_permits(&self) -> &Semaphore {
-        &self.0.append_permits
+    pub(super) fn request_permits(&self) -> &Semaphore {
+        &self.0.request_permits
     }
 
     /// The disk that this runs on.

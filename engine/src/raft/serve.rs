@@ -18,10 +18,10 @@ use crate::raft::types::{Raft, RaftSnapshot, SnapshotMeta, TypeConfig, Vote};
 
 /// Largest state that is taken from another peer, in bytes.
 const MAX_SNAPSHOT_BYTES: u64 = 4 << 30;
-/// The maximum number of appends and streams in progress. While a disk hangs, the leader keeps sending new ones, and
+/// The maximum number of requests and streams in progress. While a disk hangs, other peers keep sending new ones, and
 /// openraft holds each until the disk responds.
-pub(super) const MAX_PENDING_APPENDS: usize = 512;
-/// Keeps the leader from retrying a refused append without a pause.
+pub(super) const MAX_PENDING_REQUESTS: usize = 512;
+/// Keeps the leader from retrying a refused request without a pause.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 fn refused(what: impl std::fmt::Display) -> io::Error {
@@ -35,10 +35,9 @@ impl Consensus {
     }
 
     async fn serve_one(&self, body: &[u8]) -> io::Result<Vec<u8>> {
-        let raft = self.raft();
+        let (raft, _pending) = (self.raft(), self.admit().await?);
         match decode(body)? {
             Rpc::Append(rpc) => {
-                let _pending = self.admit_append().await?;
                 let answer = raft.append_entries(guarded(rpc)).await.map_err(refused)?;
                 if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
                     self.heard().note();
@@ -69,16 +68,16 @@ impl Consensus {
         sink.finish().await.map_err(refused)
     }
 
-    async fn admit_append(&self) -> io::Result<SemaphorePermit<'_>> {
-        if let Ok(permit) = self.append_permits().try_acquire() {
+    async fn admit(&self) -> io::Result<SemaphorePermit<'_>> {
+        if let Ok(permit) = self.request_permits().try_acquire() {
             return Ok(permit);
         }
         tokio::time::sleep(REFUSAL_DELAY).await;
-        Err(refused("too many log entries are waiting for this peer's disk"))
+        Err(refused("too many requests are waiting for this peer's disk"))
     }
 
     async fn append(&self, sink: &mut dyn FrameSink, source: Box<dyn FrameSource>) -> io::Result<()> {
-        let _pending = self.admit_append().await?;
+        let _pending = self.admit().await?;
         let requests = stream::unfold(source, |mut source| async move {
             let frame = source.recv().await.ok().flatten()?;
             let request: AppendEntriesRequest<TypeConfig> =
