@@ -10,6 +10,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 use self::rule::{GiveUpRule, JobSample};
+use crate::Standing;
 use crate::actor::ActorRef;
 use crate::job::ending::{self, JobEnding};
 use crate::job::exit::exit;
@@ -98,13 +99,14 @@ async fn watch(mut process: WatchReceiver<WatchedProcess>, limit: Option<Duratio
             WatchedProcess::OpeningDisk | WatchedProcess::Abandoned => return,
         };
         // Intervals are counted instead of clock time, which also passes while the machine is suspended.
-        let Some(why) = rule.step(&sample(&peer, cpu.is_busy()).await, interval).map(ToString::to_string)
-        else {
-            continue;
-        };
-        let cause = announce(why);
+        let sample = sample(&peer, cpu.is_busy()).await;
+        let Some(blocker) = rule.step(&sample, interval) else { continue };
+        let cause = announce(blocker.to_string());
+        // The others can continue without a deadlocked process, but only if they keep a majority.
+        let is_alone = sample.is_runtime_blocked && blocker.other_nodes == 0;
+        let departure = if is_alone && is_vote_needed(&peer) { Departure::Leave } else { Departure::Suspend };
         match job {
-            Some(job) => return job.give_up(cause).await,
+            Some(job) => return job.give_up(cause, departure).await,
             None => exit(&cause),
         }
     }
@@ -142,6 +144,14 @@ async fn waits_for_actors(peer: &Peer) -> bool {
     matches!(peer.ask_within(&name, AreAllWaiting, QUERY_DEADLINE).await, Ok(true))
 }
 
+fn is_vote_needed(peer: &Peer) -> bool {
+    let members = peer.status().members;
+    let voters = members.iter().filter(|(_, member)| member.votes);
+    let others =
+        voters.clone().filter(|(node, member)| *node != peer.node_id() && member.standing == Standing::Up);
+    others.count() <= voters.count() / 2
+}
+
 fn announce(why: String) -> JobError {
     crate::error!(%why, "giving up, because give-up-after has passed without progress");
     JobError::GaveUp(why)
@@ -149,7 +159,7 @@ fn announce(why: String) -> JobError {
 
 impl Job {
     /// Saves what can be saved, and exits. A program that has the job's result continues instead.
-    async fn give_up(self, cause: JobError) {
+    async fn give_up(self, cause: JobError, departure: Departure) {
         let (peer, host) = (self.peer(), self.host());
         if host.holds_lease() {
             // A departure waits only a few seconds for its savepoint.
@@ -159,9 +169,8 @@ impl Job {
         // A process with a cause does not vote to fail the job when its program ends.
         let cause = self.ended_by().unwrap_or(cause);
         let cause = self.inner.end.cause.get_or_init(|| cause);
-        let stop = async {
-            if host.holds_lease() { self.leave(Departure::Suspend).await } else { peer.shutdown().await }
-        };
+        let stop =
+            async { if host.holds_lease() { self.leave(departure).await } else { peer.shutdown().await } };
         drop(timeout(self.leave_deadline() + CLEANUP_GRACE, stop).await);
         sleep(CLEANUP_GRACE).await;
         if !self.is_finished() {

@@ -47,8 +47,8 @@ pub(crate) enum Departure {
     End,
     /// A drain that an operator requested, possibly through this peer.
     OperatorDrain,
-    /// The job is blocked, and all its processes may stop in turn. This peer saves its work but stays a voter, so that
-    /// any majority of the disks can resume the job.
+    /// The job is blocked, and all its processes may stop in turn. This peer saves its work but does not hand over
+    /// its vote, so that the job does not come to depend on the last one's disk.
     #[cfg(feature = "job")]
     Suspend,
 }

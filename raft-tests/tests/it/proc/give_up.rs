@@ -20,12 +20,14 @@ fn a_process_without_a_majority_gives_up_and_the_job_resumes() {
     }
 }
 
-#[test]
-fn a_deadlocked_process_is_reported_by_the_others_and_gives_up() {
+#[tokio::test]
+async fn a_deadlocked_process_is_reported_and_gives_up_without_costing_the_others_their_majority() {
     let site = Site::new(2, "give-up-after = '2s'");
     let [deadlocked, other] = site.start_all(["deadlocks on one thread", "waits"]);
     other.wait_for_text("kind=program why=w0 has waited");
     deadlocked.exits(69, "giving up");
+    let report = site.operator(1).await.report().await.unwrap();
+    assert!(report.holds_lease && report.members.values().filter(|member| member.votes).count() == 1);
 }
 
 #[test]

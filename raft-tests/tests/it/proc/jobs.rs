@@ -189,7 +189,7 @@ impl Site {
         Process::spawn(&mut command).only_stderr().forbid("this peer cannot continue")
     }
 
-    async fn operator(&self, at: usize) -> Client {
+    pub(super) async fn operator(&self, at: usize) -> Client {
         let (name, until) = (NodeId::new("ann").unwrap(), UNIX_EPOCH + Duration::from_secs(1 << 33));
         let identity = self.authority.issue_as(Role::Operator, &name, UNIX_EPOCH, until).unwrap();
         let connect = async || Client::connect(identity.clone(), [format!("{}:17401", self.hosts[at])]).await;
