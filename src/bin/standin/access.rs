@@ -65,6 +65,8 @@ pub fn wall_clock() -> SystemTime {
 
 /// The port that is meant where an address has none.
 const PORT: u16 = 7401;
+const REATTACH: &str = "The job may have ended on its hosts. Repeat its `standin run` command, without --resume, to \
+                        get its outcome and its task records.";
 /// How long to wait for a report that only adds detail to the outcome of another request.
 const DETAIL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -137,8 +139,11 @@ impl Access {
             if let Some(warning) = warning(&identity, wall_clock()).filter(|_| !is_from_token) {
                 eprintln!("standin: {warning}");
             }
-            let client =
-                Client::connect(identity.clone(), &peers).await.map_err(|e| unreached(&e, &peers))?;
+            let explain = |e| match job.filter(|job| job.layout == JobLayout::Remote) {
+                Some(_) => format!("{e}\n{REATTACH}"),
+                None => unreached(&e, &peers),
+            };
+            let client = Client::connect(identity.clone(), &peers).await.map_err(explain)?;
             what(&Visit { client, identity, screen: Screen::of_stdout(), json: self.json }).await
         })
     }
@@ -257,7 +262,7 @@ fn unreached(error: &ConnectError, peers: &[String]) -> String {
         ConnectError::NoPeer(_) => format!(
             "{error}\nTried {}. Use --peer HOST:PORT to try other peers. A peer answers only if it has a \
              client port: see the job setting `clients`, or Builder::clients. A machine that is still waiting \
-             for a node id does not answer: check its log. For a job that `standin jobs` lists, use --job.",
+             for a node id answers only after 10 s. For a job that `standin jobs` lists, use --job.",
             peers.join(", ")
         ),
         _ => error.to_string(),

@@ -68,17 +68,21 @@ fn needs_sshd_the_files_of_a_failed_run_arrive_after_a_resume_with_other_files()
     fs::create_dir_all(lab.home(0).join("decoy/files")).unwrap();
     fs::write(lab.home(0).join(".bashrc"), "export CDPATH=\"$HOME/decoy\"").unwrap();
     let fixed = desk.read(PROGRAM);
-    desk.prepend_to_program(
-        "export TEST_BUG=1; mkdir out work; stat -c %Y input >out/time; cp -p input moved\n\
-         echo linked >work/model; ln -s \"$PWD/work/model\" out/model; ln -s . out/latest",
+    let fail_after = |script: &str, options: &[&str]| {
+        desk.write_program(&format!("export TEST_BUG=1\n{script}\n{fixed}"));
+        lab.start(&[&["--send", "input"], options].concat()).exits(70, &[]);
+    };
+    fail_after("mkdir out; stat -c %Y input >out/time; cp -p input moved", &[]);
+    fail_after(
+        "echo linked >model; ln -s \"$PWD/model\" out/new/model; ln -s . out/new/latest",
+        &["--resume", "--output", "out/new"],
     );
-    lab.start(&["--send", "input"]).exits(70, &[]);
 
     desk.write_program(&fixed);
     desk.write("input", "2");
     let texts = ["finished tasks have used the old ones", "fetched 2 files"];
     lab.start(&["--send", "input", "--output", "out", "--resume"]).exits(0, &texts);
-    assert_eq!(["out/time", "out/model"].map(|name| desk.read(name)), ["1000000000\n", "linked\n"]);
+    assert_eq!(["out/time", "out/new/model"].map(|name| desk.read(name)), ["1000000000\n", "linked\n"]);
     assert!(kept_file(&lab, "moved"));
 }
 

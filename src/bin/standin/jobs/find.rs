@@ -79,15 +79,19 @@ pub fn selected(name: &Path) -> Result<JobDirectory, String> {
 
 /// The only running job or, if none is running, the most recently used one.
 pub fn current(jobs: Vec<JobDirectory>) -> Result<Option<JobDirectory>, String> {
-    let (mut running, mut ended): (Vec<_>, Vec<_>) =
-        jobs.into_iter().partition(|job| job.state() == LocalState::Running);
+    let (mut running, mut ended): (Vec<_>, Vec<_>) = jobs.into_iter().partition(JobDirectory::may_be_running);
+    // A job on hosts that has no launcher may have ended long ago.
+    let is_certain = |job: &JobDirectory| job.state() == LocalState::Running;
+    if running.iter().any(is_certain) {
+        running.retain(is_certain);
+    }
     // The launcher's machine may be one of its hosts.
     let launched = running.iter().filter(|job| job.layout == JobLayout::Remote).map(JobDirectory::program);
     let launched = Vec::from_iter(launched);
     running.retain(|job| job.layout != JobLayout::Host || !launched.contains(&job.program()));
     if running.len() > 1 {
         let names = Vec::from_iter(running.iter().map(JobDirectory::name)).join(", ");
-        return Err(format!("several jobs are running on this machine; choose one with --job: {names}"));
+        return Err(format!("several jobs are running; choose one with --job: {names}"));
     }
     Ok(running.pop().or_else(|| ended.pop()))
 }

@@ -17,11 +17,14 @@ output_of() { [ -s "$1/ready" ] && printf '%s\n' "$1/files/$(cat "$1/ready")"; }
 
 has_output() { from=$(output_of "$dir/work/$id/current") && [ -n "$(ls -A "$from" 2>/dev/null)" ]; }
 
+# as_pattern FILE: the path in this file, as a pattern of `find`.
+as_pattern() { sed 's/[][*?\\]/\\&/g' "$1"; }
+
 # written SET ACTION...: applies an action of `find` to the files that the job has written outside its output.
 written() (
     [ -f "$1/ready" ] && cd "$1/files" || exit 0
     shift
-    pattern=$(sed 's/[][*?\\]/\\&/g' ../ready)
+    pattern=$(as_pattern ../ready)
     # A moved or unpacked file has an old modification time. A new link to a package's file changes its status too.
     changed=-cnewer
     find ../ready "$changed" ../ready >/dev/null 2>&1 || changed=-newer
@@ -29,13 +32,18 @@ written() (
         \( -newer ../ready -o "$changed" ../ready -links 1 \) "$@"
 )
 
-# remove_set SET
-remove_set() {
+# keep_written SET TEST...: moves those of these files that pass the tests of `find` to the directory `kept`.
+keep_written() {
     kept=${1%/*}
     kept=$dir/kept/$(printf '%.8s-%.8s' "${kept##*/}" "${1##*/set-}")
     # shellcheck disable=SC2016 # The inner shell expands these variables.
-    written "$1" -exec sh -c 'for f; do mkdir -p "$0/${f%/*}" && mv -f "$f" "$0/$f" || exit; done' "$kept" {} + ||
+    written "$@" -exec sh -c 'for f; do mkdir -p "$0/${f%/*}" && mv -f "$f" "$0/$f" || exit; done' "$kept" {} + ||
         fail "cannot move the files that the job has written from $1/files to $kept"
+}
+
+# remove_set SET
+remove_set() {
+    keep_written "$1"
     # Some package managers create read-only directories.
     rm -f "$1/ready" && { rm -rf "$1" 2>/dev/null || { chmod -R u+w "$1" && rm -rf "$1"; }; }
 }
@@ -94,22 +102,44 @@ run_setup() {
     fail "the setup command exited with status $code; correct --setup, and run the command again"
 }
 
-# Replaces each link among the arguments by its target, if that is in the directory $0 and does not contain the link.
+# Prepares links for the move from $source to $destination. The rest of the directory $0 is going to be removed.
 # shellcheck disable=SC2016 # The inner shell expands these variables.
 link_resolver='for link; do
     target=$(readlink -f "$link") && [ -e "$target" ] || continue
-    case $link in "$target"/*) continue ;; esac
-    case $target in "$0"/*) cp -al "$target" "$link.$$" && rm "$link" && mv "$link.$$" "$link" || exit ;; esac
+    case $target/ in
+    "$source"/*)
+        case $(readlink "$link") in /*) ln -sfn "$destination${target#"$source"}" "$link" || exit ;; esac ;;
+    "$0"/*)
+        case $link in "$target"/*) continue ;; esac
+        cp -al "$target" "$link.$$" && rm "$link" && mv "$link.$$" "$link" || exit ;;
+    esac
 done'
 
-# move_output SET FROM TO: moves a directory out of a set that is going to be removed.
+# move_output SET FROM TO OPTION: merges a directory into another one. OPTION tells `cp` which files to replace.
 move_output() (
-    [ -d "$2" ] && cd -P "$2" || exit 0
-    find "$PWD" -type l -exec sh -c "$link_resolver" "$(readlink -f "$1")" {} + && cp -alf . "$3" && cd / && rm -rf "$2"
+    [ -d "$2" ] || exit 0
+    mkdir -p "$3" && source=$(readlink -f "$2") && destination=$(readlink -f "$3") || exit 1
+    # The setup command may have linked both sets to one directory, or the new set to another disk.
+    case $destination/ in "$source"/*) exit 0 ;; esac
+    export source destination
+    find "$source" -type l -exec sh -c "$link_resolver" "$(readlink -f "$1")" {} + &&
+        { cp -al "$4" "$source/." "$destination" 2>/dev/null || cp -a "$4" "$source/." "$destination"; } && rm -rf "$2"
 )
 
-# Enters the program's working directory, if it has one. The output of the previous program moves there, together with
-# what that program has written to the directory that is now the output.
+# carry_output OLD NEW: moves the output of one set to another, together with all that the job has written to the path
+# that is now the output. If one output directory contains the other, the files keep their paths.
+carry_output() {
+    old_path=$(cat "$1/ready" 2>/dev/null) new_path=$(cat "$2/ready")
+    case $old_path/ in "$new_path"/*) to=$old_path ;; *) to=$new_path ;; esac
+    case $new_path/ in "$old_path"/*) to=$old_path ;; esac
+    [ -z "$old_path" ] || move_output "$1" "$1/files/$old_path" "$2/files/$to" -f || return
+    keep_written "$1" -path "./$(as_pattern "$2/ready")/*"
+    for kept in "$dir/kept/$(printf %.8s "$id")"-*; do
+        move_output "$kept" "$kept/$new_path" "$2/files/$new_path" -fu || return
+    done
+}
+
+# Enters the program's working directory, if it has one. The output of the previous program moves there.
 enter_work() {
     new=$(readlink "$(program_link job)") || return 0
     work=$dir/work/$id
@@ -118,10 +148,7 @@ enter_work() {
     [ "$old" != "$new" ] || return 0
     [ -n "$old" ] || [ ! -d "$dir/data/db" ] || : >"$work/ran-at-home"
     if to=$(output_of "$work/$new"); then
-        mkdir -p "$to" || exit 1
-        for from in "$(output_of "$work/$old")" "$work/$old/files/$(cat "$work/$new/ready")"; do
-            move_output "$work/$old" "$from" "$to" || fail "cannot move $from to $to"
-        done
+        { mkdir -p "$to" && carry_output "$work/$old" "$work/$new"; } || fail "cannot move the output to $work/$new"
     elif [ -s "$work/$old/ready" ]; then
         return 0
     fi

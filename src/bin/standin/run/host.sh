@@ -17,7 +17,7 @@
 #   status           the program's exit status, and whether it has ever started a peer
 #   stopped          exists if the program must not be restarted until a new launcher resumes the job
 #   ended            the ids of recent jobs that have been removed
-#   vacated          those among them that a command has removed without listing all their hosts
+#   vacated          those among them that hosts which were not listed may still hold
 #   control          locked while a launcher changes any of these
 
 # The first newline ends anything that a login script has printed.
@@ -75,7 +75,7 @@ inspect() {
     reply address "$(echo "${SSH_CONNECTION-}" | cut -d ' ' -f 3)"
     reply machine "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)" "$dir"
     reply ended "$(content ended | tr '\n' ' ')"
-    reply vacated "$(content vacated | tail -n 32 | tr '\n' ' ')"
+    reply vacated "$(content vacated | tr '\n' ' ')"
     [ -f "$dir/job" ] || return 0
     reply job "$(content job | cut -d ' ' -f 1,2)" "$(content token)"
     reply program "$(program)"
@@ -304,16 +304,19 @@ send_report() {
     content data/standin-report.json
 }
 
-# discard [partly]: removes the job, except for its logs and its status. With the argument, other hosts keep the job.
+# add_id LIST
+add_id() { { content "$1" | tail -n 31 && echo "$id"; } >"$dir/$1.new" && mv "$dir/$1.new" "$dir/$1"; }
+
+# discard [partly]: removes the job, except for its logs and its status. With the argument, other hosts may keep it.
 discard() {
     stop KILL
     is_ours || return 0
-    [ -z "${1-}" ] || echo "$id" >>"$dir/vacated" || exit 1
+    [ -z "${1-}" ] || add_id vacated || exit 1
     is_final "$(exit_status)" || rm -f "$dir/status"
     kib=$(du -sk "$dir/data" 2>/dev/null | cut -f 1)
     reply deleted "${kib:-0}" "$dir"
     ! has_output || reply output
-    cd "$dir" && { content ended | tail -n 31 && echo "$id"; } >ended.new && mv ended.new ended &&
+    cd "$dir" && add_id ended &&
         rm -rf job token settings.toml bin data numbers previous draining origin started reported && remove_files
 }
 

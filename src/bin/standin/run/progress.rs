@@ -73,15 +73,15 @@ impl ReportNotices {
         let mut notices =
             Vec::from_iter(new.iter().map(|blocker| format!("blocked ({}): {blocker}", blocker.kind)));
         self.shown.extend(new.iter().map(|blocker| blocker.kind));
-        if report.holds_lease {
-            // A peer with a lease is nearly up to date, and a recovery from a savepoint continues the numbering.
-            if self.done > 0 && report.applied < self.applied / 2 {
+        let done = report.job.as_ref().map_or(0, JobReport::done_tasks);
+        if report.holds_lease && report.job.is_some() && !report.job_is_stale {
+            // A recovery from a savepoint also repeats tasks, but continues the numbering of the log.
+            if done < self.done && report.applied < self.applied {
                 (self.done, self.applied) = (0, 0);
                 notices.push(STARTED_OVER.into());
             }
             self.applied = self.applied.max(report.applied);
         }
-        let done = report.job.as_ref().map_or(0, JobReport::done_tasks);
         // A blocker also disappears when its process gives up, and a peer without a lease knows only its own.
         if !report.holds_lease || !report.blockers.is_empty() {
             self.blocked_at = now;
@@ -142,12 +142,13 @@ mod tests {
     #[test]
     fn a_new_cluster_in_place_of_the_jobs_is_announced_once() {
         let mut notices = ReportNotices::default();
-        let is_announced = [400, 390, 12, 13].map(|applied| {
+        let is_announced = [(40, 4), (39, 4), (41, 3), (30, 0), (31, 0)].map(|(applied, done)| {
             let mut report = sample_with_job();
             report.applied = applied;
+            report.job.as_mut().unwrap().stages[0].done = done;
             notices.update(&report, Duration::ZERO) == [STARTED_OVER]
         });
-        assert_eq!(is_announced, [false, false, true, false]);
+        assert_eq!(is_announced, [false, false, false, true, false]);
     }
 
     #[test]

@@ -62,10 +62,12 @@ impl Fleet {
             let Some(job) = survey.job.as_ref().filter(|job| discards_all || ended.contains(&job.id)) else {
                 return Ok(survey);
             };
-            let is_partial = discards_all && has_unlisted_host(&survey, listed);
+            // A later command completes a deletion only for the sake of a listed host that is unreachable now.
+            let has_unlisted = discards_all && has_unlisted_host(&survey, listed);
+            let is_partial = has_unlisted || (discards_all && !listed.contains(&None));
             let words = ["discard", if is_partial { "partly" } else { "" }];
             let replies = self.ssh.call(&self.hosts[slot], &job.id, &words).await?;
-            if !is_partial {
+            if !has_unlisted {
                 LocalEntry::remove(&job.id);
             }
             if let Some((kib, dir)) =

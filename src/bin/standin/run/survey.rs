@@ -23,7 +23,7 @@ pub struct HostSurvey {
     machine: String,
     /// The ids of jobs that have been removed from this host.
     pub ended: Vec<String>,
-    /// Those among them that other hosts were meant to keep.
+    /// Those among them that other hosts may keep.
     pub vacated: Vec<String>,
     pub job: Option<InstalledJob>,
     pub stderr_bytes: u64,

@@ -62,6 +62,8 @@ impl Fleet {
                 &replies,
             )?;
         }
+        // Its command line would refer to the new job.
+        LocalEntry::remove(&job.id);
         if let Some(name) = replies.iter().flatten().flatten().next() {
             self.console.notify(&format!(
                 "the results of an earlier run stay unused on the hosts. To use them or to delete them, add --resume \
