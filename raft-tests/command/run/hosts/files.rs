@@ -73,6 +73,7 @@ fn needs_sshd_the_files_of_a_failed_run_arrive_after_a_resume_with_other_files()
         lab.start(&[&["--send", "input"], options].concat()).exits(70, &[]);
     };
     fail_after("mkdir out; stat -c %Y input >out/time; cp -p input moved", &[]);
+    fail_after("echo log >logs/time", &["--resume", "--output", "logs"]);
     fail_after(
         "echo linked >model; ln -s \"$PWD/model\" out/new/model; ln -s . out/new/latest",
         &["--resume", "--output", "out/new"],
@@ -83,7 +84,7 @@ fn needs_sshd_the_files_of_a_failed_run_arrive_after_a_resume_with_other_files()
     let texts = ["finished tasks have used the old ones", "fetched 2 files"];
     lab.start(&["--send", "input", "--output", "out", "--resume"]).exits(0, &texts);
     assert_eq!(["out/time", "out/new/model"].map(|name| desk.read(name)), ["1000000000\n", "linked\n"]);
-    assert!(kept_file(&lab, "moved"));
+    assert!(kept_file(&lab, "moved") && kept_file(&lab, "logs/time"));
 }
 
 #[test]

@@ -28,14 +28,16 @@ written() (
     # A moved or unpacked file has an old modification time. A new link to a package's file changes its status too.
     changed=-cnewer
     find ../ready "$changed" ../ready >/dev/null 2>&1 || changed=-newer
-    find . \( -path "./${pattern:-.}" -o -name __pycache__ \) -prune -o -type f \
+    find . \( -path "./${pattern:-.}" -o -name __pycache__ \) -prune -o \( -type f -o -type l \) \
         \( -newer ../ready -o "$changed" ../ready -links 1 \) "$@"
 )
 
+# kept_dir SET
+kept_dir() { printf '%s/kept/%.8s-%.8s\n' "$dir" "$(basename "${1%/*}")" "${1##*/set-}"; }
+
 # keep_written SET TEST...: moves those of these files that pass the tests of `find` to the directory `kept`.
 keep_written() {
-    kept=${1%/*}
-    kept=$dir/kept/$(printf '%.8s-%.8s' "${kept##*/}" "${1##*/set-}")
+    kept=$(kept_dir "$1")
     # shellcheck disable=SC2016 # The inner shell expands these variables.
     written "$@" -exec sh -c 'for f; do mkdir -p "$0/${f%/*}" && mv -f "$f" "$0/$f" || exit; done' "$kept" {} + ||
         fail "cannot move the files that the job has written from $1/files to $kept"
@@ -115,7 +117,7 @@ link_resolver='for link; do
     esac
 done'
 
-# move_output SET FROM TO OPTION: merges a directory into another one. OPTION tells `cp` which files to replace.
+# move_output SET FROM TO: merges a directory into another one.
 move_output() (
     [ -d "$2" ] || exit 0
     mkdir -p "$3" && source=$(readlink -f "$2") && destination=$(readlink -f "$3") || exit 1
@@ -123,19 +125,27 @@ move_output() (
     case $destination/ in "$source"/*) exit 0 ;; esac
     export source destination
     find "$source" -type l -exec sh -c "$link_resolver" "$(readlink -f "$1")" {} + &&
-        { cp -al "$4" "$source/." "$destination" 2>/dev/null || cp -a "$4" "$source/." "$destination"; } && rm -rf "$2"
+        { cp -alf "$source/." "$destination" 2>/dev/null || cp -af "$source/." "$destination"; } && rm -rf "$2"
 )
 
-# carry_output OLD NEW: moves the output of one set to another, together with all that the job has written to the path
-# that is now the output. If one output directory contains the other, the files keep their paths.
+# carry_output OLD NEW: gives a set all that the job has written to the path of its output, the newest files last. No
+# file changes its path, so the rest of another output directory moves to `kept`.
 carry_output() {
-    old_path=$(cat "$1/ready" 2>/dev/null) new_path=$(cat "$2/ready")
-    case $old_path/ in "$new_path"/*) to=$old_path ;; *) to=$new_path ;; esac
-    case $new_path/ in "$old_path"/*) to=$old_path ;; esac
-    [ -z "$old_path" ] || move_output "$1" "$1/files/$old_path" "$2/files/$to" -f || return
-    keep_written "$1" -path "./$(as_pattern "$2/ready")/*"
-    for kept in "$dir/kept/$(printf %.8s "$id")"-*; do
-        move_output "$kept" "$kept/$new_path" "$2/files/$new_path" -fu || return
+    old_path=$(cat "$1/ready" 2>/dev/null) new_path=$(cat "$2/ready") rest=
+    case $old_path/ in
+    /) ;;
+    "$new_path"/*) move_output "$1" "$1/files/$old_path" "$2/files/$old_path" || return ;;
+    *) rest=$(readlink -f "$1/files/$old_path") ;;
+    esac
+    case $new_path in "$old_path"/*) move_output "$1" "$1/files/$new_path" "$2/files/$new_path" || return ;; esac
+    # A directory that is only linked to the set outlasts it.
+    case $rest in "$(readlink -f "$1")"/*) move_output "$1" "$rest" "$(kept_dir "$1")/$old_path" || return ;; esac
+    for other in "$1" "$work"/set-*; do
+        [ "$other" = "$2" ] || keep_written "$other" -path "./$(as_pattern "$2/ready")/*"
+    done
+    # shellcheck disable=SC2012 # These names have only hexadecimal digits.
+    for name in $(cd "$dir/kept" 2>/dev/null && ls -d -t -r "$(printf %.8s "$id")"-* 2>/dev/null); do
+        move_output "$dir/kept/$name" "$dir/kept/$name/$new_path" "$2/files/$new_path" || return
     done
 }
 
@@ -193,9 +203,12 @@ send_output() {
     fi
     reply disks "$(content "work/$id/disks")"
     reply disk "$(content "work/$id/disk")"
-    other=$(for old in "$dir/work/$id"/set-*; do written "$old" -print; done 2>/dev/null | head -n 1)
+    other=$({
+        for old in "$dir/work/$id"/set-*; do written "$old" -print; done
+        find "$dir/kept/$(printf %.8s "$id")"-* -type f
+    } 2>/dev/null | head -n 1)
     [ -z "$other" ] ||
-        reply notice "files outside --output, such as $other, are not fetched; deleting the job moves them to $dir/kept"
+        reply notice "files outside --output, such as $other, are not fetched; they outlast the job in $dir/kept"
     from=$(output_of "$dir/work/$id/current") && [ -e "$from" ] || return 0
     early=$HOME/$(cat "$dir/work/$id/current/ready")
     [ ! -e "$dir/work/$id/ran-at-home" ] || [ -z "$(ls -A "$early" 2>/dev/null)" ] ||
