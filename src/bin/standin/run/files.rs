@@ -1,8 +1,10 @@
 //! Implements `--send`, `--setup` and `--output`. docs/run-files.md describes the behavior.
 //!
 //! On a host, the program runs in a working directory that has the same relative paths as the launcher's current
-//! directory. `send` creates it, and `fetch` copies the output back. `files.sh` is their counterpart on the hosts.
+//! directory. `send` creates it, and `fetch` copies the output back. `files.sh` and `carry.sh` run on the hosts.
 
+#[cfg(test)]
+mod carry_tests;
 mod fetch;
 mod send;
 

@@ -1,53 +1,37 @@
 # shellcheck shell=sh disable=SC2154 # `enter` in host.sh sets `dir` and `id`.
 # The part of `--send`, `--setup` and `--output` that runs on a host. It adds these files to those of host.sh:
 #   work/ID/set-DIGEST/files/   a working directory, for one version of the sent files and the setup command
-#   work/ID/set-DIGEST/ready    written after the setup; contains the relative path of the output directory, if any
+#   work/ID/set-DIGEST/ready    written after the setup
 #   work/ID/program-HASH        a link to the set of the program whose fingerprint starts with HASH
-#   work/ID/current             a link to the set that holds the job's output, or else to the last one in use
+#   work/ID/program-HASH.output the relative path of that program's output directory, if any
+#   work/ID/current             a link to the set that holds the files that the job has written (see carry.sh)
+#   work/ID/output              the path of the last output directory that a program of the job had
 #   work/ID/disk, disks         the random id of this copy of the job's directory, and the ids of all known copies
 #   work/ID/ran-at-home         exists if the job had data before it got a working directory
-#   kept/ID-DIGEST/             the other files that jobs have written to a working directory; never deleted
+#   kept/ID-RANDOM/             the other files that jobs have written to a working directory; never deleted
 #   setup.log                   the output of the last setup command
 
 # program_link FILE: the link for the program that this file names.
 program_link() { echo "$dir/work/$id/program-$(content "$1" | cut -d ' ' -f 2 | cut -d . -f 1)"; }
 
-# output_of SET: fails if the set has no output directory.
-output_of() { [ -s "$1/ready" ] && printf '%s\n' "$1/files/$(cat "$1/ready")"; }
+# Fails if the job has no output directory.
+output_dir() { path=$(content "work/$id/output") && [ -n "$path" ] && printf %s "$dir/work/$id/current/files/$path"; }
 
-has_output() { from=$(output_of "$dir/work/$id/current") && [ -n "$(ls -A "$from" 2>/dev/null)" ]; }
+has_output() { from=$(output_dir) && [ -n "$(ls -A "$from" 2>/dev/null)" ]; }
 
-# as_pattern FILE: the path in this file, as a pattern of `find`.
-as_pattern() { sed 's/[][*?\\]/\\&/g' "$1"; }
-
-# written SET ACTION...: applies an action of `find` to the files that the job has written outside its output.
-written() (
-    [ -f "$1/ready" ] && cd "$1/files" || exit 0
-    shift
-    pattern=$(as_pattern ../ready)
-    # A moved or unpacked file has an old modification time. A new link to a package's file changes its status too.
-    changed=-cnewer
-    find ../ready "$changed" ../ready >/dev/null 2>&1 || changed=-newer
-    find . \( -path "./${pattern:-.}" -o -name __pycache__ \) -prune -o \( -type f -o -type l \) \
-        \( -newer ../ready -o "$changed" ../ready -links 1 \) "$@"
-)
-
-# kept_dir SET
-kept_dir() { printf '%s/kept/%.8s-%.8s\n' "$dir" "$(basename "${1%/*}")" "${1##*/set-}"; }
-
-# keep_written SET TEST...: moves those of these files that pass the tests of `find` to the directory `kept`.
-keep_written() {
-    kept=$(kept_dir "$1")
-    # shellcheck disable=SC2016 # The inner shell expands these variables.
-    written "$@" -exec sh -c 'for f; do mkdir -p "$0/${f%/*}" && mv -f "$f" "$0/$f" || exit; done' "$kept" {} + ||
-        fail "cannot move the files that the job has written from $1/files to $kept"
-}
-
-# remove_set SET
+# remove_set SET: the current set takes the job's output with it.
+# shellcheck disable=SC2034 # carry.sh reads these variables.
 remove_set() {
-    keep_written "$1"
-    # Some package managers create read-only directories.
-    rm -f "$1/ready" && { rm -rf "$1" 2>/dev/null || { chmod -R u+w "$1" && rm -rf "$1"; }; }
+    output='' old_output=''
+    make_writable "$1"
+    if [ "$(readlink "${1%/*}/current")" = "${1##*/}" ]; then
+        output=$(cat "${1%/*}/output" 2>/dev/null)
+    else
+        delete_copies "$1"
+    fi
+    # shellcheck disable=SC2016 # The inner shell expands this variable.
+    keep_files "$1" '! is_output "$f"'
+    rm -f "$1/ready" && rm -rf "$1"
 }
 
 remove_files() {
@@ -66,7 +50,7 @@ receive_files() {
     until flock -n 5; do reply busy && sleep 1 || exit 1; done
     used=$(for link in "$work/current" "$(program_link job)" "$(program_link previous)"; do readlink "$link"; done)
     for old in "$work"/set-*; do
-        case "$used set-$2" in *"${old##*/}"*) ;; *) remove_set "$old" ;; esac
+        case "$used set-$2" in *"${old##*/}"*) ;; *) (remove_set "$old") || reply notice "cannot remove $old" ;; esac
     done
     if [ ! -f "$new/ready" ]; then
         trap 'exit 1' HUP PIPE TERM
@@ -77,13 +61,15 @@ receive_files() {
         [ -f complete ] || fail "the copy of the sent files is incomplete"
         mkdir -p "files/$3" && cd files || exit 1
         [ -z "$5" ] || run_setup "$4" "$5"
-        printf '%s' "$3" >../complete || exit 1
+        # Without GNU find, only the times show what the job has written.
+        { listing 2>/dev/null | sorted >../manifest && ! grep -q -z -x / ../manifest; } || rm -f ../manifest
+        touch ../complete || exit 1
         find .. -type f -exec sync {} + 2>/dev/null &
         await $!
         mv ../complete ../ready || exit 1
         trap - EXIT
     fi
-    ln -sfn "set-$2" "$work/program-$1"
+    printf '%s' "$3" >"$work/program-$1.output" && ln -sfn "set-$2" "$work/program-$1"
 }
 
 # await PID: like `wait`, but shows the launcher that the host is alive, and exits if the launcher is gone.
@@ -104,65 +90,27 @@ run_setup() {
     fail "the setup command exited with status $code; correct --setup, and run the command again"
 }
 
-# Prepares links for the move from $source to $destination. The rest of the directory $0 is going to be removed.
-# shellcheck disable=SC2016 # The inner shell expands these variables.
-link_resolver='for link; do
-    target=$(readlink -f "$link") && [ -e "$target" ] || continue
-    case $target/ in
-    "$source"/*)
-        case $(readlink "$link") in /*) ln -sfn "$destination${target#"$source"}" "$link" || exit ;; esac ;;
-    "$0"/*)
-        case $link in "$target"/*) continue ;; esac
-        cp -al "$target" "$link.$$" && rm "$link" && mv "$link.$$" "$link" || exit ;;
-    esac
-done'
-
-# move_output SET FROM TO: merges a directory into another one.
-move_output() (
-    [ -d "$2" ] || exit 0
-    mkdir -p "$3" && source=$(readlink -f "$2") && destination=$(readlink -f "$3") || exit 1
-    # The setup command may have linked both sets to one directory, or the new set to another disk.
-    case $destination/ in "$source"/*) exit 0 ;; esac
-    export source destination
-    find "$source" -type l -exec sh -c "$link_resolver" "$(readlink -f "$1")" {} + &&
-        { cp -alf "$source/." "$destination" 2>/dev/null || cp -af "$source/." "$destination"; } && rm -rf "$2"
-)
-
-# carry_output OLD NEW: gives a set all that the job has written to the path of its output, the newest files last. No
-# file changes its path, so the rest of another output directory moves to `kept`.
-carry_output() {
-    old_path=$(cat "$1/ready" 2>/dev/null) new_path=$(cat "$2/ready") rest=
-    case $old_path/ in
-    /) ;;
-    "$new_path"/*) move_output "$1" "$1/files/$old_path" "$2/files/$old_path" || return ;;
-    *) rest=$(readlink -f "$1/files/$old_path") ;;
-    esac
-    case $new_path in "$old_path"/*) move_output "$1" "$1/files/$new_path" "$2/files/$new_path" || return ;; esac
-    # A directory that is only linked to the set outlasts it.
-    case $rest in "$(readlink -f "$1")"/*) move_output "$1" "$rest" "$(kept_dir "$1")/$old_path" || return ;; esac
-    for other in "$1" "$work"/set-*; do
-        [ "$other" = "$2" ] || keep_written "$other" -path "./$(as_pattern "$2/ready")/*"
-    done
-    # shellcheck disable=SC2012 # These names have only hexadecimal digits.
-    for name in $(cd "$dir/kept" 2>/dev/null && ls -d -t -r "$(printf %.8s "$id")"-* 2>/dev/null); do
-        move_output "$dir/kept/$name" "$dir/kept/$name/$new_path" "$2/files/$new_path" || return
-    done
-}
-
-# Enters the program's working directory, if it has one. The output of the previous program moves there.
+# Enters the program's working directory, and moves the job's files there. A program without one stays in the job's
+# directory, unless the job has started in the home directory.
 enter_work() {
-    new=$(readlink "$(program_link job)") || return 0
     work=$dir/work/$id
     old=$(readlink "$work/current")
-    cd "$work/$new/files" || fail "the sent files have been removed from $work"
-    [ "$old" != "$new" ] || return 0
-    [ -n "$old" ] || [ ! -d "$dir/data/db" ] || : >"$work/ran-at-home"
-    if to=$(output_of "$work/$new"); then
-        { mkdir -p "$to" && carry_output "$work/$old" "$work/$new"; } || fail "cannot move the output to $work/$new"
-    elif [ -s "$work/$old/ready" ]; then
-        return 0
+    if ! new=$(readlink "$(program_link job)"); then
+        [ -n "$old" ] && [ ! -e "$work/ran-at-home" ] || return 0
+        new=$old
     fi
-    ln -sfn "$new" "$work/current" || exit 1
+    cd "$work/$new/files" || fail "the sent files have been removed from $work"
+    [ -n "$old" ] || [ ! -d "$dir/data/db" ] || : >"$work/ran-at-home"
+    old_output=$(content "work/$id/output") output=$(cat "$(program_link job).output" 2>/dev/null)
+    if [ "$old" != "$new" ]; then
+        [ -z "$old" ] || [ ! -f "$work/$old/ready" ] || why=$(carry_files "$work/$old" "$work/$new" 2>&1) ||
+            fail "cannot move the job's files to $work/$new: $(echo "$why" | head -n 1)"
+        ln -sfn "$new" "$work/current" || exit 1
+    fi
+    for other in "$work"/set-*; do [ "$other" = "$work/$new" ] || delete_copies "$other"; done
+    [ -z "$output" ] || mkdir -p "./$output" || exit 1
+    [ "${output:-$old_output}" = "$old_output" ] ||
+        { printf '%s' "$output" >"$work/output.new" && mv "$work/output.new" "$work/output"; } || exit 1
 }
 
 # Sends each argument as a reply, its name and its content. It omits contents whose hash is in $0.
@@ -195,6 +143,32 @@ exchange_disks() {
     reply "$(cat disks)"
 }
 
+# Names one of the job's files outside the output, and one that the setup or a sent file has displaced from it.
+# shellcheck disable=SC2016,SC2034 # The inner shell expands the script, and carry.sh reads the variables.
+report_other_files() {
+    output=$(content "work/$id/output") old_output='' current=$(readlink "$dir/work/$id/current")
+    classify='for f; do
+        is_in_set "$f" || continue
+        if is_output "$f"; then printf "%s\n" "$kind $f"; else printf "%s\n" "other $f"; fi
+    done'
+    {
+        for old in "$dir/work/$id"/set-*; do
+            if [ "${old##*/}" = "$current" ]; then kind=fetched; else kind=displaced; fi
+            job_files "$old" | for_names "$old/files" "kind=$kind; $classify"
+        done
+        for old in "$dir/kept/$(printf %.8s "$id")"-*; do
+            (cd "$old" && find . -type f -print0) | for_names "$old" "kind=displaced; $classify"
+        done
+    } 2>/dev/null | sort -u -k 1,1 | while read -r kind name; do
+        case $kind in
+        other) what="files outside --output" ;;
+        displaced) what="output files that a later --setup or --send has replaced" ;;
+        *) continue ;;
+        esac
+        reply notice "$what, such as $name, are not fetched; they outlast the job in $dir/kept"
+    done
+}
+
 # send_output KNOWN_HASHES
 send_output() {
     if ! lock || ! is_ours; then
@@ -203,14 +177,9 @@ send_output() {
     fi
     reply disks "$(content "work/$id/disks")"
     reply disk "$(content "work/$id/disk")"
-    other=$({
-        for old in "$dir/work/$id"/set-*; do written "$old" -print; done
-        find "$dir/kept/$(printf %.8s "$id")"-* -type f
-    } 2>/dev/null | head -n 1)
-    [ -z "$other" ] ||
-        reply notice "files outside --output, such as $other, are not fetched; they outlast the job in $dir/kept"
-    from=$(output_of "$dir/work/$id/current") && [ -e "$from" ] || return 0
-    early=$HOME/$(cat "$dir/work/$id/current/ready")
+    report_other_files
+    from=$(output_dir) && [ -e "$from" ] || return 0
+    early=$HOME/$output
     [ ! -e "$dir/work/$id/ran-at-home" ] || [ -z "$(ls -A "$early" 2>/dev/null)" ] ||
         reply notice "the job first ran without --output; the files that it wrote to $early stay there"
     cd "$from" || exit 1

@@ -1,4 +1,4 @@
-//! Calls the functions of `host.sh` and `files.sh` on a host, through the system's `ssh`.
+//! Calls the functions of `host.sh`, `files.sh` and `carry.sh` on a host, through the system's `ssh`.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -13,7 +13,8 @@ use tokio::time::timeout;
 
 use super::hosts::HostEntry;
 
-const FUNCTIONS: &str = concat!(include_str!("host.sh"), include_str!("files.sh"));
+pub(super) const FUNCTIONS: &str =
+    concat!(include_str!("host.sh"), include_str!("files.sh"), include_str!("carry.sh"));
 
 /// The remote command. It reads the script from its input, preceded by its length, and leaves the rest of the input to
 /// that script. It is constant, so it contains no secret, and every login shell parses it in the same way.

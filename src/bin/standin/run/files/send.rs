@@ -35,7 +35,9 @@ pub struct PackedFiles {
 pub struct FileDigests {
     /// Covers the sent files, if there are any.
     pub sent: Option<String>,
-    /// Also covers the setup command and the name of the output directory.
+    /// Also covers the setup command. Programs with the same value share a working directory.
+    directory: String,
+    /// Also covers the name of the output directory.
     pub all: String,
 }
 
@@ -112,7 +114,8 @@ impl FileArguments {
             copied.iter().flat_map(|(path, content)| [path.as_os_str().as_bytes(), content.as_bytes()]),
         );
         let all = hash_of([self.setup_bytes(), self.output_bytes(), sent.as_bytes()].into_iter());
-        Ok(FileDigests { sent: (!self.send.is_empty()).then_some(sent), all })
+        let directory = hash_of([self.setup_bytes(), sent.as_bytes()].into_iter());
+        Ok(FileDigests { sent: (!self.send.is_empty()).then_some(sent), directory, all })
     }
 
     fn setup_bytes(&self) -> &[u8] {
@@ -167,7 +170,7 @@ impl Fleet {
         let call = shell_line([
             &b"receive_files"[..],
             fingerprint_parts(&job.fingerprint).0.as_bytes(),
-            files.digests.all.as_bytes(),
+            files.digests.directory.as_bytes(),
             files.arguments.output_bytes(),
             &shell_line(["export".to_owned()].into_iter().chain(program.assignments()))?,
             files.arguments.setup_bytes(),

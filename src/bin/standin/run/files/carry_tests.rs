@@ -1,0 +1,122 @@
+//! Runs the hosts' shell functions through series of options, and checks where the job's files end up.
+
+use std::process::Command;
+
+use crate::run::ssh::FUNCTIONS;
+
+/// `step OUTPUT SETUP JOB` installs a program, and runs the shell code `JOB` in its working directory. `install` only
+/// installs it, and `bare JOB` runs a program that has no file options.
+const HARNESS: &str = r#"
+dir=$PWD/host id=0123456789 S=$PWD/scratch
+export S
+mkdir host scratch files && : >complete && tar -cf archive files complete || exit
+name() { echo "$1" | sha256sum | cut -c 1-16; }
+install() {
+    (receive_files "$(name "$1|$2")" "$(name "$2")" "$1" : "$2") <archive >/dev/null || exit
+    echo "$id $(name "$1|$2").x 0" >host/job
+    until touch now && [ -n "$(find now -newer "host/work/$id/set-$(name "$2")/ready")" ]; do :; done
+}
+step() { install "$1" "$2" && (enter_work && eval "$3") || exit; }
+bare() { echo "$id none.x 0" >host/job && (enter_work && eval "$1") || exit; }
+list() { find -L . -type f -exec grep -H '' {} + 2>/dev/null | cut -d / -f "$1"- | sort | tr '\n' ' '; }
+finish() {
+    (cd "$(output_dir)" && list 2) && printf '|' || exit
+    notices=$(report_other_files)
+    (remove_files) || exit
+    [ ! -d host/kept ] || { [ -n "$notices" ] && printf ' ' && cd host/kept && list 3; }
+}
+"#;
+
+/// Returns the lines of the output files, and after a bar those of the files in `kept`.
+fn files_after(steps: &str) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let script = format!("{FUNCTIONS}{HARNESS}{steps}\nfinish");
+    let output = Command::new("sh").args(["-c", &script]).current_dir(dir.path()).output().unwrap();
+    assert!(output.status.success(), "{steps}: {output:?}");
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
+
+fn check(cases: &[(&str, &str)]) {
+    for (steps, expected) in cases {
+        assert_eq!(files_after(steps), *expected, "{steps}");
+    }
+}
+
+#[test]
+fn the_output_option_only_selects_files() {
+    check(&[
+        (
+            "step out : 'echo 1 >>out/r'; step logs : 'echo 2 >>out/r; echo l >logs/r'; step out : :",
+            "r:1 r:2 | logs/r:l",
+        ),
+        ("step out : 'echo 1 >out/m'; step '' : 'echo 2 >out/m'; step out : :", "m:2 |"),
+        ("step out : 'echo 1 >out/m'; bare 'echo 2 >out/m'; step out : :", "m:2 |"),
+        ("step out/n : 'echo a >out/n/a; echo b >out/b'; step out ': 2' :", "b:b n/a:a |"),
+        ("step out : 'mkdir out/n; echo a >out/n/a; echo b >out/b'; step out/n ': 2' :", "a:a | out/b:b"),
+        (r#"step '' : 'mkdir "o [1]*"; echo a >"o [1]*/a b"'; step 'o [1]*' ': 2' :"#, "a b:a |"),
+    ]);
+}
+
+#[test]
+fn the_files_of_a_job_follow_it_through_new_setups() {
+    check(&[
+        (
+            "step '' : 'mkdir -p out/e; echo 1 >>out/r'; step '' ': 2' 'echo 2 >>out/r'; \
+             step out ': 3' 'echo e >out/e/f'",
+            "e/f:e r:1 r:2 |",
+        ),
+        (
+            "step out : 'echo 1 >>out/r'; step out ': 2' 'echo 2 >>out/r'; step out : 'echo 3 >>out/r'",
+            "r:1 r:2 r:3 |",
+        ),
+        ("step out : 'echo a >a; ln a b'; step out ': 2' :; step out ': 3' :", "| a:a b:a"),
+        (
+            "step out 'echo h >out/t' 'echo r >>out/t'; step out 'echo i >out/t' :; step out 'echo j >out/t' :",
+            "t:h t:r |",
+        ),
+        ("step out 'echo 1 >out/p' :; step out : :; step out 'echo 3 >out/p' :", "p:3 |"),
+        ("step out : 'mkdir d; echo m >d/a; ln d/a d/b'; step out ': 2' 'mv d e'", "| e/a:m e/b:m"),
+        ("step out 'echo 1 >old; touch -d +1min old' :; step out : 'ls >out/l'", "l:out |"),
+        ("step out : 'echo a >out/a'; step res 'echo f >out' :", "| out/a:a"),
+        ("step out 'echo 1 >out/p' :; step out 'echo 2 >out/p' :", "p:2 |"),
+        ("step out 'echo 1 >c' 'echo j >>c'; step out 'echo 2 >c' 'cp c out'", "c:2 | c:1 c:j"),
+        (
+            "step '' 'mkdir out; echo 1 >out/t' 'echo j >out/t'; step '' 'mkdir out; echo 2 >out/t' :; \
+             step out 'echo 3 >out/t' :",
+            "t:3 | out/t:j",
+        ),
+    ]);
+}
+
+#[test]
+fn links_in_the_output_still_lead_to_their_files() {
+    check(&[
+        (
+            r#"step '' : 'mkdir out; echo m >m; ln -s ../m out/r; ln -s "$PWD/m" out/a'; step out ': 2' :"#,
+            "a:m r:m | m:m",
+        ),
+        ("step out 'echo s >s' 'ln -s ../s out/l'; step out : :; step out ': 2' :", "l:s |"),
+        ("step '' : 'ln -s $S out; echo a >out/a'; step out ': 2' 'echo b >$S/b'", "a:a b:b |"),
+        ("step out : 'echo a >$S/a; ln -s $S/a out/a'; step out 'rmdir out; ln -s $S out' :", "a:a |"),
+        ("step out 'echo 0 >m' 'echo j >m; ln -s ../m out/m'; step out 'echo 0 >m;:' :", "m:j | m:j"),
+        (
+            "step out : 'mkdir out/b; echo a >out/b/a'; step out 'ln -s $S out/b' :; step out 'ln -s $S out/b;:' :",
+            "b/a:a |",
+        ),
+        (
+            "step out 'ln -s $S out/b' 'echo a >out/b/a'; step out 'mkdir $S.2; ln -s $S.2 out/b' :; rm -r $S",
+            "b/a:a |",
+        ),
+        ("step out 'rmdir out; ln -s $S out' 'echo a >out/a'; step out : :; rm -r $S", "a:a |"),
+    ]);
+}
+
+#[test]
+fn an_interrupted_move_loses_nothing() {
+    let interrupted = r#"step out : 'echo a >out/a; echo 1 >n'; install out ': 2'
+        (output=out old_output=out; carry_files "$dir/work/$id/set-$(name :)" "$dir/work/$id/set-$(name ': 2')")"#;
+    for setup in [":", ": 2", ": 3"] {
+        let steps = format!("{interrupted}; step out '{setup}' 'echo 2 >>n'; step out ': 2' :");
+        assert_eq!(files_after(&steps), "a:a | n:1 n:2", "{setup}");
+    }
+}
