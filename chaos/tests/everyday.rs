@@ -169,7 +169,7 @@ fn scripted_faults_detect_their_injected_bugs() {
 #[test]
 fn injected_bugs_in_jobs_are_detected() {
     // Each search starts at a seed that has detected the bug, and continues if events have been reordered since.
-    let cheap = [("ReleaseCountsAsError", "10"), ("StaleErrorCounted", "17")];
+    let cheap = [("ReleaseCountsAsError", "10"), ("StaleErrorCounted", "17"), ("ReachableValueDeleted", "0")];
     let costly = [
         ("OutdatedFailureAccepted", "698"),
         ("BlockerNeverReported", "0"),
@@ -242,6 +242,7 @@ fn lost_clusters_continue_from_their_savepoints() {
         "waves with notice",
         "waves during an upload",
         "large uploads",
+        "shared packs",
     ];
     assert_covers(&["savepoints", "--seeds", if is_thorough() { "0..100" } else { "0..10" }], &situations);
 }
@@ -262,6 +263,7 @@ fn injected_bugs_in_savepoints_are_detected() {
         "StoreErrorAsNotFound",
         "HeadBeforePacks",
         "PinsIgnored",
+        "SharedPackDeleted",
         "BaseReused",
         "SessionsKept",
         "SurvivorContinues",
@@ -307,7 +309,7 @@ fn a_plan_is_shrunk_and_what_is_left_breaks_the_same_promise() {
     // Most of them go into what is left when the faults are few.
     let tries = if is_thorough() { "60" } else { "16" };
     let bounds = ["--minutes", "1", "--tries", tries, "--out", &plan];
-    let shrunk = chaos(&[&["shrink", "8"], &mistake[..], &bounds[..]].concat());
+    let shrunk = chaos(&[&["shrink", "1"], &mistake[..], &bounds[..]].concat());
     assert!(shrunk.status.success(), "{}", text(&shrunk));
     let left: serde_json::Value = serde_json::from_slice(&std::fs::read(&plan).unwrap()).unwrap();
     assert!(left["steps"].as_array().unwrap().len() <= 3, "{left}");

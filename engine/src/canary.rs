@@ -84,6 +84,8 @@ variants! {
         ConcurrentStagesUnordered,
         BlockerNeverReported,
         BlockerNeverCleared,
+        ReachableValueDeleted,
+        SharedPackDeleted,
     }
 
     /// All of them.

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::Duration;
 
-use crate::archive::SavepointPart;
+use crate::archive::{DeltaBase, SavepointPart, SharedPart};
 use crate::error::{CallError, Malformed};
 use crate::extension::extension;
 use crate::id::{ActorId, ClusterId, Epoch, Incarnation, NodeId, RaftId};
@@ -87,6 +88,9 @@ pub(crate) enum Request {
     MayStopActors,
     /// Like [`Request::Pledge`], for a bootstrap with a charter. An unadmitted peer may send this.
     Founder(FounderRequest),
+    /// Asks about a peer's newest upload for the savepoint that began at this log index. If that upload has ended, the
+    /// peer starts the order. From level 7 on, this replaces [`Request::SavepointPart`].
+    Upload { index: u64, order: Option<Box<UploadOrder>> },
 }
 
 /// Whose consensus is meant, and which process ran there last as far as the sender knows: an older copy of
@@ -133,6 +137,33 @@ pub(crate) enum Answer {
     SavepointPart(PartProgress),
     /// `None` if the peer cannot read its disk.
     Founder(Option<FounderStatus>),
+    Upload(UploadStatus),
+}
+
+/// See [`Request::Upload`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UploadOrder {
+    /// The part's number. Later orders have higher numbers, even those of a new leader.
+    pub(crate) number: u64,
+    /// The positions of the actors in the savepoint's directory, in ascending order.
+    pub(crate) positions: Vec<u32>,
+    pub(crate) is_shared: bool,
+    /// See [`SharedPart::owner`].
+    pub(crate) owner: Option<u64>,
+    pub(crate) base: Option<DeltaBase>,
+}
+
+/// The state of an upload, with the number of its part.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum UploadStatus {
+    Idle,
+    Pending(u64),
+    /// The part lacks the checkpoints that the peer could not read.
+    Done {
+        part: SharedPart,
+        is_shared: bool,
+    },
+    Failed(u64, String),
 }
 
 /// See [`Request::SavepointPart`].
@@ -376,6 +407,27 @@ pub(crate) enum StreamHeader {
     GetCopy(CopyKey),
     /// A stream with this header, for a process that the sender cannot reach.
     Forward { to: Incarnation, header: ByteBuf },
+    /// Asks for bytes of a value. A [`ValueReply`] follows.
+    GetValue(ValueRequest),
+}
+
+/// See [`StreamHeader::GetValue`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ValueRequest {
+    pub(crate) key: CopyKey,
+    /// It may extend beyond the end of the value.
+    pub(crate) range: Range<u64>,
+    /// The sender's disk, if it accepts a redirection, and will serve the bytes to later readers.
+    pub(crate) reader: Option<RaftId>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ValueReply {
+    /// The remaining frames of the stream are the bytes, which the sender has verified.
+    Found,
+    Missing,
+    /// The process on this disk has recently asked for the same bytes.
+    Redirect(RaftId),
 }
 
 /// Stands in front of a copy's manifest.

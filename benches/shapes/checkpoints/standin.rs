@@ -51,8 +51,9 @@ impl Message for Change {
 impl Handler<Change> for Blob {
     async fn handle(&mut self, Change: Change, _: &mut Context<Self>) {
         let each = self.0.len() / PLACES;
-        for place in self.0.chunks_exact_mut(each) {
-            let new = noise(each / 100, 2);
+        // Equal bytes in all places would be sent only once.
+        for (place, seed) in self.0.chunks_exact_mut(each).zip(2..) {
+            let new = noise(each / 100, seed);
             place[..new.len()].copy_from_slice(&new);
         }
     }

@@ -103,7 +103,7 @@ impl Cluster {
         let process = next.processes[usize::from(who)].clone();
         let (place, node) = (process.place?, &self.nodes[usize::from(process.node)]);
         let others = self.others(&next.applied(&process)?.state, process.node);
-        let chosen = placement::holders(node, &others, "", COPIES);
+        let chosen = placement::holders(node.as_str(), &others, "", COPIES);
         let mut holders = Disks::from([place.raft_id]);
         next.disk(process.disk).copies.insert(copy);
         for chosen in chosen {
@@ -167,7 +167,8 @@ impl Cluster {
         if has.len() >= COPIES {
             return None;
         }
-        let holder = placement::holders(&self.nodes[usize::from(host)], &spare, "", 1).first()?.raft_id;
+        let holder =
+            placement::holders(self.nodes[usize::from(host)].as_str(), &spare, "", 1).first()?.raft_id;
         let disk = world.processes[usize::from(self.runner(world, holder)?.0)].disk;
         let copy = checkpoint
             .holders

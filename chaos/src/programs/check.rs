@@ -25,6 +25,17 @@ impl ProgramRecord {
         Ok(())
     }
 
+    /// No episode destroys all copies of a value.
+    pub fn check_stored_data(&self) -> Checked {
+        if let Some(place) = self.deleted_value {
+            return Err(format!("reachable_values_exist: a value of {place:x} is gone").into());
+        }
+        match self.wrong_progress {
+            Some(place) => Err(format!("progress_is_restored_as_saved: not in {place:x}").into()),
+            None => Ok(()),
+        }
+    }
+
     pub fn check_values(&self, program: &[Statement]) -> Checked {
         let mut evaluations = BTreeMap::<BTreeSet<Place>, Evaluation>::new();
         let agreed = self.processes.iter().find_map(|process| process.result.as_ref());

@@ -9,6 +9,10 @@ use super::generate::{StageShape, Statement, TaskBehavior};
 
 /// The number of values that [`Statement::Handles`] stores.
 pub const HANDLES: u64 = 3;
+/// The number of values in a [`Statement::Chain`].
+pub const CHAIN_LINKS: u64 = 5;
+/// The number of stages of [`Statement::Searches`]. The scheduler parks some of them.
+pub const SEARCHES: u64 = 16;
 
 /// Identifies one execution of a statement: its id, mixed with the rounds of the loops around it.
 pub type Place = u64;
@@ -102,6 +106,8 @@ impl Evaluation {
                 Statement::Stage(shape) => self.stage(shape, mix(round, shape.id), value, failed),
                 Statement::Once { id, .. } => self.plain_stage(mix(round, *id), value, 0..1),
                 Statement::Handles { id } => self.plain_stage(mix(round, *id), value, 0..HANDLES),
+                Statement::Chain { id, .. } => self.plain_stage(mix(round, *id), value, 0..CHAIN_LINKS),
+                Statement::Searches { id } => self.plain_stage(mix(round, *id), value, 0..SEARCHES),
                 Statement::Pause { .. } => value,
                 Statement::Join { branches, .. } => {
                     combine(value, branches.iter().map(|branch| self.block(branch, round, value, failed)))

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use super::evaluate::{Flow, HANDLES, Place, ProgramEvent, combine, mix, task_result};
+use super::evaluate::{CHAIN_LINKS, Flow, HANDLES, Place, ProgramEvent, SEARCHES, combine, mix, task_result};
 use super::generate::{LAST_NAME, SHARED_NAME, StageShape, Statement, TaskBehavior};
 use super::record::{ProgramRecord, SUPERSEDED};
 use crate::work::lock;
@@ -25,6 +25,8 @@ const STEP: Duration = Duration::from_millis(300);
 const TASK_TIMEOUT: Duration = Duration::from_secs(8);
 /// A value of this size does not fit into the scheduler's state, and is stored separately.
 const LARGE_BYTES: usize = 20_000;
+/// The same for progress, in words of 8 bytes.
+const PROGRESS_WORDS: u64 = 512;
 
 /// The actor that tasks write to.
 #[derive(Default, Serialize, Deserialize)]
@@ -70,6 +72,19 @@ impl TaskProduct {
         let padding = ByteBuf::from(vec![7; if is_large { LARGE_BYTES } else { 0 }]);
         Self { input, result: task_result(place, before, input), padding }
     }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ChainLink {
+    result: u64,
+    previous: Option<Stored<ChainLink>>,
+}
+
+/// Bytes that depend on the attempt, and of which each step changes a few.
+fn progress_padding(shape: &StageShape, attempt: u64, step: u64) -> ByteBuf {
+    let words = if shape.has_large_results { PROGRESS_WORDS } else { 0 };
+    let word = |at: u64| mix(if at / 16 == step { step } else { attempt }, at).to_le_bytes();
+    ByteBuf::from(Vec::from_iter((0..words).flat_map(word)))
 }
 
 #[derive(Clone)]
@@ -131,6 +146,8 @@ impl Execution {
                     Statement::Stage(shape) => self.stage(shape, flow).await?,
                     Statement::Once { id, is_large } => self.once(*id, *is_large, flow).await?,
                     Statement::Handles { id } => self.handles(*id, flow).await?,
+                    Statement::Chain { id, is_scoped } => self.chain(*id, *is_scoped, flow).await?,
+                    Statement::Searches { id } => self.searches(*id, flow).await?,
                     Statement::Pause { millis } => sleep(Duration::from_millis(*millis)).map(|()| flow).await,
                     Statement::Join { branches, is_spawned } => {
                         self.join(branches, *is_spawned, flow).await?
@@ -253,6 +270,57 @@ impl Execution {
         Ok(self.end_stage(place, flow, results))
     }
 
+    async fn chain(&self, id: u64, is_scoped: bool, flow: Flow) -> Result<Flow, JobError> {
+        let (place, before, name) = (self.start_stage(id), flow.value, format!("chain {id}"));
+        let (job, unexpected) = (&self.job, |error| self.unexpected(place, error));
+        let step = |round, previous: Option<Stored<ChainLink>>| async move {
+            let store = move |previous, task: Task<_>| async move {
+                sleep(STEP).await;
+                Ok(task.store(&ChainLink { result: task_result(place, before, round), previous })?)
+            };
+            let newest = job.run_async("link", [previous], store).await.map_err(unexpected)?.pop();
+            Ok(if round + 1 < CHAIN_LINKS { Continue(newest) } else { Break(newest) })
+        };
+        let build = || job.iterate(&name, None, step);
+        let mut next = if is_scoped { job.scope(&name, build).await? } else { build().await? };
+        let mut results = vec![];
+        while let Some(handle) = next.take() {
+            let read = job.run(&name, [handle], |handle, task| Ok(task.read(handle)?));
+            for ChainLink { result, previous } in
+                read.await.map_err(|error| self.unreachable(place, error))?
+            {
+                results.insert(0, result);
+                next = previous;
+            }
+        }
+        self.covers(if is_scoped { "chains in scopes" } else { "chains of handles" });
+        Ok(self.end_stage(place, flow, results))
+    }
+
+    /// Records a failure to read a value whose handle the program has. In a loop, its round may have been discarded.
+    fn unreachable(&self, place: Place, error: JobError) -> JobError {
+        if self.round == 0 && error.to_string().contains("no longer exists") {
+            self.record().deleted_value.get_or_insert(place);
+        }
+        self.unexpected(place, error)
+    }
+
+    async fn searches(&self, id: u64, flow: Flow) -> Result<Flow, JobError> {
+        let (place, before, mut results) = (self.start_stage(id), flow.value, vec![]);
+        for number in 0..SEARCHES {
+            let search = self.job.run_async(&format!("search {id}"), 0..12_u64, move |input, _| async move {
+                sleep(Duration::from_millis(10 + 40 * input)).await;
+                Ok(task_result(place, before, number))
+            });
+            let first = search.concurrency(1).results().next().await;
+            results.extend(
+                first.transpose().map_err(|error| self.unexpected(place, error))?.map(|(_, result)| result),
+            );
+        }
+        self.covers("stages left early");
+        Ok(self.end_stage(place, flow, results))
+    }
+
     async fn stage(&self, shape: &StageShape, mut flow: Flow) -> Result<Flow, JobError> {
         let _turn = match shape.name.as_deref() {
             Some(SHARED_NAME) => Some(self.shared_name.lock().await),
@@ -360,7 +428,14 @@ impl Execution {
         input: u64,
         task: &Task<u64>,
     ) -> Result<(), TaskError> {
-        let restored = task.restore::<(u64, u64)>()?;
+        let restored = task.restore::<(u64, u64, ByteBuf)>()?;
+        if let Some((attempt, step, padding)) = &restored {
+            if *padding != progress_padding(shape, *attempt, *step) {
+                self.record().wrong_progress.get_or_insert(place);
+            }
+            self.record().covered.extend(shape.has_large_results.then_some("large progress restored"));
+        }
+        let restored = restored.map(|(attempt, step, _)| (attempt, step));
         let attempt = {
             let mut record = self.record();
             record.superseded.extend(restored.map(|(earlier, _)| earlier));
@@ -380,7 +455,7 @@ impl Execution {
             }
             if step < steps {
                 step += 1;
-                task.save(&(attempt, step))?;
+                task.save(&(attempt, step, progress_padding(shape, attempt, step)))?;
             }
             if 2 * step > steps {
                 self.note_event(ProgramEvent::TaskIsHalfDone(place, input));

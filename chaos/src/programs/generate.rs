@@ -23,6 +23,15 @@ pub enum Statement {
     Handles {
         id: u64,
     },
+    /// Each round of a loop stores a value with the handle of the previous one, and later stages follow those handles.
+    Chain {
+        id: u64,
+        is_scoped: bool,
+    },
+    /// Many stages in a row, each of which the program leaves after its first result.
+    Searches {
+        id: u64,
+    },
     Pause {
         millis: u64,
     },
@@ -135,8 +144,12 @@ impl Generator<'_> {
             });
         }
         match self.random.below(12) {
+            0 if branch.depth == 0 && self.last_id % 2 == 1 => Statement::Searches { id: self.id() },
             0 => Statement::Once { id: self.id(), is_large: self.random.chance(50) },
-            1 => Statement::Handles { id: self.id() },
+            1 => match self.id() {
+                id if id % 3 == 0 => Statement::Handles { id },
+                id => Statement::Chain { id, is_scoped: id % 3 == 1 },
+            },
             2 | 3 if branch.may_pause => Statement::Pause { millis: self.random.below(3000) },
             4 | 5 if branch.shares_names => {
                 let shape = self.named_stage(String::new());

@@ -36,6 +36,7 @@ pub fn detector_of(mistake: Mistake) -> Option<(Scenario, &'static str)> {
         Mistake::ReleaseCountsAsError => "task_failures_have_causes",
         Mistake::OutdatedFailureAccepted => "tasks_have_one_outcome",
         Mistake::ConcurrentStagesUnordered => "stages_have_the_right_results",
+        Mistake::ReachableValueDeleted => "reachable_values_exist",
         _ => return None,
     };
     Some((SCENARIO, invariant))

@@ -70,6 +70,10 @@ pub struct ProgramRecord {
     pub deliberate_failures: BTreeSet<Place>,
     /// The first failure that a process has received although the program did not cause it.
     pub other_failure: Option<(Place, String)>,
+    /// A stage that could not read a value whose handle the program had.
+    pub deleted_value: Option<Place>,
+    /// A stage in which a task has restored bytes that no attempt has saved.
+    pub wrong_progress: Option<Place>,
     /// When any process first proposed the job's result.
     pub finished_at: Option<Instant>,
     /// The events that have not happened in any process yet.

@@ -1,5 +1,6 @@
 //! One run: starts the program on every machine, injects the episodes, and restarts processes as a supervisor would.
 
+use standin::Builder;
 use standin::job::JobError;
 use standin::store::{MemoryStore, Store};
 use standin::testing::{Cluster, PATIENCE, Prng, Supervisor, World};
@@ -24,6 +25,8 @@ use crate::trace::Trace;
 use crate::work::lock;
 
 const POLL: Duration = Duration::from_millis(20);
+/// More than the scheduler's usual state, and less than large progress.
+const SMALL_STATE_BYTES: usize = 4000;
 /// How long a program may take in a healthy cluster.
 const DEADLINE: Duration = Duration::from_secs(600);
 /// How long the other processes may take once one has returned the result.
@@ -86,7 +89,11 @@ impl ProgramRun {
     ) -> Checked<Self> {
         trace.say(format_args!("{machines} machines run {program:?}"));
         let world = World::new(seed);
-        let cluster = Cluster::simulated(world.clone(), machines, execute::register).await?;
+        // Half of the runs store values and progress in chunks.
+        let setup = move |peer: Builder| {
+            execute::register(if seed % 4 >= 2 { peer.cut_from(SMALL_STATE_BYTES) } else { peer })
+        };
+        let cluster = Cluster::simulated(world.clone(), machines, setup).await?;
         cluster.everything_lives_again().await?;
         record.pending = evaluate(&program, &BTreeSet::new()).events;
         let record = Arc::new(Mutex::new(record));
@@ -117,6 +124,7 @@ impl ProgramRun {
         record.covered.extend(has_log_panicked().then_some("panics of the log"));
         record.covered.iter().for_each(|situation| self.trace.say(format_args!("{COVERED}{situation}")));
         record.check_outcomes()?;
+        record.check_stored_data()?;
         record.check_values(&self.program)?;
         Ok(self.supervisor.cluster.nothing_was_violated()?)
     }

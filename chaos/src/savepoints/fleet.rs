@@ -1,7 +1,7 @@
 //! The machines of a run, when they restart, the callers of the ledger, and the checks.
 
 use serde_bytes::ByteBuf;
-use standin::actor::ActorRef;
+use standin::actor::{ActorRef, Copies};
 use standin::id::NodeId;
 use standin::job::JobError;
 use standin::testing::{IdenticalMachines, Prng, Process, Supervisor, World};
@@ -26,6 +26,8 @@ const POLL: Duration = Duration::from_millis(100);
 /// How long the cluster may take to reach a state that a run waits for.
 const RECOVERY: Duration = Duration::from_secs(120);
 pub const CALL_DEADLINE: Duration = Duration::from_secs(20);
+/// States of this size are chunked, and savepoints share packs of four times this size.
+const SMALL_STATE_BYTES: usize = 2000;
 /// Machines find the others through so many contacts, or through the store.
 const CONTACTS: usize = 2;
 /// The high bits of a log index, and so of an incarnation, count the earlier generations.
@@ -67,6 +69,9 @@ pub struct Fleet {
     slots: Vec<Slot>,
     launched: usize,
     entries: u64,
+    /// The savepoints that have had all their files.
+    complete: BTreeSet<String>,
+    listed_at: Instant,
 }
 
 impl Fleet {
@@ -79,10 +84,13 @@ impl Fleet {
         let frugal =
             Timing { heartbeat: ms(250), election_min: ms(500), election_max: ms(900), ..Timing::lan() };
         let timing = if random.chance(10) { Timing::lan() } else { frugal };
+        // The last digit of the seed selects the story. A single machine has large data anyway.
+        let (shares_packs, spreads_values) = (peers > 1 && seed / 10 % 3 < 2, seed / 10 % 4 == 3);
         let (shared, bucket) = (template.clone(), store.clone());
         let setup = move |peer: Builder| {
             let (machine, shared) = (lock(&shared).machine, shared.clone());
-            program::register(peer)
+            let peer = if shares_packs { peer.cut_from(SMALL_STATE_BYTES) } else { peer };
+            program::register(if spreads_values { peer.value_copies(Copies::Count(2)) } else { peer })
                 .timing(timing.clone())
                 .bootstrap_expect(peers)
                 .contact_names(["group:7400"])
@@ -111,6 +119,8 @@ impl Fleet {
             slots: (0..peers).map(|machine| Slot { machine, ..Slot::default() }).collect(),
             launched: peers,
             entries: 0,
+            complete: BTreeSet::new(),
+            listed_at: Instant::now(),
         })
     }
 
@@ -186,8 +196,30 @@ impl Fleet {
                 let progress = self.runs_job.then(|| self.record.notes().progress);
                 self.liveness.sample(progress, self.slots.iter().map(|slot| self.sample(slot)).collect())?;
             }
+            self.check_savepoints().await?;
             if self.runs_job && self.random.chance(25) {
                 self.append();
+            }
+        }
+        Ok(())
+    }
+
+    /// No story damages the store, so a savepoint must keep its files for as long as it exists.
+    async fn check_savepoints(&mut self) -> Checked {
+        if self.listed_at.elapsed() < SAVEPOINT_EVERY / 2 {
+            return Ok(());
+        }
+        self.listed_at = Instant::now();
+        if self.store.objects.paths().iter().any(|path| path.starts_with("packs/")) {
+            self.record.covers("shared packs");
+        }
+        for savepoint in self.store.objects.location().list().await? {
+            match savepoint.problem {
+                None => drop(self.complete.insert(savepoint.name)),
+                Some(why) if self.complete.contains(&savepoint.name) => {
+                    return Err(format!("savepoints_stay_complete: {}: {why}", savepoint.name).into());
+                }
+                Some(_) => {}
             }
         }
         Ok(())

@@ -25,6 +25,7 @@ pub fn detector_of(mistake: Mistake) -> Option<(&'static str, impl Iterator<Item
         }
         Mistake::HeadBeforePacks => ("savepoints_are_complete", Story::LargeUpload),
         Mistake::PinsIgnored => ("savepoints_succeed", Story::LargeUpload),
+        Mistake::SharedPackDeleted => ("savepoints_stay_complete", Story::Wave),
         Mistake::BaseReused => ("ids_never_repeat", Story::WaveDuringRestore),
         Mistake::SessionsKept => ("sessions_end_with_their_generation", Story::Wave),
         Mistake::SurvivorContinues => ("survivors_restart", Story::CutOff),

@@ -1,9 +1,11 @@
 //! The job that every process runs, and the ledger whose entries are checked.
 
+use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use standin::actor::{Actor, ActorRef, Context, FailoverPolicy, Handler, Kind, Message};
 use standin::job::{self, Job, JobError};
+use standin::testing::Prng;
 use standin::{Builder, CallError, Peer, Placement, Reason};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{Break, Continue};
@@ -25,6 +27,13 @@ const LONG_TASKS: u64 = 4;
 const STEPS: u64 = 4;
 const STEP: Duration = Duration::from_millis(600);
 const ROUNDS: u64 = 2;
+const BLOCKS: u64 = 3;
+
+/// Bytes that are large enough to get a shared pack in the runs with small chunks.
+fn block(seed: u64) -> ByteBuf {
+    let mut random = Prng::new(seed);
+    ByteBuf::from(Vec::from_iter((0..1100).flat_map(|_| random.any().to_le_bytes())))
+}
 
 #[derive(Serialize, Deserialize)]
 pub struct Ledger {
@@ -150,17 +159,32 @@ impl Main {
         let salt: u64 = salt.concurrency(1).await?.iter().sum();
         let squares = job.run_async("squares", 0..SQUARES, move |n, _| async move { Ok(salt + n * n) });
         self.expect("squares", squares.concurrency(1).await?, (0..SQUARES).map(|n| salt + n * n).collect());
+        let blocks =
+            job.scope("blocks", || async move {
+                let blocks = job.run_async("fill", 0..BLOCKS, move |n, task| async move {
+                    Ok(task.store(&block(salt + n))?)
+                });
+                let mut blocks = blocks.concurrency(1).await?;
+                // Savepoints have the blocks that the scope deletes.
+                job.run_async("rest", [()], |(), _| sleep(STEP * 4).map(Ok)).await?;
+                Ok(blocks.split_off(1))
+            });
+        let blocks = blocks.await?;
         let sums = job.run_async("sums", 0..LONG_TASKS, move |n, task| {
             let record = record.clone();
             async move {
-                let (saved_in, done, mut sum) = task.restore()?.unwrap_or((generation, 0, n));
+                let (saved_in, done, mut sum, ballast) =
+                    task.restore()?.unwrap_or_else(|| (generation, 0, n, block(n)));
+                if ballast != block(n) {
+                    record.violate(format!("results_are_right: task {n} has restored other bytes"));
+                }
                 if saved_in != generation {
                     record.covers("tasks resumed after a recovery");
                 }
                 for step in done..STEPS {
                     sleep(STEP).await;
                     sum += salt + step;
-                    task.save(&(generation, step + 1, sum))?;
+                    task.save(&(generation, step + 1, sum, ballast.clone()))?;
                 }
                 Ok(sum)
             }
@@ -178,6 +202,10 @@ impl Main {
             Ok(if round + 1 < ROUNDS { Continue(parts.iter().sum()) } else { Break(parts.iter().sum()) })
         });
         self.expect("rounds", vec![total.await?], vec![(0..ROUNDS).fold(salt, |total, _| total * 2 + 1)]);
+        let intact = job.run_async("read", blocks, move |handle, task| async move {
+            Ok(u64::from(task.read(&handle)? == block(salt + 1 + task.index() as u64)))
+        });
+        self.expect("intact blocks", intact.concurrency(1).await?, vec![1; BLOCKS as usize - 1]);
         Ok(())
     }
 

@@ -47,7 +47,8 @@ impl Conditions {
     fn fate(&mut self, machine: usize, path: &str, writes: bool) -> RequestFate {
         let mut fate = RequestFate::default();
         (fate.request_delay, fate.reply_delay) = (self.delay(), self.delay());
-        if writes && path.starts_with("savepoints/") && !path.ends_with("/head") {
+        let is_pack = path.rsplit_once('.').is_some_and(|(_, number)| number.parse::<u64>().is_ok());
+        if writes && is_pack {
             let ms = self.upload_ms / 2 + self.random.below(self.upload_ms / 2 + 1);
             fate.request_delay += Duration::from_millis(ms);
         }

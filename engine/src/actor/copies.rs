@@ -87,6 +87,8 @@ pub(crate) struct PolicyDefaults {
     pub(crate) settings: PolicyChoices,
     /// The library's choices for a peer that runs a job.
     pub(crate) of_job: PolicyChoices,
+    /// The copies of a job's values, if they differ from those of actors.
+    pub(crate) value_copies: Option<Copies>,
 }
 
 impl PolicyDefaults {

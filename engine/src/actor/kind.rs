@@ -16,6 +16,7 @@ use crate::actor::resources::ResourceType;
 use crate::actor::supervise::{Newborn, Revived};
 use crate::collections::VecMap;
 use crate::limits::{MAX_KIND_BYTES, MAX_KINDS, MAX_MESSAGE_NAME_BYTES, MAX_MESSAGES_PER_KIND};
+use crate::protocol::values::VALUE_KIND;
 
 /// The reason why a kind could not be registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -353,6 +354,12 @@ impl Kinds {
         self.get(name).map_or(unregistered, |kind| kind.chosen).failover.unwrap_or(declared.down)
     }
 
+    /// The copies of a kind's checkpoints.
+    pub(crate) fn copies_of(&self, name: &str) -> Copies {
+        let chosen = self.get(name).map_or(self.defaults.fill(PolicyChoices::default()), |kind| kind.chosen);
+        chosen.copies.unwrap_or(Copies::Count(Policy::default().copies))
+    }
+
     /// Registers a kind.
     ///
     /// # Errors
@@ -369,7 +376,8 @@ impl Kinds {
             return Err(KindError::ManyKinds);
         }
         // Another peer may have it as well.
-        let chosen = self.defaults.fill(kind.chosen);
+        let mut chosen = self.defaults.fill(kind.chosen);
+        chosen.copies = self.defaults.value_copies.filter(|_| kind.name == VALUE_KIND).or(chosen.copies);
         self.by_name.insert(kind.name, Kind { counters: Arc::default(), chosen, ..kind });
         Ok(())
     }

@@ -97,6 +97,11 @@ impl Gate {
         is_before(now, self.until.load(Ordering::Acquire))
     }
 
+    /// The time until the lease expires, or zero without one.
+    pub(crate) fn time_left(&self) -> std::time::Duration {
+        Mono(self.until.load(Ordering::Acquire)).since(self.clock.now())
+    }
+
     /// Returns the current state.
     pub fn state(&self) -> GateState {
         match self.until.load(Ordering::Acquire) {

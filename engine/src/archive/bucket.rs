@@ -4,6 +4,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::archive::UploadPace;
 
 /// A flat set of objects. Paths are relative to the location, and use `/`.
 ///
@@ -16,6 +20,21 @@ pub(crate) trait Bucket: Send + Sync {
 
     /// Writes an object, and replaces it if it exists.
     fn put<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<()>>;
+
+    /// Like [`Bucket::put`] for a large object. A bucket that can control its rate of sending obeys `pace`.
+    fn put_pack<'a>(
+        &'a self,
+        path: &'a str,
+        bytes: Bytes,
+        _pace: Option<Arc<UploadPace>>,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        self.put(path, bytes)
+    }
+
+    /// The shortest time between two writes of one object that the store accepts.
+    fn rewrite_interval(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Writes an object unless it exists, and returns whether it did.
     fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<bool>>;

@@ -1,26 +1,29 @@
-//! Which savepoints a location has, which of them a recovery may use, and which are deleted.
+//! Which savepoints a location has, and which of them a recovery may use.
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use std::io;
+use tokio::sync::OnceCell;
 
-use crate::archive::{Archive, GenerationRecords, SavepointHead, SavepointName, damaged, is_damage};
-use crate::id::ClusterId;
+use crate::archive::shared::PackListing;
+use crate::archive::{
+    Archive, GenerationRecords, REQUESTS_IN_FLIGHT, SMALL_TIMEOUT, SavepointHead, SavepointName, damaged,
+    is_damage, within,
+};
 
-/// How many usable savepoints are kept, in addition to the one that an operator has restored last.
-const KEPT: usize = 3;
-const REQUESTS_IN_FLIGHT: usize = 8;
+/// The number of damaged savepoints that an error describes.
+const DESCRIBED: usize = 3;
 /// The file in which a peer says why it could not restore from a savepoint.
-const DAMAGED: &str = "damaged";
+pub(super) const DAMAGED: &str = "damaged";
 /// The file that marks a savepoint for a departure. It is kept only while it is the newest, so that stopping a few
 /// peers does not replace all savepoints.
-const DEPARTURE: &str = "departure";
+pub(super) const DEPARTURE: &str = "departure";
 
 /// One folder under `savepoints/`.
 pub(crate) struct CatalogEntry {
     pub(crate) name: SavepointName,
     /// The size of each file.
-    files: BTreeMap<String, u64>,
+    pub(super) files: BTreeMap<String, u64>,
 }
 
 impl CatalogEntry {
@@ -28,24 +31,13 @@ impl CatalogEntry {
     pub(crate) fn has_head(&self) -> bool {
         self.files.contains_key(SavepointHead::FILE)
     }
-
-    /// Checks that all packs of a head exist and have the right size.
-    pub(crate) fn check_packs(&self, head: &SavepointHead) -> io::Result<()> {
-        for (file, size) in head.all_parts().flat_map(|part| part.packs()) {
-            match self.files.get(&file) {
-                Some(stored) if *stored == size => {}
-                Some(_) => return Err(damaged(format!("{} has the wrong size", self.name.path(&file)))),
-                None => return Err(damaged(format!("{} is missing", self.name.path(&file)))),
-            }
-        }
-        Ok(())
-    }
 }
 
 /// A listing of the savepoints of a location, newest first. Files with other names are ignored.
 pub(crate) struct Catalog {
-    archive: Archive,
+    pub(super) archive: Archive,
     pub(crate) entries: Vec<CatalogEntry>,
+    packs: OnceCell<PackListing>,
 }
 
 impl Catalog {
@@ -60,19 +52,36 @@ impl Catalog {
             }
         }
         let entries = folders.into_iter().rev().map(|(name, files)| CatalogEntry { name, files }).collect();
-        Ok(Self { archive: archive.clone(), entries })
+        Ok(Self { archive: archive.clone(), entries, packs: OnceCell::new() })
     }
 
     pub(crate) fn find(&self, name: SavepointName) -> Option<&CatalogEntry> {
         self.entries.iter().find(|entry| entry.name == name)
     }
 
+    /// The shared parts. They are listed after the savepoints, so they include those of every listed head.
+    pub(super) async fn packs(&self) -> io::Result<&PackListing> {
+        self.packs.get_or_try_init(|| PackListing::read(&self.archive)).await
+    }
+
+    /// Checks that all packs of a head exist and have the right size.
+    pub(crate) async fn check_packs(&self, head: &SavepointHead) -> io::Result<()> {
+        let (entry, folder) = (self.find(head.name()), head.name().folder());
+        for part in head.own_parts() {
+            part.check_packs(&folder, |file, _| entry?.files.get(file).copied())?;
+        }
+        for shared in self.archive.shared_parts(head).await? {
+            self.packs().await?.check(&shared)?;
+        }
+        Ok(())
+    }
+
     /// Returns the head of a savepoint whose files are all present. The packs are not read.
     pub(crate) async fn complete_head(&self, name: SavepointName) -> io::Result<SavepointHead> {
         let missing = || damaged(format!("{} is missing", name.path(SavepointHead::FILE)));
-        let entry = self.find(name).filter(|entry| entry.has_head()).ok_or_else(missing)?;
+        self.find(name).filter(|entry| entry.has_head()).ok_or_else(missing)?;
         let head = self.archive.head(name).await?.ok_or_else(missing)?;
-        entry.check_packs(&head)?;
+        self.check_packs(&head).await?;
         Ok(head)
     }
 
@@ -108,49 +117,11 @@ impl Catalog {
         if Self::read(&self.archive).await?.candidates(records) != self.candidates(records) {
             return Err(io::Error::other("its savepoints changed while they were being read"));
         }
-        let reasons: String = skipped.iter().take(KEPT).map(|why| format!("{why}; ")).collect();
+        let reasons: String = skipped.iter().take(DESCRIBED).map(|why| format!("{why}; ")).collect();
         Err(damaged(format!(
             "there is no usable savepoint to recover from: {reasons}run `standin savepoint list`, and restore a \
              savepoint"
         )))
-    }
-
-    /// Deletes old savepoints and abandoned attempts, of those before a log index of the cluster `own`.
-    pub(crate) async fn prune(
-        &self,
-        records: &GenerationRecords,
-        own: ClusterId,
-        before: u64,
-    ) -> io::Result<()> {
-        let is_ours = |name: SavepointName| {
-            name.is_of(own)
-                || records.taker_of(name).is_some()
-                || records.restored().any(|(_, it)| it == name)
-        };
-        let (restored, mut kept) = (records.restored().next_back().map(|(_, name)| name), 0);
-        let mut has_newer = false;
-        for entry in self.entries.iter().filter(|entry| entry.name.index < before && is_ours(entry.name)) {
-            let is_for_departure = entry.files.contains_key(DEPARTURE);
-            if kept < KEPT && entry.has_head() && !(is_for_departure && has_newer) {
-                // A damaged one stays for inspection, but does not count.
-                match self.usable_head(entry.name).await {
-                    Ok(_) => (kept, has_newer) = (kept + usize::from(!is_for_departure), true),
-                    Err(e) if is_damage(&e) => {}
-                    Err(e) => return Err(e),
-                }
-            } else if Some(entry.name) != restored {
-                self.delete(entry).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn delete(&self, entry: &CatalogEntry) -> io::Result<()> {
-        // First, so that an interrupted deletion leaves no damaged savepoint.
-        self.archive.delete(&entry.name.path(SavepointHead::FILE)).await?;
-        let paths = Vec::from_iter(entry.files.keys().map(|file| entry.name.path(file)));
-        let deletions = Vec::from_iter(paths.iter().map(|path| self.archive.delete(path)));
-        stream::iter(deletions).buffer_unordered(REQUESTS_IN_FLIGHT).try_collect().await
     }
 }
 
@@ -168,15 +139,41 @@ impl Archive {
         self.write(&name.path(DEPARTURE), &()).await
     }
 
+    pub(crate) async fn write_head(&self, head: &SavepointHead) -> io::Result<()> {
+        self.write_head_as(SavepointHead::FILE, head).await
+    }
+
+    pub(super) async fn write_head_as(&self, file: &str, head: &SavepointHead) -> io::Result<()> {
+        within(SMALL_TIMEOUT, self.bucket.put(&head.name().path(file), head.encode()?)).await
+    }
+
+    /// Writes a head unless the savepoint has one, and returns the one that it has. Two leaders may both complete a
+    /// savepoint, and the parts of the later head may already count as unused.
+    pub(crate) async fn create_head(&self, head: SavepointHead) -> io::Result<SavepointHead> {
+        let (path, bytes) = (head.name().path(SavepointHead::FILE), head.encode()?);
+        if self.retrying(|| within(SMALL_TIMEOUT, self.bucket.create(&path, bytes.clone()))).await? {
+            return Ok(head);
+        }
+        self.retrying(|| self.head(head.name()))
+            .await?
+            .ok_or_else(|| io::Error::other(format!("{path} has been deleted")))
+    }
+
     /// Copies a savepoint to another location, its head last.
     pub(crate) async fn copy_savepoint(&self, head: &SavepointHead, to: &Self) -> io::Result<()> {
-        let name = head.name();
-        let copy = |(file, size): (String, u64)| async move {
-            let path = name.path(&file);
+        let shared = self.shared_parts(head).await?;
+        let own = head.own_parts().map(|part| (head.name().folder(), part));
+        let parts = own.chain(shared.iter().map(|shared| (shared.savepoint.shared_folder(), &shared.part)));
+        let packs = parts.flat_map(|(folder, part)| {
+            part.packs().map(move |(file, size)| (format!("{folder}/{file}"), size))
+        });
+        let copy = |(path, size): (String, u64)| async move {
             to.put(&path, self.get_exactly(&path, 0..size).await?).await
         };
-        let copies = Vec::from_iter(head.all_parts().flat_map(|part| part.packs()).map(copy));
+        let copies = Vec::from_iter(packs.map(copy));
         stream::iter(copies).buffer_unordered(REQUESTS_IN_FLIGHT).try_collect::<()>().await?;
-        to.write(&name.path(SavepointHead::FILE), head).await
+        let descriptions = Vec::from_iter(shared.iter().map(|shared| to.describe_part(shared)));
+        stream::iter(descriptions).buffer_unordered(REQUESTS_IN_FLIGHT).try_collect::<()>().await?;
+        to.retrying(|| to.write_head(head)).await
     }
 }

@@ -2,9 +2,11 @@
 
 use bytes::BufMut;
 
+use super::head::SharedList;
 use super::packs::{IndexEntry, PACK_BYTES};
+use super::shared::PartAddress;
 use super::*;
-use crate::golden::{LEVEL_5, Samples};
+use crate::golden::{LEVEL_5, LEVEL_7, Samples};
 use crate::id::ClusterId;
 
 const CLUSTER: ClusterId = ClusterId([0xc1; 16]);
@@ -34,6 +36,7 @@ pub(crate) fn samples(to: &mut Samples) {
         lost_actors: 1,
         state: SavepointPart { number: 0, length: 200, trailer: Extent { offset: 0, digest: [0xd2; 32] } },
         parts: vec![part()],
+        shared: None,
     };
     to.value("savepoint head", head.clone());
     let reads = |bytes: &[u8]| record::decode::<SavepointHead>("head", bytes).is_ok_and(|read| read == head);
@@ -42,6 +45,19 @@ pub(crate) fn samples(to: &mut Samples) {
     to.value("packs of a part", Vec::from_iter(part().packs()));
     to.value("PACK_BYTES", PACK_BYTES);
     index_entry(to);
+
+    to.since(LEVEL_7);
+    let head = SavepointHead { shared: Some(SharedList { list: part(), bytes: 1 << 40 }), ..head };
+    to.value("savepoint head with shared parts", head.clone());
+    let reads = |bytes: &[u8]| record::decode::<SavepointHead>("head", bytes).is_ok_and(|read| read == head);
+    to.bytes("savepoint head of format 2 in its envelope", head.encode().unwrap().to_vec(), reads);
+    to.values("shared part", [shared_part(), SharedPart { owner: None, base: None, ..shared_part() }]);
+    to.value("path of a shared part", shared_part().address().description_path());
+}
+
+pub(crate) fn shared_part() -> SharedPart {
+    let base = Some(PartAddress { savepoint: SavepointName::new(300, CLUSTER), number: 1 << 32 });
+    SharedPart { savepoint: SavepointName::new(INDEX, CLUSTER), part: part(), owner: Some(1 << 60), base }
 }
 
 /// A part that fills one pack and begins another.

@@ -1,12 +1,14 @@
 //! The name of a savepoint, and the record that lists its parts.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{fmt, io};
 
+use crate::archive::record;
 use crate::id::ClusterId;
 
 /// The log index of a savepoint, and the beginning of its cluster's id. Newer savepoints have greater names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct SavepointName {
     pub(crate) index: u64,
     cluster: u32,
@@ -28,8 +30,17 @@ impl SavepointName {
         self == Self::new(self.index, cluster)
     }
 
+    pub(super) fn has_cluster_of(self, other: Self) -> bool {
+        self.cluster == other.cluster
+    }
+
     pub(crate) fn folder(self) -> String {
         format!("savepoints/{self}")
+    }
+
+    /// Where the parts are that were uploaded for this savepoint, and that later ones may share.
+    pub(crate) fn shared_folder(self) -> String {
+        format!("packs/{self}")
     }
 
     pub(crate) fn path(self, file: &str) -> String {
@@ -58,8 +69,20 @@ pub(crate) struct SavepointHead {
     pub(crate) lost_actors: u64,
     /// The replicated state, encoded as in a Raft snapshot.
     pub(crate) state: SavepointPart,
-    /// The checkpoints.
+    /// The checkpoints in the savepoint's own folder.
     pub(crate) parts: Vec<SavepointPart>,
+    /// Present only in format 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shared: Option<SharedList>,
+}
+
+/// The parts of a savepoint that it may share with others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SharedList {
+    /// A part whose trailer describes them.
+    pub(crate) list: SavepointPart,
+    /// Their total length.
+    pub(crate) bytes: u64,
 }
 
 impl SavepointHead {
@@ -69,12 +92,18 @@ impl SavepointHead {
         SavepointName::new(self.index, self.cluster_id)
     }
 
-    pub(crate) fn all_parts(&self) -> impl Iterator<Item = &SavepointPart> {
-        std::iter::once(&self.state).chain(&self.parts)
+    /// The parts in the savepoint's own folder.
+    pub(crate) fn own_parts(&self) -> impl Iterator<Item = &SavepointPart> {
+        std::iter::once(&self.state).chain(&self.parts).chain(self.shared.iter().map(|shared| &shared.list))
+    }
+
+    pub(super) fn encode(&self) -> io::Result<Bytes> {
+        record::encode_in(if self.shared.is_some() { record::FORMAT } else { 1 }, self)
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.all_parts().fold(0, |bytes, part| part.length.saturating_add(bytes))
+        let shared = self.shared.as_ref().map_or(0, |shared| shared.bytes);
+        self.own_parts().fold(shared, |bytes, part| part.length.saturating_add(bytes))
     }
 }
 

@@ -9,6 +9,10 @@
 //! savepoints/NAME/head        written last; a savepoint without it does not exist
 //! savepoints/NAME/damaged     written by a peer that could not restore from it
 //! savepoints/NAME/departure   marks a savepoint that only a departing peer has asked for
+//! savepoints/NAME/kept        a copy of the head, which exempts the savepoint from retention
+//! savepoints/NAME/reading-ID  the same while a process reads the savepoint
+//! packs/NAME/PART.N           the packs of a part that later savepoints may share
+//! packs/NAME/PART.part        describes that part; written after its packs
 //! ```
 
 mod bucket;
@@ -17,9 +21,14 @@ mod generations;
 #[cfg(test)]
 pub(crate) mod golden;
 mod head;
+mod holds;
+mod pace;
 mod packs;
 mod reader;
 mod record;
+mod retention;
+mod reuse;
+mod shared;
 
 pub(crate) use bucket::Bucket;
 pub(crate) use catalog::Catalog;
@@ -27,26 +36,42 @@ pub(crate) use generations::{
     Generation, GenerationKind, GenerationLog, GenerationRecords, LocationOwner, SignOfLife,
 };
 pub(crate) use head::{Extent, SavepointHead, SavepointName, SavepointPart};
+pub(crate) use pace::UploadPace;
 pub(crate) use packs::{PackCursor, PartWriter};
-pub(crate) use reader::SavepointReader;
+pub(crate) use reader::{RecordCursor, SavepointReader};
+pub(crate) use retention::{PackSweep, Retention};
+pub(crate) use reuse::{DeltaBase, IndexCache, IndexedPart, NeededCheckpoints, PartSelection};
+pub(crate) use shared::SharedPart;
 
 use bytes::Bytes;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
+use tokio::time::{Instant, sleep};
+
+use crate::backoff::backoff;
 
 /// The timeouts of small requests and of those that move much data. A bucket usually gives up earlier by itself.
 const SMALL_TIMEOUT: Duration = Duration::from_secs(60);
 const BULK_TIMEOUT: Duration = Duration::from_secs(900);
+/// The requests that a savepoint cannot do without are tried this often, with exponential backoff and jitter.
+const ATTEMPTS: u32 = 10;
+const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(4));
+/// No further attempt starts after this long.
+const RETRY_PERIOD: Duration = Duration::from_secs(300);
+/// The number of small requests that one operation has in flight.
+const REQUESTS_IN_FLIGHT: usize = 8;
 
 /// A location: its name, and the bucket behind it. Clones share the bucket.
 #[derive(Clone)]
 pub(crate) struct Archive {
     name: Arc<str>,
     bucket: Arc<dyn Bucket>,
+    pace: Option<Arc<UploadPace>>,
 }
 
 impl fmt::Display for Archive {
@@ -57,7 +82,37 @@ impl fmt::Display for Archive {
 
 impl Archive {
     pub(crate) fn new(name: String, bucket: Arc<dyn Bucket>) -> Self {
-        Self { name: name.into(), bucket }
+        Self { name: name.into(), bucket, pace: None }
+    }
+
+    /// Limits the rate at which this clone uploads packs.
+    pub(crate) fn paced(self, pace: Arc<UploadPace>) -> Self {
+        Self { pace: Some(pace), ..self }
+    }
+
+    /// The shortest time between two writes of one object that the store accepts.
+    pub(crate) fn rewrite_interval(&self) -> Duration {
+        self.bucket.rewrite_interval()
+    }
+
+    /// Repeats a request after errors that may pass.
+    pub(crate) async fn retrying<T, F>(&self, mut request: impl FnMut() -> F) -> io::Result<T>
+    where
+        F: Future<Output = io::Result<T>>,
+    {
+        let end = Instant::now() + RETRY_PERIOD;
+        for failures in 0..ATTEMPTS - 1 {
+            let error = match request().await {
+                Err(error) if may_pass(&error) && Instant::now() < end => error,
+                outcome => return outcome,
+            };
+            if failures == ATTEMPTS / 2 || error.kind() == io::ErrorKind::TimedOut {
+                crate::warn!(location = %self, %error, "a request to the savepoint location has failed; retrying");
+            }
+            let (pause, share) = (backoff(RETRY_PAUSE, failures), crate::random::u64().unwrap_or(0) % 1000);
+            sleep(pause / 2 + pause.mul_f64(share as f64 / 2000.0)).await;
+        }
+        request().await
     }
 
     /// Reads and checks a record. Returns `None` if it does not exist.
@@ -95,7 +150,7 @@ impl Archive {
 
     /// Checks that the store accepts a small write within `limit`. No other process may use the same `id`.
     pub(crate) async fn probe_write(&self, id: u64, limit: Duration) -> io::Result<()> {
-        let (path, began) = (format!("probes/{id:016x}"), tokio::time::Instant::now());
+        let (path, began) = (format!("probes/{id:016x}"), Instant::now());
         within(limit, self.write(&path, &())).await?;
         drop(within(limit.saturating_sub(began.elapsed()), self.delete(&path)).await);
         Ok(())
@@ -104,7 +159,7 @@ impl Archive {
     /// Reads a range that must exist.
     async fn get_exactly(&self, path: &str, range: Range<u64>) -> io::Result<Bytes> {
         let length = range.end - range.start;
-        match within(BULK_TIMEOUT, self.bucket.get(path, range)).await? {
+        match self.retrying(|| within(BULK_TIMEOUT, self.bucket.get(path, range.clone()))).await? {
             Some(bytes) if bytes.len() as u64 == length => Ok(bytes),
             Some(_) => Err(damaged(format!("{path} is truncated"))),
             None => Err(damaged(format!("{path} is missing"))),
@@ -112,7 +167,8 @@ impl Archive {
     }
 
     async fn put(&self, path: &str, bytes: Bytes) -> io::Result<()> {
-        within(BULK_TIMEOUT, self.bucket.put(path, bytes)).await
+        self.retrying(|| within(BULK_TIMEOUT, self.bucket.put_pack(path, bytes.clone(), self.pace.clone())))
+            .await
     }
 
     pub(crate) async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
@@ -121,6 +177,11 @@ impl Archive {
 
     pub(crate) async fn delete(&self, path: &str) -> io::Result<()> {
         within(SMALL_TIMEOUT, self.bucket.delete(path)).await
+    }
+
+    async fn delete_all(&self, paths: Vec<String>) -> io::Result<()> {
+        let deletions = Vec::from_iter(paths.iter().map(|path| self.delete(path)));
+        stream::iter(deletions).buffer_unordered(REQUESTS_IN_FLIGHT).try_collect().await
     }
 }
 
@@ -146,6 +207,12 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 pub(crate) fn is_permanent(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, NotFound, PermissionDenied, Unsupported};
     matches!(error.kind(), InvalidData | NotFound | PermissionDenied | Unsupported)
+}
+
+fn may_pass(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidInput, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+    !is_permanent(error)
+        && !matches!(error.kind(), InvalidInput | QuotaExceeded | ReadOnlyFilesystem | StorageFull)
 }
 
 fn no_conditional_writes() -> io::Error {

@@ -31,6 +31,23 @@ impl SavepointPart {
         let pack = move |pack| (pack_file(number, pack), (length - pack * PACK_BYTES).min(PACK_BYTES));
         (0..length.div_ceil(PACK_BYTES)).map(pack)
     }
+
+    /// Checks that all packs exist and have the right size. `stored` finds a pack's size by its file name and path.
+    pub(super) fn check_packs(
+        &self,
+        folder: &str,
+        stored: impl Fn(&str, &str) -> Option<u64>,
+    ) -> io::Result<()> {
+        for (file, size) in self.packs() {
+            let path = format!("{folder}/{file}");
+            match stored(&file, &path) {
+                Some(stored) if stored == size => {}
+                Some(_) => return Err(damaged(format!("{path} has the wrong size"))),
+                None => return Err(damaged(format!("{path} is missing"))),
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Where a part has the record of a checkpoint.
@@ -118,11 +135,17 @@ impl PartWriter {
             length: self.position(),
             trailer: Extent { offset, digest },
         };
+        // The leader reads the index of each part with checkpoints, which would expose the mistake there.
+        if made(Mistake::HeadBeforePacks) && offset == 0 {
+            drop(spawn(async move {
+                tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+                self.upload_pending();
+                self.until_in_flight(0).await
+            }));
+            return Ok(part);
+        }
         if !self.pending.is_empty() {
             self.upload_pending();
-        }
-        if made(Mistake::HeadBeforePacks) {
-            self.uploads.clear();
         }
         self.until_in_flight(0).await?;
         Ok(part)
@@ -163,6 +186,17 @@ impl PackCursor {
         };
         let rest = stream::iter(aligned(range, PIECE_BYTES)).map(read).buffered(PIECES_IN_FLIGHT).boxed();
         Self { current: Bytes::new(), rest }
+    }
+
+    /// Reads a short range without downloading ahead.
+    pub(crate) async fn read(
+        archive: &Archive,
+        folder: &str,
+        part: u64,
+        range: Range<u64>,
+    ) -> io::Result<Bytes> {
+        let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
+        Self::new(archive, folder, part, range).take(length).await
     }
 
     /// A cursor on bytes that have been downloaded already.

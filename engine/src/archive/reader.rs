@@ -2,36 +2,62 @@
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use tokio::sync::OnceCell;
 
 use crate::archive::packs::{IndexEntry, PACK_BYTES, aligned, pack_file};
-use crate::archive::{Archive, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged};
+use crate::archive::shared::PartAddress;
+use crate::archive::{Archive, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged, is_damage};
 use crate::lock::lock;
 use crate::protocol::state::State;
 use crate::task::run_blocking;
 
 /// The largest encoded state or index. The directory's own limit keeps both far below it.
 const MAX_TRAILER_BYTES: u64 = 4 << 30;
-const INDEXES_IN_FLIGHT: usize = 8;
+pub(super) const INDEXES_IN_FLIGHT: usize = 16;
 /// Small records are read in cached blocks, because a request for each would take most of the time of a restore.
 const BLOCK_BYTES: u64 = 256 << 10;
 const CACHED_BLOCKS: usize = 256;
 
-/// A part's number and an offset in it.
-type BlockAddress = (u64, u64);
+/// A part's position in the reader, and an offset in it.
+type BlockAddress = (usize, u64);
+
+struct LocatedPart {
+    folder: String,
+    part: SavepointPart,
+    /// Set if the part is shared.
+    address: Option<PartAddress>,
+    /// The position of the part that this one is a delta of.
+    base: Option<usize>,
+}
+
+/// The start of a record.
+pub(crate) struct RecordCursor {
+    pub(crate) bytes: PackCursor,
+    /// Set if the record is a delta. [`SavepointReader::base_record`] opens the one that it refers to.
+    pub(crate) base: Option<usize>,
+}
 
 /// A savepoint whose head and indexes are loaded.
 pub(crate) struct SavepointReader {
     archive: Archive,
-    folder: String,
-    parts: Vec<SavepointPart>,
+    parts: Vec<LocatedPart>,
     /// Each entry with the position of its part, sorted by digest.
     index: Vec<(IndexEntry, usize)>,
     /// The most recently used block is last.
     blocks: Mutex<VecDeque<(BlockAddress, Arc<OnceCell<Bytes>>)>>,
+}
+
+fn own_parts(folder: &str, parts: &[SavepointPart]) -> impl Iterator<Item = LocatedPart> {
+    parts.iter().map(|part| LocatedPart {
+        folder: folder.to_owned(),
+        part: part.clone(),
+        address: None,
+        base: None,
+    })
 }
 
 impl SavepointReader {
@@ -40,22 +66,38 @@ impl SavepointReader {
 
     /// Loads the indexes of some parts in a folder.
     pub(crate) async fn open(archive: &Archive, folder: String, parts: &[SavepointPart]) -> io::Result<Self> {
+        Self::load(archive, own_parts(&folder, parts).collect()).await
+    }
+
+    /// Loads the indexes of all parts of a savepoint.
+    pub(crate) async fn open_savepoint(archive: &Archive, head: &SavepointHead) -> io::Result<Self> {
+        let (mut parts, mut positions) =
+            (Vec::from_iter(own_parts(&head.name().folder(), &head.parts)), BTreeMap::new());
+        // The list has each base before its deltas, so references cannot form a cycle.
+        for shared in archive.shared_parts(head).await? {
+            let unlisted = || damaged(format!("the list of the packs of {} is incomplete", head.name()));
+            let base =
+                shared.base.map(|base| positions.get(&base).copied().ok_or_else(unlisted)).transpose()?;
+            positions.insert(shared.address(), parts.len());
+            parts.push(LocatedPart {
+                folder: shared.savepoint.shared_folder(),
+                address: Some(shared.address()),
+                part: shared.part,
+                base,
+            });
+        }
+        Self::load(archive, parts).await
+    }
+
+    async fn load(archive: &Archive, parts: Vec<LocatedPart>) -> io::Result<Self> {
         let mut index = vec![];
-        let loads = Vec::from_iter(parts.iter().map(|part| archive.trailer(&folder, part)));
+        let loads = Vec::from_iter(parts.iter().map(|located| archive.index(&located.folder, &located.part)));
         let mut trailers = stream::iter(loads).buffered(INDEXES_IN_FLIGHT).enumerate();
-        while let Some((at, trailer)) = trailers.next().await {
-            let trailer = trailer?;
-            let (written, rest) = trailer.as_chunks();
-            let entries = written.iter().map(IndexEntry::read);
-            let fits =
-                |e: IndexEntry| e.offset.checked_add(e.length).is_some_and(|end| end <= parts[at].length);
-            if !rest.is_empty() || !entries.clone().all(fits) {
-                return Err(damaged(format!(
-                    "the index of part {} in {folder} is malformed",
-                    parts[at].number
-                )));
+        while let Some((at, entries)) = trailers.next().await {
+            if entries.as_ref().is_err_and(is_damage) {
+                archive.withdraw(parts[at].address).await;
             }
-            index.extend(entries.map(|entry| (entry, at)));
+            index.extend(entries?.into_iter().map(|entry| (entry, at)));
         }
         drop(trailers);
         let sort = move || {
@@ -63,7 +105,7 @@ impl SavepointReader {
             index
         };
         let index = run_blocking(sort).await?;
-        Ok(Self { archive: archive.clone(), folder, parts: parts.to_vec(), index, blocks: Mutex::default() })
+        Ok(Self { archive: archive.clone(), parts, index, blocks: Mutex::default() })
     }
 
     fn find(&self, digest: &[u8; 32]) -> Option<&(IndexEntry, usize)> {
@@ -74,45 +116,80 @@ impl SavepointReader {
         self.find(digest).is_some()
     }
 
-    /// The digests of all checkpoints, in the order in which they are stored.
-    pub(crate) fn digests(&self) -> Vec<[u8; 32]> {
+    /// The digests of all checkpoints, in the order in which they are stored. Shared parts also have checkpoints of
+    /// other savepoints, so `is_needed` selects among theirs.
+    pub(crate) fn digests(&self, is_needed: impl Fn(&[u8; 32]) -> bool) -> Vec<[u8; 32]> {
         let mut all = Vec::from_iter(&self.index);
+        all.retain(|(entry, part)| self.parts[*part].address.is_none() || is_needed(&entry.digest));
         all.sort_unstable_by_key(|(entry, part)| (*part, entry.offset));
         all.into_iter().map(|(entry, _)| entry.digest).collect()
     }
 
     /// Starts to read the record of a checkpoint.
-    pub(crate) async fn record(&self, digest: &[u8; 32]) -> io::Result<PackCursor> {
+    pub(crate) async fn record(&self, digest: &[u8; 32]) -> io::Result<RecordCursor> {
         let (entry, at) =
             self.find(digest).ok_or_else(|| damaged("a checkpoint is missing from the index"))?;
-        let (part, range) = (&self.parts[*at], entry.offset..entry.offset + entry.length);
-        if entry.length > 2 * Self::SMALL_BYTES {
-            return Ok(PackCursor::new(&self.archive, &self.folder, part.number, range));
+        let bytes = self.cursor(*at, entry.offset..entry.offset + entry.length).await?;
+        Ok(RecordCursor { bytes, base: self.parts[*at].base })
+    }
+
+    /// Starts to read the only record of the part at this position.
+    pub(crate) async fn base_record(&self, at: usize) -> io::Result<RecordCursor> {
+        let LocatedPart { part, base, .. } = &self.parts[at];
+        Ok(RecordCursor { bytes: self.cursor(at, 0..part.trailer.offset).await?, base: *base })
+    }
+
+    async fn cursor(&self, at: usize, range: Range<u64>) -> io::Result<PackCursor> {
+        let LocatedPart { folder, part, .. } = &self.parts[at];
+        if range.end - range.start > 2 * Self::SMALL_BYTES || self.is_first_read(at, range.start) {
+            return Ok(PackCursor::new(&self.archive, folder, part.number, range));
         }
         let mut pieces = vec![];
         for piece in aligned(range, BLOCK_BYTES) {
             let start = piece.start - piece.start % BLOCK_BYTES;
-            let block = self.block(part, start).await?;
+            let block = self.block(at, start).await?;
             pieces.push(block.slice((piece.start - start) as usize..(piece.end - start) as usize));
         }
         Ok(PackCursor::over(pieces))
     }
 
-    async fn block(&self, part: &SavepointPart, start: u64) -> io::Result<Bytes> {
-        let cell = {
-            let (mut blocks, address) = (lock(&self.blocks), (part.number, start));
-            let known =
-                blocks.iter().rposition(|(other, _)| *other == address).and_then(|at| blocks.remove(at));
-            let cell = known.map_or_else(Arc::default, |(_, cell)| cell);
-            if blocks.len() == CACHED_BLOCKS {
-                blocks.pop_front();
-            }
-            blocks.push_back((address, cell.clone()));
-            cell
-        };
-        let path = format!("{}/{}", self.folder, pack_file(part.number, start / PACK_BYTES));
+    /// A block is downloaded only for its second recent read, so that scattered reads do not fetch a block each.
+    fn is_first_read(&self, at: usize, offset: u64) -> bool {
+        !self.use_block((at, offset - offset % BLOCK_BYTES)).1
+    }
+
+    /// Returns the cache's cell for a block, and whether the cache had it.
+    fn use_block(&self, address: BlockAddress) -> (Arc<OnceCell<Bytes>>, bool) {
+        let mut blocks = lock(&self.blocks);
+        let known = blocks.iter().rposition(|(other, _)| *other == address).and_then(|at| blocks.remove(at));
+        let is_known = known.is_some();
+        let cell = known.map_or_else(Arc::default, |(_, cell)| cell);
+        if blocks.len() == CACHED_BLOCKS {
+            blocks.pop_front();
+        }
+        blocks.push_back((address, cell.clone()));
+        (cell, is_known)
+    }
+
+    async fn block(&self, at: usize, start: u64) -> io::Result<Bytes> {
+        let (LocatedPart { folder, part, .. }, (cell, _)) = (&self.parts[at], self.use_block((at, start)));
+        let path = format!("{folder}/{}", pack_file(part.number, start / PACK_BYTES));
         let (from, length) = (start % PACK_BYTES, BLOCK_BYTES.min(part.length - start));
         cell.get_or_try_init(|| self.archive.get_exactly(&path, from..from + length)).await.cloned()
+    }
+
+    /// Keeps later savepoints from sharing a checkpoint that has turned out to be damaged. Returns the error with the
+    /// paths of its parts.
+    pub(crate) async fn report_damage(&self, digest: &[u8; 32], error: &io::Error) -> io::Error {
+        let first = self.find(digest).map(|(_, at)| &self.parts[*at]);
+        let chain = Vec::from_iter(std::iter::successors(first, |newer| self.parts.get(newer.base?)));
+        let mut paths = String::new();
+        for (located, position) in chain.into_iter().zip(0..) {
+            self.archive.withdraw(located.address).await;
+            let joint = if position == 0 { "in" } else { "or" };
+            paths += &format!(" {joint} {}/{}.*", located.folder, located.part.number);
+        }
+        damaged(format!("{error}{paths}"))
     }
 
     /// Makes the next reads ask the store again.
@@ -132,8 +209,20 @@ impl Archive {
         }
     }
 
+    /// Reads and checks the index of a part.
+    pub(super) async fn index(&self, folder: &str, part: &SavepointPart) -> io::Result<Vec<IndexEntry>> {
+        let trailer = self.trailer(folder, part).await?;
+        let (written, rest) = trailer.as_chunks();
+        let entries = Vec::from_iter(written.iter().map(IndexEntry::read));
+        let fits = |e: &IndexEntry| e.offset.checked_add(e.length).is_some_and(|end| end <= part.length);
+        if !rest.is_empty() || !entries.iter().all(fits) {
+            return Err(damaged(format!("the index of part {} in {folder} is malformed", part.number)));
+        }
+        Ok(entries)
+    }
+
     /// Reads and verifies the trailer of a part.
-    async fn trailer(&self, folder: &str, part: &SavepointPart) -> io::Result<Bytes> {
+    pub(super) async fn trailer(&self, folder: &str, part: &SavepointPart) -> io::Result<Bytes> {
         let corrupt = || damaged(format!("part {} in {folder} is corrupt", part.number));
         let length =
             part.length.checked_sub(part.trailer.offset).filter(|length| *length <= MAX_TRAILER_BYTES);

@@ -10,8 +10,8 @@ use crate::RELEASE;
 use crate::archive::damaged;
 
 const MAGIC: &[u8; 8] = b"standin\0";
-/// The version of the whole layout of a location.
-const FORMAT: u16 = 1;
+/// The newest version of the layout of a location. A record has the oldest version whose readers can use it.
+pub(super) const FORMAT: u16 = 2;
 /// A head with the maximum number of members has less than half of this.
 pub(super) const MAX_BYTES: u64 = 1 << 20;
 
@@ -20,7 +20,11 @@ fn digest(format: [u8; 2], body: &[u8]) -> blake3::Hash {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> io::Result<Bytes> {
-    let (format, body) = (FORMAT.to_be_bytes(), rmp_serde::to_vec(value).map_err(io::Error::other)?);
+    encode_in(1, value)
+}
+
+pub(super) fn encode_in(format: u16, value: &impl Serialize) -> io::Result<Bytes> {
+    let (format, body) = (format.to_be_bytes(), rmp_serde::to_vec(value).map_err(io::Error::other)?);
     Ok([&MAGIC[..], &format, digest(format, &body).as_bytes(), &body].concat().into())
 }
 
@@ -31,9 +35,9 @@ pub(super) fn decode<T: DeserializeOwned>(path: &str, bytes: &[u8]) -> io::Resul
         (digest(*format, body) == *stored).then_some((u16::from_be_bytes(*format), body))
     };
     let (format, body) = open().ok_or_else(|| damaged(format!("{path} is corrupt")))?;
-    if format != FORMAT {
+    if !(1..=FORMAT).contains(&format) {
         let why = format!(
-            "{path} has format {format}, but standin {RELEASE} reads format {FORMAT}: use a later release"
+            "{path} has format {format}, but standin {RELEASE} reads up to format {FORMAT}: use a later release"
         );
         return Err(io::Error::new(io::ErrorKind::Unsupported, why));
     }
@@ -62,10 +66,10 @@ mod tests {
 
     #[test]
     fn a_later_format_is_not_damage() {
-        let format = 2_u16.to_be_bytes();
+        let format = 3_u16.to_be_bytes();
         let bytes = [&MAGIC[..], &format, digest(format, b"new").as_bytes(), b"new"].concat();
         let error = decode::<()>("head", &bytes).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::Unsupported);
-        assert!(error.to_string().contains("head has format 2"), "{error}");
+        assert!(error.to_string().contains("head has format 3"), "{error}");
     }
 }

@@ -1,30 +1,20 @@
-//! Checkpoints in a savepoint: their records, the pins that keep them on this disk during an upload, and the savepoint
-//! from which the cluster was restored.
-//!
-//! A record is the manifest followed by each of its distinct chunks as it is stored on disk. Each of these has a
-//! 32-bit big-endian length in front.
+//! A peer's checkpoints and savepoints: the copies that it uploads, the pins that keep them on its disk meanwhile, and
+//! the savepoint from which the cluster was restored.
 
-use bytes::{Buf, Bytes};
 use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use crate::archive::{Archive, PackCursor, PartWriter, SavepointName, SavepointReader, damaged};
+use crate::archive::{Archive, PartWriter, SavepointName, SavepointReader};
 use crate::canary::{Mistake, made};
-use crate::checkpoint::chunk::{Checked, Chunk};
-use crate::checkpoint::local_copies::{read_chunks, read_copy, turns};
-use crate::checkpoint::manifest::{Manifest, digest};
+use crate::checkpoint::records::{BaseChunks, write_copies};
 use crate::checkpoint::{Checkpoints, other};
 use crate::id::{ActorId, Incarnation};
-use crate::limits::{CHUNK_READ_BYTES, MAX_MANIFEST_BYTES};
 use crate::lock::lock;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::savepoint::SavepointCut;
-use crate::store::{CopyKey, Store};
-use crate::task::run_blocking;
-
-/// The most manifests that are read from the disk in one step.
-const MANIFESTS_PER_STEP: usize = 256;
+use crate::protocol::upload_plan::PartSizes;
+use crate::store::CopyKey;
 
 /// What a peer's checkpoints have to do with savepoints.
 #[derive(Default)]
@@ -44,119 +34,21 @@ pub(crate) fn newest_copy(line: &PackedEntry<'_>) -> Option<(CopyKey, u64)> {
 
 /// The copies that a process uploads. Small ones come first, in the order in which a restore asks for them.
 pub(crate) fn share_of(cut: &SavepointCut, process: Incarnation) -> Vec<CopyKey> {
-    let lines = cut.state.actors.iter().filter(|line| cut.uploader(line) == Some(process));
+    in_upload_order(cut.state.actors.iter().filter(|line| cut.uploader(line) == Some(process)))
+}
+
+/// The copies of the actors at these positions of the directory, in the order of [`share_of`].
+pub(crate) fn copies_at(cut: &SavepointCut, positions: &[u32]) -> Vec<CopyKey> {
+    let lines = cut.state.actors.iter().zip(0..).filter(|(_, at)| positions.binary_search(at).is_ok());
+    in_upload_order(lines.map(|(line, _)| line))
+}
+
+fn in_upload_order<'a>(lines: impl Iterator<Item = PackedEntry<'a>>) -> Vec<CopyKey> {
     let ranked = |(key, length)| (length > SavepointReader::SMALL_BYTES, key);
     let mut share = Vec::from_iter(lines.filter_map(|line| newest_copy(&line)).map(ranked));
     share.sort_unstable();
     let mut seen = HashSet::new();
     share.into_iter().map(|(_, key)| key).filter(|key| seen.insert(key.digest)).collect()
-}
-
-/// Appends the records of copies on a disk, and verifies them on the way. Returns those that are missing or corrupt.
-pub(crate) async fn write_copies(
-    store: &Arc<dyn Store>,
-    keys: &[CopyKey],
-    writer: &mut PartWriter,
-) -> io::Result<Vec<CopyKey>> {
-    let (mut invalid, mut rest) = (vec![], keys);
-    while !rest.is_empty() {
-        let (disk, some) = (store.clone(), rest[..rest.len().min(MANIFESTS_PER_STEP)].to_vec());
-        let manifests = run_blocking(move || read_manifests(&*disk, &some)).await??;
-        let read;
-        (read, rest) = rest.split_at(manifests.len());
-        for (key, manifest) in read.iter().zip(manifests) {
-            let offset = writer.position();
-            match manifest {
-                Some(manifest) if write_record(store, key, manifest.clone(), writer).await? => {
-                    writer.end_record(&key.digest, offset);
-                }
-                _ => invalid.push(key.clone()),
-            }
-        }
-        tokio::task::yield_now().await;
-    }
-    Ok(invalid)
-}
-
-/// Reads the manifests of the first keys: at least one, and no more than fit into one read.
-fn read_manifests(store: &dyn Store, keys: &[CopyKey]) -> io::Result<Vec<Option<Bytes>>> {
-    let (mut manifests, mut bytes) = (vec![], 0);
-    for key in keys {
-        let manifest = read_copy(store, key)?;
-        bytes += manifest.as_ref().map_or(0, Bytes::len);
-        manifests.push(manifest);
-        if bytes >= CHUNK_READ_BYTES {
-            break;
-        }
-    }
-    Ok(manifests)
-}
-
-/// Returns `false` if a chunk is missing or corrupt. The incomplete record then stays in the part, but not in its
-/// index.
-async fn write_record(
-    store: &Arc<dyn Store>,
-    key: &CopyKey,
-    manifest: Bytes,
-    writer: &mut PartWriter,
-) -> io::Result<bool> {
-    let chunks = Manifest::read(&manifest).map_err(other)?.distinct();
-    append_field(writer, &manifest).await?;
-    for turn in turns(chunks.into_iter().enumerate().collect()) {
-        let (store, actor) = (store.clone(), key.actor.clone());
-        let chunks = Vec::from_iter(turn.into_iter().map(|(_, chunk)| chunk));
-        for checked in run_blocking(move || read_chunks(&*store, &actor, &chunks)).await?? {
-            let Some(Checked { stored, .. }) = checked else { return Ok(false) };
-            append_field(writer, &stored).await?;
-        }
-    }
-    Ok(true)
-}
-
-pub(super) async fn append_field(writer: &mut PartWriter, bytes: &[u8]) -> io::Result<()> {
-    writer.append(&u32::try_from(bytes.len()).map_err(other)?.to_be_bytes()).await?;
-    writer.append(bytes).await
-}
-
-/// Reads one record, and verifies everything that it returns.
-pub(super) struct ArchivedCopy(PackCursor);
-
-impl ArchivedCopy {
-    /// Returns the manifest as well.
-    pub(super) async fn open(reader: &SavepointReader, wanted: &[u8; 32]) -> io::Result<(Self, Bytes)> {
-        let mut copy = Self(reader.record(wanted).await?);
-        // Copied, so that it does not keep a whole download in memory.
-        let manifest = Bytes::copy_from_slice(&copy.field(MAX_MANIFEST_BYTES).await?);
-        if digest(&manifest) != *wanted {
-            return Err(corrupt());
-        }
-        Ok((copy, manifest))
-    }
-
-    /// The next chunk, which must be this one.
-    pub(super) async fn chunk(&mut self, chunk: &Chunk) -> io::Result<Checked> {
-        chunk.check(self.field(chunk.len()).await?).ok_or_else(corrupt)
-    }
-
-    async fn field(&mut self, most: usize) -> io::Result<Bytes> {
-        let length = self.0.take(4).await?.get_u32() as usize;
-        if length > most { Err(corrupt()) } else { self.0.take(length).await }
-    }
-}
-
-fn corrupt() -> io::Error {
-    damaged("a checkpoint does not match its digest")
-}
-
-/// Downloads and verifies one checkpoint of a savepoint.
-pub(crate) async fn verify_copy(reader: &SavepointReader, digest: &[u8; 32]) -> io::Result<()> {
-    let (mut copy, manifest) = ArchivedCopy::open(reader, digest).await?;
-    let manifest =
-        Manifest::read(&manifest).map_err(|why| io::Error::new(io::ErrorKind::Unsupported, why))?;
-    for chunk in manifest.distinct() {
-        copy.chunk(&chunk).await?;
-    }
-    Ok(())
 }
 
 impl Checkpoints {
@@ -169,13 +61,18 @@ impl Checkpoints {
     pub(crate) async fn upload(
         self: &Arc<Self>,
         keys: &[CopyKey],
+        base: Option<&BaseChunks>,
         writer: &mut PartWriter,
     ) -> io::Result<Vec<CopyKey>> {
-        let invalid = write_copies(&self.store, keys, writer).await?;
-        if !invalid.is_empty() {
-            self.spawn(self.clone().scrub_now(invalid.clone()));
-        }
+        let invalid = write_copies(&self.store, keys, base, writer).await?;
+        self.scrub_soon(invalid.clone());
         Ok(invalid)
+    }
+
+    /// 1 MiB and 28 MiB, which fills two packs. They follow the size of chunks, which tests reduce.
+    pub(crate) fn part_sizes(&self) -> PartSizes {
+        let cutting = self.settings.cutting;
+        PartSizes { shared_from: (cutting.from as u64).saturating_mul(4), most: cutting.part as u64 / 8 * 7 }
     }
 
     /// Opens the savepoint from which the cluster was restored. No error of this method counts as a missing copy,
@@ -191,22 +88,20 @@ impl Checkpoints {
         }
         let open = async {
             let head = archive.head(name).await?.ok_or_else(|| other("it does not exist"))?;
-            SavepointReader::open(archive, name.folder(), &head.parts).await
+            SavepointReader::open_savepoint(archive, &head).await
         };
         let reader =
             open.await.map_err(|e| other(format!("cannot open savepoint {name} in {archive}: {e}")))?;
         Ok((archive, name, origin.insert(Arc::new(reader)).clone()))
     }
 
-    /// Deletes copies, except for those that this peer has yet to upload.
+    /// Deletes copies, except for those that this peer may have to upload.
     pub(super) fn delete_unpinned(&self, mut dead: Vec<CopyKey>) -> io::Result<()> {
         let cut = self.cluster.applied().and_then(|applied| applied.savepoint_cut());
-        if let Some((cut, place)) = cut.zip(self.cluster.admission()).filter(|_| !made(Mistake::PinsIgnored))
-        {
+        if let Some(cut) = cut.filter(|_| !made(Mistake::PinsIgnored)) {
             let is_pinned = |key: &mut CopyKey| {
                 let line = cut.state.actors.line(&key.actor);
-                let own = line.filter(|line| cut.uploader(line) == Some(place.incarnation));
-                own.and_then(|line| newest_copy(&line)).is_some_and(|(pinned, _)| pinned == *key)
+                line.and_then(|line| newest_copy(&line)).is_some_and(|(pinned, _)| pinned == *key)
             };
             lock(&self.archived.deferred).1.extend(dead.extract_if(.., is_pinned).map(|key| key.actor));
         }

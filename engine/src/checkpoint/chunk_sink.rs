@@ -84,11 +84,17 @@ pub(super) struct Keeper<'a> {
     checkpoints: &'a Checkpoints,
     actor: ActorId,
     writer: Option<ChunkWriter>,
+    replaces_chunks: bool,
 }
 
 impl<'a> Keeper<'a> {
     pub(super) fn new(checkpoints: &'a Checkpoints, actor: &ActorId) -> Self {
-        Self { checkpoints, actor: actor.clone(), writer: None }
+        Self { checkpoints, actor: actor.clone(), writer: None, replaces_chunks: false }
+    }
+
+    /// Sets whether the chunks that this disk has already are wanted too.
+    pub(super) fn replacing(self, replaces_chunks: bool) -> Self {
+        Self { replaces_chunks, ..self }
     }
 
     /// Begins to write what has come.
@@ -113,6 +119,9 @@ impl Sink for Keeper<'_> {
             return Ok(ChunkIndexes::new());
         }
         self.writer = Some(self.checkpoints.chunk_writer(&self.actor).await);
+        if self.replaces_chunks {
+            return Ok((0..chunks.len()).collect());
+        }
         let here = self.checkpoints.own_chunk_names(&self.actor).await?;
         Ok((0..chunks.len()).filter(|at| !here.contains(&chunks[*at].digest)).collect())
     }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::archive::{SavepointReader, is_damage};
-use crate::checkpoint::archive::ArchivedCopy;
 use crate::checkpoint::chunk::{Checked, Chunk};
 use crate::checkpoint::chunk_negotiation::{self, ChunkIndexes};
 use crate::checkpoint::chunk_pins::InUse;
@@ -20,6 +19,7 @@ use crate::checkpoint::content::Content;
 use crate::checkpoint::encoded::EncodedCheckpoint;
 use crate::checkpoint::local_copies::read_copy;
 use crate::checkpoint::manifest::{Manifest, is_copy};
+use crate::checkpoint::records::ArchivedCopy;
 use crate::checkpoint::replicate::CopyBatch;
 use crate::checkpoint::space::is_no_space;
 use crate::checkpoint::{Checkpoints, other, write_deadline};
@@ -118,13 +118,10 @@ async fn receive_manifest(from: &mut FramedRecv, key: &CopyKey) -> io::Result<Op
 async fn read_archived<S: Sink>(reader: &SavepointReader, fetch: &mut Fetch<S>) -> io::Result<()> {
     let (mut copy, manifest) = ArchivedCopy::open(reader, &fetch.key.digest).await?;
     // An error of this disk says nothing about the savepoint.
-    let found = fetch.begin(manifest).await.map_err(other)?;
-    let (chunks, wanted) = (found.chunks.clone(), found.wanted.clone());
-    for (at, chunk) in chunks.iter().enumerate() {
-        if fetch.is_complete() {
-            break;
-        }
-        let checked = copy.chunk(chunk).await?;
+    let wanted = fetch.begin(manifest).await.map_err(other)?.wanted.clone();
+    while !fetch.is_complete()
+        && let Some((at, checked)) = copy.next_chunk().await?
+    {
         if wanted.contains(&at) {
             fetch.put(at, checked).await.map_err(other)?;
         }
@@ -182,13 +179,16 @@ impl Checkpoints {
         Ok((key, found.ok_or(FetchError::Gone)?.bytes, in_use))
     }
 
-    /// Like [`Checkpoints::fetch_chunks`], but it reports no holder to the log.
+    /// Like [`Checkpoints::fetch_chunks`], but it reports no holder to the log. If the copy on this disk
+    /// `is_unreadable`, all its chunks are written again.
     pub(super) async fn fetch_for_scrub(
         &self,
         key: &CopyKey,
         checkpoint: &Checkpoint,
+        is_unreadable: bool,
     ) -> Result<(Bytes, Option<InUse>), FetchError> {
-        let mut fetch = Fetch::new(&key.actor, key.epoch, checkpoint, Keeper::new(self, &key.actor));
+        let keeper = Keeper::new(self, &key.actor).replacing(is_unreadable);
+        let mut fetch = Fetch::new(&key.actor, key.epoch, checkpoint, keeper);
         let (_, unreachable) = self.ask_holders(&mut fetch, checkpoint).await?;
         let found = fetch.found.filter(|found| found.wanted.is_empty());
         // Chunks that have arrived are kept even if others are missing.
@@ -256,7 +256,7 @@ impl Checkpoints {
 
     /// This disk first. The others from another one on each time, so that a machine's worth of actors comes from all
     /// of them at once.
-    fn in_turn(&self, checkpoint: &Checkpoint, own: Option<RaftId>) -> Vec<RaftId> {
+    pub(super) fn in_turn(&self, checkpoint: &Checkpoint, own: Option<RaftId>) -> Vec<RaftId> {
         let (mut disks, mut others): (Vec<_>, Vec<_>) =
             checkpoint.holders.iter().partition(|disk| Some(*disk) == own);
         if !others.is_empty() {
@@ -333,6 +333,7 @@ impl Checkpoints {
         }
         match read {
             Err(e) if is_damage(&e) => {
+                let e = reader.report_damage(&fetch.key.digest, &e).await;
                 let why = format!("{e} (the state of {})", fetch.key.actor);
                 crate::error!(savepoint = %name, why, "the savepoint from which the cluster was restored is damaged");
                 // First, or the recovery that follows the actor's loss would use the same savepoint again.

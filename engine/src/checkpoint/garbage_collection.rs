@@ -62,6 +62,7 @@ impl Checkpoints {
             if let Some(buffer) = self.spare_buffer.take_expired() {
                 drop(run_blocking(move || drop(buffer)).await);
             }
+            self.value_cache.expire();
             let is_sure = self.collect_replaced().await;
             let mut touched = std::mem::take(&mut *lock(&self.collectable));
             touched.extend(lock(&self.superseded).take_crowded());

@@ -5,6 +5,7 @@
 //! their end), and one committed entry per flush makes the batch count. Back: `fetch` takes the nearest valid copy.
 //! `repair` makes lost copies again, `garbage_collection` removes those that nothing can name any more.
 //! `scrub` finds and repairs corrupt copies before they are needed. `space` tracks full disks.
+//! `value_reads` serves ranges of a job's values, which are checkpoints that no actor loads.
 //!
 //! A large state is cut into chunks where its content says, and each chunk is named by its digest: what did
 //! not change since the last checkpoint is neither written nor sent again. The copy is then the list of their
@@ -30,6 +31,7 @@ pub(crate) mod golden;
 mod holder;
 mod local_copies;
 mod manifest;
+mod records;
 mod repair;
 mod replicate;
 mod salvage;
@@ -40,6 +42,8 @@ mod spare_buffer;
 mod superseded;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
+mod value_cache;
+mod value_reads;
 
 use futures_util::FutureExt;
 use std::collections::BTreeSet;
@@ -50,15 +54,17 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::Instant;
 
-pub(crate) use archive::{newest_copy, share_of, verify_copy, write_copies};
+pub(crate) use archive::{copies_at, newest_copy, share_of};
 pub(crate) use cluster::ClusterView;
 pub(crate) use content::Content;
 pub(crate) use encoded::Cutting;
 #[cfg(feature = "testing")]
 pub(crate) use encoded::EncodedCheckpoint;
 pub(crate) use fetch::FetchError;
+pub(crate) use records::{BaseChunks, copy_record, verify_copy, write_copies};
 pub(crate) use repair::Walk;
-pub(crate) use salvage::{copy_record, valid_copies};
+pub(crate) use salvage::valid_copies;
+pub(crate) use value_reads::RAW_VALUE;
 
 use crate::collections::VecMap;
 use crate::id::{ActorId, NodeId, RaftId};
@@ -72,6 +78,7 @@ pub(crate) use save::SaveOrder;
 use space::SpaceTracker;
 use spare_buffer::SpareBuffer;
 use superseded::SupersededCopies;
+use value_cache::{RecentReaders, ValueCache};
 
 /// The checkpoints of one peer's actors, and the copies that its disk holds for others.
 pub(crate) struct Checkpoints {
@@ -98,6 +105,10 @@ pub(crate) struct Checkpoints {
     /// Actors of which older copies, or chunks that no copy names, may be on this disk.
     collectable: Mutex<BTreeSet<ActorId>>,
     archived: ArchivedCopies,
+    value_cache: ValueCache,
+    recent_readers: Mutex<RecentReaders>,
+    /// The actors whose copies are being scrubbed out of turn.
+    urgent_scrubs: Mutex<BTreeSet<ActorId>>,
     space: Arc<SpaceTracker>,
     pub(crate) spare_buffer: SpareBuffer,
 }
@@ -112,6 +123,8 @@ pub(crate) struct CheckpointSettings {
     pub(crate) store_timeout: Duration,
     /// How long to wait before the log is told again of copies that it does not know, or asked again who is away.
     pub(crate) retry_pause: Duration,
+    /// Whether each new value of a job gets its own choice of holders.
+    pub(crate) spreads_values: bool,
 }
 
 impl Checkpoints {
@@ -137,6 +150,9 @@ impl Checkpoints {
             superseded: Mutex::default(),
             collectable: Mutex::default(),
             archived: ArchivedCopies::default(),
+            value_cache: ValueCache::default(),
+            recent_readers: Mutex::default(),
+            urgent_scrubs: Mutex::default(),
             space: Arc::default(),
             spare_buffer: SpareBuffer::default(),
         })

@@ -26,7 +26,7 @@ use crate::protocol::copy_rules::{self, CopyRules};
 use crate::protocol::placement::{Candidate, HolderRanking};
 use crate::protocol::quorum_probe::Voters;
 use crate::protocol::savepoint::STORE;
-use crate::protocol::state::{ActorRecord, Standing, State};
+use crate::protocol::state::{Standing, State};
 use crate::raft::Applied;
 use crate::store::CopyKey;
 use crate::task::{join_all, run_blocking};
@@ -77,7 +77,7 @@ impl Shortages {
             if living.are_enough(line) && !is_stranded {
                 return vec![];
             }
-            let missing_among = |spare| missing(state, &line.actor(), living.rules(), &candidates, spare);
+            let missing_among = |spare| missing(state, line, living.rules(), &candidates, spare);
             // Full disks are asked last. Asking them at all keeps the repair pending until they have space.
             Some(missing_among(&with_space))
                 .filter(|disks| !disks.is_empty())
@@ -97,7 +97,7 @@ impl Shortages {
             if has == 0 || (short == 0 && rules.shortfall(wanted, holders.clone()) == 0) {
                 return vec![];
             }
-            rules.choose(wanted, holders, short, HolderRanking::new(&NodeId::of(line.home), &candidates, ""))
+            rules.choose(wanted, holders, short, HolderRanking::new(ranking_seed(line), &candidates, ""))
         })
     }
 
@@ -133,17 +133,22 @@ impl Shortages {
     }
 }
 
+/// Values share one home, so their keys spread their new copies over the machines.
+fn ranking_seed<'a>(line: &PackedEntry<'a>) -> &'a str {
+    if line.is_value() { line.name.key } else { line.home }
+}
+
 /// Which disks should get copies of an actor's checkpoint, where those that there are [are not
 /// enough](Living::are_enough). Except for the host's own disk, they are taken from `spare`.
 fn missing(
     state: &State,
-    actor: &ActorRecord,
+    line: &PackedEntry<'_>,
     rules: &CopyRules,
     living: &[Candidate],
     spare: &[Candidate],
 ) -> Vec<RaftId> {
-    let Some((_, checkpoint)) = &actor.checkpoint else { return vec![] };
-    let host = actor.host.and_then(|host| state.member_of(host)).map(|(node, m)| (node, m.raft_id));
+    let Some((_, checkpoint)) = line.checkpoint() else { return vec![] };
+    let host = line.host.and_then(|host| state.member_of(host)).map(|(node, m)| (node, m.raft_id));
     let others = |c: &&Candidate| host.is_none_or(|(node, _)| c.node != *node);
     let has = living.iter().filter(others).filter(|c| checkpoint.holders.contains(c.raft_id)).count();
     // A host that got its actor with an empty disk keeps a copy too, as it would have had it saved the state itself.
@@ -152,11 +157,12 @@ fn missing(
     };
     let own = host.map(|(_, disk)| disk).filter(is_short).filter(|_| !made(Mistake::HostKeepsNoCopy));
     // Without a living host, another disk keeps the one copy that every actor has.
-    let wanted = copy_rules::count(checkpoint.copies).max(usize::from(own.is_none()));
+    let wanted = copy_rules::count(checkpoint.copies) + usize::from(line.is_value());
+    let wanted = wanted.max(usize::from(own.is_none()));
     let spare: Vec<Candidate> = spare.iter().filter(others).cloned().collect();
     let zone = host.and_then(|(node, _)| state.members.get(node)?.zone()).unwrap_or_default();
-    let host = host.map_or(&actor.home, |(node, _)| node);
-    let ranking = HolderRanking::new(host, &spare, zone);
+    let ranking =
+        HolderRanking::new(host.map_or(ranking_seed(line), |(node, _)| node.as_str()), &spare, zone);
     // The host's disk satisfies a rule only once it has its copy, because it may be full.
     let others =
         rules.choose(checkpoint.copies, checkpoint.holders.iter(), wanted.saturating_sub(has), ranking);
@@ -401,7 +407,7 @@ mod tests {
     use super::*;
     use crate::id::Incarnation;
     use crate::protocol::command::Checkpoint;
-    use crate::protocol::state::Member;
+    use crate::protocol::state::{ActorRecord, Member};
     use std::collections::BTreeMap;
     use std::collections::BTreeSet;
 

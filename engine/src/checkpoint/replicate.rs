@@ -24,6 +24,7 @@ use crate::protocol::copy_rules::{self, CopyRules};
 use crate::protocol::disk_set::Disks;
 use crate::protocol::placement::{self, Candidate, HolderRanking};
 use crate::protocol::state::{Member, Standing};
+use crate::protocol::values::VALUE_KIND;
 use crate::store::CopyKey;
 use crate::transfer_time::transfer_time;
 use crate::transport::{FramedRecv, FramedSend, ResetReason};
@@ -351,14 +352,19 @@ impl Checkpoints {
     fn targets(&self, batch: &[SaveOrder], done: &Replication<'_>, excluded: &[RaftId]) -> Targets {
         let usable = done.usable(excluded);
         let most = batch.iter().map(|order| done.to.wanted(order.copies)).max().unwrap_or(0);
-        let best = placement::holders(&self.settings.node, &usable, &self.settings.zone, most);
+        // Unless values are spread, a peer's checkpoints share their holders, so that fewer losses destroy any.
+        let is_new_value = |key: &CopyKey| key.actor.kind() == VALUE_KIND && key.seq == 0;
+        let is_spread = self.settings.spreads_values && batch.iter().all(|order| is_new_value(&order.key));
+        let first_value = batch.first().filter(|_| is_spread);
+        let seed = first_value.map_or(self.settings.node.as_str(), |order| order.key.actor.key());
+        let best = placement::holders(seed, &usable, &self.settings.zone, most);
         let (mut targets, mut by_rules) = (Targets::new(), VecMap::new());
         for (at, (order, has)) in batch.iter().zip(&done.holders).enumerate() {
             if order.encoded.length > done.to.max_length {
                 continue;
             }
             if done.to.rules.apply_to(order.copies) {
-                let choose = || self.choose_by_rules(order.copies, has, done.to, &usable);
+                let choose = || self.choose_by_rules(seed, order.copies, has, done.to, &usable);
                 for disk in by_rules.entry((order.copies, has)).or_insert_with(choose).iter() {
                     targets.entry(*disk).or_default().push(at);
                 }
@@ -377,6 +383,7 @@ impl Checkpoints {
     /// The disks that a checkpoint still needs, where it matters which ones store it.
     fn choose_by_rules(
         &self,
+        seed: &str,
         copies: u8,
         has: &Disks,
         to: &Destinations,
@@ -385,7 +392,7 @@ impl Checkpoints {
         // When many machines die together, a second attempt would otherwise choose some of them again.
         let mut usable = usable.to_vec();
         self.state(|s| usable.retain(|c| s.members.get(&c.node).is_some_and(|m| m.standing == Standing::Up)));
-        let ranking = HolderRanking::new(&self.settings.node, &usable, &self.settings.zone);
+        let ranking = HolderRanking::new(seed, &usable, &self.settings.zone);
         let at_least = to.wanted(copies).saturating_sub(has.len());
         to.rules.choose(copies, has.iter().chain(to.own), at_least, ranking)
     }
@@ -431,7 +438,7 @@ impl Checkpoints {
     }
 
     /// Completes when the log says that the members of all these disks are down, have left or have been replaced.
-    async fn until_none_is_up(&self, disks: &[RaftId]) {
+    pub(super) async fn until_none_is_up(&self, disks: &[RaftId]) {
         if let Some(applied) = self.cluster.applied() {
             let mut places = applied.watch_places();
             loop {
@@ -498,8 +505,10 @@ impl Checkpoints {
         let sync_limit = limit.max(HUNG_DISK * syncs);
         let silent = stream.until_silent(limit);
         let (mut send, mut recv) = stream.split();
+        send.allow_slow_link();
         let exchange = async {
-            recv.set_idle_deadline(limit + transfer_time(manifests));
+            // The request for chunks may wait behind the holder's own transfers. `silent` detects its death.
+            recv.set_idle_deadline(limit.max(HUNG_DISK) + transfer_time(manifests));
             let mut silent = pin!(silent);
             tokio::select! {
                 biased;

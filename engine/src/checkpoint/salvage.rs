@@ -1,14 +1,13 @@
-//! Checkpoints in a rescue: finds the valid copies on a disk without changing it, moves their records from an export to
-//! a savepoint, and lets a cluster continue from a savepoint that only one of its members can read.
+//! Checkpoints in a rescue: finds the valid copies on a disk without changing it, and lets a cluster continue from
+//! a savepoint that only one of its members can read.
 
 use std::collections::HashSet;
 use std::io;
 
-use crate::archive::{PartWriter, SavepointReader};
-use crate::checkpoint::archive::{ArchivedCopy, append_field};
+use crate::archive::SavepointReader;
 use crate::checkpoint::local_copies::{read_copy, turns};
 use crate::checkpoint::manifest::Manifest;
-use crate::checkpoint::{Checkpoints, invalid, other};
+use crate::checkpoint::{Checkpoints, invalid};
 use crate::id::RaftId;
 use crate::limits::{MAX_REPAIRS_PER_ORDER, SAVE_DEADLINE};
 use crate::protocol::command::HeldCopy;
@@ -48,21 +47,6 @@ fn verified_length(store: &dyn Store, key: &CopyKey) -> io::Result<Option<usize>
         }
     }
     Ok(Some(manifest.state.len() + manifest.sessions.len()))
-}
-
-/// Appends the record of a checkpoint to another part, and verifies it on the way.
-pub(crate) async fn copy_record(
-    reader: &SavepointReader,
-    digest: &[u8; 32],
-    writer: &mut PartWriter,
-) -> io::Result<()> {
-    let (offset, (mut copy, manifest)) = (writer.position(), ArchivedCopy::open(reader, digest).await?);
-    append_field(writer, &manifest).await?;
-    for chunk in Manifest::read(&manifest).map_err(other)?.distinct() {
-        append_field(writer, &copy.chunk(&chunk).await?.stored).await?;
-    }
-    writer.end_record(digest, offset);
-    Ok(())
 }
 
 /// Chooses the one disk that downloads a checkpoint which only the savepoint has. After a rescue without a shared

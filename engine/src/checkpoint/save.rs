@@ -21,6 +21,7 @@ use crate::limits::{
 use crate::protocol::command::{Checkpoint, Command, CommandRefused, Commit, Response};
 use crate::protocol::copy_rules;
 use crate::protocol::disk_set::Disks;
+use crate::protocol::values::VALUE_KIND;
 use crate::store::CopyKey;
 use crate::task::run_blocking;
 
@@ -104,8 +105,10 @@ impl Checkpoints {
         is_urgent: bool,
     ) -> oneshot::Receiver<Result<(), SaveError>> {
         let (done, wait) = oneshot::channel();
+        // The progress of a process's tasks shares log entries. A large actor does not wait for others.
+        let is_batched = !is_urgent && place.0.kind() == VALUE_KIND;
         if content.len() >= self.settings.cutting.from {
-            self.spawn(self.clone().save_large(place, copies, content, done));
+            self.spawn(self.clone().save_large(place, copies, content, is_batched, done));
         } else {
             let order = SaveOrder::new(place, copies, EncodedCheckpoint::whole(&content), done);
             self.queue_save(SaveOrder { is_urgent, ..order });
@@ -118,6 +121,7 @@ impl Checkpoints {
         place: (ActorId, Epoch, u64),
         copies: u8,
         content: Content,
+        is_batched: bool,
         done: SaveDone,
     ) {
         let Ok(turn) = self.large_saves.acquire().await else { return };
@@ -134,7 +138,7 @@ impl Checkpoints {
         let order = SaveOrder { _in_use: Some(in_use), ..SaveOrder::new(place, copies, encoded, done) };
         if order.bytes() < SAVE_BATCH_BYTES / 4 {
             drop(turn);
-            self.queue_save(order);
+            self.queue_save(SaveOrder { is_urgent: !is_batched, ..order });
         } else {
             // Nobody else is to wait for so much.
             self.clone().flush(vec![order]).await;

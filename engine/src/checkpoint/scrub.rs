@@ -145,15 +145,23 @@ impl Checkpoints {
         summary
     }
 
-    /// Verifies and repairs some copies out of turn.
-    pub(super) async fn scrub_now(self: Arc<Self>, keys: Vec<CopyKey>) {
+    /// Verifies and repairs some copies out of turn, in the background.
+    pub(super) fn scrub_soon(self: &Arc<Self>, mut keys: Vec<CopyKey>) {
         let Some(place) = self.cluster.admission() else { return };
-        let mut throttle = ReadThrottle::default();
-        for key in keys {
-            if let Err(e) = self.scrub_copy(&key, place.raft_id, &mut throttle).await {
-                crate::debug!(actor = %key.actor, %e, "could not repair a copy");
-            }
+        keys.retain(|key| lock(&self.urgent_scrubs).insert(key.actor.clone()));
+        if keys.is_empty() {
+            return;
         }
+        let this = self.clone();
+        self.spawn(async move {
+            let mut throttle = ReadThrottle::default();
+            for key in keys {
+                if let Err(e) = this.scrub_copy(&key, place.raft_id, &mut throttle).await {
+                    crate::debug!(actor = %key.actor, %e, "could not repair a copy");
+                }
+                lock(&this.urgent_scrubs).remove(&key.actor);
+            }
+        });
     }
 
     async fn store_position(&self, position: Option<ActorId>) {
@@ -174,12 +182,14 @@ impl Checkpoints {
         disk: RaftId,
         throttle: &mut ReadThrottle,
     ) -> io::Result<bool> {
-        if self.is_intact(key, throttle).await? {
-            return Ok(false);
-        }
+        let is_unreadable = match self.is_intact(key, throttle).await {
+            Ok(true) => return Ok(false),
+            read => read.is_err(),
+        };
         let Some(checkpoint) = self.required_checkpoint(key, disk) else { return Ok(false) };
         let repair = async {
-            let (manifest, _in_use) = self.fetch_for_scrub(key, &checkpoint).await.map_err(other)?;
+            let (manifest, _in_use) =
+                self.fetch_for_scrub(key, &checkpoint, is_unreadable).await.map_err(other)?;
             self.store_manifests(vec![(key.clone(), manifest)]).await?;
             match self.is_intact(key, throttle).await? {
                 true => Ok(true),

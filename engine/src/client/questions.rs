@@ -179,7 +179,8 @@ impl Client {
     }
 
     /// Takes a savepoint, and returns its name once it is complete. That can take many minutes in a large cluster.
-    /// This requires the operator role. See [`Peer::savepoint`](crate::Peer::savepoint).
+    /// It is kept until it is deleted by name. This requires the operator role. See
+    /// [`Peer::savepoint`](crate::Peer::savepoint).
     ///
     /// # Errors
     /// Returns a [`CallError`] if the cluster has no location for savepoints, or if no savepoint was completed within

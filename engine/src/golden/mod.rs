@@ -30,7 +30,7 @@ use crate::report::{Blocker, BlockerKind};
 
 /// The folders, oldest first. The last one is for the release to come.
 pub(crate) const RELEASES: &[&str] =
-    &["c205d37", R_2A3B924, LEVEL_3, LEVEL_4, LEVEL_5, R_CA39C9C, LEVEL_6, NEXT];
+    &["c205d37", R_2A3B924, LEVEL_3, LEVEL_4, LEVEL_5, R_CA39C9C, LEVEL_6, LEVEL_7, NEXT];
 
 /// The second release.
 pub(crate) const R_2A3B924: &str = "2a3b924";
@@ -49,6 +49,9 @@ pub(crate) const R_CA39C9C: &str = "ca39c9c";
 
 /// Stops with preconditions.
 pub(crate) const LEVEL_6: &str = "level-6";
+
+/// Values on disk, and incremental savepoints.
+pub(crate) const LEVEL_7: &str = "level-7";
 
 /// What has been added without a level since the last release.
 pub(crate) const NEXT: &str = "next";

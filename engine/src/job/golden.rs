@@ -18,7 +18,7 @@ use crate::job::scheduler_actor::{
 };
 use crate::job::stored_outcome::{FindOutcome, StoredOutcome};
 use crate::job::topic::{Publish, Retry, Subscribers, SubscriptionChange, Topic, WaitingMessage};
-use crate::job::values::{ReadPart, ValuePart};
+use crate::job::value_actors::{ReadPart, ValuePart};
 use crate::job::verdict::{AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
 use crate::job::{Stored, Worker};
 

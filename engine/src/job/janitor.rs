@@ -2,23 +2,23 @@
 
 use tokio::time::sleep;
 
-use crate::job::scheduler::messages::{LogSegment, archive_key};
+use crate::job::references::KnownLists;
+use crate::job::scheduler::messages::{LogSegment, ParkedStage, archive_key, parked_name};
 use crate::job::scheduler::{ChoreReceipt, TaskChore};
 use crate::job::scheduler_actor::{NextChores, ask};
-use crate::job::values::{self, ValuePart};
-use crate::job::{JobError, codec};
+use crate::job::{JobError, codec, references, values};
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
 use crate::task::join_all;
 
 /// Runs until no chore is left or the peer has stopped.
-pub(super) async fn run(peer: Peer) {
+pub(super) async fn run(peer: Peer, lists: KnownLists) {
     let mut receipts = vec![];
     while let Ok(chores) = ask(&peer, &NextChores(std::mem::take(&mut receipts))).await {
         if chores.is_empty() {
             return;
         }
-        for outcome in join_all(chores.into_iter().map(|chore| perform(&peer, chore))).await {
+        for outcome in join_all(chores.into_iter().map(|chore| perform(&peer, chore, &lists))).await {
             match outcome {
                 Ok(receipt) => receipts.push(receipt),
                 Err(error) => {
@@ -30,17 +30,17 @@ pub(super) async fn run(peer: Peer) {
     }
 }
 
-async fn perform(peer: &Peer, chore: TaskChore) -> Result<ChoreReceipt, JobError> {
+async fn perform(peer: &Peer, chore: TaskChore, lists: &KnownLists) -> Result<ChoreReceipt, JobError> {
     Ok(match chore {
         TaskChore::Spill { stage, from, records } => {
             let bytes = codec::encode(&records)?;
             let segment = LogSegment(records.len() as u64, bytes.len() as u64);
-            values::put(peer, segment.location(&stage, from).key, &bytes).await?;
+            values::put(peer, segment.location(&stage, from).key, bytes.into()).await?;
             ChoreReceipt::Spilled { stage, from, segment }
         }
         TaskChore::Archive { stage, log } => {
             // A single part, because readers do not know its length.
-            values::put_part(peer, &archive_key(&stage), 0, &codec::encode(&log)?).await?;
+            values::put_part(peer, &archive_key(&stage), 0, codec::encode(&log)?.into()).await?;
             ChoreReceipt::Archived { stage }
         }
         TaskChore::Delete(garbage) => {
@@ -48,10 +48,15 @@ async fn perform(peer: &Peer, chore: TaskChore) -> Result<ChoreReceipt, JobError
             ChoreReceipt::Deleted(garbage)
         }
         TaskChore::Sweep(rounds) => {
-            let mut parts = peer.actors_of::<ValuePart>().await;
-            parts.retain(|part| rounds.discarded(part.key()).is_some());
-            values::delete_parts(peer, parts).await?;
+            references::sweep(peer, &rounds, lists).await?;
             ChoreReceipt::Swept(rounds)
+        }
+        TaskChore::Park(parked) => {
+            let key = archive_key(&parked_name(&parked.key, parked.generation));
+            values::put_part(peer, &key, 0, parked.state.into_vec().into()).await?;
+            // An earlier chore may have stored an older state.
+            let state = values::get_single(peer, &key).await?.into();
+            ChoreReceipt::Parked(ParkedStage { state, ..parked })
         }
     })
 }

@@ -64,6 +64,7 @@ mod progress;
 mod progress_bar;
 #[cfg(feature = "job")]
 mod record;
+mod references;
 #[cfg(feature = "job")]
 mod restart;
 mod retry;
@@ -79,6 +80,7 @@ mod start;
 mod stored_outcome;
 mod tasks;
 mod topic;
+mod value_actors;
 mod values;
 mod verdict;
 
@@ -168,7 +170,7 @@ impl std::fmt::Debug for Job {
 /// function before it uses [`Job::on`].
 #[must_use]
 pub fn kinds(builder: Builder) -> Builder {
-    let tasks = builder.kind(scheduler_actor::kind()).kind(values::kind()).kind(page::kind());
+    let tasks = builder.kind(scheduler_actor::kind()).kind(value_actors::kind()).kind(page::kind());
     tasks.kind(ending::kind()).kind(topic::kind()).job_defaults()
 }
 

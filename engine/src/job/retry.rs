@@ -5,6 +5,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::Standing;
 use crate::error::{CallError, Reason};
+use crate::job::values;
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
 use crate::peer::job_host::{LONG_HANDLER_ADVICE, WaitCause};
@@ -75,6 +76,10 @@ fn advice(peer: &Peer, what: &str, reason: &Reason) -> &'static str {
     }
     if what == PROGRAM_CALL && matches!(reason, Reason::Deadline | Reason::Full) {
         return LONG_HANDLER_ADVICE;
+    }
+    if [values::READ, values::WRITE].contains(&what) && peer.job_host().keeps_values_on_disk() {
+        return "Resolve other blockers first. Otherwise restart the machines that are down, or remove them with \
+                `standin forget`, and check the disks and links of the others.";
     }
     "Resolve other blockers first. Otherwise check the log of the actor's host, which `standin actors` names, and \
      restart it if it hangs."

@@ -14,12 +14,14 @@ use crate::error::{CallError, Reason};
 use crate::id::Incarnation;
 use crate::job::ending::is_missing;
 use crate::job::failure::AreFailuresCurrent;
+use crate::job::references::KnownLists;
 use crate::job::retry::retrying;
 use crate::job::scheduler::messages::{
-    AwaitTasks, ConfirmFailures, ReadStage, StageNews, SyncTasks, TaskOrders, archive_key,
+    AwaitTasks, ConfirmFailures, ReadStage, ResumeStage, StageNews, SyncTasks, TaskOrders, archive_key,
 };
 use crate::job::scheduler::{
     ChoreReceipt, MemberViews, Notice, Presence, ProcessView, Scheduler, Step, TICK, TaskChore,
+    parked_generation,
 };
 use crate::job::{janitor, values};
 use crate::limits::JOB_POLL;
@@ -50,6 +52,7 @@ pub(super) struct SchedulerActivation {
     cluster: Option<(MemberViews, Mono)>,
     is_ticking: bool,
     has_janitor: bool,
+    reference_lists: KnownLists,
     waits: StageWaits,
 }
 
@@ -105,6 +108,7 @@ pub(super) fn kind() -> KindOf<SchedulerActor> {
         .handles::<SyncTasks>()
         .handles::<AwaitTasks>()
         .handles::<ReadStage>()
+        .handles::<ResumeStage>()
         .handles::<ConfirmFailures>()
         .handles::<AreFailuresCurrent>()
         .handles::<SchedulerTick>()
@@ -226,6 +230,7 @@ impl SchedulerActor {
         let view = || (cluster_view(&peer, scheduler.has_suspects()), now);
         let (cluster, _) = activation.cluster.get_or_insert_with(view);
         let is_archived = |stage: &str| values::exists(&peer, &archive_key(stage));
+        scheduler.may_park = scheduler.may_park || peer.job_host().keeps_values_on_disk();
         let mut step = Step::new(now, cluster, &is_archived);
         input(scheduler, &mut step);
         activation.readers.retain(|(read, caller, since)| {
@@ -251,7 +256,7 @@ impl SchedulerActor {
         }
         if !activation.has_janitor && scheduler.has_chores(now) {
             activation.has_janitor = true;
-            peer.job_host().spawn(janitor::run(peer.clone()));
+            peer.job_host().spawn(janitor::run(peer.clone(), activation.reference_lists.clone()));
         }
     }
 }
@@ -302,6 +307,19 @@ impl Handler<ReadStage> for SchedulerActor {
                 self.step(ctx, false, &mut |_, _| {});
             }
         }
+    }
+}
+
+impl Message for ResumeStage {
+    const NAME: &'static str = "resume";
+    type Reply = bool;
+}
+
+impl Handler<ResumeStage> for SchedulerActor {
+    async fn handle(&mut self, ResumeStage(parked): ResumeStage, ctx: &mut Context<Self>) -> bool {
+        let mut is_readable = false;
+        self.step(ctx, false, &mut |scheduler, step| is_readable = scheduler.resume(&parked, step));
+        is_readable
     }
 }
 
@@ -397,14 +415,18 @@ pub(super) struct FinishOrder(pub(super) String);
 
 impl Message for FinishOrder {
     const NAME: &'static str = "order";
-    /// The answer, and whether the stage is archived.
+    /// The answer, and whether the stage is archived or parked.
     type Reply = (Option<u64>, bool);
     const READS: bool = true;
 }
 
 impl Handler<FinishOrder> for SchedulerActor {
     async fn read(&self, FinishOrder(key): FinishOrder, ctx: &Context<Self>) -> (Option<u64>, bool) {
-        (self.scheduler.finish_order(&key), values::exists(ctx.peer(), &archive_key(&key)))
+        let is_archived = |stage: &str| values::exists(ctx.peer(), &archive_key(stage));
+        (
+            self.scheduler.finish_order(&key),
+            is_archived(&key) || parked_generation(&key, &is_archived).is_some(),
+        )
     }
 }
 

@@ -216,6 +216,12 @@ pub struct Settings {
     #[arg(value_parser = savepoints::delay_in_flag("STANDIN_GIVE_UP_AFTER"))]
     #[serde(deserialize_with = "savepoints::delay_in_file")]
     pub give_up_after: Option<Duration>,
+    /// Spread a job's values over all machines, so that they survive the loss of any N; by default as `copies`
+    #[arg(id = "job_value_copies", long = "job-value-copies", env = unless_blank("STANDIN_VALUE_COPIES"))]
+    #[arg(value_name = "N|majority", allow_negative_numbers = true)]
+    #[arg(value_parser = or_variable::<Copies>("STANDIN_VALUE_COPIES"))]
+    #[serde(deserialize_with = "values::in_file")]
+    pub value_copies: Option<Copies>,
 }
 
 // The whole command line of a program that has no other arguments. (A doc comment would be shown to users.)

@@ -1,101 +1,78 @@
-//! The value store: immutable bytes, stored once and read by any process.
+//! The value store: bytes that are stored once and read by any process.
 //!
-//! A value is split into parts, and each part is the state of an actor that never changes. Its first checkpoint
-//! replicates it, and it is repaired and restored like any other checkpoint.
+//! A value is split into parts, and each part is a checkpoint without an actor. It stays on disk, and is replicated,
+//! repaired and saved like any other checkpoint. A task's saved progress is a single part with many versions.
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use serde::{Deserialize, Serialize};
-use serde_bytes::ByteBuf;
-use std::time::Duration;
+use std::ops::Range;
+use std::sync::Arc;
 
-use crate::Placement;
-use crate::actor::{
-    Actor, ActorRef, CheckpointPolicy, Context, FailoverPolicy, Handler, Kind, KindOf, Message, Policy,
-};
 use crate::error::{CallError, Reason};
+use crate::id::ActorId;
 use crate::job::ending::is_missing;
 use crate::job::retry::retrying;
 use crate::job::scheduler::messages::{Payload, ValueRef};
+use crate::job::value_actors;
 use crate::limits::MAX_CHECKPOINT_BYTES;
 use crate::peer::Peer;
+use crate::peer::job_host::VALUE_KIND;
 
 /// The size of a part, in bytes. This is part of the stored format.
 const PART_BYTES: u64 = 4 << 20;
 /// The number of parts of one value that are transferred concurrently.
 const PARTS_IN_FLIGHT: usize = 3;
-/// The number of parts that are deleted concurrently.
-const DELETIONS_IN_FLIGHT: usize = 32;
 
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ValuePart(pub(super) ByteBuf);
+/// These name the calls in a blocker.
+pub(super) const WRITE: &str = "a write of the job's data";
+pub(super) const READ: &str = "a read of the job's data";
+const DELETION: &str = "the deletion of unused data";
 
-impl Actor for ValuePart {
-    const KIND: &'static str = "standin.value";
-
-    fn policy() -> Policy {
-        let down = FailoverPolicy::StandIn { after: Duration::ZERO };
-        Policy { checkpoint: CheckpointPolicy::OnRequest, down, ..Policy::default() }
-    }
+pub(super) fn part_name(key: &str, number: u64) -> String {
+    format!("{key}#{number}")
 }
 
-pub(super) fn kind() -> KindOf<ValuePart> {
-    Kind::of::<ValuePart>().handles::<ReadPart>()
+/// The key of the value to which a part belongs.
+pub(super) fn key_of(part: &str) -> &str {
+    part.rsplit_once('#').map_or(part, |(key, _)| key)
 }
 
-/// Reads the bytes from the first offset to the second, or to the end of the part.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ReadPart(pub(super) usize, pub(super) usize);
-
-impl Message for ReadPart {
-    const NAME: &'static str = "read";
-    type Reply = ByteBuf;
-    const READS: bool = true;
-}
-
-impl Handler<ReadPart> for ValuePart {
-    async fn read(&self, ReadPart(from, to): ReadPart, _: &Context<Self>) -> ByteBuf {
-        ByteBuf::from(self.0.get(from..to.min(self.0.len())).unwrap_or_default())
-    }
-}
-
-fn part(key: &str, number: u64) -> Result<ActorRef<ValuePart>, CallError> {
-    Ok(ActorRef::new(format!("{key}#{number}"))?)
+pub(super) fn part_id(key: &str, number: u64) -> Result<ActorId, CallError> {
+    Ok(ActorId::new(VALUE_KIND, part_name(key, number))?)
 }
 
 /// The numbers of the parts that a range touches.
-fn parts(value: &ValueRef) -> std::ops::Range<u64> {
-    value.offset / PART_BYTES..value.offset.saturating_add(value.len).div_ceil(PART_BYTES)
+fn parts(value: &ValueRef) -> Range<u64> {
+    let end = value.offset.saturating_add(value.len).min(MAX_CHECKPOINT_BYTES as u64);
+    value.offset / PART_BYTES..end.div_ceil(PART_BYTES)
+}
+
+pub(super) fn part_names(value: &ValueRef) -> impl Iterator<Item = String> {
+    parts(value).map(|number| part_name(&value.key, number))
 }
 
 /// Stores bytes durably. A key must always be used for the same bytes.
-pub(super) fn put<'a>(
-    peer: &'a Peer,
-    key: String,
-    bytes: &'a [u8],
-) -> BoxFuture<'a, Result<ValueRef, CallError>> {
+pub(super) fn put(peer: &Peer, key: String, bytes: Bytes) -> BoxFuture<'_, Result<ValueRef, CallError>> {
     async move {
         let value = ValueRef { key, offset: 0, len: bytes.len() as u64 };
         let chunks = bytes.chunks(PART_BYTES as usize).zip(0..);
-        let puts: Vec<_> =
-            chunks.map(|(chunk, number)| put_part(peer, &value.key, number, chunk).boxed()).collect();
-        stream::iter(puts).buffer_unordered(PARTS_IN_FLIGHT).try_collect::<()>().await?;
+        let puts =
+            chunks.map(|(chunk, number)| put_part(peer, &value.key, number, bytes.slice_ref(chunk)).boxed());
+        stream::iter(Vec::from_iter(puts)).buffer_unordered(PARTS_IN_FLIGHT).try_collect::<()>().await?;
         Ok(value)
     }
     .boxed()
 }
 
-pub(super) async fn put_part(peer: &Peer, key: &str, number: u64, bytes: &[u8]) -> Result<(), CallError> {
-    let name = part(key, number)?;
-    let mut is_first = true;
-    retrying(peer, "a write of the job's data", || {
-        // Keeping the part here saves a transfer. If that fails, another peer may do better, unless its disk is full.
-        let stays = std::mem::take(&mut is_first) || !peer.job_host().has_space_elsewhere();
-        let placement = if stays { Placement::Here } else { Placement::Spread };
-        peer.create_if_absent(name.key(), ValuePart(ByteBuf::from(bytes)), placement).boxed()
-    })
-    .await
-    .map(drop)
+/// Does nothing if the part exists.
+pub(super) async fn put_part(peer: &Peer, key: &str, number: u64, bytes: Bytes) -> Result<(), CallError> {
+    let (host, part) = (peer.job_host(), part_id(key, number)?);
+    if let Some(outcome) = value_actors::if_in_use(peer, || value_actors::put(peer, &part, &bytes)).await {
+        return outcome;
+    }
+    let writer = host.value_writer(part);
+    retrying(peer, WRITE, || writer.write(0, bytes.clone(), true).boxed()).await.map(drop)
 }
 
 pub(super) fn get<'a>(peer: &'a Peer, value: &'a ValueRef) -> BoxFuture<'a, Result<Vec<u8>, CallError>> {
@@ -104,39 +81,56 @@ pub(super) fn get<'a>(peer: &'a Peer, value: &'a ValueRef) -> BoxFuture<'a, Resu
         let end = value.offset.checked_add(value.len).filter(|end| *end <= MAX_CHECKPOINT_BYTES as u64);
         let end = end.ok_or_else(invalid)?;
         let read = |number: u64| {
-            let within = |offset: u64| offset.saturating_sub(number * PART_BYTES).min(PART_BYTES) as usize;
-            get_part(peer, &value.key, number, ReadPart(within(value.offset), within(end))).boxed()
+            let within = |offset: u64| offset.saturating_sub(number * PART_BYTES).min(PART_BYTES);
+            read_part(peer, &value.key, number, within(value.offset)..within(end)).boxed()
         };
         let mut parts = stream::iter(Vec::from_iter(parts(value).map(read))).buffered(PARTS_IN_FLIGHT);
-        let mut bytes = parts.try_next().await?.unwrap_or_default();
-        while let Some(part) = parts.try_next().await? {
-            bytes.extend_from_slice(&part);
+        let mut bytes = vec![];
+        while let Some(pieces) = parts.try_next().await? {
+            bytes.reserve(pieces.iter().map(Bytes::len).sum());
+            pieces.iter().for_each(|piece| bytes.extend_from_slice(piece));
         }
         if bytes.len() as u64 == value.len { Ok(bytes) } else { Err(invalid()) }
     }
     .boxed()
 }
 
-pub(super) async fn get_part(
+/// Reads a value that has a single part, of any length.
+pub(super) async fn get_single(peer: &Peer, key: &str) -> Result<Vec<u8>, CallError> {
+    Ok(read_part(peer, key, 0, 0..u64::MAX).await?.concat())
+}
+
+async fn read_part(
     peer: &Peer,
     key: &str,
     number: u64,
-    range: ReadPart,
-) -> Result<Vec<u8>, CallError> {
-    let name = part(key, number)?;
-    retrying(peer, "a read of the job's data", || peer.ask(&name, range).boxed()).await.map(ByteBuf::into_vec)
+    range: Range<u64>,
+) -> Result<Arc<[Bytes]>, CallError> {
+    let part = part_id(key, number)?;
+    if let Some(outcome) =
+        value_actors::if_in_use(peer, || value_actors::get(peer, &part, range.clone())).await
+    {
+        return outcome.map(|bytes| [bytes].into());
+    }
+    retrying(peer, READ, || peer.job_host().read_value(&part, range.clone()).boxed()).await
 }
 
+/// Reading [versioned](Payload::Versioned) progress keeps the attempt that saved it from replacing it any more.
 pub(super) async fn resolve(peer: &Peer, payload: Payload) -> Result<Vec<u8>, CallError> {
     match payload {
         Payload::Inline(bytes) => Ok(bytes.into_vec()),
         Payload::Stored(value) => get(peer, &value).await,
+        Payload::Versioned { key, .. } => {
+            let part = part_id(&key, 0)?;
+            retrying(peer, READ, || peer.job_host().seal_value(&part).boxed()).await?;
+            get_single(peer, &key).await
+        }
     }
 }
 
 /// Whether this peer's directory shows the first part of a value.
 pub(super) fn exists(peer: &Peer, key: &str) -> bool {
-    part(key, 0).is_ok_and(|name| peer.job_host().is_created(name.id()))
+    part_id(key, 0).is_ok_and(|part| peer.job_host().is_created(&part))
 }
 
 /// Whether a value could not be read because it no longer exists.
@@ -145,21 +139,16 @@ pub(super) fn is_gone(error: &CallError) -> bool {
 }
 
 pub(super) async fn delete(peer: &Peer, values: &[ValueRef]) -> Result<(), CallError> {
-    let names = values.iter().flat_map(|value| parts(value).map(|number| part(&value.key, number)));
-    let names = names.collect::<Result<_, _>>()?;
-    delete_parts(peer, names).await
+    delete_parts(peer, values.iter().flat_map(part_names).collect()).await
 }
 
-pub(super) async fn delete_parts(peer: &Peer, names: Vec<ActorRef<ValuePart>>) -> Result<(), CallError> {
-    let stop = |name: ActorRef<ValuePart>| {
-        async move {
-            match retrying(peer, "the deletion of unused data", || peer.stop(&name).boxed()).await {
-                Err(error) if !is_missing(&error) => Err(error),
-                _ => Ok(()),
-            }
-        }
-        .boxed()
-    };
-    let stops = Vec::from_iter(names.into_iter().map(stop));
-    stream::iter(stops).buffer_unordered(DELETIONS_IN_FLIGHT).try_collect().await
+pub(super) async fn delete_parts(peer: &Peer, names: Vec<String>) -> Result<(), CallError> {
+    let parts: Vec<ActorId> =
+        names.into_iter().map(|name| ActorId::new(VALUE_KIND, name)).collect::<Result<_, _>>()?;
+    if let Some(outcome) =
+        value_actors::if_in_use(peer, || value_actors::delete(peer, &parts, DELETION)).await
+    {
+        return outcome;
+    }
+    retrying(peer, DELETION, || peer.job_host().delete_values(&parts).boxed()).await
 }

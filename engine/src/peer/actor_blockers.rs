@@ -13,6 +13,7 @@ use crate::peer::shared::Shared;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::stalled_actors::{ActorStall, StallCheck};
 use crate::protocol::state::{Standing, State};
+use crate::protocol::values::VALUE_KIND;
 use crate::report::BlockerKind;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -52,7 +53,7 @@ pub(super) fn stall_check(state: &State) -> StallCheck<'_> {
 fn blocker_kind(actor_kind: &str, stall: &ActorStall<'_>) -> Option<BlockerKind> {
     match stall {
         // Nothing waits for a job's lost value: its task starts again, or its reader gets an error.
-        ActorStall::Lost if actor_kind == "standin.value" => None,
+        ActorStall::Lost if actor_kind == VALUE_KIND => None,
         ActorStall::Lost => Some(BlockerKind::LostActor),
         _ => Some(BlockerKind::StalledActor),
     }

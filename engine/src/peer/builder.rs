@@ -483,6 +483,7 @@ impl Builder {
             cutting: self.cutting,
             store_timeout: self.timing.store,
             retry_pause: self.timing.lease,
+            spreads_values: self.defaults.value_copies.is_some(),
         };
         let settings = ClusterSettings {
             lease_ms: crate::clock::millis(self.timing.lease),
@@ -529,6 +530,7 @@ impl Builder {
                 lease: Mutex::new(PeerLease::new()),
                 probe: Mutex::default(),
                 departure_checks: DepartureChecks::default(),
+                value_reservations: Default::default(),
                 leavers: Default::default(),
                 unknown_since: Mutex::default(),
                 obstacle: Mutex::default(),

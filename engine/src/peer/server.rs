@@ -191,6 +191,7 @@ impl Shared {
                 self.on_savepoint_request(index, is_for_departure)
             }
             Request::SavepointPart(index) => Answer::SavepointPart(self.on_savepoint_part(index)),
+            Request::Upload { index, order } => Answer::Upload(self.on_upload(index, order)),
             Request::Probe(probe) => Answer::Probe(self.on_probe(probe)),
             Request::Raft { to, body } => match self.consensus_on(&to) {
                 Ok(consensus) => match consensus.serve_call(&body).await {
@@ -274,7 +275,8 @@ impl Shared {
                 are_own == Some(true) && sessions.len() <= MAX_BATCH_ITEMS
             }
             Command::DropHolders { .. } | Command::DropSpareHolders { .. } => true,
-            Command::Revive { .. } | Command::CancelCreation { .. } => true,
+            Command::Revive { .. } | Command::CancelCreation { .. } | Command::SealValue { .. } => true,
+            Command::DeleteValues { values } => values.len() <= MAX_BATCH_ITEMS,
             Command::Found { .. }
             | Command::Admit(_)
             | Command::MarkDown { .. }
@@ -321,6 +323,7 @@ impl Shared {
             }
             StreamHeader::PutCopies if member => self.checkpoints.serve_put(stream).await,
             StreamHeader::GetCopy(key) if member => self.checkpoints.serve_get(&key, stream).await,
+            StreamHeader::GetValue(request) if member => self.checkpoints.serve_value(request, stream).await,
             _ => Err(std::io::Error::other("the sender has not been admitted")),
         }
     }

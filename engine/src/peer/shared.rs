@@ -25,6 +25,7 @@ use crate::peer::calls::Calls;
 use crate::peer::hosting::Hosting;
 use crate::peer::hosting::actor_watchers::ActorWatchers;
 use crate::peer::job_host::ProgressProvider;
+use crate::peer::job_host::ValueReservations;
 use crate::peer::leader::Leader;
 use crate::peer::leader::linearizable_read::LinearizableReads;
 use crate::peer::local::LocalRegistry;
@@ -83,6 +84,7 @@ pub(crate) struct Shared {
     pub(crate) disk: Arc<Closable>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) checkpoints: Arc<Checkpoints>,
+    pub(super) value_reservations: ValueReservations,
     pub(crate) savepoints: Option<Arc<PeerSavepoints>>,
     pub(crate) lease: Mutex<PeerLease>,
     /// Since when leaders have known no such process.

@@ -305,13 +305,13 @@ fn count_actors(status: &mut Status, actors: &ActorTable, rules: &CopyRules) {
             home.actors += 1;
         }
         let own = actor.host.and_then(|host| hosts.get(&host));
-        status.actors_hosted += usize::from(own.is_some());
+        status.actors_hosted += usize::from(own.is_some() || (actor.is_value() && !actor.lost()));
         status.actors_lost += usize::from(actor.lost());
         if !actor.is_unborn() {
             let (copies, holders) = actor.copies();
             let others = holders.clone().filter(|disk| disks.contains(disk) && Some(disk) != own).count();
-            let wanted =
-                copy_rules::count(copies).min(disks.len().saturating_sub(usize::from(own.is_some())));
+            let wanted = (copy_rules::count(copies) + usize::from(actor.is_value()))
+                .min(disks.len().saturating_sub(usize::from(own.is_some())));
             status.short_of_copies += usize::from(others < wanted || rules.shortfall(copies, holders) > 0);
         }
     }

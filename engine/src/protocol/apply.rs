@@ -16,6 +16,7 @@ use crate::protocol::level::Level;
 use crate::protocol::packed_entry::{NameHash, PackedEntry};
 use crate::protocol::state::{ActorRecord, Member, Standing, State};
 use crate::protocol::upgrade::Software;
+use crate::protocol::values::VALUE_KIND;
 
 /// Where an entry stands in the log.
 #[derive(Debug, Clone, Copy)]
@@ -90,6 +91,7 @@ impl State {
                     self.extension.level = *to;
                     self.convert_tombstones();
                     self.convert_copy_counts(changes);
+                    self.convert_values(changes);
                 }
                 Ok(Response::Done)
             }
@@ -106,6 +108,8 @@ impl State {
             Command::EndSavepoint { term, outcome } => self.end_savepoint(at, *term, outcome, changes),
             Command::CancelCreation { actor, life } => self.cancel_creation(actor, *life, changes),
             Command::StopActivation { by, actor, epoch } => self.stop_activation(*by, actor, *epoch, changes),
+            Command::DeleteValues { values } => Ok(self.delete_values(values, changes)),
+            Command::SealValue { value } => Ok(self.seal_value(at, value, changes)),
         };
         result.unwrap_or_else(Response::Refused)
     }
@@ -335,8 +339,10 @@ impl State {
         // One that nobody holds could not even be called lost.
         let enough = others >= usize::from(required) || made(Mistake::TooFewCopiesAccepted);
         let enough = enough && !checkpoint.holders.is_empty();
-        changes.thinned |=
-            !host.living.have_enough(Some(host.by), checkpoint.copies, checkpoint.holders.iter());
+        changes.thinned |= match actor.kind() == VALUE_KIND && self.keeps_values_on_disk() {
+            true => !host.living.have_enough_for_value(checkpoint.copies, checkpoint.holders.iter()),
+            false => !host.living.have_enough(Some(host.by), checkpoint.copies, checkpoint.holders.iter()),
+        };
         let committed = self.actors.save(place, (epoch, &checkpoint), at.index, |line| {
             may_commit(&line, host.by, epoch, &checkpoint, enough)
         });
@@ -348,6 +354,9 @@ impl State {
             }
             // Its first one, one again, or none: somebody may have to act.
             _ => drop(changes.actors.insert(actor.clone())),
+        }
+        if answer.is_ok() {
+            self.detach_value(actor, changes);
         }
         answer
     }
@@ -526,7 +535,8 @@ fn may_commit(
     checkpoint: &Checkpoint,
     enough: bool,
 ) -> Result<Option<Replaced>, CommandRefused> {
-    if (actor.host != Some(by) || actor.epoch != epoch) && !made(Mistake::EpochUnchecked) {
+    let is_writer = actor.host == Some(by) || actor.is_value();
+    if (!is_writer || actor.epoch != epoch) && !made(Mistake::EpochUnchecked) {
         return Err(CommandRefused::StaleEpoch);
     }
     let before = actor.checkpoint();

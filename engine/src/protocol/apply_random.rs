@@ -16,6 +16,7 @@ use crate::protocol::event::Event;
 use crate::protocol::level::Level;
 use crate::protocol::savepoint::{SETTINGS_LABEL, TakenSavepoint};
 use crate::protocol::state::{ActorRecord, Standing, State};
+use crate::protocol::values::VALUE_KIND;
 
 const SEEDS: u64 = 300;
 /// Few of those logs reach the newest level, so these further ones begin at it.
@@ -49,6 +50,8 @@ struct Author {
     nonce: u128,
     cast: Cast,
     names: u64,
+    /// Set from the level before values are detached, so that the raise finds some.
+    has_values: bool,
 }
 
 impl Author {
@@ -64,7 +67,12 @@ impl Author {
 
     fn actor(&mut self) -> ActorId {
         let (number, kinds) = (1 + self.rng.below(self.names), self.cast.kinds);
-        ActorId::new(kinds[number as usize % kinds.len()], number.to_string()).unwrap()
+        let kind = if self.has_values && number.is_multiple_of(5) {
+            VALUE_KIND
+        } else {
+            kinds[number as usize % kinds.len()]
+        };
+        ActorId::new(kind, number.to_string()).unwrap()
     }
 
     /// A number near one that the state knows: the right one mostly.
@@ -199,6 +207,15 @@ impl Author {
         if let Some(to) = level.next().filter(|to| Some(*to) <= self.cast.first_level) {
             return Command::Raise { to };
         }
+        self.has_values = level >= Level::PRECONDITIONS;
+        if level >= Level::LARGE_DATA && self.rng.chance(4) {
+            let value = self.actor();
+            return if self.rng.chance(50) {
+                Command::SealValue { value }
+            } else {
+                Command::DeleteValues { values: vec![value] }
+            };
+        }
         if level >= Level::SAVEPOINTS && self.rng.chance(5) {
             return self.savepoint(term, at);
         }
@@ -324,7 +341,7 @@ impl Author {
 
 /// A log of one seed, with the terms of its entries.
 pub(super) fn log(seed: u64, entries: u64, cast: Cast) -> Vec<(At, Command)> {
-    let mut author = Author { rng: Prng::new(seed), nonce: 100, cast, names: 5 };
+    let mut author = Author { rng: Prng::new(seed), nonce: 100, cast, names: 5, has_values: false };
     let (mut state, mut term) = (State::default(), 1);
     let settings = ClusterSettings { lease_ms: 1000, max_voters: 15 };
     let mut log = vec![(At { index: 1, term }, Command::Found { cluster_id: ClusterId([1; 16]), settings })];
@@ -386,6 +403,8 @@ impl RandomHistory {
                 !home_is_up || a.host.is_some_and(|host| state.is_up(host)),
                 "{id} runs nowhere although its home is up"
             );
+            let is_stored_value = id.kind() == VALUE_KIND && !a.is_unborn() && state.keeps_values_on_disk();
+            assert_eq!(a.is_value(), is_stored_value, "{id}: detached or not");
             let strange = a.host.is_some_and(|host| state.members[&a.home].incarnation != host);
             assert!(!a.is_unborn() || !strange, "{id} was never created and runs elsewhere");
         }
@@ -477,8 +496,15 @@ fn random_logs_lead_every_peer_to_the_same_state_also_from_a_snapshot() {
         assert_eq!(one, other, "seed {seed}");
     }
     // These need a high level, and only the first savepoint with a fence changes the state.
-    for rare in ["FinalizeProgram", "BeginSavepoint", "CancelCreation", "StopActivation", "DropSpareHolders"]
-    {
+    for rare in [
+        "FinalizeProgram",
+        "BeginSavepoint",
+        "CancelCreation",
+        "StopActivation",
+        "DropSpareHolders",
+        "DeleteValues",
+        "SealValue",
+    ] {
         assert!(done.remove(rare) >= Some(10), "too few of {rare} have changed the state");
     }
     assert!(done.len() == 22 && done.values().all(|count| *count >= 100), "{done:?}");

@@ -80,6 +80,10 @@ pub enum Command {
     StopActivation { by: Incarnation, actor: ActorId, epoch: Epoch },
     /// Like `DropHolders`, from a peer that knows of other holders. It never removes a checkpoint's last holder.
     DropSpareHolders { items: Vec<HeldCopy> },
+    /// Removes a job's values. Their names are never used for other bytes, so repeating this is harmless.
+    DeleteValues { values: Vec<ActorId> },
+    /// Makes the log refuse further versions of a value.
+    SealValue { value: ActorId },
 }
 
 impl fmt::Display for Command {
@@ -114,6 +118,8 @@ impl fmt::Display for Command {
             Command::CancelCreation { actor, .. } => write!(f, "cancel the creation of {actor}"),
             Command::StopActivation { actor, .. } => write!(f, "{actor} stops itself"),
             Command::DropSpareHolders { items } => write!(f, "drop {} spare holders", items.len()),
+            Command::DeleteValues { values } => write!(f, "delete {} values", values.len()),
+            Command::SealValue { value } => write!(f, "seal {value}"),
         }
     }
 }
@@ -127,6 +133,7 @@ impl Command {
             C::Stop { .. } | C::OpenSession { .. } | C::CloseSessions { .. } | C::Raise { .. } => false,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
+            C::DeleteValues { .. } | C::SealValue { .. } => false,
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
             C::Found { .. } | C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
             C::TakeOver { .. } | C::HandOver { .. } | C::AddHolders { .. } | C::DropHolders { .. } => true,
@@ -144,12 +151,14 @@ impl Command {
             C::Found { .. } | C::Create { .. } | C::Commit { .. } | C::Restart { .. } | C::Revive { .. } => {
                 false
             }
-            C::Stop { .. } | C::OpenSession { .. } | C::CloseSessions { .. } | C::Raise { .. } => false,
+            C::Stop { .. } | C::OpenSession { .. } | C::CloseSessions { .. } => false,
+            C::Raise { to } => *to == Level::LARGE_DATA,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::HandOver { .. } => false,
             C::AddHolders { .. } | C::DropHolders { .. } | C::Drain { .. } => false,
             C::DropSpareHolders { .. } => false,
             C::Decline { .. } | C::Assign { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
+            C::DeleteValues { .. } | C::SealValue { .. } => false,
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
         }
     }
@@ -160,9 +169,11 @@ impl Command {
         match self {
             C::Commit { .. } | C::AddHolders { .. } | C::DropHolders { .. } => false,
             C::DropSpareHolders { .. } => false,
-            C::OpenSession { .. } | C::CloseSessions { .. } | C::Raise { .. } => false,
+            C::OpenSession { .. } | C::CloseSessions { .. } => false,
+            C::Raise { to } => *to == Level::LARGE_DATA,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } => false,
+            C::DeleteValues { .. } | C::SealValue { .. } => false,
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
             C::Found { .. } | C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
             C::TakeOver { .. } | C::HandOver { .. } | C::Create { .. } | C::Restart { .. } => true,

@@ -38,7 +38,22 @@ impl Living {
     /// Whether nothing is missing, or can be made again: so it is of all lines but a few.
     pub fn are_enough(&self, line: &PackedEntry<'_>) -> bool {
         let (wanted, holders) = line.copies();
-        holders.clone().count() == 0 || self.have_enough(line.host, wanted, holders)
+        match holders.clone().count() {
+            0 => true,
+            _ if line.is_value() => self.have_enough_for_value(wanted, holders),
+            _ => self.have_enough(line.host, wanted, holders),
+        }
+    }
+
+    /// A value has no host, so another disk has the copy that a host would keep.
+    pub(super) fn have_enough_for_value(
+        &self,
+        wanted: u8,
+        holders: impl Iterator<Item = RaftId> + Clone,
+    ) -> bool {
+        let held = holders.clone().filter(|disk| self.disks.contains(disk)).count();
+        held >= (copy_rules::count(wanted) + 1).min(self.disks.len())
+            && self.rules.shortfall(wanted, holders) == 0
     }
 
     /// Whether there is one at all.

@@ -223,6 +223,7 @@ impl DirectorySurvey {
                 _ if line.lost() => actors.lost += 1,
                 _ if line.failed() => actors.failed += 1,
                 Some(_) => actors.running += 1,
+                None if line.is_value() && living.have_one(line.copies().1) => actors.running += 1,
                 None => {
                     actors.waiting += 1;
                     actors.unreadable += u64::from(state.unable_to_restore(&line).is_some());

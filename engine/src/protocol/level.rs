@@ -16,6 +16,7 @@
 //! - Level 5: savepoints. With automatic recovery, a process that does not declare the cluster's settings is refused.
 //! - Level 6: a failed creation is cancelled only while its actor has no checkpoint, and only the current activation
 //!   can stop its own actor. A late report of a missing copy cannot remove the last holder.
+//! - Level 7: a job's values have no host, and are read from disk. Savepoints share packs.
 
 use serde::{Deserialize, Serialize};
 
@@ -42,8 +43,10 @@ impl Level {
     pub const SAVEPOINTS: Self = Self(5);
     /// The first one at which the state machine checks the preconditions of all stops.
     pub const PRECONDITIONS: Self = Self(6);
+    /// The first one at which values stay on disk, and savepoints are incremental.
+    pub(crate) const LARGE_DATA: Self = Self(7);
     /// The highest that this program knows.
-    pub const NEWEST: Self = Self::PRECONDITIONS;
+    pub const NEWEST: Self = Self::LARGE_DATA;
 
     pub fn number(self) -> u64 {
         self.0
@@ -77,9 +80,9 @@ mod tests {
     #[test]
     fn a_level_that_this_program_does_not_know_is_not_read() {
         let read = |level: u64| crate::msgpack::from_slice::<Level>(&rmp_serde::to_vec(&level).unwrap());
-        assert_eq!(read(6).unwrap(), Level::NEWEST);
-        let why = read(7).unwrap_err().to_string();
-        assert!(why.contains("uses level 7, but this program supports only up to 6"), "{why}");
+        assert_eq!(read(7).unwrap(), Level::NEWEST);
+        let why = read(8).unwrap_err().to_string();
+        assert!(why.contains("uses level 8, but this program supports only up to 7"), "{why}");
         assert!(why.contains(&format!("(standin {RELEASE})")), "{why}");
         assert_eq!(Level::default().next(), Some(Level::DEPARTURES));
         assert_eq!(Level::NEWEST.next(), None);

@@ -44,6 +44,8 @@ pub(crate) mod stable;
 pub(crate) mod stalled_actors;
 pub mod state;
 pub(crate) mod upgrade;
+pub(crate) mod upload_plan;
+pub(crate) mod values;
 pub mod voters;
 
 /// For the model, which feeds these rules.

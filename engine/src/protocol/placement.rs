@@ -32,12 +32,12 @@ pub struct Candidate {
 /// Zones come first: no zone gets a second copy (the host's state counts as one) while another that
 /// has a candidate left has fewer.
 pub fn holders<'a>(
-    host: &NodeId,
+    seed: &str,
     candidates: &'a [Candidate],
     own_zone: &str,
     copies: usize,
 ) -> Vec<&'a Candidate> {
-    let mut ranking = HolderRanking::new(host, candidates, own_zone);
+    let mut ranking = HolderRanking::new(seed, candidates, own_zone);
     (0..copies).map_while(|_| ranking.take(|_| true)).collect()
 }
 
@@ -49,9 +49,10 @@ pub(crate) struct HolderRanking<'a> {
 }
 
 impl<'a> HolderRanking<'a> {
-    pub(crate) fn new(host: &NodeId, candidates: &'a [Candidate], own_zone: &str) -> Self {
+    /// `seed` is the node id of the host, or the key of a value, which has no host.
+    pub(crate) fn new(seed: &str, candidates: &'a [Candidate], own_zone: &str) -> Self {
         let mut ranked: Vec<&Candidate> = candidates.iter().collect();
-        ranked.sort_by_cached_key(|candidate| rank([host.as_str()], &candidate.node));
+        ranked.sort_by_cached_key(|candidate| rank([seed], &candidate.node));
         let shares_zone = candidates.iter().find(|candidate| candidate.zone == own_zone);
         Self { ranked, copies_in: shares_zone.map(|candidate| (candidate.zone.as_str(), 1)).collect_map() }
     }
@@ -166,7 +167,7 @@ mod tests {
         let mut backward = forward.clone();
         backward.reverse();
         for host in hosts(100) {
-            assert_eq!(holders(&host, &forward, "a", 3), holders(&host, &backward, "a", 3));
+            assert_eq!(holders(host.as_str(), &forward, "a", 3), holders(host.as_str(), &backward, "a", 3));
         }
         for actor in actors(100) {
             assert_eq!(home(&actor, &nodes(&forward)), home(&actor, &nodes(&backward)));
@@ -178,7 +179,10 @@ mod tests {
         let candidates = candidates(&["a", "a", "a", "b", "b", "c"]);
         for host in hosts(200) {
             let zones = |copies| -> Vec<&str> {
-                holders(&host, &candidates, "a", copies).iter().map(|holder| holder.zone.as_str()).collect()
+                holders(host.as_str(), &candidates, "a", copies)
+                    .iter()
+                    .map(|holder| holder.zone.as_str())
+                    .collect()
             };
             assert_eq!(BTreeSet::from_iter(zones(2)), BTreeSet::from(["b", "c"]));
             assert_eq!(zones(4).iter().filter(|zone| **zone == "a").count(), 1, "host and one copy");
@@ -204,9 +208,9 @@ mod tests {
     #[test]
     fn fewer_candidates_than_copies_give_what_there_is() {
         let host = &hosts(1)[0];
-        assert!(holders(host, &[], "", 2).is_empty());
-        assert_eq!(holders(host, &candidates(&[""]), "", 2).len(), 1);
-        assert!(holders(host, &candidates(&[""; 3]), "", 0).is_empty());
+        assert!(holders(host.as_str(), &[], "", 2).is_empty());
+        assert_eq!(holders(host.as_str(), &candidates(&[""]), "", 2).len(), 1);
+        assert!(holders(host.as_str(), &candidates(&[""; 3]), "", 0).is_empty());
         assert_eq!(home(&actors(1)[0], []), None);
     }
 
@@ -217,9 +221,9 @@ mod tests {
             let fewer: Vec<Candidate> =
                 all.iter().filter(|one| one.raft_id.0 != lost as u64).cloned().collect();
             for host in hosts(200) {
-                let before = holders(&host, &all, "a", 2);
+                let before = holders(host.as_str(), &all, "a", 2);
                 if !before.contains(&&all[lost]) {
-                    assert_eq!(before, holders(&host, &fewer, "a", 2));
+                    assert_eq!(before, holders(host.as_str(), &fewer, "a", 2));
                 }
             }
         }
@@ -230,7 +234,7 @@ mod tests {
         let candidates = candidates(&[""; 10]);
         let mut load: BTreeMap<RaftId, usize> = BTreeMap::new();
         for host in hosts(5_000) {
-            for holder in holders(&host, &candidates, "", 2) {
+            for holder in holders(host.as_str(), &candidates, "", 2) {
                 *load.entry(holder.raft_id).or_default() += 1;
             }
         }
@@ -244,7 +248,7 @@ mod tests {
         new[1].raft_id = RaftId(99);
         for host in hosts(100) {
             let names = |from| -> Vec<NodeId> {
-                holders(&host, from, "a", 2).iter().map(|one| one.node.clone()).collect()
+                holders(host.as_str(), from, "a", 2).iter().map(|one| one.node.clone()).collect()
             };
             assert_eq!(names(&old), names(&new));
         }

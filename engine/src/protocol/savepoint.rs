@@ -73,10 +73,16 @@ impl SavepointCut {
         Self { index, state, living }
     }
 
-    /// The process that uploads an actor's checkpoint: its host if that has a copy, and otherwise another holder.
+    /// The processes that can upload an actor's checkpoint.
+    pub(crate) fn holders(&self, line: &PackedEntry<'_>) -> impl Iterator<Item = Incarnation> + Clone {
+        let (is_wanted, (_, holders)) = (!line.stopping(), line.copies());
+        holders.filter_map(|disk| self.living.get(&disk).copied()).filter(move |_| is_wanted)
+    }
+
+    /// The process that uploads an actor's checkpoint below level 7: its host if that has a copy, and otherwise another
+    /// holder.
     pub(crate) fn uploader(&self, line: &PackedEntry<'_>) -> Option<Incarnation> {
-        let (_, holders) = line.copies();
-        let living = holders.filter_map(|disk| self.living.get(&disk).copied()).filter(|_| !line.stopping());
+        let living = self.holders(line);
         living.clone().find(|process| Some(*process) == line.host).or_else(|| living.max())
     }
 
@@ -136,6 +142,11 @@ impl State {
         (self.extension.level < Level::SAVEPOINTS).then(|| {
             "the upgrade to this release is not finalized: run `standin upgrade finalize`".to_owned()
         })
+    }
+
+    /// Whether savepoints are incremental, and a new leader completes the one that its predecessor has begun.
+    pub(crate) fn continues_savepoints(&self) -> bool {
+        self.extension.level >= Level::LARGE_DATA
     }
 
     /// Whether a process with these labels would run without the fence that this cluster relies on.

@@ -96,6 +96,7 @@ impl Command {
             C::CancelCreation { .. } | C::StopActivation { .. } | C::DropSpareHolders { .. } => {
                 Some(Level::PRECONDITIONS)
             }
+            C::DeleteValues { .. } | C::SealValue { .. } => Some(Level::LARGE_DATA),
         }
     }
 }

@@ -468,6 +468,8 @@ impl RaftStateMachine<TypeConfig> for RaftMachine {
         })
         .await??;
         self.snapshots.write(meta, bytes).await?;
+        // The entries that the snapshot replaces may have ended the savepoint.
+        *lock(&self.applied.cut) = None;
         let before = std::mem::replace(&mut *self.applied.write(), restored);
         let actors = run_blocking(move || {
             actors.extend(before.state.actors.ids());

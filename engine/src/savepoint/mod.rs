@@ -11,6 +11,7 @@
 mod open;
 pub(crate) mod rescue;
 mod restore;
+mod retain;
 mod verify;
 
 use std::sync::Arc;
@@ -44,7 +45,7 @@ pub struct Savepoint {
     /// The number of actors whose state is missing from the savepoint, not counting actors that are configured without
     /// copies. It is zero unless the savepoint comes from a rescue.
     pub lost_actors: u64,
-    /// The savepoint's size in the store, in bytes.
+    /// The savepoint's size in the store, in bytes. This includes the data that it shares with other savepoints.
     pub bytes: u64,
     /// The generation of the cluster that took the savepoint, counted from 1. `None` if the savepoint came from another
     /// location or a rescue, and briefly after a location's first savepoint.
@@ -54,6 +55,8 @@ pub struct Savepoint {
     /// Whether another savepoint has been restored since this one was taken. Automatic recovery skips superseded
     /// savepoints.
     pub is_superseded: bool,
+    /// Whether the savepoint stays until it is [deleted](Location::delete), however many newer ones there are.
+    pub is_kept: bool,
 }
 
 /// The error of an operation on a [`Location`].
@@ -113,7 +116,7 @@ impl Location {
                 }
                 Err(e) => return Err(self.error(&e)),
             };
-            all.push(Savepoint { problem, ..describe(name, head.as_ref(), &records) });
+            all.push(Savepoint { problem, ..describe(name, head.as_ref(), &records, &catalog) });
         }
         Ok(all)
     }
@@ -124,13 +127,22 @@ impl Location {
         Ok((records, Catalog::read(&self.archive).await.map_err(|e| self.error(&e))?))
     }
 
+    fn unknown_name(&self, name: &str) -> SavepointError {
+        SavepointError::Refused(format!("{self} has no savepoint {name:?}: run `standin savepoint list`"))
+    }
+
     fn error(&self, error: &io::Error) -> SavepointError {
         let message = format!("{self}: {error}");
         if is_damage(error) { SavepointError::Damaged(message) } else { SavepointError::Store(message) }
     }
 }
 
-fn describe(name: SavepointName, head: Option<&SavepointHead>, records: &GenerationRecords) -> Savepoint {
+fn describe(
+    name: SavepointName,
+    head: Option<&SavepointHead>,
+    records: &GenerationRecords,
+    catalog: &Catalog,
+) -> Savepoint {
     Savepoint {
         name: name.to_string(),
         taken_at: head.and_then(|head| UNIX_EPOCH.checked_add(Duration::from_millis(head.taken_at_ms))),
@@ -140,5 +152,6 @@ fn describe(name: SavepointName, head: Option<&SavepointHead>, records: &Generat
         generation: records.taker_of(name),
         problem: None,
         is_superseded: records.has_undone(name),
+        is_kept: catalog.find(name).is_some_and(|entry| entry.is_kept()),
     }
 }

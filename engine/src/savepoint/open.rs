@@ -18,6 +18,7 @@ mod connector;
 mod credentials;
 mod directory;
 mod explain;
+mod pack_upload;
 mod provider;
 #[cfg(test)]
 mod tests;
@@ -116,7 +117,7 @@ fn open(text: &str, options: &OptionSource) -> Result<Location, String> {
     let name = format!("{scheme}://{bucket}/{folder}").trim_end_matches('/').to_owned();
     let store =
         RenewableClient::new(provider, bucket, options).map_err(|reason| format!("{name}: {reason}"))?;
-    Ok(Location::new(name, Arc::new(CloudBucket::new(store, folder))))
+    Ok(Location::new(name, Arc::new(CloudBucket::new(store, folder, provider))))
 }
 
 fn path_of_url(text: &str) -> Result<PathBuf, String> {

@@ -175,7 +175,7 @@ impl Location {
         let parts = std::slice::from_ref(&head.copies);
         let (reader, mut valid) =
             (SavepointReader::open(&self.archive, export.path.clone(), parts).await?, vec![]);
-        for digest in reader.digests() {
+        for digest in reader.digests(|_| true) {
             if copies.contains(&digest) {
                 continue;
             }
@@ -284,7 +284,8 @@ impl RescuePlan {
             lost_actors: kept_checkpoints(&self.state).filter(is_lost).count() as u64,
             state: writer(0).finish_with(state).await?,
             parts,
+            shared: None,
         };
-        archive.write(&name.path(SavepointHead::FILE), &head).await.map(|()| head)
+        archive.write_head(&head).await.map(|()| head)
     }
 }

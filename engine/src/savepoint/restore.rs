@@ -32,6 +32,15 @@ impl Location {
     pub async fn restore(&self, name: &str, old: OldCluster) -> Result<Savepoint, SavepointError> {
         let log = GenerationLog::new(self.archive.clone());
         self.check_stopped(&log, old).await?;
+        self.holding(name, self.restore_held(log, name, old)).await
+    }
+
+    async fn restore_held(
+        &self,
+        log: GenerationLog,
+        name: &str,
+        old: OldCluster,
+    ) -> Result<Savepoint, SavepointError> {
         let (head, savepoint) = self.verified(name).await?;
         self.archive.set_damage(head.name(), None).await.map_err(|e| self.error(&e))?;
         for _ in 0..APPEND_ATTEMPTS {
@@ -42,9 +51,13 @@ impl Location {
                 .await
                 .map_err(|e| self.unknown(&e))?
             {
-                // The old leader may have deleted it during the verification.
+                // The old leader may have deleted the head just after the marker was written. One of an earlier
+                // release ignores the marker.
                 let catalog = Catalog::read(&self.archive).await.map_err(|e| self.unknown(&e))?;
-                catalog.complete_head(head.name()).await.map_err(|e| self.unknown(&e))?;
+                catalog.check_packs(&head).await.map_err(|e| self.unknown(&e))?;
+                if !catalog.find(head.name()).is_some_and(|entry| entry.has_head()) {
+                    self.archive.write_head(&head).await.map_err(|e| self.unknown(&e))?;
+                }
                 return Ok(savepoint);
             }
         }
@@ -80,10 +93,13 @@ impl Location {
     /// # Errors
     /// Fails as [`Location::verify`] does. Returns [`SavepointError::Refused`] if a cluster has used `to`.
     pub async fn copy_to(&self, name: &str, to: &Self) -> Result<Savepoint, SavepointError> {
+        self.holding(name, self.copy_held(name, to)).await
+    }
+
+    async fn copy_held(&self, name: &str, to: &Self) -> Result<Savepoint, SavepointError> {
         let (source, catalog) = self.survey().await?;
-        let Some(found) = SavepointName::parse(name).filter(|name| catalog.find(*name).is_some()) else {
-            return self.verify(name).await;
-        };
+        let found = SavepointName::parse(name).filter(|name| catalog.find(*name).is_some());
+        let found = found.ok_or_else(|| self.unknown_name(name))?;
         let head = catalog.complete_head(found).await.map_err(|e| self.error(&e))?;
         let (records, _) = to.survey().await?;
         if records.count() > 0 {

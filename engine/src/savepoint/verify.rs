@@ -1,6 +1,7 @@
 //! Downloads a savepoint and checks every digest.
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use std::collections::HashSet;
 use std::io;
 
 use crate::archive::{Archive, SavepointHead, SavepointName, SavepointReader, damaged, is_damage};
@@ -11,22 +12,43 @@ use crate::savepoint::{Location, Savepoint, SavepointError, describe};
 const CHECKPOINTS_IN_FLIGHT: usize = 8;
 
 impl Location {
-    /// Downloads a savepoint and verifies all of its data against its digests. This changes nothing.
+    /// Downloads a savepoint and verifies all of its data against its digests. Meanwhile, a marker in the
+    /// location keeps a running cluster from deleting the savepoint, if the caller may write there.
     ///
     /// # Errors
     /// Returns [`SavepointError::Damaged`] if a part is missing or corrupt, and [`SavepointError::Refused`] if there is
     /// no savepoint with this name.
     pub async fn verify(&self, name: &str) -> Result<Savepoint, SavepointError> {
-        self.verified(name).await.map(|(_, savepoint)| savepoint)
+        self.holding(name, self.verified(name)).await.map(|(_, savepoint)| savepoint)
+    }
+
+    /// Protects a savepoint from retention while `read` runs. `read` must start by checking that it exists.
+    pub(super) async fn holding<T>(
+        &self,
+        name: &str,
+        read: impl Future<Output = Result<T, SavepointError>>,
+    ) -> Result<T, SavepointError> {
+        let parsed = SavepointName::parse(name).ok_or_else(|| self.unknown_name(name))?;
+        let existed = matches!(self.archive.head(parsed).await, Ok(Some(_)));
+        let hold = self.archive.hold(parsed).await;
+        let mut outcome = read.await;
+        if existed
+            && matches!(outcome, Err(SavepointError::Damaged(_)))
+            && matches!(self.archive.head(parsed).await, Ok(None))
+        {
+            outcome = Err(SavepointError::Refused(format!(
+                "savepoint {name} in {self} was replaced by newer ones while it was being read: choose the newest \
+                 one, and use credentials that may write, or run `standin savepoint keep` first"
+            )));
+        }
+        self.archive.release(hold).await;
+        outcome
     }
 
     pub(super) async fn verified(&self, name: &str) -> Result<(SavepointHead, Savepoint), SavepointError> {
         let (records, catalog) = self.survey().await?;
-        let unknown = || {
-            SavepointError::Refused(format!("{self} has no savepoint {name:?}: run `standin savepoint list`"))
-        };
-        let name =
-            SavepointName::parse(name).filter(|name| catalog.find(*name).is_some()).ok_or_else(unknown)?;
+        let found = SavepointName::parse(name).filter(|name| catalog.find(*name).is_some());
+        let name = found.ok_or_else(|| self.unknown_name(name))?;
         let check = async {
             let head = catalog.complete_head(name).await?;
             verify_contents(&self.archive, &head).await.map(|()| head)
@@ -35,7 +57,7 @@ impl Location {
             true => SavepointError::Damaged(format!("savepoint {name} in {self} is damaged: {e}")),
             false => self.error(&e),
         })?;
-        let savepoint = describe(name, Some(&head), &records);
+        let savepoint = describe(name, Some(&head), &records, &catalog);
         Ok((head, savepoint))
     }
 }
@@ -44,14 +66,26 @@ async fn verify_contents(archive: &Archive, head: &SavepointHead) -> io::Result<
     let (state, reader) = archive.load(head).await?;
     let check = |digest: [u8; 32]| {
         let (state, reader) = (&state, &reader);
-        async move { verify_copy(reader, &digest).await.map_err(|e| naming_actor(e, state, &digest)) }
+        async move {
+            match verify_copy(reader, &digest).await {
+                Err(e) if is_damage(&e) => {
+                    Err(naming_actor(reader.report_damage(&digest, &e).await, state, &digest))
+                }
+                outcome => outcome,
+            }
+        }
     };
-    stream::iter(reader.digests()).map(check).buffered(CHECKPOINTS_IN_FLIGHT).try_collect().await
+    let needed: HashSet<[u8; 32]> = kept_checkpoints(&state).map(|(digest, _)| digest).collect();
+    stream::iter(reader.digests(|digest| needed.contains(digest)))
+        .map(check)
+        .buffered(CHECKPOINTS_IN_FLIGHT)
+        .try_collect()
+        .await
 }
 
 fn naming_actor(error: io::Error, state: &State, digest: &[u8; 32]) -> io::Error {
     let owner = state.actors.iter().find(|line| line.checkpoint().is_some_and(|(_, c)| c.digest == *digest));
-    match owner.filter(|_| is_damage(&error)) {
+    match owner {
         Some(line) => damaged(format!("{error} (the state of {})", line.id())),
         None => error,
     }
@@ -69,7 +103,7 @@ impl Archive {
     pub(crate) async fn load(&self, head: &SavepointHead) -> io::Result<(State, SavepointReader)> {
         let (folder, lost_actors) = (head.name().folder(), head.lost_actors);
         let state = self.state(&folder, &head.state).await?;
-        let reader = SavepointReader::open(self, folder, &head.parts).await?;
+        let reader = SavepointReader::open_savepoint(self, head).await?;
         let check = move || {
             let is_missing = |(digest, keeps_copies): &([u8; 32], bool)| *keeps_copies && !reader.has(digest);
             let missing = kept_checkpoints(&state).filter(is_missing).count() as u64;

@@ -49,6 +49,8 @@ struct MemoryState {
     full: bool,
     /// There is room for the log alone.
     is_short_of_room: bool,
+    /// The actors whose copies cannot be read until one is written.
+    unreadable: BTreeSet<ActorId>,
     /// The most bytes of copies and chunks.
     capacity: Option<u64>,
     /// Overrides the delay with which the store was created.
@@ -328,11 +330,16 @@ impl Store for MemoryStore {
 
     fn copies_put(&self, copies: Vec<(CopyKey, Bytes)>, done: Durable) {
         let bytes = copies.iter().map(|(_, bytes)| bytes.len()).sum();
+        lock(&self.state).unreadable.retain(|actor| copies.iter().all(|(key, _)| key.actor != *actor));
         self.submit_if_there_is_room(done, bytes, Write::Copies(shared(copies)));
     }
 
     fn copy_get(&self, key: &CopyKey) -> io::Result<Option<Vec<u8>>> {
-        Ok(lock(&self.state).visible.copies.get(key).map(|bytes| bytes.to_vec()))
+        let state = lock(&self.state);
+        if state.unreadable.contains(&key.actor) {
+            return Err(io::Error::other("input/output error"));
+        }
+        Ok(state.visible.copies.get(key).map(|bytes| bytes.to_vec()))
     }
 
     fn copies_of(&self, actors: Option<&[&ActorId]>) -> io::Result<Vec<CopyKey>> {

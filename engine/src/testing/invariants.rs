@@ -299,7 +299,7 @@ fn short_of_copies(state: &State, rules: &CopyRules, actor: &crate::protocol::st
     // Nobody to copy from: all holders are away.
     let reachable = state.living().any(|(_, m)| c.holders.contains(m.raft_id));
     reachable
-        && (has < copy_rules::count(c.copies).min(others.len())
+        && (has < (copy_rules::count(c.copies) + usize::from(actor.is_value())).min(others.len())
             || rules.shortfall(c.copies, c.holders.iter()) > 0)
 }
 

@@ -13,6 +13,9 @@ use crate::transport::frame::{Batch, FrameError, FrameReader};
 use crate::transport::silence::until_unchanged;
 use crate::transport::wire::{Lane, RESET_ABANDONED, RESET_NO_SPACE};
 
+/// With the default window, this permits about 2 KiB/s.
+const SLOW_LINK_IDLE_DEADLINE: Duration = Duration::from_secs(60);
+
 /// Why a bulk stream ended early. What was received before it is whole; what was sent may have arrived.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -138,6 +141,11 @@ impl FramedStream {
 }
 
 impl FramedSend {
+    /// Waits longer for flow-control credit, which arrives in large steps, on a slow link that several streams share.
+    pub(crate) fn allow_slow_link(&mut self) {
+        self.idle = SLOW_LINK_IDLE_DEADLINE;
+    }
+
     /// Sends one frame; returns when the connection has taken it, which says nothing about the other end.
     ///
     /// # Errors

@@ -98,6 +98,7 @@ pub(crate) fn samples(to: &mut Samples) {
     let request = ForwardedRequest { to: LIFE, is_control: false, is_deferred: true, left_ms: 300, body };
     to.frames("forwarded request", [Rare::Forward(request)]);
     charters(to);
+    large_data(to);
 }
 
 fn savepoints(to: &mut Samples) {
@@ -391,6 +392,32 @@ fn errors() -> Vec<CallError> {
 
 fn copy() -> CopyKey {
     CopyKey { actor: actor("1"), epoch: Epoch(300), seq: 12, digest: [0xd1; 32] }
+}
+
+fn large_data(to: &mut Samples) {
+    to.since(crate::golden::LEVEL_7);
+    let request = |reader| StreamHeader::GetValue(ValueRequest { key: copy(), range: 300..70_000, reader });
+    to.frames("stream for a value", [None, Some(RaftId(12))].map(request));
+    to.frames(
+        "reply about a value",
+        [ValueReply::Found, ValueReply::Missing, ValueReply::Redirect(RaftId(12))],
+    );
+    let part = crate::archive::golden::shared_part;
+    let order =
+        |owner, base| UploadOrder { number: 1 << 32, positions: vec![7, 300], is_shared: true, owner, base };
+    let delta = order(Some(1 << 60), Some(DeltaBase { part: part(), digest: [0xd1; 32] }));
+    let orders = [None, Some(order(None, None)), Some(delta)];
+    to.frames(
+        "request for an upload",
+        orders.map(|order| Request::Upload { index: 70_000, order: order.map(Box::new) }),
+    );
+    let statuses = [
+        UploadStatus::Idle,
+        UploadStatus::Pending(1 << 32),
+        UploadStatus::Done { part: part(), is_shared: true },
+        UploadStatus::Failed(1 << 32, "a text".into()),
+    ];
+    to.frames("answer about an upload", statuses.map(Answer::Upload));
 }
 
 fn streams(to: &mut Samples) {

@@ -1,4 +1,4 @@
-//! `standin savepoint`: takes a savepoint through a peer, and lists, verifies and restores those in a location.
+//! `standin savepoint`: takes a savepoint through a peer, and manages those in a location.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const LATEST: &str = "latest";
 
 #[derive(Subcommand)]
 pub enum SavepointCommand {
-    /// Take a savepoint of a running cluster, and wait until it is complete.
+    /// Take a savepoint of a running cluster, and wait until it is complete. It is kept until you delete it.
     Take {
         /// Deadline for the savepoint, such as 10m.
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
@@ -30,7 +30,21 @@ pub enum SavepointCommand {
         #[command(flatten)]
         store: LocationArguments,
     },
-    /// Download a savepoint and check all of its data. Changes nothing.
+    /// Keep a savepoint until you delete it. Otherwise only the newest three are kept.
+    Keep {
+        /// A name from `standin savepoint list`, or `latest`.
+        name: String,
+        #[command(flatten)]
+        store: LocationArguments,
+    },
+    /// Delete a savepoint that no recovery needs.
+    Delete {
+        /// A name from `standin savepoint list`.
+        name: String,
+        #[command(flatten)]
+        store: LocationArguments,
+    },
+    /// Download a savepoint and check all of its data.
     Verify {
         /// A name from `standin savepoint list`, or `latest`.
         #[arg(default_value = LATEST)]
@@ -87,6 +101,18 @@ impl SavepointCommand {
             Self::Take { within, access } => access.run(async |visit| take(visit, within).await),
             Self::List { store } => store.run(async |location| {
                 Ok(listing(&location.to_string(), &location.list().await?, &Screen::of_stdout()))
+            }),
+            Self::Keep { name, store } => store.run(async |location| {
+                let name = resolve(location, name).await?;
+                location.keep(&name).await?;
+                Ok(SavepointOutput::fine(
+                    format!("Savepoint {name} is kept until you delete it."),
+                    json!({ "kept": name }),
+                ))
+            }),
+            Self::Delete { name, store } => store.run(async |location| {
+                location.delete(&name).await?;
+                Ok(SavepointOutput::fine(format!("Savepoint {name} is deleted."), json!({ "deleted": name })))
             }),
             Self::Verify { name, store } => store.run(async |location| verify(location, name).await),
             Self::Restore { name, to: Some(to), store, .. } => {
@@ -159,6 +185,7 @@ fn listing(location: &str, all: &[Savepoint], screen: &Screen) -> SavepointOutpu
         json!({
             "name": name, "taken_at": taken_at(savepoint), "generation": generation, "actors": actors,
             "lost_actors": lost_actors, "bytes": bytes, "problem": problem, "is_superseded": savepoint.is_superseded,
+            "is_kept": savepoint.is_kept,
         })
     };
     let row = |savepoint: &Savepoint| {
@@ -172,13 +199,14 @@ fn listing(location: &str, all: &[Savepoint], screen: &Screen) -> SavepointOutpu
             generation.map_or_else(|| "-".to_owned(), |number| number.to_string()),
             actors.to_string(),
             size(*bytes),
+            if savepoint.is_kept { "yes" } else { "" }.to_owned(),
             problem.clone().or(superseded).or(lost).unwrap_or_default(),
         ]
     };
     let text = if all.is_empty() {
         format!("{} has no savepoints.", plain(location))
     } else {
-        let names = ["NAME", "TAKEN", "GENERATION", "ACTORS", "SIZE", "PROBLEM"];
+        let names = ["NAME", "TAKEN", "GENERATION", "ACTORS", "SIZE", "KEPT", "PROBLEM"];
         screen.table(names, &[2, 3, 4], all.iter().map(row).collect())
     };
     let is_usable = all.iter().find(|it| !it.is_superseded).is_some_and(|newest| newest.problem.is_none());

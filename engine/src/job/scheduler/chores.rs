@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 use crate::clock::Mono;
-use crate::job::scheduler::messages::{LogSegment, LogSlice, TaskRecord, ValueRef};
+use crate::job::scheduler::messages::{LogSegment, LogSlice, ParkedStage, TaskRecord, ValueRef};
 use crate::job::scheduler::stage::Stage;
 use crate::job::scheduler::{LoopRounds, Scheduler};
 
@@ -35,16 +35,26 @@ pub(crate) enum TaskChore {
         log: Box<LogSlice>,
     },
     Delete(Vec<ValueRef>),
-    /// Delete the values of all rounds that are discarded.
+    /// Delete the unreachable values of these loops' discarded rounds.
     Sweep(LoopRounds),
+    /// Store an unfinished stage that all processes have left.
+    Park(ParkedStage),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ChoreReceipt {
-    Spilled { stage: String, from: u64, segment: LogSegment },
-    Archived { stage: String },
+    Spilled {
+        stage: String,
+        from: u64,
+        segment: LogSegment,
+    },
+    Archived {
+        stage: String,
+    },
     Deleted(Vec<ValueRef>),
     Swept(LoopRounds),
+    /// With the state that the value store has for that generation.
+    Parked(ParkedStage),
 }
 
 impl Stage {
@@ -80,6 +90,7 @@ impl Scheduler {
             || (self.needs_sweep && now >= self.sweep_at)
             || self.stage_to_spill().is_some()
             || !self.stages_to_archive().is_empty()
+            || !self.stages_to_park().is_empty()
     }
 
     /// The chores that are due. They are independent of each other.
@@ -93,12 +104,14 @@ impl Scheduler {
             let log = stage.log.slice(0, &stage.header, stage.finished);
             chores.push(TaskChore::Archive { stage: key.clone(), log: Box::new(log) });
         }
+        chores
+            .extend(self.stages_to_park().into_iter().map(|(key, stage)| TaskChore::Park(stage.parked(key))));
         if !self.garbage.is_empty() {
             chores.push(TaskChore::Delete(self.garbage.iter().take(DELETIONS).cloned().collect()));
         }
         if self.needs_sweep && now >= self.sweep_at {
             self.sweep_at = now + SWEEP_INTERVAL;
-            chores.push(TaskChore::Sweep(self.rounds.clone()));
+            chores.push(TaskChore::Sweep(self.rounds.changed_since(&self.swept)));
         }
         chores
     }
@@ -117,7 +130,11 @@ impl Scheduler {
                 }
             }
             ChoreReceipt::Deleted(values) => self.garbage.retain(|value| !values.contains(value)),
-            ChoreReceipt::Swept(rounds) => self.needs_sweep &= rounds != self.rounds,
+            ChoreReceipt::Swept(rounds) => {
+                self.swept.note_sweep(rounds, &self.rounds);
+                self.needs_sweep &= self.swept != self.rounds;
+            }
+            ChoreReceipt::Parked(stored) => self.note_parked(&stored, is_archived),
         }
     }
 }

@@ -7,9 +7,10 @@ use super::journal::{JournaledAttempt, JournaledTask, TaskJournal};
 use super::log::ResultLog;
 use super::machines::MachineThrottle;
 use super::messages::{
-    Assignment, AttemptNote, AwaitTasks, ConfirmFailures, FailedAttempt, LogSegment, LogSlice, Payload,
-    ReadStage, RetryPolicy, SpecExtension, StageHeader, StageNews, StageSpec, SyncTasks, TaskDemand,
-    TaskFraction, TaskOrders, TaskRecord, TaskResult, TaskUpdates, ValueRef,
+    Assignment, AttemptNote, AwaitTasks, ConfirmFailures, FailedAttempt, LogSegment, LogSlice, ParkedStage,
+    Payload, ReadStage, ResumeStage, RetryPolicy, SpecExtension, StageHeader, StageNews, StageSpec,
+    SyncTasks, TaskDemand, TaskFraction, TaskOrders, TaskRecord, TaskResult, TaskUpdates, ValueRef,
+    archive_key, parked_name,
 };
 use super::programs::{RetriedFailures, RetryExtension};
 use super::runs::RestoredWork;
@@ -182,6 +183,7 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
     to.named("failures of an ended run", [RetriedFailures { extension, ..Default::default() }]);
     to.without_level("its sender handles a scheduler that does not know it");
     to.named("failures are confirmed", [ConfirmFailures { process, program: 300, handled: vec![key] }]);
+    large_data(to);
 }
 
 fn failure_records(to: &mut Samples, spec: &StageSpec) {
@@ -213,7 +215,8 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
         ..TaskHistory::default()
     };
     let failing = Some(FailureSeries { attempts: 2, elapsed_ms: 900, longest_ms: 400 });
-    let extension = StageTimes { quiet_ms: 1500, longest_step_ms: Some(300), retry_wait_ms: 7, failing };
+    let extension =
+        StageTimes { quiet_ms: 1500, longest_step_ms: Some(300), retry_wait_ms: 7, failing, generation: 0 };
     let stage =
         Stage { history: [(1, history)].into(), extension, has_changed: false, ..Stage::new(spec, 300) };
     let throttle =
@@ -226,6 +229,18 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
     };
     let stages = [(spec.key.clone(), stage)].into();
     to.named("scheduler with crashes", [Scheduler { stages, extension, ..Scheduler::default() }]);
+}
+
+fn large_data(to: &mut Samples) {
+    to.since(crate::golden::LEVEL_7);
+    to.named("versioned progress", [Payload::Versioned { key: "map0/7".into(), version: 300 }]);
+    let parked = || ParkedStage { key: "map0".into(), generation: 7, state: vec![9; 3].into() };
+    to.named("news of a parked stage", [StageNews::Parked(7)]);
+    to.named("stage is resumed", [ResumeStage(parked())]);
+    to.named("chore of parking", [TaskChore::Park(parked())]);
+    to.named("receipt of parking", [ChoreReceipt::Parked(parked())]);
+    to.named("stage that was parked", [StageTimes { generation: 7, ..StageTimes::default() }]);
+    to.value("name of a parked stage", archive_key(&parked_name("map0", 7)));
 }
 
 fn task_records(to: &mut Samples, spec: &StageSpec) {

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use crate::extension::extension;
@@ -27,6 +28,11 @@ pub(crate) struct ValueRef {
 pub(crate) enum Payload {
     Inline(ByteBuf),
     Stored(ValueRef),
+    /// Saved progress that its attempt replaces in place. The value store may have a later version than this one.
+    Versioned {
+        key: String,
+        version: u64,
+    },
 }
 
 impl Payload {
@@ -34,7 +40,27 @@ impl Payload {
     pub(crate) fn weight(&self) -> usize {
         match self {
             Self::Inline(bytes) => bytes.len() + 10,
-            Self::Stored(value) => value.key.len() + 40,
+            Self::Stored(ValueRef { key, .. }) | Self::Versioned { key, .. } => key.len() + 40,
+        }
+    }
+
+    /// What must be deleted when this is no longer needed.
+    pub(crate) fn into_garbage(self) -> Option<ValueRef> {
+        match self {
+            Self::Inline(_) => None,
+            Self::Stored(value) => Some(value),
+            // It has a single part, of any length.
+            Self::Versioned { key, .. } => Some(ValueRef { key, offset: 0, len: 1 }),
+        }
+    }
+
+    /// How this version compares to another version of the same value.
+    pub(crate) fn compare_versions(&self, other: &Self) -> Option<Ordering> {
+        match (self, other) {
+            (Self::Versioned { key, version }, Self::Versioned { key: other_key, version: other }) => {
+                (key == other_key).then(|| version.cmp(other))
+            }
+            _ => None,
         }
     }
 }
@@ -327,8 +353,28 @@ pub(crate) enum StageNews {
     Conflict(StageHeader),
     /// The process has handled a failure that a newer program or a later run has retried since.
     Outdated,
+    /// The stage is in the value store, under its [`parked_name`] with this generation. [`ResumeStage`] brings it back.
+    Parked(u32),
 }
 
 pub(crate) fn archive_key(stage: &str) -> String {
     format!("{stage}/log")
 }
+
+/// The name under which a parked stage is stored, as if it were the archive of another stage.
+pub(crate) fn parked_name(stage: &str, generation: u32) -> String {
+    format!("{stage}/parked-{generation}")
+}
+
+/// An unfinished stage on its way to the value store, or back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ParkedStage {
+    pub(crate) key: String,
+    /// The number of earlier states of the stage in the value store.
+    pub(crate) generation: u32,
+    pub(crate) state: ByteBuf,
+}
+
+/// Returns a parked stage to the scheduler. The reply says whether its state could be read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ResumeStage(pub(crate) ParkedStage);

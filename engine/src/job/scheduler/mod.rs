@@ -16,6 +16,7 @@ mod log;
 mod machines;
 pub(crate) mod messages;
 mod obstacles;
+mod parking;
 mod programs;
 mod progress;
 mod rounds;
@@ -39,9 +40,10 @@ use self::machines::{MachineHealth, MachineThrottle};
 use self::messages::{
     AwaitTasks, FailedAttempt, ReadStage, StageNews, StageSpec, SyncTasks, TaskOrders, ValueRef,
 };
+pub(crate) use self::parking::{decision_of_parked, parked_generation};
 pub(crate) use self::programs::ProgramSet;
 use self::programs::RetriedFailures;
-pub(crate) use self::rounds::LoopRounds;
+pub(crate) use self::rounds::{LoopRounds, outermost_loop};
 use self::runs::RestoredWork;
 use self::stage::{Offer, Stage};
 pub(crate) use self::task_set::TaskSet;
@@ -112,6 +114,12 @@ pub(crate) struct Scheduler {
     extension: SchedulerExtension,
     #[serde(skip)]
     sweep_at: Mono,
+    /// The rounds at the last sweep of each loop.
+    #[serde(skip)]
+    swept: LoopRounds,
+    /// Whether all members understand parked stages.
+    #[serde(skip)]
+    pub(crate) may_park: bool,
     #[serde(skip)]
     health: BTreeMap<Incarnation, MachineHealth>,
     /// When the scheduler was last restored or paused. Timeouts count from then at the earliest.
@@ -143,19 +151,26 @@ fn family_of(key: &str) -> String {
     key.rsplit('/').next().unwrap_or(key).to_owned()
 }
 
-impl Scheduler {
-    /// The state was read from a checkpoint.
-    pub(crate) fn restore(&mut self, now: Mono) {
-        (self.resumed_at, self.ticked_at) = (now, now);
-        self.note_restored_work();
-        for history in self.stages.values_mut().flat_map(|stage| stage.history.values_mut()) {
+impl Stage {
+    /// Completes a stage that was decoded.
+    fn restore(&mut self, key: &str, now: Mono) {
+        for history in self.history.values_mut() {
             history.died_at = now;
             // Release ca39c9c records no evidence, so the task needs a spare machine, but has no strikes.
             if let Some(suspicion) = history.suspicion.as_mut().filter(|s| s.extension.is_empty()) {
                 suspicion.extension.losses = suspicion.deaths.len() as u32;
             }
         }
-        self.stages.iter_mut().for_each(|(key, stage)| stage.family = family_of(key));
+        self.family = family_of(key);
+    }
+}
+
+impl Scheduler {
+    /// The state was read from a checkpoint.
+    pub(crate) fn restore(&mut self, now: Mono) {
+        (self.resumed_at, self.ticked_at) = (now, now);
+        self.note_restored_work();
+        self.stages.iter_mut().for_each(|(key, stage)| stage.restore(key, now));
     }
 
     pub(crate) fn is_active(&self) -> bool {
@@ -197,6 +212,9 @@ impl Scheduler {
             }
             if (step.is_archived)(&spec.key) {
                 return Err(Some(Box::new(StageNews::Archived)));
+            }
+            if let Some(generation) = parked_generation(&spec.key, step.is_archived) {
+                return Err(Some(Box::new(StageNews::Parked(generation))));
             }
             self.enter_round(&spec.key);
         }
@@ -270,6 +288,10 @@ impl Scheduler {
             Ok(stage) => stage,
             // The process's reader resolves a conflict, or ends the stage there.
             Err(refusal) if matches!(refusal.as_deref(), None | Some(StageNews::Conflict(_))) => return None,
+            // The reader brings it back, unless the process has left the stage.
+            Err(Some(news)) if matches!(*news, StageNews::Parked(_)) && !sync.spec.extension.is_closing => {
+                return None;
+            }
             Err(_) => return Some(TaskOrders { revoked, is_over: true, ..TaskOrders::default() }),
         };
         if stage.offers.get(&worker.incarnation).is_some_and(|offer| offer.sequence >= sync.sequence) {
@@ -334,8 +356,10 @@ impl Scheduler {
             },
         );
         // The reply acknowledges these, even if an earlier copy of this message has already applied them.
+        let are_saves_durable =
+            updates.saves.iter().all(|(task, progress)| stage.is_later_version(*task, progress));
         step.needs_checkpoint |=
-            !(updates.saves.is_empty() && updates.results.is_empty() && updates.errors.is_empty());
+            !(are_saves_durable && updates.results.is_empty() && updates.errors.is_empty());
         // Only a task's last save counts. Applying an earlier one again would make the last one garbage.
         let (mut saved, mut has_saved, logged) = (BTreeSet::new(), false, stage.log.end());
         for (task, progress) in updates.saves.into_iter().rev() {

@@ -1,7 +1,7 @@
 //! The rounds of loops. The scheduler keeps the stages of a loop's two newest rounds.
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The loops that contain a stage or value, outermost first, each with the round.
 ///
@@ -11,6 +11,11 @@ pub(crate) fn rounds_in(key: &str) -> impl Iterator<Item = (&str, u64)> {
         let (round, _) = key.get(at + 1..)?.split_once('/')?;
         Some((key.get(..at)?, round.parse().ok()?))
     })
+}
+
+/// The outermost loop that contains a stage, a value or another loop.
+pub(crate) fn outermost_loop(key: &str) -> Option<&str> {
+    rounds_in(key).next().map(|(id, _)| id)
 }
 
 /// The newest round of each loop in which a process has opened a stage.
@@ -26,6 +31,23 @@ impl LoopRounds {
     pub(crate) fn discarded(&self, key: &str) -> Option<u32> {
         let is_old = |(id, round): &(&str, u64)| round.saturating_add(1) < self.current(id);
         rounds_in(key).zip(1..).find(|(round, _)| is_old(round)).map(|(_, depth)| depth)
+    }
+
+    /// The outermost loops in which any round differs from `earlier`, with the loops inside them.
+    pub(super) fn changed_since(&self, earlier: &Self) -> Self {
+        fn family(id: &str) -> &str {
+            outermost_loop(id).unwrap_or(id)
+        }
+        let changed = self.0.iter().filter(|(id, round)| earlier.current(id) != **round);
+        let changed = BTreeSet::from_iter(changed.map(|(id, _)| family(id)));
+        let all = self.0.iter().filter(|(id, _)| changed.contains(family(id)));
+        Self(all.map(|(id, round)| (id.clone(), *round)).collect())
+    }
+
+    /// Adds the rounds of a sweep, and forgets the loops that are not `current` any more.
+    pub(super) fn note_sweep(&mut self, swept: Self, current: &Self) {
+        self.0.extend(swept.0);
+        self.0.retain(|id, _| current.0.contains_key(id));
     }
 
     /// Records that a stage was opened. Returns whether that discards a round.

@@ -1,6 +1,7 @@
 //! The tasks of one stage: which wait, which process has which, and what happened to earlier attempts.
 
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -83,7 +84,7 @@ pub(crate) struct Stage {
 }
 
 extension! {
-    /// The fields that release ca39c9c does not know. They are durations, so that they can move with the scheduler.
+    /// The fields that release ca39c9c does not know. Times are durations, so that they can move with the scheduler.
     pub(super) struct StageTimes {
         /// For how long tasks have been assigned without a result or new progress.
         pub(super) quiet_ms: u64,
@@ -92,6 +93,8 @@ extension! {
         /// For how long the failed tasks have waited for unreachable processes of their run.
         pub(super) retry_wait_ms: u64,
         pub(super) failing: Option<FailureSeries>,
+        /// The generation under which the stage would be parked.
+        pub(super) generation: u32,
     }
 }
 
@@ -316,16 +319,24 @@ impl Stage {
 
     /// Records progress. Returns a stored value that is no longer needed.
     pub(super) fn save(&mut self, task: u32, progress: Payload, by: Option<Incarnation>) -> Option<ValueRef> {
-        if self.history.get(&task).is_some_and(|history| history.progress.as_ref() == Some(&progress)) {
+        let recorded = self.history.get(&task).and_then(|history| history.progress.as_ref());
+        let order = recorded.and_then(|recorded| progress.compare_versions(recorded));
+        if recorded == Some(&progress) || order.is_some_and(|order| order.is_le() || by.is_none()) {
             return None;
         }
         if by.is_none() {
-            return stored(Some(progress));
+            return progress.into_garbage();
         }
         self.note_progress(self.first_step_ms(&TaskSet::from_iter([task])));
         let history = self.history.entry(task).or_default();
         (history.last, history.has_advanced, history.suspicion) = (by, true, None);
-        stored(history.progress.replace(progress))
+        stored(history.progress.replace(progress)).filter(|_| order.is_none())
+    }
+
+    /// Whether this is a later version of a task's recorded progress. A later attempt finds it without being told.
+    pub(super) fn is_later_version(&self, task: u32, progress: &Payload) -> bool {
+        let recorded = self.history.get(&task).and_then(|history| history.progress.as_ref());
+        recorded.and_then(|recorded| progress.compare_versions(recorded)).is_some_and(Ordering::is_gt)
     }
 
     /// The longest time for which one of these tasks has run without ever saving progress.
@@ -421,8 +432,5 @@ impl Stage {
 }
 
 fn stored(payload: Option<Payload>) -> Option<ValueRef> {
-    match payload? {
-        Payload::Stored(value) => Some(value),
-        Payload::Inline(_) => None,
-    }
+    payload?.into_garbage()
 }

@@ -62,6 +62,9 @@ impl Settings {
         if let Some(copies) = self.copies {
             builder = builder.default_copies(copies);
         }
+        if let Some(copies) = self.value_copies {
+            builder = builder.value_copies(copies);
+        }
         if let Some(after) = self.failover_after {
             builder = builder.default_failover(FailoverPolicy::StandIn { after });
         }

@@ -255,6 +255,7 @@ impl Settings {
             zone: self.zone.or(file.zone),
             timing: self.timing.or(file.timing),
             copies: self.copies.or(file.copies),
+            value_copies: self.value_copies.or(file.value_copies),
             failover_after: self.failover_after.or(file.failover_after),
             leave_within: self.leave_within.or(file.leave_within),
             stable: self.stable.or(file.stable),

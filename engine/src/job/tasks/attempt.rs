@@ -1,5 +1,6 @@
 //! One execution of a task: what the user's function and the runner share.
 
+use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -9,11 +10,13 @@ use tokio::sync::Notify;
 use serde_bytes::ByteBuf;
 
 use crate::clock::Mono;
+use crate::job::references::ReferenceList;
 use crate::job::scheduler::messages::{Assignment, ValueRef};
 use crate::job::tasks::fraction::FractionTrend;
 use crate::job::tasks::grace::SaveActivity;
 use crate::job::tasks::resources::ResourceLease;
 use crate::job::tasks::runner::AttemptId;
+use crate::job::tasks::saves::ProgressValue;
 use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::job_host::CallScope;
@@ -54,7 +57,8 @@ pub(super) struct TaskAttempt {
 #[derive(Default)]
 pub(super) struct AttemptData {
     /// The newest progress, restored or saved.
-    pub(super) progress: Option<Arc<Vec<u8>>>,
+    pub(super) progress: Option<Bytes>,
+    pub(super) value: ProgressValue,
     /// Whether that has yet to be sent, and when it was saved.
     pub(super) unsent: Option<Mono>,
     /// When the newest progress that was sent had been saved.
@@ -72,6 +76,8 @@ pub(super) struct AttemptData {
     pub(super) fetched: BTreeMap<ValueRef, Arc<Vec<u8>>>,
     /// The values that the task has stored, one after the other.
     pub(super) stored: Vec<u8>,
+    /// The handles within those values.
+    pub(super) references: ReferenceList,
     pub(super) spawned: Vec<ByteBuf>,
     pub(super) spawned_bytes: usize,
 }

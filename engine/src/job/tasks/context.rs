@@ -236,8 +236,8 @@ impl<T> Task<T> {
         }
         let bytes = bytes.map_err(ContextError::permanent)?;
         let mut data = lock(&attempt.data);
-        if data.progress.as_deref() != Some(&bytes) {
-            (data.progress, data.unsent) = (Some(Arc::new(bytes)), Some(begun));
+        if data.progress.as_deref() != Some(&bytes[..]) {
+            (data.progress, data.unsent) = (Some(bytes.into()), Some(begun));
         }
         data.encoding += attempt.now().since(begun);
         data.has_skipped = false;
@@ -245,20 +245,27 @@ impl<T> Task<T> {
     }
 
     /// Stores a large value in the cluster and returns a handle, for use in the task's result. The value is stored
-    /// together with that result, so an attempt that fails stores nothing.
+    /// together with that result, so an attempt that fails stores nothing. It stays on disk until the job ends, unless
+    /// the task belongs to a [scope](crate::job::Job::scope) or a [loop](crate::job::Job::iterate).
     ///
     /// # Errors
     /// Fails if the value cannot be encoded, or if this task's values exceed 2 GiB in total.
     pub fn store<V: Serialize + DeserializeOwned>(&self, value: &V) -> Result<Stored<V>, ContextError> {
-        let bytes = codec::encode(value).map_err(ContextError::permanent)?;
+        let (bytes, handles) = collect_handles(|| codec::encode(value));
+        let (bytes, key) = (bytes.map_err(ContextError::permanent)?, self.attempt.key("stored"));
         let mut data = lock(&self.attempt.data);
         let (offset, len) = (data.stored.len() as u64, bytes.len() as u64);
         if offset + len > MAX_CHECKPOINT_BYTES as u64 {
             let why = format!("a task can store at most {MAX_CHECKPOINT_BYTES} bytes; split the task");
             return Err(ContextError::permanent(why));
         }
-        data.stored.extend_from_slice(&bytes);
-        Ok(Stored { location: ValueRef { key: self.attempt.key("stored"), offset, len }, value: PhantomData })
+        if data.stored.is_empty() {
+            data.stored = bytes;
+        } else {
+            data.stored.extend_from_slice(&bytes);
+        }
+        data.references.add(&key, &handles);
+        Ok(Stored { location: ValueRef { key, offset, len }, value: PhantomData })
     }
 
     /// Reads the value of a handle in this task's input. The value was fetched before the task started.

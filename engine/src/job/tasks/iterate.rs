@@ -6,12 +6,17 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use tokio::time::Instant;
 
+use crate::job::scheduler::messages::ValueRef;
 use crate::job::scheduler_actor::{CurrentRound, ask};
+use crate::job::tasks::attempt::TaskAttempt;
 use crate::job::tasks::results::with_remedy;
 use crate::job::tasks::scope::{InProgress, ROUND, RoundPhase, StageScope};
+use crate::job::tasks::stored::collect_handles;
 use crate::job::{Job, JobError, codec};
 use crate::limits::TASK_ATTEMPTS;
-use crate::peer::job_host::LostCalls;
+use crate::lock::lock;
+use crate::peer::job_host::{LostCalls, WaitCause};
+use crate::report::BlockerKind;
 use crate::task::SpawnMark;
 
 /// The outcome of a round, as it is stored: the state for the next round, or the loop's result.
@@ -47,8 +52,9 @@ impl Job {
     /// step. Do not assume that a process runs `step` for every round.
     ///
     /// Stages that `step` starts belong to the round. Their results and stored values are deleted after the following
-    /// round, so memory and disk use do not grow. Start them in the step's own future, not in another tokio task:
-    /// a process that has skipped rounds cannot identify such a stage, and gets an error.
+    /// round, so disk use does not grow. A stored value is kept for as long as the state or the loop's result has its
+    /// [handle](crate::job::Stored), directly or within another stored value. Start stages in the step's own future,
+    /// not in another tokio task: a process that has skipped rounds cannot identify such a stage, and gets an error.
     ///
     /// If `step` calls actors, its later stages start, and its state is committed, only after the effects of those
     /// calls are durable. If a failure may have rolled them back, the step's future is dropped and `step` is called
@@ -126,12 +132,14 @@ impl Job {
             };
             losses = 0;
             failures = 0;
-            let proposed = flow.map(|flow| match flow? {
-                ControlFlow::Continue(state) => codec::encode(&RoundOutcome::<S, R>::Ok(state)),
-                ControlFlow::Break(result) => codec::encode(&RoundOutcome::<S, R>::Err(result)),
+            let (proposed, handles) = collect_handles(|| {
+                flow.map(|flow| match flow? {
+                    ControlFlow::Continue(state) => codec::encode(&RoundOutcome::<S, R>::Ok(state)),
+                    ControlFlow::Break(result) => codec::encode(&RoundOutcome::<S, R>::Err(result)),
+                })
             });
             let agreed = match proposed {
-                Some(Ok(proposed)) => self.agree(&name, &next, Some(Arc::new(proposed))).await?,
+                Some(Ok(proposed)) => self.agree(&name, &next, Some(Arc::new(proposed)), handles).await?,
                 // A step also fails if it fetches a value of a round that was discarded meanwhile.
                 Some(Err(error)) if !self.is_behind(&name, round + 1).await => return Err(error),
                 _ => None,
@@ -142,6 +150,74 @@ impl Job {
                 None => self.join_loop(&name, &initial).await?,
             };
         }
+    }
+
+    /// Runs stages whose results are needed only to compute one result, and then deletes their data.
+    ///
+    /// The results and stored values of the stages that `body` starts are deleted when it has returned. Only the stored
+    /// values whose [handles](crate::job::Stored) are in its result are kept, also if a handle is within another stored
+    /// value.
+    ///
+    /// A scope is a [loop](Job::iterate) with a single step, and has the same rules. All processes continue with the
+    /// first result that any of them produces. A replacement skips a finished scope, and a slow process stops in the
+    /// middle of `body`, so do not rely on its side effects.
+    ///
+    /// ```
+    /// # use standin_engine as standin;
+    /// # use standin::job::{self, Job};
+    /// # use standin::testing::Cluster;
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    /// # let mut cluster = Cluster::start(1, job::kinds).await?;
+    /// # let job = Job::on(cluster.peer(0).clone()).await?;
+    /// let total = job.scope("total", || async {
+    ///     let blocks = job.run("fill", 1..=3_u64, |n, task| Ok(task.store(&vec![n; 1000])?)).await?;
+    ///     let sums = job.run("sum", blocks, |block, task| Ok(task.read(&block)?.iter().sum::<u64>())).await?;
+    ///     Ok(sums.iter().sum::<u64>())
+    /// });
+    /// assert_eq!(total.await?, 6000);
+    /// # cluster.shutdown().await;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`Job::iterate`]. After an error, nothing is deleted.
+    pub async fn scope<R, F>(&self, name: &str, mut body: impl FnMut() -> F) -> Result<R, JobError>
+    where
+        R: Serialize + DeserializeOwned,
+        F: Future<Output = Result<R, JobError>>,
+    {
+        /// A round is discarded when the second one after it starts.
+        const LAST_ROUND: u64 = 2;
+        let step = |round, state: Option<R>| {
+            let result = state.ok_or_else(&mut body);
+            async move {
+                Ok(match result {
+                    Err(work) => {
+                        let result = work.await?;
+                        let has_handles = !self.host().keeps_values_on_disk()
+                            && !collect_handles(|| codec::encode(&result)).1.is_empty();
+                        if has_handles {
+                            self.until_handles_are_followed(name).await;
+                        }
+                        ControlFlow::Continue(Some(result))
+                    }
+                    Ok(result) if round < LAST_ROUND => ControlFlow::Continue(Some(result)),
+                    Ok(result) => ControlFlow::Break(result),
+                })
+            }
+        };
+        self.iterate(name, None, step).await
+    }
+
+    /// Below log level 7, the scheduler may run in a release that deletes the values of a scope's result.
+    async fn until_handles_are_followed(&self, scope: &str) {
+        let wait = self.host().track_wait();
+        wait.set(WaitCause::new(
+            BlockerKind::Program,
+            format!("the upgrade to be finalized, because scope {scope:?} returns stored values"),
+            "Upgrade all machines, and run `standin upgrade finalize`.",
+        ));
+        self.host().until_values_on_disk().await;
     }
 
     /// Runs a step, and waits until the effects of its plain calls are durable.
@@ -195,22 +271,31 @@ impl Job {
         loop {
             let round = self.current_round(name).await?.saturating_sub(1);
             let proposal = (round == 0).then(|| initial.clone());
-            if let Some(outcome) = self.agree(name, &OpenRound(name.0.round(round)?), proposal).await? {
+            if let Some(outcome) =
+                self.agree(name, &OpenRound(name.0.round(round)?), proposal, vec![]).await?
+            {
                 name.0.await_spawned_stages(since).await;
                 return Ok((round, outcome));
             }
         }
     }
 
-    /// Returns the outcome of a round, or nothing if it was discarded. The first proposal becomes the outcome.
+    /// Returns the outcome of a round, or nothing if it was discarded. The first proposal becomes the outcome, and
+    /// the values of the `handles` in it are kept.
     async fn agree(
         &self,
         name: &InProgress,
         round: &OpenRound,
         proposal: Option<Arc<Vec<u8>>>,
+        mut handles: Vec<ValueRef>,
     ) -> Result<Option<Vec<u8>>, JobError> {
         let concurrency = usize::from(proposal.is_some());
-        let propose = move || Ok(proposal.as_deref().cloned().unwrap_or_default());
+        // This round is discarded only after the next one has stored its own reference list.
+        handles.retain(|handle| !handle.key.starts_with(round.0.prefix()));
+        let propose = move |attempt: &Arc<TaskAttempt>| {
+            lock(&attempt.data).references.add(&attempt.key("stored"), &handles);
+            Ok(proposal.as_deref().cloned().unwrap_or_default())
+        };
         let stage =
             self.single(Ok(name.0.outcome(round.0.clone())), Box::new(propose)).concurrency(concurrency);
         round.run(stage.into_only_result()).await.transpose()

@@ -360,7 +360,7 @@ impl TaskLanes {
         let ActiveStage { peer, plan, .. } = &*self.stage;
         if let Some(progress) = attempt.assignment.progress.clone() {
             match values::resolve(peer, progress).await {
-                Ok(bytes) => lock(&attempt.data).progress = Some(Arc::new(bytes)),
+                Ok(bytes) => lock(&attempt.data).progress = Some(bytes.into()),
                 Err(error) if values::is_gone(&error) => {
                     let (stage, task) = (&plan.name.title, attempt.task());
                     crate::warn!(

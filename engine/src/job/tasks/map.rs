@@ -18,7 +18,7 @@ use crate::job::scheduler::messages::RetryPolicy;
 use crate::job::tasks::attempt::TaskAttempt;
 use crate::job::tasks::context::{Task, TaskError};
 use crate::job::tasks::inputs::{AnyInputs, DecodeInput, StageInputs, collect_inputs};
-use crate::job::tasks::plan::{StagePlan, TaskBody, TaskOutput};
+use crate::job::tasks::plan::{BlockingBody, StagePlan, TaskBody, TaskOutput};
 use crate::job::tasks::results::{OutcomeStream, Results, with_remedy};
 use crate::job::tasks::scope::InProgress;
 use crate::job::{Job, JobError, codec};
@@ -176,7 +176,7 @@ impl Job {
     where
         T: Serialize + DeserializeOwned,
     {
-        let stage = self.single(self.named(name), Box::new(move || output(compute())));
+        let stage = self.single(self.named(name), Box::new(move |_| output(compute())));
         codec::decode(&stage.into_only_result().await?)
             .map_err(|e| with_remedy(&format!("the value {name:?}"), e))
     }
@@ -202,12 +202,8 @@ impl Job {
     }
 
     /// A stage with one task, which does not wait for a core.
-    pub(super) fn single(
-        &self,
-        name: Result<InProgress, JobError>,
-        compute: Box<dyn Fn() -> TaskOutput + Send + Sync>,
-    ) -> Map<()> {
-        self.stage(name, [()], None, |_| TaskBody::Blocking(Box::new(move |_| compute()))).concurrency(1)
+    pub(super) fn single(&self, name: Result<InProgress, JobError>, compute: Box<BlockingBody>) -> Map<()> {
+        self.stage(name, [()], None, |_| TaskBody::Blocking(compute)).concurrency(1)
     }
 
     fn stage<T: Serialize + Send + Sync + 'static, R>(

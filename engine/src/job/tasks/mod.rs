@@ -29,6 +29,7 @@ mod reader;
 mod resources;
 mod results;
 mod runner;
+mod saves;
 mod scope;
 mod starts;
 mod stored;

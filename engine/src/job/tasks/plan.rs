@@ -26,7 +26,7 @@ use crate::task::drop_caught;
 /// A task's encoded result.
 pub(super) type TaskOutput = Result<Vec<u8>, TaskError>;
 
-type BlockingBody = dyn Fn(&Arc<TaskAttempt>) -> TaskOutput + Send + Sync;
+pub(super) type BlockingBody = dyn Fn(&Arc<TaskAttempt>) -> TaskOutput + Send + Sync;
 type AsyncBody = dyn Fn(&Arc<TaskAttempt>) -> BoxFuture<'static, TaskOutput> + Send + Sync;
 
 /// The user's function.

@@ -1,12 +1,13 @@
 //! Turns what attempts produced into updates for the scheduler. Large values go to the value store first.
 
+use futures_util::future::try_join_all;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-use crate::clock::{Mono, millis};
+use crate::clock::millis;
 use crate::job::scheduler::messages::{
     AttemptNote, FailedAttempt, Payload, RECORDED_AFTER_MS, RECORDED_ERROR_BYTES, TaskRecord, TaskResult,
     ValueRef,
@@ -15,71 +16,25 @@ use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::lanes::{AttemptEnd, EndedAttempt};
 use crate::job::tasks::plan::{ActiveStage, LossStreak};
 use crate::job::tasks::runner::AttemptUpdate;
+use crate::job::tasks::saves;
 use crate::job::{JobError, codec, values};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
 use crate::peer::job_host::LostCalls;
 use crate::text::{abridge, escape};
 
-/// Progress of up to this many bytes stays in the scheduler's state.
-const INLINE_PROGRESS_BYTES: usize = 1 << 10;
 /// Results that end together stay inline up to this total size, in bytes.
 const INLINE_BATCH_BYTES: usize = 16 << 10;
 /// A result up to this size always stays inline, because a reference would not be smaller.
 const INLINE_RESULT_BYTES: usize = 128;
 /// Results are packed into one value until it has this many bytes.
 const PACK_BYTES: usize = 4 << 20;
-/// The minimum interval between replications of a task's progress, and that interval as a multiple of their duration.
-const SAVE_INTERVAL: (Duration, u32) = (Duration::from_millis(500), 4);
 /// The number of values that are stored concurrently.
 const PUTS_IN_FLIGHT: usize = 4;
 /// The maximum length of an error in this process's log, before escaping.
 const LOGGED_ERROR_BYTES: usize = 64 << 10;
 
 pub(super) type AttemptUpdates = Vec<(Arc<TaskAttempt>, AttemptUpdate)>;
-
-/// Takes the attempt's progress if it should be sent now. No more is taken until [`progress`] has finished.
-pub(super) fn take_progress(attempt: &TaskAttempt, now: Mono) -> Option<(Arc<Vec<u8>>, Mono)> {
-    let mut data = lock(&attempt.data);
-    let is_due = now >= data.next_send;
-    let saved_at = data.unsent.take_if(|_| is_due)?;
-    data.next_send = Mono(u64::MAX);
-    Some((data.progress.clone()?, saved_at))
-}
-
-/// Stores progress, unless it records calls whose effects may have been rolled back: a later attempt would skip them.
-pub(super) async fn progress(
-    attempt: Arc<TaskAttempt>,
-    (bytes, saved_at): (Arc<Vec<u8>>, Mono),
-) -> Result<AttemptUpdates, JobError> {
-    let begun = attempt.now();
-    let is_confirmed = tokio::select! {
-        biased;
-        confirmed = attempt.calls.confirm() => confirmed.is_ok(),
-        () = attempt.on_calls_overdue.notified() => {
-            // The attempt's last progress may follow, and must not wait either.
-            attempt.on_calls_overdue.notify_one();
-            false
-        }
-    };
-    if !is_confirmed {
-        lock(&attempt.data).next_send = begun;
-        return Ok(vec![]);
-    }
-    attempt.calls.note_saved_progress();
-    let payload = if bytes.len() <= INLINE_PROGRESS_BYTES {
-        Payload::Inline(ByteBuf::from(bytes.as_slice()))
-    } else {
-        // The hash keeps two saves apart even if the clock has not advanced between them.
-        let key = attempt.key(&format!("{:x}-{:.8}", begun.0, blake3::hash(&bytes).to_hex().as_str()));
-        Payload::Stored(values::put(&attempt.peer, key, &bytes).await?)
-    };
-    let mut data = lock(&attempt.data);
-    let interval = SAVE_INTERVAL.0.max(attempt.now().since(begun) * SAVE_INTERVAL.1);
-    (data.next_send, data.sent) = (begun + interval, Some(saved_at));
-    drop(data);
-    Ok(vec![(attempt, AttemptUpdate::Saved(payload))])
-}
 
 /// Whether an attempt's outcome or last progress depends on plain calls.
 pub(super) fn depends_on_calls(EndedAttempt { attempt, end, .. }: &EndedAttempt) -> bool {
@@ -168,20 +123,20 @@ fn note(attempt: &TaskAttempt, end: &AttemptEnd, took: Duration) -> Option<Attem
     })
 }
 
-/// Publishes attempts that have ended. None of them may still be storing [`progress`].
+/// Publishes attempts that have ended. None of them may still be storing progress.
 pub(super) async fn ended(
     stage: Arc<ActiveStage>,
     all: Vec<EndedAttempt>,
 ) -> Result<AttemptUpdates, JobError> {
     let is_inline = all.iter().map(|ended| ended.bytes).sum::<usize>() <= INLINE_BATCH_BYTES;
     let (mut results, mut stored) = (ValuePacks { packs: vec![], is_inline }, vec![]);
-    let (mut saves, mut updates) = (vec![], vec![]);
+    let (mut last_saves, mut lists, mut updates) = (vec![], vec![], vec![]);
     for EndedAttempt { attempt, end, took, .. } in all {
         let task = attempt.task();
         if !matches!(end, AttemptEnd::Done(_))
-            && let Some(last) = take_progress(&attempt, Mono(u64::MAX))
+            && let Some(last) = saves::take_last(&attempt, matches!(end, AttemptEnd::Failed(_)))
         {
-            saves.push(progress(attempt.clone(), last).boxed());
+            last_saves.push(saves::store(attempt.clone(), last, None).boxed());
         }
         updates.extend(note(&attempt, &end, took).map(|note| (attempt.clone(), AttemptUpdate::Noted(note))));
         let update = match end {
@@ -199,6 +154,10 @@ pub(super) async fn ended(
                 if !data.stored.is_empty() {
                     stored.push((attempt.key("stored"), data.stored));
                 }
+                if !data.references.is_empty() {
+                    let (peer, key) = (&stage.peer, attempt.key("stored"));
+                    lists.push(async move { data.references.store_for(peer, &key).await }.boxed());
+                }
                 let result = results.add(&attempt, "result", result);
                 let result = match data.spawned.is_empty() {
                     true => TaskResult::Done(result),
@@ -212,11 +171,15 @@ pub(super) async fn ended(
         };
         updates.push((attempt, update));
     }
-    let puts =
-        results.packs.iter().chain(&stored).map(|(key, bytes)| values::put(&stage.peer, key.clone(), bytes));
-    let puts = Vec::from_iter(puts);
-    stream::iter(puts).buffer_unordered(PUTS_IN_FLIGHT).try_collect::<Vec<_>>().await?;
-    let mut saved: AttemptUpdates = stream::iter(saves).buffer_unordered(PUTS_IN_FLIGHT).try_concat().await?;
+    let puts = results.packs.into_iter().chain(stored).map(|(key, bytes)| {
+        values::put(&stage.peer, key, bytes.into()).map(|stored| Ok(stored.map(drop)?)).boxed()
+    });
+    stream::iter(Vec::from_iter(puts.chain(lists)))
+        .buffer_unordered(PUTS_IN_FLIGHT)
+        .try_collect::<()>()
+        .await?;
+    // Their bytes are in memory already, and concurrent saves share log entries.
+    let mut saved: AttemptUpdates = try_join_all(last_saves).await?.into_iter().flatten().collect();
     saved.append(&mut updates);
     Ok(saved)
 }

@@ -12,16 +12,16 @@ use crate::actor::Actor;
 use crate::error::CallError;
 use crate::job::page::{OldMap, TaskOutcome};
 use crate::job::scheduler::messages::{
-    LogSlice, Payload, ReadStage, StageHeader, StageNews, TaskRecord, TaskResult, ValueRef, archive_key,
+    LogSlice, ParkedStage, Payload, ReadStage, ResumeStage, StageHeader, StageNews, TaskRecord, TaskResult,
+    ValueRef, archive_key, parked_name,
 };
-use crate::job::scheduler::{ProgramSet, UNDECIDED};
+use crate::job::scheduler::{ProgramSet, UNDECIDED, decision_of_parked, parked_generation};
 use crate::job::scheduler_actor::{FinishOrder, SchedulerActor, ask};
 use crate::job::tasks::delivery::{DeliveredOutcomes, DeliveryFault};
 use crate::job::tasks::finished::{finished_error, permit_tasks};
 use crate::job::tasks::plan::ActiveStage;
 use crate::job::tasks::runner;
-use crate::job::values::{self, ReadPart};
-use crate::job::{JobError, codec};
+use crate::job::{JobError, codec, values};
 use crate::lock::lock;
 use crate::peer::Peer;
 use crate::watch;
@@ -220,7 +220,25 @@ fn conflict(stage: &ActiveStage, header: &StageHeader) -> JobError {
 }
 
 async fn read_archive(peer: &Peer, stage: &str) -> Result<LogSlice, JobError> {
-    codec::decode(&values::get_part(peer, &archive_key(stage), 0, ReadPart(0, usize::MAX)).await?)
+    codec::decode(&values::get_single(peer, &archive_key(stage)).await?)
+}
+
+async fn read_parked(peer: &Peer, stage: &str, generation: u32) -> Result<ParkedStage, JobError> {
+    let state = values::get_single(peer, &archive_key(&parked_name(stage, generation))).await?.into();
+    Ok(ParkedStage { key: stage.to_owned(), generation, state })
+}
+
+/// The standing of a stage that is not in the scheduler's state.
+async fn stored_standing(peer: &Peer, stage: &str) -> Result<StageStanding, JobError> {
+    let error = match read_archive(peer, stage).await {
+        Ok(log) => return Ok(log.finished.map_or(StageStanding::Undecided, StageStanding::Archived)),
+        Err(error) => error,
+    };
+    // The failed read has brought this peer's directory up to date.
+    let generation =
+        parked_generation(stage, &|name| values::exists(peer, &archive_key(name))).ok_or(error)?;
+    let decision = decision_of_parked(&read_parked(peer, stage, generation).await?.state);
+    Ok(decision.map_or(StageStanding::Undecided, StageStanding::Decided))
 }
 
 /// How far a stage is. A number says how many stages had an outcome before it.
@@ -247,8 +265,8 @@ pub(super) async fn standing(peer: &Peer, stage: &str) -> Result<StageStanding, 
         (Some(UNDECIDED), _) => StageStanding::Undecided,
         (Some(position), _) => StageStanding::Decided(position),
         (None, false) => StageStanding::Absent,
-        (None, true) => match read_archive(peer, stage).await {
-            Ok(log) => log.finished.map_or(StageStanding::Undecided, StageStanding::Archived),
+        (None, true) => match stored_standing(peer, stage).await {
+            Ok(standing) => standing,
             // Its round was discarded meanwhile.
             Err(JobError::Call(error)) if values::is_gone(&error) => StageStanding::Absent,
             Err(error) => return Err(error),
@@ -271,8 +289,9 @@ impl StageReader {
                 lock(&stage.memory.failed).retain(|key| !stage.plan.handled.contains(key));
             }
             let slice = match news {
-                StageNews::Log(slice) => Ok(slice),
-                StageNews::Archived => read_archive(&stage.peer, &stage.plan.name.key).await,
+                StageNews::Log(slice) => Ok(Some(slice)),
+                StageNews::Archived => read_archive(&stage.peer, &stage.plan.name.key).await.map(Some),
+                StageNews::Parked(generation) => self.resume_parked(generation).await.map(|()| None),
                 StageNews::Conflict(header) => {
                     resolve_conflict(&stage, &header).await?;
                     continue;
@@ -293,7 +312,11 @@ impl StageReader {
                     return Err(JobError::Stage(why));
                 }
             };
-            match async { self.consume(slice?).await }.await {
+            let consumed = match slice {
+                Ok(Some(slice)) => self.consume(slice).await,
+                other => other.map(|_| None),
+            };
+            match consumed {
                 Ok(Some(order)) => return Ok(order),
                 Ok(None) => {}
                 // If the round was discarded meanwhile, the scheduler says so next.
@@ -307,6 +330,16 @@ impl StageReader {
                     }
                 }
                 Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn resume_parked(&self, generation: u32) -> Result<(), JobError> {
+        let (peer, name) = (&self.stage.peer, &self.stage.plan.name);
+        match ask(peer, &ResumeStage(read_parked(peer, &name.key, generation).await?)).await? {
+            true => Ok(()),
+            false => {
+                Err(JobError::Codec(format!("the stored state of stage {:?} cannot be read", name.title)))
             }
         }
     }
@@ -460,6 +493,8 @@ impl ResultFetch {
                 };
                 let result = result.map(|result| match result {
                     Payload::Inline(bytes) => bytes.into_vec(),
+                    // Only progress has versions. Decoding this fails.
+                    Payload::Versioned { .. } => vec![],
                     Payload::Stored(value) if value.len == bytes.len() as u64 => std::mem::take(&mut bytes),
                     Payload::Stored(value) => {
                         let start = at;

@@ -232,6 +232,11 @@ impl StageScope {
         Ok(ROUND.try_with(Arc::clone).unwrap_or_else(|_| self.clone()))
     }
 
+    /// What the keys of this scope's stages and values start with.
+    pub(super) fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
     pub(super) fn is_root(&self) -> bool {
         self.depth == 0
     }

@@ -72,8 +72,9 @@ impl<'de, T> Deserialize<'de> for Stored<T> {
     }
 }
 
-pub(super) const GONE: &str = "a stored value no longer exists: it belongs to an earlier round of a loop, the attempt \
-                               that stored it did not succeed, or all its copies are lost";
+pub(super) const GONE: &str = "a stored value no longer exists: it belongs to a scope or to an earlier round of a \
+                               loop, and was not part of their result or state; or the attempt that stored it did \
+                               not succeed; or all its copies are lost";
 
 impl Job {
     /// Fetches a value that a task has stored.

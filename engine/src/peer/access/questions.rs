@@ -125,10 +125,9 @@ impl Shared {
             Question::Savepoint { within_ms } => {
                 allow(&from, Role::Operator, "taking a savepoint")?;
                 crate::info!(by = %from.name, "an operator has asked for a savepoint");
-                Peer { shared: self }
-                    .savepoint(Duration::from_millis(within_ms))
-                    .await
-                    .map(|name| encode(&name))
+                let peer = Peer { shared: self };
+                let name = peer.savepoint(Duration::from_millis(within_ms)).await?;
+                peer.shared.keep_savepoint(&name).await.map(|()| encode(&name))
             }
         }
     }

@@ -38,6 +38,18 @@ impl Builder {
         self
     }
 
+    /// Sets how many copies this peer makes of a job's values: large results, saved progress, and what tasks store. The
+    /// default is that of [`Builder::default_copies`].
+    ///
+    /// With [`Copies::Majority`], values survive every loss that the cluster survives, but each voter stores more than
+    /// half of them, however many machines there are. `Copies::Count(n)` spreads them over all machines, and they then
+    /// survive the loss of any `n` machines at the same time.
+    #[must_use]
+    pub fn value_copies(mut self, copies: Copies) -> Self {
+        self.defaults.value_copies = Some(copies);
+        self
+    }
+
     /// Sets the failover policy of the actors that this peer creates, for kinds that have no policy of their own.
     /// Existing actors keep the policy with which they were created.
     ///

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::backoff::backoff;
 use crate::clock::Mono;
@@ -16,6 +17,10 @@ use crate::protocol::restore_queue::{Restore, Restores};
 
 /// A failed restore counts as failing for this long. An attempt that lasts longer is probably transferring data.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(7);
+/// How long restores run before other tasks do.
+const TURN: Duration = Duration::from_millis(1);
+/// What a restore counts as at least, because a simulated clock stands still while it runs.
+const SHORTEST_RESTORE: Duration = Duration::from_micros(8);
 
 /// Restores one actor after the other. A peer does; unit tests have one of their own.
 pub(crate) trait Restorer: Send + Sync {
@@ -35,6 +40,8 @@ pub(crate) struct RestoreRunner {
     restorer: Box<dyn Restorer>,
     /// See [`RestoreRunner::cooperatively`].
     turns: Semaphore,
+    /// The time spent since the last turn of other tasks.
+    worked: Mutex<Duration>,
     last_failure: Mutex<Option<(ActorId, String, Mono)>>,
 }
 
@@ -42,7 +49,13 @@ impl RestoreRunner {
     /// For a runtime with so many threads.
     pub(crate) fn new(restorer: Box<dyn Restorer>, threads: usize) -> Arc<Self> {
         let queue = Mutex::new(Restores::new(MAX_PARALLEL_RESTORES * SHORT_RESTORES));
-        Arc::new(Self { queue, restorer, turns: Semaphore::new(threads), last_failure: Mutex::default() })
+        Arc::new(Self {
+            queue,
+            restorer,
+            turns: Semaphore::new(threads),
+            worked: Mutex::default(),
+            last_failure: Mutex::default(),
+        })
     }
 
     /// An actor is to be restored under an activation, since now.
@@ -88,21 +101,31 @@ impl RestoreRunner {
         lock(&self.queue).begin()
     }
 
-    /// Many wait for the network at once, and on each thread one of them is done at a time, and lets others have their
-    /// turn before the next one. Were all at work that have what they waited for, a heartbeat would stand behind
-    /// hundreds of them, again at each of its steps, and come too late.
+    /// Many restores wait for the network concurrently, but each thread works on one at a time, and yields to other
+    /// tasks after [`TURN`]. A heartbeat would otherwise wait behind hundreds of restores at each of its steps.
+    /// Yielding after every restore would send each request for a copy in a separate packet.
     async fn cooperatively<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
             let turn = self.turns.acquire().await;
+            let started = Instant::now();
             if let Poll::Ready(done) = futures_util::poll!(work.as_mut()) {
-                // Those who wait for the turn wait for this, too.
-                tokio::task::yield_now().await;
+                if self.ends_turn(started.elapsed()) {
+                    // The restores that wait for the turn wait for this, too.
+                    tokio::task::yield_now().await;
+                }
                 return done;
             }
+            *lock(&self.worked) += started.elapsed();
             drop(turn);
             futures_util::pending!();
         }
+    }
+
+    fn ends_turn(&self, took: Duration) -> bool {
+        let mut worked = lock(&self.worked);
+        *worked += took.max(SHORTEST_RESTORE);
+        (*worked >= TURN).then(|| *worked = Duration::ZERO).is_some()
     }
 
     /// One after the other, for as long as there are any: a task for each would be a good part of all that there is to
@@ -134,7 +157,6 @@ impl RestoreRunner {
 mod tests {
     use super::*;
     use std::collections::BTreeMap;
-    use tokio::time::Instant;
 
     /// Takes as long as it is let, and fails as often as it is told.
     #[derive(Default)]
@@ -143,6 +165,8 @@ mod tests {
         tried: Mutex<Vec<(String, Duration)>>,
         begun: Option<Instant>,
         may_end: Option<Semaphore>,
+        /// How long each restore occupies its thread.
+        work: Duration,
     }
 
     impl Restorer for Arc<Fake> {
@@ -151,6 +175,8 @@ mod tests {
                 let key = restore.actor.key().to_owned();
                 let at = self.begun.map_or(Duration::ZERO, |begun| begun.elapsed());
                 lock(&self.tried).push((key.clone(), at));
+                #[expect(clippy::disallowed_methods, reason = "models work that occupies the thread")]
+                std::thread::sleep(self.work);
                 if let Some(may_end) = &self.may_end {
                     may_end.acquire().await.unwrap().forget();
                 }
@@ -206,9 +232,9 @@ mod tests {
         assert_eq!(waits.len(), 3);
     }
 
-    #[tokio::test]
-    async fn others_get_their_turn_between_restores_however_many_there_are() {
-        let fake = Arc::new(Fake::default());
+    /// The most restores that run before another task does.
+    async fn longest_run(work: Duration) -> usize {
+        let fake = Arc::new(Fake { work, ..Fake::default() });
         let runner = RestoreRunner::new(Box::new(fake.clone()), 1);
         let names: Vec<String> = (0..2_000).map(|n| n.to_string()).collect();
         names.iter().for_each(|key| runner.add(&id(key), Epoch(1), true, Mono(0)));
@@ -221,8 +247,19 @@ mod tests {
             }
             most
         });
-        let most = heartbeat.await.unwrap();
+        heartbeat.await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn others_get_their_turn_between_restores_however_many_there_are() {
+        let most = longest_run(TURN).await;
         assert!(most <= 4, "{most} restores ran before anything else did");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn quick_restores_share_a_turn() {
+        let most = longest_run(Duration::ZERO).await;
+        assert!((32..=256).contains(&most), "{most} restores ran before anything else did");
     }
 
     #[tokio::test(start_paused = true)]

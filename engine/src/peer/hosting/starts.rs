@@ -128,7 +128,9 @@ impl Hosting {
 
     fn part(&self, state: &State, id: &ActorId) -> HostDuty {
         let me = self.own.incarnation();
-        let Some(line) = state.actors.line(id) else { return HostDuty::Stop(None) };
+        let Some(line) = state.actors.line(id).filter(|line| !line.is_value()) else {
+            return HostDuty::Stop(None);
+        };
         let is_here = line.host.is_some() && line.host == me;
         match line.stopping() {
             true if is_here => return HostDuty::End(line.life),

@@ -86,6 +86,10 @@ impl JobHost<'_> {
         self.shared.downtime.away_for(node, self.now())
     }
 
+    pub(crate) fn member_count(self) -> usize {
+        self.shared.own.state(|state| state.members.len()).unwrap_or_default()
+    }
+
     /// Whether an actor exists and has its first checkpoint.
     pub(crate) fn is_created(self, actor: &ActorId) -> bool {
         self.shared.calls.born_life(actor).is_some()

@@ -4,6 +4,7 @@
 //! - `defaults`: the policy that a job gives to its actors.
 //! - `members`: the cluster as a job sees it.
 //! - `stalled`: actors that do not run.
+//! - `values`: bytes that are stored as checkpoints without an actor.
 //! - `process`: what only `Job::start` needs, because it owns the whole process.
 //! - `progress`: the one call in the other direction, from the peer to the job.
 
@@ -13,6 +14,7 @@ mod members;
 mod process;
 mod progress;
 mod stalled;
+mod values;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +24,8 @@ use tokio::task::JoinHandle;
 pub(crate) use self::members::JobMember;
 pub(super) use self::progress::ProviderFactory;
 pub(crate) use self::progress::{KnownProgress, ProgressProvider};
+pub(super) use self::values::ValueReservations;
+pub(crate) use self::values::{ValueWrite, VersionWriter};
 use crate::clock::Mono;
 use crate::error::CallError;
 use crate::id::{ActorId, Incarnation};
@@ -31,6 +35,7 @@ pub(crate) use crate::peer::own_process::waits::{LONG_HANDLER_ADVICE, TrackedWai
 #[cfg(feature = "job")]
 pub(crate) use crate::peer::own_process::{cpu_meter::CpuMeter, waits::BLOCKED_AFTER};
 use crate::peer::{Peer, Session, Shared, Timing, WaitError};
+pub(crate) use crate::protocol::values::VALUE_KIND;
 use crate::watch::WatchReceiver;
 
 #[derive(Clone, Copy)]

@@ -10,6 +10,7 @@ use crate::peer::job_host::JobHost;
 use crate::protocol::command::Command;
 use crate::protocol::stalled_actors::{ActorStall, StallCheck};
 use crate::protocol::state::Standing;
+use crate::protocol::values::VALUE_KIND;
 use crate::task::join_all;
 
 /// The number of actors that are examined, and moved concurrently.
@@ -54,7 +55,7 @@ impl JobHost<'_> {
         while has_more && !may_wait {
             let next = self.shared.own.state(|state| {
                 stall_check(state).scan(cursor.as_ref(), MAX_LINES_PER_LOOK, |line, stall| match stall {
-                    ActorStall::Lost if line.name.kind == "standin.value" => {}
+                    ActorStall::Lost if line.name.kind == VALUE_KIND => {}
                     ActorStall::Lost | ActorStall::Failed if !line.name.kind.starts_with("standin.") => {
                         has_unused = true;
                     }

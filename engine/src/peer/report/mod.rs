@@ -249,6 +249,7 @@ fn actor_report(state: &State, line: &PackedEntry<'_>) -> ActorReport {
             _ if line.lost() => ActorState::Lost,
             _ if line.failed() => ActorState::Failed,
             Some(_) => ActorState::Running,
+            None if line.is_value() && line.copies().1.any(up) => ActorState::Running,
             None => ActorState::Waiting,
         },
         copies: line.copies().1.filter(|disk| up(*disk)).count().try_into().unwrap_or(u32::MAX),

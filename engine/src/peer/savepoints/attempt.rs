@@ -7,25 +7,93 @@ use std::sync::Arc;
 
 use crate::archive::{
     Catalog, Generation, GenerationKind, GenerationRecords, PartWriter, SavepointHead, SavepointName,
-    SavepointPart, wall_clock_ms,
+    SavepointPart, is_damage, wall_clock_ms,
 };
 use crate::backoff::backoff;
 use crate::canary::{Mistake, made};
-use crate::clock::millis;
-use crate::id::{ClusterId, Incarnation};
+use crate::clock::{Mono, millis, moment};
+use crate::id::{ClusterId, Incarnation, NodeId};
+use crate::limits::DEFAULT_CALL_DEADLINE;
+use crate::peer::savepoints::incremental::UploadedParts;
 use crate::peer::savepoints::{EMPTIED, PeerSavepoints};
 use crate::peer::shared::Shared;
 use crate::protocol::command::{Command, Response};
 use crate::protocol::savepoint::{SavepointCut, TakenSavepoint};
-use crate::protocol::state::{Standing, State};
+use crate::protocol::state::{Member, Standing, State};
 use crate::raft::{Consensus, encode_state};
 use crate::task::run_blocking;
 use crate::wire::{Answer, PartProgress, Request};
 
-/// The part with the replicated state. The other parts are numbered by incarnation, which is never 0.
+/// The part with the replicated state. The numbers of the others derive from incarnations or terms, which are not 0.
 const STATE_PART: u64 = 0;
-/// An attempt fails if an uploading peer has not answered for this many lease durations.
+/// An uploading peer counts as lost if it has not answered for this many lease durations.
 const SILENT_LEASES: u32 = 3;
+
+/// Why and by whom a savepoint is taken.
+#[derive(Clone, Copy)]
+pub(super) struct SavepointOccasion {
+    pub(super) cluster: ClusterId,
+    pub(super) term: u64,
+    pub(super) is_for_departure: bool,
+}
+
+/// A savepoint that has begun.
+pub(super) struct SavepointAttempt {
+    pub(super) cut: Arc<SavepointCut>,
+    pub(super) name: SavepointName,
+    pub(super) term: u64,
+    /// Whether an earlier leader has begun it.
+    pub(super) is_continued: bool,
+}
+
+/// Asks one process about its upload repeatedly, and notices when it is lost.
+pub(super) struct UploaderPoll<'a> {
+    shared: &'a Shared,
+    process: Incarnation,
+    member: Option<(&'a NodeId, &'a Member)>,
+    answered_at: Mono,
+    round: u32,
+}
+
+impl UploaderPoll<'_> {
+    pub(super) async fn ask(&self, request: Request) -> Option<Answer> {
+        self.shared.rpc.ask_disk(self.member?.1.raft_id, request, self.shared.own.timing.lease).await.ok()
+    }
+
+    pub(super) fn note_progress(&mut self) {
+        self.answered_at = self.shared.own.now();
+    }
+
+    fn node(&self) -> &str {
+        self.member.map_or("an uploading peer", |(node, _)| node.as_str())
+    }
+
+    pub(super) fn describe(&self, failure: &str) -> String {
+        format!("on {}: {failure}", self.node())
+    }
+
+    /// Waits until the next request is due. Fails if the process is lost.
+    pub(super) async fn pause(&mut self) -> Result<(), String> {
+        let (own, timing) = (&self.shared.own, &self.shared.own.timing);
+        let is_gone =
+            |s: &State| s.member_of(self.process).is_some_and(|(_, m)| m.standing == Standing::Down);
+        if own.now().since(self.answered_at) >= timing.lease * SILENT_LEASES
+            || own.state(is_gone) == Some(true)
+        {
+            return Err(format!("{} was lost during the upload", self.node()));
+        }
+        // A peer is idle from the end of one part until the leader has noticed that.
+        tokio::time::sleep(backoff((timing.heartbeat / 8, timing.heartbeat), self.round)).await;
+        self.round = self.round.saturating_add(1);
+        Ok(())
+    }
+}
+
+pub(super) fn not_shared(missing: &io::Error) -> String {
+    format!(
+        "the leader cannot find the uploaded files ({missing}); a directory must be shared by all machines"
+    )
+}
 
 impl Shared {
     /// Takes a savepoint. The caller reports the outcome to the log.
@@ -33,100 +101,123 @@ impl Shared {
         self: &Arc<Self>,
         savepoints: &PeerSavepoints,
         consensus: &Consensus,
-        cluster: ClusterId,
-        is_for_departure: bool,
+        occasion: SavepointOccasion,
     ) -> Result<TakenSavepoint, String> {
-        let store = |e: io::Error| savepoints.describe(e);
+        let (archive, store) = (&savepoints.archive, |e: io::Error| savepoints.describe(e));
         // Before the log binds the cluster to its location, which may be mistyped.
-        if own_records(savepoints, cluster).await.map_err(store)?.count() == 0 {
+        if own_records(savepoints, occasion.cluster).await.map_err(store)?.count() == 0 {
             // New machines may see the real location, which this cluster must not outlive.
             let had_one = consensus.applied().read(|s| s.has_savepoint(&savepoints.settings));
             if had_one && savepoints.recover_after.is_some() {
                 return Err(savepoints.describe(EMPTIED));
             }
-            savepoints.archive.probe().await.map_err(store)?;
+            archive.probe().await.map_err(store)?;
         }
-        let (cut, taken_at_ms) = (begin(savepoints, consensus).await?, wall_clock_ms());
-        let (index, name) = (cut.index, SavepointName::new(cut.index, cluster));
-        let (uploaders, cut) =
-            run_blocking(move || (cut.uploaders(), cut)).await.map_err(|e| e.to_string())?;
-        let parts = uploaders?.into_iter().map(|process| self.collect_part(&cut, process).boxed());
-        let write_state = async {
-            let bytes = encode_state(&cut.state).await?;
-            PartWriter::new(savepoints.archive.clone(), name.folder(), STATE_PART).finish_with(bytes).await
+        let attempt = self.begin_or_continue(savepoints, consensus, occasion).await?;
+        let SavepointAttempt { cut, name, is_continued, .. } = &attempt;
+        let age = self.downtime.age(cut.index, self.own.now()).filter(|_| *is_continued).unwrap_or_default();
+        let (taken_at_ms, checked) = (wall_clock_ms().saturating_sub(millis(age)), cut.clone());
+        let uploaders = run_blocking(move || checked.uploaders()).await.map_err(|e| e.to_string())??;
+        let upload = async {
+            if cut.state.continues_savepoints() {
+                return self.upload_incrementally(savepoints, &attempt).await;
+            }
+            let shares = uploaders.into_iter().map(|process| self.collect_share(cut, process).boxed());
+            Ok(UploadedParts { own: try_join_all(Vec::from_iter(shares)).await?, shared: vec![] })
         };
-        let (parts, state) = tokio::try_join!(
-            try_join_all(Vec::from_iter(parts)),
-            write_state.map(|part| part.map_err(store))
-        )?;
+        let write_state = async {
+            if occasion.is_for_departure && !is_continued {
+                archive.retrying(|| archive.mark_for_departure(*name)).await?;
+            }
+            let bytes = encode_state(&cut.state).await?;
+            PartWriter::new(archive.clone(), name.folder(), STATE_PART).finish_with(bytes).await
+        };
+        let (parts, state) = tokio::try_join!(upload.boxed(), write_state.map(|part| part.map_err(store)))?;
+        let list = savepoints.next_part_number(occasion.term);
         let head = SavepointHead {
-            cluster_id: cluster,
-            index,
+            cluster_id: occasion.cluster,
+            index: cut.index,
             level: cut.state.extension.level.number(),
             oldest_program: cut.state.oldest_program(),
             taken_at_ms,
             actors: cut.state.actors.len() as u64,
             lost_actors: 0,
             state,
-            parts,
+            shared: archive.write_shared_list(*name, list, &parts.shared).await.map_err(store)?,
+            parts: parts.own,
         };
-        drop(cut);
-        if is_for_departure {
-            savepoints.archive.mark_for_departure(name).await.map_err(store)?;
-        }
-        self.publish(savepoints, &head).await.map_err(store)?;
-        let (name, settings) = (name.to_string(), savepoints.settings.clone());
+        drop(attempt);
+        let head = self.publish(savepoints, head).await.map_err(store)?;
+        let SavepointHead { index, taken_at_ms, .. } = head;
+        let (name, settings) = (head.name().to_string(), savepoints.settings.clone());
         Ok(TakenSavepoint { name, index, settings, taken_at_ms, bytes: head.bytes(), is_complete: true })
     }
 
-    /// Asks one process for its share until that is stored.
-    async fn collect_part(
+    /// Commits the entry whose state the savepoint has, unless an earlier leader has left a savepoint unfinished.
+    async fn begin_or_continue(
+        &self,
+        savepoints: &PeerSavepoints,
+        consensus: &Consensus,
+        SavepointOccasion { cluster, term, .. }: SavepointOccasion,
+    ) -> Result<SavepointAttempt, String> {
+        if unfinished_cut(consensus).is_some() {
+            // The entry that has ended it may not be applied here yet.
+            self.reads.catch_up(moment(DEFAULT_CALL_DEADLINE)).await?;
+        }
+        let (cut, is_continued) = match unfinished_cut(consensus) {
+            Some(cut) => (cut, true),
+            None => (begin(savepoints, consensus).await?, false),
+        };
+        Ok(SavepointAttempt { name: SavepointName::new(cut.index, cluster), cut, term, is_continued })
+    }
+
+    pub(super) fn poll_uploader<'a>(
+        &'a self,
+        cut: &'a SavepointCut,
+        process: Incarnation,
+    ) -> UploaderPoll<'a> {
+        UploaderPoll {
+            shared: self,
+            process,
+            member: cut.state.member_of(process),
+            answered_at: self.own.now(),
+            round: 0,
+        }
+    }
+
+    /// Below level 7, asks one process for its share until that is stored.
+    async fn collect_share(
         self: &Arc<Self>,
         cut: &SavepointCut,
         process: Incarnation,
     ) -> Result<SavepointPart, String> {
-        let (node, member) = cut.state.member_of(process).ok_or("an uploading peer is not a member")?;
-        let (timing, mut answered) = (&self.own.timing, self.own.now());
-        let is_gone = |s: &State| s.member_of(process).is_some_and(|(_, m)| m.standing == Standing::Down);
-        for round in 0.. {
+        let mut poll = self.poll_uploader(cut, process);
+        loop {
             let answer = match Some(process) == self.own.incarnation() {
-                true => Ok(Answer::SavepointPart(self.on_savepoint_part(cut.index))),
-                false => {
-                    self.rpc.ask_disk(member.raft_id, Request::SavepointPart(cut.index), timing.lease).await
-                }
+                true => Some(Answer::SavepointPart(self.on_savepoint_part(cut.index))),
+                false => poll.ask(Request::SavepointPart(cut.index)).await,
             };
             match answer {
-                Ok(Answer::SavepointPart(PartProgress::Done(part))) if part.number == process.0 => {
+                Some(Answer::SavepointPart(PartProgress::Done(part))) if part.number == process.0 => {
                     return Ok(part);
                 }
-                Ok(Answer::SavepointPart(PartProgress::Failed(why))) => {
-                    return Err(format!("on {node}: {why}"));
-                }
-                Ok(Answer::SavepointPart(PartProgress::Pending)) => answered = self.own.now(),
+                Some(Answer::SavepointPart(PartProgress::Failed(why))) => return Err(poll.describe(&why)),
+                Some(Answer::SavepointPart(PartProgress::Pending)) => poll.note_progress(),
                 _ => {}
             }
-            if self.own.now().since(answered) >= timing.lease * SILENT_LEASES
-                || self.own.state(is_gone) == Some(true)
-            {
-                break;
-            }
-            tokio::time::sleep(backoff((timing.heartbeat / 8, timing.lease / 2), round)).await;
+            poll.pause().await?;
         }
-        Err(format!("{node} was lost during the upload"))
     }
 
-    /// Writes the head, and the record of the first generation if the location has none.
-    async fn publish(&self, savepoints: &PeerSavepoints, head: &SavepointHead) -> io::Result<()> {
-        let catalog = Catalog::read(&savepoints.archive).await?;
-        let seen = catalog
-            .find(head.name())
-            .map_or(Err(io::Error::other("it is empty")), |entry| entry.check_packs(head));
-        if let (Err(e), false) = (seen, made(Mistake::HeadBeforePacks)) {
-            return Err(io::Error::other(format!(
-                "the leader cannot find the uploaded files ({e}); a directory must be shared by all machines"
-            )));
+    /// Writes the head, and the record of the first generation if the location has none. Returns the stored head.
+    async fn publish(&self, savepoints: &PeerSavepoints, head: SavepointHead) -> io::Result<SavepointHead> {
+        let archive = &savepoints.archive;
+        match archive.retrying(|| async { Catalog::read(archive).await?.check_packs(&head).await }).await {
+            _ if made(Mistake::HeadBeforePacks) => {}
+            Err(e) if is_damage(&e) => return Err(io::Error::other(not_shared(&e))),
+            checked => checked?,
         }
-        savepoints.archive.write(&head.name().path(SavepointHead::FILE), head).await?;
+        let head = archive.create_head(head).await?;
         // A founder lists the savepoints after its claim. So either it sees this head, or this sees its record.
         let records = own_records(savepoints, head.cluster_id).await?;
         if records.count() == 0 {
@@ -140,8 +231,13 @@ impl Shared {
                 return Err(io::Error::other("the record of the first generation was not stored"));
             }
         }
-        Ok(())
+        Ok(head)
     }
+}
+
+/// The savepoint that has begun and not ended, if a leader can continue it.
+pub(super) fn unfinished_cut(consensus: &Consensus) -> Option<Arc<SavepointCut>> {
+    consensus.applied().savepoint_cut().filter(|cut| cut.state.continues_savepoints())
 }
 
 /// Reads the generations, and fails unless there are none or the newest is this cluster.

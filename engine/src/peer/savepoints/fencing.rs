@@ -249,7 +249,9 @@ let own = describe_recovery(&savepoints.settings);
                     .err()
                     .map(|e| savepoints.describe(format!("cannot write the leader's liveness record: {e}")));
             }
-            self.own.pause((began + savepoints.poll_interval()).since(self.own.now())).await;
+            // A write that is too frequent fails, and so does the next one.
+            let interval = savepoints.poll_interval().max(savepoints.archive.rewrite_interval());
+            self.own.pause((began + interval).since(self.own.now())).await;
             if self.own.phase.borrow().is_over() || self.own.is_stopped() {
                 return;
             }

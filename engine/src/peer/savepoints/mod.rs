@@ -1,7 +1,8 @@
 //! A peer's part in savepoints.
 //!
 //! - `request`: asks for a savepoint, and waits for it
-//! - `schedule`, `attempt`: when and how the leader takes one; `upload`: each peer's share of it
+//! - `schedule`, `attempt`, `incremental`: when and how the leader takes one
+//! - `upload`: the parts that each peer uploads; `pacing`: how fast it does so
 //! - `fencing`: follows the generations of the location, and stops this peer when its own has ended
 //! - `claim`: how a process without a current disk starts the next generation; `entry`: what that means for joining
 //! - `recovery_duties`: what the leader does before and after a recovery
@@ -15,6 +16,8 @@ mod blocker;
 mod claim;
 mod entry;
 mod fencing;
+mod incremental;
+mod pacing;
 mod recovery_duties;
 mod request;
 mod schedule;
@@ -22,12 +25,14 @@ mod upload;
 
 pub(crate) use entry::EntryStep;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-use crate::archive::{Archive, GenerationLog, LocationOwner, wall_clock_ms};
+use crate::archive::{
+    Archive, GenerationLog, IndexCache, LocationOwner, Retention, UploadPace, wall_clock_ms,
+};
 use crate::clock::millis;
 use crate::lock::lock;
 use crate::peer::savepoints::claim::ClaimProgress;
@@ -77,6 +82,11 @@ pub(crate) struct PeerSavepoints {
     #[cfg(feature = "job")]
     arguments: arguments::ClaimArguments,
     upload: Mutex<Option<PartUpload>>,
+    pace: Arc<UploadPace>,
+    /// What this process remembers from its times as the leader.
+    indexes: IndexCache,
+    retention: Retention,
+    parts_ordered: AtomicU32,
     requested: Mutex<SavepointRequests>,
     is_requested: Notify,
     /// Whether this generation was restored from the savepoint of a finished job, only to report its result.
@@ -98,7 +108,8 @@ struct SavepointRequests {
 
 impl PeerSavepoints {
     pub(crate) fn new(options: SavepointOptions) -> Option<Arc<Self>> {
-        let (archive, recover_after) = (options.archive?, options.recover_after);
+        let pace = Arc::<UploadPace>::default();
+        let (archive, recover_after) = (options.archive?.paced(Arc::clone(&pace)), options.recover_after);
         Some(Arc::new(Self {
             settings: declared_settings(&archive.to_string(), recover_after),
             generations: GenerationLog::new(archive.clone()),
@@ -112,6 +123,10 @@ impl PeerSavepoints {
             #[cfg(feature = "job")]
             arguments: options.arguments,
             upload: Mutex::default(),
+            pace,
+            indexes: IndexCache::default(),
+            retention: Retention::default(),
+            parts_ordered: AtomicU32::new(0),
             requested: Mutex::default(),
             is_requested: Notify::new(),
             is_finished: AtomicBool::new(false),
@@ -220,6 +235,7 @@ impl Shared {
         self.own.spawn(self.clone().give_signs_of_life(savepoints.clone()));
         self.own.spawn(self.clone().take_savepoints(savepoints.clone()));
         self.own.spawn(self.clone().expire_cuts(savepoints.clone()));
+        self.own.spawn(self.clone().pace_uploads(savepoints.clone()));
         self.own.spawn(self.clone().lead_recovery(savepoints.clone()));
         self.own.spawn(self.clone().watch_store(savepoints.clone()));
     }

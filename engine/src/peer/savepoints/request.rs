@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::archive::SavepointName;
 use crate::clock::moment;
 use crate::error::{CallError, Reason, unavailable};
 use crate::id::ActorId;
@@ -38,7 +39,8 @@ impl Peer {
     /// Takes a savepoint of the whole cluster, and returns its name. The actors keep running meanwhile.
     ///
     /// The savepoint contains every checkpoint that was committed before this call. It does not contain the changes
-    /// that an actor has made since its last checkpoint, which a power failure would also lose.
+    /// that an actor has made since its last checkpoint, which a power failure would also lose. Newer savepoints
+    /// replace it, unless you [keep](crate::savepoint::Location::keep) it.
     ///
     /// # Errors
     /// Returns [`Reason::Unavailable`] with the cause if the cluster has no [location](crate::Builder::savepoints) or
@@ -62,6 +64,21 @@ impl Peer {
 impl Shared {
     fn applied_index(&self) -> u64 {
         self.own.applied().map_or(0, |applied| applied.read_at(|_, index, _| index))
+    }
+
+    /// Exempts a savepoint that an operator has asked for from retention.
+    pub(crate) async fn keep_savepoint(&self, name: &str) -> Result<(), CallError> {
+        let Some((savepoints, parsed)) = self.savepoints.as_ref().zip(SavepointName::parse(name)) else {
+            return Ok(());
+        };
+        let why = match savepoints.archive.keep(parsed).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => "newer ones have replaced it already".to_owned(),
+            Err(e) => savepoints.describe(e),
+        };
+        Err(CallError::unknown(Reason::Unavailable(format!(
+            "savepoint {name} was taken, but is not kept: {why}"
+        ))))
     }
 
     /// The leader's side of a request.

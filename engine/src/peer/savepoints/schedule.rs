@@ -1,20 +1,23 @@
 //! When the leader takes savepoints, and what it does with their outcome.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::archive::Catalog;
+use crate::archive::{Catalog, NeededCheckpoints, PackSweep, SavepointName};
 use crate::backoff::backoff;
 use crate::clock::Mono;
 use crate::id::ClusterId;
 use crate::limits::MAX_OBSTACLE_BYTES;
 use crate::lock::lock;
 use crate::peer::savepoints::PeerSavepoints;
-use crate::peer::savepoints::attempt::own_records;
+use crate::peer::savepoints::attempt::{SavepointOccasion, own_records, unfinished_cut};
 use crate::peer::shared::Shared;
 use crate::protocol::command::{Command, Response};
+use crate::protocol::state::State;
 use crate::raft::Consensus;
+use crate::task::run_blocking;
 
 /// When the leader of one term takes its next savepoint.
 struct SavepointSchedule {
@@ -44,13 +47,16 @@ impl Shared {
             let schedule = current.get_or_insert_with(|| self.first_schedule(&savepoints, term, newest));
             let began = self.own.now();
             let is_wanted = |index: Option<u64>| began >= schedule.requested_at && index > newest;
-            let is_periodic =
-                began >= schedule.periodic_at && !savepoints.is_finished.load(Ordering::Relaxed);
+            let is_periodic = (began >= schedule.periodic_at
+                && !savepoints.is_finished.load(Ordering::Relaxed))
+                || (began >= schedule.requested_at && unfinished_cut(&consensus).is_some());
             let is_for_departure = !is_periodic && !is_wanted(requested.others);
             if is_for_departure && !is_wanted(requested.for_departures) {
                 continue;
             }
-            let ended = self.take_one(&savepoints, &consensus, (cluster, term), is_for_departure).await;
+            let ended = self
+                .take_one(&savepoints, &consensus, SavepointOccasion { cluster, term, is_for_departure })
+                .await;
             let (now, lease) = (self.own.now(), self.own.timing.lease);
             if matches!(ended, Some((_, true))) {
                 if !is_for_departure {
@@ -63,8 +69,8 @@ impl Shared {
                 (schedule.requested_at, schedule.failures) =
                     (now + lease / 2, schedule.failures.saturating_add(1));
             }
-            if let Some((index, _)) = ended {
-                self.prune(&savepoints, cluster, index).await;
+            if let Some((index, has_succeeded)) = ended {
+                self.prune(&savepoints, cluster, index, has_succeeded).await;
             }
         }
     }
@@ -99,14 +105,13 @@ impl Shared {
         self: &Arc<Self>,
         savepoints: &PeerSavepoints,
         consensus: &Consensus,
-        (cluster, term): (ClusterId, u64),
-        is_for_departure: bool,
+        occasion: SavepointOccasion,
     ) -> Option<(u64, bool)> {
-        let (began, node) = (self.own.now(), &self.own.node);
+        let (began, node, term) = (self.own.now(), &self.own.node, occasion.term);
         let leads = || consensus.leads() && consensus.view().term == term;
         let deposed = async { while self.own.pause(self.own.timing.heartbeat).await && leads() {} };
         let take = async {
-            let mut outcome = self.attempt_savepoint(savepoints, consensus, cluster, is_for_departure).await;
+            let mut outcome = self.attempt_savepoint(savepoints, consensus, occasion).await;
             let before = consensus.applied().read(|s| s.extension.savepoints.failure.clone());
             match &mut outcome {
                 Ok(taken) => {
@@ -133,10 +138,26 @@ impl Shared {
         }
     }
 
-    async fn prune(&self, savepoints: &PeerSavepoints, cluster: ClusterId, before: u64) {
+    /// `before` is the index of the entry that has ended the last attempt.
+    async fn prune(&self, savepoints: &PeerSavepoints, cluster: ClusterId, before: u64, has_succeeded: bool) {
+        let Some(state) = self.own.state(State::clone) else { return };
+        let newest = state.extension.savepoints.newest.as_ref().and_then(|it| SavepointName::parse(&it.name));
         let prune = async {
-            let catalog = Catalog::read(&savepoints.archive).await?;
-            catalog.prune(&own_records(savepoints, cluster).await?, cluster, before).await
+            // In this order: an operator's restore writes its record before it removes its marker.
+            let survey = || async {
+                io::Result::Ok((
+                    Catalog::read(&savepoints.archive).await?,
+                    own_records(savepoints, cluster).await?,
+                ))
+            };
+            let (catalog, records) = survey().await?;
+            savepoints.retention.retire(&catalog, &records, cluster, before).await?;
+            let needed =
+                run_blocking(move || (!has_succeeded).then(|| NeededCheckpoints::of(&state))).await?;
+            let (catalog, records) = survey().await?;
+            catalog
+                .sweep(&records, cluster, PackSweep { newest, before, needed, indexes: &savepoints.indexes })
+                .await
         };
         if lock(&savepoints.contact).problem.is_some() {
             return;

@@ -12,7 +12,7 @@ pub(crate) use told::{seen, watching};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::golden::{LEVEL_3, LEVEL_4, LEVEL_6, R_2A3B924, Samples, WIDTHS, actor, node};
+use crate::golden::{LEVEL_3, LEVEL_4, LEVEL_6, LEVEL_7, R_2A3B924, Samples, WIDTHS, actor, node};
 use crate::id::{ClusterId, Epoch, Incarnation, RaftId};
 use crate::protocol::command::{
     Activation, Admission, Checkpoint, ClusterSettings, Command, CommandRefused, HeldCopy, Response,
@@ -24,6 +24,7 @@ use crate::protocol::on_call::{TOMBSTONES_PER_GENERATION, tombstone};
 use crate::protocol::state::{
     ActorRecord, LastRun, Member, SessionExtension, SessionRecord, Standing, State, StateExtension,
 };
+use crate::protocol::values::{VALUE_HOME, VALUE_KIND};
 
 pub(crate) fn samples(to: &mut Samples) {
     to.since("c205d37");
@@ -85,6 +86,11 @@ pub(crate) fn samples(to: &mut Samples) {
     to.value("stop activation", Command::StopActivation { by, actor: actor("1"), epoch });
     let items = vec![HeldCopy { actor: actor("1"), epoch, seq: 2, holder: RaftId(7) }];
     to.value("drop spare holders", Command::DropSpareHolders { items });
+
+    to.since(LEVEL_7);
+    to.value("delete values", Command::DeleteValues { values: vec![actor("1")] });
+    to.value("seal value", Command::SealValue { value: actor("1") });
+    to.value("kind and home of values", [VALUE_KIND, VALUE_HOME].map(str::to_owned));
 }
 
 /// With all that it can have in release 2a3b924.

@@ -9,13 +9,15 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use object_store::path::Path as ObjectPath;
-use object_store::{GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 
 use super::background::{LIST_TIMEOUT, RESPONSE_TIMEOUT, in_background, transfer_timeout, within};
 use super::credentials::{RenewableClient, StoreClient};
 use super::explain::{StoreResponse, explain};
+use super::pack_upload::{PackUpload, StallHistory};
+use super::provider::Provider;
 use super::{checked_path, push_listed};
-use crate::archive::Bucket;
+use crate::archive::{Bucket, UploadPace};
 
 /// The pauses before a request is repeated, in milliseconds. All of them are used if the store asks to slow down.
 const RETRY_PAUSES_MS: [u64; 6] = [50, 400, 1000, 2000, 4000, 8000];
@@ -25,17 +27,22 @@ const QUICK_RETRIES: usize = 2;
 /// Some servers handle competing conditional writes one at a time, and take seconds for each.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(45);
 
+/// Google Cloud Storage accepts one write per second to an object. `recover-after` is at least three times this.
+const GOOGLE_REWRITE_INTERVAL: Duration = Duration::from_millis(1200);
+
 /// The most memory that is reserved on the strength of a response's header.
 const MAX_RESERVED_BYTES: u64 = 32 << 20;
 
 pub(super) struct CloudBucket {
     client: Arc<RenewableClient>,
     folder: ObjectPath,
+    provider: Provider,
+    stalls: Arc<StallHistory>,
 }
 
 impl CloudBucket {
-    pub(super) fn new(client: RenewableClient, folder: ObjectPath) -> Self {
-        Self { client: Arc::new(client), folder }
+    pub(super) fn new(client: RenewableClient, folder: ObjectPath, provider: Provider) -> Self {
+        Self { client: Arc::new(client), folder, provider, stalls: Arc::default() }
     }
 
     /// Runs a request in the background, and repeats it after an error for which `may_repeat` is true.
@@ -132,6 +139,18 @@ async fn put(client: StoreClient, path: ObjectPath, payload: PutPayload) -> io::
     within(limit, client.put(&path, payload)).await?.map(drop).map_err(|e| explain(&e))
 }
 
+async fn put_pack(
+    client: StoreClient,
+    path: ObjectPath,
+    upload: PackUpload,
+    stalls: Arc<StallHistory>,
+) -> io::Result<()> {
+    let mut options = PutOptions::default();
+    options.extensions.insert(upload.clone());
+    let request = client.put_opts(&path, upload.bytes.clone().into(), options);
+    upload.unless_stalled(&stalls, request).await?.map(drop).map_err(|e| explain(&e))
+}
+
 async fn create(client: StoreClient, path: ObjectPath, payload: PutPayload) -> io::Result<bool> {
     let Err(error) = within(CREATE_TIMEOUT, client.put_opts(&path, payload, PutMode::Create.into())).await?
     else {
@@ -178,6 +197,22 @@ impl Bucket for CloudBucket {
 
     fn put<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<()>> {
         self.request(path, is_transient, move |client, path| put(client, path, bytes.clone().into()))
+    }
+
+    fn put_pack<'a>(
+        &'a self,
+        path: &'a str,
+        bytes: Bytes,
+        pace: Option<Arc<UploadPace>>,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        let stalls = self.stalls.clone();
+        self.request(path, is_transient, move |client, path| {
+            put_pack(client, path, PackUpload::new(bytes.clone(), pace.clone()), stalls.clone())
+        })
+    }
+
+    fn rewrite_interval(&self) -> Duration {
+        if matches!(self.provider, Provider::Google) { GOOGLE_REWRITE_INTERVAL } else { Duration::ZERO }
     }
 
     fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<bool>> {

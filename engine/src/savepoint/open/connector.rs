@@ -11,6 +11,8 @@ use object_store::{ClientConfigKey, ClientOptions};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
 
+use super::pack_upload::PackSender;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Amazon S3 closes idle connections after about 20 seconds.
@@ -56,7 +58,7 @@ impl HttpConnector for StoreConnector {
             builder = builder.no_proxy();
         }
         match builder.build() {
-            Ok(client) => Ok(HttpClient::new(client)),
+            Ok(client) => Ok(HttpClient::new(PackSender(client))),
             Err(e) => Err(object_store::Error::Generic { store: "HTTP", source: Box::new(e) }),
         }
     }

@@ -145,7 +145,7 @@ impl Location {
                 Err(e) => Err(e.to_string().chars().take(MAX_REASON_CHARS).collect()),
             };
             let mut copies = writer(COPIES_PART);
-            let skipped = write_copies(&store, &keys, &mut copies).await?.len() as u64;
+            let skipped = write_copies(&store, &keys, None, &mut copies).await?.len() as u64;
             let (copy_count, corrupt_copies) = (keys.len() as u64 - skipped, corrupt_copies + skipped);
             let head = ExportHead {
                 disk,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::id::ActorId;
 use crate::lock::lock;
 use crate::store::Slot;
 use crate::store::memory::crash_points::CrashPoints;
@@ -28,6 +29,11 @@ impl MemoryStore {
     /// do not fit, and the log is unaffected. The limit survives a crash.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         lock(&self.state).capacity = bytes;
+    }
+
+    /// Simulates bad sectors: reading an actor's copies fails with an I/O error, until one of them is written again.
+    pub fn fail_reads_of(&self, actor: &ActorId) {
+        lock(&self.state).unreadable.insert(actor.clone());
     }
 
     /// Returns the total size of the stored checkpoint copies and chunks, in bytes.

@@ -191,18 +191,18 @@ async fn a_flipped_byte_in_a_rocksdb_table_is_found_although_its_block_is_cached
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_byte_in_a_pack_is_repaired_and_an_io_error_removes_nothing() {
+async fn a_flipped_byte_and_an_io_error_in_a_pack_are_repaired() {
     let mut cluster = start(3, heaps).await;
     let large = heap(&cluster, 2 << 20).await;
     let pack = files(&cluster.dir(1).join("packs")).pop().unwrap();
-    let (chunks, aside) = (cluster.chunks_held(1, large.id()).unwrap(), pack.with_extension("aside"));
-    fs::rename(&pack, &aside).unwrap();
+    let chunks = cluster.chunks_held(1, large.id()).unwrap();
+    fs::remove_file(&pack).unwrap();
     fs::create_dir(&pack).unwrap();
-    assert_eq!(cluster.scrub(1).await, (0, 1));
+    scrub_until_repaired(&cluster, 1).await;
     assert_eq!(cluster.chunks_held(1, large.id()).unwrap(), chunks);
     assert_eq!(line(&cluster, 1, &large).await.holders.len(), 3);
-    fs::remove_dir(&pack).unwrap();
-    let mut bytes = fs::read(&aside).unwrap();
+    let pack = files(&cluster.dir(1).join("packs")).into_iter().find(|path| path.is_file()).unwrap();
+    let mut bytes = fs::read(&pack).unwrap();
     bytes[1000] ^= 1;
     fs::write(&pack, bytes).unwrap();
     scrub_until_repaired(&cluster, 1).await;

@@ -2,7 +2,7 @@
 
 use standin::Builder;
 use standin::job::{self, Job, JobError, Task, TaskError};
-use standin::testing::Supervisor;
+use standin::testing::{Cluster, Supervisor, World};
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -92,7 +92,17 @@ impl<R: Send + 'static> Crew<R> {
     where
         F: Future<Output = Result<R, JobError>> + Send + 'static,
     {
-        let cluster = start(machines, move |peer| setup(job::kinds(peer))).await;
+        Self::start_on(start(machines, move |peer| setup(job::kinds(peer))).await, program)
+    }
+
+    /// The cluster's peers must have the kinds of jobs.
+    pub fn start_on<F>(
+        cluster: Cluster,
+        program: impl Fn(Job, TaskDiary) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+    {
         let (program, entries) = (Arc::new(program), Arc::default());
         let shared = Arc::clone(&entries);
         let supervisor = Supervisor::start(cluster, move |machine, peer| {
@@ -189,4 +199,17 @@ impl<R: Send + 'static> Crew<R> {
             .find_map(|peer| peer.actor_reports("standin.scheduler/*", None, 1).pop()?.host);
         self.cluster.index(&known.expect("the scheduler runs"))
     }
+}
+
+/// A cluster for a [`Crew`] whose test looks at its network or its disks.
+pub async fn cluster_in(
+    world: &World,
+    machines: usize,
+    setup: impl Fn(Builder) -> Builder + Send + Sync + 'static,
+) -> Cluster {
+    logs();
+    let cluster =
+        Cluster::simulated(world.clone(), machines, move |peer| setup(job::kinds(peer))).await.unwrap();
+    cluster.everything_lives_again().await.unwrap();
+    cluster
 }

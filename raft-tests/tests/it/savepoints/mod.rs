@@ -2,10 +2,12 @@
 
 mod edge_cases;
 mod frozen_claimants;
+mod incremental;
 mod operators;
 mod recovery;
 mod rescue;
 mod restart;
+mod retention;
 mod sessions;
 mod site;
 mod stores;

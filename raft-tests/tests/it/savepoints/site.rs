@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::support::bulk::{Bulk, noise};
 use crate::support::{Add, Counter, PATIENCE, bulk, counters, logs, until};
 
 pub const RECOVER_AFTER: Duration = Duration::from_secs(5);
@@ -48,24 +49,50 @@ pub struct Template {
     pub every: Duration,
     pub peers: usize,
     pub contacts: Range<usize>,
+    /// Makes savepoints share parts of 8 kB or more, and limits parts to 14 KiB.
+    pub has_small_chunks: bool,
     machine: usize,
+}
+
+/// The requests of all machines that write packs.
+#[derive(Default)]
+pub struct Uploads {
+    /// Makes one of this many requests fail.
+    pub fails_every: Option<u64>,
+    requests: u64,
+    /// The paths of the other requests.
+    pub paths: Vec<String>,
 }
 
 pub struct Site {
     pub world: World,
     pub store: MemoryLocation,
     pub machines: IdenticalMachines,
+    pub uploads: Arc<Mutex<Uploads>>,
     template: Arc<Mutex<Template>>,
     faults: Arc<Mutex<BTreeMap<usize, Faults>>>,
 }
 
-fn location(store: &MemoryLocation, machine: usize, faults: Arc<Mutex<BTreeMap<usize, Faults>>>) -> Location {
+fn location(
+    store: &MemoryLocation,
+    machine: usize,
+    faults: Arc<Mutex<BTreeMap<usize, Faults>>>,
+    uploads: Arc<Mutex<Uploads>>,
+) -> Location {
     store.with_faults(move |path, writes| {
         let faults = faults.lock().unwrap().get(&machine).copied().unwrap_or_default();
         let mut fate = RequestFate::default();
         fate.error = if writes { faults.writes } else { faults.reads };
         fate.request_delay = if writes && path.contains('.') { faults.upload } else { Duration::ZERO };
         fate.reply_delay = faults.latency;
+        if writes && path.contains('.') {
+            let mut uploads = uploads.lock().unwrap();
+            uploads.requests += 1;
+            if uploads.fails_every.is_some_and(|every| uploads.requests.is_multiple_of(every)) {
+                fate.error = Some(ErrorKind::ConnectionReset);
+            }
+            uploads.paths.extend(fate.error.is_none().then(|| path.to_owned()));
+        }
         if let Some(delays) = faults.listing.filter(|_| path == "savepoints") {
             (fate.request_delay, fate.reply_delay) = delays;
         }
@@ -83,18 +110,23 @@ impl Site {
             every: EVERY,
             peers,
             contacts: 0..peers,
+            has_small_chunks: false,
             machine: 0,
         };
         let (template, faults) = (Arc::new(Mutex::new(template)), Arc::<Mutex<_>>::default());
-        let (current, shared_faults) = (template.clone(), Arc::clone(&faults));
+        let uploads = Arc::<Mutex<Uploads>>::default();
+        let (current, shared_faults, shared_uploads) =
+            (template.clone(), Arc::clone(&faults), uploads.clone());
         let setup = move |peer: Builder| {
-            let Template { store, recover_after, every, peers, contacts, machine } =
+            let Template { store, recover_after, every, peers, contacts, has_small_chunks, machine } =
                 current.lock().unwrap().clone();
             let peer = bulk::kinds(counters(peer)).contacts(contacts.map(IdenticalMachines::addr));
             let peer = peer.bootstrap_expect(peers).kind(Kind::of::<Cache>());
+            let peer = if has_small_chunks { peer.cut_from(2000) } else { peer };
             let Some(store) = store else { return peer };
-            let peer =
-                peer.savepoints(location(&store, machine, shared_faults.clone())).savepoint_every(every);
+            let peer = peer
+                .savepoints(location(&store, machine, shared_faults.clone(), shared_uploads.clone()))
+                .savepoint_every(every);
             recover_after.into_iter().fold(peer, Builder::recover_after)
         };
         let world = World::new(seed);
@@ -102,6 +134,7 @@ impl Site {
             machines: IdenticalMachines::new(world.clone(), setup).unwrap(),
             world,
             store,
+            uploads,
             template,
             faults,
         }
@@ -181,6 +214,21 @@ impl Site {
         self.store.paths().iter().filter(|path| path.starts_with("generations/")).count()
     }
 
+    /// A running cluster with small chunks, and without actors.
+    pub async fn sharing(seed: u64, peers: usize) -> Self {
+        let mut site = Self::new(seed, MemoryLocation::new("job"), peers, Some(RECOVER_AFTER));
+        site.configure(|template| template.has_small_chunks = true);
+        site.start(0..peers).await;
+        site.formed(0..peers).await.savepoint(PATIENCE).await.unwrap();
+        site
+    }
+
+    /// The total size of the objects whose paths start with a prefix.
+    pub fn stored_bytes(&self, prefix: &str) -> usize {
+        let paths = self.store.paths().into_iter().filter(|path| path.starts_with(prefix));
+        paths.map(|path| self.store.get(&path).unwrap().len()).sum()
+    }
+
     /// The path of a pack with checkpoints.
     pub fn pack_of(&self, savepoint: &str) -> String {
         let is_it =
@@ -197,4 +245,14 @@ pub async fn add_to_all(peer: &Peer, n: u64, sum: u64) {
         let counter = ActorRef::<Counter>::new(key.to_string()).unwrap();
         assert_eq!(peer.ask_durable(&counter, Add(n), PATIENCE).await.unwrap(), sum, "counter {key}");
     }
+}
+
+/// Creates an actor with `noise(n, length)` for each number `n`.
+pub async fn create_bulks(peer: &Peer, numbers: Range<u64>, length: usize) {
+    let bulks = numbers.map(|n| (n.to_string(), Bulk { bytes: noise(n, length) }));
+    peer.create_many(bulks, Placement::Spread).await.into_iter().for_each(|created| drop(created.unwrap()));
+}
+
+pub fn bulk_named(number: u64) -> ActorRef<Bulk> {
+    ActorRef::new(number.to_string()).unwrap()
 }

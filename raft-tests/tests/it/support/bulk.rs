@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use standin::Builder;
 use standin::actor::{Actor, Context, Handler, Kind, Message};
+use standin::testing::Prng;
 
 #[derive(Serialize, Deserialize)]
 pub struct Bulk {
@@ -30,6 +31,22 @@ impl Handler<Fill> for Bulk {
     }
 }
 
+/// Asks whether it has these bytes.
+#[derive(Serialize, Deserialize)]
+pub struct Holds(pub ByteBuf);
+
+impl Message for Holds {
+    const NAME: &'static str = "holds";
+    type Reply = bool;
+    const READS: bool = true;
+}
+
+impl Handler<Holds> for Bulk {
+    async fn read(&self, Holds(bytes): Holds, _: &Context<Self>) -> bool {
+        self.bytes == bytes
+    }
+}
+
 /// Lets it send them to itself. Its reply is why that is not possible.
 #[derive(Serialize, Deserialize)]
 pub struct Pass;
@@ -47,5 +64,12 @@ impl Handler<Pass> for Bulk {
 }
 
 pub fn kinds(builder: Builder) -> Builder {
-    builder.kind(Kind::of::<Bulk>().handles::<Fill>().handles::<Pass>())
+    builder.kind(Kind::of::<Bulk>().handles::<Fill>().handles::<Pass>().handles::<Holds>())
+}
+
+/// Bytes that do not compress, and that differ with the seed.
+pub fn noise(seed: u64, length: usize) -> ByteBuf {
+    let (mut random, mut bytes) = (Prng::new(seed), vec![0; length]);
+    bytes.as_chunks_mut().0.iter_mut().for_each(|word| *word = random.any().to_le_bytes());
+    bytes.into()
 }

@@ -49,9 +49,10 @@ pub const OWNED_VARIABLES: [&str; 15] = [
 ];
 
 /// The settings that are passed from the launcher's environment and settings file to the processes.
-pub const FORWARDED_VARIABLES: [&str; 13] = [
+pub const FORWARDED_VARIABLES: [&str; 14] = [
     "STANDIN_TIMING",
     "STANDIN_COPIES",
+    "STANDIN_VALUE_COPIES",
     "STANDIN_FAILOVER_AFTER",
     "STANDIN_LEAVE_WITHIN",
     "STANDIN_STABLE",

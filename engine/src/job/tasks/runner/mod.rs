@@ -23,6 +23,7 @@ use crate::job::scheduler_actor::ask;
 use crate::job::tasks::lanes::{AttemptEnd, EndedAttempt, TaskLanes};
 use crate::job::tasks::plan::ActiveStage;
 use crate::job::tasks::publish::{self, AttemptUpdates};
+use crate::job::tasks::saves::{self, SaveSchedule};
 use crate::job::{JobError, values};
 
 /// How long a process tries to flush progress and return its tasks when it leaves a stage, in addition to a long
@@ -35,6 +36,7 @@ struct RunnerAdapter {
     stage: Arc<ActiveStage>,
     lanes: Arc<TaskLanes>,
     runner: StageRunner<EndedAttempt>,
+    saves: Arc<SaveSchedule>,
     in_flight: FuturesUnordered<BoxFuture<'static, Result<RunnerInputs, JobError>>>,
 }
 
@@ -48,8 +50,13 @@ pub(super) async fn run(
     let mut departure = host.delay_departure();
     let lanes = TaskLanes::new(stage.clone(), changed);
     let runner = StageRunner::new(lanes.concurrency, stage.memory.had_short_tasks(stage.plan.family()));
-    let mut adapter =
-        RunnerAdapter { stage: stage.clone(), lanes, runner, in_flight: FuturesUnordered::new() };
+    let mut adapter = RunnerAdapter {
+        stage: stage.clone(),
+        lanes,
+        runner,
+        saves: Arc::default(),
+        in_flight: FuturesUnordered::new(),
+    };
     let work = async {
         // Tasks must not see an actor without the effects of the calls that their loop's step has made before.
         if let Some(calls) = &stage.plan.step_calls
@@ -129,12 +136,10 @@ impl RunnerAdapter {
     /// Collects what the lanes have produced, and lets the runner publish and report it.
     fn exchange(&mut self) -> Result<(), JobError> {
         let (now, mut inputs, mut table) = (self.now(), vec![], self.lanes.table());
-        for attempt in table.running() {
-            if let Some(progress) = publish::take_progress(attempt, now) {
-                let (id, saved) = (attempt.id(), publish::progress(attempt.clone(), progress));
-                inputs.push(RunnerInput::SaveStarted(id));
-                self.start(saved.map_ok(move |updates| followed_by(updates, RunnerInput::SaveEnded(id))));
-            }
+        for (attempt, progress) in self.saves.take_due(table.running(), now) {
+            let (id, saved) = (attempt.id(), saves::store(attempt, progress, Some(self.saves.clone())));
+            inputs.push(RunnerInput::SaveStarted(id));
+            self.start(saved.map_ok(move |updates| followed_by(updates, RunnerInput::SaveEnded(id))));
         }
         for ended in table.ended.drain(..) {
             inputs.push(RunnerInput::Ended {

@@ -313,10 +313,13 @@ impl<A> StageRunner<A> {
 }
 
 impl ReportState {
-    /// Keeps only a task's newest inline progress, so that an outage does not grow the report. The scheduler deletes
-    /// stored progress that is superseded.
+    /// Keeps only a task's newest progress, so that an outage does not grow the report. Older progress that is a
+    /// separate value stays, so that the scheduler deletes it.
     fn queue_save(&mut self, task: u32, progress: Payload) {
-        self.unsent.saves.retain(|(other, older)| *other != task || matches!(older, Payload::Stored(_)));
+        let is_replaced = |older: &Payload| {
+            matches!(older, Payload::Inline(_)) || older.compare_versions(&progress).is_some()
+        };
+        self.unsent.saves.retain(|(other, older)| *other != task || !is_replaced(older));
         self.unsent.saves.push((task, progress));
     }
 
@@ -343,6 +346,7 @@ impl ReportState {
 fn discard<A>(progress: Payload) -> Option<RunnerEffect<A>> {
     match progress {
         Payload::Stored(value) => Some(RunnerEffect::Delete(value)),
-        Payload::Inline(_) => None,
+        // The scheduler may have recorded an earlier version, which the task's next attempt needs.
+        Payload::Inline(_) | Payload::Versioned { .. } => None,
     }
 }

@@ -1,0 +1,75 @@
+//! Markers that exempt a savepoint from retention: while a process reads it, or until a user deletes it.
+//!
+//! A marker is a copy of the head. Retention deletes a head, lists the files again, and puts the head back if a marker
+//! has appeared. A savepoint is therefore safe if its head still exists after the marker was written.
+
+use std::io;
+use std::time::Duration;
+
+use crate::archive::catalog::CatalogEntry;
+use crate::archive::{Archive, SavepointHead, SavepointName, within};
+
+const KEPT: &str = "kept";
+const READING: &str = "reading-";
+/// A reader continues without protection after this long.
+const MARKER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The path of a reader's marker, unless the reader may not write to the location.
+pub(crate) struct ReadHold(Option<String>);
+
+impl CatalogEntry {
+    pub(crate) fn is_kept(&self) -> bool {
+        self.files.contains_key(KEPT)
+    }
+
+    /// The file names of the markers of readers.
+    pub(crate) fn readers(&self) -> impl Iterator<Item = &str> {
+        self.files.keys().map(String::as_str).filter(|file| file.starts_with(READING))
+    }
+
+    /// The file name of any marker.
+    pub(super) fn marker(&self) -> Option<&str> {
+        self.is_kept().then_some(KEPT).or_else(|| self.readers().next())
+    }
+}
+
+impl Archive {
+    /// Protects a savepoint until [`Archive::release`], if that is possible.
+    pub(crate) async fn hold(&self, name: SavepointName) -> ReadHold {
+        let mark = async {
+            let id = crate::random::u64().map_err(|e| io::Error::other(e.to_string()))?;
+            let Some(head) = self.retrying(|| self.head(name)).await? else { return Ok(None) };
+            let file = format!("{READING}{id:016x}");
+            self.retrying(|| self.write_head_as(&file, &head)).await.map(|()| Some(name.path(&file)))
+        };
+        ReadHold(within(MARKER_TIMEOUT, mark).await.ok().flatten())
+    }
+
+    pub(crate) async fn release(&self, hold: ReadHold) {
+        if let Some(path) = hold.0 {
+            // Otherwise the marker expires.
+            drop(within(MARKER_TIMEOUT, self.retrying(|| self.delete(&path))).await);
+        }
+    }
+
+    /// Protects a savepoint until it is deleted by name. Returns `false` if it does not exist.
+    pub(crate) async fn keep(&self, name: SavepointName) -> io::Result<bool> {
+        let Some(head) = self.retrying(|| self.head(name)).await? else { return Ok(false) };
+        self.retrying(|| self.write_head_as(KEPT, &head)).await?;
+        let exists = self.retrying(|| self.head(name)).await?.is_some();
+        if !exists {
+            self.delete(&name.path(KEPT)).await?;
+        }
+        Ok(exists)
+    }
+
+    /// Deletes a savepoint's own files. The leader of the location's cluster deletes the shared parts that it leaves.
+    pub(crate) async fn delete_savepoint(&self, entry: &CatalogEntry) -> io::Result<()> {
+        // These first, so that an interrupted deletion leaves no damaged savepoint.
+        for file in [KEPT, SavepointHead::FILE].into_iter().filter(|file| entry.files.contains_key(*file)) {
+            self.delete(&entry.name.path(file)).await?;
+        }
+        let others = entry.files.keys().filter(|file| ![KEPT, SavepointHead::FILE].contains(&file.as_str()));
+        self.delete_all(others.map(|file| entry.name.path(file)).collect()).await
+    }
+}

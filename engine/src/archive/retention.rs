@@ -1,0 +1,189 @@
+//! Deletes old savepoints, abandoned attempts, and the shared parts that no savepoint needs.
+//!
+//! A deposed leader may send a deletion at any later time. It is harmless, because only parts that no later attempt
+//! can reuse are deleted: see `reuse`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::time::Instant;
+
+use crate::archive::catalog::{CatalogEntry, DEPARTURE};
+use crate::archive::shared::PartAddress;
+use crate::archive::{
+    Catalog, GenerationRecords, IndexCache, NeededCheckpoints, SavepointHead, SavepointName, damaged,
+    is_damage,
+};
+use crate::canary::{Mistake, made};
+use crate::id::ClusterId;
+use crate::lock::lock;
+
+/// How many usable savepoints are kept, in addition to those with markers and the one that was restored last.
+const KEPT: usize = 3;
+/// A reader's marker is deleted when a leader has seen it for this long, because the reader has probably been killed.
+const READER_EXPIRY: Duration = Duration::from_hours(24);
+
+/// When this process first saw each marker of a reader.
+#[derive(Default)]
+pub(crate) struct Retention(Mutex<BTreeMap<String, Instant>>);
+
+/// What a leader knows when it deletes shared parts.
+pub(crate) struct PackSweep<'a> {
+    /// The newest savepoint according to the log.
+    pub(crate) newest: Option<SavepointName>,
+    /// The log index that ended the last attempt.
+    pub(crate) before: u64,
+    /// If that attempt failed, the checkpoints of a state that is not older.
+    pub(crate) needed: Option<NeededCheckpoints>,
+    pub(crate) indexes: &'a IndexCache,
+}
+
+impl Catalog {
+    /// The entries before a log index of the cluster `own` that it may delete, or that count towards its retention.
+    fn expirable<'a>(
+        &'a self,
+        records: &'a GenerationRecords,
+        own: ClusterId,
+        before: u64,
+    ) -> impl Iterator<Item = &'a CatalogEntry> {
+        let is_ours = move |name: SavepointName| {
+            name.is_of(own)
+                || records.taker_of(name).is_some()
+                || records.restored().any(|(_, it)| it == name)
+        };
+        self.entries.iter().filter(move |entry| entry.name.index < before && is_ours(entry.name))
+    }
+}
+
+fn is_restored(records: &GenerationRecords, name: SavepointName) -> bool {
+    records.restored().next_back().is_some_and(|(_, restored)| restored == name)
+}
+
+impl Retention {
+    /// The first step: deletes the heads of old savepoints, and expired markers.
+    pub(crate) async fn retire(
+        &self,
+        catalog: &Catalog,
+        records: &GenerationRecords,
+        own: ClusterId,
+        before: u64,
+    ) -> io::Result<()> {
+        catalog.archive.delete_all(self.expired_markers(catalog)).await?;
+        let (mut kept, mut has_newer) = (0, false);
+        for entry in catalog.expirable(records, own, before).filter(|entry| entry.has_head()) {
+            let is_for_departure = entry.files.contains_key(DEPARTURE);
+            if kept < KEPT && !(is_for_departure && has_newer) {
+                // A damaged one stays for inspection, but does not count.
+                match catalog.usable_head(entry.name).await {
+                    Ok(_) => (kept, has_newer) = (kept + usize::from(!is_for_departure), true),
+                    Err(e) if is_damage(&e) => {}
+                    Err(e) => return Err(e),
+                }
+            } else if !is_restored(records, entry.name) && entry.marker().is_none() {
+                catalog.archive.delete(&entry.name.path(SavepointHead::FILE)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn expired_markers(&self, catalog: &Catalog) -> Vec<String> {
+        let paths =
+            catalog.entries.iter().flat_map(|entry| entry.readers().map(|file| entry.name.path(file)));
+        let (mut seen, now) = (lock(&self.0), Instant::now());
+        *seen = paths
+            .map(|path| (seen.get(&path).copied().unwrap_or(now), path))
+            .map(|(at, path)| (path, at))
+            .collect();
+        seen.iter().filter(|(_, at)| now - **at >= READER_EXPIRY).map(|(path, _)| path.clone()).collect()
+    }
+}
+
+impl Catalog {
+    /// The second step, on a new listing: deletes the files of savepoints without a head, and unused shared parts.
+    pub(crate) async fn sweep(
+        &self,
+        records: &GenerationRecords,
+        own: ClusterId,
+        sweep: PackSweep<'_>,
+    ) -> io::Result<()> {
+        let mut live =
+            Vec::from_iter(self.entries.iter().filter(|entry| entry.has_head()).map(|entry| entry.name));
+        for entry in self.expirable(records, own, sweep.before).filter(|entry| !entry.has_head()) {
+            if is_restored(records, entry.name) || self.reinstate(entry).await? {
+                live.push(entry.name);
+            } else {
+                self.archive.delete_savepoint(entry).await?;
+            }
+        }
+        self.sweep_packs(&live, own, sweep).await
+    }
+
+    /// Puts a head back if a marker has appeared while it was being deleted.
+    async fn reinstate(&self, entry: &CatalogEntry) -> io::Result<bool> {
+        let Some(marker) = entry.marker() else { return Ok(false) };
+        let check = async {
+            let Some(head) = self.archive.read::<SavepointHead>(&entry.name.path(marker)).await? else {
+                return Ok(None);
+            };
+            self.check_packs(&head).await.map(|()| Some(head).filter(|head| head.name() == entry.name))
+        };
+        match check.await {
+            Ok(Some(head)) => self.archive.write_head(&head).await.map(|()| true),
+            Err(e) if !is_damage(&e) => Err(e),
+            // The reader has finished, or it came too late and has been told so.
+            _ => Ok(false),
+        }
+    }
+
+    async fn sweep_packs(
+        &self,
+        live: &[SavepointName],
+        own: ClusterId,
+        sweep: PackSweep<'_>,
+    ) -> io::Result<()> {
+        let packs = self.packs().await?;
+        // Without the newest head, the parts that the next attempt may reuse are unknown.
+        if packs.0.is_empty() || sweep.newest.is_some_and(|newest| !live.contains(&newest)) {
+            return Ok(());
+        }
+        let mut referenced = BTreeSet::<PartAddress>::new();
+        for name in
+            live.iter().filter(|name| Some(**name) == sweep.newest || !made(Mistake::SharedPackDeleted))
+        {
+            let list = async {
+                let head = self.archive.head(*name).await?.ok_or_else(|| damaged("its head is missing"))?;
+                self.archive.shared_parts(&head).await
+            };
+            match list.await {
+                Ok(list) => referenced.extend(list.iter().map(|shared| shared.address())),
+                // It may be repaired, and can only use parts that are not newer than itself.
+                Err(e) if is_damage(&e) => {
+                    referenced.extend(packs.0.keys().filter(|address| address.savepoint.index <= name.index));
+                }
+                Err(e) => return Err(e),
+            }
+        }
+        let (floor, mut unused) = (sweep.newest.map_or(0, |newest| newest.index), vec![]);
+        for (address, files) in packs.0.iter().filter(|(address, _)| !referenced.contains(*address)) {
+            let index = address.savepoint.index;
+            let is_unused = match &sweep.needed {
+                _ if index <= floor => true,
+                Some(needed)
+                    if index < sweep.before
+                        && address.savepoint.is_of(own)
+                        && packs.is_described(*address) =>
+                {
+                    sweep
+                        .indexes
+                        .described(&self.archive, *address)
+                        .await?
+                        .is_some_and(|part| !needed.may_reuse(&part))
+                }
+                _ => false,
+            };
+            unused.extend(files.keys().filter(|_| is_unused).cloned());
+        }
+        self.archive.delete_all(unused).await
+    }
+}

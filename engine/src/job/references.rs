@@ -1,0 +1,97 @@
+//! Keeps the values of discarded rounds that a loop's state can still reach.
+//!
+//! A *reference list* is a value that names the parts to which something refers. A task in a loop stores one beside its
+//! stored values, if they contain handles. So does the task that proposes a round's outcome.
+//! The lists of the rounds that are not discarded are the roots of a mark-and-sweep collection.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use crate::canary::{Mistake, made};
+use crate::error::Reason;
+use crate::job::retry::retrying;
+use crate::job::scheduler::messages::ValueRef;
+use crate::job::scheduler::{LoopRounds, outermost_loop};
+use crate::job::{JobError, codec, values};
+use crate::lock::lock;
+use crate::peer::Peer;
+
+/// What the key of a reference list ends with. This is part of the stored format.
+const SUFFIX: &str = "-refs";
+
+/// The names of parts.
+#[derive(Debug, Default)]
+pub(super) struct ReferenceList(BTreeSet<String>);
+
+impl ReferenceList {
+    /// Adds those handles that belong to the same outermost loop as `key`. No sweep of that loop deletes the others.
+    pub(super) fn add(&mut self, key: &str, handles: &[ValueRef]) {
+        let Some(outermost) = outermost_loop(key) else { return };
+        let related = handles.iter().filter(|handle| outermost_loop(&handle.key) == Some(outermost));
+        self.0.extend(related.flat_map(values::part_names));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Stores the list for the value with this key.
+    pub(super) async fn store_for(self, peer: &Peer, key: &str) -> Result<(), JobError> {
+        Ok(values::put_part(peer, &format!("{key}{SUFFIX}"), 0, codec::encode(&self.0)?.into()).await?)
+    }
+}
+
+/// The lists that earlier sweeps have read, by name. A chain of values would otherwise be read again in every round.
+#[derive(Debug, Default, Clone)]
+pub(super) struct KnownLists(Arc<Mutex<BTreeMap<String, Arc<[String]>>>>);
+
+/// A cache is not part of a state.
+impl PartialEq for KnownLists {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl KnownLists {
+    /// Returns `None` if the list is lost.
+    async fn read(&self, peer: &Peer, name: String) -> Result<Option<Arc<[String]>>, JobError> {
+        if let Some(list) = lock(&self.0).get(&name) {
+            return Ok(Some(list.clone()));
+        }
+        let list: Arc<[String]> = match values::get_single(peer, values::key_of(&name)).await {
+            Err(error) if error.reason == Reason::Lost => return Ok(None),
+            bytes => codec::decode::<Vec<String>>(&bytes?)?.into(),
+        };
+        lock(&self.0).insert(name, list.clone());
+        Ok(Some(list))
+    }
+}
+
+/// Deletes the unreachable values of discarded rounds.
+pub(super) async fn sweep(peer: &Peer, rounds: &LoopRounds, known: &KnownLists) -> Result<(), JobError> {
+    let mut parts = retrying(peer, values::READ, || peer.job_host().value_names()).await?;
+    parts.retain(|part| outermost_loop(part).is_some_and(|id| rounds.current(id) > 0));
+    let (unreachable, current): (Vec<_>, Vec<_>) =
+        parts.into_iter().partition(|part| rounds.discarded(part).is_some());
+    let mut unreachable = BTreeSet::from_iter(unreachable);
+    let mut lists = Vec::from_iter(current.into_iter().filter(|part| values::key_of(part).ends_with(SUFFIX)));
+    while !unreachable.is_empty()
+        && let Some(list) = lists.pop()
+    {
+        let Some(referenced) = known.read(peer, list).await? else {
+            // Any value may be reachable.
+            crate::warn!(
+                "the old values of a loop are not deleted, because a list of their references is lost"
+            );
+            return Ok(());
+        };
+        for part in referenced.iter().filter(|_| !made(Mistake::ReachableValueDeleted)) {
+            unreachable.remove(part);
+            lists.extend(
+                unreachable.take(&values::part_name(&format!("{}{SUFFIX}", values::key_of(part)), 0)),
+            );
+        }
+    }
+    lock(&known.0).retain(|name, _| !unreachable.contains(name));
+    Ok(values::delete_parts(peer, unreachable.into_iter().collect()).await?)
+}

@@ -1,0 +1,185 @@
+//! Decides when the progress of a stage's running tasks is stored, and stores it.
+//!
+//! Small progress travels in the report to the scheduler. Larger progress is one value per attempt, whose versions
+//! share their chunks. A process stores the versions of all its tasks together, so that they share a log entry.
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use serde_bytes::ByteBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::clock::Mono;
+use crate::job::retry::retrying;
+use crate::job::scheduler::messages::Payload;
+use crate::job::tasks::attempt::{AttemptData, Cancellation, TaskAttempt};
+use crate::job::tasks::publish::AttemptUpdates;
+use crate::job::tasks::runner::AttemptUpdate;
+use crate::job::{JobError, values};
+use crate::limits::{CHUNKED_BYTES, GATHER_ROUTINE_SAVES};
+use crate::lock::lock;
+use crate::peer::job_host::{ValueWrite, VersionWriter};
+
+/// Progress of up to this many bytes stays in the scheduler's state.
+const INLINE_BYTES: usize = 1 << 10;
+/// The same for an attempt that has failed, because its task may stay in that state for the rest of the job.
+const FAILED_INLINE_BYTES: usize = 128;
+/// The minimum interval between saves.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Every member receives every log entry, so the interval between versions grows with their number, up to this.
+const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(15);
+const MAX_INTERVAL: Duration = Duration::from_millis(1250);
+/// The interval is at least this multiple of the time that a save has taken.
+const INTERVAL_FACTOR: u32 = 4;
+
+/// Progress that has been taken from an attempt in order to store it.
+pub(super) struct TakenProgress {
+    bytes: Bytes,
+    saved_at: Mono,
+    is_inline: bool,
+}
+
+/// The value in which an attempt keeps its progress.
+#[derive(Default)]
+pub(super) struct ProgressValue {
+    writer: Option<Arc<VersionWriter>>,
+    /// The number of earlier values, which the log has stopped accepting.
+    replaced: u32,
+    next_version: u64,
+}
+
+/// When a stage's tasks in this process next store versions. Large progress has a separate time, so that it does not
+/// delay small progress.
+#[derive(Default)]
+pub(super) struct SaveSchedule(Mutex<[Mono; 2]>);
+
+fn size_class(bytes: &[u8]) -> usize {
+    usize::from(bytes.len() >= CHUNKED_BYTES)
+}
+
+/// Progress that has once been a value stays one. The scheduler would otherwise delete the value.
+fn is_inline(data: &AttemptData, limit: usize) -> bool {
+    data.value.writer.is_none() && data.progress.as_ref().is_none_or(|bytes| bytes.len() <= limit)
+}
+
+/// No more is taken until [`store`] has finished.
+fn take(data: &mut AttemptData, inline_limit: usize) -> Option<TakenProgress> {
+    let (bytes, saved_at) = (data.progress.clone()?, data.unsent.take()?);
+    data.next_send = Mono(u64::MAX);
+    Some(TakenProgress { bytes, saved_at, is_inline: is_inline(data, inline_limit) })
+}
+
+/// Takes what an attempt that has ended without a result must still store.
+pub(super) fn take_last(attempt: &TaskAttempt, has_failed: bool) -> Option<TakenProgress> {
+    let mut data = lock(&attempt.data);
+    let moves_out = has_failed
+        && attempt.peer.job_host().keeps_values_on_disk()
+        && is_inline(&data, INLINE_BYTES)
+        && !is_inline(&data, FAILED_INLINE_BYTES);
+    if moves_out {
+        data.unsent = data.unsent.or(data.sent);
+    }
+    take(&mut data, if moves_out { FAILED_INLINE_BYTES } else { INLINE_BYTES })
+}
+
+impl SaveSchedule {
+    /// Takes the progress that should be stored now.
+    pub(super) fn take_due<'a>(
+        &self,
+        attempts: impl Iterator<Item = &'a Arc<TaskAttempt>>,
+        now: Mono,
+    ) -> Vec<(Arc<TaskAttempt>, TakenProgress)> {
+        let (mut next, mut due) = (lock(&self.0), vec![]);
+        let is_open = next.map(|at| now >= at);
+        for attempt in attempts {
+            let mut data = lock(&attempt.data);
+            let class = data.progress.as_deref().map(size_class).filter(|_| !is_inline(&data, INLINE_BYTES));
+            if now < data.next_send || class.is_some_and(|class| !is_open[class]) {
+                continue;
+            }
+            let Some(progress) = take(&mut data, INLINE_BYTES) else { continue };
+            if let Some(class) = class {
+                let members = u32::try_from(attempt.peer.job_host().member_count()).unwrap_or(u32::MAX);
+                next[class] = now + INTERVAL_PER_MEMBER.saturating_mul(members).clamp(INTERVAL, MAX_INTERVAL);
+            }
+            due.push((attempt.clone(), progress));
+        }
+        due
+    }
+
+    fn note_write(&self, bytes: &[u8], started: Mono, now: Mono) {
+        let took = now.since(started).saturating_sub(GATHER_ROUTINE_SAVES);
+        let next = &mut lock(&self.0)[size_class(bytes)];
+        *next = (started + took * INTERVAL_FACTOR).max(*next);
+    }
+}
+
+/// Stores progress, unless it records calls whose effects may have been rolled back: a later attempt would skip them.
+/// An attempt's last progress has no `schedule`.
+pub(super) async fn store(
+    attempt: Arc<TaskAttempt>,
+    TakenProgress { bytes, saved_at, is_inline }: TakenProgress,
+    schedule: Option<Arc<SaveSchedule>>,
+) -> Result<AttemptUpdates, JobError> {
+    let begun = attempt.now();
+    let is_confirmed = tokio::select! {
+        biased;
+        confirmed = attempt.calls.confirm() => confirmed.is_ok(),
+        () = attempt.on_calls_overdue.notified() => {
+            // The attempt's last progress may follow, and must not wait either.
+            attempt.on_calls_overdue.notify_one();
+            false
+        }
+    };
+    if !is_confirmed || (!is_inline && attempt.cancellation() == Some(Cancellation::Revoked)) {
+        lock(&attempt.data).next_send = begun;
+        return Ok(vec![]);
+    }
+    attempt.calls.note_saved_progress();
+    let mut took = attempt.now().since(begun);
+    let payload = if is_inline {
+        Payload::Inline(ByteBuf::from(&bytes[..]))
+    } else if attempt.peer.job_host().keeps_values_on_disk() {
+        store_version(&attempt, &bytes, schedule.as_deref()).await?
+    } else {
+        // The hash keeps two saves apart even if the clock has not advanced between them.
+        let key = attempt.key(&format!("{:x}-{:.8}", begun.0, blake3::hash(&bytes).to_hex().as_str()));
+        let value = values::put(&attempt.peer, key, bytes).await?;
+        took = attempt.now().since(begun);
+        Payload::Stored(value)
+    };
+    let mut data = lock(&attempt.data);
+    (data.next_send, data.sent) = (begun + INTERVAL.max(took * INTERVAL_FACTOR), Some(saved_at));
+    drop(data);
+    Ok(vec![(attempt, AttemptUpdate::Saved(payload))])
+}
+
+async fn store_version(
+    attempt: &TaskAttempt,
+    bytes: &Bytes,
+    schedule: Option<&SaveSchedule>,
+) -> Result<Payload, JobError> {
+    loop {
+        let (key, writer, version) = {
+            let value = &mut lock(&attempt.data).value;
+            let key = attempt.key(&format!("p{}", value.replaced));
+            let part = values::part_id(&key, 0)?;
+            let writer =
+                value.writer.get_or_insert_with(|| Arc::new(attempt.peer.job_host().value_writer(part)));
+            value.next_version += 1;
+            (key, writer.clone(), value.next_version)
+        };
+        let write = || async {
+            let started = attempt.now();
+            let outcome = writer.write(version, bytes.clone(), schedule.is_none()).await?;
+            schedule.inspect(|schedule| schedule.note_write(bytes, started, attempt.now()));
+            Ok(outcome)
+        };
+        if retrying(&attempt.peer, values::WRITE, || write().boxed()).await? == ValueWrite::Stored {
+            return Ok(Payload::Versioned { key, version });
+        }
+        // Another attempt has probably taken over. The scheduler decides whether a new value counts.
+        let value = &mut lock(&attempt.data).value;
+        (value.writer, value.replaced) = (None, value.replaced + 1);
+    }
+}

@@ -1,0 +1,240 @@
+//! Decides which peer uploads which checkpoints of a savepoint.
+//!
+//! Any holder can upload a checkpoint. An idle peer takes a batch of those that it holds, and what it fails to store
+//! goes to the other holders. The leader takes only what no other peer can, because its link carries all leases.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::collections::VecMap;
+use crate::id::{ActorId, Incarnation};
+use crate::protocol::constants::hash_of;
+use crate::protocol::savepoint::SavepointCut;
+
+/// The most checkpoints in one part.
+pub(crate) const MAX_PART_CHECKPOINTS: usize = 8192;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PartSizes {
+    /// A smaller part is not shared with later savepoints, so that small parts do not accumulate.
+    pub(crate) shared_from: u64,
+    /// A part has at most this many bytes, unless it has a single checkpoint.
+    pub(crate) most: u64,
+}
+
+/// The checkpoints of a part have one class, so that those that change do not leave holes among the others. The classes
+/// are uploaded in this order, because only the peers that were up at the cut have the checkpoints that change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum UploadClass {
+    Small,
+    /// It gets a part of its own. The number identifies its actor.
+    Large(u64),
+    Immutable,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum UploadStep {
+    Waiting,
+    Assigned,
+    Settled,
+}
+
+struct PlannedCheckpoint {
+    /// The actor's position in the directory.
+    position: u32,
+    length: u64,
+    class: UploadClass,
+    /// Whether the savepoint is complete without it, because its actor keeps no copies.
+    is_optional: bool,
+    holders: Vec<Incarnation>,
+    step: UploadStep,
+}
+
+/// The checkpoints of one part.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct UploadBatch {
+    items: Vec<usize>,
+    /// The positions of their actors in the directory, in ascending order.
+    pub(crate) positions: Vec<u32>,
+    pub(crate) bytes: u64,
+    pub(crate) is_shared: bool,
+    /// Identifies the actor of a single large checkpoint.
+    pub(crate) owner: Option<u64>,
+}
+
+pub(crate) struct UploadPlan {
+    items: Vec<PlannedCheckpoint>,
+    by_digest: BTreeMap<[u8; 32], usize>,
+    /// For each peer, the items that it may take. Some of them have been taken by others.
+    queues: VecMap<Incarnation, VecDeque<usize>>,
+    unsettled: usize,
+    leader: Option<Incarnation>,
+    sizes: PartSizes,
+}
+
+impl UploadPlan {
+    /// Plans the upload of the checkpoints for which `is_stored` is false.
+    pub(crate) fn new(
+        cut: &SavepointCut,
+        is_stored: impl Fn(&[u8; 32]) -> bool,
+        leader: Option<Incarnation>,
+        sizes: PartSizes,
+    ) -> Self {
+        let mut missing = vec![];
+        for (line, position) in cut.state.actors.iter().zip(0..) {
+            let Some((_, checkpoint)) = line.checkpoint().filter(|(_, it)| !is_stored(&it.digest)) else {
+                continue;
+            };
+            let class = match checkpoint.length >= sizes.shared_from {
+                _ if line.is_value() && checkpoint.seq == 0 => UploadClass::Immutable,
+                true => UploadClass::Large(hash_of([line.name.kind, line.name.key])),
+                false => UploadClass::Small,
+            };
+            let (length, is_optional, step) =
+                (checkpoint.length, checkpoint.copies == 0, UploadStep::Waiting);
+            let holders = Vec::from_iter(cut.holders(&line));
+            if !holders.is_empty() {
+                let item = PlannedCheckpoint { position, length, class, is_optional, holders, step };
+                missing.push((line.name, checkpoint.digest, item));
+            }
+        }
+        // A restore asks for checkpoints in the order of their names.
+        missing.sort_unstable_by(|(a, _, one), (b, _, other)| (one.class, a).cmp(&(other.class, b)));
+        let (items, by_digest, queues) = <_>::default();
+        let mut plan = Self { items, by_digest, queues, unsettled: 0, leader, sizes };
+        for (_, digest, item) in missing {
+            // Of actors with equal checkpoints, one that keeps copies is uploaded.
+            match plan.by_digest.get(&digest).map(|at| &mut plan.items[*at]) {
+                Some(known) if known.is_optional => *known = PlannedCheckpoint { class: known.class, ..item },
+                Some(_) => {}
+                None => {
+                    plan.by_digest.insert(digest, plan.items.len());
+                    plan.items.push(item);
+                }
+            }
+        }
+        plan.unsettled = plan.items.len();
+        (0..plan.items.len()).for_each(|at| plan.enqueue(at));
+        plan
+    }
+
+    fn enqueue(&mut self, at: usize) {
+        let item = &mut self.items[at];
+        item.step = UploadStep::Waiting;
+        for holder in
+            item.holders.iter().filter(|holder| Some(**holder) != self.leader || item.holders.len() == 1)
+        {
+            self.queues.entry(*holder).or_default().push_back(at);
+        }
+    }
+
+    /// All peers that may get a batch.
+    pub(crate) fn peers(&self) -> BTreeSet<Incarnation> {
+        self.items.iter().flat_map(|item| item.holders.iter().copied()).collect()
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.unsettled == 0
+    }
+
+    /// Assigns a batch to an idle peer.
+    pub(crate) fn take(&mut self, peer: Incarnation) -> Option<UploadBatch> {
+        let (queue, mut batch) = (self.queues.get_mut(&peer)?, UploadBatch::default());
+        let (mut class, mut bytes) = (None, 0);
+        while let Some(&at) = queue.front() {
+            let item = &mut self.items[at];
+            if item.step == UploadStep::Waiting && item.holders.contains(&peer) {
+                let is_full =
+                    batch.items.len() == MAX_PART_CHECKPOINTS || bytes + item.length > self.sizes.most;
+                if class.is_some_and(|class| class != item.class || is_full || batch.owner.is_some()) {
+                    break;
+                }
+                if let UploadClass::Large(owner) = item.class {
+                    batch.owner = Some(owner);
+                }
+                (class, bytes, item.step) = (Some(item.class), bytes + item.length, UploadStep::Assigned);
+                batch.items.push(at);
+                batch.positions.push(item.position);
+            }
+            queue.pop_front();
+        }
+        batch.positions.sort_unstable();
+        batch.bytes = bytes;
+        batch.is_shared = bytes >= self.sizes.shared_from || batch.items.len() == MAX_PART_CHECKPOINTS;
+        class.map(|_| batch)
+    }
+
+    pub(crate) fn note_stored(&mut self, digest: &[u8; 32]) {
+        if let Some(at) = self.by_digest.get(digest).copied() {
+            self.settle(at);
+        }
+    }
+
+    fn settle(&mut self, at: usize) {
+        let before = std::mem::replace(&mut self.items[at].step, UploadStep::Settled);
+        self.unsettled -= usize::from(before != UploadStep::Settled);
+    }
+
+    /// A peer has finished a batch, and could not read the checkpoints that are not stored. Fails with the position of
+    /// an actor that no holder can upload.
+    pub(crate) fn finish(&mut self, peer: Incarnation, batch: &UploadBatch) -> Result<(), u32> {
+        batch.items.iter().try_for_each(|at| self.exclude_or_omit(*at, peer, true))
+    }
+
+    /// Offers an overdue batch to the other holders too. The first one to store a checkpoint settles it.
+    pub(crate) fn offer_again(&mut self, batch: &UploadBatch) {
+        for at in &batch.items {
+            if self.items[*at].step == UploadStep::Assigned {
+                self.enqueue(*at);
+            }
+        }
+    }
+
+    /// A peer cannot write to the store, and has not finished `batch`. Fails like [`UploadPlan::finish`].
+    pub(crate) fn remove_peer(&mut self, peer: Incarnation, batch: &UploadBatch) -> Result<(), u32> {
+        self.queues.remove(&peer);
+        batch.items.iter().try_for_each(|at| self.exclude(*at, peer, true))?;
+        (0..self.items.len()).try_for_each(|at| self.exclude(at, peer, false))
+    }
+
+    /// Like [`UploadPlan::remove_peer`], but the savepoint does without the peer's actors that keep no copies.
+    pub(crate) fn lose_peer(&mut self, peer: Incarnation, batch: &UploadBatch) -> Result<(), u32> {
+        self.queues.remove(&peer);
+        self.finish(peer, batch)?;
+        (0..self.items.len()).try_for_each(|at| self.exclude_or_omit(at, peer, false))
+    }
+
+    fn exclude_or_omit(&mut self, at: usize, peer: Incarnation, was_assigned: bool) -> Result<(), u32> {
+        match self.exclude(at, peer, was_assigned) {
+            Err(_) if self.items[at].is_optional => {
+                self.settle(at);
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn exclude(&mut self, at: usize, peer: Incarnation, was_assigned: bool) -> Result<(), u32> {
+        let item = &mut self.items[at];
+        if item.step == UploadStep::Settled || !item.holders.contains(&peer) {
+            return Ok(());
+        }
+        item.holders.retain(|holder| *holder != peer);
+        if item.holders.is_empty() {
+            return Err(item.position);
+        }
+        // If only the leader is left, the item is not in its queue yet.
+        if was_assigned || (item.step == UploadStep::Waiting && item.holders.len() == 1) {
+            self.enqueue(at);
+        }
+        Ok(())
+    }
+}
+
+impl SavepointCut {
+    pub(crate) fn actor_at(&self, position: u32) -> Option<ActorId> {
+        self.state.actors.iter().nth(position as usize).map(|line| line.id())
+    }
+}
+
+#[cfg(test)]
+mod tests;

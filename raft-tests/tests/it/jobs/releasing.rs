@@ -1,0 +1,214 @@
+//! Loops and scopes delete their intermediate values, and keep those that the program can reach.
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use standin::job::{Job, JobError, Stored};
+use standin::testing::World;
+use std::ops::ControlFlow::{Break, Continue};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+use super::crew::{Crew, TaskDiary, cluster_in};
+use crate::support::bulk::noise;
+use crate::support::*;
+
+/// Longer than the interval between two deletions of old rounds.
+const ROUND: Duration = Duration::from_millis(1500);
+
+#[derive(Serialize, Deserialize)]
+struct Model {
+    round: u64,
+    parent: Option<Stored<Model>>,
+}
+
+async fn train(job: &Job, round: u64, parent: Option<Stored<Model>>) -> Result<Stored<Model>, JobError> {
+    let stage = job.run_async("train", [parent], move |parent, task| async move {
+        sleep(ROUND).await;
+        Ok(task.store(&Model { round, parent })?)
+    });
+    Ok(stage.await?.remove(0))
+}
+
+fn stored_values<R: Send + 'static>(crew: &Crew<R>) -> usize {
+    crew.actors(0, "standin.value").iter().filter(|value| value.id.key().contains("-stored#")).count()
+}
+
+#[test]
+fn the_best_model_outlives_its_round_and_the_others_do_not() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let job = &job;
+            let best = job.iterate("search", None, |round, best: Option<Stored<Model>>| async move {
+                let model = train(job, round, None).await?;
+                let best = best.filter(|_| round != 2).unwrap_or(model);
+                Ok(if round < 9 { Continue(Some(best)) } else { Break(best) })
+            });
+            let best = best.await?;
+            sleep(ROUND * 2).await;
+            Ok(job.fetch(&best).await?.round)
+        })
+        .await;
+        sleep(ROUND * 5).await;
+        let host = crew.scheduler_host();
+        crew.kill(host);
+        crew.replace(host).await.unwrap();
+        assert_eq!(crew.result().await, 2);
+        assert_eq!(stored_values(&crew), 3, "the best one, and those of the last two rounds");
+    });
+}
+
+#[test]
+fn a_value_is_kept_through_handles_in_other_values() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let job = &job;
+            let newest = job.iterate("chain", None, |round, parent: Option<Stored<Model>>| async move {
+                // The chain starts again in round 3.
+                let model = train(job, round, parent.filter(|_| round != 3)).await?;
+                Ok(if round < 9 { Continue(Some(model)) } else { Break(model) })
+            });
+            let (mut next, mut rounds) = (Some(newest.await?), vec![]);
+            sleep(ROUND * 2).await;
+            while let Some(handle) = next {
+                let model = job.fetch(&handle).await?;
+                rounds.push(model.round);
+                next = model.parent;
+            }
+            Ok(rounds)
+        })
+        .await;
+        assert_eq!(crew.result().await, [9, 8, 7, 6, 5, 4, 3]);
+        assert_eq!(stored_values(&crew), 7);
+    });
+}
+
+/// Keeps one of six blocks.
+async fn scoped(job: Job, diary: TaskDiary) -> Result<ByteBuf, JobError> {
+    let kept = job.scope("blocks", || async {
+        diary.note(0, 0);
+        let blocks = job.run("fill", 0..6_u64, |n, task| Ok(task.store(&noise(*n, 30_000))?)).await?;
+        job.run("large results", 0..6_u64, |n, _| Ok(noise(*n, 30_000))).await?;
+        Ok(blocks[4].clone())
+    });
+    let kept = kept.await?;
+    sleep(ROUND * 2).await;
+    job.fetch(&kept).await
+}
+
+#[test]
+fn a_scope_keeps_only_its_result_and_a_replacement_skips_it() {
+    on_either_ground(async {
+        let mut crew = Crew::start(3, scoped).await;
+        assert!(crew.result().await == noise(4, 30_000));
+        let data = || {
+            Vec::from_iter(
+                crew.actors(0, "standin.value").into_iter().filter(|it| it.id.key().contains("@1/")),
+            )
+        };
+        until("the scope's other values are deleted", || data().len() == 1).await;
+        let runs = crew.diary().len();
+        crew.kill(2);
+        crew.replace(2).await.unwrap();
+        assert!(crew.result().await == noise(4, 30_000));
+        assert_eq!(crew.diary().len(), runs, "the replacement has run the scope's body");
+    });
+}
+
+#[test]
+fn scopes_in_a_loop_keep_what_the_loop_keeps() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let job = &job;
+            let first = job.iterate("outer", None, |round, first: Option<Stored<Model>>| async move {
+                let model = job.scope("inner", || async {
+                    let draft = train(job, 100 + round, None).await?;
+                    train(job, 200, None).await?;
+                    train(job, round, Some(draft)).await
+                });
+                let model = model.await?;
+                let first = first.unwrap_or(model);
+                Ok(if round < 4 { Continue(Some(first)) } else { Break(first) })
+            });
+            let first = first.await?;
+            sleep(ROUND * 2).await;
+            let model = job.fetch(&first).await?;
+            Ok((model.round, job.fetch(&model.parent.unwrap()).await?.round))
+        })
+        .await;
+        assert_eq!(crew.result().await, (0, 100));
+        assert_eq!(stored_values(&crew), 6, "two each of the first round and the last two");
+    });
+}
+
+#[test]
+fn a_handle_that_leaves_a_scope_in_another_way_gets_an_explanation() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(1, |job, _| async move {
+            let smuggled = std::sync::Mutex::new(None);
+            let scope = job.scope("scope", || async {
+                let model = train(&job, 0, None).await?;
+                *smuggled.lock().unwrap() = Some(model);
+                Ok(())
+            });
+            scope.await?;
+            sleep(ROUND * 2).await;
+            let handle = smuggled.into_inner().unwrap().unwrap();
+            job.fetch(&handle).await.map(drop)
+        })
+        .await;
+        let error = crew.error().await;
+        assert!(
+            error.contains("belongs to a scope") && error.contains("not part of their result"),
+            "{error}"
+        );
+    });
+}
+
+#[test]
+fn processes_that_propose_a_handle_at_different_times_do_not_obstruct_each_other() {
+    on_simulated_ground(async {
+        let world = World::new(1).with_sync(Duration::from_millis(100));
+        let (cluster, started) = (cluster_in(&world, 12, |peer| peer).await, AtomicU32::new(0));
+        let mut crew = Crew::start_on(cluster, move |job, _| {
+            let delay = Duration::from_millis(100) * started.fetch_add(1, Ordering::Relaxed);
+            async move {
+                let job = &job;
+                let step = |round, first: Option<Stored<Model>>| async move {
+                    let newest = train(job, round, None).await?;
+                    sleep(delay).await;
+                    let first = first.unwrap_or(newest);
+                    Ok(if round < 4 { Continue(Some(first)) } else { Break(job.fetch(&first).await?.round) })
+                };
+                job.iterate("epochs", None, step).await
+            }
+        });
+        assert_eq!(timeout(Duration::from_secs(40), crew.result()).await, Ok(0));
+    });
+}
+
+#[test]
+fn a_scope_returns_a_handle_only_after_the_upgrade_is_finalized() {
+    on_simulated_ground(async {
+        let level = Arc::new(AtomicU64::new(6));
+        let declared = level.clone();
+        let setup = move |peer: standin::Builder| peer.newest_level(declared.load(Ordering::Relaxed));
+        let mut crew = Crew::start_with(3, setup, |job, _| async move {
+            let model = job.scope("train", || train(&job, 7, None)).await?;
+            Ok(job.fetch(&model).await?.round)
+        })
+        .await;
+        sleep(Duration::from_secs(30)).await;
+        let blockers = crew.cluster.peer(0).report().blockers;
+        assert!(!crew.is_done() && format!("{blockers:?}").contains("upgrade finalize"), "{blockers:?}");
+        level.store(u64::MAX, Ordering::Relaxed);
+        for at in 0..3 {
+            crew.leave(at).await;
+            crew.restart(at).await.unwrap();
+            crew.cluster.everything_lives_again().await.unwrap();
+        }
+        crew.cluster.peer(0).finalize_upgrade().await.unwrap();
+        assert_eq!(crew.result().await, 7);
+    });
+}

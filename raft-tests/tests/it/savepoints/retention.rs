@@ -1,0 +1,100 @@
+//! Retention spares the savepoints that are kept or being read, and the packs that they share.
+
+use standin::savepoint::SavepointError;
+use standin::testing::RequestFate;
+use std::io::ErrorKind;
+use std::time::Duration;
+use tokio::time::sleep;
+
+use crate::savepoints::site::{Site, bulk_named, create_bulks};
+use crate::support::bulk::{Fill, noise};
+use crate::support::{PATIENCE, on_simulated_ground};
+
+const LENGTH: usize = 50_000;
+
+/// A cluster with one large actor, and the name of its savepoint.
+async fn saved(seed: u64) -> (Site, String) {
+    let site = Site::sharing(seed, 3).await;
+    create_bulks(&site.peer(0), 0..1, LENGTH).await;
+    let name = site.peer(0).savepoint(PATIENCE).await.unwrap();
+    (site, name)
+}
+
+/// Takes savepoints that have nothing in common with earlier ones, and lets the leader delete old ones.
+async fn replace_savepoints(site: &Site, seeds: std::ops::Range<u64>) {
+    for seed in seeds {
+        site.peer(0).ask_durable(&bulk_named(0), Fill(noise(seed, LENGTH)), PATIENCE).await.unwrap();
+        site.peer(0).savepoint(PATIENCE).await.unwrap();
+        sleep(Duration::from_millis(500)).await;
+    }
+}
+
+/// A reader that takes a long time for each pack, and that may be unable to write.
+fn slow_reader(site: &Site, may_write: bool) -> standin::savepoint::Location {
+    site.store.with_faults(move |path, writes| {
+        let mut fate = RequestFate::default();
+        fate.request_delay = Duration::from_secs(if path.contains('.') { 20 } else { 0 });
+        fate.error = (writes && !may_write).then_some(ErrorKind::PermissionDenied);
+        fate
+    })
+}
+
+#[test]
+fn a_savepoint_is_not_deleted_while_it_is_verified() {
+    on_simulated_ground(async {
+        let (site, name) = saved(1).await;
+        let reader = slow_reader(&site, true);
+        let (verified, ()) = tokio::join!(reader.verify(&name), async {
+            replace_savepoints(&site, 1..8).await;
+            let error = site.store.location().delete(&name).await.unwrap_err();
+            assert!(error.to_string().contains("it is being read"), "{error}");
+        });
+        verified.unwrap();
+        replace_savepoints(&site, 8..9).await;
+        assert!(site.store.paths().iter().all(|path| !path.contains(&format!("savepoints/{name}/"))));
+    });
+}
+
+#[test]
+fn a_reader_that_cannot_protect_its_savepoint_is_told_that_it_was_replaced() {
+    on_simulated_ground(async {
+        let (site, name) = saved(2).await;
+        let reader = slow_reader(&site, false);
+        let (verified, ()) = tokio::join!(reader.verify(&name), replace_savepoints(&site, 1..8));
+        let Err(SavepointError::Refused(why)) = verified else { panic!("{verified:?}") };
+        assert!(why.contains("was replaced by newer ones"), "{why}");
+    });
+}
+
+#[test]
+fn a_head_that_was_deleted_as_its_marker_appeared_is_put_back() {
+    on_simulated_ground(async {
+        let (site, name) = saved(3).await;
+        site.store.location().keep(&name).await.unwrap();
+        site.store.set(&format!("savepoints/{name}/head"), None);
+        replace_savepoints(&site, 1..6).await;
+        site.store.location().verify(&name).await.unwrap();
+    });
+}
+
+#[test]
+fn a_kept_savepoint_stays_whole_until_it_is_deleted() {
+    on_simulated_ground(async {
+        let (site, name) = saved(4).await;
+        let location = site.store.location();
+        location.keep(&name).await.unwrap();
+        let error = location.delete(&name).await.unwrap_err();
+        assert!(error.to_string().contains("a recovery would start from it"), "{error}");
+        replace_savepoints(&site, 1..9).await;
+        assert!(location.verify(&name).await.unwrap().is_kept);
+        let all = site.savepoints().await;
+        assert_eq!((all.len(), all.last()), (4, Some(&name)));
+        location.delete(&name).await.unwrap();
+        for other in site.savepoints().await {
+            location.verify(&other).await.unwrap();
+        }
+        replace_savepoints(&site, 9..10).await;
+        assert_eq!(site.savepoints().await.len(), 3);
+        assert!(matches!(location.keep(&name).await, Err(SavepointError::Refused(_))));
+    });
+}
