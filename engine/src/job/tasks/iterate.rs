@@ -170,8 +170,8 @@ impl Job {
     /// # let mut cluster = Cluster::start(1, job::kinds).await?;
     /// # let job = Job::on(cluster.peer(0).clone()).await?;
     /// let total = job.scope("total", || async {
-    ///     let blocks = job.run("fill", 1..=3_u64, |n, task| Ok(task.store(&vec![n; 1000])?)).await?;
-    ///     let sums = job.run("sum", blocks, |block, task| Ok(task.read(&block)?.iter().sum::<u64>())).await?;
+    ///     let blocks = job.run("fill", 1..=3_u64, |&n, task| Ok(task.store(&vec![n; 1000])?)).await?;
+    ///     let sums = job.run("sum", blocks, |block, task| Ok(task.read(block)?.iter().sum::<u64>())).await?;
     ///     Ok(sums.iter().sum::<u64>())
     /// });
     /// assert_eq!(total.await?, 6000);
