@@ -32,7 +32,7 @@ async fn assert_intact(job: &Job, handles: &[Stored<ByteBuf>], length: usize) {
 
 #[test]
 fn no_process_loads_a_value_after_a_loss_or_a_restart() {
-    on_either_ground(async {
+    on_simulated_ground(async {
         let mut crew = Crew::start(3, |job, _| async move { store(&job, 12, 300_000).await }).await;
         let handles = crew.result().await;
         let check = async |crew: &Crew<_>| {

@@ -99,7 +99,7 @@ async fn scoped(job: Job, diary: TaskDiary) -> Result<ByteBuf, JobError> {
 
 #[test]
 fn a_scope_keeps_only_its_result_and_a_replacement_skips_it() {
-    on_either_ground(async {
+    on_simulated_ground(async {
         let mut crew = Crew::start(3, scoped).await;
         assert!(crew.result().await == noise(4, 30_000));
         let data = || {
