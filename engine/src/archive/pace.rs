@@ -112,6 +112,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_rate_below_the_initial_one_is_reported_once_per_reduction() {
+        let pace = UploadPace::default();
+        assert_eq!(pace.step(true, false), None, "no upload has caused this delay");
+        for expected in [Some(FIRST_RATE / 2.0), None] {
+            pace.admit(1).await;
+            assert_eq!(pace.step(true, false), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn uploads_use_most_of_a_link_without_delaying_it_by_a_lease() {
         for link_rate in [500e3, 2.5e6, 25e6] {
             let (share, delay) = upload(link_rate).await;

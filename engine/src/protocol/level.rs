@@ -16,7 +16,8 @@
 //! - Level 5: savepoints. With automatic recovery, a process that does not declare the cluster's settings is refused.
 //! - Level 6: a failed creation is cancelled only while its actor has no checkpoint, and only the current activation
 //!   can stop its own actor. A late report of a missing copy cannot remove the last holder.
-//! - Level 7: a job's values have no host, and are read from disk. Savepoints share packs.
+//! - Level 7: a job's values have no host, and are read from disk. Savepoints share packs. A leader may
+//!   compress the entries that it sends.
 
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,9 @@
 //! goes to the other holders. The leader takes only what no other peer can, because its link carries all leases.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
+use crate::clock::Mono;
 use crate::collections::VecMap;
 use crate::id::{ActorId, Incarnation};
 use crate::protocol::constants::hash_of;
@@ -12,6 +14,9 @@ use crate::protocol::savepoint::SavepointCut;
 
 /// The most checkpoints in one part.
 pub(crate) const MAX_PART_CHECKPOINTS: usize = 8192;
+/// An upload is overdue after this many lease durations, and this multiple of the longest one that has completed.
+const OVERDUE_LEASES: u32 = 20;
+const OVERDUE_FACTOR: u32 = 4;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PartSizes {
@@ -52,7 +57,6 @@ struct PlannedCheckpoint {
 /// The checkpoints of one part.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct UploadBatch {
-    items: Vec<usize>,
     /// The positions of their actors in the directory, in ascending order.
     pub(crate) positions: Vec<u32>,
     pub(crate) bytes: u64,
@@ -61,11 +65,20 @@ pub(crate) struct UploadBatch {
     pub(crate) owner: Option<u64>,
 }
 
+/// The batch that a peer is uploading.
+struct BatchInProgress {
+    items: Vec<usize>,
+    /// When it was assigned. It is `None` once the batch has been offered to the other holders.
+    since: Option<Mono>,
+}
+
 pub(crate) struct UploadPlan {
     items: Vec<PlannedCheckpoint>,
     by_digest: BTreeMap<[u8; 32], usize>,
     /// For each peer, the items that it may take. Some of them have been taken by others.
     queues: VecMap<Incarnation, VecDeque<usize>>,
+    in_progress: BTreeMap<Incarnation, BatchInProgress>,
+    longest_upload: Duration,
     unsettled: usize,
     leader: Option<Incarnation>,
     sizes: PartSizes,
@@ -99,8 +112,9 @@ impl UploadPlan {
         }
         // A restore asks for checkpoints in the order of their names.
         missing.sort_unstable_by(|(a, _, one), (b, _, other)| (one.class, a).cmp(&(other.class, b)));
-        let (items, by_digest, queues) = <_>::default();
-        let mut plan = Self { items, by_digest, queues, unsettled: 0, leader, sizes };
+        let (items, by_digest, queues, in_progress, longest_upload) = <_>::default();
+        let mut plan =
+            Self { items, by_digest, queues, in_progress, longest_upload, unsettled: 0, leader, sizes };
         for (_, digest, item) in missing {
             // Of actors with equal checkpoints, one that keeps copies is uploaded.
             match plan.by_digest.get(&digest).map(|at| &mut plan.items[*at]) {
@@ -137,14 +151,13 @@ impl UploadPlan {
     }
 
     /// Assigns a batch to an idle peer.
-    pub(crate) fn take(&mut self, peer: Incarnation) -> Option<UploadBatch> {
+    pub(crate) fn take(&mut self, peer: Incarnation, now: Mono) -> Option<UploadBatch> {
         let (queue, mut batch) = (self.queues.get_mut(&peer)?, UploadBatch::default());
-        let (mut class, mut bytes) = (None, 0);
+        let (mut class, mut bytes, mut items) = (None, 0, vec![]);
         while let Some(&at) = queue.front() {
             let item = &mut self.items[at];
             if item.step == UploadStep::Waiting && item.holders.contains(&peer) {
-                let is_full =
-                    batch.items.len() == MAX_PART_CHECKPOINTS || bytes + item.length > self.sizes.most;
+                let is_full = items.len() == MAX_PART_CHECKPOINTS || bytes + item.length > self.sizes.most;
                 if class.is_some_and(|class| class != item.class || is_full || batch.owner.is_some()) {
                     break;
                 }
@@ -152,15 +165,17 @@ impl UploadPlan {
                     batch.owner = Some(owner);
                 }
                 (class, bytes, item.step) = (Some(item.class), bytes + item.length, UploadStep::Assigned);
-                batch.items.push(at);
+                items.push(at);
                 batch.positions.push(item.position);
             }
             queue.pop_front();
         }
         batch.positions.sort_unstable();
         batch.bytes = bytes;
-        batch.is_shared = bytes >= self.sizes.shared_from || batch.items.len() == MAX_PART_CHECKPOINTS;
-        class.map(|_| batch)
+        batch.is_shared = bytes >= self.sizes.shared_from || items.len() == MAX_PART_CHECKPOINTS;
+        class?;
+        self.in_progress.insert(peer, BatchInProgress { items, since: Some(now) });
+        Some(batch)
     }
 
     pub(crate) fn note_stored(&mut self, digest: &[u8; 32]) {
@@ -176,31 +191,39 @@ impl UploadPlan {
 
     /// A peer has finished a batch, and could not read the checkpoints that are not stored. Fails with the position of
     /// an actor that no holder can upload.
-    pub(crate) fn finish(&mut self, peer: Incarnation, batch: &UploadBatch) -> Result<(), u32> {
-        batch.items.iter().try_for_each(|at| self.exclude_or_omit(*at, peer, true))
+    pub(crate) fn finish(&mut self, peer: Incarnation, now: Mono) -> Result<(), u32> {
+        let Some(BatchInProgress { items, since }) = self.in_progress.remove(&peer) else { return Ok(()) };
+        self.longest_upload = since.map_or(Duration::ZERO, |since| now.since(since)).max(self.longest_upload);
+        items.into_iter().try_for_each(|at| self.exclude_or_omit(at, peer, true))
     }
 
-    /// Offers an overdue batch to the other holders too. The first one to store a checkpoint settles it.
-    pub(crate) fn offer_again(&mut self, batch: &UploadBatch) {
-        for at in &batch.items {
-            if self.items[*at].step == UploadStep::Assigned {
-                self.enqueue(*at);
+    /// Offers the overdue batches to the other holders too. The first one to store a checkpoint settles it. Returns the
+    /// slow peers, each with the duration of its upload so far.
+    pub(crate) fn offer_overdue(&mut self, now: Mono, lease: Duration) -> Vec<(Incarnation, Duration)> {
+        let limit = (lease * OVERDUE_LEASES).max(self.longest_upload * OVERDUE_FACTOR);
+        let (mut slow, mut items) = (vec![], vec![]);
+        for (peer, batch) in &mut self.in_progress {
+            if let Some(since) = batch.since.take_if(|since| now.since(*since) > limit) {
+                slow.push((*peer, now.since(since)));
+                items.extend_from_slice(&batch.items);
             }
         }
+        for at in items {
+            if self.items[at].step == UploadStep::Assigned {
+                self.enqueue(at);
+            }
+        }
+        slow
     }
 
-    /// A peer cannot write to the store, and has not finished `batch`. Fails like [`UploadPlan::finish`].
-    pub(crate) fn remove_peer(&mut self, peer: Incarnation, batch: &UploadBatch) -> Result<(), u32> {
+    /// A peer uploads nothing more. If it `is_lost`, the savepoint does without its actors that keep no copies. Fails
+    /// like [`UploadPlan::finish`].
+    pub(crate) fn remove_peer(&mut self, peer: Incarnation, is_lost: bool) -> Result<(), u32> {
         self.queues.remove(&peer);
-        batch.items.iter().try_for_each(|at| self.exclude(*at, peer, true))?;
-        (0..self.items.len()).try_for_each(|at| self.exclude(at, peer, false))
-    }
-
-    /// Like [`UploadPlan::remove_peer`], but the savepoint does without the peer's actors that keep no copies.
-    pub(crate) fn lose_peer(&mut self, peer: Incarnation, batch: &UploadBatch) -> Result<(), u32> {
-        self.queues.remove(&peer);
-        self.finish(peer, batch)?;
-        (0..self.items.len()).try_for_each(|at| self.exclude_or_omit(at, peer, false))
+        let exclude = if is_lost { Self::exclude_or_omit } else { Self::exclude };
+        let assigned = self.in_progress.remove(&peer).map(|batch| batch.items).unwrap_or_default();
+        assigned.into_iter().try_for_each(|at| exclude(self, at, peer, true))?;
+        (0..self.items.len()).try_for_each(|at| exclude(self, at, peer, false))
     }
 
     fn exclude_or_omit(&mut self, at: usize, peer: Incarnation, was_assigned: bool) -> Result<(), u32> {

@@ -48,6 +48,11 @@ pub(crate) trait RaftLink: Send + Sync + 'static {
     /// Completes once they do.
     fn until_relayed(&self, to: RaftId) -> BoxFuture<'static, ()>;
 
+    /// Whether log entries should be sent compressed. All members must be able to read that.
+    fn compresses(&self) -> bool {
+        false
+    }
+
     /// A stream of its own, opened with a header. What is urgent comes before all that users send.
     #[allow(clippy::type_complexity)]
     fn open(

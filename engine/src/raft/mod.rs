@@ -9,6 +9,7 @@ mod admissions;
 mod apply_trace;
 mod codec;
 mod commit_guard;
+mod compression;
 mod consensus;
 mod elections;
 mod entry_cache;

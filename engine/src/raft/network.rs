@@ -21,6 +21,7 @@ use crate::limits::{APPEND_REPLY_PATIENCE, SLOWEST_INSTALL_BYTES_PER_SECOND, STR
 use crate::lock::lock;
 use crate::raft::codec::{decode, encode};
 use crate::raft::commit_guard::guarded;
+use crate::raft::compression::compress;
 use crate::raft::link::{FrameSink, FrameSource, LinkError, RaftLink};
 use crate::raft::log::{Floor, index_after};
 use crate::raft::log_filter::quietly;
@@ -193,7 +194,7 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
             let (sink, source) = self.open(&StreamKind::Append, patience).await?;
             // A cut link is noticed there long before a reply is overdue here.
             let cut = link.until_relayed(target);
-            Ok(pipelined(input, sink, source, floor).take_until(cut).boxed())
+            Ok(pipelined(input, sink, source, floor, link).take_until(cut).boxed())
         };
         Box::pin(async { Ok(stream::once(first).try_flatten().boxed()) })
     }
@@ -275,6 +276,7 @@ fn pipelined<'s, S>(
     mut sink: Box<dyn FrameSink>,
     source: Box<dyn FrameSource>,
     floor: Floor,
+    link: Arc<dyn RaftLink>,
 ) -> BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>
 where
     S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
@@ -289,6 +291,7 @@ where
                 break;
             }
             let Ok(frame) = encode(&guarded(request)) else { break };
+            let frame = compress(frame, || link.compresses());
             lock(&sent).push_back(frame.len());
             if sink.send(frame).await.is_err() {
                 break;

@@ -9,6 +9,7 @@ use tokio::sync::SemaphorePermit;
 use crate::limits::STREAM_IDLE_DEADLINE;
 use crate::raft::codec::{decode, encode};
 use crate::raft::commit_guard::guarded;
+use crate::raft::compression::decompress;
 use crate::raft::consensus::Consensus;
 use crate::raft::link::{FrameSink, FrameSource, LinkError};
 use crate::raft::log_filter::quietly;
@@ -80,8 +81,10 @@ impl Consensus {
         let _pending = self.admit().await?;
         let requests = stream::unfold(source, |mut source| async move {
             let frame = source.recv().await.ok().flatten()?;
-            let request: AppendEntriesRequest<TypeConfig> =
-                decode(&frame).inspect_err(|e| crate::info!(%e, "cannot decode log entries")).ok()?;
+            let request: AppendEntriesRequest<TypeConfig> = decompress(&frame)
+                .and_then(|frame| decode(&frame))
+                .inspect_err(|e| crate::info!(%e, "cannot decode log entries"))
+                .ok()?;
             Some((guarded(request), source))
         });
         let mut replies = std::pin::pin!(self.raft().stream_append(requests));

@@ -28,7 +28,7 @@ const FAILED_INLINE_BYTES: usize = 128;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Every member receives every log entry, so the interval between versions grows with their number, up to this.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(15);
-const MAX_INTERVAL: Duration = Duration::from_millis(1250);
+const MAX_INTERVAL: Duration = Duration::from_millis(1500);
 /// The interval is at least this multiple of the time that a save has taken.
 const INTERVAL_FACTOR: u32 = 4;
 

@@ -10,13 +10,14 @@ use tokio::time::Instant;
 use crate::clock::moment;
 use crate::error::{CallError, unavailable};
 use crate::id::{NodeId, RaftId};
-use crate::limits::MAX_DEADLINE;
+use crate::limits::{DEFAULT_MAX_VOTERS, MAX_DEADLINE};
 use crate::peer::own_process::OwnProcess;
 use crate::peer::rpc::address_hints::AddressHints;
 use crate::peer::rpc::blocked_links::BlockedLinks;
 use crate::peer::rpc::call_order::UnsettledCalls;
 use crate::peer::rpc::forward::{Detour, is_forwardable};
 use crate::peer::rpc::relay::Relays;
+use crate::protocol::level::Level;
 use crate::protocol::state::{Standing, State};
 use crate::raft::{FrameSink, FrameSource, LinkError, RaftLink};
 use crate::transfer_time::transfer_time;
@@ -366,6 +367,13 @@ impl RaftRpc {
 impl RaftLink for RaftRpc {
     fn is_relayed(&self, to: RaftId) -> bool {
         self.rpc().is_ok_and(|rpc| rpc.is_relayed(to))
+    }
+
+    /// A small cluster's commit rate is limited by the leader's CPU, not by its link.
+    fn compresses(&self) -> bool {
+        let is_large =
+            |s: &State| s.extension.level >= Level::LARGE_DATA && s.members.len() > DEFAULT_MAX_VOTERS;
+        self.rpc().is_ok_and(|rpc| rpc.own.state(is_large) == Some(true))
     }
 
     fn until_relayed(&self, to: RaftId) -> BoxFuture<'static, ()> {

@@ -3,12 +3,10 @@
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::archive::{
     IndexedPart, NeededCheckpoints, PartSelection, SavepointName, SavepointPart, SharedPart, is_damage,
@@ -21,10 +19,6 @@ use crate::protocol::savepoint::SavepointCut;
 use crate::protocol::upload_plan::{UploadBatch, UploadPlan};
 use crate::task::run_blocking;
 use crate::wire::{Answer, Request, UploadOrder, UploadStatus};
-
-/// An upload is overdue after this many lease durations, and this multiple of the longest one that has completed.
-const OVERDUE_LEASES: u32 = 20;
-const OVERDUE_FACTOR: u32 = 4;
 
 /// The parts with the checkpoints of a savepoint.
 #[derive(Default)]
@@ -75,56 +69,42 @@ impl Shared {
             )
         };
         let (mut plan, bases, mut selection) = run_blocking(planning).await.map_err(|e| e.to_string())?;
-        let collect = |peer, batch: UploadBatch, order| {
-            self.collect_upload(savepoints, cut, peer, order)
-                .map(move |outcome| (peer, batch, outcome))
-                .boxed()
+        let collect = |peer, order| {
+            self.collect_upload(savepoints, cut, peer, order).map(move |outcome| (peer, outcome)).boxed()
         };
         let (mut idle, mut uploads, mut own) = (plan.peers(), FuturesUnordered::new(), vec![]);
         if attempt.is_continued {
-            uploads.extend(
-                std::mem::take(&mut idle).into_iter().map(|peer| collect(peer, UploadBatch::default(), None)),
-            );
+            uploads.extend(std::mem::take(&mut idle).into_iter().map(|peer| collect(peer, None)));
         }
-        // The batches in progress that have not been offered again, and when each was ordered.
-        let (mut ordered, mut longest) = (BTreeMap::new(), Duration::ZERO);
         while !plan.is_complete() {
             idle.retain(|peer| {
-                let Some(batch) = plan.take(*peer) else { return true };
-                let (number, positions) =
-                    (savepoints.next_part_number(attempt.term), batch.positions.clone());
-                let (is_shared, owner) = (batch.is_shared, batch.owner);
+                let Some(batch) = plan.take(*peer, self.own.now()) else { return true };
+                let UploadBatch { positions, bytes, is_shared, owner } = batch;
                 // A state that has shrunk would keep its earlier size in the store.
                 let base =
-                    owner.and_then(|owner| bases.get(&owner)).filter(|(_, bytes)| bytes / 2 <= batch.bytes);
-                let base = base.map(|(base, _)| base.clone());
-                ordered.insert(*peer, (batch.clone(), Instant::now()));
-                uploads.push(collect(
-                    *peer,
-                    batch,
-                    Some(UploadOrder { number, positions, is_shared, owner, base }),
-                ));
+                    owner.and_then(|owner| bases.get(&owner)).filter(|(_, stored)| stored / 2 <= bytes);
+                let (base, number) =
+                    (base.map(|(base, _)| base.clone()), savepoints.next_part_number(attempt.term));
+                uploads.push(collect(*peer, Some(UploadOrder { number, positions, is_shared, owner, base })));
                 false
             });
             let Ok(next) = timeout(self.own.timing.lease, uploads.next()).await else {
-                let limit = (self.own.timing.lease * OVERDUE_LEASES).max(longest * OVERDUE_FACTOR);
-                let has_help = idle.iter().any(|peer| Some(*peer) != leader);
-                for (peer, (batch, _)) in
-                    ordered.extract_if(.., |_, (_, at)| has_help && at.elapsed() > limit)
-                {
-                    let why =
-                        self.poll_uploader(cut, peer).describe(&format!("not finished after {limit:.0?}"));
-                    crate::warn!(why, "an upload for a savepoint is slow; other holders may take it over");
-                    plan.offer_again(&batch);
+                if idle.iter().any(|peer| Some(*peer) != leader) {
+                    for (peer, took) in plan.offer_overdue(self.own.now(), self.own.timing.lease) {
+                        let why =
+                            self.poll_uploader(cut, peer).describe(&format!("not finished after {took:.0?}"));
+                        crate::warn!(
+                            why,
+                            "an upload for a savepoint is slow; other holders may take it over"
+                        );
+                    }
                 }
                 continue;
             };
-            let (peer, batch, outcome) = next.ok_or("no peer can upload the remaining checkpoints")?;
-            let took = ordered.remove(&peer).map(|(_, at)| at.elapsed()).unwrap_or_default();
+            let (peer, outcome) = next.ok_or("no peer can upload the remaining checkpoints")?;
             match outcome {
                 PartOutcome::Idle => {}
                 PartOutcome::Stored { part, is_shared } => {
-                    longest = longest.max(took);
                     let is_usable =
                         part.digests().next().is_some() && (!is_shared || selection.add(part.clone()));
                     if is_usable {
@@ -133,12 +113,12 @@ impl Shared {
                     }
                 }
                 PartOutcome::PeerFailed(why) => {
-                    plan.remove_peer(peer, &batch).map_err(|_| why.clone())?;
+                    plan.remove_peer(peer, false).map_err(|_| why.clone())?;
                     crate::info!(why, "an upload for a savepoint has failed; other holders take it over");
                     continue;
                 }
                 PartOutcome::PeerLost(why) => {
-                    plan.lose_peer(peer, &batch).map_err(|_| why)?;
+                    plan.remove_peer(peer, true).map_err(|_| why)?;
                     continue;
                 }
                 PartOutcome::Unreadable(e) if is_damage(&e) => {
@@ -146,7 +126,7 @@ impl Shared {
                 }
                 PartOutcome::Unreadable(e) => return Err(savepoints.describe(e)),
             }
-            plan.finish(peer, &batch).map_err(|position| {
+            plan.finish(peer, self.own.now()).map_err(|position| {
                 let actor = cut.actor_at(position).map(|actor| actor.to_string()).unwrap_or_default();
                 format!("no peer that is up can read its copy of {actor}; check their disks and logs")
             })?;

@@ -8,6 +8,7 @@ use crate::protocol::state::{ActorRecord, Member, Standing, State};
 
 const SIZES: PartSizes = PartSizes { shared_from: 100, most: 250 };
 const LEADER: Incarnation = Incarnation(1);
+const START: Mono = Mono(0);
 
 /// Actor `n` has the digest `[n; 32]`, and the given length, copies and holders.
 fn cut(actors: &[(u64, u8, Vec<u64>)]) -> SavepointCut {
@@ -53,8 +54,9 @@ fn small_checkpoints_share_a_part_a_large_one_has_its_own_and_the_leader_is_spar
         (5, 0, vec![1]),
     ]);
     let mut plan = UploadPlan::new(&cut, |digest| *digest == [3; 32], Some(LEADER), SIZES);
-    let mut take =
-        |peer| plan.take(Incarnation(peer)).map(|it| (numbers(&cut, &it), it.is_shared, it.owner.is_some()));
+    let mut take = |peer| {
+        plan.take(Incarnation(peer), START).map(|it| (numbers(&cut, &it), it.is_shared, it.owner.is_some()))
+    };
     assert_eq!([take(1), take(1)], [Some((vec![4], false, false)), None]);
     assert_eq!(
         [take(2), take(2), take(2)],
@@ -66,20 +68,30 @@ fn small_checkpoints_share_a_part_a_large_one_has_its_own_and_the_leader_is_spar
 fn an_unreadable_checkpoint_is_omitted_only_if_its_actor_keeps_no_copies() {
     for (copies, is_omitted) in [(0, true), (2, false)] {
         let mut plan = UploadPlan::new(&cut(&[(10, copies, vec![2])]), |_| false, Some(LEADER), SIZES);
-        let batch = plan.take(Incarnation(2)).unwrap();
+        plan.take(Incarnation(2), START).unwrap();
         assert_eq!(
-            (plan.finish(Incarnation(2), &batch).is_ok(), plan.is_complete()),
+            (plan.finish(Incarnation(2), START).is_ok(), plan.is_complete()),
             (is_omitted, is_omitted)
         );
     }
     let mut plan = UploadPlan::new(&cut(&[(10, 0, vec![2])]), |_| false, Some(LEADER), SIZES);
-    assert_eq!(
-        plan.remove_peer(Incarnation(2), &UploadBatch::default()),
-        Err(0),
-        "a failing store omits nothing"
-    );
+    assert_eq!(plan.remove_peer(Incarnation(2), false), Err(0), "a failing store omits nothing");
     let mut plan = UploadPlan::new(&cut(&[(10, 0, vec![2])]), |_| false, Some(LEADER), SIZES);
-    assert!(plan.lose_peer(Incarnation(2), &UploadBatch::default()).is_ok() && plan.is_complete());
+    assert!(plan.remove_peer(Incarnation(2), true).is_ok() && plan.is_complete());
+}
+
+#[test]
+fn a_batch_is_offered_again_once_when_it_has_taken_much_longer_than_the_others() {
+    let cut = cut(&[(500, 2, vec![2, 3]), (500, 2, vec![2, 3])]);
+    let mut plan = UploadPlan::new(&cut, |_| false, Some(LEADER), SIZES);
+    let (slow, fast, second) = (Incarnation(2), Incarnation(3), Duration::from_secs(1));
+    let (stuck, done) = (plan.take(slow, START).unwrap(), plan.take(fast, START).unwrap());
+    plan.note_stored(&[numbers(&cut, &done)[0]; 32]);
+    plan.finish(fast, START + second * 10).unwrap();
+    assert_eq!((plan.offer_overdue(START + second * 40, second), plan.take(fast, START)), (vec![], None));
+    let later = START + second * 41;
+    assert_eq!(plan.offer_overdue(later, second), [(slow, second * 41)]);
+    assert_eq!((plan.take(fast, later), plan.offer_overdue(later, second)), (Some(stuck), vec![]));
 }
 
 #[test]
@@ -98,7 +110,7 @@ fn every_checkpoint_is_stored_once_unless_all_of_its_holders_fail() {
         while outcome.is_ok() && !plan.is_complete() {
             for peer in &peers {
                 if !busy.contains_key(peer) {
-                    busy.extend(plan.take(*peer).map(|batch| (*peer, batch)));
+                    busy.extend(plan.take(*peer, START).map(|batch| (*peer, batch)));
                 }
             }
             assert!(!busy.is_empty(), "seed {seed}: no peer takes the remaining checkpoints");
@@ -107,7 +119,7 @@ fn every_checkpoint_is_stored_once_unless_all_of_its_holders_fail() {
             if random.chance(10) {
                 peers.retain(|other| *other != peer);
                 failed.extend((0..20).map(|n| (n, peer.0)));
-                outcome = plan.remove_peer(peer, &batch);
+                outcome = plan.remove_peer(peer, false);
                 continue;
             }
             for n in numbers(&cut, &batch) {
@@ -123,7 +135,7 @@ fn every_checkpoint_is_stored_once_unless_all_of_its_holders_fail() {
                     stored.push(n);
                 }
             }
-            outcome = plan.finish(peer, &batch);
+            outcome = plan.finish(peer, START);
         }
         if let Err(position) = outcome {
             let n: u8 = cut.actor_at(position).unwrap().key().parse().unwrap();

@@ -121,6 +121,10 @@ impl RaftLink for Port {
         false
     }
 
+    fn compresses(&self) -> bool {
+        true
+    }
+
     fn until_relayed(&self, _: RaftId) -> BoxFuture<'static, ()> {
         std::future::pending().boxed()
     }

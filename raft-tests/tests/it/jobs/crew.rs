@@ -136,6 +136,15 @@ impl<R: Send + 'static> Crew<R> {
         }
     }
 
+    /// Restarts the machines one at a time, as in a rolling upgrade.
+    pub async fn restart_in_turn(&mut self, machines: usize) {
+        for at in 0..machines {
+            self.leave(at).await;
+            self.restart(at).await.unwrap();
+            self.cluster.everything_lives_again().await.unwrap();
+        }
+    }
+
     pub fn is_done(&self) -> bool {
         self.supervised().into_iter().all(|at| self.has_ended(at))
     }

@@ -189,11 +189,7 @@ fn values_and_progress_move_to_disk_when_an_upgrade_is_finalized() {
         sleep(Duration::from_secs(1)).await;
         assert!(crew.actors(0, VALUES).iter().all(|value| value.host.is_some()));
         level.store(u64::MAX, Ordering::Relaxed);
-        for at in 0..3 {
-            crew.leave(at).await;
-            crew.restart(at).await.unwrap();
-            crew.cluster.everything_lives_again().await.unwrap();
-        }
+        crew.restart_in_turn(3).await;
         crew.cluster.peer(0).finalize_upgrade().await.unwrap();
         sleep(Duration::from_secs(2)).await;
         assert!(!crew.is_done() && crew.actors(0, VALUES).iter().all(|value| value.host.is_none()));

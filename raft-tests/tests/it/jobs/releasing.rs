@@ -203,11 +203,7 @@ fn a_scope_returns_a_handle_only_after_the_upgrade_is_finalized() {
         let blockers = crew.cluster.peer(0).report().blockers;
         assert!(!crew.is_done() && format!("{blockers:?}").contains("upgrade finalize"), "{blockers:?}");
         level.store(u64::MAX, Ordering::Relaxed);
-        for at in 0..3 {
-            crew.leave(at).await;
-            crew.restart(at).await.unwrap();
-            crew.cluster.everything_lives_again().await.unwrap();
-        }
+        crew.restart_in_turn(3).await;
         crew.cluster.peer(0).finalize_upgrade().await.unwrap();
         assert_eq!(crew.result().await, 7);
     });

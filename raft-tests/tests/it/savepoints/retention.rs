@@ -3,12 +3,13 @@
 use standin::savepoint::SavepointError;
 use standin::testing::RequestFate;
 use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::savepoints::site::{Site, bulk_named, create_bulks};
 use crate::support::bulk::{Fill, noise};
-use crate::support::{PATIENCE, on_simulated_ground};
+use crate::support::{PATIENCE, on_simulated_ground, until};
 
 const LENGTH: usize = 50_000;
 
@@ -52,6 +53,46 @@ fn a_savepoint_is_not_deleted_while_it_is_verified() {
         verified.unwrap();
         replace_savepoints(&site, 8..9).await;
         assert!(site.store.paths().iter().all(|path| !path.contains(&format!("savepoints/{name}/"))));
+    });
+}
+
+#[test]
+fn a_marker_is_written_again_after_an_error() {
+    on_simulated_ground(async {
+        let ((site, name), has_failed) = (saved(5).await, AtomicBool::new(false));
+        let reader = site.store.with_faults(move |path, writes| {
+            let mut fate = RequestFate::default();
+            fate.request_delay = Duration::from_secs(if path.contains('.') { 20 } else { 0 });
+            fate.error =
+                (writes && !has_failed.swap(true, Ordering::Relaxed)).then_some(ErrorKind::ConnectionReset);
+            fate
+        });
+        let replace = async {
+            until("the marker exists", || site.store.paths().iter().any(|path| path.contains("/reading-")))
+                .await;
+            replace_savepoints(&site, 1..8).await;
+        };
+        tokio::join!(reader.verify(&name), replace).0.unwrap();
+    });
+}
+
+#[test]
+fn a_savepoint_whose_list_is_unreadable_keeps_its_packs_and_does_not_stop_retention() {
+    on_simulated_ground(async {
+        let (site, name) = saved(6).await;
+        site.store.location().keep(&name).await.unwrap();
+        let is_list = |path: &String| {
+            path.starts_with(&format!("savepoints/{name}/"))
+                && path.ends_with(".0")
+                && !path.ends_with("/0.0")
+        };
+        let list = site.store.paths().into_iter().rfind(is_list).unwrap();
+        let intact = site.store.get(&list).unwrap();
+        site.store.set(&list, Some(vec![0; intact.len()]));
+        replace_savepoints(&site, 1..12).await;
+        assert!(site.stored_bytes("packs/") < 8 * LENGTH, "{} bytes are stored", site.stored_bytes("packs/"));
+        site.store.set(&list, Some(intact));
+        site.store.location().verify(&name).await.unwrap();
     });
 }
 
