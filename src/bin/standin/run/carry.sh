@@ -3,6 +3,7 @@
 # A file keeps its relative path, and is never deleted unless it is a copy. These files are added to a set:
 #   manifest  the size, time and name of each file after the setup; every other file is the job's
 #   carried   the names of the job's files that came from another set, which their times may not show
+#   started   written before the setup
 #   list      a scratch file
 #   copies    the names of the files that another set has too; they are deleted unless this set is the current one
 # Names in lists start with `./` and end with a null byte.
@@ -15,20 +16,22 @@ listing() {
     find . -name __pycache__ -prune -o \( -type f -o -type l -o -type d -empty \) -printf '%s %T@ %p\0' || printf '/\0'
 }
 
-# The test of `find` for a later change of status, or else for a later modification.
-changed_test() { if find /dev/null -cnewer / >/dev/null 2>&1; then printf %s -cnewer; else printf %s -newer; fi; }
+check_tools() {
+    { find /dev/null -printf '' && comm -z /dev/null /dev/null && cut -z -f 1 /dev/null; } 2>/dev/null ||
+        fail "--send, --setup and --output need GNU findutils and coreutils 8.25 or later; install them on this host"
+}
+
+# A directory that cannot be listed is omitted. Its files then count as the job's, so they are never deleted.
+write_manifest() {
+    find . -type d ! -perm -500 -exec chmod u+rx {} \; 2>/dev/null
+    listing 2>/dev/null | cut -z -s -d ' ' -f 1- | LC_ALL=C sort -S 256M -z -u >../manifest
+}
 
 # job_files SET: lists the files, links and empty directories that the job has created or changed.
 job_files() (
     [ -f "$1/ready" ] && cd "$1/files" || exit 0
     [ ! -f ../carried ] || cat ../carried || exit
-    if [ -f ../manifest ]; then
-        listing | sorted | { LC_ALL=C comm -z -23 - ../manifest || printf '/\0'; } | cut -z -d ' ' -f 3-
-        exit
-    fi
-    # A moved or unpacked file has an old modification time. A new link to a package's file changes its status too.
-    find . -name __pycache__ -prune -o \( -type f -o -type l -o -type d -empty \) \
-        \( -newer ../ready -o "$(changed_test)" ../ready -links 1 \) -print0
+    listing | sorted | { LC_ALL=C comm -z -23 - ../manifest || printf '/\0'; } | cut -z -d ' ' -f 3-
 )
 
 # Defines tests for a name in the current directory. A file behind a link to another place outlasts its set.
@@ -73,7 +76,8 @@ keep_files() {
     # The list stays in memory, because the disk may be full.
     { job_files "$1" || printf '/\0'; } | for_names "$1/files" 'for f; do
         shift
-        ! is_in_set "$f" || ! { '"$2"'; } || set -- "$@" "$f"
+        # A carried name may now pass through a link. The file is listed under its real name too.
+        ! is_in_set "$f" || [ "$place/${f##*/}" != "$root${f#.}" ] || ! { '"$2"'; } || set -- "$@" "$f"
     done
     handle() { mkdir -p "$kept/$parent" && mv "$@" "$kept/$parent/" || exit; }
     '"$by_directory" || fail "cannot move the files that the job has written from $1/files to $kept"
@@ -86,10 +90,8 @@ delete_copies() {
     rm -f "$1/copies"
 }
 
-# Copies its arguments to the set $to, as hard links where possible. $pass selects them: `other` files, the `output`, or
-# the `linked` output outside the set. Only the second kind replaces a file. Any other file whose name is taken stays in
-# its set, and moves to `kept` with it.
-copier='new=$to/files parent= count=$#
+# Defines the steps of `copier` for a name in the current directory, and the same name in the directory $new.
+copy_steps='new=$to/files
 is_blocked() { while [ "$1" != . ] && ! exists "$new/$1"; do set -- "${1%/*}"; done; [ ! -d "$new/$1" ]; }
 # retarget LINK DIRECTORY: sets `target`, and fails unless it was an absolute path into the old set.
 retarget() {
@@ -99,12 +101,35 @@ retarget() {
     done
     return 1
 }
+is_behind_link() { [ "$(cd -P "$new/${1%/*}" && pwd)/${1##*/}" != "$(cd -P "$new" && pwd)${1#.}" ]; }
+# A file behind a link may be another file of the job, or that of another host.
+save() {
+    [ ! -f "$new/$1" ] || [ "$1" -ef "$new/$1" ] || ! is_behind_link "$1" || cmp -s "$1" "$new/$1" ||
+        { mkdir -p "$kept-2/${1%/*}" && mv "$new/$1" "$kept-2/$1"; }
+}
+is_from_setup() { [ ! "$new/$1" -ot "$to/started" ] && [ ! "$new/$1" -nt "$to/ready" ]; }
+# Whether a file replaces the one that has its name. Behind a link, that may be from another host or an earlier run.
+replaces() {
+    case $pass in
+    output) [ ! "$new/$1" -nt "$1" ] || is_from_setup "$1" || ! is_behind_link "$1" ;;
+    other) [ "$1" -nt "$new/$1" ] && is_behind_link "$1" && grep -q -s -z -x -F -e "$1" "$to/carried" ;;
+    *) return 1 ;;
+    esac
+}
 handle() {
     [ $# = 0 ] || ln "$@" "$new/$parent/" 2>/dev/null && return
     part=$new/$parent/.standin-partial
-    for file; do [ "$file" -ef "$new/$file" ] || { cp -fp "$file" "$part" && mv -f "$part" "$new/$file"; } || exit; done
+    for file; do
+        [ ! "$file" -ef "$new/$file" ] || continue
+        cp -fp "$file" "$part" && save "$file" && mv -f "$part" "$new/$file" || exit
+    done
     sync -f "$new/$parent" 2>/dev/null || sync
 }
+'
+
+# Copies its arguments to the set $to, as hard links where possible. $pass selects them: `other` files, the `output`, or
+# the `linked` output outside the set. A file that cannot take its name stays in its set, and moves to `kept` with it.
+copier=$copy_steps'parent= count=$#
 while [ "$count" -gt 0 ]; do
     f=$1 count=$((count - 1))
     shift
@@ -128,7 +153,7 @@ while [ "$count" -gt 0 ]; do
     fi
     ! is_directory "$new/$f" || [ -n "$(find "$new/$f" ! -type d | head -n 1)" ] || rm -r "$new/$f" || exit
     if exists "$new/$f"; then
-        [ "$pass" = output ] && [ ! -d "$new/$f" ] || continue
+        [ ! -d "$new/$f" ] && replaces "$f" || continue
     elif [ ! -d "$new/${f%/*}" ] && ! mkdir -p "$new/${f%/*}"; then
         ! is_output "$f" || is_blocked "${f%/*}" || exit 1
         continue
@@ -136,7 +161,7 @@ while [ "$count" -gt 0 ]; do
         is_output "$f" && chmod u+w "$new/${f%/*}" || continue
     fi
     for list in "$to/copies" "$to/carried" ../copies; do printf "%s\0" "$f" >>"$list" || exit; done
-    ! exists "$new/$f" || rm -f "$new/$f" || exit
+    ! exists "$new/$f" || { save "$f" && rm -f "$new/$f"; } || exit
     if [ -L "$f" ]; then
         retarget "$f" "$new"
         ln -s -- "$target" "$new/$f" || exit
@@ -146,7 +171,8 @@ while [ "$count" -gt 0 ]; do
 done
 '$by_directory
 
-# Replaces each link that leads to a file only in the directory $0, which is going to be removed, by that file.
+# Replaces a link by the file to which it led in the directory $0, which is going to be removed, if it now leads nowhere
+# or to a file of the new setup.
 link_resolver='for link; do
     [ -e "$0/$link" ] || continue
     if [ -e "$link" ]; then
@@ -161,16 +187,26 @@ done'
 output_files() (
     cd "$1/files" || exit
     shift
-    changed=$(changed_test) && export changed
     for path in "$old_output" "$output"; do
         [ -d "${path:+./$path}" ] || continue
         find -H "./$path" \( -type f -o -type l \) "$@" -print0 || exit
         find -H "./$path" -type l -exec sh -c 'for link; do
             case $(readlink -f "$link")/ in "$0"/*) continue ;; esac
-            [ ! -d "$link" ] || find -H "$link" \( -type f -o -type l \) "$changed" ../ready -print0 || exit
+            [ ! -d "$link" ] || find -H "$link" \( -type f -o -type l \) -cnewer ../ready -print0 || exit
         done' "$(pwd -P)" {} + || exit
     done
 )
+
+# dropped_links OLD NEW: names the links through which the job may have written, and that the new setup lacks.
+dropped_links() {
+    to=$2
+    (cd "$1/files" && find . -type l ! -newer ../ready -print0) | for_names "$1/files" 'for f; do
+        case $(readlink -f "$f")/ in "$root"/*) continue ;; esac
+        [ -d "$f" ] || { [ -f "$f" ] && is_output "$f"; } || continue
+        [ "$f" -ef "$to/files/$f" ] || printf "standin: %s no longer leads to %s, where files of the job may remain\n" \
+            "${f#./}" "$(readlink -f "$f")"
+    done'
+}
 
 # carry_files OLD NEW: copies the job's files to another set. They are deleted from the old one only after the switch.
 carry_files() {

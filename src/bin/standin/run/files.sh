@@ -42,6 +42,7 @@ remove_files() {
 # receive_files HASH DIGEST OUTPUT EXPORTS COMMAND: after the reply `send`, the input is a tar archive.
 receive_files() {
     ! has_ended || return 0
+    check_tools
     work=$dir/work/$id
     new=$work/set-$2 setup_group=
     (umask 077 && mkdir -p "$work") && check_owner && chmod 700 "$dir" || exit 1
@@ -60,10 +61,9 @@ receive_files() {
         why=$(tar -xof - 2>&1) || fail "cannot unpack the sent files: $(echo "$why" | grep -v 'time stamp' | head -n 1)"
         [ -f complete ] || fail "the copy of the sent files is incomplete"
         mkdir -p "files/$3" && cd files || exit 1
+        touch ../started || exit 1
         [ -z "$5" ] || run_setup "$4" "$5"
-        # Without GNU find, only the times show what the job has written.
-        { listing 2>/dev/null | sorted >../manifest && ! grep -q -z -x / ../manifest; } || rm -f ../manifest
-        touch ../complete || exit 1
+        write_manifest && touch ../complete || exit 1
         find .. -type f -exec sync {} + 2>/dev/null &
         await $!
         mv ../complete ../ready || exit 1
@@ -105,6 +105,7 @@ enter_work() {
     if [ "$old" != "$new" ]; then
         [ -z "$old" ] || [ ! -f "$work/$old/ready" ] || why=$(carry_files "$work/$old" "$work/$new" 2>&1) ||
             fail "cannot move the job's files to $work/$new: $(echo "$why" | head -n 1)"
+        [ -z "$old" ] || dropped_links "$work/$old" "$work/$new" 2>/dev/null | head -n 10 >>"$dir/stderr"
         ln -sfn "$new" "$work/current" || exit 1
     fi
     for other in "$work"/set-*; do [ "$other" = "$work/$new" ] || delete_copies "$other"; done

@@ -112,6 +112,49 @@ fn links_in_the_output_still_lead_to_their_files() {
 }
 
 #[test]
+fn a_link_in_the_new_setup_neither_destroys_a_file_nor_revives_an_old_one() {
+    check(&[
+        (
+            "echo other >$S/a; step out : 'echo own >out/a'; step out 'rmdir out; ln -s $S out' :",
+            "a:own | out/a:other",
+        ),
+        (
+            "step out : 'echo own >out/a'; echo later >$S/a; touch -d +1min $S/a; step out 'rmdir out; ln -s $S out' :",
+            "a:later | out/a:own",
+        ),
+        (
+            "step out : 'echo own >out/a'; step out 'rmdir out; ln -s $S out; echo new >out/a' :",
+            "a:own | out/a:new",
+        ),
+        (
+            "echo user >$S/m; step out : 'mkdir c; echo job >c/m'; step out 'ln -s $S c' 'cp c/m out'",
+            "m:user | c/m:job",
+        ),
+        (
+            "step out : 'mkdir c; echo 1 >c/m'; step out 'ln -s $S c' :; \
+             step out : 'echo 2 >c/n; mv c/n c/m'; step out 'ln -s $S c' 'cp c/m out'",
+            "m:2 | c/m:1",
+        ),
+        (
+            "step out 'ln -s $S/l out/l; ln -s $S c' 'echo j >out/l'; step out : 'cut -c 1-24 $dir/stderr >out/n'",
+            "n:standin: c no longer lea n:standin: out/l no longer |",
+        ),
+        ("step out : 'mkdir l; echo a >l/a'; step out ': 2' 'mv l old; ln -s old l'", "| l/a:a old/a:a"),
+    ]);
+}
+
+#[test]
+fn a_host_without_the_tools_that_find_the_files_of_a_job_is_refused() {
+    let script = format!("{FUNCTIONS}{HARNESS}comm() {{ return 1; }}; install out :");
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new("sh").args(["-c", &script]).current_dir(dir.path()).output().unwrap();
+    assert!(
+        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("need GNU"),
+        "{output:?}"
+    );
+}
+
+#[test]
 fn an_interrupted_move_loses_nothing() {
     let interrupted = r#"step out : 'echo a >out/a; echo 1 >n'; install out ': 2'
         (output=out old_output=out; carry_files "$dir/work/$id/set-$(name :)" "$dir/work/$id/set-$(name ': 2')")"#;
