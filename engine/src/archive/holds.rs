@@ -27,9 +27,9 @@ impl CatalogEntry {
         self.files.keys().map(String::as_str).filter(|file| file.starts_with(READING))
     }
 
-    /// The file name of any marker.
-    pub(super) fn marker(&self) -> Option<&str> {
-        self.is_kept().then_some(KEPT).or_else(|| self.readers().next())
+    /// The file names of all markers.
+    pub(super) fn markers(&self) -> impl Iterator<Item = &str> {
+        self.is_kept().then_some(KEPT).into_iter().chain(self.readers())
     }
 }
 

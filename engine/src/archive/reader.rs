@@ -90,16 +90,21 @@ impl SavepointReader {
     }
 
     async fn load(archive: &Archive, parts: Vec<LocatedPart>) -> io::Result<Self> {
-        let mut index = vec![];
+        let (mut index, mut damage) = (vec![], None);
         let loads = Vec::from_iter(parts.iter().map(|located| archive.index(&located.folder, &located.part)));
         let mut trailers = stream::iter(loads).buffered(INDEXES_IN_FLIGHT).enumerate();
         while let Some((at, entries)) = trailers.next().await {
-            if entries.as_ref().is_err_and(is_damage) {
-                archive.withdraw(parts[at].address).await;
+            match entries {
+                Ok(entries) => index.extend(entries.into_iter().map(|entry| (entry, at))),
+                Err(e) if is_damage(&e) => {
+                    archive.withdraw(parts[at].address).await;
+                    damage.get_or_insert(e);
+                }
+                Err(e) => return Err(e),
             }
-            index.extend(entries?.into_iter().map(|entry| (entry, at)));
         }
         drop(trailers);
+        damage.map_or(Ok(()), Err)?;
         let sort = move || {
             index.sort_unstable_by_key(|(entry, _)| entry.digest);
             index

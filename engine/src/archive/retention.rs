@@ -80,7 +80,7 @@ impl Retention {
                     Err(e) if is_damage(&e) => {}
                     Err(e) => return Err(e),
                 }
-            } else if !is_restored(records, entry.name) && entry.marker().is_none() {
+            } else if !is_restored(records, entry.name) && entry.markers().next().is_none() {
                 catalog.archive.delete(&entry.name.path(SavepointHead::FILE)).await?;
             }
         }
@@ -121,7 +121,15 @@ impl Catalog {
 
     /// Puts a head back if a marker has appeared while it was being deleted.
     async fn reinstate(&self, entry: &CatalogEntry) -> io::Result<bool> {
-        let Some(marker) = entry.marker() else { return Ok(false) };
+        for marker in entry.markers() {
+            if self.reinstate_from(entry, marker).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn reinstate_from(&self, entry: &CatalogEntry, marker: &str) -> io::Result<bool> {
         let check = async {
             let Some(head) = self.archive.read::<SavepointHead>(&entry.name.path(marker)).await? else {
                 return Ok(None);

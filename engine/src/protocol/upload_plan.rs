@@ -3,6 +3,7 @@
 //! Any holder can upload a checkpoint. An idle peer takes a batch of those that it holds, and what it fails to store
 //! goes to the other holders. The leader takes only what no other peer can, because its link carries all leases.
 
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ pub(crate) const MAX_PART_CHECKPOINTS: usize = 8192;
 /// An upload is overdue after this many lease durations, and this multiple of the longest one that has completed.
 const OVERDUE_LEASES: u32 = 20;
 const OVERDUE_FACTOR: u32 = 4;
+/// Multiplies the lease durations if only the leader could help, because all uploads may be equally slow.
+const LEADER_PATIENCE: u32 = 4;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PartSizes {
@@ -74,7 +77,8 @@ struct BatchInProgress {
 
 pub(crate) struct UploadPlan {
     items: Vec<PlannedCheckpoint>,
-    by_digest: BTreeMap<[u8; 32], usize>,
+    /// A digest has several items only if all of them are optional.
+    by_digest: BTreeMap<[u8; 32], SmallVec<[usize; 1]>>,
     /// For each peer, the items that it may take. Some of them have been taken by others.
     queues: VecMap<Incarnation, VecDeque<usize>>,
     in_progress: BTreeMap<Incarnation, BatchInProgress>,
@@ -116,27 +120,39 @@ impl UploadPlan {
         let mut plan =
             Self { items, by_digest, queues, in_progress, longest_upload, unsettled: 0, leader, sizes };
         for (_, digest, item) in missing {
-            // Of actors with equal checkpoints, one that keeps copies is uploaded.
-            match plan.by_digest.get(&digest).map(|at| &mut plan.items[*at]) {
-                Some(known) if known.is_optional => *known = PlannedCheckpoint { class: known.class, ..item },
-                Some(_) => {}
-                None => {
-                    plan.by_digest.insert(digest, plan.items.len());
-                    plan.items.push(item);
-                }
-            }
+            plan.add(digest, item);
         }
         plan.unsettled = plan.items.len();
         (0..plan.items.len()).for_each(|at| plan.enqueue(at));
         plan
     }
 
+    /// Of actors with equal checkpoints, one that keeps copies is uploaded. If there is none, each host uploads one, so
+    /// that the loss of a host omits no actor of another.
+    fn add(&mut self, digest: [u8; 32], item: PlannedCheckpoint) {
+        let equal = self.by_digest.entry(digest).or_default();
+        let is_covered = |at: &usize| {
+            let known = &self.items[*at];
+            !known.is_optional || (item.is_optional && known.holders == item.holders)
+        };
+        match equal.first().copied() {
+            _ if equal.iter().any(is_covered) => {}
+            Some(at) if !item.is_optional => {
+                self.items[at] = PlannedCheckpoint { class: self.items[at].class, ..item }
+            }
+            _ => {
+                equal.push(self.items.len());
+                self.items.push(item);
+            }
+        }
+    }
+
     fn enqueue(&mut self, at: usize) {
         let item = &mut self.items[at];
         item.step = UploadStep::Waiting;
-        for holder in
-            item.holders.iter().filter(|holder| Some(**holder) != self.leader || item.holders.len() == 1)
-        {
+        let is_slow = |peer| self.in_progress.get(peer).is_some_and(|batch| batch.since.is_none());
+        let needs_leader = item.holders.iter().all(|holder| Some(*holder) == self.leader || is_slow(holder));
+        for holder in item.holders.iter().filter(|holder| Some(**holder) != self.leader || needs_leader) {
             self.queues.entry(*holder).or_default().push_back(at);
         }
     }
@@ -179,7 +195,7 @@ impl UploadPlan {
     }
 
     pub(crate) fn note_stored(&mut self, digest: &[u8; 32]) {
-        if let Some(at) = self.by_digest.get(digest).copied() {
+        for at in self.by_digest.get(digest).cloned().unwrap_or_default() {
             self.settle(at);
         }
     }
@@ -200,7 +216,9 @@ impl UploadPlan {
     /// Offers the overdue batches to the other holders too. The first one to store a checkpoint settles it. Returns the
     /// slow peers, each with the duration of its upload so far.
     pub(crate) fn offer_overdue(&mut self, now: Mono, lease: Duration) -> Vec<(Incarnation, Duration)> {
-        let limit = (lease * OVERDUE_LEASES).max(self.longest_upload * OVERDUE_FACTOR);
+        let is_idle = |peer: &Incarnation| Some(*peer) != self.leader && !self.in_progress.contains_key(peer);
+        let patience = if self.queues.keys().any(is_idle) { 1 } else { LEADER_PATIENCE };
+        let limit = (lease * OVERDUE_LEASES * patience).max(self.longest_upload * OVERDUE_FACTOR);
         let (mut slow, mut items) = (vec![], vec![]);
         for (peer, batch) in &mut self.in_progress {
             if let Some(since) = batch.since.take_if(|since| now.since(*since) > limit) {
@@ -208,11 +226,11 @@ impl UploadPlan {
                 items.extend_from_slice(&batch.items);
             }
         }
-        for at in items {
-            if self.items[at].step == UploadStep::Assigned {
-                self.enqueue(at);
-            }
-        }
+        // What a slow peer would take next may need the leader too.
+        let queued = slow.iter().filter_map(|(peer, _)| self.queues.get(peer)).flatten().copied();
+        items.retain(|at| self.items[*at].step == UploadStep::Assigned);
+        items.extend(queued.filter(|at| self.items[*at].step == UploadStep::Waiting));
+        items.into_iter().for_each(|at| self.enqueue(at));
         slow
     }
 
@@ -245,8 +263,8 @@ impl UploadPlan {
         if item.holders.is_empty() {
             return Err(item.position);
         }
-        // If only the leader is left, the item is not in its queue yet.
-        if was_assigned || (item.step == UploadStep::Waiting && item.holders.len() == 1) {
+        // The leader may be needed now, and the item is not in its queue yet.
+        if was_assigned || item.step == UploadStep::Waiting {
             self.enqueue(at);
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Downloads a savepoint and checks every digest.
 
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use futures_util::stream::{self, StreamExt};
 use std::collections::HashSet;
 use std::io;
 
@@ -65,22 +65,32 @@ impl Location {
 async fn verify_contents(archive: &Archive, head: &SavepointHead) -> io::Result<()> {
     let (state, reader) = archive.load(head).await?;
     let check = |digest: [u8; 32]| {
-        let (state, reader) = (&state, &reader);
+        let reader = &reader;
         async move {
             match verify_copy(reader, &digest).await {
-                Err(e) if is_damage(&e) => {
-                    Err(naming_actor(reader.report_damage(&digest, &e).await, state, &digest))
-                }
-                outcome => outcome,
+                Err(e) if is_damage(&e) => Err((digest, reader.report_damage(&digest, &e).await)),
+                outcome => outcome.map_err(|e| (digest, e)),
             }
         }
     };
     let needed: HashSet<[u8; 32]> = kept_checkpoints(&state).map(|(digest, _)| digest).collect();
-    stream::iter(reader.digests(|digest| needed.contains(digest)))
-        .map(check)
-        .buffered(CHECKPOINTS_IN_FLIGHT)
-        .try_collect()
-        .await
+    let digests = reader.digests(|digest| needed.contains(digest));
+    let mut checks = stream::iter(digests).map(check).buffered(CHECKPOINTS_IN_FLIGHT);
+    // All damage must be reported to the store, so that the next savepoint shares none of it.
+    let (mut first, mut others) = (None, 0_u64);
+    while let Some(outcome) = checks.next().await {
+        match outcome {
+            Ok(()) => {}
+            Err((_, e)) if !is_damage(&e) => return Err(e),
+            Err(_) if first.is_some() => others += 1,
+            Err(damage) => first = Some(damage),
+        }
+    }
+    match first.map(|(digest, e)| naming_actor(e, &state, &digest)) {
+        None => Ok(()),
+        Some(e) if others == 0 => Err(e),
+        Some(e) => Err(damaged(format!("{e}; further damaged checkpoints: {others}"))),
+    }
 }
 
 fn naming_actor(error: io::Error, state: &State, digest: &[u8; 32]) -> io::Error {

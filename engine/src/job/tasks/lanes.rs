@@ -23,7 +23,7 @@ use crate::job::tasks::plan::{ActiveStage, TaskBody, TaskOutput};
 use crate::job::tasks::resources::{ResourceLease, ResourceShare};
 use crate::job::tasks::runner::{LaneLoad, ProcessLoad, RunningAttempt};
 use crate::job::tasks::scope::IN_TASK;
-use crate::job::tasks::stored::GONE;
+use crate::job::tasks::stored::why_gone;
 use crate::job::values;
 use crate::lock::lock;
 use crate::task::{run_detached, whole_panic_text};
@@ -379,7 +379,7 @@ impl TaskLanes {
             Vec::from_iter(BTreeSet::from_iter(plan.inputs.handles(attempt.task())).into_iter().map(fetch));
         match stream::iter(fetches).buffer_unordered(FETCHES_IN_FLIGHT).try_collect().await {
             Ok(fetched) => lock(&attempt.data).fetched = fetched,
-            Err(error) if values::is_gone(&error) => return Err(TaskError::permanent(GONE)),
+            Err(error) if values::is_gone(&error) => return Err(TaskError::permanent(why_gone(&error))),
             Err(error) => return Err(error.into()),
         }
         Ok(())

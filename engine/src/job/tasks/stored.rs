@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::fmt;
 use std::marker::PhantomData;
 
+use crate::error::{CallError, Reason};
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::{Job, JobError, codec, values};
 
@@ -72,9 +73,16 @@ impl<'de, T> Deserialize<'de> for Stored<T> {
     }
 }
 
-pub(super) const GONE: &str = "a stored value no longer exists: it belongs to a scope or to an earlier round of a \
-                               loop, and was not part of their result or state; or the attempt that stored it did \
-                               not succeed; or all its copies are lost";
+/// Explains an error for which [`values::is_gone`] holds.
+pub(super) fn why_gone(error: &CallError) -> &'static str {
+    if error.reason == Reason::Lost {
+        "a stored value no longer exists, because all its copies are lost; restore an earlier savepoint, or call \
+         `Job::revise` before the stage that has stored it"
+    } else {
+        "a stored value no longer exists: it belongs to a scope or to an earlier round of a loop, and was not part of \
+         their result or state; or the attempt that stored it did not succeed"
+    }
+}
 
 impl Job {
     /// Fetches a value that a task has stored.
@@ -85,7 +93,7 @@ impl Job {
     pub async fn fetch<T: DeserializeOwned>(&self, handle: &Stored<T>) -> Result<T, JobError> {
         match values::get(self.peer(), &handle.location).await {
             Ok(bytes) => codec::decode(&bytes),
-            Err(error) if values::is_gone(&error) => Err(JobError::Stage(GONE.into())),
+            Err(error) if values::is_gone(&error) => Err(JobError::Stage(why_gone(&error).into())),
             Err(error) => Err(self.explain(error.into())),
         }
     }

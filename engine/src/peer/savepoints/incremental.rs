@@ -89,15 +89,10 @@ impl Shared {
                 false
             });
             let Ok(next) = timeout(self.own.timing.lease, uploads.next()).await else {
-                if idle.iter().any(|peer| Some(*peer) != leader) {
-                    for (peer, took) in plan.offer_overdue(self.own.now(), self.own.timing.lease) {
-                        let why =
-                            self.poll_uploader(cut, peer).describe(&format!("not finished after {took:.0?}"));
-                        crate::warn!(
-                            why,
-                            "an upload for a savepoint is slow; other holders may take it over"
-                        );
-                    }
+                for (peer, took) in plan.offer_overdue(self.own.now(), self.own.timing.lease) {
+                    let why =
+                        self.poll_uploader(cut, peer).describe(&format!("not finished after {took:.0?}"));
+                    crate::warn!(why, "an upload for a savepoint is slow; other holders may take it over");
                 }
                 continue;
             };

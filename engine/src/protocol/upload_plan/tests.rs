@@ -95,6 +95,35 @@ fn a_batch_is_offered_again_once_when_it_has_taken_much_longer_than_the_others()
 }
 
 #[test]
+fn the_leader_takes_over_from_a_slow_peer_if_no_other_can() {
+    let cut = cut(&[(500, 1, vec![1, 2]), (500, 1, vec![1, 2])]);
+    let (mut plan, second) = (UploadPlan::new(&cut, |_| false, Some(LEADER), SIZES), Duration::from_secs(1));
+    plan.take(Incarnation(2), START).unwrap();
+    assert_eq!((plan.offer_overdue(START + second * 80, second), plan.take(LEADER, START)), (vec![], None));
+    assert_eq!(plan.offer_overdue(START + second * 81, second).len(), 1);
+    while let Some(batch) = plan.take(LEADER, START) {
+        plan.note_stored(&[numbers(&cut, &batch)[0]; 32]);
+        plan.finish(LEADER, START).unwrap();
+    }
+    assert!(plan.is_complete());
+}
+
+#[test]
+fn the_loss_of_a_host_does_not_omit_an_equal_actor_of_another() {
+    let mut cut = cut(&[(10, 0, vec![2]), (10, 0, vec![3])]);
+    cut.state.actors.update(&ActorId::new("k", "1").unwrap(), |actor| {
+        actor.checkpoint.iter_mut().for_each(|(_, checkpoint)| checkpoint.digest = [0; 32]);
+    });
+    for (lost, other) in [(2, 3), (3, 2)] {
+        let mut plan = UploadPlan::new(&cut, |_| false, Some(LEADER), SIZES);
+        plan.remove_peer(Incarnation(lost), true).unwrap();
+        assert!(!plan.is_complete() && plan.take(Incarnation(other), START).is_some());
+        plan.note_stored(&[0; 32]);
+        assert!(plan.is_complete());
+    }
+}
+
+#[test]
 fn every_checkpoint_is_stored_once_unless_all_of_its_holders_fail() {
     let mut completed = 0;
     for seed in 0..300 {

@@ -183,18 +183,21 @@ fn a_pack_that_has_vanished_is_uploaded_again() {
 }
 
 #[test]
-fn a_corrupt_pack_is_named_and_uploaded_again() {
+fn corrupt_packs_are_named_and_uploaded_again() {
     on_simulated_ground(async {
         let mut site = Site::sharing(7, 3).await;
         create_bulks(&site.peer(0), 0..3, LARGE).await;
         let (first, _) = site.measured_savepoint(0).await;
         let is_pack = |path: &String| path.starts_with("packs/") && path.ends_with(".0");
-        let pack = site.store.paths().into_iter().find(is_pack).unwrap();
-        let mut bytes = site.store.get(&pack).unwrap();
-        bytes[LARGE / 2] ^= 1;
-        site.store.set(&pack, Some(bytes));
+        let packs = Vec::from_iter(site.store.paths().into_iter().filter(is_pack));
+        for pack in &packs {
+            let mut bytes = site.store.get(pack).unwrap();
+            bytes[LARGE / 2] ^= 1;
+            site.store.set(pack, Some(bytes));
+        }
         let error = site.store.location().verify(&first).await.unwrap_err().to_string();
-        assert!(error.contains(pack.strip_suffix('0').unwrap()), "{error}");
+        assert!(packs.iter().any(|pack| error.contains(pack.strip_suffix('0').unwrap())), "{error}");
+        assert!(error.ends_with("further damaged checkpoints: 2"), "{error}");
         site.measured_savepoint(0).await;
         site.assert_recovers(0..3, LARGE).await;
     });
