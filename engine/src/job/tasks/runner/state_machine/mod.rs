@@ -24,6 +24,10 @@ const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often running tasks are examined for new progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+/// While many tasks are queued, results are reported at most this often, because each report costs a checkpoint.
+const RESULT_INTERVAL: Duration = Duration::from_millis(25);
+/// The queue has many tasks if it has this number, and half of the desired length.
+const MANY_TASKS: usize = 16;
 /// The number of batches of results that are stored concurrently.
 const PUBLICATIONS_IN_FLIGHT: usize = 3;
 /// A process takes no more tasks of a stage while this many of its threads ignore their timeouts.
@@ -162,7 +166,11 @@ impl<A> StageRunner<A> {
         let is_idle = self.held.is_empty() && self.reports.recheck_at.is_none() && !self.awaits_lane();
         let latest = now + if is_idle { IDLE_INTERVAL } else { PROGRESS_INTERVAL };
         let settling = self.unpublished.iter().map(|outcome| outcome.settles_at);
-        settling.filter(|at| *at > checked_at).fold(latest, Mono::min)
+        let results_due = self.reports.last.filter(|_| self.can_report() && !self.reports.unsent.is_empty());
+        settling
+            .chain(results_due.map(|last| last.at + RESULT_INTERVAL))
+            .filter(|at| *at > checked_at)
+            .fold(latest, Mono::min)
     }
 
     fn holds(&self, id: AttemptId) -> bool {
@@ -227,7 +235,8 @@ impl<A> StageRunner<A> {
             return;
         }
         let demand = self.demand(now, load, effects);
-        let (is_due, is_finished) = (self.is_report_due(now, demand), self.reports.recheck_at.is_some());
+        let (is_due, is_finished) =
+            (self.is_report_due(now, demand, load.lanes.queued), self.reports.recheck_at.is_some());
         if self.is_closing() && (is_finished || (!is_due && self.held.is_empty())) {
             self.phase = RunnerPhase::Closed;
         } else if is_due {
@@ -238,14 +247,17 @@ impl<A> StageRunner<A> {
         }
     }
 
-    fn is_report_due(&self, now: Mono, demand: TaskDemand) -> bool {
+    fn is_report_due(&self, now: Mono, demand: TaskDemand, queued: usize) -> bool {
         if let Some(at) = self.reports.recheck_at {
             return now >= at;
         }
         let Some(ReportedDemand { demand: before, at }) = self.reports.last else { return true };
         let interval = if self.held.is_empty() { IDLE_INTERVAL } else { BUSY_INTERVAL };
         let can_do_more = demand.idle > before.idle || (demand.idle > 0 && demand.known > before.known);
-        !self.reports.unsent.is_empty()
+        let TaskUpdates { saves, errors, released, .. } = &self.reports.unsent;
+        let has_only_results = saves.is_empty() && errors.is_empty() && released.is_empty();
+        let is_gathering = queued >= MANY_TASKS.max(demand.ahead as usize) && now.since(at) < RESULT_INTERVAL;
+        !(self.reports.unsent.is_empty() || (has_only_results && is_gathering))
             || now.since(at) >= interval
             || can_do_more
             || demand.is_able != before.is_able

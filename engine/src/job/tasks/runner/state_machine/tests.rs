@@ -101,6 +101,19 @@ fn error(task: u32) -> FailedAttempt {
 }
 
 #[test]
+fn results_are_gathered_briefly_while_many_tasks_are_queued_and_errors_are_not() {
+    let (mut it, [a, b]) = Scenario::running([1, 2]);
+    it.load.lanes.queued = MANY_TASKS;
+    it.step(Updated(a, AttemptUpdate::Done(result(1))));
+    assert_eq!(it.after(24).check(), []);
+    assert_eq!(it.runner.next_check(it.now, it.now), it.now + MS);
+    assert_eq!(it.after(1).report().updates.results, [result(1)]);
+    it.reply(TaskOrders::default());
+    it.step(Updated(b, AttemptUpdate::Failed(error(2))));
+    assert_eq!(it.report().updates.errors, [error(2)]);
+}
+
+#[test]
 fn an_idle_runner_waits_for_a_call_new_inputs_or_its_interval() {
     let (mut it, []) = Scenario::running([]);
     assert_eq!(it.check(), [AwaitTasks]);
