@@ -50,13 +50,17 @@ struct ClusterOwner {
 }
 
 impl ClusterOwner {
-    fn this_process(arguments: ProcessArguments) -> Self {
+    fn this_process(program: Option<&Path>, arguments: ProcessArguments) -> Self {
         let text = |path: io::Result<PathBuf>| path.unwrap_or_default().to_string_lossy().into_owned();
-        let command = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+        let program = program.map(PathBuf::from);
+        let command =
+            program.clone().unwrap_or_else(|| std::env::args_os().next().unwrap_or_default().into());
         Self {
             called_as: command.file_name().unwrap_or_default().to_string_lossy().into_owned(),
             // Linux adds this suffix once the file has been replaced.
-            executable: text(std::env::current_exe()).trim_end_matches(" (deleted)").to_owned(),
+            executable: text(program.map_or_else(std::env::current_exe, Ok))
+                .trim_end_matches(" (deleted)")
+                .to_owned(),
             arguments: format!("{:x}", arguments.digest),
             directory: text(std::env::current_dir()),
         }
@@ -109,6 +113,7 @@ impl ClusterOwner {
 /// Configures the next process of a cluster of `peers`. Clusters of one process are independent of each other.
 pub(super) fn describe(
     peers: usize,
+    program: Option<&Path>,
     arguments: ProcessArguments,
 ) -> Result<(Builder, DevelopmentSlot), String> {
     if !(1..=MAX_DEVELOPMENT_PEERS).contains(&peers) {
@@ -117,7 +122,7 @@ pub(super) fn describe(
              machines, set STANDIN_TOKEN and `contacts`"
         ));
     }
-    let own = ClusterOwner::this_process(arguments);
+    let own = ClusterOwner::this_process(program, arguments);
     let base = clusters_of(own.executable.as_ref());
     let joined = join(&base, peers, &own, arguments.is_ignored)
         .map_err(|e| format!("cannot set up a development cluster in {}: {e}", base.display()))?;
@@ -308,7 +313,7 @@ mod tests {
 
     #[test]
     fn each_process_has_a_seat_and_a_new_one_takes_that_of_one_that_ended() {
-        let describe = |peers| describe(peers, ProcessArguments { digest: 0, is_ignored: false });
+        let describe = |peers| describe(peers, None, ProcessArguments { digest: 0, is_ignored: false });
         let first = describe(2).unwrap();
         let second = describe(2).unwrap();
         let Err(full) = describe(2) else { panic!("there is no slot left") };
@@ -329,7 +334,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let base = root.path().join("user/job");
         let start = |executable: &str, digest, is_ignored| {
-            let own = ClusterOwner::this_process(ProcessArguments { digest, is_ignored });
+            let own = ClusterOwner::this_process(None, ProcessArguments { digest, is_ignored });
             let own = ClusterOwner { executable: executable.into(), ..own };
             join(&base, 3, &own, is_ignored).unwrap().unwrap().1
         };

@@ -34,12 +34,15 @@
 // - `restart` starts the program again after a recovery from a savepoint.
 // - `revision` handles changes of the program while the job runs, and `arguments` changes of its arguments.
 // - `progress` fetches the scheduler's report, and `progress_bar` shows it on a terminal or in the log.
+// - `children` starts processes that end with their task.
 // - `topic` implements publish-subscribe.
 //
 // All of them reach the peer only through its public API and `peer::job_host`.
 
 mod arguments;
 mod cancel;
+#[cfg(feature = "job")]
+mod children;
 mod codec;
 #[cfg(feature = "job")]
 mod development;
@@ -88,6 +91,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 pub use crate::actor::ask_all::{Answers, AskAll};
+#[cfg(feature = "job")]
+pub use children::ChildGroup;
 pub use ending::finish;
 pub use error::JobError;
 #[cfg(feature = "testing")]
@@ -95,6 +100,8 @@ pub(crate) use failure::VOTE_LEASES;
 pub(crate) use progress::progress_provider;
 #[cfg(feature = "job")]
 pub use settings::Settings;
+#[cfg(feature = "job")]
+pub use tasks::CommandEvent;
 pub use tasks::{ContextError, Map, Results, Stored, Task, TaskError};
 pub use topic::Topic;
 

@@ -104,9 +104,9 @@ impl RecordFiles {
     }
 
     /// Called once the peer has opened its store, which proves that no other process uses the directory.
-    pub(super) fn describe(&self, peer: &Peer, credentials: &CredentialPaths) {
+    pub(super) fn describe(&self, peer: &Peer, program: Option<PathBuf>, credentials: &CredentialPaths) {
         let absolute = |path: Option<&Path>| std::path::absolute(path?).ok()?.to_str().map(str::to_owned);
-        let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+        let program = program.unwrap_or_else(|| std::env::args_os().next().unwrap_or_default().into());
         let description = json!({
             "program": program.file_name().map(|name| name.to_string_lossy()),
             "host": host_name(),
@@ -160,6 +160,12 @@ fn private_file() -> OpenOptions {
 }
 
 impl Job {
+    /// Returns the absolute path of this process's data directory, which the settings may have chosen. It is `None` for
+    /// a job from [`Job::on`].
+    pub fn data_dir(&self) -> Option<&Path> {
+        self.inner.record.as_ref().map(|record| record.dir.as_path())
+    }
+
     /// Records the outcome and the tasks. The other processes wait for this one, so the scheduler can still answer.
     pub(super) async fn record_end(&self, failure: Option<&str>) {
         let Some(record) = &self.inner.record else { return };

@@ -11,6 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
+use crate::job::children;
 use crate::log;
 
 /// Records how this process was started, and returns a function that starts it again. That returns only if it fails.
@@ -42,6 +43,7 @@ pub(super) fn prepare() -> impl Fn() + Send + Sync + 'static {
         }
         log::print("standin: the cluster is being restored from a savepoint; restarting");
         log::flush();
+        let _no_children = children::end_all();
         let error = command.exec();
         crate::error!(%error, "cannot restart the program");
     }

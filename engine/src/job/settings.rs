@@ -2,11 +2,13 @@
 //!
 //! `values` parses single values, `environment` reads the variables, and `sources` merges the three sources. `paths`
 //! expands paths and chooses the default data directory. `addresses` parses addresses, and `network` resolves them.
-//! `savepoints` opens the location of savepoints. `describe` configures the peer.
+//! `savepoints` opens the location of savepoints. `identity` replaces the command line, and `describe` configures the
+//! peer.
 
 mod addresses;
 mod describe;
 mod environment;
+mod identity;
 mod network;
 mod paths;
 mod savepoints;
@@ -20,6 +22,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::actor::Copies;
+use crate::identity::Token;
+use crate::job::JobError;
 use crate::peer::Timing;
 pub(super) use describe::Described;
 pub(super) use paths::host_name;
@@ -222,6 +226,9 @@ pub struct Settings {
     #[arg(value_parser = or_variable::<Copies>("STANDIN_VALUE_COPIES"))]
     #[serde(deserialize_with = "values::in_file")]
     pub value_copies: Option<Copies>,
+    #[arg(skip)]
+    #[serde(skip)]
+    program_identity: Option<identity::ProgramIdentity>,
 }
 
 // The whole command line of a program that has no other arguments. (A doc comment would be shown to users.)
@@ -244,6 +251,16 @@ impl Settings {
         CommandLine::try_parse()
             .unwrap_or_else(|e| sources::without_tokens(sources::with_hint(e)).exit())
             .settings
+    }
+
+    /// Returns these settings with the values that the environment and the settings file add, so that a program can
+    /// inspect them before it starts its job. The token is not read.
+    ///
+    /// # Errors
+    /// Returns [`JobError::Settings`] if a variable or the file is invalid.
+    pub fn resolved(&self) -> Result<Self, JobError> {
+        let resolved = self.clone().with_sources().map(|(given, file)| given.or(file));
+        resolved.map_err(|why| JobError::Settings(Token::redact(&why)))
     }
 }
 

@@ -120,6 +120,7 @@ fn begin(
             give_up_after,
             arguments,
             credentials,
+            program,
         } = described;
         let is_refused = builder.claim_with_arguments((!arguments.is_ignored).then_some(arguments.digest));
         let builder = builder.on_superseded(restart::prepare());
@@ -139,7 +140,7 @@ fn begin(
             crate::info!(node = %peer.node_id(), "http://{addr}/ shows the cluster");
         }
         if let Some(record) = &record {
-            record.describe(&peer, &credentials);
+            record.describe(&peer, program, &credentials);
         }
         let state =
             JobState { _slot: slot, record, leave_within, arguments: Some(arguments), ..JobState::new(peer) };

@@ -1,6 +1,7 @@
 //! `standin run --hosts`, against one `sshd` for each host. Each has a loopback address and a home directory.
 
 mod files;
+mod map;
 mod resume;
 mod roll;
 

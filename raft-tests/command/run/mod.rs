@@ -2,6 +2,7 @@
 
 mod hosts;
 mod local;
+mod map;
 
 use standin::job::{Job, JobError, Settings, TaskError};
 use std::fs::{self, Permissions};

@@ -10,6 +10,7 @@
 //! - `savepoint`: takes, lists, verifies and restores savepoints
 //! - `rescue`: rebuilds a cluster from surviving disks
 //! - `run`: starts and supervises a job
+//! - `map`: runs a command for each of many inputs
 //! - `jobs`: finds, lists and deletes the jobs on this machine
 //! - `screen`: what reaches a terminal
 #![forbid(unsafe_code)]
@@ -21,6 +22,7 @@ mod events;
 #[cfg(test)]
 mod fixtures;
 mod jobs;
+mod map;
 #[cfg(test)]
 mod reference_tests;
 mod rescue;
@@ -73,6 +75,12 @@ enum Subcommands {
     Cert(cert::Cert),
     /// Run a job on this machine or over SSH, and supervise its processes.
     Run(run::RunArguments),
+    /// Run a command for each of many inputs, on this machine or on many.
+    Map(map::MapArguments),
+    #[command(hide = true)]
+    MapHost(map::MapHostArguments),
+    #[command(hide = true)]
+    MapRecords(map::records::RecordsArguments),
     /// List or delete the jobs that have data on this machine.
     Jobs(jobs::JobsArguments),
     /// Stop a job on all machines. It keeps its finished work, and can be resumed.
@@ -210,6 +218,9 @@ fn main() -> ExitCode {
 fn run(command: Subcommands) -> Result<ExitCode, String> {
     let finding = match command {
         Subcommands::Run(arguments) => return arguments.run().map(ExitCode::from),
+        Subcommands::Map(arguments) => return arguments.run().map(ExitCode::from),
+        Subcommands::MapHost(arguments) => return arguments.run().map(ExitCode::from),
+        Subcommands::MapRecords(arguments) => return arguments.run().map(ExitCode::from),
         Subcommands::Token(command) => {
             screen::write(&(token::run(command)? + "\n"))?;
             Ok(Finding::Fine)

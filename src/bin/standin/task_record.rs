@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use clap::Args;
 use standin::id::NodeId;
-use standin::identity::Role;
+use standin::identity::{Role, Token};
 use standin::report::{AttemptOutcome, JobReport, TaskReport};
 
 use crate::access::Access;
@@ -25,6 +25,15 @@ pub struct TaskQuery {
 impl TaskQuery {
     pub fn run(&self, access: Access) -> Result<Finding, String> {
         let local = access.local_job()?;
+        let log = local.as_ref().zip(self.index).and_then(|(job, index)| job.task_log(index));
+        let Some(log) = log.filter(|_| !access.json) else { return self.show(access, local) };
+        // A log outlasts the task's record.
+        let finding = self.show(access, local).unwrap_or(Finding::Fine);
+        let text = Token::redact(&String::from_utf8_lossy(&log)).replace('\t', "    ");
+        write(&format!("\nThe task's standard error:\n{}\n", plain_lines(text.trim_end()))).map(|_| finding)
+    }
+
+    fn show(&self, access: Access, local: Option<JobDirectory>) -> Result<Finding, String> {
         if let Some(job) = local.as_ref().filter(|job| !job.may_be_running()) {
             return self.show_ended(job, access.json);
         }

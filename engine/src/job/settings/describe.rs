@@ -30,6 +30,8 @@ pub(in crate::job) struct Described {
     pub(in crate::job) give_up_after: Option<Duration>,
     pub(in crate::job) arguments: ProcessArguments,
     pub(in crate::job) credentials: CredentialPaths,
+    /// See [`Settings::identified_by`].
+    pub(in crate::job) program: Option<PathBuf>,
 }
 
 /// The resolved addresses of a peer.
@@ -42,7 +44,7 @@ impl Settings {
     /// Reads the remaining sources, and configures the peer.
     pub(in crate::job) async fn describe(self) -> Result<Described, JobError> {
         sources::warn_of_unknown_variables();
-        let digest = self.digest_of_arguments(std::env::args_os().skip(1));
+        let digest = self.digest_of_arguments(self.identifying_arguments());
         let invalid = |why: String| JobError::Settings(Token::redact(&why));
         let merged = self.merged().map_err(invalid)?;
         limit_lookups(merged.settings.give_up_limit(), merged.describe(digest)).await.map_err(invalid)
@@ -114,7 +116,8 @@ impl MergedSettings {
             if self.empty_file.is_some() {
                 crate::warn!("standin.toml contains no settings; starting a development cluster");
             }
-            let (mut builder, slot) = development::describe(self.peers(), arguments)?;
+            let (mut builder, slot) =
+                development::describe(self.peers(), settings.identifying_program(), arguments)?;
             if settings.clients.is_none() {
                 builder = builder.clients((Ipv4Addr::LOCALHOST, 0).into());
             }
@@ -132,6 +135,7 @@ impl MergedSettings {
             give_up_after: settings.give_up_limit(),
             arguments,
             credentials: self.credential_paths(),
+            program: settings.identifying_program().map(PathBuf::from),
         })
     }
 
@@ -309,11 +313,16 @@ impl MergedSettings {
     }
 
     fn default_data_dir(&self, token: &Token, own: SocketAddr) -> Result<PathBuf, String> {
-        let arguments = sources::own_arguments(std::env::args_os().skip(1), |_| true);
+        let arguments = sources::own_arguments(self.settings.identifying_arguments(), |_| true);
         // Adding a second token to prepare a rotation does not change the directory.
         let tokens = token.expose();
         let signing = tokens.split(',').next().unwrap_or_default();
-        let job = paths::job_name(signing, &self.settings.contacts, &arguments);
+        let job = paths::job_name(
+            self.settings.identifying_program(),
+            signing,
+            &self.settings.contacts,
+            &arguments,
+        );
         // A machine's IP address may change when it reboots. Loopback addresses tell the peers of one machine apart.
         let place = match paths::host_name() {
             Some(host) if own.ip().is_loopback() => format!("{host}-{}-{}", own.ip(), own.port()),

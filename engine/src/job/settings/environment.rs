@@ -64,6 +64,7 @@ impl Settings {
             recover_after: variables.value(delay, "STANDIN_RECOVER_AFTER")?.map(|delay| delay.0),
             ignore_arguments: variables.value(self.ignore_arguments, "STANDIN_IGNORE_ARGUMENTS")?,
             give_up_after: variables.value(limit, "STANDIN_GIVE_UP_AFTER")?.map(|limit| limit.0),
+            program_identity: self.program_identity,
         })
     }
 }

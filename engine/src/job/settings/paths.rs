@@ -58,8 +58,13 @@ pub(super) fn directory_in(variable: &str) -> Option<PathBuf> {
 
 /// The name of a job's default directory. A finished job stays finished in its data directories, so the name differs
 /// whenever another job is evidently meant: with another token, program, contact list or arguments.
-pub(super) fn job_name(token: &str, contacts: &[String], arguments: &[OsString]) -> String {
-    let program = env::current_exe().ok();
+pub(super) fn job_name(
+    program: Option<&Path>,
+    token: &str,
+    contacts: &[String],
+    arguments: &[OsString],
+) -> String {
+    let program = program.map(PathBuf::from).or_else(|| env::current_exe().ok());
     let program = program.as_deref().and_then(Path::file_name).unwrap_or("job".as_ref()).to_string_lossy();
     let mut contacts = contacts.to_vec();
     contacts.sort();
@@ -163,7 +168,7 @@ mod tests {
     #[test]
     fn another_job_has_another_directory() {
         let name = |token, contacts: [&str; 2], argument: &str| {
-            job_name(token, &contacts.map(String::from), &[argument.into()])
+            job_name(None, token, &contacts.map(String::from), &[argument.into()])
         };
         let first = name("t", ["a", "b"], "1");
         assert_eq!(name("t", ["b", "a"], "1"), first);

@@ -159,6 +159,12 @@ impl Settings {
         has_contacts && overridden == *self
     }
 
+    /// Returns these settings with those of the environment, and those of the file.
+    pub(super) fn with_sources(self) -> Result<(Self, Self), String> {
+        let given = self.or_environment(&|name| env::var_os(name))?.cleaned(Path::new(""))?;
+        read_file(given.settings.as_deref()).map(|file| (given, file))
+    }
+
     /// Adds the values of the environment, the file and the token, and checks the ranges of all values.
     pub(super) fn merged(self) -> Result<MergedSettings, String> {
         // A field may hold its variable's value already. Any other value is a flag's or the program's.
@@ -167,8 +173,7 @@ impl Settings {
         };
         let chooses_identity = overrides(&self.identity, "STANDIN_IDENTITY");
         let chooses_token = overrides(&self.token_file, "STANDIN_TOKEN_FILE");
-        let given = self.or_environment(&|name| env::var_os(name))?.cleaned(Path::new(""))?;
-        let file = read_file(given.settings.as_deref())?;
+        let (given, file) = self.with_sources()?;
         let path = given.settings.clone().unwrap_or_else(|| DEFAULT_FILE.into());
         let empty_file = Some(path).filter(|path| file == Self::default() && path.exists());
         let overrides_token = chooses_identity && !chooses_token && file.token_file.is_none();
@@ -236,9 +241,10 @@ impl Settings {
         })
     }
 
-    fn or(self, file: Self) -> Self {
+    pub(super) fn or(self, file: Self) -> Self {
         Self {
             settings: self.settings,
+            program_identity: self.program_identity,
             identity: self.identity.or(file.identity),
             data_dir: self.data_dir.or(file.data_dir),
             contacts: if self.contacts.is_empty() { file.contacts } else { self.contacts },

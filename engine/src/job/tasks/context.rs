@@ -37,6 +37,12 @@ impl TaskError {
     pub fn permanent(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self { is_permanent: true, ..Self::from(error) }
     }
+
+    /// Puts a text before the message, such as the name of a file. A permanent error stays permanent.
+    #[must_use]
+    pub fn context(self, what: impl fmt::Display) -> Self {
+        Self { message: format!("{what}: {}", self.message), ..self }
+    }
 }
 
 impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for TaskError {
@@ -108,6 +114,11 @@ impl<T> fmt::Debug for Task<T> {
 impl<T> Task<T> {
     pub(super) fn new(attempt: &Arc<TaskAttempt>) -> Self {
         Self { attempt: attempt.clone(), input: PhantomData }
+    }
+
+    #[cfg(feature = "job")]
+    pub(super) fn execution(&self) -> &TaskAttempt {
+        &self.attempt
     }
 
     /// Returns the index of this task's input, counted from 0. Tasks added with [`Task::spawn`] follow the initial
@@ -275,7 +286,8 @@ impl<T> Task<T> {
     pub fn read<V: DeserializeOwned>(&self, handle: &Stored<V>) -> Result<V, ContextError> {
         let bytes = lock(&self.attempt.data).fetched.get(&handle.location).cloned().ok_or_else(|| {
             ContextError::permanent(
-                "a task can read only the handles in its input; put the handle there, or call `Job::fetch` first",
+                "a task can read only the handles in its input; put the handle there, or let the task capture the \
+                 value that `Job::fetch` returns",
             )
         })?;
         codec::decode(&bytes).map_err(ContextError::permanent)

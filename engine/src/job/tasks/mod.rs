@@ -1,6 +1,6 @@
 //! Stages of tasks, as one process takes part in them.
 //!
-//! - `map`, `results`, `iterate`, `context` and `stored` are the API.
+//! - `map`, `results`, `iterate`, `context`, `command` and `stored` are the API.
 //! - `scope` names the stages, and `inputs` holds their inputs.
 //! - `allocation` divides this machine's cores and resources among the stages, and `resources` applies its decisions.
 //! - `turns` and `catch_up` order concurrent stages, so that their names are numbered alike in all processes.
@@ -13,6 +13,8 @@ mod allocation;
 mod attempt;
 mod catch_up;
 mod claim;
+#[cfg(feature = "job")]
+mod command;
 mod context;
 mod delegation;
 mod delivery;
@@ -35,6 +37,8 @@ mod starts;
 mod stored;
 mod turns;
 
+#[cfg(feature = "job")]
+pub use command::CommandEvent;
 pub use context::{ContextError, Task, TaskError};
 pub use map::Map;
 pub(super) use plan::StageMemory;

@@ -16,13 +16,16 @@ use standin::id::NodeId;
 use standin::report::JobReport;
 use walkdir::WalkDir;
 
+use crate::map;
+
 pub const DESCRIPTION: &str = "standin-job.json";
 pub const OUTCOME: &str = "standin-outcome";
 pub const REPORT: &str = "standin-report.json";
 /// The locks of the process and of its store. A new process waits for the first, so it never finds the second taken.
 pub const LOCKS: [&str; 2] = ["standin-job.lock", "lock"];
 /// In the order of deletion. The files that identify a job come last, so an interrupted deletion can be repeated.
-const DATA_FILES: [&str; 7] = ["db", "packs", "snapshots", REPORT, OUTCOME, "mark", DESCRIPTION];
+const DATA_FILES: [&str; 8] =
+    ["db", "packs", "snapshots", map::WORK_DIR, REPORT, OUTCOME, "mark", DESCRIPTION];
 const RUN_FILES: [&str; 5] = ["settings.toml", "resumed", "run.json", "token", "launcher"];
 /// The start of the name of a [`JobLayout::Remote`] directory.
 pub const REMOTE_PREFIX: &str = "standin-hosts-";
@@ -203,6 +206,13 @@ impl JobDirectory {
         let better =
             reports.find(|other| newest.is_stale && !other.is_stale && other.failure == newest.failure);
         Some(better.unwrap_or(newest))
+    }
+
+    /// The standard error of a task of `standin map` that has not succeeded.
+    pub fn task_log(&self, index: u64) -> Option<Vec<u8>> {
+        let paths = self.data.iter().map(|dir| map::error_log::directory(dir).join(index.to_string()));
+        let logs = Vec::from_iter(paths.filter_map(|path| map::error_log::read(&path).ok()));
+        (!logs.is_empty()).then(|| logs.concat())
     }
 
     pub fn usage(&self) -> DataUsage {

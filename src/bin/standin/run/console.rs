@@ -1,9 +1,9 @@
 //! Everything that a run prints. One thread does the writing, so that a blocked output does not stop the supervision.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::mem;
 use std::pin::pin;
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -39,6 +39,8 @@ pub struct StageProgress {
 
 enum PrintRequest {
     Text(StdStream, String, Option<OwnedSemaphorePermit>),
+    /// Bytes for standard output, which are written unchanged.
+    Output(Vec<u8>, OwnedSemaphorePermit),
     Progress(Option<StageProgress>),
     Flush(oneshot::Sender<Result<bool, String>>),
 }
@@ -48,16 +50,31 @@ pub struct Console {
     queue: mpsc::Sender<PrintRequest>,
     writes: Arc<Semaphore>,
     blocked_notice: Arc<Once>,
+    /// Why bytes of an [`OutputPermit`] were not written.
+    output_loss: Arc<OnceLock<String>>,
+}
+
+/// Room in the printer's queue for bytes that are written to standard output unchanged.
+pub struct OutputPermit(mpsc::OwnedPermit<PrintRequest>, OwnedSemaphorePermit);
+
+impl OutputPermit {
+    pub fn write(self, bytes: Vec<u8>) {
+        let Self(place, write) = self;
+        place.send(PrintRequest::Output(bytes, write));
+    }
 }
 
 impl Console {
     pub fn start() -> io::Result<Self> {
         let (queue, requests) = mpsc::channel(QUEUE_CAPACITY);
-        std::thread::Builder::new().name("console".into()).spawn(|| Printer::default().serve(requests))?;
+        let output_loss = Arc::<OnceLock<String>>::default();
+        let printer = Printer { output_loss: output_loss.clone(), ..Printer::default() };
+        std::thread::Builder::new().name("console".into()).spawn(|| printer.serve(requests))?;
         Ok(Self {
             queue,
             writes: Arc::new(Semaphore::new(QUEUED_WRITES)),
             blocked_notice: Arc::new(Once::new()),
+            output_loss,
         })
     }
 
@@ -79,6 +96,31 @@ impl Console {
         let (done, result) = oneshot::channel();
         drop(self.wait_for_printer(self.queue.send(PrintRequest::Flush(done))).await);
         self.wait_for_printer(result).await.map_err(|_| "cannot write the output".to_owned())?
+    }
+
+    /// Like [`Self::flush`], but gives up on an output that is blocked.
+    pub async fn flush_briefly(&self) {
+        drop(timeout(super::FLUSH_TIMEOUT, self.flush()).await);
+    }
+
+    /// Waits until there is room for more output. Fails if earlier output was not written.
+    pub async fn reserve_output(&self) -> Result<OutputPermit, String> {
+        let write = self.wait_for_printer(self.writes.clone().acquire_owned()).await.ok();
+        let place = self.wait_for_printer(self.queue.clone().reserve_owned()).await.ok();
+        self.check_output()?;
+        place
+            .zip(write)
+            .map(|(place, write)| OutputPermit(place, write))
+            .ok_or_else(|| "cannot write the output".into())
+    }
+
+    /// Waits until the bytes of every [`OutputPermit`] have been written.
+    pub async fn flush_output(&self) -> Result<(), String> {
+        self.flush().await.and_then(|_| self.check_output())
+    }
+
+    fn check_output(&self) -> Result<(), String> {
+        self.output_loss.get().cloned().map_or(Ok(()), Err)
     }
 
     /// Has no time limit, which would lose the job's output. The notice bypasses the printer, and may block too.
@@ -226,17 +268,27 @@ struct Printer {
     printed: Option<(String, Instant)>,
     error: Option<String>,
     is_output_closed: bool,
+    output_loss: Arc<OnceLock<String>>,
 }
 
 impl Printer {
     fn serve(mut self, mut requests: mpsc::Receiver<PrintRequest>) {
         let is_terminal = !ProgressDrawTarget::stderr().is_hidden();
+        let (shares_terminal, mut is_within_line) = (io::stdout().is_terminal(), false);
         while let Some(request) = requests.blocking_recv() {
             match request {
                 PrintRequest::Text(stream, text, _permit) => match self.bar.clone() {
                     Some(bar) => bar.suspend(|| self.write(stream, &text)),
                     None => self.write(stream, &text),
                 },
+                PrintRequest::Output(bytes, _permit) => {
+                    if shares_terminal {
+                        self.erase();
+                        is_within_line = !bytes.ends_with(b"\n");
+                    }
+                    self.write_output(&bytes);
+                }
+                PrintRequest::Progress(Some(_)) if is_within_line => {}
                 PrintRequest::Progress(Some(stage)) if is_terminal => self.draw(stage),
                 PrintRequest::Progress(Some(stage)) => self.print_progress(stage.text),
                 PrintRequest::Progress(None) => self.erase(),
@@ -255,6 +307,17 @@ impl Printer {
                 Err(why) => self.error = Some(why),
             },
             StdStream::Err => drop(io::stderr().write_all(text.as_bytes())),
+        }
+    }
+
+    /// Writes nothing after a loss, so that the output has no gap.
+    fn write_output(&self, bytes: &[u8]) {
+        let closed = || "the program that reads the output has exited".to_owned();
+        if self.output_loss.get().is_none()
+            && let Err(why) =
+                screen::write_bytes(bytes).and_then(|is_read| is_read.then_some(()).ok_or_else(closed))
+        {
+            drop(self.output_loss.set(why));
         }
     }
 

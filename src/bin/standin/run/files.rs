@@ -37,7 +37,7 @@ pub struct FileArguments {
 }
 
 /// Normalizes a path that stays within its directory. That directory itself becomes the empty path.
-fn relative_path(path: impl AsRef<Path>) -> Result<PathBuf, &'static str> {
+pub fn relative_path(path: impl AsRef<Path>) -> Result<PathBuf, &'static str> {
     let parts = path.as_ref().components().filter(|part| *part != Component::CurDir);
     if parts.clone().all(|part| matches!(part, Component::Normal(_))) {
         return Ok(parts.collect());
@@ -54,6 +54,10 @@ fn output_path(path: PathBuf) -> Result<PathBuf, &'static str> {
 }
 
 impl FileArguments {
+    pub fn without_output(send: Vec<PathBuf>, setup: Option<String>) -> Self {
+        Self { send, setup, output: None }
+    }
+
     /// Creates the output directory, so that a wrong path is found before the job starts.
     fn check(&self) -> Result<(), String> {
         for path in &self.send {

@@ -71,11 +71,22 @@ describe() {
     [ "${line%% *}" != "$(content job | cut -d ' ' -f 1)" ] || reply "$1" "${line#* }"
 }
 
+# Replies with the name and the client address of each other job that is running on this host.
+neighbours() {
+    for other in "${base%/*}"/*/"${dir##*/}"; do
+        [ "$other" != "$dir" ] || continue
+        name=${other%/*}
+        [ ! -f "$other/running" ] || [ -e "$other/status" ] || flock -n -s 7 7<"$other/running" ||
+            reply neighbour "${name##*/}" "$(sed 's/.*"clients":"\([^"]*\)".*/\1/' "$other/data/standin-job.json")"
+    done
+}
+
 inspect() {
     reply address "$(echo "${SSH_CONNECTION-}" | cut -d ' ' -f 3)"
     reply machine "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)" "$dir"
     reply ended "$(content ended | tr '\n' ' ')"
     reply vacated "$(content vacated | tr '\n' ' ')"
+    neighbours 2>/dev/null | head -n 16
     [ -f "$dir/job" ] || return 0
     reply job "$(content job | cut -d ' ' -f 1,2)" "$(content token)"
     reply program "$(program)"
@@ -302,6 +313,13 @@ send_report() {
     is_ours && [ -s "$dir/data/standin-report.json" ] || return 0
     reply report "$(content data/standin-outcome)" "$(size data/standin-report.json)"
     content data/standin-report.json
+}
+
+# send_records [--follow]: sends the results of `standin map`, whose program is the standin command.
+send_records() {
+    is_ours || return 0
+    reply records
+    exec "$dir/bin/$(program)"/* map-records "$@" -- "$dir"
 }
 
 # add_id LIST

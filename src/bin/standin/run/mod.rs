@@ -7,10 +7,12 @@
 //! - `files` sends the inputs to the hosts, and fetches the output.
 //! - `roll_plan` decides how `remote::roll` replaces the program of a running job.
 //! - `program` prepares the program and its environment, `console` prints, and `progress` polls the cluster.
+//! - `for_map` runs the job of `standin map` on hosts.
 
 mod console;
 mod driver;
 mod files;
+mod for_map;
 mod hosts;
 mod kept;
 mod local;
@@ -22,6 +24,7 @@ mod program;
 mod progress;
 mod remote;
 mod roll_plan;
+mod scratch;
 mod settings_file;
 mod ssh;
 mod supervisor;
@@ -39,7 +42,14 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 
-use console::Console;
+pub use console::Console;
+pub use for_map::{LaunchArguments, MapLaunch};
+pub use kept::{create_private, is_locked};
+pub use next_command::quoted;
+pub use program::{find_program, hash_of};
+pub use progress::progress_of;
+pub use scratch::{ScratchDir, remove_tree};
+
 use files::FileArguments;
 use next_command::NextCommand;
 use plan::RunIntent;
@@ -134,6 +144,8 @@ struct HostArguments {
 /// What the user wants to happen to the job, wherever it runs.
 struct RunOrder<'a> {
     intent: RunIntent,
+    /// Whether the job of an earlier run is resumed without `--resume`.
+    continues: bool,
     discards: bool,
     token_file: Option<&'a Path>,
     next: NextCommand,
@@ -201,12 +213,15 @@ impl LauncherSignals {
 impl RunArguments {
     /// Returns the exit status.
     pub fn run(self) -> Result<u8, String> {
+        self.run_with(&Console::start().map_err(|e| format!("cannot start: {e}"))?, None)
+    }
+
+    fn run_with(self, console: &Console, map: Option<&mut MapLaunch>) -> Result<u8, String> {
         let failed = |e: io::Error| format!("cannot start: {e}");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         LocalSet::new().block_on(&runtime, async {
-            let (console, mut signals) =
-                (Console::start().map_err(failed)?, LauncherSignals::listen().map_err(failed)?);
-            let end = self.launch(&console, &mut signals).await;
+            let mut signals = LauncherSignals::listen().map_err(failed)?;
+            let end = self.launch(console, &mut signals, map).await;
             match &end {
                 Ok(RunEnd::Finished | RunEnd::Interrupted(_)) => {}
                 Ok(RunEnd::Failed) => console.notify("the job has failed"),
@@ -230,7 +245,12 @@ impl RunArguments {
         })
     }
 
-    async fn launch(&self, console: &Console, signals: &mut LauncherSignals) -> Result<RunEnd, String> {
+    async fn launch(
+        &self,
+        console: &Console,
+        signals: &mut LauncherSignals,
+        map: Option<&mut MapLaunch>,
+    ) -> Result<RunEnd, String> {
         let (path, arguments) = self.command.split_first().ok_or("no program is given")?;
         let prepare = |parent: &Path| {
             let mut program = JobProgram::prepare(path.as_ref(), arguments, &self.env, parent)?;
@@ -238,9 +258,10 @@ impl RunArguments {
         };
         let order = RunOrder {
             intent: if self.resume { RunIntent::Resume } else { RunIntent::Run },
+            continues: map.is_some(),
             discards: self.discard,
             token_file: self.token_file.as_deref(),
-            next: NextCommand::of_this_process(&self.command),
+            next: NextCommand::of_this_process(map.as_ref().map_or(&self.command, |map| &map.typed_command)),
         };
         let Some(file) = &self.hosts else {
             let program = prepare(&self.dir.as_deref().map_or_else(std::env::temp_dir, kept::parent_for))?;
@@ -269,10 +290,16 @@ impl RunArguments {
         let HostArguments { stop, roll, roll_within, .. } = self.remote;
         let mut program = (!stop).then(|| prepare(&std::env::temp_dir())).transpose()?;
         if let Some(program) = &mut program {
+            map.as_ref().map_or(Ok(()), |map| program.append(&map.trailer))?;
+            program.can_roll = map.is_none();
+            let output = map.as_ref().and_then(|map| map.output.as_deref());
+            let own_logs = ["/dev/stdout", "/dev/stderr"].map(Path::new);
+            let omitted =
+                Vec::from_iter(self.token_file.as_deref().into_iter().chain(output).chain(own_logs));
             program.files = tokio::select! {
                 biased;
                 signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),
-                files = self.files.pack(program.dir(), self.token_file.as_deref(), console) => files?,
+                files = self.files.pack(program.dir(), &omitted, console) => files?,
             };
         }
         let work = async {
@@ -283,7 +310,7 @@ impl RunArguments {
             if roll {
                 return fleet.roll(program, port, roll_within).await.map(|()| RunEnd::Finished);
             }
-            fleet.run(program, port, &order).await
+            fleet.run(program, port, &order, map.map(|map| &mut map.delivery)).await
         };
         tokio::select! {
             // Ctrl-C also ends the ssh processes, which must not be reported as lost connections.

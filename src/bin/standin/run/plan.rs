@@ -161,6 +161,19 @@ impl JobHolders<'_> {
     }
 }
 
+/// The intent of a command that continues an earlier run without being asked to. It restarts no running task, and
+/// starts no process for a result that only needs to be collected.
+pub fn continuing<'a>(hosts: impl Iterator<Item = &'a HostSurvey>) -> RunIntent {
+    let holders = Vec::from_iter(hosts.filter(|host| host.job.is_some()));
+    let is_reported = holders.iter().any(|host| host.reported.is_some());
+    let needs_no_resume = |host: &&HostSurvey| {
+        host.is_running
+            || host.reported == Some(0)
+            || (!is_reported && host.outcome() == Some(RunEnd::Finished))
+    };
+    if holders.is_empty() || holders.iter().any(needs_no_resume) { RunIntent::Run } else { RunIntent::Resume }
+}
+
 /// `fingerprint` is that of the command's program.
 pub fn on_hosts(
     hosts: &[ListedHost<'_>],

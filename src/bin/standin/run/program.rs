@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Permissions};
-use std::io;
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
@@ -104,6 +104,12 @@ pub struct ProgramVariable {
     is_secret: bool,
 }
 
+impl ProgramVariable {
+    pub fn assignment(&self) -> (String, String) {
+        (self.name.clone(), self.value.clone())
+    }
+}
+
 /// Parses the value of `--env`.
 pub fn variable(text: &str) -> Result<ProgramVariable, String> {
     let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
@@ -123,7 +129,7 @@ pub fn variable(text: &str) -> Result<ProgramVariable, String> {
 
 /// Identifies the values that `--env` gives to the program, apart from secrets, settings and the variables that control
 /// diagnostics. `None` if there are none.
-fn digest_of(variables: &[ProgramVariable]) -> Option<String> {
+pub fn digest_of(variables: &[ProgramVariable]) -> Option<String> {
     const DIAGNOSTICS: [&str; 5] =
         ["RUST_LOG", "RUST_LOG_STYLE", "RUST_BACKTRACE", "RUST_LIB_BACKTRACE", "NO_COLOR"];
     let is_input = |name: &str| !name.starts_with("STANDIN_") && !DIAGNOSTICS.contains(&name);
@@ -155,7 +161,10 @@ impl DeathWatch {
 
     /// Removes a directory. The delay lets the processes die before their files are removed.
     pub fn removing(dir: &Path) -> io::Result<Self> {
-        Self::start("sleep 1; rm -rf -- \"$1\"", dir.as_os_str())
+        Self::start(
+            r#"sleep 1; rm -rf -- "$1" || { chmod -R u+rwX -- "$1"; rm -rf -- "$1"; }"#,
+            dir.as_os_str(),
+        )
     }
 
     /// The id of the process group. It cannot be reused while this value exists.
@@ -183,6 +192,8 @@ pub struct JobProgram {
     pub token: Option<Token>,
     /// See [`JobOrigin::checks_variables`].
     pub checks_variables: bool,
+    /// Whether the command has the option `--roll`.
+    pub can_roll: bool,
     /// The variables that the fingerprint omits: secrets, and the settings from the file.
     unpinned: Vec<String>,
     dir: TempDir,
@@ -198,7 +209,7 @@ impl JobProgram {
         variables: &[ProgramVariable],
         parent: &Path,
     ) -> Result<Self, String> {
-        let source = find(program)?;
+        let source = find_program(program)?;
         let failed =
             |e: io::Error| format!("cannot copy {} into {}: {e}", source.display(), parent.display());
         fs::create_dir_all(parent).map_err(failed)?;
@@ -213,7 +224,7 @@ impl JobProgram {
         let mut all: BTreeMap<_, _> = inherited_settings().collect();
         // Color codes would be shown as escapes.
         all.insert("NO_COLOR".into(), "1".into());
-        all.extend(variables.iter().map(|variable| (variable.name.clone(), variable.value.clone())));
+        all.extend(variables.iter().map(ProgramVariable::assignment));
         all.extend(digest_of(variables).map(|digest| (DIGEST_VARIABLE.into(), digest)));
         let unpinned = variables.iter().filter(|v| v.is_secret).map(|v| v.name.clone()).collect();
         Ok(Self {
@@ -223,10 +234,18 @@ impl JobProgram {
             files: None,
             token: None,
             checks_variables: true,
+            can_roll: true,
             unpinned,
             dir,
             _cleanup: cleanup,
         })
+    }
+
+    /// Appends bytes to the copy of the program, which may be read-only.
+    pub fn append(&self, bytes: &[u8]) -> Result<(), String> {
+        fs::set_permissions(&self.path, Permissions::from_mode(0o700))
+            .and_then(|()| File::options().append(true).open(&self.path)?.write_all(bytes))
+            .map_err(|e| format!("cannot write to {}: {e}", self.path.display()))
     }
 
     /// Adds the settings from the file and the launcher's defaults, unless a variable overrides them.
@@ -325,7 +344,7 @@ pub fn hash_of<'a>(parts: impl Iterator<Item = &'a [u8]>) -> String {
 }
 
 /// Finds a program as a shell does.
-fn find(program: &Path) -> Result<PathBuf, String> {
+pub fn find_program(program: &Path) -> Result<PathBuf, String> {
     let is_executable = |path: &Path| {
         fs::metadata(path).map(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
     };

@@ -46,7 +46,7 @@ pub async fn watch(
                 drop(events.send(RunEvent::SilenceExplained).await);
             }
             notices.update(&report, started.elapsed()).iter().for_each(|notice| console.notify(notice));
-            console.show_progress(current_stage(&report));
+            console.show_progress(progress_of(&report));
             sleep(POLL_INTERVAL).await;
         }
         console.show_progress(None);
@@ -102,7 +102,7 @@ impl ReportNotices {
 }
 
 /// The newest unfinished stage, preferring one with running tasks.
-fn current_stage(report: &Report) -> Option<StageProgress> {
+pub fn progress_of(report: &Report) -> Option<StageProgress> {
     let stages = report.job.iter().flat_map(|job| &job.stages).filter(|stage| !stage.is_finished);
     let stage = stages.max_by_key(|stage| stage.running > 0)?;
     let text = if report.job_is_stale {
@@ -136,7 +136,7 @@ mod tests {
             [(&blocked, 0), (&free, 1), (&blocked, 30), (&advanced, 31), (&blocked, 32), (&free, 152)];
         let counts = reports.map(|(report, at)| notices.update(report, Duration::from_secs(at)).len());
         assert_eq!(counts, [1, 0, 0, 1, 1, 1]);
-        assert!(current_stage(&blocked).unwrap().text.ends_with("30/100 done, blocked (disk)"));
+        assert!(progress_of(&blocked).unwrap().text.ends_with("30/100 done, blocked (disk)"));
     }
 
     #[test]
@@ -153,13 +153,13 @@ mod tests {
 
     #[test]
     fn the_running_stage_is_shown_as_text_and_old_figures_are_marked() {
-        assert!(current_stage(&sample()).is_none());
+        assert!(progress_of(&sample()).is_none());
         let mut report = sample_with_job();
         report.job.iter_mut().flat_map(|job| &mut job.stages).for_each(|stage| stage.elapsed_ms = 5000);
-        let stage = current_stage(&report).unwrap();
+        let stage = progress_of(&report).unwrap();
         assert_eq!((stage.ended, stage.total), (32, 100));
         assert!(stage.text.starts_with(r"fit\u{1b}[2J: 30/100 done, 2 failed"), "{}", stage.text);
         report.job_is_stale = true;
-        assert!(current_stage(&report).unwrap().text.ends_with("progress is unknown; it was 30/100 done"));
+        assert!(progress_of(&report).unwrap().text.ends_with("progress is unknown; it was 30/100 done"));
     }
 }

@@ -5,6 +5,7 @@
 
 mod disks;
 mod local_entry;
+mod records;
 mod roll;
 mod session;
 

@@ -1,6 +1,6 @@
 //! What the hosts hold. This module has no I/O.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::origin::JobOrigin;
 use super::roll_plan::ProgramNumbers;
@@ -45,6 +45,8 @@ pub struct HostSurvey {
     pub has_data: bool,
     /// The exit status of a launcher that has delivered the output of the finished job, and has kept the job.
     pub reported: Option<u8>,
+    /// The names and the client addresses of the host's other running jobs.
+    pub neighbours: Vec<(String, SocketAddr)>,
 }
 
 impl HostSurvey {
@@ -73,6 +75,9 @@ impl HostSurvey {
                 "started" => {
                     this.environment = words.next();
                     this.contacts = words.filter_map(|word| word.parse().ok()).collect();
+                }
+                "neighbour" => {
+                    this.neighbours.extend(words.next().zip(words.next().and_then(|it| it.parse().ok())))
                 }
                 "data" => this.has_data = true,
                 "reported" => this.reported = Some(value.parse().unwrap_or(1)),

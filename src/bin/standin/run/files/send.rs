@@ -49,11 +49,11 @@ impl PackedFiles {
 
 impl FileArguments {
     /// Creates an archive in `scratch`. Returns `None` if the program needs no working directory.
-    /// Cancelling it deletes `scratch`. The `token_file` is omitted, because the run may be about to create it.
+    /// Cancelling it deletes `scratch`. The `omitted` paths are those that the run itself creates.
     pub async fn pack(
         &self,
         scratch: &Path,
-        token_file: Option<&Path>,
+        omitted: &[&Path],
         console: &Console,
     ) -> Result<Option<PackedFiles>, String> {
         if *self == Self::default() {
@@ -67,10 +67,10 @@ impl FileArguments {
         // The launcher does not wait for the thread, which may create files until the process exits.
         let cleanup = DeathWatch::removing(scratch).map_err(failed)?;
         let (arguments, scratch) = (self.clone(), scratch.to_owned());
-        let token_file = token_file.and_then(|file| file.canonicalize().ok());
+        let omitted = Vec::from_iter(omitted.iter().filter_map(|path| path.canonicalize().ok()));
         let (sender, packed) = oneshot::channel();
         let work = move || {
-            if sender.send(arguments.pack_blocking(&scratch, token_file.as_deref())).is_err() {
+            if sender.send(arguments.pack_blocking(&scratch, &omitted)).is_err() {
                 drop(fs::remove_dir_all(scratch));
             }
             drop(cleanup);
@@ -79,7 +79,7 @@ impl FileArguments {
         packed.await.map_err(|e| failed(io::Error::other(e)))?.map(Some)
     }
 
-    fn pack_blocking(self, scratch: &Path, omitted: Option<&Path>) -> Result<PackedFiles, String> {
+    fn pack_blocking(self, scratch: &Path, omitted: &[PathBuf]) -> Result<PackedFiles, String> {
         let digests = self.snapshot(".".as_ref(), &scratch.join("files"), omitted)?;
         create_archive(scratch).map_err(|e| {
             format!(
@@ -90,14 +90,15 @@ impl FileArguments {
         Ok(PackedFiles { arguments: self, archive: scratch.join(ARCHIVE), digests })
     }
 
-    /// Copies the files from `base` to `copy`, and returns the digests of the copy. `omitted` is a canonical path.
-    fn snapshot(&self, base: &Path, copy: &Path, omitted: Option<&Path>) -> Result<FileDigests, String> {
+    /// Copies the files from `base` to `copy`, and returns the digests of the copy. `omitted` are canonical paths.
+    fn snapshot(&self, base: &Path, copy: &Path, omitted: &[PathBuf]) -> Result<FileDigests, String> {
         let output = self.output.as_ref().map(|output| base.join(output));
         let is_input = |entry: &DirEntry| {
             let is_job = entry.file_type().is_dir()
                 && entry.file_name().as_bytes().starts_with(RUN_DIR_PREFIX.as_bytes());
             let is_omitted = entry.depth() > 0
-                && omitted.is_some_and(|file| entry.path().canonicalize().is_ok_and(|path| path == file));
+                && !omitted.is_empty()
+                && entry.path().canonicalize().is_ok_and(|path| omitted.contains(&path));
             Some(entry.path()) != output.as_deref() && !is_job && !is_omitted
         };
         let walk = |path| WalkDir::new(base.join(path)).follow_links(true).into_iter().filter_entry(is_input);
@@ -209,7 +210,7 @@ mod tests {
             let send = send.iter().map(PathBuf::from).collect();
             let arguments = FileArguments { send, setup: Some(setup.into()), output: Some("in/out".into()) };
             arguments
-                .snapshot(base.path(), tempfile::tempdir().unwrap().path(), Some(&token))
+                .snapshot(base.path(), tempfile::tempdir().unwrap().path(), std::slice::from_ref(&token))
                 .map(|digests| digests.all)
         };
         fs::create_dir_all(path("in/out")).unwrap();

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use standin::identity::Token;
@@ -29,6 +29,10 @@ fn dir_of(id: &str) -> PathBuf {
 }
 
 impl LocalEntry {
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     pub fn remove(id: &str) {
         drop(fs::remove_dir_all(dir_of(id)));
     }
@@ -54,6 +58,7 @@ impl HostLauncher {
             for name in [OUTCOME, REPORT, "token"] {
                 drop(fs::remove_file(dir.join(name)));
             }
+            drop(fs::remove_dir_all(dir.join(crate::map::WORK_DIR)));
             let token_file = dir.join("token");
             token.save(&token_file).map_err(io::Error::other)?;
             let record =

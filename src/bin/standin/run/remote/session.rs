@@ -10,6 +10,7 @@ use standin::identity::Token;
 use super::local_entry::LocalEntry;
 use super::roll::ClusterLink;
 use super::{Fleet, HostLauncher, HostSlot, Surveys, ended_jobs};
+use crate::map::delivery::Delivery;
 use crate::run::driver::{ProcessLauncher, supervise};
 use crate::run::hosts::HostEntry;
 use crate::run::plan::{self, HostPlan, ListedHost, RunIntent, RunRemedy};
@@ -37,7 +38,8 @@ impl Fleet {
         check_addresses(&Vec::from_iter(
             hosts.iter().filter_map(|host| Some((host.label.clone(), host.survey?))),
         ))?;
-        let plan = plan::on_hosts(&hosts, &program.wanted(intent), fingerprint).map_err(|refusal| {
+        let plan = plan::on_hosts(&hosts, &program.wanted(intent), fingerprint).map_err(|mut refusal| {
+            refusal.remedies.retain(|remedy| program.can_roll || *remedy != RunRemedy::Roll);
             let unreachable = self.expect_all("\nThese hosts do not answer", surveys).err();
             let unreachable = unreachable.filter(|_| refusal.remedies.contains(&RunRemedy::ReachHosts));
             format!("{refusal}{}", unreachable.unwrap_or_default())
@@ -49,6 +51,20 @@ impl Fleet {
             );
         }
         Ok(plan)
+    }
+
+    fn check_port(&self, surveys: &Surveys, port: u16) -> Result<(), String> {
+        for (host, survey) in self.hosts.iter().zip(surveys) {
+            let mut neighbours = survey.iter().flat_map(|survey| &survey.neighbours);
+            if let Some((name, _)) = neighbours.find(|(_, clients)| clients.port() == port + 1) {
+                return Err(format!(
+                    "nothing was started: the job {name} uses port {port} on {}\n  - to run both, choose another \
+                     --port\n  - to stop it and keep its results, add --stop --name {name}",
+                    host.label()
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Renames the job on every host. All hosts are marked first, so the next run completes an interrupted renaming.
@@ -78,6 +94,7 @@ impl Fleet {
         mut program: JobProgram,
         port: u16,
         order: &RunOrder<'_>,
+        mut delivery: Option<&mut Delivery>,
     ) -> Result<RunEnd, String> {
         if order.discards && program.has_savepoints() {
             let wanted = program.wanted(order.intent);
@@ -87,11 +104,19 @@ impl Fleet {
             }
         }
         let (fingerprint, mut surveys) = (program.fingerprint(port)?, self.survey(order.discards).await);
+        let intent = match order.intent {
+            RunIntent::Run if order.continues => plan::continuing(surveys.iter().flatten()),
+            intent => intent,
+        };
         let decide = |surveys: &Surveys| {
-            let plan = self.plan(surveys, &program, &fingerprint, order.intent);
+            let plan = self.plan(surveys, &program, &fingerprint, intent);
             plan.map_err(|why| format!("nothing was started: {why}"))
         };
         let mut plan = decide(&surveys)?;
+        // Each command has a name of its own, so the survey of that name does not show the conflict.
+        if order.continues && matches!(plan, HostPlan::StartNew | HostPlan::SetAside | HostPlan::Resume) {
+            self.check_port(&surveys, port)?;
+        }
         if plan == HostPlan::SetAside {
             self.set_aside(&surveys).await?;
             surveys = self.survey(false).await;
@@ -110,7 +135,7 @@ impl Fleet {
             port,
             ended: ended_jobs(&surveys),
             has_ended: outcome.is_some(),
-            updates_hosts: order.intent == RunIntent::Resume && outcome.is_none(),
+            updates_hosts: intent == RunIntent::Resume && outcome.is_none(),
             disks: RefCell::default(),
             slots: RefCell::new(surveys.iter().map(|survey| HostSlot::new(survey.as_ref().ok())).collect()),
         });
@@ -119,9 +144,22 @@ impl Fleet {
         let entry = launcher.create_entry(&token, &order.next);
         let mut supervisor = JobSupervisor::new(labels, plan != HostPlan::StartNew, outcome);
         let console = &launcher.fleet.console;
-        let end = supervise(&mut supervisor, &launcher, &token, console, std::future::pending).await;
+        let follow = async {
+            let Some(delivery) = &mut delivery else { return std::future::pending().await };
+            launcher.follow_records(delivery).await
+        };
+        let end = tokio::select! {
+            end = supervise(&mut supervisor, &launcher, &token, console, std::future::pending) => end,
+            why = follow => RunEnd::Aborted(why),
+        };
+        let collected = match delivery {
+            Some(delivery) => {
+                launcher.collect_records(delivery, &end, entry.as_ref().map(LocalEntry::dir)).await
+            }
+            None => Ok(()),
+        };
         let (printed, fetched) = (console.flush().await, launcher.fetch_output(&end).await);
-        let delivered = printed.and_then(|is_printed| Ok(fetched? && is_printed));
+        let delivered = collected.and(printed).and_then(|is_printed| Ok(fetched? && is_printed));
         match supervisor.reason_to_keep(delivered == Ok(true)) {
             Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => {
                 match end {

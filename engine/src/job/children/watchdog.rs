@@ -1,0 +1,53 @@
+//! A shell that kills this process's children when its input closes, which happens however this process ends.
+
+use rustix::process::Pid;
+use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+
+use super::marks;
+
+/// It reads `+ ID` for a new process group and `- ID` for one that has ended. Its argument is the marks' owner.
+const SCRIPT: &str = r#"trap '' HUP INT TERM
+groups=' '
+while read -r change id; do
+    case $change$groups in
+    +*) groups="$groups$id " ;;
+    *" $id "*) groups="${groups%%" $id "*} ${groups#*" $id "}" ;;
+    esac
+done
+for id in $groups; do kill -s KILL -- "-$id"; done
+for _ in 1 2 3 4 5; do
+    marked=$(grep -l -s -e "TASK_MARK_$1=" -e "^Max file locks  *$1" /proc/[0-9]*/environ /proc/[0-9]*/limits)
+    [ -n "$marked" ] || break
+    for file in $marked; do id=${file#/proc/} && kill -s KILL "${id%/*}"; done
+done"#;
+
+pub(super) struct ChildWatchdog(Child);
+
+impl ChildWatchdog {
+    pub(super) fn start() -> io::Result<Self> {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", SCRIPT, "standin-watchdog", &marks::owner().to_string()]);
+        // Its own group keeps it alive when that of this process is killed.
+        shell.env_clear().current_dir("/").process_group(0);
+        shell.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        let started = shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let explain =
+            |e: io::Error| io::Error::new(e.kind(), format!("cannot start /bin/sh to watch it: {e}"));
+        started.map(Self).map_err(explain)
+    }
+
+    /// Fails if the shell has been killed.
+    pub(super) fn report(&mut self, group: Pid, is_running: bool) -> io::Result<()> {
+        let line = format!("{} {}\n", if is_running { '+' } else { '-' }, group.as_raw_pid());
+        self.0.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(line.as_bytes())
+    }
+}
+
+impl Drop for ChildWatchdog {
+    /// Closes the input, and waits until the shell has killed the children.
+    fn drop(&mut self) {
+        drop(self.0.wait());
+    }
+}

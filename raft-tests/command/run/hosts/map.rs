@@ -1,0 +1,147 @@
+//! `standin map --hosts`.
+
+use std::fs;
+use std::process::Command;
+
+use super::{Lab, disconnect};
+use crate::job_process::{Signal, wait_until};
+use crate::run::Launcher;
+use crate::run::map::COUNTING;
+
+impl Lab {
+    fn map(&self, options: &str, command: &[&str]) -> Launcher {
+        let options = format!("--hosts hosts -F ssh-config --port {} {options}", self.port);
+        Launcher::start(self.desk.map_command(&options).args(command))
+    }
+
+    /// The host and the id of each process that has this subcommand.
+    fn processes(&self, subcommand: &str) -> Vec<(usize, u32)> {
+        let find = |entry: fs::DirEntry| {
+            let line = crate::text(&fs::read(entry.path().join("cmdline")).ok()?);
+            let [program, first, ..] = line.split('\0').collect::<Vec<_>>()[..] else { return None };
+            let at = (0..3)
+                .find(|at| program.starts_with(self.home(*at).to_str().unwrap()) && first == subcommand)?;
+            Some((at, entry.file_name().to_str()?.parse().ok()?))
+        };
+        fs::read_dir("/proc").unwrap().flatten().filter_map(find).collect()
+    }
+
+    /// Kills a host with its processes, and empties its disk.
+    fn destroy(&mut self, at: usize) {
+        self.servers[at] = None;
+        let all = [self.processes("map-host"), self.processes("map-records")].concat();
+        let lost = self.desk.path("lost disk");
+        fs::rename(self.home(at), &lost).unwrap();
+        all.into_iter().filter(|(host, _)| *host == at).for_each(|(_, pid)| kill_if_alive(pid));
+        wait_until("the disk is gone", || fs::remove_dir_all(&lost).is_ok());
+    }
+}
+
+fn kill_if_alive(pid: u32) {
+    drop(Command::new("/bin/sh").args(["-c", &format!("kill -s KILL {pid} 2>/dev/null")]).status());
+}
+
+/// Processes on hosts outlive their launcher, but must not outlive a test that has failed.
+struct StoppedAtEnd(Lab);
+
+impl Drop for StoppedAtEnd {
+    fn drop(&mut self) {
+        self.0.processes("map-host").into_iter().for_each(|(_, pid)| kill_if_alive(pid));
+    }
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_map_survives_the_followed_host_and_its_launcher_and_repeats_only_a_failed_task() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let script = |bug: &str| {
+        format!(
+            "echo \"$1\" >>\"$GATES/runs\"; echo \"$1\" >\"$2/$1\"\n\
+             case $1 in slow) {COUNTING} ;; {bug} *) echo \"$1\" ;; esac"
+        )
+    };
+    lab.desk.write("script", &script("bad) echo oops >&2; exit 1 ;;"));
+    let (options, command) = (
+        "--each x=a,slow,bad,z --send script --output results --attempts 1",
+        ["sh", "script", "{}", "{out}"],
+    );
+    let first = lab.map(options, &command);
+    lab.desk.wait_for_files(&["waits-slow", "results/z"]);
+    wait_until("the first result is printed", || first.stdout() == "a\n");
+    first.signal(Signal::INT);
+    first.exits(130, &["detached"]);
+    wait_until("no host is followed", || lab.processes("map-records").is_empty());
+    lab.map("--each x=other", &["true"]).exits(1, &["uses port ", "add --stop --name map-"]);
+    let output = lab.map(&format!("{options} --timeout 1h"), &command).exits(1, &["use --resume"]);
+    assert!(!output.contains("--roll"));
+
+    let second = lab.map(options, &command);
+    wait_until("the first result is printed again", || second.stdout() == "a\n");
+    let followed = lab.processes("map-records")[0].0;
+    lab.destroy(followed);
+    disconnect(&second);
+    lab.boot(followed);
+    second.expect("does not hold the job; installing it there", 1);
+    wait_until("its process runs", || lab.processes("map-host").len() == 3);
+    lab.desk.write("go", "");
+    let output = second.0.exits(70, "1 of 4 tasks failed:\n  2: x=bad\n");
+    assert_eq!(second.stdout(), "a\nslow done\nz\n");
+    let advice = output.split_once("standard error: standin ").unwrap().1.lines().next().unwrap();
+    lab.desk.standin(advice).exits(0, &["oops"]);
+
+    lab.desk.write("runs", "");
+    lab.desk.write("script", &script(""));
+    let third = lab.map(&format!("{options} --timeout 1m"), &command);
+    third.0.exits(0, "resuming the job of an earlier run");
+    assert_eq!([third.stdout(), lab.desk.read("runs")], ["a\nslow done\nbad\nz\n", "bad\n"]);
+    assert_eq!(fs::read_dir(lab.desk.path("results")).unwrap().count(), 4);
+    assert!(lab.desk.kept_jobs().is_empty());
+    lab.desk.assert_tidy();
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_one_host_delivers_a_map_that_has_finished_unattended_and_a_name_stops_another() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let detached = |options: &str, input: &str| {
+        let run = lab.map(&format!("--each x={input} {options}"), &["--shell", COUNTING]);
+        lab.desk.wait_for_files(&[&format!("waits-{input}")]);
+        run.kill();
+    };
+    detached("--name stopped", "a");
+    lab.map("--stop --name stopped", &[]).exits(0, &["the job is stopped"]);
+    assert_eq!(lab.processes("map-host"), []);
+    detached("", "b");
+    lab.desk.write("go", "");
+    wait_until("the job has finished", || lab.processes("map-host").is_empty());
+    for at in [0, 1] {
+        lab.destroy(at);
+        lab.boot(at);
+    }
+    let run = lab.map("--each x=b", &["--shell", COUNTING]);
+    run.exits_with(0);
+    assert_eq!(run.stdout(), "b done\n");
+    lab.desk.assert_tidy();
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_map_recovers_from_a_savepoint_after_the_loss_of_all_hosts() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let location = lab.desk.0.create_dir("saved");
+    lab.desk.0.set([("STANDIN_SAVEPOINTS", location)]);
+    lab.desk.0.set([("STANDIN_RECOVER_AFTER", "5s"), ("STANDIN_SAVEPOINT_EVERY", "1s")]);
+    let script = format!("echo \"$1\" >>\"$GATES/runs\"; [ \"$1\" = slow ] || exec echo \"$1\"\n{COUNTING}");
+    let run = lab.map("--each x=a,slow,z", &["--shell", &script]);
+    lab.desk.wait_for_files(&["waits-slow"]);
+    lab.desk.standin("savepoint take").exits_with(0);
+    (0..3).for_each(|at| lab.destroy(at));
+    disconnect(&run);
+    lab.desk.write("runs", "");
+    lab.desk.write("go", "");
+    (0..3).for_each(|at| lab.boot(at));
+    run.exits_with(0);
+    assert_eq!([run.stdout(), lab.desk.read("runs")], ["a\nslow done\nz\n", "slow\n"]);
+    assert!(lab.desk.starts("slow")[1].0 >= 5, "{:?}", lab.desk.starts("slow"));
+    lab.desk.assert_tidy();
+}

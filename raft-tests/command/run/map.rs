@@ -1,0 +1,282 @@
+//! `standin map` on one machine. Every test ends by checking that no process and no scratch directory remains.
+
+mod cluster;
+mod measure;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::{Desk, Launcher};
+use crate::job_process::wait_until;
+
+/// Counts to 30 with a checkpoint after each step, logs the steps, and waits for the file `go` at step 25.
+pub(super) const COUNTING: &str = r#"n=$(cat "$TASK_CHECKPOINT" 2>/dev/null || echo 0)
+    echo "start $n $PPID" >>"$GATES/log-$1"
+    while [ "$n" -lt 30 ]; do
+        n=$((n + 1))
+        echo "$n" >"$TASK_CHECKPOINT.new" && mv "$TASK_CHECKPOINT.new" "$TASK_CHECKPOINT"
+        sleep 0.1
+        [ "$n" -lt 25 ] || [ -e "$GATES/go" ] || { touch "$GATES/waits-$1" && n=$((n - 1)); }
+    done
+    echo "$1 done""#;
+
+fn find_scratch(dir: &Path) -> Option<PathBuf> {
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.find_map(|entry| match entry.file_name().to_string_lossy().starts_with(".standin-scratch") {
+        true => Some(entry.path()),
+        false => find_scratch(&entry.path()),
+    })
+}
+
+impl Desk {
+    /// `options` are separated by spaces.
+    pub(super) fn map_command(&self, options: &str) -> Command {
+        // The tests may run under nohup.
+        let mut command = self.0.command("env");
+        command.args(["--default-signal=HUP", env!("CARGO_BIN_EXE_standin")]);
+        command.arg("map").args(options.split_whitespace()).env("TMPDIR", self.path("tmp"));
+        command.arg("--env").arg(format!("GATES={}", self.0.root().display()));
+        command
+    }
+
+    fn map_shell(&self, options: &str, script: &str) -> Launcher {
+        Launcher::start(self.map_command(options).args(["--shell", script]))
+    }
+
+    /// The living processes that tasks have started.
+    pub(super) fn task_processes(&self) -> Vec<u32> {
+        let own = format!("GATES={}", self.0.root().display());
+        let is_task = |pid: &u32| {
+            let variables = crate::text(&fs::read(format!("/proc/{pid}/environ")).unwrap_or_default());
+            variables.contains("\0TASK_INDEX=") && variables.split('\0').any(|variable| variable == own)
+        };
+        let names = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
+        names.filter_map(|name| name.to_str()?.parse().ok()).filter(is_task).collect()
+    }
+
+    pub(super) fn assert_tidy(&self) {
+        wait_until("the processes of tasks have ended", || self.task_processes().is_empty());
+        wait_until("the scratch directories are removed", || find_scratch(self.0.root()).is_none());
+    }
+
+    pub(super) fn wait_for_files(&self, names: &[&str]) {
+        wait_until(&format!("{names:?} exist"), || names.iter().all(|name| self.path(name).exists()));
+    }
+
+    /// The step and the peer's process id at each start of a [`COUNTING`] task.
+    pub(super) fn starts(&self, input: &str) -> Vec<(u32, u32)> {
+        let parse = |line: &str| {
+            let (step, pid) = line.strip_prefix("start ")?.split_once(' ')?;
+            step.parse().ok().zip(pid.parse().ok())
+        };
+        self.read(&format!("log-{input}")).lines().map(|line| parse(line).unwrap()).collect()
+    }
+}
+
+#[test]
+fn any_input_arrives_as_one_argument_and_the_output_is_in_input_order() {
+    let desk = Desk::new();
+    let inputs: [&[u8]; 7] =
+        [b"two words", b"it's \"$HOME\" `id` \\ *", b"a\nb\r", b"\xff\xfe", b"-n", b"{index}", b""];
+    fs::write(desk.path("inputs"), inputs.map(|input| [input, b"\0"].concat()).concat()).unwrap();
+    let script = r#"sleep "0.$((6 - $3))"; printf '%s\0%s\0\377' "$1" "$TASK_INPUT"; mkdir "$2/d"
+        printf %s "$1" >"$2/d/$3"; env | grep -c ^STANDIN_; cat /proc/self/oom_score_adj -; echo noise >&2"#;
+    let mut command = desk.map_command("-0 --inputs inputs --output results -j 7");
+    command.env("STANDIN_TOKEN", standin::identity::Token::generate().unwrap().expose());
+    let output = command.args(["--", "sh", "-c", script, "sh", "{}", "{out}", "{index}"]).output().unwrap();
+    assert!(output.status.success() && !crate::text(&output.stderr).contains("noise"), "{output:?}");
+    assert_eq!(
+        output.stdout,
+        inputs.map(|input| [input, b"\0", input, b"\0\xff0\n1000\n"].concat()).concat()
+    );
+    for (input, index) in inputs.iter().zip(0..) {
+        assert_eq!(fs::read(desk.path(format!("results/d/{index}"))).unwrap(), *input);
+    }
+    assert!(desk.kept_jobs().is_empty());
+    desk.assert_tidy();
+}
+
+#[test]
+fn the_same_command_runs_only_what_has_failed_even_with_another_script_and_other_limits() {
+    let desk = Desk::new();
+    desk.write("inputs", "\u{feff}a\r\n\r\nb c\r\nd\r\ne");
+    let start = |options: &str, script: &str| {
+        desk.write("script", &format!("echo \"$1\" >>runs; {script}; echo \"<$1>\""));
+        Launcher::start(
+            desk.map_command(&format!("--inputs inputs --attempts 1 {options}")).args(["sh", "script"]),
+        )
+    };
+    let buggy = r#"case $1 in b*) echo part; echo first >&2; seq 1000 >&2; exit 3 ;; d) kill -9 $$ ;; esac"#;
+    let first = start("", buggy);
+    let output = first.exits_with(70);
+    assert_eq!(first.stdout(), "<a>\n<e>\n");
+    for text in
+        ["2 of 4 tasks failed:\n  1: 'b c'\n  2: d\n", "sh exited with status 3: ", "when memory runs out"]
+    {
+        assert!(output.contains(text), "{text}");
+    }
+    let advice = output.split_once("standard error: standin ").unwrap().1.lines().next().unwrap();
+    desk.standin(advice)
+        .exits(0, &["standard error:\nfirst\n1\n", "\n1000\n[attempt 1: sh exited with status 3]"]);
+    desk.standin("jobs").exits(0, &["map-", "failed"]);
+    desk.write("inputs", "a\nb c\nd\ne\n");
+    let second = start("--timeout 1m -j 1", "true");
+    second.0.exits(0, "continuing an earlier run");
+    assert_eq!(second.stdout(), "<a>\n<b c>\n<d>\n<e>\n");
+    let mut runs = Vec::from_iter(desk.read("runs").lines().map(str::to_owned));
+    runs.sort();
+    assert_eq!(runs, ["a", "b c", "b c", "d", "d", "e"]);
+    assert!(desk.kept_jobs().is_empty());
+    desk.assert_tidy();
+}
+
+#[test]
+fn a_task_ends_with_all_its_descendants_while_the_job_continues() {
+    let desk = Desk::new();
+    let script = r#"case $TASK_INPUT in
+        deaf) trap '' TERM; sleep 600 ;;
+        wrapped) timeout 600 sh -c 'trap "touch warned" TERM; sleep 600; sleep 600' ;;
+        session) setsid sleep 600 & env -i GATES="$GATES" X= TASK_INDEX=2 sleep 600 ;;
+        polite) trap 'exit 0' TERM; echo partial; sleep 600 & wait ;;
+        background) sleep 600 & ;;
+        daemon) setsid env -i GATES="$GATES" X= TASK_INDEX=5 sleep 600 >/dev/null 2>&1 & sleep 0.2 ;;
+        esac
+        echo "$TASK_INPUT""#;
+    let options =
+        "--each case=deaf,wrapped,session,polite,background,daemon -j 6 --timeout 4s --grace 1s --attempts 2";
+    let run = desk.map_shell(
+        options,
+        &format!("[ $TASK_ATTEMPT = 1 ] || {{ touch again-$1; exec sh wait; }}\n{script}"),
+    );
+    desk.write("wait", "until [ -e go ]; do sleep 0.05; done; echo second");
+    desk.wait_for_files(&["again-deaf", "again-wrapped", "again-session", "again-polite", "warned"]);
+    let is_left = |pid: &u32| {
+        crate::text(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).contains("600\0")
+    };
+    assert_eq!(Vec::from_iter(desk.task_processes().into_iter().filter(is_left)), [0; 0]);
+    desk.write("go", "");
+    run.0.exits(0, "it timed out after 4s");
+    assert_eq!(run.stdout(), format!("{}background\ndaemon\n", "second\n".repeat(4)));
+    assert!(run.stderr().contains("has left a background process"));
+    desk.assert_tidy();
+}
+
+#[test]
+fn the_output_of_a_background_process_is_whole_or_the_attempt_fails() {
+    let desk = Desk::new();
+    let script = r#"case $1 in
+        brief) (echo a; sleep 0.3; echo b) >"$TASK_OUT/$1" 2>&1 & ;;
+        slow) (echo a; sleep 600) >"$TASK_OUT/$1" 2>&1 & ;;
+        printing) while sleep 0.1; do echo more; done & ;;
+        esac"#;
+    let run = desk.map_shell("--each x=brief,slow,printing -j 3 --attempts 1 --output results", script);
+    run.exits(70, &["2 of 3 tasks failed", "a background process still wrote"]);
+    assert_eq!((desk.read("results/brief").as_str(), desk.path("results/slow").exists()), ("a\nb\n", false));
+    desk.assert_tidy();
+}
+
+#[test]
+fn after_kill_9_nothing_remains_and_the_tasks_resume_from_their_checkpoints() {
+    let desk = Desk::new();
+    let script = format!(
+        "setsid env -i GATES=\"$GATES\" TASK_INDEX=0 sleep 600 >/dev/null 2>&1 &\necho early\n{COUNTING}"
+    );
+    let first = desk.map_shell("--each x=a,b -j 2", &script);
+    desk.wait_for_files(&["waits-a", "waits-b"]);
+    desk.map_shell("--each x=a,b", &script).exits(1, &["the same command is running already"]);
+    first.kill();
+    desk.assert_tidy();
+    desk.write("go", "");
+    let second = desk.map_shell("--each x=a,b -j 2", &script);
+    second.0.exits(0, "resumes from its checkpoint, without the output of its earlier attempt");
+    assert_eq!(second.stdout(), "early\na done\nearly\nb done\n");
+    for input in ["a", "b"] {
+        assert!(matches!(desk.starts(input)[..], [(0, _), (5.., _)]), "{:?}", desk.starts(input));
+    }
+    desk.assert_tidy();
+}
+
+#[test]
+fn a_checkpoint_counts_if_it_is_renamed_within_the_grace_time_and_never_if_it_is_written_in_place() {
+    let desk = Desk::new();
+    let script = r#"if [ -e go ]; then cat "$TASK_CHECKPOINT" 2>/dev/null || echo nothing; exit; fi
+        save() { sleep 3; echo late >"$TASK_CHECKPOINT.new"; mv "$TASK_CHECKPOINT.new" "$TASK_CHECKPOINT"; exit; }
+        # The shell itself dies of the signal.
+        (if [ "$1" = late ]; then trap save TERM; else echo half >"$TASK_CHECKPOINT"; fi
+        touch "waits-$1"; sleep 600 & wait) >/dev/null 2>&1; false"#;
+    let first = desk.map_shell("--each x=late,in-place -j 2", script);
+    desk.wait_for_files(&["waits-late", "waits-in-place"]);
+    first.expect("writes its checkpoint in place", 1);
+    assert!(
+        Command::new("/bin/sh")
+            .args(["-c", &format!("kill -s HUP {}", first.id())])
+            .status()
+            .unwrap()
+            .success()
+    );
+    first.exits(143, &["stopping the running tasks", "the results are kept"]);
+    desk.assert_tidy();
+    desk.write("go", "");
+    let second = desk.map_shell("--each x=late,in-place", script);
+    second.exits_with(0);
+    assert_eq!(second.stdout(), "late\nnothing\n");
+}
+
+#[test]
+fn output_that_cannot_be_delivered_as_requested_is_an_error_and_loses_nothing() {
+    let desk = Desk::new();
+    let script =
+        r#"case $1 in 1) yes ;; 2) head -c 40M /dev/zero | tee "$TASK_OUT/zeros" ;; *) echo small ;; esac"#;
+    let run = desk.map_shell("--each n=1..3 --output large", script);
+    let output = run.exits_with(70);
+    assert!(
+        output.contains(": its output exceeds 64 MiB; split the task")
+            && output.contains("2 of 3 tasks failed")
+    );
+    assert_eq!((run.stdout().as_str(), output.contains("attempt 2")), ("small\n", false));
+
+    let run = desk.map_shell("--each n=1,2 -j 1 --output same", r#"echo "$1" >"$TASK_OUT/file""#);
+    run.exits(1, &["1 file has a name that another task has used"]);
+    assert_eq!([desk.read("same/file"), desk.read("same/standin-duplicates/1/file")], ["1\n", "2\n"]);
+
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let closed = desk.map_command("--each n=1,2").arg("echo").stdout(writer).output().unwrap();
+    assert!(
+        closed.status.code() == Some(1) && crate::text(&closed.stderr).contains("has exited"),
+        "{closed:?}"
+    );
+    assert_eq!(desk.kept_jobs().len(), 2);
+    desk.standin("jobs delete --unfinished --older-than 0s").exits_with(0);
+    assert!(desk.kept_jobs().is_empty());
+    desk.assert_tidy();
+}
+
+#[test]
+fn a_command_that_cannot_work_stops_early() {
+    let desk = Desk::new();
+    Launcher::start(desk.map_command("--each n=1..200").arg("no-such-program"))
+        .exits(1, &["not on the PATH"]);
+    let script = "[ $1 -gt 10 ] && [ -e fixed ] || { sleep 0.1; false; }";
+    let output = desk.map_shell("--each n=1..200 --attempts 1 -j 2", script).exits_with(70);
+    assert!(output.contains("the first 10 tasks have all failed") && output.contains("unfinished tasks"));
+    desk.write("fixed", "");
+    desk.map_shell("--each n=1..200 --attempts 1 --keep-going", script)
+        .exits(70, &["10 of 200 tasks failed"]);
+    desk.assert_tidy();
+}
+
+#[test]
+fn each_task_sees_only_its_own_gpus() {
+    let desk = Desk::new();
+    let start = |gpus: u16| {
+        let script = r#"touch "$CUDA_VISIBLE_DEVICES"; mkdir "busy-$CUDA_VISIBLE_DEVICES"
+            until [ -e 4 ] && [ -e 7 ]; do sleep 0.05; done; rmdir "busy-$CUDA_VISIBLE_DEVICES""#;
+        let mut command = desk.map_command(&format!("--each n=1..6 --attempts 1 --gpus {gpus}"));
+        Launcher::start(command.env("CUDA_VISIBLE_DEVICES", "4,7").args(["--shell", script]))
+    };
+    start(3).exits(1, &["--gpus 3: this machine has 2"]);
+    start(1).exits_with(0);
+    desk.assert_tidy();
+}

@@ -1,0 +1,326 @@
+//! Runs one attempt of a task, in a scratch directory of its own.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Once};
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use standin::job::{CommandEvent, Task, TaskError};
+use tokio::time::Instant;
+use walkdir::WalkDir;
+
+use super::WORK_DIR;
+use super::checkpoint::{self, CheckpointChange, CheckpointWatch, CheckpointWatcher};
+use super::error_log::ErrorLog;
+use super::plan::{AttemptPaths, CommandPlan};
+use crate::run::{Console, ScratchDir, remove_tree};
+
+/// The limit for the standard output and the files of one task together.
+pub const MAX_OUTPUT_BYTES: u64 = 64 << 20;
+/// Each file counts with its name and this many further bytes.
+const FILE_OVERHEAD_BYTES: u64 = 16;
+const MAX_CHECKPOINT_BYTES: u64 = 1 << 30;
+/// Saving checkpoints takes at most the inverse of this share of an attempt's time.
+const SAVE_PAUSE_FACTOR: u32 = 4;
+
+/// The result of a task. Jobs store it, so later releases must read it.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandOutput {
+    pub stdout: ByteBuf,
+    pub files: Vec<TaskFile>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskFile {
+    /// Relative to `{out}`.
+    pub path: ByteBuf,
+    /// The permissions.
+    pub mode: u32,
+    pub content: ByteBuf,
+}
+
+/// The progress of a task. Jobs store it too.
+#[derive(Serialize, Deserialize)]
+struct SavedCheckpoint {
+    /// Whether the attempt had produced output, which a later one does not have.
+    had_output: bool,
+    content: ByteBuf,
+}
+
+/// What the attempts of one process share.
+pub struct AttemptRunner {
+    plan: Arc<CommandPlan>,
+    variables: Vec<(String, String)>,
+    console: Console,
+    data_dir: PathBuf,
+    scratch: ScratchDir,
+    watcher: CheckpointWatcher,
+    started: AtomicU64,
+    empty_dirs: Mutex<Vec<PathBuf>>,
+    warnings: RunnerWarnings,
+}
+
+/// Each is printed once.
+struct RunnerWarnings {
+    in_place: Once,
+    lost_output: Once,
+    no_watch: Once,
+}
+
+fn too_much_output() -> TaskError {
+    TaskError::permanent(
+        "its output exceeds 64 MiB; split the task, compress the output, or write it to shared storage under a \
+         temporary name and rename it",
+    )
+}
+
+impl AttemptRunner {
+    pub fn new(
+        plan: Arc<CommandPlan>,
+        variables: Vec<(String, String)>,
+        data_dir: &Path,
+        console: Console,
+    ) -> io::Result<Self> {
+        // No other process uses this data directory, so older files are left from a machine that has stopped.
+        let parent = data_dir.join(WORK_DIR).join("scratch");
+        remove_tree(&parent);
+        let (scratch, (watcher, started, empty_dirs)) = (ScratchDir::create(&parent)?, Default::default());
+        let warnings =
+            RunnerWarnings { in_place: Once::new(), lost_output: Once::new(), no_watch: Once::new() };
+        Ok(Self {
+            plan,
+            variables,
+            console,
+            data_dir: data_dir.into(),
+            scratch,
+            watcher,
+            started,
+            empty_dirs,
+            warnings,
+        })
+    }
+
+    pub fn run(&self, index: u32, task: &Task<u32>) -> Result<CommandOutput, TaskError> {
+        let dir = self.next_directory();
+        let (mut log, started) = (ErrorLog::of(&self.data_dir, index), Instant::now());
+        let outcome = self.run_in(&dir, index, task, &mut log);
+        self.release(dir, outcome.is_ok());
+        let error = match outcome {
+            Ok(output) => {
+                log.remove();
+                return Ok(output);
+            }
+            Err(error) => error,
+        };
+        let is_late = self.plan.limits.timeout.is_some_and(|limit| started.elapsed() >= limit);
+        let why = if is_late { "it timed out".into() } else { error.to_string() };
+        // The rest of the error quotes the log.
+        let cause = why.split_once(": ").filter(|_| !log.is_unused()).map_or(&*why, |(cause, _)| cause);
+        drop(log.append(format!("[attempt {}: {cause}]\n", task.attempt()).as_bytes()));
+        Err(error.context(self.plan.describe(index)))
+    }
+
+    /// Renames an empty directory of an earlier attempt, which is cheaper than deleting one and creating another. The
+    /// new name keeps a stray process of that attempt out.
+    fn next_directory(&self) -> PathBuf {
+        let dir = self.scratch.path().join(self.started.fetch_add(1, Ordering::Relaxed).to_string());
+        if let Some(empty) = self.empty_dirs.lock().ok().and_then(|mut dirs| dirs.pop()) {
+            drop(fs::rename(empty, &dir));
+        }
+        dir
+    }
+
+    fn release(&self, dir: PathBuf, has_succeeded: bool) {
+        if has_succeeded
+            && fs::read_dir(&dir).is_ok_and(|mut files| files.next().is_none())
+            && let Ok(mut dirs) = self.empty_dirs.lock()
+        {
+            dirs.push(dir);
+        } else {
+            remove_tree(&dir);
+        }
+    }
+
+    fn run_in(
+        &self,
+        dir: &Path,
+        index: u32,
+        task: &Task<u32>,
+        log: &mut ErrorLog,
+    ) -> Result<CommandOutput, TaskError> {
+        let paths = AttemptPaths { out: &dir.join("out"), checkpoint: &dir.join(checkpoint::FILE_NAME) };
+        let unwritable = |e: io::Error| format!("cannot write to {}: {e}", dir.display());
+        fs::create_dir_all(if self.plan.has_output { paths.out } else { dir }).map_err(unwritable)?;
+        if let Some(SavedCheckpoint { had_output, content }) = task.restore()? {
+            fs::write(paths.checkpoint, content).map_err(unwritable)?;
+            if had_output {
+                self.warn_of_lost_output(index);
+            }
+        }
+        let mut saver = CheckpointSaver {
+            runner: self,
+            watch: self.watch(dir),
+            paths: &paths,
+            is_due: false,
+            next_save: Instant::now(),
+        };
+        let mut stdout = vec![];
+        let status = task.stream_command(&mut self.command(index, task, &paths), |event| match event {
+            CommandEvent::Stdout(bytes) if (stdout.len() + bytes.len()) as u64 > MAX_OUTPUT_BYTES => {
+                Err(too_much_output())
+            }
+            CommandEvent::Stdout(bytes) => {
+                stdout.extend_from_slice(bytes);
+                Ok(())
+            }
+            // A full disk costs the log, not the task.
+            CommandEvent::Stderr(bytes) => log.append(bytes).or(Ok(())),
+            CommandEvent::Background(processes)
+                if processes.iter().any(|pid| uses_file_in(*pid, paths.out)) =>
+            {
+                Err("the command has exited while a background process still wrote to {out}; make it wait"
+                    .into())
+            }
+            _ => saver.save(task, !stdout.is_empty(), task.check().is_err()),
+        });
+        if let Err(error) = status {
+            saver.save(task, !stdout.is_empty(), true)?;
+            return Err(error);
+        }
+        let room = MAX_OUTPUT_BYTES - stdout.len() as u64;
+        let files = if self.plan.has_output { read_files(paths.out, room)? } else { vec![] };
+        Ok(CommandOutput { stdout: stdout.into(), files })
+    }
+
+    fn command(&self, index: u32, task: &Task<u32>, paths: &AttemptPaths<'_>) -> Command {
+        let mut words = self.plan.words(index, paths).into_iter();
+        let mut command = Command::new(words.next().unwrap_or_default());
+        command.args(words).envs(self.variables.iter().cloned()).envs(self.plan.variables(index, paths));
+        command.env("TASK_ATTEMPT", task.attempt().to_string());
+        command
+    }
+
+    fn watch(&self, dir: &Path) -> Option<CheckpointWatch<'_>> {
+        let warn = |e: &io::Error| {
+            self.warnings.no_watch.call_once(|| {
+                self.console.notify(&format!(
+                    "checkpoints are not saved, because their files cannot be watched: {e}. Raise the limits in \
+                     /proc/sys/fs/inotify"
+                ));
+            });
+        };
+        self.watcher.watch(dir).inspect_err(warn).ok()
+    }
+
+    fn warn_of_lost_output(&self, index: u32) {
+        self.warnings.lost_output.call_once(|| {
+            self.console.notify(&format!(
+                "task {index} ({}) resumes from its checkpoint, without the output of its earlier attempt. Its result \
+                 is incomplete unless the last attempt writes all of it",
+                self.plan.describe(index)
+            ));
+        });
+    }
+}
+
+/// Saves an attempt's checkpoint file after it has been replaced.
+struct CheckpointSaver<'a> {
+    runner: &'a AttemptRunner,
+    watch: Option<CheckpointWatch<'a>>,
+    paths: &'a AttemptPaths<'a>,
+    /// Whether the file is complete, and has not been saved.
+    is_due: bool,
+    next_save: Instant,
+}
+
+impl CheckpointSaver<'_> {
+    /// Returns false if the file was written in place.
+    fn note_changes(&mut self) -> bool {
+        let Some(change) = self.watch.as_ref().and_then(CheckpointWatch::take_change) else { return true };
+        self.is_due = change == CheckpointChange::Replaced;
+        if !self.is_due {
+            self.runner.warnings.in_place.call_once(|| {
+                self.runner.console.notify(
+                    "a task writes its checkpoint in place, so it is not saved: it could be incomplete. Write to \
+                     {checkpoint}.new, close that file, and rename it to {checkpoint}",
+                );
+            });
+        }
+        self.is_due
+    }
+
+    fn save(&mut self, task: &Task<u32>, has_printed: bool, is_urgent: bool) -> Result<(), TaskError> {
+        self.note_changes();
+        let started = Instant::now();
+        if !self.is_due || (started < self.next_save && !is_urgent) {
+            return Ok(());
+        }
+        self.is_due = false;
+        let content = match read_up_to(self.paths.checkpoint, MAX_CHECKPOINT_BYTES) {
+            Ok(Some(content)) => content.into(),
+            Ok(None) => {
+                return Err(TaskError::permanent(
+                    "its checkpoint exceeds 1 GiB; keep it on shared storage instead",
+                ));
+            }
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(e) => return Err(TaskError::permanent(format!("cannot read its checkpoint: {e}"))),
+        };
+        if self.note_changes() {
+            let has_files = fs::read_dir(self.paths.out).is_ok_and(|mut files| files.next().is_some());
+            // This fails if the task should stop, but saves first. The command keeps its grace period.
+            drop(task.force_save(&SavedCheckpoint { had_output: has_printed || has_files, content }));
+        }
+        self.next_save = started + started.elapsed() * SAVE_PAUSE_FACTOR;
+        Ok(())
+    }
+}
+
+fn uses_file_in(pid: u32, dir: &Path) -> bool {
+    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let mut paths = files.filter_map(|file| fs::read_link(file.path()).ok());
+    dir.canonicalize().is_ok_and(|dir| paths.any(|path| path.starts_with(&dir)))
+}
+
+/// Returns `None` if the file is longer than `limit`.
+fn read_up_to(path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
+    // Opening a named pipe would block.
+    let found = fs::metadata(path)?;
+    if !found.is_file() {
+        return Err(io::Error::other("it is not a regular file; archive a directory with tar"));
+    } else if found.len() > limit {
+        return Ok(None);
+    }
+    let mut content = Vec::with_capacity(found.len() as usize);
+    let length = File::open(path)?.take(limit + 1).read_to_end(&mut content)?;
+    Ok((length as u64 <= limit).then_some(content))
+}
+
+/// Reads the files in `out`, and those to which it has links.
+fn read_files(out: &Path, mut room: u64) -> Result<Vec<TaskFile>, TaskError> {
+    let mut files = vec![];
+    for entry in WalkDir::new(out).follow_links(true).min_depth(1).sort_by_file_name() {
+        let entry = entry.map_err(|e| format!("cannot read its output: {e}"))?;
+        let name = entry.path().strip_prefix(out)?;
+        let overhead = name.as_os_str().len() as u64 + FILE_OVERHEAD_BYTES;
+        room = room.checked_sub(overhead).ok_or_else(too_much_output)?;
+        if entry.file_type().is_dir() {
+            continue;
+        }
+        let unreadable = |e| format!("cannot read its output file {}: {e}", name.display());
+        let content = read_up_to(entry.path(), room).map_err(unreadable)?.ok_or_else(too_much_output)?;
+        room -= content.len() as u64;
+        files.push(TaskFile {
+            path: ByteBuf::from(name.as_os_str().as_bytes()),
+            mode: entry.metadata()?.permissions().mode() & 0o777,
+            content: content.into(),
+        });
+    }
+    Ok(files)
+}

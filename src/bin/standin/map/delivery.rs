@@ -1,0 +1,274 @@
+//! Gives the user the results of the tasks: each once, and the standard output in the order of the inputs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Write};
+use std::ops::Range;
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::attempt::CommandOutput;
+use super::output_dir::{DUPLICATES, OutputDirectory};
+use super::plan::CommandPlan;
+use crate::run::{Console, create_private, quoted};
+use crate::screen::count;
+
+/// The file in `--output` that receives the standard output of a job with several processes.
+const STDOUT_FILE: &str = "stdout";
+/// The console queues a fixed number of pieces.
+const PIECE_BYTES: u64 = 1 << 20;
+const SHOWN_DUPLICATES: u64 = 10;
+const LINES_PER_NOTICE: usize = 1000;
+
+/// One bit for each task.
+#[derive(Default)]
+pub struct TaskBitmap(pub Vec<u8>);
+
+impl TaskBitmap {
+    pub fn contains(&self, index: u32) -> bool {
+        self.0.get(index as usize / 8).is_some_and(|byte| byte >> (index % 8) & 1 == 1)
+    }
+
+    fn insert(&mut self, index: u32) {
+        self.0.resize(self.0.len().max(index as usize / 8 + 1), 0);
+        self.0[index as usize / 8] |= 1 << (index % 8);
+    }
+}
+
+/// Keeps output on disk until that of all earlier tasks has been printed.
+struct OutputSpool {
+    file: File,
+    end: u64,
+    held: BTreeMap<u32, Range<u64>>,
+}
+
+impl OutputSpool {
+    fn put(&mut self, index: u32, bytes: &[u8]) -> io::Result<()> {
+        if !bytes.is_empty() {
+            let start = if self.held.is_empty() { 0 } else { self.end };
+            self.file.write_all_at(bytes, start)?;
+            self.end = start + bytes.len() as u64;
+            self.held.insert(index, start..self.end);
+        }
+        Ok(())
+    }
+
+    /// Takes the next piece of the output of the lowest task.
+    fn take_first(&mut self) -> io::Result<Vec<u8>> {
+        let (index, whole) = self.held.pop_first().unwrap_or_default();
+        let range = whole.start..whole.end.min(whole.start + PIECE_BYTES);
+        self.held.extend((range.end < whole.end).then_some((index, range.end..whole.end)));
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        self.file.read_exact_at(&mut bytes, range.start).map(|()| bytes)
+    }
+}
+
+pub struct Delivery {
+    plan: Arc<CommandPlan>,
+    console: Console,
+    received: TaskBitmap,
+    succeeded: u32,
+    failed: BTreeSet<u32>,
+    /// The lowest task without an outcome.
+    next: u32,
+    spool: OutputSpool,
+    files: Option<OutputDirectory>,
+    /// Receives the standard output of the tasks in place of the console.
+    stdout_file: Option<File>,
+    duplicates: u64,
+}
+
+impl Delivery {
+    /// Output that arrives early waits in `spool_dir`.
+    pub fn to_stdout(
+        plan: Arc<CommandPlan>,
+        output: Option<&Path>,
+        spool_dir: &Path,
+        console: &Console,
+    ) -> Result<Self, String> {
+        let file = create_private(spool_dir).and_then(|()| tempfile::tempfile_in(spool_dir));
+        let file = file.map_err(|e| format!("cannot write to {}: {e}", spool_dir.display()))?;
+        Ok(Self {
+            plan,
+            console: console.clone(),
+            received: TaskBitmap::default(),
+            succeeded: 0,
+            failed: BTreeSet::new(),
+            next: 0,
+            spool: OutputSpool { file, end: 0, held: BTreeMap::new() },
+            files: output.map(OutputDirectory::create).transpose()?,
+            stdout_file: None,
+            duplicates: 0,
+        })
+    }
+
+    /// Writes the standard output to a file in the output directory instead.
+    pub fn redirect_stdout(&mut self) -> Result<(), String> {
+        let Some(files) = &mut self.files else { return Ok(()) };
+        files.claim(STDOUT_FILE.as_ref());
+        let file = File::create(files.staged(STDOUT_FILE));
+        self.stdout_file = Some(file.map_err(|e| format!("cannot write to {}: {e}", files.path.display()))?);
+        Ok(())
+    }
+
+    pub fn received(&self) -> &TaskBitmap {
+        &self.received
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.succeeded == self.plan.count()
+    }
+
+    /// Delivers a result, unless the task has one. This is cancel safe.
+    pub async fn deliver(&mut self, index: u32, output: &CommandOutput) -> Result<(), String> {
+        self.accept(index, output)?;
+        self.print_ready().await
+    }
+
+    fn accept(&mut self, index: u32, output: &CommandOutput) -> Result<(), String> {
+        if index >= self.plan.count() || self.received.contains(index) {
+            return Ok(());
+        }
+        for file in &output.files {
+            let Some(dir) = &mut self.files else { break };
+            let Some(name) = dir.store(index, file)? else { continue };
+            self.duplicates += 1;
+            if self.duplicates <= SHOWN_DUPLICATES {
+                let (task, name) = (self.plan.describe(index), name.display());
+                let place = dir.path.join(DUPLICATES).join(index.to_string());
+                let text = format!(
+                    "task {index} ({task}) wrote {name}, whose name is taken; it is in {}",
+                    place.display()
+                );
+                self.console.notify(&text);
+            }
+        }
+        let spooled = self.spool.put(index, &output.stdout);
+        spooled.map_err(|e| format!("cannot keep output until that of earlier tasks has arrived: {e}"))?;
+        self.received.insert(index);
+        self.succeeded += 1;
+        self.failed.remove(&index);
+        Ok(())
+    }
+
+    /// The output continues without this task's, so no result for it may follow once something has been printed.
+    pub fn note_failure(&mut self, index: u32) {
+        if index < self.plan.count() && !self.received.contains(index) {
+            self.failed.insert(index);
+        }
+    }
+
+    /// Prints the output that no earlier task can precede any more. This is cancel safe.
+    pub async fn print_ready(&mut self) -> Result<(), String> {
+        while self.received.contains(self.next) || self.failed.contains(&self.next) {
+            self.next += 1;
+        }
+        self.print_below(self.next).await
+    }
+
+    async fn print_below(&mut self, end: u32) -> Result<(), String> {
+        while self.spool.held.first_key_value().is_some_and(|(index, _)| *index < end) {
+            let unreadable = |e| format!("cannot read output that was kept on disk: {e}");
+            if let Some(file) = &mut self.stdout_file {
+                let bytes = self.spool.take_first().map_err(unreadable)?;
+                file.write_all(&bytes).map_err(|e| format!("cannot write to the output directory: {e}"))?;
+            } else {
+                let permit = self.console.reserve_output().await?;
+                permit.write(self.spool.take_first().map_err(unreadable)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints the remaining output, makes everything durable, and lists the failed tasks.
+    pub async fn finish(&mut self) -> Result<(), String> {
+        self.print_below(u32::MAX).await?;
+        self.console.flush_output().await?;
+        if let Some(files) = &self.files {
+            if self.stdout_file.take().is_some() {
+                files.publish(&files.staged(STDOUT_FILE), STDOUT_FILE.as_ref())?;
+            }
+            files.sync()?;
+        }
+        let stdout = io::stdout().as_fd().try_clone_to_owned().map(File::from).ok();
+        let regular = stdout.filter(|file| file.metadata().is_ok_and(|found| found.is_file()));
+        regular
+            .map_or(Ok(()), |file| file.sync_data())
+            .map_err(|e| format!("cannot write the output: {e}"))?;
+        self.list_failures().await
+    }
+
+    async fn list_failures(&self) -> Result<(), String> {
+        let (total, failed) = (self.plan.count(), Vec::from_iter(&self.failed));
+        for (some, at) in failed.chunks(LINES_PER_NOTICE).zip(0..) {
+            let heading = match at {
+                0 => format!("{} of {} failed:", failed.len(), count(total.into(), "task", "tasks")),
+                _ => "further failed tasks:".to_owned(),
+            };
+            let lines = some.iter().map(|index| format!("\n  {index}: {}", self.plan.describe(**index)));
+            self.console.notify(&(heading + &String::from_iter(lines)));
+            self.console.flush().await?;
+        }
+        if let missing @ 1.. = total - self.succeeded - failed.len() as u32 {
+            self.console.notify(&format!(
+                "the output also lacks {}",
+                count(missing.into(), "unfinished task", "unfinished tasks")
+            ));
+        }
+        Ok(())
+    }
+
+    /// Says how to inspect the failed tasks of the job in this directory.
+    pub fn advise_on_failures(&self, job_dir: &Path) {
+        if let Some(first) = self.failed.first() {
+            let dir = quoted(job_dir.as_ref());
+            self.console
+                .notify(&format!("to see a task's standard error: standin tasks {first} --job {dir}"));
+        }
+    }
+
+    /// Fails if files are not where the user expects them. They count as delivered, because no later run does better.
+    pub fn check_names(&self) -> Result<(), String> {
+        let Some(files) = self.files.as_ref().filter(|_| self.duplicates > 0) else { return Ok(()) };
+        Err(format!(
+            "{} a name that another task has used; see {}. To make the names unique, include {{index}} in them",
+            count(self.duplicates, "file has", "files have"),
+            files.path.join(DUPLICATES).display()
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::map::plan::tests::plan;
+
+    #[tokio::test]
+    async fn output_is_in_input_order_and_appears_once_whatever_the_order_of_arrival() {
+        let (dir, plan) = (tempfile::tempdir().unwrap(), Arc::new(plan("x", None, &["n=0..6"]).unwrap()));
+        let console = Console::start().unwrap();
+        let mut delivery = Delivery::to_stdout(plan, Some(dir.path()), dir.path(), &console).unwrap();
+        delivery.redirect_stdout().unwrap();
+        let staged = delivery.files.as_ref().unwrap().staged(STDOUT_FILE);
+        delivery.note_failure(2);
+        let arrivals = [
+            (3, "d", ""),
+            (0, "a", "a"),
+            (3, "x", "a"),
+            (9, "x", "a"),
+            (6, "gg", "a"),
+            (1, "", "ad"),
+            (4, "e", "ade"),
+        ];
+        for (index, text, printed) in arrivals {
+            let output = CommandOutput { stdout: text.as_bytes().to_vec().into(), files: vec![] };
+            delivery.deliver(index, &output).await.unwrap();
+            assert_eq!(std::fs::read_to_string(&staged).unwrap(), printed);
+        }
+        delivery.finish().await.unwrap();
+        assert_eq!(std::fs::read_to_string(dir.path().join(STDOUT_FILE)).unwrap(), "adegg");
+        assert!(!delivery.is_complete());
+    }
+}

@@ -1,0 +1,284 @@
+//! The tasks of a job: the command line and the variables of each. This module decides, and runs nothing.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::inputs::{INPUT, TaskParameter};
+use crate::run::quoted;
+
+/// The limit of a stage.
+const MAX_TASKS: usize = 100_000_000;
+const SHELL: [&str; 5] = ["bash", "-e", "-o", "pipefail", "-c"];
+/// Replacements of GNU parallel, and words that it passes to a shell or reads itself.
+const FOREIGN_NAMES: [&str; 6] = [".", "/", "//", "/.", "#", "%"];
+const OPERATORS: [&str; 6] = ["|", ">", ">>", "&&", ":::", "::::"];
+/// How much of a task's values a message quotes, in characters.
+const SHOWN_CHARACTERS: usize = 300;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum CommandTemplate {
+    Direct(Vec<ByteBuf>),
+    Shell(ByteBuf),
+}
+
+impl CommandTemplate {
+    pub fn direct(words: &[OsString]) -> Self {
+        Self::Direct(words.iter().map(|word| ByteBuf::from(word.as_bytes())).collect())
+    }
+
+    pub fn shell(script: &OsStr) -> Self {
+        Self::Shell(ByteBuf::from(script.as_bytes()))
+    }
+}
+
+/// The options that may change between the runs of a job.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct TaskLimits {
+    pub jobs: Option<u16>,
+    pub attempts: u32,
+    pub timeout: Option<Duration>,
+    pub grace: Duration,
+    pub gpus: u16,
+    pub keep_going: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CommandPlan {
+    template: CommandTemplate,
+    /// The last one changes fastest.
+    parameters: Vec<TaskParameter>,
+    pub has_output: bool,
+    /// Identifies everything on which the results depend.
+    pub digest: String,
+    pub limits: TaskLimits,
+}
+
+/// The places of one attempt.
+pub struct AttemptPaths<'a> {
+    pub out: &'a Path,
+    pub checkpoint: &'a Path,
+}
+
+/// Replaces each `{NAME}` for which `lookup` has a value, in one pass. `${NAME}` belongs to a shell.
+fn replace<'a>(word: &[u8], mut lookup: impl FnMut(&str) -> Option<&'a OsStr>) -> OsString {
+    let (mut replaced, mut rest) = (Vec::with_capacity(word.len()), word);
+    let mut previous = 0;
+    while let [first, after @ ..] = rest {
+        let close = (*first == b'{' && previous != b'$').then(|| after.iter().position(|byte| *byte == b'}'));
+        let found = close.flatten().and_then(|at| Some((lookup(str::from_utf8(&after[..at]).ok()?)?, at)));
+        replaced.extend_from_slice(found.map_or(&rest[..1], |(value, _)| value.as_bytes()));
+        (previous, rest) = (*first, found.map_or(after, |(_, at)| &after[at + 1..]));
+    }
+    OsString::from_vec(replaced)
+}
+
+impl CommandPlan {
+    /// `variables` identifies the values of `--env`.
+    pub fn new(
+        template: CommandTemplate,
+        parameters: Vec<TaskParameter>,
+        has_output: bool,
+        variables: Option<String>,
+        limits: TaskLimits,
+    ) -> Result<Self, String> {
+        // It names the directory of a kept job, so later releases must compute the same one.
+        let mut hasher = blake3::Hasher::new_derive_key("standin map 1");
+        let identity = (&template, &parameters, has_output, variables);
+        rmp_serde::encode::write(&mut hasher, &identity).map_err(|e| e.to_string())?;
+        let digest = format!("{:.32}", hasher.finalize().to_hex());
+        let plan = Self { template, parameters, has_output, digest, limits };
+        plan.check().map(|()| plan)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        for (at, TaskParameter { name, .. }) in self.parameters.iter().enumerate() {
+            if self.parameters[..at].iter().any(|other| other.name.eq_ignore_ascii_case(name)) {
+                return Err(format!("--each {name} is given twice; list all its values in one option"));
+            }
+        }
+        if self.combinations() > MAX_TASKS {
+            Err(format!("there are more than {MAX_TASKS} tasks; give each task several inputs"))
+        } else if self.mentions("out") && !self.has_output {
+            Err("the command uses {out}; add --output DIR to receive its files".into())
+        } else if self.input_position().is_none() && ["", "stem"].iter().any(|name| self.mentions(name)) {
+            Err("{} and {stem} need --inputs or a single --each; use the names of the values instead".into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Describes what is probably a mistake.
+    pub fn warnings(&self) -> Vec<String> {
+        let words = match &self.template {
+            CommandTemplate::Shell(script) if script.windows(2).any(|pair| pair == b"{}") => {
+                return vec!["--shell does not replace {}; for the input, write \"$TASK_INPUT\"".into()];
+            }
+            CommandTemplate::Shell(_) => return vec![],
+            CommandTemplate::Direct(words) => words,
+        };
+        let foreign = FOREIGN_NAMES.iter().filter(|name| self.mentions(name));
+        let mut warnings =
+            Vec::from_iter(foreign.map(|name| format!("{{{name}}} is not replaced; see --help")));
+        let has_operator =
+            words.iter().any(|word| OPERATORS.iter().any(|operator| operator.as_bytes() == &word[..]));
+        if has_operator || words.first().is_some_and(|word| word.contains(&b' ') && word.contains(&b'{')) {
+            warnings
+                .push("no shell reads the command; use --shell for shell code, and --each for values".into());
+        }
+        if !self.appends_values() && self.parameters.len() > 1 {
+            let unused = self.parameters.iter().filter(|it| it.name != INPUT && !self.mentions(&it.name));
+            warnings.extend(unused.map(|TaskParameter { name, .. }| {
+                format!("the command has no {{{name}}}, so it gets that value only as {}", variable(name))
+            }));
+        }
+        warnings
+    }
+
+    pub fn mentions(&self, name: &str) -> bool {
+        let CommandTemplate::Direct(words) = &self.template else { return false };
+        let mut is_found = false;
+        for word in words {
+            replace(word, |other| {
+                is_found |= other == name;
+                None
+            });
+        }
+        is_found
+    }
+
+    fn appends_values(&self) -> bool {
+        let own = self.parameters.iter().map(|it| it.name.as_str()).filter(|name| *name != INPUT);
+        !["", "stem", "index"].into_iter().chain(own).any(|name| self.mentions(name))
+    }
+
+    /// The parameter that `{}` stands for.
+    fn input_position(&self) -> Option<usize> {
+        let first = self.parameters.first()?;
+        (first.name == INPUT || self.parameters.len() == 1).then_some(0)
+    }
+
+    fn combinations(&self) -> usize {
+        self.parameters.iter().fold(1, |count, it| it.values.len().saturating_mul(count))
+    }
+
+    pub fn count(&self) -> u32 {
+        self.combinations() as u32
+    }
+
+    /// The program, if it is the same for all tasks.
+    pub fn program(&self) -> Option<&OsStr> {
+        match &self.template {
+            CommandTemplate::Shell(_) => Some(SHELL[0].as_ref()),
+            CommandTemplate::Direct(words) => {
+                words.first().filter(|word| !word.contains(&b'{')).map(|word| OsStr::from_bytes(word))
+            }
+        }
+    }
+
+    fn values(&self, index: u32) -> Vec<&OsStr> {
+        let mut rest = index as usize;
+        let take = |parameter: &'_ TaskParameter| {
+            let count = parameter.values.len().max(1);
+            let at = rest % count;
+            rest /= count;
+            at
+        };
+        let positions = Vec::from_iter(self.parameters.iter().rev().map(take));
+        self.parameters.iter().zip(positions.into_iter().rev()).map(|(it, at)| it.values.get(at)).collect()
+    }
+
+    /// The value of each replacement. That of `{}` is named [`INPUT`].
+    fn replacements(&self, index: u32, paths: &AttemptPaths<'_>) -> Vec<(&str, OsString)> {
+        let values = self.values(index);
+        let mut all = vec![("index", index.to_string().into()), ("checkpoint", paths.checkpoint.into())];
+        all.extend(self.has_output.then(|| ("out", paths.out.into())));
+        if let Some(input) = self.input_position().map(|at| values[at]) {
+            all.extend([
+                (INPUT, input.into()),
+                ("stem", Path::new(input).file_stem().unwrap_or(input).into()),
+            ]);
+        }
+        let named = self.parameters.iter().zip(values).filter(|(parameter, _)| parameter.name != INPUT);
+        all.extend(named.map(|(parameter, value)| (parameter.name.as_str(), value.into())));
+        all
+    }
+
+    pub fn variables(&self, index: u32, paths: &AttemptPaths<'_>) -> Vec<(String, OsString)> {
+        self.replacements(index, paths).into_iter().map(|(name, value)| (variable(name), value)).collect()
+    }
+
+    /// The program and its arguments.
+    pub fn words(&self, index: u32, paths: &AttemptPaths<'_>) -> Vec<OsString> {
+        let mut words = match &self.template {
+            CommandTemplate::Shell(script) => {
+                let script = [OsStr::from_bytes(script), SHELL[0].as_ref()];
+                SHELL.map(OsStr::new).into_iter().chain(script).map(OsString::from).collect()
+            }
+            CommandTemplate::Direct(words) => {
+                let replacements = self.replacements(index, paths);
+                let lookup = |name: &str| {
+                    let name =
+                        if name.is_empty() { INPUT } else { Some(name).filter(|name| *name != INPUT)? };
+                    replacements.iter().find(|(other, _)| *other == name).map(|(_, value)| value.as_os_str())
+                };
+                Vec::from_iter(words.iter().map(|word| replace(word, lookup)))
+            }
+        };
+        if self.appends_values() {
+            words.extend(self.values(index).into_iter().map(OsString::from));
+        }
+        words
+    }
+
+    /// A task's command as a shell would read it.
+    pub fn command_line(&self, index: u32) -> String {
+        let paths = AttemptPaths { out: "{out}".as_ref(), checkpoint: "{checkpoint}".as_ref() };
+        Vec::from_iter(self.words(index, &paths).iter().map(|word| quoted(word))).join(" ")
+    }
+
+    /// A task's values, for a message.
+    pub fn describe(&self, index: u32) -> String {
+        let word = |(parameter, value): (&TaskParameter, &OsStr)| match parameter.name.as_str() {
+            INPUT => quoted(value),
+            name => format!("{name}={}", quoted(value)),
+        };
+        let text = Vec::from_iter(self.parameters.iter().zip(self.values(index)).map(word)).join(" ");
+        match text.char_indices().nth(SHOWN_CHARACTERS) {
+            Some((at, _)) => format!("{} [...]", &text[..at]),
+            None => text,
+        }
+    }
+
+    /// The bytes to append to a copy of this executable, so that a host gets both together.
+    pub fn to_trailer(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = rmp_serde::to_vec(self).map_err(io::Error::other)?;
+        bytes.extend((bytes.len() as u64).to_le_bytes());
+        Ok(bytes)
+    }
+
+    pub fn of_this_executable() -> io::Result<Self> {
+        // The link also leads to a file that has been replaced.
+        let file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))?;
+        let (end, mut length) = (file.metadata()?.len().saturating_sub(8), [0; 8]);
+        file.read_exact_at(&mut length, end)?;
+        let start = end.checked_sub(u64::from_le_bytes(length)).ok_or(io::ErrorKind::InvalidData)?;
+        let mut bytes = vec![0; (end - start) as usize];
+        file.read_exact_at(&mut bytes, start)?;
+        rmp_serde::from_slice(&bytes).map_err(io::Error::other)
+    }
+}
+
+fn variable(name: &str) -> String {
+    format!("TASK_{}", name.to_ascii_uppercase())
+}
+
+#[cfg(test)]
+pub mod tests;

@@ -1,0 +1,63 @@
+use super::*;
+use crate::map::inputs::InputList;
+
+pub fn plan(command: &str, inputs: Option<&str>, each: &[&str]) -> Result<CommandPlan, String> {
+    let inputs = inputs.map(|lines| TaskParameter::inputs(InputList::read(lines.as_bytes(), false).unwrap()));
+    let parameters = inputs.into_iter().chain(each.iter().map(|it| TaskParameter::parse(it).unwrap()));
+    let template = CommandTemplate::direct(&Vec::from_iter(command.split(' ').map(OsString::from)));
+    CommandPlan::new(template, parameters.collect(), false, None, TaskLimits::default())
+}
+
+fn lines(plan: &CommandPlan) -> Vec<String> {
+    let paths = AttemptPaths { out: "O".as_ref(), checkpoint: "C".as_ref() };
+    (0..plan.count())
+        .map(|index| plan.words(index, &paths).join("|".as_ref()).display().to_string())
+        .collect()
+}
+
+#[test]
+fn a_replacement_stays_in_its_argument_and_is_not_replaced_again() {
+    let plan =
+        plan("x {}:{stem} {index}{checkpoint} {print} ${index} {input} {{}}", Some("d/a {index}.b.c"), &[]);
+    let expected = "x|d/a {index}.b.c:a {index}.b|0C|{print}|${index}|{input}|{d/a {index}.b.c}";
+    assert_eq!(lines(&plan.unwrap()), [expected]);
+}
+
+#[test]
+fn combinations_are_in_the_order_of_nested_loops_and_unused_values_are_appended() {
+    let all = plan("x {checkpoint}", Some("a\nb"), &["n=1..2"]).unwrap();
+    assert_eq!(lines(&all), ["x|C|a|1", "x|C|a|2", "x|C|b|1", "x|C|b|2"]);
+    assert_eq!(all.describe(2), "b n=1");
+    assert_eq!(lines(&plan("x {} {n}", None, &["n=7"]).unwrap()), ["x|7|7"]);
+    let misspelled = plan("x {rat} {seed}", None, &["rate=1", "seed=2"]).unwrap();
+    assert_eq!(misspelled.warnings(), ["the command has no {rate}, so it gets that value only as TASK_RATE"]);
+}
+
+#[test]
+fn habits_from_gnu_parallel_cause_a_warning() {
+    for (command, count) in [("x {.} {/}", 2), ("x {} > y", 1), ("x ::: a", 1), ("awk {print} a>b", 0)] {
+        assert_eq!(plan(command, Some("a"), &[]).unwrap().warnings().len(), count, "{command}");
+    }
+}
+
+#[test]
+fn a_command_that_cannot_work_is_refused() {
+    for (command, each, advice) in [
+        ("x {out}", &["a=1"][..], "add --output"),
+        ("x {}", &["a=1", "b=1"], "a single --each"),
+        ("x", &["a=1", "A=2"], "given twice"),
+        ("x", &["a=1..1000", "b=1..1000", "c=1..1000"], "more than 100000000 tasks"),
+    ] {
+        assert!(plan(command, None, each).unwrap_err().contains(advice), "{advice}");
+    }
+}
+
+#[test]
+fn the_digest_is_stable_and_covers_the_command_and_the_inputs() {
+    let digest = |command, inputs| plan(command, Some(inputs), &["n=1"]).unwrap().digest;
+    assert_eq!(digest("x {}", "a\nb"), "8191baa840ec8f732ea12ba1365dcdc3");
+    assert_eq!(digest("x {}", "a\r\n\r\nb\r\n"), digest("x {}", "a\nb"));
+    for other in [digest("y {}", "a\nb"), digest("x {}", "ab"), digest("x {}", "b\na")] {
+        assert_ne!(other, digest("x {}", "a\nb"));
+    }
+}

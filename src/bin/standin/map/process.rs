@@ -1,0 +1,287 @@
+//! One process of the job. It uses only the public job API.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::process::{Signal, getpid, kill_process};
+use standin::job::{Job, JobError, Settings};
+use tokio::runtime::{self, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+use super::WORK_DIR;
+use super::attempt::{AttemptRunner, CommandOutput};
+use super::delivery::Delivery;
+use super::plan::{CommandPlan, TaskLimits};
+use super::records::{RecordFile, ResultRecord};
+use crate::run::{Console, progress_of};
+use crate::screen::count;
+
+/// The job stops if this many first tasks have all failed, and no other has succeeded.
+const PROBING_TASKS: u32 = 10;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+const GPU: &str = "gpu";
+const AGREEMENT_STAGE: &str = "map command";
+const OTHER_JOB: &str = "the settings lead to a job with another command or other inputs. Give all processes the same \
+                         inputs in the same order, or give this job its own token and empty data directories";
+
+/// Why a process ends without success.
+pub enum MapError {
+    Job(JobError),
+    Other(String),
+}
+
+impl From<JobError> for MapError {
+    fn from(error: JobError) -> Self {
+        Self::Job(error)
+    }
+}
+
+impl From<String> for MapError {
+    fn from(why: String) -> Self {
+        Self::Other(why)
+    }
+}
+
+impl MapError {
+    /// Prints the error, and returns the exit status.
+    pub fn report(&self, console: &Console) -> u8 {
+        match self {
+            // The library has logged it.
+            Self::Job(JobError::Failed(_)) => {}
+            Self::Job(error) => console.notify(&error.to_string()),
+            Self::Other(why) => console.notify(why),
+        }
+        if let Self::Job(error) = self { error.exit_status() } else { 1 }
+    }
+}
+
+/// Where a process puts the outcomes of the tasks.
+pub enum OutcomeSink<'a> {
+    User(&'a mut Delivery),
+    Launcher(RecordFile),
+}
+
+fn unwritable(error: &std::io::Error) -> String {
+    format!("cannot write the results to the data directory: {error}")
+}
+
+impl OutcomeSink<'_> {
+    async fn take(&mut self, index: u32, output: Option<CommandOutput>) -> Result<(), String> {
+        match (self, output) {
+            (Self::User(delivery), Some(output)) => delivery.deliver(index, &output).await,
+            (Self::User(delivery), None) => {
+                delivery.note_failure(index);
+                delivery.print_ready().await
+            }
+            (Self::Launcher(file), output) => {
+                let record =
+                    output.map_or(ResultRecord::Failure(index), |it| ResultRecord::Output(index, it));
+                file.append(record).map_err(|e| unwritable(&e))
+            }
+        }
+    }
+
+    async fn finish(&mut self) -> Result<(), String> {
+        match self {
+            Self::User(delivery) => delivery.finish().await,
+            Self::Launcher(file) => file.sync().map_err(|e| unwritable(&e)),
+        }
+    }
+}
+
+pub fn runtime() -> Result<Runtime, String> {
+    let built = runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    built.map_err(|e| format!("cannot start: {e}"))
+}
+
+/// The number of GPUs that this machine offers to tasks.
+pub fn gpu_count(resolved: &Settings) -> u16 {
+    let declared = resolved.resources.as_ref().and_then(|resources| resources.get(GPU).copied());
+    let is_device = |entry: &fs::DirEntry| {
+        entry.file_name().to_str().and_then(|name| name.strip_prefix("nvidia")?.parse::<u16>().ok()).is_some()
+    };
+    let found = || match std::env::var("CUDA_VISIBLE_DEVICES") {
+        // CUDA ignores an invalid entry, such as -1, and all that follow it.
+        Ok(list) => {
+            list.split(',').map(str::trim).take_while(|id| id.starts_with(char::is_alphanumeric)).count()
+        }
+        Err(_) => fs::read_dir("/dev").into_iter().flatten().flatten().filter(is_device).count(),
+    };
+    declared.unwrap_or_else(|| found().try_into().unwrap_or(u16::MAX))
+}
+
+/// A process that has joined its job.
+pub struct MapProcess {
+    pub job: Job,
+    plan: Arc<CommandPlan>,
+    runner: Arc<AttemptRunner>,
+    console: Console,
+    shows_progress: bool,
+}
+
+impl MapProcess {
+    /// The commands get `variables` in addition to the environment.
+    pub async fn start(
+        plan: &Arc<CommandPlan>,
+        mut settings: Settings,
+        variables: Vec<(String, String)>,
+        console: &Console,
+    ) -> Result<Self, MapError> {
+        let resolved = settings.resolved()?;
+        let gpus = Some(gpu_count(&resolved)).filter(|gpus| plan.limits.gpus > 0 && *gpus > 0);
+        // The library's bar would not make way for the output.
+        settings.job_progress = Some(false);
+        let settings = settings.identified_by("map", [&plan.digest]);
+        let job = Job::start_with(settings, |peer| {
+            gpus.into_iter().fold(peer, |peer, n| peer.task_resource(GPU, n))
+        });
+        let job = job.await?;
+        check_job(&job, plan).await?;
+        let data_dir = job.data_dir().ok_or_else(|| "cannot use the data directory".to_owned())?;
+        let runner = AttemptRunner::new(plan.clone(), variables, data_dir, console.clone());
+        let runner = Arc::new(runner.map_err(|e| format!("cannot write to {}: {e}", data_dir.display()))?);
+        let shows_progress = resolved.job_progress != Some(false);
+        Ok(Self { job, plan: plan.clone(), runner, console: console.clone(), shows_progress })
+    }
+
+    /// Refuses to take part in a job that other processes have started with another command or other inputs at the same
+    /// time, or that has run here in another working directory. The launcher and the name of a local job rule out both.
+    pub async fn check_agreement(&self, ignores_directory: bool) -> Result<(), MapError> {
+        let own = self.plan.digest.clone();
+        if self.job.once(AGREEMENT_STAGE, move || Ok(own.clone())).await? != self.plan.digest {
+            return Err(OTHER_JOB.to_owned().into());
+        }
+        let record = self.data_dir().join(WORK_DIR).join("working-directory");
+        let current =
+            std::env::current_dir().map_err(|e| format!("cannot use the working directory: {e}"))?;
+        match fs::read_link(&record) {
+            Ok(earlier) if earlier != current && !ignores_directory => Err(format!(
+                "this job has run in {}, where its inputs may name other files. Run it there, use empty data \
+                 directories, or set STANDIN_IGNORE_ARGUMENTS=true",
+                earlier.display()
+            )
+            .into()),
+            Ok(_) => Ok(()),
+            Err(_) => Ok(std::os::unix::fs::symlink(current, record).map_err(|e| unwritable(&e))?),
+        }
+    }
+
+    pub fn data_dir(&self) -> &Path {
+        self.job.data_dir().unwrap_or(Path::new(""))
+    }
+
+    /// Takes part in all tasks, and ends the job.
+    pub async fn run(&self, mut sink: OutcomeSink<'_>) -> Result<(), MapError> {
+        let failure = tokio::select! {
+            failure = self.run_tasks(&mut sink) => failure,
+            never = self.inform_user() => never,
+        };
+        self.console.show_progress(None);
+        let failure = failure?;
+        sink.finish().await?;
+        match failure {
+            // No stage may follow, because that would make the failures final.
+            Some(why) => Err(self.job.fail(why).await.into()),
+            None => Ok(self.job.finish(()).await?),
+        }
+    }
+
+    /// Returns why the job has failed, if it has.
+    async fn run_tasks(&self, sink: &mut OutcomeSink<'_>) -> Result<Option<String>, MapError> {
+        let (runner, total) = (self.runner.clone(), self.plan.count());
+        let TaskLimits { jobs, attempts, timeout, grace, gpus, keep_going } = self.plan.limits;
+        let stage =
+            self.job.run(&stage_name(&self.plan), 0..total, move |index, task| runner.run(*index, task));
+        let stage = stage.attempts(attempts).grace_period(grace).needs(GPU, gpus);
+        let stage = jobs.into_iter().fold(stage, |stage, jobs| stage.concurrency(jobs.into()));
+        let mut results = timeout.into_iter().fold(stage, |stage, limit| stage.timeout(limit)).results();
+        let (mut failed, mut failed_probes, mut may_stop) = (0, 0, !keep_going && total > PROBING_TASKS);
+        while let Some(outcome) = results.next().await {
+            let (index, output) = match outcome {
+                Ok((index, output)) => (index as u32, Some(output)),
+                Err(JobError::Task { index, .. }) => (index as u32, None),
+                Err(error) => return Err(error.into()),
+            };
+            may_stop &= output.is_none();
+            failed += u64::from(output.is_none());
+            failed_probes += u32::from(index < PROBING_TASKS);
+            sink.take(index, output).await?;
+            if may_stop && failed_probes == PROBING_TASKS {
+                return Ok(Some(format!(
+                    "the first {PROBING_TASKS} tasks have all failed; correct the cause, or add --keep-going"
+                )));
+            }
+        }
+        Ok((failed > 0).then(|| format!("{} failed", count(failed, "task has", "tasks have"))))
+    }
+
+    async fn inform_user<Never>(&self) -> Never {
+        tokio::select! {
+            never = self.show_progress(), if self.shows_progress => return never,
+            () = until_signal() => {}
+        }
+        self.console.show_progress(None);
+        self.console.notify("stopping the running tasks; a second signal kills them");
+        std::future::pending().await
+    }
+
+    async fn show_progress<Never>(&self) -> Never {
+        loop {
+            sleep(PROGRESS_INTERVAL).await;
+            let mut report = self.job.peer().report();
+            (report.job, report.job_is_stale) = (self.job.progress().await.ok(), false);
+            self.console.show_progress(progress_of(&report));
+        }
+    }
+}
+
+/// The stage's inputs are only numbers, so its name keeps it from sharing results with another command or list.
+fn stage_name(plan: &CommandPlan) -> String {
+    format!("map {:.12}", plan.digest)
+}
+
+/// A process whose settings were meant for another job must not finish that job.
+async fn check_job(job: &Job, plan: &CommandPlan) -> Result<(), MapError> {
+    let own = [stage_name(plan), AGREEMENT_STAGE.to_owned()];
+    let has_other_stage = job.progress().await?.stages.iter().any(|stage| !own.contains(&stage.name));
+    if has_other_stage || job.peer().actors().iter().any(|actor| !actor.id.kind().starts_with("standin.")) {
+        return Err(OTHER_JOB.to_owned().into());
+    }
+    Ok(())
+}
+
+/// Returns after a signal that stops the job. The library handles the others, and closing the terminal becomes SIGTERM:
+/// the process would otherwise die, and its tasks would be suspected of that.
+async fn until_signal() {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let receive = async |kind: Option<SignalKind>| match kind.and_then(|kind| signal(kind).ok()) {
+        Some(mut signals) => signals.recv().await,
+        None => std::future::pending().await,
+    };
+    tokio::select! {
+        // `nohup` ignores it.
+        _ = receive(ignored.is_some_and(|mask| mask & 1 == 0).then(SignalKind::hangup)) => {
+            let _ = kill_process(getpid(), Signal::TERM);
+        }
+        _ = receive(Some(SignalKind::interrupt())) => {}
+        _ = receive(Some(SignalKind::terminate())) => {}
+    }
+}
+
+/// Runs a process that the launcher has started, and returns its exit status.
+pub fn run_on_host(plan: Arc<CommandPlan>, console: &Console) -> Result<u8, String> {
+    let work = async move {
+        let process = MapProcess::start(&plan, Settings::default(), vec![], console).await?;
+        let file = RecordFile::create(process.data_dir()).map_err(|e| unwritable(&e))?;
+        process.run(OutcomeSink::Launcher(file)).await
+    };
+    runtime()?.block_on(async {
+        let status = work.await.map_or_else(|error| error.report(console), |()| 0);
+        console.flush().await.map(|_| status)
+    })
+}

@@ -1,0 +1,153 @@
+//! The launcher as `standin map` uses it.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::{Args, value_parser};
+
+use super::console::Console;
+use super::files::{FileArguments, relative_path};
+use super::program::{self, DeathWatch, ProgramVariable};
+use super::{HostArguments, RunArguments, job_name, kept};
+use crate::map::delivery::Delivery;
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Where it runs")]
+pub struct LaunchArguments {
+    /// Run the tasks on the hosts in this file, through ssh
+    #[arg(long, value_name = "FILE")]
+    hosts: Option<PathBuf>,
+    /// Copy this file or directory to the same relative path on each host. Can be repeated
+    #[arg(long, value_name = "PATH", value_parser = PathBufValueParser::new().try_map(relative_path))]
+    send: Vec<PathBuf>,
+    /// Run this shell command on each machine before its first task
+    #[arg(long, value_name = "COMMAND")]
+    setup: Option<String>,
+    /// Set an environment variable for the tasks; NAME alone forwards its value, for secrets. Can be repeated
+    #[arg(long, value_name = "NAME[=VALUE]", value_parser = program::variable)]
+    env: Vec<ProgramVariable>,
+    /// Directory for the job's files. By default ~/.local/state/standin, or ~/.standin on hosts
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Fail unless there is an earlier run to continue
+    #[arg(long, conflicts_with_all = ["stop", "discard"])]
+    pub resume: bool,
+    /// First delete the results of an earlier run
+    #[arg(long)]
+    pub discard: bool,
+    /// Stop the job on the hosts, and keep its results
+    #[arg(long, requires = "hosts")]
+    stop: bool,
+    /// Name of the job on the hosts; by default it follows from the command, the inputs and the working directory
+    #[arg(long, requires = "hosts", value_parser = job_name)]
+    name: Option<String>,
+    /// First of two UDP ports on the hosts; by default 7400
+    #[arg(long, requires = "hosts", value_parser = value_parser!(u16).range(1..65535))]
+    port: Option<u16>,
+    /// Keep the job's token in this file, so that a later run can continue from its savepoints
+    #[arg(long, requires = "hosts", value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Configuration file for ssh, instead of ~/.ssh/config
+    #[arg(long, short = 'F', requires = "hosts", value_name = "FILE")]
+    ssh_config: Option<PathBuf>,
+    /// Option for ssh, such as IdentityFile=key; can be repeated
+    #[arg(long, short = 'o', requires = "hosts", value_name = "OPTION")]
+    ssh_option: Vec<OsString>,
+}
+
+/// A job whose program is this executable, and whose results come back as records.
+pub struct MapLaunch {
+    pub name: String,
+    pub arguments: Vec<OsString>,
+    /// Appended to the hosts' copy of the executable.
+    pub trailer: Vec<u8>,
+    /// The end of the launcher's own command line.
+    pub typed_command: Vec<OsString>,
+    /// A local directory that is not sent.
+    pub output: Option<PathBuf>,
+    pub delivery: Delivery,
+}
+
+impl LaunchArguments {
+    pub fn has_hosts(&self) -> bool {
+        self.hosts.is_some()
+    }
+
+    pub fn stops(&self) -> bool {
+        self.stop
+    }
+
+    /// Whether the command stops a job that it can find without its inputs.
+    pub fn stops_by_name(&self) -> bool {
+        self.stop && self.name.is_some()
+    }
+
+    pub fn name_or(&self, default: String) -> String {
+        self.name.clone().unwrap_or(default)
+    }
+
+    /// The directory for files on this machine.
+    pub fn parent_dir(&self) -> PathBuf {
+        self.dir.clone().filter(|_| !self.has_hosts()).unwrap_or_else(kept::default_parent)
+    }
+
+    pub fn variables(&self) -> Vec<(String, String)> {
+        self.env.iter().map(ProgramVariable::assignment).collect()
+    }
+
+    pub fn digest_of_variables(&self) -> Option<String> {
+        program::digest_of(&self.env)
+    }
+
+    /// Refuses options that would have no effect. `is_own` is false if job settings choose the data directory.
+    pub fn check_without_hosts(&self, is_own: bool) -> Result<(), String> {
+        if let Some((name, _)) = self.variables().iter().find(|(name, _)| name.starts_with("STANDIN_")) {
+            Err(format!("--env {name} is a setting, so it needs --hosts; export it instead"))
+        } else if !is_own && (self.discard || self.resume || self.dir.is_some()) {
+            Err("--discard, --resume and --dir do not apply with job settings, whose job continues from its data \
+                 directories. To start again, use empty data directories and a new savepoint location"
+                .into())
+        } else {
+            Ok(())
+        }
+    }
+
+    fn files(&self) -> FileArguments {
+        FileArguments::without_output(self.send.clone(), self.setup.clone())
+    }
+
+    /// See [`FileArguments::set_up_locally`].
+    pub async fn set_up_locally(&self, console: &Console) -> Result<Option<DeathWatch>, String> {
+        self.files().set_up_locally(&BTreeMap::from_iter(self.variables()), console).await
+    }
+
+    /// Returns the exit status.
+    pub fn run_on_hosts(self, mut map: MapLaunch, console: &Console) -> Result<u8, String> {
+        let executable = std::env::current_exe().map_err(|e| format!("cannot find this executable: {e}"))?;
+        let files = self.files();
+        let Self { hosts, env, dir, resume, discard, stop, port, token_file, ssh_config, ssh_option, .. } =
+            self;
+        let name = Some(map.name.clone());
+        let remote =
+            HostArguments { name, stop, ssh_config, ssh_option, roll: false, roll_within: Duration::ZERO };
+        let command = [executable.into()].into_iter().chain(map.arguments.clone()).collect();
+        let arguments = RunArguments {
+            processes: None,
+            hosts,
+            env,
+            port,
+            dir,
+            token_file,
+            resume,
+            discard,
+            files,
+            remote,
+            command,
+        };
+        let status = arguments.run_with(console, Some(&mut map))?;
+        if status == 0 { map.delivery.check_names().map(|()| 0) } else { Ok(status) }
+    }
+}

@@ -1,0 +1,137 @@
+//! Reads the results of `standin map` from the hosts. Every host has all of them, so any one suffices.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::HostLauncher;
+use crate::map::delivery::Delivery;
+use crate::map::error_log::ErrorLog;
+use crate::map::records::{RecordHeader, ResultRecord};
+use crate::run::files::receive;
+use crate::run::ssh::{SshError, SshSession, shell_line};
+use crate::run::supervisor::RunEnd;
+
+/// The pause before the launcher follows the next host.
+const SWITCH_DELAY: Duration = Duration::from_millis(500);
+/// A host without new results may be cut off from its peers, so it is left after this time, which then doubles.
+const PATIENCE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(240));
+
+/// Returns `None` at the end of the connection.
+async fn next_record(session: &mut SshSession) -> Result<Option<ResultRecord>, SshError> {
+    let damaged = || SshError::Failed("its copy of the results is damaged".into());
+    let (mut header, mut body) = (RecordHeader([0; RecordHeader::BYTES]), vec![]);
+    if !receive(session, RecordHeader::BYTES as u64, &mut &mut header.0[..]).await?
+        || !receive(session, header.body_bytes().ok_or_else(damaged)?, &mut body).await?
+    {
+        return Ok(None);
+    }
+    header.decode(body).map(Some).ok_or_else(damaged)
+}
+
+impl HostLauncher {
+    /// Returns `None` if the host does not hold the job.
+    async fn open_records(
+        &self,
+        slot: usize,
+        delivery: &Delivery,
+        follows: bool,
+    ) -> Result<Option<SshSession>, SshError> {
+        let call = shell_line(["send_records"].into_iter().chain(follows.then_some("--follow")))?;
+        let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.job.id, &call).await?;
+        session.send(&delivery.received().0[..]).await?;
+        session.close_input();
+        Ok(session.next_reply().await?.map(|_| session))
+    }
+
+    /// Delivers results while the job runs. It is cancel safe, and returns only if the output cannot be written.
+    ///
+    /// Failures are left to [`Self::collect_records`], because a host may still have those of an earlier run.
+    pub(super) async fn follow_records(&self, delivery: &mut Delivery) -> String {
+        let (mut slot, mut patience) = (0, PATIENCE.0);
+        loop {
+            let is_attached = |host: &super::HostSlot| host.is_reachable && host.offsets.is_some();
+            if is_attached(&self.slots.borrow()[slot])
+                && let Ok(Some(mut session)) = self.open_records(slot, delivery, true).await
+            {
+                let mut heard = Instant::now();
+                while let Ok(Some(record)) = next_record(&mut session).await {
+                    if let ResultRecord::Output(index, output) = record {
+                        if let Err(why) = delivery.deliver(index, &output).await {
+                            return why;
+                        }
+                        (heard, patience) = (Instant::now(), PATIENCE.0);
+                    } else if heard.elapsed() >= patience {
+                        patience = (patience * 2).min(PATIENCE.1);
+                        break;
+                    }
+                }
+            }
+            sleep(SWITCH_DELAY).await;
+            slot = (slot + 1) % self.fleet.hosts.len();
+        }
+    }
+
+    /// Delivers the rest after the run. The logs of failed tasks go to the job's `entry` on this machine.
+    pub(super) async fn collect_records(
+        &self,
+        delivery: &mut Delivery,
+        end: &RunEnd,
+        entry: Option<&Path>,
+    ) -> Result<(), String> {
+        let has_finished = matches!(end, RunEnd::Finished | RunEnd::FailedAfterFinish);
+        if !has_finished && *end != RunEnd::Failed {
+            return Ok(());
+        }
+        let mut failures = vec![];
+        for slot in (0..self.fleet.hosts.len()).filter(|slot| self.slots.borrow()[*slot].is_reachable) {
+            if delivery.is_complete() {
+                break;
+            }
+            if let Err(why) = self.collect_from(slot, delivery, &mut failures, entry).await? {
+                let label = self.fleet.hosts[slot].label();
+                self.fleet.console.notify(&format!("[{label}] cannot deliver the results: {why}"));
+            }
+        }
+        if has_finished && !delivery.is_complete() {
+            return Err("no reachable host has delivered all results; run the same command again".into());
+        }
+        failures.into_iter().for_each(|index| delivery.note_failure(index));
+        delivery.finish().await?;
+        entry.inspect(|dir| delivery.advise_on_failures(dir));
+        Ok(())
+    }
+
+    /// The outer error is about this machine, and the inner one about the host.
+    async fn collect_from(
+        &self,
+        slot: usize,
+        delivery: &mut Delivery,
+        failures: &mut Vec<u32>,
+        entry: Option<&Path>,
+    ) -> Result<Result<(), SshError>, String> {
+        let mut session = match self.open_records(slot, delivery, false).await {
+            Ok(Some(session)) => session,
+            other => return Ok(other.map(drop)),
+        };
+        loop {
+            match next_record(&mut session).await {
+                Ok(Some(ResultRecord::Output(index, output))) => delivery.deliver(index, &output).await?,
+                Ok(Some(ResultRecord::Failure(index))) => failures.push(index),
+                Ok(Some(ResultRecord::Log(index, text))) => {
+                    let heading = format!("[on {}]\n", self.fleet.hosts[slot].label());
+                    // The host keeps its copy.
+                    drop(
+                        entry.map(|dir| {
+                            ErrorLog::of(dir, index).append(&[heading.as_bytes(), &text].concat())
+                        }),
+                    );
+                }
+                Ok(Some(ResultRecord::Heartbeat)) => {}
+                Ok(None) => return Ok(session.finish().await.map(drop)),
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+    }
+}
