@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -49,6 +49,7 @@ pub(crate) struct SavepointReader {
     index: Vec<(IndexEntry, usize)>,
     /// The most recently used block is last.
     blocks: Mutex<VecDeque<(BlockAddress, Arc<OnceCell<Bytes>>)>>,
+    withdrawn: Mutex<BTreeSet<Option<PartAddress>>>,
 }
 
 fn own_parts(folder: &str, parts: &[SavepointPart]) -> impl Iterator<Item = LocatedPart> {
@@ -110,7 +111,13 @@ impl SavepointReader {
             index
         };
         let index = run_blocking(sort).await?;
-        Ok(Self { archive: archive.clone(), parts, index, blocks: Mutex::default() })
+        Ok(Self {
+            archive: archive.clone(),
+            parts,
+            index,
+            blocks: Mutex::default(),
+            withdrawn: Mutex::default(),
+        })
     }
 
     fn find(&self, digest: &[u8; 32]) -> Option<&(IndexEntry, usize)> {
@@ -190,7 +197,9 @@ impl SavepointReader {
         let chain = Vec::from_iter(std::iter::successors(first, |newer| self.parts.get(newer.base?)));
         let mut paths = String::new();
         for (located, position) in chain.into_iter().zip(0..) {
-            self.archive.withdraw(located.address).await;
+            if lock(&self.withdrawn).insert(located.address) {
+                self.archive.withdraw(located.address).await;
+            }
             let joint = if position == 0 { "in" } else { "or" };
             paths += &format!(" {joint} {}/{}.*", located.folder, located.part.number);
         }

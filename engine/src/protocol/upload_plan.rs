@@ -55,6 +55,8 @@ struct PlannedCheckpoint {
     is_optional: bool,
     holders: Vec<Incarnation>,
     step: UploadStep,
+    /// Whether it has entered the leader's queue since it began to wait.
+    is_offered_to_leader: bool,
 }
 
 /// The checkpoints of one part.
@@ -110,7 +112,15 @@ impl UploadPlan {
                 (checkpoint.length, checkpoint.copies == 0, UploadStep::Waiting);
             let holders = Vec::from_iter(cut.holders(&line));
             if !holders.is_empty() {
-                let item = PlannedCheckpoint { position, length, class, is_optional, holders, step };
+                let item = PlannedCheckpoint {
+                    position,
+                    length,
+                    class,
+                    is_optional,
+                    holders,
+                    step,
+                    is_offered_to_leader: false,
+                };
                 missing.push((line.name, checkpoint.digest, item));
             }
         }
@@ -149,12 +159,29 @@ impl UploadPlan {
 
     fn enqueue(&mut self, at: usize) {
         let item = &mut self.items[at];
-        item.step = UploadStep::Waiting;
-        let is_slow = |peer| self.in_progress.get(peer).is_some_and(|batch| batch.since.is_none());
-        let needs_leader = item.holders.iter().all(|holder| Some(*holder) == self.leader || is_slow(holder));
-        for holder in item.holders.iter().filter(|holder| Some(**holder) != self.leader || needs_leader) {
+        (item.step, item.is_offered_to_leader) = (UploadStep::Waiting, false);
+        for holder in item.holders.iter().filter(|holder| Some(**holder) != self.leader) {
             self.queues.entry(*holder).or_default().push_back(at);
         }
+        self.offer_to_leader(at);
+    }
+
+    /// Does nothing unless the item waits, and all its other holders are slow.
+    fn offer_to_leader(&mut self, at: usize) {
+        let item = &mut self.items[at];
+        let Some(leader) = self.leader.filter(|leader| item.holders.contains(leader)) else { return };
+        let is_slow = |peer| self.in_progress.get(peer).is_some_and(|batch| batch.since.is_none());
+        if item.step == UploadStep::Waiting
+            && item.holders.iter().all(|holder| *holder == leader || is_slow(holder))
+            && !std::mem::replace(&mut item.is_offered_to_leader, true)
+        {
+            self.queues.entry(leader).or_default().push_back(at);
+        }
+    }
+
+    /// A peer may still be busy with an order of an earlier leader. That can become overdue too.
+    pub(crate) fn note_inherited(&mut self, peer: Incarnation, now: Mono) {
+        self.in_progress.insert(peer, BatchInProgress { items: vec![], since: Some(now) });
     }
 
     /// All peers that may get a batch.
@@ -226,11 +253,11 @@ impl UploadPlan {
                 items.extend_from_slice(&batch.items);
             }
         }
+        items.retain(|at| self.items[*at].step == UploadStep::Assigned);
+        items.into_iter().for_each(|at| self.enqueue(at));
         // What a slow peer would take next may need the leader too.
         let queued = slow.iter().filter_map(|(peer, _)| self.queues.get(peer)).flatten().copied();
-        items.retain(|at| self.items[*at].step == UploadStep::Assigned);
-        items.extend(queued.filter(|at| self.items[*at].step == UploadStep::Waiting));
-        items.into_iter().for_each(|at| self.enqueue(at));
+        Vec::from_iter(queued).into_iter().for_each(|at| self.offer_to_leader(at));
         slow
     }
 
@@ -263,10 +290,10 @@ impl UploadPlan {
         if item.holders.is_empty() {
             return Err(item.position);
         }
-        // The leader may be needed now, and the item is not in its queue yet.
-        if was_assigned || item.step == UploadStep::Waiting {
+        if was_assigned {
             self.enqueue(at);
         }
+        self.offer_to_leader(at);
         Ok(())
     }
 }

@@ -167,13 +167,28 @@ fn the_output_of_a_background_process_is_whole_or_the_attempt_fails() {
     let desk = Desk::new();
     let script = r#"case $1 in
         brief) (echo a; sleep 0.3; echo b) >"$TASK_OUT/$1" 2>&1 & ;;
-        slow) (echo a; sleep 600) >"$TASK_OUT/$1" 2>&1 & ;;
+        slow) timeout 600 sh -c 'echo a; sleep 600' >"$TASK_OUT/$1" 2>&1 & ;;
         printing) while sleep 0.1; do echo more; done & ;;
         esac"#;
     let run = desk.map_shell("--each x=brief,slow,printing -j 3 --attempts 1 --output results", script);
     run.exits(70, &["2 of 3 tasks failed", "a background process still wrote"]);
     assert_eq!((desk.read("results/brief").as_str(), desk.path("results/slow").exists()), ("a\nb\n", false));
     desk.assert_tidy();
+}
+
+#[test]
+fn a_stop_does_not_wait_for_the_grace_time_and_a_nested_job_ends_with_its_task() {
+    let desk = Desk::new();
+    let inner = r#"env -i GATES="$GATES" TASK_INDEX=0 sh -c 'touch "$GATES/waits"; exec sleep 600'"#;
+    let mut command = desk.map_command("--each x=1 --grace 1h --attempts 1");
+    let nested = format!(
+        "'{}' map --each y=1 --shell \"$INNER\" & until [ -e waits ]; do sleep 0.05; done; false",
+        env!("CARGO_BIN_EXE_standin")
+    );
+    Launcher::start(command.env("INNER", inner).args(["--shell", &nested])).exits_with(70);
+    wait_until("the inner task has ended", || desk.task_processes().is_empty());
+    desk.map_shell("--each x=1 --timeout 1s --grace 1h --attempts 1", "sleep 600").exits(70, &["timed out"]);
+    assert!(desk.task_processes().is_empty());
 }
 
 #[test]

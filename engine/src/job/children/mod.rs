@@ -8,21 +8,22 @@ mod marks;
 mod registry;
 mod watchdog;
 
-use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process_group, waitid,
-};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, ExitStatus};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) use registry::end_all;
 
-/// Searching for marks takes milliseconds, so one later search covers all groups that lived for less than this.
-const SHORT_LIFE: Duration = Duration::from_secs(1);
+/// Within this time, no machine uses up its process ids.
+const YOUTH: Duration = Duration::from_millis(250);
+/// A process can fork while it is being killed, so the search is repeated, at most this often.
+const SEARCHES: usize = 20;
+const SEARCH_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A child process with all its descendants. They are killed when this value is dropped, and when this process exits,
 /// is killed, or restarts after a recovery.
@@ -45,12 +46,10 @@ const SHORT_LIFE: Duration = Duration::from_secs(1);
 /// ```
 #[derive(Debug)]
 pub struct ChildGroup {
-    /// Until it is reaped, no other process can get its id, which is also that of its group.
+    /// It is reaped only on drop, so that no other process gets the id of its group before then.
     child: Child,
-    /// Set when it has been reaped.
-    status: Option<ExitStatus>,
-    /// Whether its process group is known to have no member.
-    is_empty: bool,
+    /// Whether it has exited, and has no descendants.
+    is_gone: bool,
     /// The value of its marks.
     number: u64,
     started: Instant,
@@ -72,16 +71,12 @@ impl ChildGroup {
                 command.env_remove(name);
             }
         }
-        let start = |number: u64| command.env(marks::variable(), number.to_string()).process_group(0).spawn();
-        let (number, child) = registry::register(start)?;
-        Ok(Self {
-            child,
-            status: None,
-            is_empty: false,
-            number,
-            started: Instant::now(),
-            is_terminated: false,
-        })
+        static STARTED: AtomicU64 = AtomicU64::new(0);
+        let (number, started) =
+            (STARTED.fetch_add(1, Ordering::Relaxed) % marks::GROUP_NUMBERS, Instant::now());
+        command.env(marks::variable(), number.to_string()).process_group(0);
+        let start = || command.spawn().inspect(|child| marks::apply(Pid::from_child(child), number));
+        Ok(Self { child: registry::register(start)?, is_gone: false, number, started, is_terminated: false })
     }
 
     /// Returns the process id of the child.
@@ -114,9 +109,6 @@ impl ChildGroup {
     /// Fails if the child has been stopped for using the terminal, for example to ask for a password. It would never
     /// continue, because its process group is in the background.
     pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
-        if self.status.is_some() {
-            return Ok(self.status);
-        }
         let changes = WaitIdOptions::EXITED | WaitIdOptions::STOPPED;
         let options = changes | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let Some(status) = waitid(WaitId::Pid(self.pid()), options)? else { return Ok(None) };
@@ -132,38 +124,52 @@ impl ChildGroup {
         self.is_terminated
     }
 
-    /// The processes that remain in the group after [`Self::try_wait`] has returned a status. After SIGTERM, this
-    /// includes those that have left it.
-    pub(super) fn background(&mut self) -> io::Result<Vec<u32>> {
-        self.status = Some(self.child.wait()?);
-        self.is_empty = self.is_empty || test_kill_process_group(self.pid()) == Err(Errno::SRCH);
-        let members = (!self.is_empty).then(|| marks::members_of(self.pid())).into_iter().flatten();
-        let others = self.is_terminated.then(|| marks::with_number(self.number)).into_iter().flatten();
-        Ok(members.chain(others).map(|pid| pid.as_raw_pid().unsigned_abs()).collect())
+    fn descendants(&self) -> Vec<marks::Descendant> {
+        marks::descendants(self.pid(), self.number, self.started.elapsed() < YOUTH)
     }
 
-    fn signal_group(&self, signal: Signal) {
-        if !self.is_empty {
-            // It may have become empty.
-            let _ = kill_process_group(self.pid(), signal);
+    /// The processes that remain after [`Self::try_wait`] has returned a status.
+    pub(super) fn background(&mut self) -> Vec<u32> {
+        // A process that forks and exits during a search is missed together with its child.
+        let before = marks::newest_id();
+        let mut found = self.descendants();
+        if found.is_empty() && marks::newest_id() != before {
+            found = self.descendants();
         }
+        self.is_gone = found.is_empty();
+        found.iter().map(|process| process.pid.as_raw_pid().unsigned_abs()).collect()
     }
 
     /// Sends SIGTERM to the child and its descendants. Further calls do nothing.
     pub fn terminate(&mut self) {
         if !std::mem::replace(&mut self.is_terminated, true) {
-            marks::terminate_outside(self.pid(), self.number);
-            self.signal_group(Signal::TERM);
+            // Any of them may have exited.
+            for process in self.descendants().iter().filter(|process| !process.is_in_group) {
+                let _ = kill_process(process.pid, Signal::TERM);
+            }
+            let _ = kill_process_group(self.pid(), Signal::TERM);
+        }
+    }
+
+    fn kill_descendants(&self) {
+        for _ in 0..SEARCHES {
+            let found = self.descendants();
+            if found.iter().filter(|process| kill_process(process.pid, Signal::KILL).is_ok()).count() == 0 {
+                return;
+            }
+            std::thread::park_timeout(SEARCH_INTERVAL);
         }
     }
 }
 
 impl Drop for ChildGroup {
     fn drop(&mut self) {
-        self.signal_group(Signal::KILL);
         // The child may have moved to another group.
-        drop(self.child.kill());
-        registry::unregister(self.number, self.is_terminated || self.started.elapsed() >= SHORT_LIFE);
+        let _ = (kill_process_group(self.pid(), Signal::KILL), kill_process(self.pid(), Signal::KILL));
+        if !self.is_gone {
+            self.kill_descendants();
+        }
+        registry::unregister(self.pid());
         drop(self.child.wait());
     }
 }

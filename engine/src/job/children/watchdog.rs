@@ -35,7 +35,10 @@ impl ChildWatchdog {
         let started = shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let explain =
             |e: io::Error| io::Error::new(e.kind(), format!("cannot start /bin/sh to watch it: {e}"));
-        started.map(Self).map_err(explain)
+        let shell = started.map_err(explain)?;
+        // If this process is itself a task's child, the end of that task must leave the shell to do its work.
+        marks::set_limit(Pid::from_child(&shell), None);
+        Ok(Self(shell))
     }
 
     /// Fails if the shell has been killed.

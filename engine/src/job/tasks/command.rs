@@ -229,16 +229,11 @@ fn follow(
         if exit.is_none() {
             exit = group.try_wait()?.map(|status| (status, Instant::now()));
         }
-        if let Some((status, _)) = exit.filter(|_| group.is_terminated()) {
-            // A shell dies of SIGTERM immediately, while its child may need the grace period to save.
-            if ticked.elapsed() >= POLL.0 && group.background()?.is_empty() {
-                return Ok(status);
-            }
-        } else if let Some((status, at)) = exit {
+        if let Some((status, at)) = exit.filter(|_| !group.is_terminated()) {
             let is_quiet = pipes.printed.is_none_or(|printed| printed.elapsed() >= LINGER.0);
             let is_late = at.elapsed() >= if is_quiet { LINGER.0 } else { LINGER.1 };
             if is_late || pipes.pipes.iter().all(Option::is_none) {
-                let background = if status.success() { group.background()? } else { return Ok(status) };
+                let background = if status.success() { group.background() } else { return Ok(status) };
                 if is_late {
                     return give_up_on(&background, pipes, on_event).map(|()| status);
                 } else if background.is_empty() {
@@ -255,6 +250,11 @@ fn follow(
             ticked = Instant::now();
             on_event(CommandEvent::Tick)?;
             supervise(group)?;
+            // A shell dies of SIGTERM immediately, while its child may need the grace period to save.
+            if let Some((status, _)) = exit.filter(|_| group.is_terminated() && group.background().is_empty())
+            {
+                return Ok(status);
+            }
         }
     }
 }

@@ -74,6 +74,7 @@ impl Shared {
         };
         let (mut idle, mut uploads, mut own) = (plan.peers(), FuturesUnordered::new(), vec![]);
         if attempt.is_continued {
+            idle.iter().for_each(|peer| plan.note_inherited(*peer, self.own.now()));
             uploads.extend(std::mem::take(&mut idle).into_iter().map(|peer| collect(peer, None)));
         }
         while !plan.is_complete() {

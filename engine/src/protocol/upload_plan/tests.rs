@@ -109,6 +109,22 @@ fn the_leader_takes_over_from_a_slow_peer_if_no_other_can() {
 }
 
 #[test]
+fn a_peer_that_is_always_slow_does_not_grow_the_queues_and_an_inherited_upload_becomes_overdue() {
+    let cut = cut(&vec![(500, 1, vec![1, 2]); 16]);
+    let (mut plan, second) = (UploadPlan::new(&cut, |_| false, Some(LEADER), SIZES), Duration::from_secs(1));
+    let (slow, late) = (Incarnation(2), START + second * 100);
+    plan.note_inherited(slow, START);
+    for _ in 0..10 {
+        assert_eq!(plan.offer_overdue(late, second).len(), 1);
+        plan.finish(slow, late).unwrap();
+        let batch = plan.take(slow, START).unwrap();
+        plan.note_stored(&[numbers(&cut, &batch)[0]; 32]);
+    }
+    assert!(plan.queues.values().all(|queue| queue.len() <= 16));
+    assert!(plan.take(LEADER, late).is_some());
+}
+
+#[test]
 fn the_loss_of_a_host_does_not_omit_an_equal_actor_of_another() {
     let mut cut = cut(&[(10, 0, vec![2]), (10, 0, vec![3])]);
     cut.state.actors.update(&ActorId::new("k", "1").unwrap(), |actor| {

@@ -71,7 +71,7 @@ fn needs_sshd_map_survives_the_followed_host_and_its_launcher_and_repeats_only_a
     first.signal(Signal::INT);
     first.exits(130, &["detached"]);
     wait_until("no host is followed", || lab.processes("map-records").is_empty());
-    lab.map("--each x=other", &["true"]).exits(1, &["uses port ", "add --stop --name map-"]);
+    lab.map("--each x=other", &["true"]).exits(1, &["uses port ", "--stop --name map-"]);
     let output = lab.map(&format!("{options} --timeout 1h"), &command).exits(1, &["use --resume"]);
     assert!(!output.contains("--roll"));
 

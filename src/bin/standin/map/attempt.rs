@@ -126,8 +126,7 @@ impl AttemptRunner {
         Err(error.context(self.plan.describe(index)))
     }
 
-    /// Renames an empty directory of an earlier attempt, which is cheaper than deleting one and creating another. The
-    /// new name keeps a stray process of that attempt out.
+    /// Renames an empty directory of an earlier attempt, which is cheaper than deleting one and creating another.
     fn next_directory(&self) -> PathBuf {
         let dir = self.scratch.path().join(self.started.fetch_add(1, Ordering::Relaxed).to_string());
         if let Some(empty) = self.empty_dirs.lock().ok().and_then(|mut dirs| dirs.pop()) {

@@ -1,7 +1,10 @@
 //! One process of the job. It uses only the public job API.
 
+use std::ffi::OsString;
 use std::fs;
-use std::path::Path;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +27,9 @@ const PROBING_TASKS: u32 = 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 const GPU: &str = "gpu";
 const AGREEMENT_STAGE: &str = "map command";
-const OTHER_JOB: &str = "the settings lead to a job with another command or other inputs. Give all processes the same \
-                         inputs in the same order, or give this job its own token and empty data directories";
+const OTHER_JOB: &str = "the settings lead to a job with another command or other inputs, because a job keeps those of \
+                         its first process. To change them, stop all processes, and start them with empty data \
+                         directories and the same inputs in the same order. Another job also needs another token";
 
 /// Why a process ends without success.
 pub enum MapError {
@@ -157,7 +161,7 @@ impl MapProcess {
         let record = self.data_dir().join(WORK_DIR).join("working-directory");
         let current =
             std::env::current_dir().map_err(|e| format!("cannot use the working directory: {e}"))?;
-        match fs::read_link(&record) {
+        match fs::read(&record).map(|bytes| PathBuf::from(OsString::from_vec(bytes))) {
             Ok(earlier) if earlier != current && !ignores_directory => Err(format!(
                 "this job has run in {}, where its inputs may name other files. Run it there, use empty data \
                  directories, or set STANDIN_IGNORE_ARGUMENTS=true",
@@ -165,7 +169,11 @@ impl MapProcess {
             )
             .into()),
             Ok(_) => Ok(()),
-            Err(_) => Ok(std::os::unix::fs::symlink(current, record).map_err(|e| unwritable(&e))?),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                Ok(write_atomically(&record, current.as_os_str().as_encoded_bytes())
+                    .map_err(|e| unwritable(&e))?)
+            }
+            Err(e) => Err(format!("cannot read {}: {e}", record.display()).into()),
         }
     }
 
@@ -284,4 +292,12 @@ pub fn run_on_host(plan: Arc<CommandPlan>, console: &Console) -> Result<u8, Stri
         let status = work.await.map_or_else(|error| error.report(console), |()| 0);
         console.flush().await.map(|_| status)
     })
+}
+
+fn write_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
+    let partial = path.with_extension("partial");
+    let mut file = fs::File::create(&partial)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(partial, path)
 }

@@ -118,7 +118,8 @@ replaces() {
 }
 handle() {
     [ $# = 0 ] || ln "$@" "$new/$parent/" 2>/dev/null && return
-    part=$new/$parent/.standin-partial
+    # Other hosts may copy to the same directory.
+    part=$new/$parent/.standin-partial-${kept##*/}
     for file; do
         [ ! "$file" -ef "$new/$file" ] || continue
         cp -fp "$file" "$part" && save "$file" && mv -f "$part" "$new/$file" || exit
@@ -202,7 +203,7 @@ dropped_links() {
     to=$2
     (cd "$1/files" && find . -type l ! -newer ../ready -print0) | for_names "$1/files" 'for f; do
         case $(readlink -f "$f")/ in "$root"/*) continue ;; esac
-        [ -d "$f" ] || { [ -f "$f" ] && is_output "$f"; } || continue
+        [ -d "$f" ] || { [ -f "$f" ] && { is_output "$f" || [ "$f" -nt ../ready ]; }; } || continue
         [ "$f" -ef "$to/files/$f" ] || printf "standin: %s no longer leads to %s, where files of the job may remain\n" \
             "${f#./}" "$(readlink -f "$f")"
     done'

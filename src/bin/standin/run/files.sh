@@ -186,7 +186,8 @@ send_output() {
     cd "$from" || exit 1
     broken=$(find -L . -type l 2>/dev/null | head -n 1)
     [ -z "$broken" ] || reply notice "links that lead nowhere, such as $broken, are not fetched"
-    { errors=$(LC_ALL=C find -L . -type f -exec sh -c "$file_sender" "known $1" {} + 2>&1 >&3) && return; } 3>&1
+    set -- -type f ! -name '.standin-partial-*' -exec sh -c "$file_sender" "known $1" {} +
+    { errors=$(LC_ALL=C find -L . "$@" 2>&1 >&3) && return; } 3>&1
     # A link to a directory that contains it adds no files.
     [ -n "$errors" ] || exit 1
     errors=$(echo "$errors" | grep -v -e 'File system loop detected' -e 'Too many levels of symbolic links') || return 0

@@ -109,7 +109,7 @@ impl Fleet {
         let stopped = join_all(self.hosts.iter().zip(surveys).map(stop)).await;
         self.expect_all("the job may still be running on these hosts", &stopped)?;
         self.console.notify(if stopped.contains(&Ok(true)) {
-            "the job is stopped; use --resume instead of --stop to continue it, or add --discard to delete its data"
+            "the job is stopped; to continue it, run its command with --resume; to delete its data, add --discard"
         } else if discards {
             "the hosts no longer hold a job with this name"
         } else {

@@ -144,6 +144,29 @@ fn a_link_in_the_new_setup_neither_destroys_a_file_nor_revives_an_old_one() {
 }
 
 #[test]
+fn hosts_that_move_their_output_to_one_directory_at_the_same_time_keep_all_files() {
+    let shared = tempfile::tempdir().unwrap();
+    let host = |name: &str| {
+        // Hard links are impossible between file systems.
+        let script = format!(
+            "mkdir bin; echo '[ \"${{1#-s}}\" != \"$1\" ] && exec /bin/ln \"$@\"' >bin/ln; chmod +x bin/ln; \
+             PATH=$PWD/bin:$PATH; step out : 'for n in $(seq 40); do echo {name}$n >out/{name}$n; done'; \
+             install out 'rmdir out; ln -s {0} out'; touch {0}/.{name}; \
+             timeout 60 sh -c 'until [ -e {0}/.a ] && [ -e {0}/.b ]; do sleep 0.01; done'; \
+             step out 'rmdir out; ln -s {0} out' :",
+            shared.path().display()
+        );
+        files_after(&script)
+    };
+    std::thread::scope(|threads| {
+        ["a", "b"].map(|name| threads.spawn(move || host(name))).map(|it| it.join().unwrap())
+    });
+    for name in ["a", "b"].into_iter().flat_map(|host| (1..=40).map(move |n| format!("{host}{n}"))) {
+        assert_eq!(std::fs::read_to_string(shared.path().join(&name)).unwrap().trim(), name);
+    }
+}
+
+#[test]
 fn a_host_without_the_tools_that_find_the_files_of_a_job_is_refused() {
     let script = format!("{FUNCTIONS}{HARNESS}comm() {{ return 1; }}; install out :");
     let dir = tempfile::tempdir().unwrap();

@@ -56,10 +56,14 @@ impl Fleet {
     fn check_port(&self, surveys: &Surveys, port: u16) -> Result<(), String> {
         for (host, survey) in self.hosts.iter().zip(surveys) {
             let mut neighbours = survey.iter().flat_map(|survey| &survey.neighbours);
-            if let Some((name, _)) = neighbours.find(|(_, clients)| clients.port() == port + 1) {
+            if let Some((name, clients)) =
+                neighbours.find(|(_, clients)| clients.port().abs_diff(port + 1) <= 1)
+            {
+                let (first, free) = (clients.port().saturating_sub(1), clients.port().saturating_add(1));
                 return Err(format!(
-                    "nothing was started: the job {name} uses port {port} on {}\n  - to run both, choose another \
-                     --port\n  - to stop it and keep its results, add --stop --name {name}",
+                    "nothing was started: the job {name} uses port {first} and the next one on {}\n  - to run both, \
+                     use --port {free}\n  - to stop it and keep its results, run `standin map --hosts FILE --stop \
+                     --name {name}`, with your options for ssh and --dir",
                     host.label()
                 ));
             }
