@@ -197,8 +197,9 @@ impl SavepointReader {
         let chain = Vec::from_iter(std::iter::successors(first, |newer| self.parts.get(newer.base?)));
         let mut paths = String::new();
         for (located, position) in chain.into_iter().zip(0..) {
-            if lock(&self.withdrawn).insert(located.address) {
+            if !lock(&self.withdrawn).contains(&located.address) {
                 self.archive.withdraw(located.address).await;
+                lock(&self.withdrawn).insert(located.address);
             }
             let joint = if position == 0 { "in" } else { "or" };
             paths += &format!(" {joint} {}/{}.*", located.folder, located.part.number);

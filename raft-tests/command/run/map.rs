@@ -177,6 +177,28 @@ fn the_output_of_a_background_process_is_whole_or_the_attempt_fails() {
 }
 
 #[test]
+fn a_daemon_that_clears_its_environment_in_the_first_moment_still_belongs_to_its_task() {
+    let desk = Desk::new();
+    let script = r#"env -i setsid sh -c 'echo a; sleep 0.5; echo b' >"$TASK_OUT/$1" 2>&1 &"#;
+    desk.map_shell("--each n=1..100 -j 20 --output results", script).exits_with(0);
+    (1..=100).for_each(|n| assert_eq!(desk.read(&format!("results/{n}")), "a\nb\n", "{n}"));
+}
+
+#[test]
+#[ignore = "make test: needs unshare"]
+fn needs_unshare_a_background_process_is_noticed_although_proc_shows_another_namespace() {
+    let desk = Desk::new();
+    let script = r#"(echo a; sleep "$1"; echo b) >"$TASK_OUT/$1" 2>&1 & sleep 0.1"#;
+    let mut command = desk.0.command("unshare");
+    // The shell waits for the orphans.
+    command.args(["--map-root-user", "--pid", "--fork", "--kill-child", "sh", "-c", r#""$@"; exit"#, "sh"]);
+    command.args([env!("CARGO_BIN_EXE_standin"), "map", "--shell", script]);
+    command.args("--each seconds=0.5,600 --attempts 1 --output results".split(' '));
+    Launcher::start(&mut command).exits(70, &["1 of 2 tasks failed", "a background process still wrote"]);
+    assert_eq!(desk.read("results/0.5"), "a\nb\n");
+}
+
+#[test]
 fn a_stop_does_not_wait_for_the_grace_time_and_a_nested_job_ends_with_its_task() {
     let desk = Desk::new();
     let inner = r#"env -i GATES="$GATES" TASK_INDEX=0 sh -c 'touch "$GATES/waits"; exec sleep 600'"#;

@@ -3,9 +3,11 @@
 //! One is a variable. A process can clear it, overwrite it with its title, or make it unreadable. The other is the
 //! limit of file locks, which Linux shows to everyone and does not enforce. A nested job replaces that one.
 
-use rustix::process::Pid;
+use rustix::process::{Pid, getpid};
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::process::{Child, Command};
 use std::sync::LazyLock;
 
 /// Above this number of new ids, listing all processes is cheaper than trying each id.
@@ -14,8 +16,12 @@ const MAX_PROBED_IDS: usize = 500;
 pub(super) const GROUP_NUMBERS: u64 = 1_000_000_000;
 /// Makes the kernel kill a child before its peer when memory runs out.
 const OOM_SCORE_ADJUSTMENT: &str = "1000";
-/// How many processes [`apply`] visits at most.
-const MAX_EARLY_DESCENDANTS: usize = 1000;
+/// Added to a limit that a child inherits from this process.
+const PROVISIONAL: u64 = GROUP_NUMBERS * GROUP_NUMBERS;
+/// How often [`spawn`] searches at most.
+const EARLY_SEARCHES: usize = 10;
+/// How many ancestors of a process are examined at most.
+const MAX_DEPTH: usize = 100;
 
 /// Nine digits that identify this process.
 pub(super) fn owner() -> u64 {
@@ -33,18 +39,47 @@ fn limit(number: u64) -> u64 {
     owner() * GROUP_NUMBERS + number
 }
 
-/// Sets the limit and the out-of-memory score of a new child, and of the descendants that it has started meanwhile.
-/// Setting them before its program starts would need unsafe code.
-pub(super) fn apply(child: Pid, number: u64) {
-    let mut pending = vec![child];
-    for _ in 0..MAX_EARLY_DESCENDANTS {
-        let Some(pid) = pending.pop() else { return };
-        set_limit(pid, Some(limit(number)));
-        // The process may have exited, and other systems lack these files.
-        drop(fs::write(format!("/proc/{pid}/oom_score_adj"), OOM_SCORE_ADJUSTMENT));
-        let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-        pending.extend(children.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)));
+/// Starts a child, and gives it and its early descendants the limit and the out-of-memory score.
+///
+/// Code can run before the child's program only after a `fork`, which would stall a large peer. Instead, the child
+/// inherits a *provisional* limit from this process, which is replaced afterwards.
+pub(super) fn spawn(command: &mut Command, number: u64) -> io::Result<Child> {
+    let started = with_own_limit(limit(number) + PROVISIONAL, || command.spawn())?;
+    let child = Pid::from_child(&started);
+    confirm(child, number);
+    for _ in 0..EARLY_SEARCHES {
+        let found = descendants(child, number, true);
+        let early = found.iter().filter(|process| process.is_provisional);
+        if early.map(|process| confirm(process.pid, number)).count() == 0 {
+            break;
+        }
     }
+    Ok(started)
+}
+
+fn confirm(pid: Pid, number: u64) {
+    set_limit(pid, Some(limit(number)));
+    if is_proc_usable() {
+        // The process may have exited.
+        drop(fs::write(format!("/proc/{pid}/oom_score_adj"), OOM_SCORE_ADJUSTMENT));
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn with_own_limit<T>(value: u64, action: impl FnOnce() -> T) -> T {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let (_turn, original) = (crate::lock::lock(&TURN), getrlimit(Resource::Locks));
+    // If that fails, the variable remains.
+    let _ = setrlimit(Resource::Locks, Rlimit { current: Some(value), ..original });
+    let result = action();
+    let _ = setrlimit(Resource::Locks, original);
+    result
+}
+
+#[cfg(not(target_os = "linux"))]
+fn with_own_limit<T>(_: u64, action: impl FnOnce() -> T) -> T {
+    action()
 }
 
 /// `None` removes the mark.
@@ -74,20 +109,30 @@ fn candidates(child: Pid, is_young: bool) -> Vec<Pid> {
     entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).collect()
 }
 
+/// False on other systems than Linux, and if `/proc` shows the ids of another namespace.
+pub(super) fn is_proc_usable() -> bool {
+    static IS_USABLE: LazyLock<bool> = LazyLock::new(|| {
+        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let ids = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        ids("NSpid:").or_else(|| ids("Pid:")) == Some(&std::process::id().to_string())
+    });
+    *IS_USABLE
+}
+
 /// Returns `None` for a process that has exited, even if nobody has waited for it, and for the id of a thread.
-fn process_group(pid: Pid) -> Option<i32> {
+fn parent_and_group(pid: Pid) -> Option<(Option<Pid>, i32)> {
     let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
     let fields =
         Vec::from_iter(str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace());
     // A thread has no signal for its parent.
-    let (state, group, exit_signal) = (*fields.first()?, fields.get(2)?, *fields.get(35)?);
-    group.parse().ok().filter(|_| state != "Z" && exit_signal != "-1")
+    let (state, exit_signal) = (*fields.first()?, *fields.get(35)?);
+    let ids = (Pid::from_raw(fields.get(1)?.parse().ok()?), fields.get(2)?.parse().ok()?);
+    (state != "Z" && exit_signal != "-1").then_some(ids)
 }
 
-fn has_limit(pid: Pid, number: u64) -> bool {
-    let limits = fs::read_to_string(format!("/proc/{pid}/limits")).unwrap_or_default();
-    let value = limits.split_once("Max file locks").and_then(|(_, rest)| rest.split_whitespace().next());
-    value.and_then(|value| value.parse().ok()) == Some(limit(number))
+fn limit_of(pid: Pid) -> Option<u64> {
+    let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
+    limits.split_once("Max file locks")?.1.split_whitespace().next()?.parse().ok()
 }
 
 fn has_variable(pid: Pid, number: u64) -> bool {
@@ -95,18 +140,38 @@ fn has_variable(pid: Pid, number: u64) -> bool {
     environment.is_ok_and(|all| all.split(|byte| *byte == 0).any(|assignment| assignment == mark.as_bytes()))
 }
 
+/// Whether a process descends from another child of this process. A child that another thread starts at the same time
+/// inherits the provisional limit too.
+fn is_of_another_child(pid: Pid, child: Pid) -> bool {
+    let ancestors = std::iter::successors(Some(pid), |pid| parent_and_group(*pid)?.0);
+    ancestors.take(MAX_DEPTH).take_while(|pid| *pid != child).any(|pid| pid == getpid())
+}
+
 pub(super) struct Descendant {
     pub(super) pid: Pid,
     /// Whether it is still in the child's process group.
     pub(super) is_in_group: bool,
+    is_provisional: bool,
+    /// False if it has only the provisional limit. It may be a daemon of another thread, so it is not signalled.
+    pub(super) is_certain: bool,
 }
 
 /// The living descendants of a child, whose marks have this number.
 pub(super) fn descendants(child: Pid, number: u64, is_young: bool) -> Vec<Descendant> {
     let examine = |pid: Pid| {
-        let is_in_group = process_group(pid)? == child.as_raw_pid();
-        (is_in_group || has_limit(pid, number) || has_variable(pid, number))
-            .then_some(Descendant { pid, is_in_group })
+        let (is_in_group, found) = (parent_and_group(pid)?.1 == child.as_raw_pid(), limit_of(pid));
+        let is_provisional = found == Some(limit(number) + PROVISIONAL);
+        let is_certain = is_in_group || found == Some(limit(number)) || has_variable(pid, number);
+        let is_provisional = is_provisional && (is_certain || !is_of_another_child(pid, child));
+        // The first process of a namespace adopts orphans, which then look like the children of another thread.
+        let is_doubtful = getpid().is_init() && found == Some(limit(number) + PROVISIONAL);
+        (is_certain || is_provisional || is_doubtful).then_some(Descendant {
+            pid,
+            is_in_group,
+            is_provisional,
+            is_certain,
+        })
     };
-    candidates(child, is_young).into_iter().filter(|pid| *pid != child).filter_map(examine).collect()
+    let ids = is_proc_usable().then(|| candidates(child, is_young)).unwrap_or_default();
+    ids.into_iter().filter(|pid| *pid != child).filter_map(examine).collect()
 }

@@ -8,7 +8,10 @@ mod marks;
 mod registry;
 mod watchdog;
 
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
+use rustix::io::Errno;
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, test_kill_process_group, waitid,
+};
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -19,6 +22,8 @@ use tokio::time::Instant;
 
 pub(super) use registry::end_all;
 
+/// With this variable, `bash -c` runs the user's `.bashrc`, whose output would become part of a result.
+const SSH_CLIENT: &str = "SSH_CLIENT";
 /// Within this time, no machine uses up its process ids.
 const YOUTH: Duration = Duration::from_millis(250);
 /// A process can fork while it is being killed, so the search is repeated, at most this often.
@@ -32,7 +37,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(5);
 /// that serves several tasks, together with [`Task::supervise`](super::Task::supervise).
 ///
 /// This includes daemons, but not processes that another service starts, such as a container, or those of another user.
-/// On systems other than Linux, it includes only the child's process group.
+/// On systems other than Linux, or without the `/proc` of this process's namespace, it includes only the child's
+/// process group.
 ///
 /// ```
 /// # use standin_engine as standin;
@@ -46,8 +52,9 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(5);
 /// ```
 #[derive(Debug)]
 pub struct ChildGroup {
-    /// It is reaped only on drop, so that no other process gets the id of its group before then.
+    /// If possible, it is reaped only on drop, so that no other process gets the id of its group before then.
     child: Child,
+    reaped: Option<ExitStatus>,
     /// Whether it has exited, and has no descendants.
     is_gone: bool,
     /// The value of its marks.
@@ -59,14 +66,15 @@ pub struct ChildGroup {
 impl ChildGroup {
     /// Starts a command in a new process group.
     ///
-    /// The child inherits no variable whose name starts with `STANDIN_`, so it does not get the token. If the machine
-    /// runs out of memory, Linux kills it before this process.
+    /// The child inherits no variable whose name starts with `STANDIN_`, so it does not get the token, nor
+    /// `SSH_CLIENT`. If the machine runs out of memory, Linux kills it before this process.
     ///
     /// # Errors
     /// Fails if the command cannot be started, or if `/bin/sh` cannot, which watches for the death of this process.
     pub fn spawn(command: &mut Command) -> io::Result<Self> {
-        let is_setting = |name: &OsString| name.as_encoded_bytes().starts_with(b"STANDIN_");
-        for name in std::env::vars_os().map(|(name, _)| name).filter(is_setting) {
+        let is_withheld =
+            |name: &OsString| name.as_encoded_bytes().starts_with(b"STANDIN_") || name == SSH_CLIENT;
+        for name in std::env::vars_os().map(|(name, _)| name).filter(is_withheld) {
             if command.get_envs().all(|(explicit, _)| explicit != name) {
                 command.env_remove(name);
             }
@@ -75,8 +83,9 @@ impl ChildGroup {
         let (number, started) =
             (STARTED.fetch_add(1, Ordering::Relaxed) % marks::GROUP_NUMBERS, Instant::now());
         command.env(marks::variable(), number.to_string()).process_group(0);
-        let start = || command.spawn().inspect(|child| marks::apply(Pid::from_child(child), number));
-        Ok(Self { child: registry::register(start)?, is_gone: false, number, started, is_terminated: false })
+        let start = || marks::spawn(command, number);
+        let child = registry::register(start)?;
+        Ok(Self { child, reaped: None, is_gone: false, number, started, is_terminated: false })
     }
 
     /// Returns the process id of the child.
@@ -109,6 +118,9 @@ impl ChildGroup {
     /// Fails if the child has been stopped for using the terminal, for example to ask for a password. It would never
     /// continue, because its process group is in the background.
     pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
+        if self.reaped.is_some() {
+            return Ok(self.reaped);
+        }
         let changes = WaitIdOptions::EXITED | WaitIdOptions::STOPPED;
         let options = changes | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let Some(status) = waitid(WaitId::Pid(self.pid()), options)? else { return Ok(None) };
@@ -128,8 +140,15 @@ impl ChildGroup {
         marks::descendants(self.pid(), self.number, self.started.elapsed() < YOUTH)
     }
 
-    /// The processes that remain after [`Self::try_wait`] has returned a status.
+    /// The processes that remain after [`Self::try_wait`] has returned a status. The id 0 stands for any that cannot
+    /// be listed.
     pub(super) fn background(&mut self) -> Vec<u32> {
+        if !marks::is_proc_usable() {
+            // The child counts as a member of its group until it is reaped.
+            self.reaped = self.child.try_wait().ok().flatten();
+            self.is_gone |= test_kill_process_group(self.pid()) == Err(Errno::SRCH);
+            return (!self.is_gone).then_some(0).into_iter().collect();
+        }
         // A process that forks and exits during a search is missed together with its child.
         let before = marks::newest_id();
         let mut found = self.descendants();
@@ -142,9 +161,11 @@ impl ChildGroup {
 
     /// Sends SIGTERM to the child and its descendants. Further calls do nothing.
     pub fn terminate(&mut self) {
-        if !std::mem::replace(&mut self.is_terminated, true) {
+        if !std::mem::replace(&mut self.is_terminated, true) && !self.is_gone {
             // Any of them may have exited.
-            for process in self.descendants().iter().filter(|process| !process.is_in_group) {
+            for process in
+                self.descendants().iter().filter(|process| process.is_certain && !process.is_in_group)
+            {
                 let _ = kill_process(process.pid, Signal::TERM);
             }
             let _ = kill_process_group(self.pid(), Signal::TERM);
@@ -154,7 +175,8 @@ impl ChildGroup {
     fn kill_descendants(&self) {
         for _ in 0..SEARCHES {
             let found = self.descendants();
-            if found.iter().filter(|process| kill_process(process.pid, Signal::KILL).is_ok()).count() == 0 {
+            let certain = found.iter().filter(|process| process.is_certain);
+            if certain.filter(|process| kill_process(process.pid, Signal::KILL).is_ok()).count() == 0 {
                 return;
             }
             std::thread::park_timeout(SEARCH_INTERVAL);
@@ -164,8 +186,11 @@ impl ChildGroup {
 
 impl Drop for ChildGroup {
     fn drop(&mut self) {
+        if self.reaped.is_none() || !self.is_gone {
+            let _ = kill_process_group(self.pid(), Signal::KILL);
+        }
         // The child may have moved to another group.
-        let _ = (kill_process_group(self.pid(), Signal::KILL), kill_process(self.pid(), Signal::KILL));
+        drop(self.child.kill());
         if !self.is_gone {
             self.kill_descendants();
         }

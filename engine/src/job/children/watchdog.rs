@@ -17,6 +17,7 @@ while read -r change id; do
     esac
 done
 for id in $groups; do kill -s KILL -- "-$id"; done
+read -r own _ </proc/self/stat && [ "$own" = $$ ] || exit
 for _ in 1 2 3 4 5; do
     marked=$(grep -l -s -e "TASK_MARK_$1=" -e "^Max file locks  *$1" /proc/[0-9]*/environ /proc/[0-9]*/limits)
     [ -n "$marked" ] || break

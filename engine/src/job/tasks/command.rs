@@ -41,7 +41,7 @@ pub enum CommandEvent<'a> {
     /// Reported about 20 times a second, also during the grace period, and once after the command has ended.
     Tick,
     /// The command has exited with status 0, and has left the processes with these ids, which are killed next. Return
-    /// an error if its result needs them.
+    /// an error if its result needs them. The id 0 stands for processes that the system does not list.
     Background(&'a [u32]),
 }
 

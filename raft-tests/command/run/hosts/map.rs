@@ -63,7 +63,8 @@ fn needs_sshd_map_survives_the_followed_host_and_its_launcher_and_repeats_only_a
     lab.desk.write("script", &script("bad) echo oops >&2; exit 1 ;;"));
     let (options, command) = (
         "--each x=a,slow,bad,z --send script --output results --attempts 1",
-        ["sh", "script", "{}", "{out}"],
+        // The hosts have a `.bashrc` that prints.
+        ["bash", "-c", ". ./script", "bash", "{}", "{out}"],
     );
     let first = lab.map(options, &command);
     lab.desk.wait_for_files(&["waits-slow", "results/z"]);

@@ -282,6 +282,10 @@ impl CheckpointSaver<'_> {
 }
 
 fn uses_file_in(pid: u32, dir: &Path) -> bool {
+    // An unknown process may use any file.
+    if pid == 0 {
+        return fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
+    }
     let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     let mut paths = files.filter_map(|file| fs::read_link(file.path()).ok());
     dir.canonicalize().is_ok_and(|dir| paths.any(|path| path.starts_with(&dir)))

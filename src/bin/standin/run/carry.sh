@@ -118,11 +118,13 @@ replaces() {
 }
 handle() {
     [ $# = 0 ] || ln "$@" "$new/$parent/" 2>/dev/null && return
-    # Other hosts may copy to the same directory.
-    part=$new/$parent/.standin-partial-${kept##*/}
+    # Other hosts may copy to the same directory. A retry replaces what an interrupted copy has left.
+    part=$new/$parent/.standin-partial-$(cat "$to/../disk") || exit
     for file; do
         [ ! "$file" -ef "$new/$file" ] || continue
-        cp -fp "$file" "$part" && save "$file" && mv -f "$part" "$new/$file" || exit
+        cp -fp "$file" "$part" && save "$file" && mv -f "$part" "$new/$file" && continue
+        rm -f "$part"
+        exit 1
     done
     sync -f "$new/$parent" 2>/dev/null || sync
 }
@@ -212,6 +214,7 @@ dropped_links() {
 # carry_files OLD NEW: copies the job's files to another set. They are deleted from the old one only after the switch.
 carry_files() {
     to=$2
+    name_disk "$to/.."
     make_writable "$1"
     rm -f "$1/copies" && delete_copies "$2" && keep_files "$2" 'is_output "$f"' || return
     { job_files "$1" && output_files "$1" -newer ../ready; } >"$1/list" || return

@@ -132,11 +132,14 @@ for file; do
     [ "$(stat -L -c "%s %a %y" "$file")" = "$before" ] || { echo "$file is still being written" >&2; exit 1; }
 done'
 
+# name_disk DIRECTORY
+name_disk() { [ -s "$1/disk" ] || cut -c 1-8 /proc/sys/kernel/random/uuid >"$1/disk" || exit 1; }
+
 # exchange_disks IDS: adds to the list of the disks that may hold output, and replies with the whole list.
 exchange_disks() {
     lock && is_ours || return 0
     mkdir -p "$dir/work/$id" && cd "$dir/work/$id" || exit 1
-    [ -s disk ] || cut -c 1-8 /proc/sys/kernel/random/uuid >disk || exit 1
+    name_disk .
     for disk in $1 $(cat disk); do
         grep -q -s -F -e "$disk" disks || printf ' %s' "$disk" >>disks || exit 1
     done

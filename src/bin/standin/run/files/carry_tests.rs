@@ -167,6 +167,20 @@ fn hosts_that_move_their_output_to_one_directory_at_the_same_time_keep_all_files
 }
 
 #[test]
+fn a_failed_or_killed_copy_leaves_no_file_after_its_retry() {
+    for end in ["exit 1", "kill -9 $PPID"] {
+        let script = format!(
+            "step out : 'echo a >out/a'; mkdir bin; \
+             echo '[ \"${{1#-s}}\" != \"$1\" ] && exec /bin/ln \"$@\"' >bin/ln; \
+             echo 'echo half >\"$3\"; {end}' >bin/cp; chmod +x bin/*; PATH=$PWD/bin:$PATH; \
+             ! (install out 'rmdir out; ln -s $S out') || exit; rm bin/cp; hash -r; \
+             step out 'rmdir out; ln -s $S out' :"
+        );
+        assert_eq!(files_after(&script), "a:a |", "{end}");
+    }
+}
+
+#[test]
 fn a_host_without_the_tools_that_find_the_files_of_a_job_is_refused() {
     let script = format!("{FUNCTIONS}{HARNESS}comm() {{ return 1; }}; install out :");
     let dir = tempfile::tempdir().unwrap();
