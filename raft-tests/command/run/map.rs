@@ -182,6 +182,17 @@ fn a_daemon_that_clears_its_environment_in_the_first_moment_still_belongs_to_its
     let script = r#"env -i setsid sh -c 'echo a; sleep 0.5; echo b' >"$TASK_OUT/$1" 2>&1 &"#;
     desk.map_shell("--each n=1..100 -j 20 --output results", script).exits_with(0);
     (1..=100).for_each(|n| assert_eq!(desk.read(&format!("results/{n}")), "a\nb\n", "{n}"));
+    let mut command = desk.map_command("--each n=1..100 -j 50");
+    command.args([
+        "env",
+        "-i",
+        &format!("GATES={}", desk.0.root().display()),
+        "TASK_INDEX=0",
+        "setsid",
+        "-f",
+    ]);
+    Launcher::start(command.args(["sh", "-c", "exec sleep 600 >/dev/null 2>&1"])).exits_with(0);
+    desk.assert_tidy();
 }
 
 #[test]
@@ -190,8 +201,7 @@ fn needs_unshare_a_background_process_is_noticed_although_proc_shows_another_nam
     let desk = Desk::new();
     let script = r#"(echo a; sleep "$1"; echo b) >"$TASK_OUT/$1" 2>&1 & sleep 0.1"#;
     let mut command = desk.0.command("unshare");
-    // The shell waits for the orphans.
-    command.args(["--map-root-user", "--pid", "--fork", "--kill-child", "sh", "-c", r#""$@"; exit"#, "sh"]);
+    command.args(["--map-root-user", "--pid", "--fork", "--kill-child"]);
     command.args([env!("CARGO_BIN_EXE_standin"), "map", "--shell", script]);
     command.args("--each seconds=0.5,600 --attempts 1 --output results".split(' '));
     Launcher::start(&mut command).exits(70, &["1 of 2 tasks failed", "a background process still wrote"]);

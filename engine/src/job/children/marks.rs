@@ -3,7 +3,7 @@
 //! One is a variable. A process can clear it, overwrite it with its title, or make it unreadable. The other is the
 //! limit of file locks, which Linux shows to everyone and does not enforce. A nested job replaces that one.
 
-use rustix::process::{Pid, getpid};
+use rustix::process::{Pid, WaitOptions, getpid, waitpid};
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -49,7 +49,7 @@ pub(super) fn spawn(command: &mut Command, number: u64) -> io::Result<Child> {
     confirm(child, number);
     for _ in 0..EARLY_SEARCHES {
         let found = descendants(child, number, true);
-        let early = found.iter().filter(|process| process.is_provisional);
+        let early = found.iter().filter(|process| process.is_provisional && process.is_certain);
         if early.map(|process| confirm(process.pid, number)).count() == 0 {
             break;
         }
@@ -119,15 +119,25 @@ pub(super) fn is_proc_usable() -> bool {
     *IS_USABLE
 }
 
+struct ProcessStat {
+    parent: Option<Pid>,
+    group: i32,
+    /// False while a process replaces its program, although its environment then appears to be empty.
+    has_no_variables: bool,
+}
+
 /// Returns `None` for a process that has exited, even if nobody has waited for it, and for the id of a thread.
-fn parent_and_group(pid: Pid) -> Option<(Option<Pid>, i32)> {
+fn stat_of(pid: Pid) -> Option<ProcessStat> {
     let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
     let fields =
         Vec::from_iter(str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace());
     // A thread has no signal for its parent.
     let (state, exit_signal) = (*fields.first()?, *fields.get(35)?);
-    let ids = (Pid::from_raw(fields.get(1)?.parse().ok()?), fields.get(2)?.parse().ok()?);
-    (state != "Z" && exit_signal != "-1").then_some(ids)
+    (state != "Z" && exit_signal != "-1").then_some(ProcessStat {
+        parent: Pid::from_raw(fields.get(1)?.parse().ok()?),
+        group: fields.get(2)?.parse().ok()?,
+        has_no_variables: matches!(fields.get(47..49), Some([start, end]) if start == end && *end != "0"),
+    })
 }
 
 fn limit_of(pid: Pid) -> Option<u64> {
@@ -135,16 +145,20 @@ fn limit_of(pid: Pid) -> Option<u64> {
     limits.split_once("Max file locks")?.1.split_whitespace().next()?.parse().ok()
 }
 
-fn has_variable(pid: Pid, number: u64) -> bool {
-    let (environment, mark) = (fs::read(format!("/proc/{pid}/environ")), format!("{}={number}", variable()));
-    environment.is_ok_and(|all| all.split(|byte| *byte == 0).any(|assignment| assignment == mark.as_bytes()))
+fn assigns(environment: &[u8], name: &[u8], value: &[u8]) -> bool {
+    let mut assignments = environment.split(|byte| *byte == 0);
+    assignments.any(|it| it.strip_prefix(name).and_then(|rest| rest.strip_prefix(b"=")) == Some(value))
 }
 
-/// Whether a process descends from another child of this process. A child that another thread starts at the same time
-/// inherits the provisional limit too.
-fn is_of_another_child(pid: Pid, child: Pid) -> bool {
-    let ancestors = std::iter::successors(Some(pid), |pid| parent_and_group(*pid)?.0);
-    ancestors.take(MAX_DEPTH).take_while(|pid| *pid != child).any(|pid| pid == getpid())
+/// Whether a process with the provisional limit and without the variable belongs to another thread, which has started a
+/// child at the same time. Such a process keeps most of our variables, or descends from another child.
+fn is_of_another_thread(pid: Pid, child: Pid, environment: &[u8]) -> bool {
+    let (kept, lost): (Vec<_>, Vec<_>) = std::env::vars_os()
+        .partition(|(name, value)| assigns(environment, name.as_encoded_bytes(), value.as_encoded_bytes()));
+    let ancestors = std::iter::successors(Some(pid), |pid| stat_of(*pid)?.parent).take(MAX_DEPTH);
+    // The first process of a namespace is also the parent of all orphans.
+    kept.len() > lost.len()
+        || !getpid().is_init() && ancestors.take_while(|pid| *pid != child).any(|pid| pid == getpid())
 }
 
 pub(super) struct Descendant {
@@ -152,26 +166,33 @@ pub(super) struct Descendant {
     /// Whether it is still in the child's process group.
     pub(super) is_in_group: bool,
     is_provisional: bool,
-    /// False if it has only the provisional limit. It may be a daemon of another thread, so it is not signalled.
+    /// False if only a later search can tell whether it belongs to another thread. It must not be signalled then.
     pub(super) is_certain: bool,
 }
 
-/// The living descendants of a child, whose marks have this number.
+/// The living descendants of a child, whose marks have this number. Reaps those that this process has adopted.
 pub(super) fn descendants(child: Pid, number: u64, is_young: bool) -> Vec<Descendant> {
     let examine = |pid: Pid| {
-        let (is_in_group, found) = (parent_and_group(pid)?.1 == child.as_raw_pid(), limit_of(pid));
+        if getpid().is_init() && limit_of(pid) == Some(limit(number)) {
+            // It may be running, or have another parent.
+            let _ = waitpid(Some(pid), WaitOptions::NOHANG);
+        }
+        let (stat, found) = (stat_of(pid)?, limit_of(pid));
+        let is_in_group = stat.group == child.as_raw_pid();
         let is_provisional = found == Some(limit(number) + PROVISIONAL);
-        let is_certain = is_in_group || found == Some(limit(number)) || has_variable(pid, number);
-        let is_provisional = is_provisional && (is_certain || !is_of_another_child(pid, child));
-        // The first process of a namespace adopts orphans, which then look like the children of another thread.
-        let is_doubtful = getpid().is_init() && found == Some(limit(number) + PROVISIONAL);
-        (is_certain || is_provisional || is_doubtful).then_some(Descendant {
-            pid,
-            is_in_group,
-            is_provisional,
-            is_certain,
-        })
+        let descendant = |is_certain| Descendant { pid, is_in_group, is_provisional, is_certain };
+        if is_in_group || found == Some(limit(number)) {
+            return Some(descendant(true));
+        }
+        let read = fs::read(format!("/proc/{pid}/environ"));
+        let environment = read.as_deref().unwrap_or_default();
+        if assigns(environment, variable().as_bytes(), number.to_string().as_bytes()) {
+            return Some(descendant(true));
+        }
+        let is_hidden = read.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::PermissionDenied);
+        (is_provisional && !is_of_another_thread(pid, child, environment))
+            .then(|| descendant(is_hidden || stat.has_no_variables || !environment.is_empty()))
     };
-    let ids = is_proc_usable().then(|| candidates(child, is_young)).unwrap_or_default();
+    let ids = if is_proc_usable() { candidates(child, is_young) } else { vec![] };
     ids.into_iter().filter(|pid| *pid != child).filter_map(examine).collect()
 }

@@ -10,7 +10,8 @@ mod watchdog;
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, test_kill_process_group, waitid,
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, kill_process, kill_process_group,
+    test_kill_process_group, waitid, waitpgid,
 };
 use std::ffi::OsString;
 use std::io;
@@ -146,6 +147,8 @@ impl ChildGroup {
         if !marks::is_proc_usable() {
             // The child counts as a member of its group until it is reaped.
             self.reaped = self.child.try_wait().ok().flatten();
+            // So do exited orphans that this process has adopted.
+            while self.reaped.is_some() && matches!(waitpgid(self.pid(), WaitOptions::NOHANG), Ok(Some(_))) {}
             self.is_gone |= test_kill_process_group(self.pid()) == Err(Errno::SRCH);
             return (!self.is_gone).then_some(0).into_iter().collect();
         }
@@ -175,8 +178,9 @@ impl ChildGroup {
     fn kill_descendants(&self) {
         for _ in 0..SEARCHES {
             let found = self.descendants();
-            let certain = found.iter().filter(|process| process.is_certain);
-            if certain.filter(|process| kill_process(process.pid, Signal::KILL).is_ok()).count() == 0 {
+            let remains =
+                |it: &&marks::Descendant| !it.is_certain || kill_process(it.pid, Signal::KILL).is_ok();
+            if found.iter().filter(remains).count() == 0 {
                 return;
             }
             std::thread::park_timeout(SEARCH_INTERVAL);
@@ -196,5 +200,27 @@ impl Drop for ChildGroup {
         }
         registry::unregister(self.pid());
         drop(self.child.wait());
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use std::process::Stdio;
+
+    #[test]
+    fn a_daemon_that_another_thread_starts_at_the_same_time_survives() {
+        let start_daemon = |_| {
+            let words = ["-f", "sh", "-c", "sleep 2; echo alive"];
+            Command::new("setsid").args(words).stdout(Stdio::piped()).spawn().unwrap()
+        };
+        let start_group = |_| ChildGroup::spawn(Command::new("sleep").arg("600")).unwrap();
+        let daemons = std::thread::spawn(move || Vec::from_iter((0..100).map(start_daemon)));
+        while !daemons.is_finished() {
+            drop(Vec::from_iter((0..5).map(start_group)));
+        }
+        for daemon in daemons.join().unwrap() {
+            assert_eq!(daemon.wait_with_output().unwrap().stdout, b"alive\n");
+        }
     }
 }
