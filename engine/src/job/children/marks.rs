@@ -156,9 +156,14 @@ fn is_of_another_thread(pid: Pid, child: Pid, environment: &[u8]) -> bool {
     let (kept, lost): (Vec<_>, Vec<_>) = std::env::vars_os()
         .partition(|(name, value)| assigns(environment, name.as_encoded_bytes(), value.as_encoded_bytes()));
     let ancestors = std::iter::successors(Some(pid), |pid| stat_of(*pid)?.parent).take(MAX_DEPTH);
-    // The first process of a namespace is also the parent of all orphans.
-    kept.len() > lost.len()
-        || !getpid().is_init() && ancestors.take_while(|pid| *pid != child).any(|pid| pid == getpid())
+    let group_of = |pid| stat_of(pid).map(|stat| stat.group);
+    // The first process of a namespace is also the parent of all orphans, but those of a child are in other groups.
+    let has_other_origin = if getpid().is_init() {
+        group_of(pid) == group_of(getpid())
+    } else {
+        ancestors.take_while(|pid| *pid != child).any(|pid| pid == getpid())
+    };
+    kept.len() > lost.len() || has_other_origin
 }
 
 pub(super) struct Descendant {

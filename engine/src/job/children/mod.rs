@@ -41,6 +41,9 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(5);
 /// On systems other than Linux, or without the `/proc` of this process's namespace, it includes only the child's
 /// process group.
 ///
+/// A daemon that detaches in the milliseconds while a child starts is recognized by its environment. One that another
+/// thread starts in that moment may be killed too if it clears or hides its variables, so start it with this type.
+///
 /// ```
 /// # use standin_engine as standin;
 /// use standin::job::ChildGroup;
