@@ -206,12 +206,13 @@ impl Drop for ChildGroup {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use std::process::Stdio;
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn a_daemon_that_another_thread_starts_at_the_same_time_survives() {
         let start_daemon = |_| {
             let words = ["-f", "sh", "-c", "sleep 2; echo alive"];

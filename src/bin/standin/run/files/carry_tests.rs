@@ -173,7 +173,7 @@ fn a_failed_or_killed_copy_leaves_no_file_after_its_retry() {
             "step out : 'echo a >out/a'; mkdir bin; \
              echo '[ \"${{1#-s}}\" != \"$1\" ] && exec /bin/ln \"$@\"' >bin/ln; \
              echo 'echo half >\"$3\"; {end}' >bin/cp; chmod +x bin/*; PATH=$PWD/bin:$PATH; \
-             ! (install out 'rmdir out; ln -s $S out') || exit; rm bin/cp; hash -r; \
+             ! (step out 'rmdir out; ln -s $S out' :) || exit; rm bin/cp; hash -r; \
              step out 'rmdir out; ln -s $S out' :"
         );
         assert_eq!(files_after(&script), "a:a |", "{end}");
