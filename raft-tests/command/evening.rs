@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use crate::job_process::{Process, Sandbox, free_port, poll};
+use crate::job_process::{Process, Sandbox, poll, reserved_port};
 
 /// How long anything may take. The machine may be busy with other tests.
 const PATIENCE: Duration = job_process::TIMEOUT;
@@ -138,9 +138,9 @@ impl Evening {
         this.cert(&["ca", "--cluster", "demo", "--out", "ca"]);
         this.cert(&["issue", "ann", "--role", "operator", "--ca", "ca", "--out", "ann"]);
         this.cert(&["issue", "bob", "--role", "viewer", "--ca", "ca", "--out", "bob"]);
-        let ports: Vec<_> = (0..2 * machines).map(|_| free_port()).collect();
+        let ports: Vec<_> = (0..2 * machines).map(|_| reserved_port()).collect();
         let (listen, clients) = ports.split_at(machines);
-        for (at, ((_, listen), (_, clients))) in listen.iter().zip(clients).enumerate() {
+        for (at, (listen, clients)) in listen.iter().zip(clients).enumerate() {
             let name = format!("worker-{}", at + 1);
             this.cert(&["issue", &name, "--ca", "ca", "--out", &name]);
             let seat = Seat {
@@ -148,14 +148,13 @@ impl Evening {
                 data: this.path(&format!("{name}-disk/data")),
                 listen: *listen,
                 clients: *clients,
-                contacts: ports[..machines].iter().map(|(_, addr)| *addr).collect(),
+                contacts: ports[..machines].to_vec(),
                 runs_job: false,
                 program: 0,
             };
             fs::create_dir(this.path(&format!("{name}-disk"))).unwrap();
             this.machines.push(Machine { seat, processes: vec![] });
         }
-        drop(ports);
         this
     }
 

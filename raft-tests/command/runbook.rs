@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::deployment::{JOB_MODULE, OUTCOME};
-use crate::job_process::{Process, Sandbox, free_port, poll};
+use crate::job_process::{Process, Sandbox, poll, reserved_port};
 use crate::{PATIENCE, text};
 
 const PAGE: &str = include_str!("../../docs/savepoints.md");
@@ -51,8 +51,7 @@ impl Site {
     /// Kills the current machines, and starts these.
     fn start(&mut self, machines: usize, disks: &'static str, location: &str, recover_after: &str) {
         self.kill();
-        let sockets: Vec<_> = (0..machines).map(|_| [free_port(), free_port()]).collect();
-        self.ports = sockets.into_iter().map(|pair| pair.map(|(_, addr)| addr)).collect();
+        self.ports = (0..machines).map(|_| [reserved_port(), reserved_port()]).collect();
         self.disks = disks;
         for (at, [listen, clients]) in self.ports.iter().enumerate() {
             let mut command = self.sandbox.child_test(JOB_MODULE);

@@ -5,8 +5,10 @@
 //! its executable that has never been full, because each process may have its own arguments, or it creates one.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -20,6 +22,8 @@ const PORTS: &str = "ports";
 const OWNER: &str = "owner";
 /// A file that exists once all slots have been taken at the same time.
 const FORMED: &str = "formed";
+/// Below the ports that the kernel assigns, so that no other socket gets the port of a process that is not running.
+const PORT_RANGE: Range<u16> = 22_000..30_000;
 
 /// A process's slot in a development cluster. Dropping it frees the slot.
 pub(super) struct DevelopmentSlot {
@@ -278,13 +282,26 @@ fn create_cluster(dir: &Path, peers: usize) -> io::Result<()> {
         remove(&dir.join(file))?;
     }
     Authority::create("development").and_then(|authority| authority.save(dir)).map_err(io::Error::other)?;
-    let sockets: Vec<UdpSocket> =
-        (0..peers).map(|_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))).collect::<io::Result<_>>()?;
-    let addrs: Vec<String> = sockets
-        .iter()
-        .map(|socket| socket.local_addr().map(|addr| addr.to_string()))
-        .collect::<io::Result<_>>()?;
+    let addrs = Vec::from_iter(free_addresses(peers)?.iter().map(SocketAddr::to_string));
     fs::write(dir.join(PORTS), addrs.join("\n"))
+}
+
+/// Starts at a random port, because those of another cluster are free too while its processes are not running.
+fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
+    let start = usize::from(RandomState::new().hash_one(()) as u16) % PORT_RANGE.len();
+    let mut free = vec![];
+    for port in PORT_RANGE.cycle().skip(start).take(PORT_RANGE.len()) {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        match UdpSocket::bind(address) {
+            Ok(_) => free.push(address),
+            Err(e) if e.kind() == ErrorKind::AddrInUse => {}
+            Err(e) => return Err(e),
+        }
+        if free.len() == count {
+            return Ok(free);
+        }
+    }
+    Err(io::Error::other(format!("fewer than {count} of the UDP ports {PORT_RANGE:?} are free")))
 }
 
 /// The address `at` ports after `first`. Beyond the last port, the operating system chooses one.
@@ -327,6 +344,15 @@ mod tests {
         drop(describe(2).unwrap());
         assert_ne!(read_ports(&dir).unwrap(), before, "it began anew");
         assert!(describe(0).is_err() && describe(1 << 20).is_err());
+    }
+
+    #[test]
+    fn the_kernel_assigns_no_port_of_a_cluster_to_another_socket() {
+        let dir = tempfile::tempdir().unwrap();
+        create_cluster(dir.path(), 5).unwrap();
+        let ports = std::collections::BTreeSet::from_iter(read_ports(dir.path()).unwrap());
+        // By default, Linux assigns ports from 32768, and macOS from 49152.
+        assert!(ports.len() == 5 && ports.iter().all(|it| it.port() < 32_768), "{ports:?}");
     }
 
     #[test]

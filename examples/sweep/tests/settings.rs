@@ -5,13 +5,12 @@ mod processes;
 
 use standin::id::NodeId;
 use standin::identity::Authority;
-use std::net::UdpSocket;
 
 #[test]
 fn all_machines_may_have_the_same_settings_file() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::create("sweeps").unwrap();
-    let port = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = processes::job_process::reserved_port().port();
     // Each of these addresses is this machine.
     let hosts: Vec<String> = (1..=3).map(|n| format!("127.0.0.{n}:{port}")).collect();
     let sweep = processes::Program::new(env!("CARGO_BIN_EXE_sweep"));

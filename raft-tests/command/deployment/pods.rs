@@ -4,13 +4,13 @@ use serde_json::Value;
 use standin::identity::Token;
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
 use super::{JOB_MODULE, OUTCOME, in_repository};
-use crate::job_process::{Process, Sandbox, child_test_arguments, free_port, poll};
+use crate::job_process::{Process, Sandbox, child_test_arguments, poll, reserved_port};
 use crate::{PATIENCE, text};
 
 const PEERS: usize = 3;
@@ -26,17 +26,12 @@ struct Pod {
     peers: SocketAddr,
     clients: SocketAddr,
     http: SocketAddr,
-    /// Keeps other tests from taking the ports while the pod is not running.
-    reserved: Option<(UdpSocket, UdpSocket, TcpListener)>,
     process: Option<Process>,
 }
 
 impl Pod {
     fn new() -> Self {
-        let ((peer_socket, peers), (client_socket, clients)) = (free_port(), free_port());
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let http = listener.local_addr().unwrap();
-        Self { peers, clients, http, reserved: Some((peer_socket, client_socket, listener)), process: None }
+        Self { peers: reserved_port(), clients: reserved_port(), http: reserved_port(), process: None }
     }
 }
 
@@ -81,7 +76,6 @@ impl Pods {
 
     fn start(&mut self, at: usize) {
         let mut command = self.command(at, std::env::current_exe().unwrap());
-        self.pods[at].reserved = None;
         self.pods[at].process = Some(Process::spawn(command.args(child_test_arguments(JOB_MODULE))));
     }
 

@@ -1,10 +1,11 @@
 //! `standin run -n N`.
 
 use std::fs;
+use std::net::UdpSocket;
 use std::process::Command;
 
 use super::{ARGUMENTS, Desk, Launcher, PROGRAM, check_straggler, echoed_arguments, is_alive};
-use crate::job_process::{Signal, free_port, wait_until};
+use crate::job_process::{Signal, wait_until};
 
 #[test]
 fn a_job_survives_a_crash_a_rebuild_foreign_settings_and_a_concurrent_run() {
@@ -161,8 +162,8 @@ fn a_program_that_cannot_run_a_job_is_explained() {
     run("false").exits(1, &["exited with status 1 (attempt 3)"]);
     desk.write_program("printf 'no \\033[2J line end' >&2; exit 2");
     desk.start(&["-n", "1"]).exits(1, &["[1] no \\u{1b}[2J line end\n", "[1] exited with status 2\n"]);
-    let (_socket, taken) = free_port();
-    let port = taken.port().to_string();
+    let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port().to_string();
     desk.start(&["-n", "1", "--port", &port]).exits(1, &[&format!("cannot use UDP port {port}")]);
     for options in [&["-n", "0"][..], &["-n", "1", "--stop"], &["-n", "1", "--hosts", "text"], &[]] {
         desk.start(options).exits(2, &[]);

@@ -13,7 +13,7 @@
 use std::cell::RefCell;
 use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -88,11 +88,23 @@ pub fn unique_host() -> Ipv4Addr {
     Ipv4Addr::new(127, high, low, NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// A UDP port on 127.0.0.1, which is reserved until the socket is dropped.
-pub fn free_port() -> (UdpSocket, SocketAddr) {
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let addr = socket.local_addr().unwrap();
-    (socket, addr)
+/// A free UDP and TCP port on 127.0.0.1, which no other test gets while this process runs.
+///
+/// It is below the range from which the kernel assigns ports, so it also stays free while its peer is not running. The
+/// reservation is a listener on another port, which is never closed.
+pub fn reserved_port() -> SocketAddr {
+    const FIRST: u16 = 18_000;
+    const COUNT: u16 = 1000;
+    let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let reserve = |port| {
+        let reservation = TcpListener::bind(address(port + COUNT)).ok()?;
+        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).and_then(|_| TcpListener::bind(address(port))).ok()?;
+        std::mem::forget(reservation);
+        Some(address(port))
+    };
+    // Starting anywhere makes it unlikely that clients of an earlier test still use the port.
+    let ports = (FIRST..FIRST + COUNT).cycle().skip(std::process::id() as usize % usize::from(COUNT));
+    ports.take(COUNT.into()).find_map(reserve).expect("no port is free")
 }
 
 /// A process whose output is captured. Dropping it kills the process, and prints the output if the test is failing.

@@ -7,6 +7,7 @@ use standin::{Event, Peer, PhaseStatus};
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use crate::job_process::reserved_port;
 use crate::support::{PATIENCE, add, cluster, counter, counters, event, on_either_ground, sum, until};
 
 /// What `Cluster::start` promises, which is for real parts.
@@ -93,7 +94,7 @@ async fn peers_that_listen_on_every_address_are_found_at_the_one_they_advertise(
     let mut peers: Vec<Peer> = vec![];
     for name in ["peer-1", "peer-2"] {
         let node = NodeId::new(name).unwrap();
-        let port = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = reserved_port().port();
         let builder = Peer::builder(node.clone())
             .identity(authority.issue(&node).unwrap())
             .data_dir(root.path().join(name))

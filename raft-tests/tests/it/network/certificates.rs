@@ -5,13 +5,14 @@ use standin::identity::{DevAuthority, Identity, IdentityError, Role};
 use standin::{Builder, Client, Peer, Placement, Status};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
+use crate::job_process::reserved_port;
 use crate::support::machines::{Machines, addr, moved};
 use crate::support::{Add, Counter, PATIENCE, counters, logs, on_simulated_ground};
 
@@ -213,7 +214,7 @@ fn machines_find_each_other_by_name_after_all_addresses_have_changed() {
 async fn a_real_peer_finds_its_cluster_by_name() {
     logs();
     let (root, authority) = (tempfile::tempdir().unwrap(), DevAuthority::create("test").unwrap());
-    let ports = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap());
+    let ports = [(); 2].map(|()| reserved_port());
     let names = ports.map(|addr| format!("localhost:{}", addr.port()));
     let mut peers = vec![];
     for (name, listen) in ["peer-1", "peer-2"].into_iter().zip(ports) {
