@@ -10,8 +10,8 @@ use std::io;
 use std::process::{Child, Command};
 use std::sync::LazyLock;
 
-/// Above this number of new ids, listing all processes is cheaper than trying each id.
-const MAX_PROBED_IDS: usize = 500;
+use super::procfs::{candidates, is_proc_usable, limit_of, stat_of};
+
 /// Group numbers are below this, so that a limit can contain both one and the [`owner`].
 pub(super) const GROUP_NUMBERS: u64 = 1_000_000_000;
 /// Makes the kernel kill a child before its peer when memory runs out.
@@ -93,58 +93,6 @@ pub(super) fn set_limit(pid: Pid, value: Option<u64>) {
 #[cfg(not(target_os = "linux"))]
 pub(super) fn set_limit(_: Pid, _: Option<u64>) {}
 
-/// The id that the kernel has assigned last.
-pub(super) fn newest_id() -> Option<i32> {
-    fs::read_to_string("/proc/sys/kernel/ns_last_pid").ok()?.trim().parse().ok()
-}
-
-/// The processes that may descend from a child. If it `is_young`, ids cannot have wrapped around past its own.
-fn candidates(child: Pid, is_young: bool) -> Vec<Pid> {
-    let first = child.as_raw_pid().saturating_add(1);
-    let later = is_young.then(newest_id).flatten().map(|last| first..last.saturating_add(1));
-    if let Some(ids) = later.filter(|ids| ids.start <= ids.end && ids.len() <= MAX_PROBED_IDS) {
-        return ids.filter_map(Pid::from_raw).collect();
-    }
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).collect()
-}
-
-/// False on other systems than Linux, and if `/proc` shows the ids of another namespace.
-pub(super) fn is_proc_usable() -> bool {
-    static IS_USABLE: LazyLock<bool> = LazyLock::new(|| {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let ids = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-        ids("NSpid:").or_else(|| ids("Pid:")) == Some(&std::process::id().to_string())
-    });
-    *IS_USABLE
-}
-
-struct ProcessStat {
-    parent: Option<Pid>,
-    group: i32,
-    /// False while a process replaces its program, although its environment then appears to be empty.
-    has_no_variables: bool,
-}
-
-/// Returns `None` for a process that has exited, even if nobody has waited for it, and for the id of a thread.
-fn stat_of(pid: Pid) -> Option<ProcessStat> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let fields =
-        Vec::from_iter(str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace());
-    // A thread has no signal for its parent.
-    let (state, exit_signal) = (*fields.first()?, *fields.get(35)?);
-    (state != "Z" && exit_signal != "-1").then_some(ProcessStat {
-        parent: Pid::from_raw(fields.get(1)?.parse().ok()?),
-        group: fields.get(2)?.parse().ok()?,
-        has_no_variables: matches!(fields.get(47..49), Some([start, end]) if start == end && *end != "0"),
-    })
-}
-
-fn limit_of(pid: Pid) -> Option<u64> {
-    let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
-    limits.split_once("Max file locks")?.1.split_whitespace().next()?.parse().ok()
-}
-
 fn assigns(environment: &[u8], name: &[u8], value: &[u8]) -> bool {
     let mut assignments = environment.split(|byte| *byte == 0);
     assignments.any(|it| it.strip_prefix(name).and_then(|rest| rest.strip_prefix(b"=")) == Some(value))
@@ -178,11 +126,12 @@ pub(super) struct Descendant {
 /// The living descendants of a child, whose marks have this number. Reaps those that this process has adopted.
 pub(super) fn descendants(child: Pid, number: u64, is_young: bool) -> Vec<Descendant> {
     let examine = |pid: Pid| {
-        if getpid().is_init() && limit_of(pid) == Some(limit(number)) {
+        let found = limit_of(pid);
+        if getpid().is_init() && found == Some(limit(number)) {
             // It may be running, or have another parent.
             let _ = waitpid(Some(pid), WaitOptions::NOHANG);
         }
-        let (stat, found) = (stat_of(pid)?, limit_of(pid));
+        let stat = stat_of(pid)?;
         let is_in_group = stat.group == child.as_raw_pid();
         let is_provisional = found == Some(limit(number) + PROVISIONAL);
         let descendant = |is_certain| Descendant { pid, is_in_group, is_provisional, is_certain };

@@ -5,6 +5,7 @@
 //! `watchdog` kills them all when this process dies.
 
 mod marks;
+mod procfs;
 mod registry;
 mod watchdog;
 
@@ -43,6 +44,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(5);
 ///
 /// A daemon that detaches in the milliseconds while a child starts is recognized by its environment. One that another
 /// thread starts in that moment may be killed too if it clears or hides its variables, so start it with this type.
+/// One of the child's is missed if it removes the variable `TASK_MARK_...` in that moment, but keeps most others.
 ///
 /// ```
 /// # use standin_engine as standin;
@@ -147,7 +149,7 @@ impl ChildGroup {
     /// The processes that remain after [`Self::try_wait`] has returned a status. The id 0 stands for any that cannot
     /// be listed.
     pub(super) fn background(&mut self) -> Vec<u32> {
-        if !marks::is_proc_usable() {
+        if !procfs::is_proc_usable() {
             // The child counts as a member of its group until it is reaped.
             self.reaped = self.child.try_wait().ok().flatten();
             // So do exited orphans that this process has adopted.
@@ -156,9 +158,9 @@ impl ChildGroup {
             return (!self.is_gone).then_some(0).into_iter().collect();
         }
         // A process that forks and exits during a search is missed together with its child.
-        let before = marks::newest_id();
+        let before = procfs::newest_id();
         let mut found = self.descendants();
-        if found.is_empty() && marks::newest_id() != before {
+        if found.is_empty() && procfs::newest_id() != before {
             found = self.descendants();
         }
         self.is_gone = found.is_empty();
@@ -226,5 +228,31 @@ mod tests {
         for daemon in daemons.join().unwrap() {
             assert_eq!(daemon.wait_with_output().unwrap().stdout, b"alive\n");
         }
+    }
+
+    /// Not a test: starts groups while another thread starts children without variables.
+    #[test]
+    #[ignore = "make test: other tests start it as their child process"]
+    fn child_process() {
+        assert_eq!(std::process::id(), 1, "this is not a test; other tests start it");
+        let start_other = |_| Command::new("/bin/sleep").arg("2").env_clear().spawn().unwrap();
+        let others = std::thread::spawn(move || Vec::from_iter((0..200).map(start_other)));
+        while !others.is_finished() {
+            drop(ChildGroup::spawn(Command::new("sleep").arg("600")).unwrap());
+        }
+        for mut other in others.join().unwrap() {
+            assert!(other.wait().unwrap().success());
+        }
+    }
+
+    #[test]
+    #[ignore = "make test: needs unshare"]
+    fn needs_unshare_a_child_of_another_thread_survives_in_process_1() {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc"]);
+        command.arg(std::env::current_exe().unwrap());
+        let output = command.args(["job::children::tests::child_process", "--exact", "--ignored"]).output();
+        let report = String::from_utf8(output.unwrap().stdout).unwrap();
+        assert!(report.contains("1 passed"), "{report}");
     }
 }
