@@ -122,7 +122,10 @@ async fn restore(
 }
 
 fn files_in(folder: &Path) -> Vec<String> {
-    fs::read_dir(folder).unwrap().map(|file| file.unwrap().path().display().to_string()).collect()
+    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    paths
+        .flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path.display().to_string()] })
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,7 +139,9 @@ async fn measure_a_large_savepoint_in_a_directory() {
         let path = path.to_owned();
         spawn_blocking(move || fs::read(path)).await.unwrap().unwrap()
     };
-    let took = download(files_in(&dir.path().join("savepoints").join(&name)), read).await;
+    let folders = [format!("savepoints/{name}"), "packs".to_owned()];
+    let files = folders.iter().flat_map(|folder| files_in(&dir.path().join(folder)));
+    let took = download(files.collect(), read).await;
     restore(&authority, &location, &name, &actors, took).await;
 }
 
@@ -147,7 +152,8 @@ async fn measure_needs_seaweedfs_a_large_savepoint_in_an_object_store() {
     let location = server.location("large");
     let authority = DevAuthority::create("test").unwrap();
     let (name, actors) = save_under_load(&authority, &location).await;
-    let keys = server.keys(&format!("large/savepoints/{name}")).await;
+    let mut keys = server.keys(&format!("large/savepoints/{name}")).await;
+    keys.extend(server.keys("large/packs").await);
     let took = download(keys, async |key: &str| server.read(key).await).await;
     restore(&authority, &location, &name, &actors, took).await;
 }
