@@ -19,7 +19,7 @@ pub(crate) const MAX_PART_CHECKPOINTS: usize = 8192;
 const OVERDUE_LEASES: u32 = 20;
 const OVERDUE_FACTOR: u32 = 4;
 /// Multiplies the lease durations if only the leader could help, because all uploads may be equally slow.
-const LEADER_PATIENCE: u32 = 4;
+const LEADER_FACTOR: u32 = 4;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PartSizes {
@@ -244,8 +244,8 @@ impl UploadPlan {
     /// slow peers, each with the duration of its upload so far.
     pub(crate) fn offer_overdue(&mut self, now: Mono, lease: Duration) -> Vec<(Incarnation, Duration)> {
         let is_idle = |peer: &Incarnation| Some(*peer) != self.leader && !self.in_progress.contains_key(peer);
-        let patience = if self.queues.keys().any(is_idle) { 1 } else { LEADER_PATIENCE };
-        let limit = (lease * OVERDUE_LEASES * patience).max(self.longest_upload * OVERDUE_FACTOR);
+        let factor = if self.queues.keys().any(is_idle) { 1 } else { LEADER_FACTOR };
+        let limit = (lease * OVERDUE_LEASES * factor).max(self.longest_upload * OVERDUE_FACTOR);
         let (mut slow, mut items) = (vec![], vec![]);
         for (peer, batch) in &mut self.in_progress {
             if let Some(since) = batch.since.take_if(|since| now.since(*since) > limit) {

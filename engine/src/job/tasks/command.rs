@@ -168,10 +168,10 @@ struct CommandPipes {
 
 impl CommandPipes {
     /// Waits for output, and reads once from each pipe that has some.
-    fn read(&mut self, patience: Duration, on_event: EventHandler<'_>) -> Result<(), TaskError> {
+    fn read(&mut self, timeout: Duration, on_event: EventHandler<'_>) -> Result<(), TaskError> {
         let open = self.pipes.iter().flatten();
         let mut waits = Vec::from_iter(open.map(|pipe| PollFd::new(pipe, PollFlags::IN)));
-        match poll(&mut waits, Some(&Timespec::try_from(patience)?)) {
+        match poll(&mut waits, Some(&Timespec::try_from(timeout)?)) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }

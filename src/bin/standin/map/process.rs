@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::attempt::{AttemptRunner, CommandOutput};
 use super::delivery::Delivery;
 use super::plan::{CommandPlan, TaskLimits};
 use super::records::{RecordFile, ResultRecord};
-use crate::run::{Console, progress_of};
+use crate::run::{Console, progress_of, write_atomically};
 use crate::screen::count;
 
 /// The job stops if this many first tasks have all failed, and no other has succeeded.
@@ -158,7 +158,8 @@ impl MapProcess {
         if self.job.once(AGREEMENT_STAGE, move || Ok(own.clone())).await? != self.plan.digest {
             return Err(OTHER_JOB.to_owned().into());
         }
-        let record = self.data_dir().join(WORK_DIR).join("working-directory");
+        let (dir, name) = (self.data_dir().join(WORK_DIR), "working-directory");
+        let record = dir.join(name);
         let current =
             std::env::current_dir().map_err(|e| format!("cannot use the working directory: {e}"))?;
         match fs::read(&record).map(|bytes| PathBuf::from(OsString::from_vec(bytes))) {
@@ -170,7 +171,7 @@ impl MapProcess {
             .into()),
             Ok(_) => Ok(()),
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                Ok(write_atomically(&record, current.as_os_str().as_encoded_bytes())
+                Ok(write_atomically(&dir, name, current.as_os_str().as_encoded_bytes())
                     .map_err(|e| unwritable(&e))?)
             }
             Err(e) => Err(format!("cannot read {}: {e}", record.display()).into()),
@@ -292,12 +293,4 @@ pub fn run_on_host(plan: Arc<CommandPlan>, console: &Console) -> Result<u8, Stri
         let status = work.await.map_or_else(|error| error.report(console), |()| 0);
         console.flush().await.map(|_| status)
     })
-}
-
-fn write_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
-    let partial = path.with_extension("partial");
-    let mut file = fs::File::create(&partial)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(partial, path)
 }

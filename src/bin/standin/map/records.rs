@@ -1,6 +1,6 @@
 //! How results get from a host to the launcher.
 //!
-//! Each process appends every outcome to a file, which it starts anew when it restarts. The launcher runs
+//! Each process appends every outcome to a file, which it empties when it restarts. The launcher runs
 //! `standin map-records` on one host, which sends the records that the launcher lacks. Both ends are the same
 //! executable, so the format may change.
 

@@ -71,10 +71,14 @@ pub fn create_private(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
-/// Replaces a file atomically and durably.
 pub fn write_json(dir: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
+    write_atomically(dir, name, &serde_json::to_vec(value)?)
+}
+
+/// Replaces a file atomically and durably.
+pub fn write_atomically(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    file.write_all(&serde_json::to_vec(value)?)?;
+    file.write_all(content)?;
     file.as_file().sync_all()?;
     file.persist(dir.join(name)).map(drop).map_err(|e| e.error)
 }

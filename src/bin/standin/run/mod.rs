@@ -44,7 +44,7 @@ use tokio::time::timeout;
 
 pub use console::Console;
 pub use for_map::{LaunchArguments, MapLaunch};
-pub use kept::{create_private, is_locked};
+pub use kept::{create_private, is_locked, write_atomically};
 pub use next_command::quoted;
 pub use program::{find_program, hash_of};
 pub use progress::progress_of;

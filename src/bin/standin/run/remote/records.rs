@@ -16,7 +16,7 @@ use crate::run::supervisor::RunEnd;
 /// The pause before the launcher follows the next host.
 const SWITCH_DELAY: Duration = Duration::from_millis(500);
 /// A host without new results may be cut off from its peers, so it is left after this time, which then doubles.
-const PATIENCE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(240));
+const IDLE_TIMEOUTS: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(240));
 
 /// Returns `None` at the end of the connection.
 async fn next_record(session: &mut SshSession) -> Result<Option<ResultRecord>, SshError> {
@@ -49,7 +49,7 @@ impl HostLauncher {
     ///
     /// Failures are left to [`Self::collect_records`], because a host may still have those of an earlier run.
     pub(super) async fn follow_records(&self, delivery: &mut Delivery) -> String {
-        let (mut slot, mut patience) = (0, PATIENCE.0);
+        let (mut slot, mut idle_timeout) = (0, IDLE_TIMEOUTS.0);
         loop {
             let is_attached = |host: &super::HostSlot| host.is_reachable && host.offsets.is_some();
             if is_attached(&self.slots.borrow()[slot])
@@ -61,9 +61,9 @@ impl HostLauncher {
                         if let Err(why) = delivery.deliver(index, &output).await {
                             return why;
                         }
-                        (heard, patience) = (Instant::now(), PATIENCE.0);
-                    } else if heard.elapsed() >= patience {
-                        patience = (patience * 2).min(PATIENCE.1);
+                        (heard, idle_timeout) = (Instant::now(), IDLE_TIMEOUTS.0);
+                    } else if heard.elapsed() >= idle_timeout {
+                        idle_timeout = (idle_timeout * 2).min(IDLE_TIMEOUTS.1);
                         break;
                     }
                 }
