@@ -209,6 +209,20 @@ fn needs_unshare_a_background_process_is_noticed_although_proc_shows_another_nam
 }
 
 #[test]
+#[ignore = "make test: needs unshare"]
+fn needs_unshare_process_1_reaps_the_orphans_of_its_tasks() {
+    let desk = Desk::new();
+    let script = r#"(: &); [ "$0" != 300 ] || cat /proc/[0-9]*/stat | grep -c ") Z " || :"#;
+    let mut command = desk.0.command("unshare");
+    command.args(["--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc"]);
+    command.args([env!("CARGO_BIN_EXE_standin"), "map", "--each", "n=1..300", "-j", "1", "sh", "-c", script]);
+    let run = Launcher::start(&mut command);
+    run.exits_with(0);
+    // The last task can see its own orphan, and its subshell.
+    assert!(run.stdout().trim().parse::<u32>().unwrap() <= 2, "{}", run.stdout());
+}
+
+#[test]
 fn a_stop_does_not_wait_for_the_grace_time_and_a_nested_job_ends_with_its_task() {
     let desk = Desk::new();
     let inner = r#"env -i GATES="$GATES" TASK_INDEX=0 sh -c 'touch "$GATES/waits"; exec sleep 600'"#;

@@ -126,14 +126,17 @@ pub(super) struct Descendant {
 /// The living descendants of a child, whose marks have this number. Reaps those that this process has adopted.
 pub(super) fn descendants(child: Pid, number: u64, is_young: bool) -> Vec<Descendant> {
     let examine = |pid: Pid| {
-        let found = limit_of(pid);
-        if getpid().is_init() && found == Some(limit(number)) {
-            // It may be running, or have another parent.
-            let _ = waitpid(Some(pid), WaitOptions::NOHANG);
-        }
-        let stat = stat_of(pid)?;
+        let (stat, found) = (stat_of(pid)?, limit_of(pid));
         let is_in_group = stat.group == child.as_raw_pid();
         let is_provisional = found == Some(limit(number) + PROVISIONAL);
+        if stat.is_zombie {
+            // Outside the group, one with the provisional limit may be the child of another thread, which waits for it.
+            if getpid().is_init() && (is_in_group || found == Some(limit(number))) {
+                // It may have another parent.
+                let _ = waitpid(Some(pid), WaitOptions::NOHANG);
+            }
+            return None;
+        }
         let descendant = |is_certain| Descendant { pid, is_in_group, is_provisional, is_certain };
         if is_in_group || found == Some(limit(number)) {
             return Some(descendant(true));

@@ -11,7 +11,7 @@ mod watchdog;
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, kill_process, kill_process_group,
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpid, kill_process, kill_process_group,
     test_kill_process_group, waitid, waitpgid,
 };
 use std::ffi::OsString;
@@ -45,6 +45,9 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(5);
 /// A daemon that detaches in the milliseconds while a child starts is recognized by its environment. One that another
 /// thread starts in that moment may be killed too if it clears or hides its variables, so start it with this type.
 /// One of the child's is missed if it removes the variable `TASK_MARK_...` in that moment, but keeps most others.
+///
+/// As the first process of a container, this process reaps a group's orphans only when the group ends, and can miss one
+/// that has left its process group. Give such a container an init, as `docker run --init` does.
 ///
 /// ```
 /// # use standin_engine as standin;
@@ -205,6 +208,10 @@ impl Drop for ChildGroup {
         }
         registry::unregister(self.pid());
         drop(self.child.wait());
+        if !self.is_gone && getpid().is_init() {
+            // Only now has this process adopted all children of the child. The search reaps them.
+            drop(self.descendants());
+        }
     }
 }
 
@@ -252,7 +259,7 @@ mod tests {
         command.args(["--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc"]);
         command.arg(std::env::current_exe().unwrap());
         let output = command.args(["job::children::tests::child_process", "--exact", "--ignored"]).output();
-        let report = String::from_utf8(output.unwrap().stdout).unwrap();
-        assert!(report.contains("1 passed"), "{report}");
+        let output = output.unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
     }
 }

@@ -36,20 +36,23 @@ pub(super) fn is_proc_usable() -> bool {
 pub(super) struct ProcessStat {
     pub(super) parent: Option<Pid>,
     pub(super) group: i32,
+    /// Whether it has exited, and nobody has waited for it yet.
+    pub(super) is_zombie: bool,
     /// False while a process replaces its program, although its environment then appears to be empty.
     pub(super) has_no_variables: bool,
 }
 
-/// Returns `None` for a process that has exited, even if nobody has waited for it, and for the id of a thread.
+/// Returns `None` for a process that is gone, and for the id of a thread.
 pub(super) fn stat_of(pid: Pid) -> Option<ProcessStat> {
     let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
     let fields =
         Vec::from_iter(str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace());
     // A thread has no signal for its parent.
     let (state, exit_signal) = (*fields.first()?, *fields.get(35)?);
-    (state != "Z" && exit_signal != "-1").then_some(ProcessStat {
+    (exit_signal != "-1").then_some(ProcessStat {
         parent: Pid::from_raw(fields.get(1)?.parse().ok()?),
         group: fields.get(2)?.parse().ok()?,
+        is_zombie: state == "Z",
         has_no_variables: matches!(fields.get(47..49), Some([start, end]) if start == end && *end != "0"),
     })
 }
