@@ -22,8 +22,8 @@ const PORTS: &str = "ports";
 const OWNER: &str = "owner";
 /// A file that exists once all slots have been taken at the same time.
 const FORMED: &str = "formed";
-/// Below the ports that the kernel assigns, so that no other socket gets the port of a process that is not running.
-const PORT_RANGE: Range<u16> = 22_000..30_000;
+/// Below the ports of `standin run` and those that the kernel assigns, because a port is free until its process runs.
+const PORT_RANGE: Range<u16> = 20_000..24_000;
 
 /// A process's slot in a development cluster. Dropping it frees the slot.
 pub(super) struct DevelopmentSlot {

@@ -6,12 +6,12 @@ mod resume;
 mod roll;
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::PathBuf;
 use std::process::Command;
 
 use super::{Desk, Launcher, PROGRAM, check_straggler, echoed_arguments, is_alive};
-use crate::job_process::{Process, Signal, wait_until};
+use crate::job_process::{Process, Signal, reserved_port, wait_until};
 
 /// The aliases of the hosts in the ssh configuration.
 const HOSTS: [&str; 3] = ["a", "b", "c"];
@@ -33,12 +33,11 @@ impl Lab {
         }
         // sshd needs this directory when it runs as root. Other users neither need it nor can create it.
         drop(fs::create_dir_all("/run/sshd"));
-        let listeners = [11, 12, 13].map(|n| TcpListener::bind((Ipv4Addr::new(127, 0, 0, n), 0)).unwrap());
-        let addresses = listeners.map(|listener| listener.local_addr().unwrap());
+        let addresses = [11, 12, 13].map(|n| SocketAddr::from(([127, 0, 0, n], reserved_port().port())));
         // The kernel gives no other socket a port from this range. Concurrent tests start at different ports.
         let is_free = |port: u16| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok();
-        let first = 12_000 + addresses[0].port() % 4000 * 2;
-        let port = (first..32_000).step_by(2).find(|port| is_free(*port) && is_free(port + 1)).unwrap();
+        let first = 12_000 + addresses[0].port() % 1000 * 4;
+        let port = (first..17_000).step_by(2).find(|port| is_free(*port) && is_free(port + 1)).unwrap();
         let alias = |(name, addr): (&&str, &SocketAddr)| {
             format!("Host {name} {name}-again\nHostName {}\nPort {}\n", addr.ip(), addr.port())
         };
