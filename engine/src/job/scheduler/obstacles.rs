@@ -115,7 +115,7 @@ impl Stage {
         if let Some(stuck) = machines(self.participants(step).filter(|o| o.is_stuck || o.demand.is_able)) {
             return self.blocked(
                 format!("attempts that were cancelled but have not returned hold the resources of {stuck}"),
-                "Restart those processes, and make the tasks return when `Task::check` fails.",
+                "Restart those processes, and make the tasks return when `save` or `check` fails.",
             );
         }
         let why = match self.needs.as_str() {
@@ -140,7 +140,7 @@ impl Stage {
             }
             self.blocked(
                 format!("task {task} has lost {} processes without saving progress", suspicion.extension.losses),
-                "Make the task call `Task::save`, or use machines that last longer. If it runs out of memory, lower \
+                "Make the task call `save`, or use machines that last longer. If it runs out of memory, lower \
                  the stage's concurrency.",
             )
         })
@@ -174,9 +174,13 @@ impl Stage {
         (quiet >= Duration::from_millis(limit)).then(|| StageObstacle {
             kind: BlockerKind::SlowTask,
             stage: self.name.clone(),
-            why: format!("task {task} on {} has shown no progress for over {} minutes", holder.node, limit / 60_000),
-            advice: "If the task hangs, restart that process. If it is only long, make it call `Task::save` or \
-                     `Task::report_progress`, or set the stage's `timeout`.",
+            why: format!(
+                "task {task} on {} has shown no progress for over {} minutes",
+                holder.node,
+                limit / 60_000
+            ),
+            advice: "If the task hangs, restart that process. If it is only long, make it call `save` or \
+                     `report_progress`, or set the stage's `timeout`.",
         })
     }
 
