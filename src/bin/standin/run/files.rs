@@ -58,6 +58,18 @@ impl FileArguments {
         Self { send, setup, output: None }
     }
 
+    /// Also sends the script of an interpreter.
+    pub fn with_script(&self, script: Option<&Path>) -> Result<Self, String> {
+        let checked = |path: &Path| {
+            let failed = |why: &dyn std::fmt::Display| format!("cannot send {}: {why}", path.display());
+            fs::metadata(path).map_err(|e| failed(&e))?;
+            relative_path(path).map_err(|why| failed(&why))
+        };
+        let mut files = self.clone();
+        files.send.extend(script.map(checked).transpose()?);
+        Ok(files)
+    }
+
     /// Creates the output directory, so that a wrong path is found before the job starts.
     fn check(&self) -> Result<(), String> {
         for path in &self.send {

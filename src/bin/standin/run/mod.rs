@@ -14,6 +14,7 @@ mod driver;
 mod files;
 mod for_map;
 mod hosts;
+mod interpreter;
 mod kept;
 mod local;
 mod local_resources;
@@ -51,6 +52,7 @@ pub use progress::progress_of;
 pub use scratch::{ScratchDir, remove_tree};
 
 use files::FileArguments;
+use interpreter::InterpretedCommand;
 use next_command::NextCommand;
 use plan::RunIntent;
 use program::{JobProgram, ProgramVariable};
@@ -251,9 +253,10 @@ impl RunArguments {
         signals: &mut LauncherSignals,
         map: Option<&mut MapLaunch>,
     ) -> Result<RunEnd, String> {
-        let (path, arguments) = self.command.split_first().ok_or("no program is given")?;
+        let path = self.command.first().ok_or("no program is given")?;
+        let interpreted = InterpretedCommand::recognize(&self.command);
         let prepare = |parent: &Path| {
-            let mut program = JobProgram::prepare(path.as_ref(), arguments, &self.env, parent)?;
+            let mut program = JobProgram::prepare(&self.command, &self.env, parent)?;
             self.apply_settings(&mut program, console).map(|()| program)
         };
         let order = RunOrder {
@@ -284,7 +287,7 @@ impl RunArguments {
         };
         let fleet = Fleet {
             hosts: hosts::read(file)?,
-            ssh: self.ssh_client(path.as_ref())?,
+            ssh: self.ssh_client(interpreted.as_ref().map_or(&**path, |command| command.name).as_ref())?,
             console: console.clone(),
         };
         let HostArguments { stop, roll, roll_within, .. } = self.remote;
@@ -296,10 +299,11 @@ impl RunArguments {
             let own_logs = ["/dev/stdout", "/dev/stderr"].map(Path::new);
             let omitted =
                 Vec::from_iter(self.token_file.as_deref().into_iter().chain(output).chain(own_logs));
+            let files = self.files.with_script(interpreted.and_then(|command| command.script))?;
             program.files = tokio::select! {
                 biased;
                 signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),
-                files = self.files.pack(program.dir(), &omitted, console) => files?,
+                files = files.pack(program.dir(), &omitted, console) => files?,
             };
         }
         let work = async {

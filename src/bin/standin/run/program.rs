@@ -15,6 +15,7 @@ use standin::identity::Token;
 use tempfile::TempDir;
 
 use super::files::PackedFiles;
+use super::interpreter::InterpretedCommand;
 use super::origin::JobOrigin;
 use super::plan::{RunIntent, WantedJob};
 use super::settings_file::is_off;
@@ -204,12 +205,15 @@ pub struct JobProgram {
 impl JobProgram {
     /// Copies the program into a new private directory under `parent`, which lasts as long as the run.
     pub fn prepare(
-        program: &Path,
-        arguments: &[OsString],
+        command: &[OsString],
         variables: &[ProgramVariable],
         parent: &Path,
     ) -> Result<Self, String> {
-        let source = find_program(program)?;
+        let (program, arguments) = command.split_first().ok_or("no program is given")?;
+        let (source, wrapper) = match InterpretedCommand::recognize(command) {
+            Some(command) => (command.name.into(), Some(command.wrapper()?)),
+            None => (find_program(program.as_ref())?, None),
+        };
         let failed =
             |e: io::Error| format!("cannot copy {} into {}: {e}", source.display(), parent.display());
         fs::create_dir_all(parent).map_err(failed)?;
@@ -220,7 +224,13 @@ impl JobProgram {
         let cleanup = DeathWatch::removing(dir.path()).map_err(failed)?;
         let bin = dir.path().join("bin");
         let path = bin.join(source.file_name().unwrap_or("program".as_ref()));
-        fs::create_dir(&bin).and_then(|()| fs::copy(&source, &path)).map_err(failed)?;
+        fs::create_dir(&bin).map_err(failed)?;
+        match wrapper {
+            Some(text) => fs::write(&path, text)
+                .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o700))),
+            None => fs::copy(&source, &path).map(drop),
+        }
+        .map_err(failed)?;
         let mut all: BTreeMap<_, _> = inherited_settings().collect();
         // Color codes would be shown as escapes.
         all.insert("NO_COLOR".into(), "1".into());
@@ -404,7 +414,11 @@ mod tests {
             fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
             let arguments: Vec<OsString> = arguments.iter().map(OsString::from).collect();
             let variables = [variable(&format!("A={value}")).unwrap()];
-            let program = JobProgram::prepare(&path, &arguments, &variables, dir.path());
+            let program = JobProgram::prepare(
+                &[&[path.clone().into()], &arguments[..]].concat(),
+                &variables,
+                dir.path(),
+            );
             program.unwrap().fingerprint(port).unwrap()
         };
         let first = fingerprint("1", &["a", "b"], "x", 1);
