@@ -6,8 +6,8 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup demo bank test test-real test-long test-released test-upgrade golden chaos measure scale bench \
-	bench-quick bench-jobs bench-guard check check-format check-lints check-docs check-licences check-scripts check-api \
+.PHONY: help setup demo bank test test-python test-real test-long test-released test-upgrade golden chaos measure scale \
+	bench bench-quick bench-jobs bench-guard check check-format check-lints check-docs check-licences check-scripts check-api \
 	check-fresh check-platforms audit api fix
 
 WHOLE := --workspace --all-features
@@ -43,6 +43,12 @@ bank: setup ## runs transfers between accounts while peers are killed at random 
 
 test: setup ## runs all fast tests (ONE=text runs only those whose name contains the text)
 	@scripts/test $(if $(ONE),one $(ONE),default)
+ifndef ONE
+	@scripts/test-python
+endif
+
+test-python: setup ## runs only the tests of the Python package (ONE=text as for test)
+	@scripts/test-python $(if $(ONE),-k $(ONE))
 
 test-real: setup ## runs the cluster tests with real networking and disks, the examples, and all regression plans
 	@STANDIN_REAL=1 scripts/test real $(ONE)

@@ -11,6 +11,7 @@
 //! - `rescue`: rebuilds a cluster from surviving disks
 //! - `run`: starts and supervises a job
 //! - `map`: runs a command for each of many inputs
+//! - `python`: the peer of a Python job
 //! - `jobs`: finds, lists and deletes the jobs on this machine
 //! - `screen`: what reaches a terminal
 #![forbid(unsafe_code)]
@@ -23,6 +24,7 @@ mod events;
 mod fixtures;
 mod jobs;
 mod map;
+mod python;
 #[cfg(test)]
 mod reference_tests;
 mod rescue;
@@ -81,6 +83,8 @@ enum Subcommands {
     MapHost(map::MapHostArguments),
     #[command(hide = true)]
     MapRecords(map::records::RecordsArguments),
+    #[command(hide = true)]
+    PythonPeer(python::PythonArguments),
     /// List or delete the jobs that have data on this machine.
     Jobs(jobs::JobsArguments),
     /// Stop a job on all machines. It keeps its finished work, and can be resumed.
@@ -221,6 +225,7 @@ fn run(command: Subcommands) -> Result<ExitCode, String> {
         Subcommands::Map(arguments) => return arguments.run().map(ExitCode::from),
         Subcommands::MapHost(arguments) => return arguments.run().map(ExitCode::from),
         Subcommands::MapRecords(arguments) => return arguments.run().map(ExitCode::from),
+        Subcommands::PythonPeer(arguments) => return arguments.run().map(ExitCode::from),
         Subcommands::Token(command) => {
             screen::write(&(token::run(command)? + "\n"))?;
             Ok(Finding::Fine)

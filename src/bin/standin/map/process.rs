@@ -25,7 +25,7 @@ use crate::screen::count;
 /// The job stops if this many first tasks have all failed, and no other has succeeded.
 const PROBING_TASKS: u32 = 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-const GPU: &str = "gpu";
+pub const GPU: &str = "gpu";
 const AGREEMENT_STAGE: &str = "map command";
 const OTHER_JOB: &str = "the settings lead to a job with another command or other inputs, because a job keeps those of \
                          its first process. To change them, stop all processes, and start them with empty data \

@@ -1,0 +1,48 @@
+"""The exceptions of the package."""
+
+import reprlib
+
+TASK_FAILED_STATUS = 70
+
+
+class JobError(Exception):
+    """The job cannot continue in this process. If nothing catches it, the script exits with `exit_status`."""
+
+    __module__ = "standin_jobs"
+
+    def __init__(self, message: str, exit_status: int = 1) -> None:
+        super().__init__(message)
+        self.exit_status = exit_status
+
+
+class TaskFailed(Exception):
+    """A task has used all its attempts. The message has the stage, the machine and the traceback.
+
+    It is not a `JobError`, because the job can continue. If nothing catches it, the job fails.
+    """
+
+    __module__ = "standin_jobs"
+
+    def __init__(self, index: int, input: object, reason: str) -> None:
+        super().__init__(index, input, reason)
+        self.index = index
+        self.input = input
+        self.reason = reason
+
+    def __str__(self) -> str:
+        short = reprlib.Repr()
+        short.maxstring = short.maxother = 200
+        text = f"task {self.index} with the input {short.repr(self.input)} failed: {self.reason}"
+        return "".join(c if c.isprintable() or c == "\n" else repr(c)[1:-1] for c in text)
+
+
+class Permanent(Exception):
+    """Raise it in a task to fail that task without a retry."""
+
+    __module__ = "standin_jobs"
+
+
+class Cancelled(BaseException):
+    """`save` raises it when the task should stop. Let it propagate."""
+
+    __module__ = "standin_jobs"

@@ -1,0 +1,220 @@
+"""The `standin` process that takes part in the cluster for this script."""
+
+import contextlib
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import weakref
+from collections.abc import Iterator
+from typing import BinaryIO
+
+from . import _frames, _process
+from ._errors import JobError
+from ._signals import StopSignals
+from ._version import __version__
+
+#: The peer's exit status when the cluster is being restored from a savepoint.
+RESTART_STATUS = 76
+#: The seconds that a script has to notice the end of its peer, before it is ended too.
+CLEANUP_GRACE = 5.0
+
+_GREETING = b"H"
+_REQUEST = b"Q"
+_INTERRUPT = b"I"
+_TERMINATE = b"T"
+_QUIT = b"Z"
+_WORKER = "import sys; sys.path[:] = sys.argv[1:]; from standin_jobs._worker import main; main()"
+
+#: A fork of the script closes these, so that it neither uses the job nor keeps it alive.
+_sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
+_peers: "weakref.WeakSet[Peer]" = weakref.WeakSet()
+
+
+def _detach_fork() -> None:
+    for link in list(_sockets):
+        if link.fileno() >= 0:
+            os.close(link.detach())
+    for peer in _peers:
+        peer.signals.uninstall()
+
+
+os.register_at_fork(after_in_child=_detach_fork)
+
+
+def command_path() -> str:
+    path = os.path.join(os.path.dirname(os.path.abspath(__file__)), "bin", "standin")
+    if not os.path.isfile(path):
+        raise JobError(f"{path} does not exist; install the package with pip, instead of importing its source")
+    return path
+
+
+def _socket_pair() -> tuple[socket.socket, socket.socket]:
+    ours, theirs = socket.socketpair()
+    # The script may have set a default timeout.
+    for link in (ours, theirs):
+        link.setblocking(True)
+        _sockets.add(link)
+    return ours, theirs
+
+
+class Peer:
+    def __init__(self) -> None:
+        """Returns when the job has started."""
+        self._owner = os.getpid()
+        self._is_closing = threading.Event()
+        self._has_exited = threading.Event()
+        self.signals = StopSignals(self._pass_on)
+        #: The sockets of stages that stay open while the peer leaves, so that their tasks can save their progress.
+        self.lingering = contextlib.ExitStack()
+        while not self._start():
+            pass
+        _peers.add(self)
+        self.signals.install()
+        threading.Thread(target=self._watch, name="standin-peer", daemon=True).start()
+
+    def _start(self) -> bool:
+        """Returns false after a recovery. The script has seen nothing yet, so only the peer must start again."""
+        self._control, theirs = _socket_pair()
+        script, arguments = _process.identity()
+        worker = [sys.executable, "-u", "-c", _WORKER, *(os.path.abspath(entry) for entry in sys.path)]
+        options = [f"--package={__version__}", f"--script={script}", f"--arguments={arguments}"]
+        self._control.sendall(_GREETING)
+        # Ctrl-C in a notebook signals the whole group.
+        is_apart = _process.is_interactive()
+        with theirs:
+            command = [command_path(), "python-peer", *options, "--", *worker]
+            self._child = subprocess.Popen(command, stdin=theirs.fileno(), start_new_session=is_apart)
+        try:
+            with self._control.makefile("rb") as source:
+                frame = _frames.read(source)
+            if frame.kind == _frames.DONE:
+                return True
+            self._child.wait()
+            raise JobError(frame.body.decode(), frame.number)
+        except (EOFError, ConnectionError):
+            self._control.close()
+            if self._child.wait() == RESTART_STATUS:
+                return False
+            raise self._exit_error() from None
+        except BaseException:
+            self._child.kill()
+            self._child.wait()
+            self._control.close()
+            raise
+
+    def _exit_error(self) -> JobError:
+        status = self._child.returncode
+        if status == RESTART_STATUS:
+            return JobError("the cluster is being restored from a savepoint; discard all results, and start again")
+        if status < 0:
+            return JobError(f"the job's standin process was killed by signal {-status}", 128 - status)
+        return JobError(f"the job's standin process has exited with status {status}", status or 1)
+
+    def _watch(self) -> None:
+        """Acts on the end of the peer even if the script is busy with something else."""
+        status = self._child.wait()
+        is_unexpected = not (self._is_closing.is_set() or self.signals.received or _process.is_interactive())
+        if is_unexpected and status == RESTART_STATUS:
+            _process.restart()
+        self._has_exited.set()
+        if is_unexpected and not self._is_closing.wait(CLEANUP_GRACE):
+            _process.abort(self._exit_error())
+
+    def check(self) -> None:
+        if os.getpid() != self._owner:
+            raise JobError("a fork of the script cannot use its job")
+        for name in self.signals.received:
+            raise JobError(f"stopped by {name.name}", 128 + name)
+        if self._is_closing.is_set():
+            raise JobError("the job has ended in this process; make all calls inside its `with` block, before `finish`")
+
+    def lost(self) -> JobError:
+        """Explains why the peer has closed a socket."""
+        if self._has_exited.wait(CLEANUP_GRACE):
+            return self._exit_error()
+        return JobError("the job's standin process has dropped a request; it may have too many open files")
+
+    def request(self, call: object, file: BinaryIO) -> "Answers":
+        """Appends the call to the file, which has its data, and passes both to the peer."""
+        self.check()
+        position = file.tell()
+        _frames.write(file, b"Q", json.dumps(call).encode())
+        os.lseek(file.fileno(), position, os.SEEK_SET)
+        ours, theirs = _socket_pair()
+        # If the peer is gone, reading the answer reports that.
+        with theirs, contextlib.suppress(ConnectionError):
+            socket.send_fds(self._control, [_REQUEST], [theirs.fileno(), file.fileno()])
+        return Answers(self, ours)
+
+    def is_closing(self) -> bool:
+        return self._is_closing.is_set() or os.getpid() != self._owner
+
+    def _send(self, command: bytes) -> None:
+        with contextlib.suppress(ConnectionError):
+            self._control.sendall(command)
+
+    def _pass_on(self, name: signal.Signals) -> None:
+        """A message, because the peer may have received the signal too, and a second one would kill it."""
+        self._send(_INTERRUPT if name == signal.SIGINT else _TERMINATE)
+
+    def close(self) -> None:
+        """Lets the peer leave the cluster, and waits for that. A second signal kills it."""
+        if self.is_closing():
+            return
+        self._is_closing.set()
+        try:
+            self._send(_QUIT)
+            if len(self.signals.received) < 2:
+                self._has_exited.wait()
+        except (KeyboardInterrupt, SystemExit):
+            if len(self.signals.received) == 1:
+                self._has_exited.wait()
+            raise
+        finally:
+            self._child.kill()
+            self._has_exited.wait()
+            self.signals.uninstall()
+            self.lingering.close()
+            self._control.close()
+
+
+class Answers(Iterator[_frames.Frame]):
+    """The results and failures of one request. Closing it cancels the request."""
+
+    def __init__(self, peer: Peer, link: socket.socket) -> None:
+        self._peer = peer
+        self._link = link
+        self._source: BinaryIO | None = link.makefile("rb")
+
+    def __next__(self) -> _frames.Frame:
+        if self._source is None:
+            raise StopIteration
+        self._peer.check()
+        try:
+            frame = _frames.read(self._source)
+        except (EOFError, ConnectionError):
+            raise self._peer.lost() from None
+        if frame.kind == _frames.ERROR:
+            raise JobError(frame.body.decode().replace(_frames.LINE_SEPARATOR, "\n"), frame.number)
+        if frame.kind == _frames.DONE:
+            self.close()
+            raise StopIteration
+        return frame
+
+    def close(self) -> None:
+        source, self._source = self._source, None
+        if source is None:
+            return
+        if self._peer.signals.received:
+            self._peer.lingering.enter_context(self._link)
+            self._peer.lingering.enter_context(source)
+            return
+        with self._link, source, contextlib.suppress(OSError):
+            # The peer closes its end after dropping the stage, so the next one cannot overlap with it.
+            self._link.shutdown(socket.SHUT_WR)
+            while not self._peer.is_closing() and source.read(1 << 16):
+                pass

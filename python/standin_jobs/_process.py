@@ -1,0 +1,93 @@
+"""What a job does to the process of its script: it identifies it, restarts it, and sets its exit status."""
+
+import contextlib
+import hashlib
+import os
+import select
+import signal
+import socket
+import stat
+import sys
+import traceback
+from types import TracebackType
+from typing import NoReturn
+
+from ._errors import TASK_FAILED_STATUS, JobError, TaskFailed
+
+# A restart needs these as they were before the script changed them.
+_ENVIRONMENT = dict(os.environ)
+_DIRECTORY = os.getcwd()
+_ARGUMENTS = list(sys.orig_argv)
+_previous_hook = sys.excepthook
+
+
+def is_interactive() -> bool:
+    return hasattr(sys, "ps1") or "ipykernel" in sys.modules
+
+
+def identity() -> tuple[str, str]:
+    """The path that names the job, and a digest of the script's arguments. Jobs store both."""
+    main, arguments = sys.modules["__main__"], sys.argv[1:]
+    if getattr(main, "__spec__", None) is not None and main.__spec__ is not None and main.__spec__.name != "__main__":
+        program = os.path.join(_DIRECTORY, main.__spec__.name.removesuffix(".__main__"))
+    elif os.path.exists(path := getattr(main, "__file__", None) or ""):
+        program = os.path.normpath(os.path.join(_DIRECTORY, path))
+    else:
+        # The code of `python -c` is among the interpreter's arguments.
+        program, arguments = os.path.join(_DIRECTORY, "python"), _ARGUMENTS[1:]
+    return program, hashlib.sha256(b"".join(os.fsencode(argument) + b"\0" for argument in arguments)).hexdigest()
+
+
+def _flush() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(OSError, ValueError, AttributeError):
+            stream.flush()
+
+
+def _reset_input() -> None:
+    """Keeps the next run from taking the rest of the standard input for all of it."""
+    mode = os.fstat(0).st_mode
+    if stat.S_ISREG(mode):
+        os.lseek(0, 0, os.SEEK_SET)
+    elif (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)) and select.select([0], [], [], 0)[0]:
+        # Reading from an unconnected socket fails.
+        os.dup2(socket.socket(socket.AF_UNIX).detach(), 0)
+
+
+def restart() -> NoReturn:
+    """Runs the script again, because it has seen results that a recovery has rolled back. Any thread can call it."""
+    _flush()
+    try:
+        with contextlib.suppress(OSError):
+            _reset_input()
+        os.chdir(_DIRECTORY)
+        os.execve(sys.executable, [sys.executable, *_ARGUMENTS[1:]], _ENVIRONMENT)
+    except OSError as error:
+        abort(JobError(f"cannot restart the script: {error}"))
+
+
+def abort(error: JobError) -> NoReturn:
+    with contextlib.suppress(OSError, ValueError):
+        print(f"Error: {error}", file=sys.stderr)
+    _flush()
+    os._exit(error.exit_status)
+
+
+def _on_uncaught(kind: type[BaseException], error: BaseException, frames: TracebackType | None) -> None:
+    if is_interactive() or sys.flags.inspect or not isinstance(error, (JobError, TaskFailed, KeyboardInterrupt)):
+        _previous_hook(kind, error, frames)
+    elif isinstance(error, KeyboardInterrupt):
+        sys.exit(128 + signal.SIGINT)
+    else:
+        own = os.path.dirname(__file__)
+        calls = [call for call in traceback.extract_tb(frames) if os.path.dirname(call.filename) != own]
+        place = f" ({calls[-1].filename}, line {calls[-1].lineno})" if calls else ""
+        print(f"Error{place}: {error}", file=sys.stderr)
+        sys.exit(error.exit_status if isinstance(error, JobError) else TASK_FAILED_STATUS)
+
+
+def set_exit_statuses() -> None:
+    """Gives the errors of a job their exit statuses, if nothing catches them."""
+    global _previous_hook
+    if sys.excepthook is not _on_uncaught:
+        _previous_hook, sys.excepthook = sys.excepthook, _on_uncaught

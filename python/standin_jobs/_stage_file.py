@@ -1,0 +1,198 @@
+"""The anonymous file in which a script passes a stage's function and inputs to the workers of its own machine.
+
+The file starts with the position of its table. Each record is a pickle, preceded by the positions of its large buffers.
+Workers map the file, so they share those buffers.
+"""
+
+import array
+import io
+import mmap
+import os
+import pickle
+import struct
+import sys
+import tempfile
+import types
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, BinaryIO
+
+import cloudpickle
+
+from ._values import class_name
+
+#: Smaller arrays are copied, and stay writable.
+MIN_SHARED_BYTES = 1 << 20
+_ALIGNMENT = 64
+_NUMBER = struct.Struct("<Q")
+_SPAN = struct.Struct("<QQ")
+_PLAIN = (int, float, bool, str, bytes, type(None))
+#: The readers whose records are being loaded.
+_loading: list["StageReader"] = []
+
+
+class Shared:
+    """Marks a value that many inputs contain. The file has it once, and each task gets a copy of its own."""
+
+    def __init__(self, value: object) -> None:
+        self.value = value
+
+
+@dataclass
+class Surroundings:
+    """What a task may expect of its process, because the script has it."""
+
+    path: list[str]
+    argv: list[str]
+    directory: str
+    #: The variables that the script has changed since it started the job. `None` removes one.
+    variables: dict[str, str | None]
+
+
+@dataclass
+class _Table:
+    surroundings: Surroundings
+    classes: int
+    function: int
+    #: The position of an array with the position of each input.
+    inputs: int
+
+
+def anonymous_file() -> BinaryIO:
+    if hasattr(os, "memfd_create"):
+        return open(os.memfd_create("standin"), "w+b")
+    return tempfile.TemporaryFile()
+
+
+def _rename(constant: object, file_name: str) -> object:
+    if not isinstance(constant, types.CodeType):
+        return constant
+    nested = tuple(_rename(inner, file_name) for inner in constant.co_consts)
+    return constant.replace(co_filename=file_name, co_consts=nested)
+
+
+def _restore_file_name(data: bytes, file_name: str) -> object:
+    return _rename(pickle.loads(data), file_name)
+
+
+def _shared_value(position: int) -> object:
+    return _loading[-1].load(position)
+
+
+def _is_importable(kind: type) -> bool:
+    return kind.__module__ != "__main__" and "<locals>" not in kind.__qualname__
+
+
+class _RecordPickler(cloudpickle.Pickler):  # type: ignore[misc]
+    def __init__(self, writer: "StageWriter") -> None:
+        self.output = io.BytesIO()
+        self.spans: list[bytes] = []
+        self._writer = writer
+        spans = self.spans
+
+        def keep_in_band(buffer: pickle.PickleBuffer) -> bool:
+            is_small = buffer.raw().nbytes < MIN_SHARED_BYTES
+            if not is_small:
+                spans.append(writer.write_buffer(buffer))
+            return is_small
+
+        super().__init__(self.output, protocol=5, buffer_callback=keep_in_band)
+
+    def reducer_override(self, value: object) -> Any:
+        if isinstance(value, Shared):
+            return _shared_value, (self._writer.write_shared(value.value),)
+        if isinstance(value, types.CodeType):
+            # cloudpickle drops the file name, which tracebacks need.
+            return _restore_file_name, (cloudpickle.dumps(value), value.co_filename)
+        if isinstance(value, type) and not _is_importable(value):
+            self._writer.note_class(value)
+        return super().reducer_override(value)
+
+
+class StageWriter:
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self._end = file.write(bytes(_NUMBER.size))
+        # Each entry keeps its object alive, so that no other one gets its address.
+        self._buffers: dict[tuple[int, int], tuple[object, bytes]] = {}
+        self._shared: dict[int, tuple[object, int]] = {}
+        self._classes: dict[str, set[type]] = {}
+
+    def _append(self, data: bytes | memoryview) -> int:
+        position = self._end
+        self._end += self._file.write(data)
+        return position
+
+    def note_class(self, kind: type) -> None:
+        self._classes.setdefault(class_name(kind), set()).add(kind)
+
+    def write_buffer(self, buffer: pickle.PickleBuffer) -> bytes:
+        raw = buffer.raw()
+        owner = memoryview(buffer).obj
+        # NumPy creates a new view each time that it pickles an array in Fortran order.
+        address = getattr(owner, "__array_interface__", {}).get("data", (id(owner),))[0]
+        if (address, raw.nbytes) not in self._buffers:
+            self._append(bytes(-self._end % _ALIGNMENT))
+            self._buffers[address, raw.nbytes] = (owner, _SPAN.pack(self._append(raw), raw.nbytes))
+        return self._buffers[address, raw.nbytes][1]
+
+    def write_shared(self, value: object) -> int:
+        if id(value) not in self._shared:
+            self._shared[id(value)] = (value, self._write_record(value))
+        return self._shared[id(value)][1]
+
+    def _write_record(self, value: object) -> int:
+        if type(value) in _PLAIN:
+            return self._append(_NUMBER.pack(0) + pickle.dumps(value, protocol=5))
+        pickler = _RecordPickler(self)
+        pickler.dump(value)
+        position = self._append(_NUMBER.pack(len(pickler.spans)) + b"".join(pickler.spans))
+        self._append(pickler.output.getvalue())
+        return position
+
+    def write(self, function: object, inputs: Sequence[object], surroundings: Surroundings) -> dict[str, type]:
+        """Returns the classes that results can refer to by name. The file is then positioned at its end."""
+        function_position = self._write_record(function)
+        positions = array.array("Q", map(self._write_record, inputs))
+        classes = {name: next(iter(kinds)) for name, kinds in self._classes.items() if len(kinds) == 1}
+        table = _Table(surroundings, self._write_record(classes), function_position, self._append(positions.tobytes()))
+        table_position = self._append(pickle.dumps(table))
+        self._file.seek(0)
+        self._file.write(_NUMBER.pack(table_position))
+        self._file.seek(self._end)
+        return classes
+
+
+class StageReader:
+    """A worker's view of the file."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._memory = memoryview(mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ))
+        self._table: _Table = pickle.loads(self._memory[_NUMBER.unpack_from(self._memory)[0] :])
+        self.surroundings = self._table.surroundings
+
+    def load(self, position: int) -> Any:
+        (count,) = _NUMBER.unpack_from(self._memory, position)
+        spans, data = position + _NUMBER.size, position + _NUMBER.size + count * _SPAN.size
+        buffers = [self._memory[at : at + length] for at, length in _SPAN.iter_unpack(self._memory[spans:data])]
+        _loading.append(self)
+        try:
+            return pickle.loads(self._memory[data:], buffers=buffers)
+        finally:
+            _loading.pop()
+
+    def load_classes(self) -> dict[str, type]:
+        """Also puts the script's classes into `__main__`, where `pickle` and `torch.save` look for them."""
+        classes: dict[str, type] = self.load(self._table.classes)
+        for name, kind in classes.items():
+            if name == f"__main__:{kind.__name__}":
+                setattr(sys.modules["__main__"], kind.__name__, kind)
+        return classes
+
+    def load_function(self) -> Callable[[Any], object]:
+        function: Callable[[Any], object] = self.load(self._table.function)
+        return function
+
+    def load_input(self, index: int) -> Any:
+        position: int = struct.unpack_from("Q", self._memory, self._table.inputs + 8 * index)[0]
+        return self.load(position)

@@ -1,0 +1,89 @@
+"""What a task can call: `save`, `restore` and `report_progress`."""
+
+import struct
+import threading
+import time
+from typing import BinaryIO, TypeVar
+
+from . import _frames, _values
+from ._errors import Cancelled, Permanent
+
+T = TypeVar("T")
+
+#: The least seconds between two saves, and between two reports.
+MIN_INTERVAL = 0.1
+#: The pause after a save, as a multiple of its duration. This keeps saving within 2% of a task's time.
+PAUSE_FACTOR = 50
+
+
+class Attempt:
+    """One run of a task in a worker."""
+
+    def __init__(self, output: BinaryIO, classes: _values.Classes, progress: bytes) -> None:
+        self.output = output
+        self.classes = classes
+        self.progress = progress
+        self.is_cancelled = False
+        self.next_save = 0.0
+        self.next_report = 0.0
+
+
+#: The attempt that this process is running.
+current: Attempt | None = None
+is_worker = False
+
+
+def _own_attempt() -> Attempt | None:
+    # Another thread could outlive its task, and would then replace the progress of the next one.
+    if is_worker and threading.current_thread() is not threading.main_thread():
+        raise Permanent("call `save`, `restore` and `report_progress` from the task's own thread")
+    return current
+
+
+def encode(what: str, value: object, classes: _values.Classes) -> bytes:
+    try:
+        return _values.dumps(value, classes)
+    except MemoryError:
+        raise
+    except Exception as error:
+        raise Permanent(f"{what} cannot be pickled and read again: {error}") from error
+
+
+def save(progress: object, *, force: bool = False) -> None:
+    """Saves the task's progress, from which it continues on any machine. Outside a task, it does nothing.
+
+    It is cheap enough for an inner loop, because it skips calls that come too soon, unless `force` is set. It raises
+    `Cancelled` after saving if the task should stop.
+    """
+    attempt = _own_attempt()
+    if attempt is None:
+        return
+    started, must_stop = time.monotonic(), attempt.is_cancelled
+    if force or must_stop or started >= attempt.next_save:
+        attempt.progress = encode("the progress", progress, attempt.classes)
+        _frames.write(attempt.output, _frames.PROGRESS, attempt.progress)
+        attempt.next_save = started + max(MIN_INTERVAL, PAUSE_FACTOR * (time.monotonic() - started))
+    if must_stop:
+        raise Cancelled
+
+
+def restore(default: T) -> T:
+    """Returns the progress that this task has saved last, on any machine, or else `default`."""
+    attempt = _own_attempt()
+    if attempt is None or not attempt.progress:
+        return default
+    try:
+        progress: T = _values.loads(attempt.progress, attempt.classes)
+    except Exception as error:
+        advice = "if its type has changed, call `job.revise` before the stage"
+        raise RuntimeError(f"the saved progress cannot be read: {error}; {advice}") from error
+    return progress
+
+
+def report_progress(fraction: float) -> None:
+    """Shows how much of this task is done, from 0 to 1, in the progress bar and in `standin tasks`."""
+    attempt = _own_attempt()
+    if attempt is not None and time.monotonic() >= attempt.next_report:
+        (bits,) = struct.unpack("<Q", struct.pack("<d", fraction))
+        _frames.write(attempt.output, _frames.FRACTION, number=bits)
+        attempt.next_report = time.monotonic() + MIN_INTERVAL

@@ -1,0 +1,138 @@
+"""A process that runs one task at a time for the peer, whose socket is its standard input."""
+
+import contextlib
+import faulthandler
+import gc
+import os
+import signal
+import socket
+import sys
+import traceback
+from collections.abc import Callable
+from typing import Any, BinaryIO
+
+from . import _frames, _task
+from ._errors import Cancelled, Permanent
+from ._stage_file import StageReader
+
+_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+_PACKAGE = os.path.dirname(__file__)
+
+
+def _on_signal(number: int, _frame: object) -> None:
+    if _task.current is None:
+        os._exit(128 + number)
+    _task.current.is_cancelled = True
+
+
+def _detach_fork() -> None:
+    """A fork of a task, such as a process of `multiprocessing`, is not that task."""
+    _task.current = None
+    _task.is_worker = False
+    for number in _STOP_SIGNALS:
+        if signal.getsignal(number) is _on_signal:
+            signal.signal(number, signal.SIG_DFL)
+
+
+def _describe(error: BaseException) -> str:
+    """The traceback, without the frames of this package at its start."""
+    frames = error.__traceback__
+    while frames and os.path.dirname(frames.tb_frame.f_code.co_filename) == _PACKAGE:
+        frames = frames.tb_next
+    return "".join(traceback.format_exception(type(error), error, frames)).rstrip()
+
+
+class _Stage:
+    def __init__(self, descriptor: int, variables: dict[str, str]) -> None:
+        self._reader = StageReader(descriptor)
+        self._variables = variables
+        self._function: Callable[[Any], object] | None = None
+        self._classes: dict[str, type] = {}
+        os.close(descriptor)
+
+    def _load(self) -> Callable[[Any], object]:
+        surroundings = self._reader.surroundings
+        sys.path[:], sys.argv[:] = surroundings.path, surroundings.argv
+        os.chdir(surroundings.directory)
+        has_gpus = "CUDA_VISIBLE_DEVICES" in self._variables
+        wanted = dict(self._variables)
+        for name, value in surroundings.variables.items():
+            if name.startswith("STANDIN_") or (has_gpus and name == "CUDA_VISIBLE_DEVICES"):
+                continue
+            if value is None:
+                wanted.pop(name, None)
+            else:
+                wanted[name] = value
+        for name in os.environ.keys() - wanted.keys():
+            del os.environ[name]
+        os.environ.update(wanted)
+        self._classes.update(self._reader.load_classes())
+        return self._reader.load_function()
+
+    def run(self, index: int, progress: bytes, output: BinaryIO) -> tuple[bytes, bytes]:
+        """Returns the kind and the body of the answer."""
+        _task.current = attempt = _task.Attempt(output, self._classes, progress)
+        try:
+            if self._function is None:
+                self._function = self._load()
+            result = self._function(self._reader.load_input(index))
+            answer = _frames.RESULT, _task.encode("the result", result, self._classes)
+        except BaseException as error:
+            text = _describe(error)
+            if not attempt.is_cancelled and not isinstance(error, Cancelled):
+                print(f"standin: an attempt of task {index} has failed:\n{text}", file=sys.stderr)
+            kind = _frames.PERMANENT if isinstance(error, Permanent) else _frames.FAILURE
+            lines = (line for line in text.splitlines() if line.strip(" ~^"))
+            answer = kind, _frames.LINE_SEPARATOR.join(lines).encode(errors="backslashreplace")
+        # The signal may also have ended a subprocess, whose incomplete output the task has used.
+        return (_frames.CANCELLED, b"") if attempt.is_cancelled else answer
+
+
+def _receive(link: socket.socket) -> tuple[_frames.Frame, list[int]]:
+    """Reads without a buffer, which would drop the attached file."""
+    header, files, _, _ = socket.recv_fds(link, _frames.HEADER.size, 1, socket.MSG_WAITALL)
+    if len(header) < _frames.HEADER.size:
+        raise EOFError
+    kind, number, length = _frames.HEADER.unpack(header)
+    if not length:
+        return _frames.Frame(kind, number, b""), files
+    # Nothing follows a body until the task has ended.
+    with link.makefile("rb") as source:
+        return _frames.Frame(kind, number, _frames.read_exactly(source, length)), files
+
+
+def _serve(link: socket.socket) -> None:
+    output, variables, process = link.makefile("wb"), dict(os.environ), os.getpid()
+    stage = None
+    while True:
+        frame, files = _receive(link)
+        if frame.kind == _frames.STAGE:
+            stage = _Stage(files[0], variables)
+        elif frame.kind == _frames.RELEASE:
+            stage = None
+            gc.collect(1)
+        elif stage is not None:
+            # The previous task may have installed handlers of its own.
+            for number in _STOP_SIGNALS:
+                signal.signal(number, _on_signal)
+            kind, body = stage.run(frame.number, frame.body, output)
+            for stream in (sys.stdout, sys.stderr):
+                with contextlib.suppress(OSError, ValueError):
+                    stream.flush()
+            if os.getpid() != process:
+                os._exit(0)
+            _frames.write(output, kind, body)
+            _task.current = None
+            del body, frame
+
+
+def main() -> None:
+    link = socket.socket(fileno=os.dup(0))
+    with open(os.devnull) as nothing:
+        os.dup2(nothing.fileno(), 0)
+    faulthandler.enable()
+    _task.is_worker = True
+    os.register_at_fork(after_in_child=_detach_fork)
+    with contextlib.suppress(EOFError, ConnectionError):
+        _serve(link)
+    os._exit(0)

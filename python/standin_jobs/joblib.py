@@ -1,0 +1,99 @@
+"""A joblib backend, with which scikit-learn's searches and other users of `joblib.Parallel` run as stages of a job::
+
+with standin.start() as job, joblib.parallel_config(backend=Backend(job)):
+    search = GridSearchCV(model, grid, n_jobs=-1).fit(X, y)
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+import joblib
+from joblib.parallel import ParallelBackendBase, SequentialBackend
+
+from ._job import Job, StageOptions
+from ._stage_file import Shared
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+#: What `n_jobs=-1` means. Callers divide their work by it, so it must not depend on the machine.
+ALL_WORKERS = 64
+#: scikit-learn passes these to its own functions. They differ between processes, and do not affect a result.
+_SKLEARN_INTERNALS = ("caller", "callback_ctx")
+_PLAIN = (int, float, bool, type(None))
+
+_Call = tuple[Callable[..., object], tuple[Any, ...], dict[str, Any]]
+
+
+def _run(call: _Call) -> object:
+    function, arguments, keywords = call
+    # The other cores have tasks of their own.
+    with joblib.parallel_config(backend="sequential"):
+        return function(*arguments, **keywords)
+
+
+def _unwrap(value: object) -> object:
+    return value.value if isinstance(value, Shared) else value
+
+
+def _key(call: _Call) -> object:
+    function, arguments, keywords = call
+    is_sklearn = (getattr(function, "__module__", None) or "").startswith("sklearn.")
+    relevant = {name: value for name, value in keywords.items() if not (is_sklearn and name in _SKLEARN_INTERNALS)}
+    return function, [_unwrap(value) for value in arguments], {name: _unwrap(value) for name, value in relevant.items()}
+
+
+def _share_arguments(calls: list[_Call]) -> list[_Call]:
+    """Stores an argument of several calls only once."""
+    uses = Counter(id(value) for _, arguments, keywords in calls for value in (*arguments, *keywords.values()))
+    marks: dict[int, Shared] = {}
+
+    def share(value: object) -> object:
+        is_shared = uses[id(value)] > 1 and type(value) not in _PLAIN
+        return marks.setdefault(id(value), Shared(value)) if is_shared else value
+
+    return [
+        (function, tuple(map(share, arguments)), {name: share(value) for name, value in keywords.items()})
+        for function, arguments, keywords in calls
+    ]
+
+
+class Backend(ParallelBackendBase):  # type: ignore[misc]
+    """Runs each call of `joblib.Parallel` as one stage, with these options. A failure is a `TaskFailed`."""
+
+    def __init__(self, job: Job, **options: "Unpack[StageOptions]") -> None:
+        super().__init__(nesting_level=0)
+        self._job = job
+        self._options: StageOptions = {"name": "joblib", "key": _key, **options}
+        self.start_call()
+
+    def effective_n_jobs(self, n_jobs: int | None) -> int:
+        if n_jobs == 0:
+            raise ValueError("n_jobs must not be 0")
+        return ALL_WORKERS if n_jobs is not None and n_jobs < 0 else n_jobs or 1
+
+    def get_nested_backend(self) -> tuple[object, None]:
+        return SequentialBackend(nesting_level=1), None
+
+    def start_call(self) -> None:
+        self._calls: list[_Call] = []
+        self._callbacks: list[Callable[[], object]] = []
+        self._results: list[object] | None = None
+
+    def stop_call(self) -> None:
+        self.start_call()
+
+    def submit(self, batch: Any, callback: Callable[[], object]) -> slice:
+        first = len(self._calls)
+        self._calls.extend(batch.items)
+        self._callbacks.append(callback)
+        return slice(first, len(self._calls))
+
+    def retrieve_result(self, batch: slice, timeout: float | None = None) -> list[object]:
+        if self._results is None:
+            # Each callback makes joblib submit more calls, until the list has all of them.
+            for callback in self._callbacks:
+                callback()
+            self._results = self._job.map(_run, _share_arguments(self._calls), **self._options)
+        return self._results[batch]

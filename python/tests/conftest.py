@@ -1,0 +1,36 @@
+import contextlib
+import os
+import shutil
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from harness import Site, wait_until
+
+
+@pytest.fixture(scope="session")
+def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory with the package, as its wheel would install it."""
+    command = os.environ.get("TESTED_COMMAND") or pytest.exit("run these tests with `make test`")
+    directory = tmp_path_factory.mktemp("packages")
+    package = shutil.copytree(Path(__file__).parents[1] / "standin_jobs", directory / "standin_jobs")
+    (package / "bin").mkdir()
+    (package / "bin/standin").symlink_to(command)
+    return directory
+
+
+@pytest.fixture
+def site(tmp_path: Path, packages: Path) -> Iterator[Site]:
+    """Fails a test that leaves a process behind."""
+    site = Site(tmp_path, packages)
+    yield site
+    try:
+        assert all(process.child.poll() is not None for process in site.processes), "a script is still running"
+        wait_until("all processes have ended", lambda: not site.survivors())
+    finally:
+        for pid in site.survivors():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        for process in site.processes:
+            print(f"----- {process.child.args!r} ({process.child.wait()})\n{process.out[-2000:]}{process.err[-6000:]}")

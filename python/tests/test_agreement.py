@@ -1,0 +1,110 @@
+"""All processes of a job get equal results, or an error."""
+
+from harness import Cluster, Site, wait_until
+
+
+def test_results_from_other_machines_have_the_classes_of_the_script(site: Site) -> None:
+    site.write("""
+        import dataclasses, enum, pickle
+        class Color(enum.Enum):
+            RED = 1
+        @dataclasses.dataclass
+        class Point:
+            n: int
+            color: Color
+        def main():
+            @dataclasses.dataclass
+            class Local:
+                point: Point
+            def make(n):
+                log("machines", os.environ["MACHINE"])
+                while len(set(open("machines"))) < 3:
+                    time.sleep(0.01)
+                standin.save(Local(pickle.loads(pickle.dumps(Point(n, Color.RED)))), force=True)
+                return standin.restore(None)
+            with standin.start() as job:
+                made = job.map(make, range(12), concurrency=1)
+                print(made == [Local(Point(n, Color.RED)) for n in range(12)])
+                print(job.map(lambda local: local.point, made) == [local.point for local in made])
+                print(job.finish(made[3].point) == Point(3, Color.RED))
+        main()
+    """)
+    cluster = Cluster(site, 3)
+    cluster.start()
+    assert cluster.exits(0) == "True\nTrue\nTrue\n"
+
+
+def test_two_scripts_do_not_share_a_development_cluster(site: Site) -> None:
+    for name in "ab":
+        code = f"""
+            with standin.start() as job:
+                log("started", "{name}")
+                wait_for("go")
+                print(job.map(lambda n: "{name}" * n, [1, 2]))
+        """
+        site.write(code, f"{name}.py")
+    jobs = [site.python(f"{name}.py", STANDIN_PEERS="2") for name in "abab"]
+    wait_until("all have started", lambda: len(site.lines("started")) == 4)
+    site.touch("go")
+    assert [job.exits(0) for job in jobs] == ["['a', 'aa']\n", "['b', 'bb']\n"] * 2
+
+
+def test_other_arguments_do_not_get_the_stored_results(site: Site) -> None:
+    site.write("with standin.start() as job:\n    print(job.once(lambda: sys.argv[1]))")
+    cluster = Cluster(site, 1)
+    for argument, status in [("first", 0), ("second", 78)]:
+        cluster.start(arguments=[argument])
+        assert cluster.exits(status) == ("" if status else "first\n")
+
+
+def test_inputs_in_the_order_of_a_set_are_refused_with_advice_for_python(site: Site) -> None:
+    site.write("""
+        words = {f"word {n}" for n in range(20)}
+        with standin.start() as job:
+            log("agreed", job.map(len, [words, {word: 1 for word in words}]))
+            try:
+                job.map(str.upper, list(words))
+            except standin.JobError as error:
+                log("errors", error)
+            wait_for("errors")
+    """)
+    jobs = [site.python(STANDIN_PEERS="2", PYTHONHASHSEED=seed) for seed in "12"]
+    for job in jobs:
+        job.exits(0)
+        assert "BTreeSet" not in job.err
+    assert site.lines("agreed") == ["[20, 20]"] * 2
+    (error,) = site.lines("errors")
+    assert "sort a set" in error and "`job.revise`" in error and "::" not in error
+
+
+def test_keys_stay_as_stored_jobs_have_them_and_tell_values_apart(site: Site) -> None:
+    job = site.run("""
+        import collections, dataclasses, functools, pathlib, re
+        import numpy as np
+        from standin_jobs._keys import KeyMaker
+        Point = dataclasses.make_dataclass("Point", ["x"], namespace={"__module__": "__main__"})
+        cycle = [1]
+        cycle.append(cycle)
+        for value in [(1, 1.0, None, "é"), {"b": [2], "a": {3, 1}}, "x" * 200, cycle, re.compile("a"), Point(1)]:
+            print(KeyMaker().key(value))
+        def adder(n):
+            return lambda x: x + n
+        def values():
+            return [
+                1, 1.0, True, "1", b"1", [1], (1,), {1}, {1: 1}, 10**5000, 10**5000 + 1, Point(1), Point(2), abs, len,
+                np.zeros(99), np.ones(99), np.zeros((9, 11)), np.zeros(99, int), np.arange(9)[::2], np.arange(9)[::3],
+                np.float64(1), np.int64(1), adder(1), adder(2), functools.partial(pow, 1), functools.partial(pow, 2),
+                pathlib.Path("a"), pathlib.Path("b"), collections.Counter("a"), collections.Counter("b"), range(3),
+            ]
+        first, second = ([maker.key(value) for value in values()] for maker in (KeyMaker(), KeyMaker()))
+        print(first == second, len(set(first)) == len(first))
+    """)
+    assert job.exits(0).splitlines() == [
+        "(1, 1.0, None, '\\xe9')",
+        "{'a': set(1, 3), 'b': [2]}",
+        "str#aa20c23e3201834050679e1d88941b9a",
+        "[1, ...]",
+        "re._compile(('a', 32))",
+        "copyreg.__newobj__((__main__.Point), {'x': 1}, None, None)",
+        "True True",
+    ]

@@ -1,0 +1,81 @@
+"""scikit-learn through the joblib backend."""
+
+from harness import Cluster, Site, wait_until
+
+SEARCH = """
+    import joblib, numpy as np
+    from sklearn.datasets import make_classification
+    from sklearn.linear_model import LogisticRegression
+    from sklearn.model_selection import GridSearchCV, RandomizedSearchCV
+    from standin_jobs.joblib import Backend
+    X, y = make_classification(400, random_state=0)
+    grid = {"C": np.logspace(-4, 1, 12)}
+"""
+
+
+def test_a_grid_search_survives_a_lost_machine_with_the_scores_of_a_local_one(site: Site) -> None:
+    site.write(
+        SEARCH
+        + """
+    def score(model, X, y):
+        log("fits", os.environ["MACHINE"])
+        if len(open("fits").readlines()) > 20:
+            wait_for("go")
+        return model.score(X, y)
+    with standin.start() as job, joblib.parallel_config(backend=Backend(job, concurrency=1)):
+        search = GridSearchCV(LogisticRegression(), grid, n_jobs=-1, scoring=score).fit(X, y)
+    local = GridSearchCV(LogisticRegression(), grid).fit(X, y)
+    columns = [f"split{n}_test_score" for n in range(5)]
+    print(all((search.cv_results_[column] == local.cv_results_[column]).all() for column in columns))
+    """
+    )
+    cluster = Cluster(site, 3)
+    cluster.start()
+    wait_until("a third is done", lambda: len(site.lines("fits")) > 20)
+    victim = int(site.lines("fits")[20])
+    cluster.destroy(victim)
+    cluster.start(victim)
+    site.touch("go")
+    assert cluster.exits(0) == "True\n"
+    assert 60 < len(site.lines("fits")) < 80
+
+
+def test_a_random_search_needs_a_seed_that_all_processes_share(site: Site) -> None:
+    site.write(
+        SEARCH
+        + """
+    def search(seed):
+        return RandomizedSearchCV(LogisticRegression(), grid, n_iter=3, cv=2, n_jobs=-1, random_state=seed).fit(X, y)
+    with standin.start() as job, joblib.parallel_config(backend=Backend(job, concurrency=1)):
+        print(search(job.once(lambda: os.urandom(1)[0])).best_params_)
+        try:
+            search(int(os.environ["MACHINE"]))
+        except standin.JobError as error:
+            log("errors", error)
+        wait_for("errors")
+    """
+    )
+    cluster = Cluster(site, 2)
+    cluster.start()
+    assert "'C'" in cluster.exits(0)
+    (error,) = site.lines("errors")
+    assert "different inputs" in error
+
+
+def test_calls_keep_their_order_and_get_their_own_copy_of_a_shared_argument(site: Site) -> None:
+    job = site.run("""
+        from joblib import Parallel, delayed, parallel_config
+        from standin_jobs.joblib import Backend
+        def add(items, n):
+            items.append(n)
+            return sum(Parallel(-1)(delayed(abs)(item) for item in items)), os.getpid()
+        shared = [1000]
+        with standin.start() as job, parallel_config(backend=Backend(job)):
+            with Parallel(-1) as parallel:
+                for count in (300, 0, 1):
+                    results = parallel(delayed(add)(shared, n=n) for n in range(count))
+                    print([total for total, _ in results] == list(range(1000, 1000 + count)), shared)
+                    assert os.getpid() not in [pid for _, pid in results]
+            print(Parallel(2, batch_size=3)(delayed(abs)(-n) for n in range(8)))
+    """)
+    assert job.exits(0) == "True [1000]\n" * 3 + "[0, 1, 2, 3, 4, 5, 6, 7]\n"

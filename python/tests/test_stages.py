@@ -1,0 +1,197 @@
+"""The calls of a job on one machine."""
+
+import pytest
+from harness import Cluster, Site
+
+
+def test_a_script_needs_no_settings_and_no_main_guard(site: Site) -> None:
+    job = site.run("""
+        import functools
+        with standin.start() as job:
+            offset = job.once(lambda: 7)
+            print(job.map(lambda n: n * n + offset, range(4)), job.map(abs, []))
+            print(job.map(functools.partial(pow, 2), iter([1, 10])), job.map(str, [None, b"", (1,), {2: 3}]))
+            print(job.finish({"a": 1}))
+        standin.save(1)
+        print(standin.restore("outside"))
+    """)
+    assert job.exits(0) == "[7, 8, 11, 16] []\n[2, 1024] ['None', \"b''\", '(1,)', '{2: 3}']\n{'a': 1}\noutside\n"
+    assert job.err == ""
+
+
+def test_a_failure_shows_the_input_the_machine_and_the_traceback(site: Site) -> None:
+    job = site.run("""
+        def invert(row):
+            log("runs", row["x"])
+            return (lambda: 1 / row["x"])()
+        with standin.start() as job:
+            job.map(invert, [{"x": 1}, {"x": 0}], attempts=2)
+    """)
+    job.exits(70)
+    message = job.err[job.err.rindex("Error (") :]
+    for part in ["{'x': 0}", 'stage "invert"', "on peer-1", 'job.py", line 15, in <lambda>\n', "\nZeroDivisionError"]:
+        assert part in message
+    assert sorted(site.lines("runs")) == ["0", "0", "1"]
+
+
+def test_results_continue_after_a_failure_and_permanent_prevents_retries(site: Site) -> None:
+    job = site.run("""
+        def check(n):
+            log("runs", n)
+            if n == 1:
+                raise standin.Permanent("odd \\x1b[2J")
+            return n
+        with standin.start() as job:
+            outcomes = dict(job.results(check, range(3)))
+            failure = outcomes.pop(1)
+            print(sorted(outcomes.items()), failure.index, failure.input, "odd \\\\x1b[2J" in str(failure))
+    """)
+    assert job.exits(0) == "[(0, 0), (2, 2)] 1 1 True\n"
+    assert sorted(site.lines("runs")) == ["0", "1", "2"]
+
+
+def test_leaving_a_loop_cancels_the_other_tasks(site: Site) -> None:
+    job = site.run("""
+        def work(n):
+            if n:
+                log("sleeper", os.getpid())
+                time.sleep(600)
+            wait_for("sleeper")
+            return n
+        with standin.start() as job:
+            for index, result in job.results(work, [0, 1], concurrency=2):
+                break
+            while os.path.exists("/proc/" + open("sleeper").readline().strip()):
+                time.sleep(0.01)
+            print(index, job.map(work, [0]))
+    """)
+    assert job.exits(0) == "0 [0]\n"
+
+
+def test_a_timeout_ends_stuck_native_code_and_its_subprocess(site: Site) -> None:
+    job = site.run("""
+        def stuck(_):
+            import ctypes
+            log("children", subprocess.Popen(["setsid", "sleep", "600"]).pid)
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+            ctypes.PyDLL(None).sleep(600)
+        with standin.start() as job:
+            try:
+                job.map(stuck, [0], timeout=3, attempts=1)
+            except standin.TaskFailed as failure:
+                print("time" in failure.reason)
+            while os.path.exists("/proc/" + open("children").readline().strip() + "/exe"):
+                time.sleep(0.01)
+    """)
+    assert job.exits(0) == "True\n"
+
+
+def test_a_task_continues_from_its_last_save_after_each_timeout(site: Site) -> None:
+    job = site.run("""
+        def count(last):
+            for step in range(standin.restore(0), last):
+                log("steps", step)
+                time.sleep(0.02)
+                standin.report_progress(step / last)
+                standin.save(step + 1)
+            return "done"
+        with standin.start() as job:
+            print(job.map(count, [150], timeout=2, grace_period=30))
+    """)
+    assert job.exits(0) == "['done']\n"
+    assert site.lines("steps") == [str(step) for step in range(150)]
+
+
+def test_gpu_tasks_see_their_own_device_and_free_it_with_their_stage(site: Site) -> None:
+    job = site.run(
+        """
+        def device(n):
+            log("started", n)
+            while len(open("started").readlines()) < 2:
+                time.sleep(0.01)
+            return os.environ["CUDA_VISIBLE_DEVICES"], os.getpid()
+        with standin.start() as job:
+            devices, workers = zip(*job.map(device, range(2), gpus=1))
+            print(sorted(devices), [os.path.exists(f"/proc/{pid}") for pid in workers])
+        """,
+        CUDA_VISIBLE_DEVICES="4,7",
+    )
+    assert job.exits(0) == "['4', '7'] [False, False]\n"
+
+
+def test_tasks_get_the_surroundings_of_the_script_but_not_its_token(site: Site) -> None:
+    site.write("""
+        def look(_):
+            import helper
+            variables = [os.environ.get(name) for name in ("STANDIN_TOKEN", "LATE", "OMP_NUM_THREADS")]
+            return helper.VALUE, os.path.basename(os.getcwd()), variables, sys.stdin.read()
+        with standin.start() as job:
+            job.map(abs, range(8))
+            os.mkdir("inner")
+            os.chdir("inner")
+            log("helper.py", "VALUE = 5")
+            sys.path.append(os.getcwd())
+            os.environ["LATE"] = "yes"
+            print(job.map(look, [0]))
+    """)
+    cluster = Cluster(site, 1)
+    cluster.start()
+    assert cluster.exits(0) == "[(5, 'inner', [None, 'yes', '1'], '')]\n"
+
+
+def test_a_large_array_is_stored_once_and_cannot_be_changed(site: Site) -> None:
+    job = site.run("""
+        import numpy as np
+        def look(item):
+            row, array = item
+            mapping = next(line for line in open("/proc/self/maps") if "memfd:standin" in line).split()[0]
+            start, end = (int(address, 16) for address in mapping.split("-"))
+            return array[row].sum(), array.flags.writeable, (end - start) // array.nbytes
+        with standin.start() as job:
+            for order in "CF":
+                array = np.arange(1e6).reshape((1000, 1000), order=order)
+                results = job.map(look, [(row, array) for row in range(20)])
+                print(results == [(array[row].sum(), False, 1) for row in range(20)])
+    """)
+    assert job.exits(0) == "True\nTrue\n"
+
+
+def test_forks_of_the_script_and_of_a_task_do_not_disturb_the_job(site: Site) -> None:
+    job = site.run("""
+        import multiprocessing
+        def pooled(n):
+            with multiprocessing.get_context("fork").Pool(2) as pool:
+                pool.map(standin.save, ["from a fork"] * 4)
+                return sum(pool.map(abs, range(n))), standin.restore("none")
+        with standin.start() as job:
+            outcomes = job.results(pooled, [5])
+            if (child := os.fork()) == 0:
+                sys.exit(0)
+            os.waitpid(child, 0)
+            print(pooled(4), list(outcomes))
+    """)
+    assert job.exits(0) == "(6, 'none') [(0, (10, 'none'))]\n"
+
+
+@pytest.mark.parametrize(
+    ("call", "status", "advice"),
+    [
+        ("job.map(abs, [1], timeout=-1)", 1, "timeout must be a number of seconds"),
+        ("job.map(abs, [1], attempts=0)", 1, "attempts must be an integer from 1"),
+        ("job.map(abs, [1], retries=2)", 1, "unknown option 'retries'"),
+        ("job.map([1], abs)", 1, "must be a function"),
+        ("job.map(lambda _: job.once(int), [1])", 1, "a task cannot use the job"),
+        ("job.map(lambda _: standin.start(), [1], attempts=1)", 70, "a task cannot start a job"),
+        ("job.map(lambda _: (n for n in [1]), [1])", 70, "the result cannot be pickled"),
+        ("job.map(lambda _: sys.exit(0), [1], attempts=1)", 70, "SystemExit: 0"),
+        ("job.map(os._exit, [0], attempts=1)", 70, "process exited with status 0"),
+        ("job.finish(1); job.map(abs, [1])", 1, "the job has ended"),
+        ("job.fail('no data')", 70, "the job failed: no data"),
+    ],
+)
+def test_a_mistake_gets_a_clear_error(site: Site, call: str, status: int, advice: str) -> None:
+    site.run(f"with standin.start() as job:\n    {call}").exits(status, advice)
+
+
+def test_an_invalid_setting_is_named(site: Site) -> None:
+    site.run("standin.start()", STANDIN_PEERS="many").exits(1, "STANDIN_PEERS")

@@ -1,0 +1,147 @@
+//! The peer of a Python job, which `standin_jobs.start` runs as its child. It uses only the public job API, and never
+//! looks inside a pickle. docs/internals/python.md describes the protocol.
+//!
+//! - `script` is the connection to the Python program, which sends each of its `requests` on a socket of its own.
+//! - `workers` are the interpreters that run the tasks.
+//! - `frames` is the format of all messages, and `advice` puts errors in the terms of Python.
+
+mod advice;
+mod frames;
+mod requests;
+mod script;
+mod workers;
+
+use std::ffi::OsString;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use rustix::process::{Signal, getpid, kill_process};
+use standin::WaitError;
+use standin::job::{Job, JobError, Settings};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::map::{GPU, gpu_count, runtime};
+use script::{ScriptCommand, ScriptLink};
+use workers::WorkerPool;
+
+/// Tells the script that the cluster is being restored from a savepoint, so it must start again.
+const RESTART_STATUS: u8 = 76;
+/// The time within which a signal to a whole group or service reaches this process too.
+const SIGNAL_DELAY: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Args)]
+pub struct PythonArguments {
+    /// The version of the package.
+    #[arg(long)]
+    package: String,
+    /// The script, whose path names the job.
+    #[arg(long, allow_hyphen_values = true)]
+    script: PathBuf,
+    /// A digest of the script's arguments.
+    #[arg(long)]
+    arguments: String,
+    /// The command that starts a worker.
+    #[arg(required = true, last = true)]
+    worker: Vec<OsString>,
+}
+
+impl PythonArguments {
+    /// Returns the exit status.
+    pub fn run(self) -> Result<u8, String> {
+        let own = env!("CARGO_PKG_VERSION");
+        if self.package != own {
+            return Err(format!(
+                "standin-jobs {} has found standin {own}; install the package again",
+                self.package
+            ));
+        }
+        // After a recovery, the library has executed this program again, and the script has greeted the earlier one.
+        let Some(script) = ScriptLink::accept_greeting() else { return Ok(RESTART_STATUS) };
+        runtime()?.block_on(self.serve(&script)).map_err(|e| format!("cannot talk to the script: {e}"))
+    }
+
+    async fn serve(self, script: &ScriptLink) -> io::Result<u8> {
+        let mut relay = SignalRelay::listen()?;
+        let commands = script.listen()?;
+        let job = match self.start().await {
+            Ok(job) => job,
+            Err(error) => return script.report_start(Some(&error)).map(|()| error.exit_status()),
+        };
+        script.report_start(None)?;
+        answer(&job, &WorkerPool::new(self.worker), commands, &mut relay).await;
+        // Dropping the job fails it if the script has ended because of a failed task.
+        Ok(0)
+    }
+
+    async fn start(&self) -> Result<Job, JobError> {
+        let mut settings = Settings::default().identified_by(&self.script, [&self.arguments]);
+        // The script exits with the status.
+        settings.job_exit_status = Some(false);
+        let gpus = Some(gpu_count(&settings.resolved()?)).filter(|gpus| *gpus > 0);
+        Job::start_with(settings, |peer| gpus.into_iter().fold(peer, |peer, n| peer.task_resource(GPU, n)))
+            .await
+    }
+}
+
+/// Starts the requests in the order in which the script has made them, and answers them concurrently. Returns when the
+/// script has no further use for the job.
+async fn answer(
+    job: &Job,
+    pool: &Arc<WorkerPool>,
+    mut commands: mpsc::Receiver<ScriptCommand>,
+    relay: &mut SignalRelay,
+) {
+    let mut answers = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            command = commands.recv() => match command {
+                Some(ScriptCommand::Request(request)) => answers.push(request.start(job, pool)),
+                Some(ScriptCommand::Stop(signal)) => break relay.pass_on(signal).await,
+                None => return,
+            },
+            Some(()) = answers.next() => {}
+        }
+    }
+    drop(commands);
+    // The stages stay open while the peer leaves, so that their tasks can save their progress.
+    let departure = async {
+        while let Err(WaitError::Deadline(_)) =
+            job.peer().wait_until(|_| false, Duration::from_hours(1)).await
+        {}
+    };
+    let answering = async {
+        answers.count().await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        () = departure => {}
+        () = answering => {}
+    }
+}
+
+/// The signals that this process has received itself.
+struct SignalRelay([tokio::signal::unix::Signal; 2]);
+
+impl SignalRelay {
+    fn listen() -> io::Result<Self> {
+        Ok(Self([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?]))
+    }
+
+    /// Raises the script's signal, unless this process has got one too: a second one would end it immediately.
+    async fn pass_on(&mut self, stop: Signal) {
+        let [interrupt, terminate] = &mut self.0;
+        let own = async {
+            tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
+        };
+        if timeout(SIGNAL_DELAY, own).await.is_err() {
+            let _ = kill_process(getpid(), stop);
+        }
+    }
+}

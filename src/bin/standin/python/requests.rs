@@ -1,0 +1,170 @@
+//! Answers one call of the script. Closing the call's socket cancels it, which drops a stage.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use serde::Deserialize;
+use serde_bytes::ByteBuf;
+use standin::job::{Job, JobError, Map};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
+use tokio::net::UnixStream;
+use tokio::net::unix::OwnedWriteHalf;
+
+use super::workers::{OpenStage, WorkerPool};
+use super::{advice, frames};
+use crate::map::GPU;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum ScriptCall {
+    Stage(StageCall),
+    /// The pickle of the result is the frame at the start of the file.
+    Finish,
+    Fail(String),
+    Revise(u64),
+}
+
+#[derive(Deserialize)]
+struct StageCall {
+    name: String,
+    /// Stands for the inputs, which only the workers can read.
+    keys: Vec<String>,
+    concurrency: Option<usize>,
+    attempts: Option<u32>,
+    timeout_ms: Option<u64>,
+    grace_ms: Option<u64>,
+    gpus: u16,
+    retry_failed: u32,
+}
+
+pub struct ScriptRequest {
+    /// The JSON of a [`ScriptCall`].
+    pub call: io::Result<Vec<u8>>,
+    pub answers: std::os::unix::net::UnixStream,
+    pub file: File,
+}
+
+/// What remains of a call once it has its place in the order of the job's stages.
+enum StartedCall {
+    Stage { stage: Box<Map<ByteBuf>>, retry_failed: u32, _open: OpenStage },
+    Finish(ByteBuf),
+    Fail(String),
+    Nothing,
+}
+
+impl ScriptRequest {
+    /// Names a stage immediately. The future does the rest.
+    pub fn start<'a>(self, job: &'a Job, pool: &Arc<WorkerPool>) -> LocalBoxFuture<'a, ()> {
+        let Self { call, answers, file } = self;
+        let call = call.and_then(|json| Ok(serde_json::from_slice(&json)?)).map_err(unreadable);
+        let started = call.and_then(|call| start(call, file, job, pool));
+        let work = async move {
+            answers.set_nonblocking(true)?;
+            let (mut from_script, to_script) = UnixStream::from_std(answers)?.into_split();
+            let mut writer = AnswerWriter(BufWriter::new(to_script));
+            // The script waits for the end of the socket, so the stage is dropped before the next one starts.
+            tokio::select! {
+                written = writer.answer(job, started) => written,
+                _ = from_script.read_u8() => Ok(()),
+            }
+        };
+        // An error means that the script has closed the socket.
+        work.map(drop::<io::Result<()>>).boxed_local()
+    }
+}
+
+fn unreadable(error: io::Error) -> JobError {
+    JobError::Codec(format!("cannot read the script's request: {error}"))
+}
+
+fn start(
+    call: ScriptCall,
+    mut file: File,
+    job: &Job,
+    pool: &Arc<WorkerPool>,
+) -> Result<StartedCall, JobError> {
+    Ok(match call {
+        ScriptCall::Stage(call) => {
+            let open = pool.open_stage(file);
+            let runner = open.runner();
+            let mut stage =
+                job.run(&call.name, call.keys, move |_, task| runner.run(task)).needs(GPU, call.gpus);
+            stage = call.concurrency.into_iter().fold(stage, Map::concurrency);
+            stage = call.attempts.into_iter().fold(stage, Map::attempts);
+            stage = call.timeout_ms.map(Duration::from_millis).into_iter().fold(stage, Map::timeout);
+            stage = call.grace_ms.map(Duration::from_millis).into_iter().fold(stage, Map::grace_period);
+            StartedCall::Stage { stage: Box::new(stage), retry_failed: call.retry_failed, _open: open }
+        }
+        ScriptCall::Finish => {
+            let frame = io::Seek::rewind(&mut file).and_then(|()| frames::read(&mut file));
+            StartedCall::Finish(frame.map_err(unreadable)?.body.into())
+        }
+        ScriptCall::Fail(why) => StartedCall::Fail(why),
+        ScriptCall::Revise(revision) => job.revise(revision).map(|()| StartedCall::Nothing)?,
+    })
+}
+
+struct AnswerWriter(BufWriter<OwnedWriteHalf>);
+
+impl AnswerWriter {
+    async fn write(&mut self, kind: u8, number: usize, body: &[u8]) -> io::Result<()> {
+        self.0.write_all(&frames::header(kind, number as u64, body)).await?;
+        self.0.write_all(body).await
+    }
+
+    async fn write_outcome(&mut self, outcome: Result<(usize, ByteBuf), JobError>) -> io::Result<()> {
+        match outcome {
+            Ok((index, pickle)) => self.write(frames::RESULT, index, &pickle).await,
+            Err(JobError::Task { index, why }) => {
+                self.write(frames::FAILURE, index, advice::for_python(&why).as_bytes()).await
+            }
+            Err(error) => {
+                self.write(frames::ERROR, error.exit_status().into(), advice::describe(&error).as_bytes())
+                    .await
+            }
+        }
+    }
+
+    async fn answer(&mut self, job: &Job, started: Result<StartedCall, JobError>) -> io::Result<()> {
+        match started {
+            Ok(StartedCall::Stage { stage, retry_failed: 0, _open }) => self.stream(*stage).await?,
+            Ok(StartedCall::Stage { stage, retry_failed, _open }) => {
+                match stage.retry_failed(retry_failed).await {
+                    Ok(all) => {
+                        for result in all.into_iter().enumerate() {
+                            self.write_outcome(Ok(result)).await?;
+                        }
+                    }
+                    Err(error) => self.write_outcome(Err(error)).await?,
+                }
+            }
+            Ok(StartedCall::Finish(own)) => {
+                self.write_outcome(job.finish(own).await.map(|first| (0, first))).await?
+            }
+            Ok(StartedCall::Fail(why)) => self.write_outcome(Err(job.fail(why).await)).await?,
+            Ok(StartedCall::Nothing) => {}
+            Err(error) => self.write_outcome(Err(error)).await?,
+        }
+        self.write(frames::DONE, 0, &[]).await?;
+        self.0.flush().await
+    }
+
+    async fn stream(&mut self, stage: Map<ByteBuf>) -> io::Result<()> {
+        let mut results = stage.results();
+        loop {
+            let next = match results.next().now_or_never() {
+                Some(next) => next,
+                None => {
+                    self.0.flush().await?;
+                    results.next().await
+                }
+            };
+            let Some(outcome) = next else { return Ok(()) };
+            self.write_outcome(outcome).await?;
+        }
+    }
+}
