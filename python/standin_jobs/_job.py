@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
 
 from . import _frames, _process, _task, _values
 from ._errors import JobError, TaskFailed
-from ._keys import KeyMaker
+from ._keys import KeyMaker, lambda_outline
 from ._peer import Answers, Peer
 from ._stage_file import StageWriter, Surroundings, anonymous_file
 
@@ -83,6 +83,15 @@ def _stage_call(function: object, options: StageOptions, retry_failed: int) -> d
     }
 
 
+def _keys(inputs: list[Any], key: Callable[[Any], object] | None) -> list[str]:
+    values, maker = list(map(key, inputs)) if key else inputs, KeyMaker()
+    try:
+        return [maker.key(value) for value in values]
+    except (TypeError, ValueError, RecursionError) as error:
+        advice = "pass `key=`, with a function that returns a simple value that identifies an input"
+        raise TypeError(f"the inputs cannot be compared between processes ({error}); {advice}") from None
+
+
 def _decode(what: str, data: bytes, classes: _values.Classes) -> Any:
     try:
         return _values.loads(data, classes)
@@ -132,6 +141,7 @@ class Job:
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
         self._variables = dict(os.environ)
+        self._classes: dict[str, type] = {}
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a task cannot use the job; start all stages from the script")
@@ -145,11 +155,11 @@ class Job:
         self, function: Callable[[T], R], inputs: Iterable[T], options: StageOptions, retry_failed: int = 0
     ) -> Results[R]:
         self._peer.check()
-        call, items, maker = _stage_call(function, options, retry_failed), list(inputs), KeyMaker()
-        key = options.get("key")
+        call, items = _stage_call(function, options, retry_failed), list(inputs)
         with anonymous_file() as file:
             classes = StageWriter(file).write(function, items, self._surroundings())
-            call["keys"] = [maker.key(key(item) if key else item) for item in items]
+            self._classes |= classes
+            call["keys"] = _keys(items, options.get("key"))
             return Results(self._peer.request({"stage": call}, file), items, classes)
 
     def results(self, function: Callable[[T], R], inputs: Iterable[T], **options: "Unpack[StageOptions]") -> Results[R]:
@@ -181,8 +191,11 @@ class Job:
         """Calls `function` on one machine, and returns its result in every process. Use it for a seed or a listing."""
         if not callable(function):
             raise TypeError(f"the first argument must be a function, not {type(function).__name__}")
+        is_named = bool(options.get("name"))
         options["name"] = options.get("name") or _name_of(function)
         options.setdefault("concurrency", 1)
+        # All lambdas have the same name, so after an edit one could get the stored result of another.
+        options.setdefault("key", lambda _: None if is_named else lambda_outline(function))
         return self.map(lambda _: function(), [None], **options)[0]
 
     def revise(self, revision: int) -> None:
@@ -191,7 +204,8 @@ class Job:
 
     def finish(self, result: R) -> R:
         """Ends the job, and returns its result: that of the first process to call this."""
-        first: R = _decode("the job's result", self._call("finish", _values.dumps(result, {})), {})
+        classes = self._classes | _values.classes_in(result)
+        first: R = _decode("the job's result", self._call("finish", _values.dumps(result, classes)), classes)
         self._peer.close()
         return first
 

@@ -4,12 +4,14 @@ Pickles cannot serve: their bytes depend on the order of sets and on which equal
 of the keys, so later releases must compute the same ones.
 """
 
-import copyreg
 import hashlib
 import pickle
+import sys
 import types
 from collections.abc import Iterable, Iterator
 from typing import Any
+
+import cloudpickle
 
 MAX_KEY_LENGTH = 120
 _PLAIN = (float, complex, bool, type(None))
@@ -19,9 +21,19 @@ def _digest(kind: type, data: bytes | bytearray | memoryview) -> str:
     return f"{kind.__name__}#{hashlib.sha256(data).hexdigest()[:32]}"
 
 
-def _name(value: Any) -> str:
-    """Libraries move their definitions between versions, so only the top-level package counts."""
-    return f"{(value.__module__ or '').partition('.')[0]}.{value.__qualname__}"
+def _name(value: Any, name: str | None = None) -> str:
+    """Libraries rename their private modules between versions, so those are left out."""
+    name = name or value.__qualname__
+    package, *modules = pickle.whichmodule(value, name).split(".")  # type: ignore[attr-defined]
+    return ".".join([package, *(module for module in modules if not module.startswith("_")), name])
+
+
+def lambda_outline(function: object) -> object:
+    """Tells most lambdas apart, and does not depend on the version of Python. `None` for any other function."""
+    code = getattr(function, "__code__", None)
+    if code is None or code.co_name != "<lambda>":
+        return None
+    return code.co_names, code.co_freevars, [constant for constant in code.co_consts if isinstance(constant, str)]
 
 
 def _cell_contents(function: types.FunctionType) -> Iterator[object]:
@@ -80,7 +92,8 @@ class KeyMaker:
         if kind is tuple:
             return f"({self._join(value)})"
         if kind is dict:
-            return "{" + ", ".join(sorted(f"{self.key(k)}: {self.key(v)}" for k, v in value.items())) + "}"
+            # A task can see the order.
+            return "{" + ", ".join(f"{self.key(k)}: {self.key(v)}" for k, v in value.items()) + "}"
         if isinstance(value, (set, frozenset)):
             return f"{kind.__name__}({', '.join(sorted(map(self.key, value)))})"
         if isinstance(value, type):
@@ -88,18 +101,36 @@ class KeyMaker:
         if kind is types.ModuleType:
             return f"module {value.__name__}"
         if kind is types.FunctionType:
-            # Not its code, which a fix changes.
-            return f"{_name(value)}({self._join([*_cell_contents(value), value.__defaults__, value.__kwdefaults__])})"
+            # A fix changes the code, so it counts only if there is no name.
+            code = value.__code__ if value.__name__ == "<lambda>" else None
+            parts = [*_cell_contents(value), value.__defaults__, value.__kwdefaults__, code]
+            return f"{_name(value)}({self._join(parts)})"
+        if kind is types.CodeType:
+            return self._join([value.co_code, value.co_names, value.co_consts])
+        if kind is types.BuiltinFunctionType and isinstance(value.__self__, types.ModuleType):
+            return _name(value)
+        if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
+            return self._describe_array(value)
         return self._describe_object(value)
+
+    def _describe_array(self, array: Any) -> str:
+        """Leaves out the layout in memory, and the padding between fields."""
+        if array.dtype.names:
+            content: object = {name: array[name] for name in array.dtype.names}
+        elif array.dtype.hasobject or array.dtype.char in "gG":
+            content = [repr(item) if array.dtype.char in "gG" else item for item in array.flat]
+        else:
+            content = _digest(bytes, memoryview(array.ravel().view("u1"))) if array.nbytes else None
+        return f"array({self._join([array.dtype.str, array.shape, content])})"
 
     def _describe_object(self, value: Any) -> str:
         kind = type(value)
         if isinstance(value, float) and not hasattr(value, "__dict__"):
             return f"{kind.__name__}({float(value)!r})"
-        reducer = copyreg.dispatch_table.get(kind)
+        reducer = cloudpickle.Pickler.dispatch_table.get(kind)
         parts = reducer(value) if reducer else value.__reduce_ex__(5)
         if isinstance(parts, str):
-            return f"{kind.__name__} {parts}"
+            return _name(value, parts)
         constructor, *rest = parts
         # The constructor belongs to the library, so its defaults and closure are left out.
         maker = _name(constructor) if isinstance(constructor, types.FunctionType) else self.key(constructor)

@@ -68,8 +68,8 @@ class Peer:
         self._is_closing = threading.Event()
         self._has_exited = threading.Event()
         self.signals = StopSignals(self._pass_on)
-        #: The sockets of stages that stay open while the peer leaves, so that their tasks can save their progress.
-        self.lingering = contextlib.ExitStack()
+        #: Stages that stay open while the script unwinds after a signal, so that their tasks can save their progress.
+        self.lingering: list[Answers] = []
         while not self._start():
             pass
         _peers.add(self)
@@ -141,6 +141,7 @@ class Peer:
     def request(self, call: object, file: BinaryIO) -> "Answers":
         """Appends the call to the file, which has its data, and passes both to the peer."""
         self.check()
+        self._drop_lingering()
         position = file.tell()
         _frames.write(file, b"Q", json.dumps(call).encode())
         os.lseek(file.fileno(), position, os.SEEK_SET)
@@ -149,6 +150,10 @@ class Peer:
         with theirs, contextlib.suppress(ConnectionError):
             socket.send_fds(self._control, [_REQUEST], [theirs.fileno(), file.fileno()])
         return Answers(self, ours)
+
+    def _drop_lingering(self) -> None:
+        while self.lingering:
+            self.lingering.pop().drop()
 
     def is_closing(self) -> bool:
         return self._is_closing.is_set() or os.getpid() != self._owner
@@ -167,7 +172,8 @@ class Peer:
             return
         self._is_closing.set()
         try:
-            self._send(_QUIT)
+            # The script may have handled a signal itself.
+            self._send(_TERMINATE if self.lingering and not self.signals.received else _QUIT)
             if len(self.signals.received) < 2:
                 self._has_exited.wait()
         except (KeyboardInterrupt, SystemExit):
@@ -178,7 +184,7 @@ class Peer:
             self._child.kill()
             self._has_exited.wait()
             self.signals.uninstall()
-            self.lingering.close()
+            self._drop_lingering()
             self._control.close()
 
 
@@ -188,33 +194,39 @@ class Answers(Iterator[_frames.Frame]):
     def __init__(self, peer: Peer, link: socket.socket) -> None:
         self._peer = peer
         self._link = link
-        self._source: BinaryIO | None = link.makefile("rb")
+        self._source = link.makefile("rb")
+        self._is_closed = False
 
     def __next__(self) -> _frames.Frame:
-        if self._source is None:
+        if self._is_closed:
             raise StopIteration
         self._peer.check()
         try:
             frame = _frames.read(self._source)
-        except (EOFError, ConnectionError):
-            raise self._peer.lost() from None
+        except (EOFError, ConnectionError, ValueError):
+            # Another thread may have closed it.
+            raise (StopIteration if self._is_closed else self._peer.lost()) from None
         if frame.kind == _frames.ERROR:
             raise JobError(frame.body.decode().replace(_frames.LINE_SEPARATOR, "\n"), frame.number)
         if frame.kind == _frames.DONE:
-            self.close()
+            self.drop()
             raise StopIteration
         return frame
 
     def close(self) -> None:
-        source, self._source = self._source, None
-        if source is None:
+        if self._is_closed:
             return
-        if self._peer.signals.received:
-            self._peer.lingering.enter_context(self._link)
-            self._peer.lingering.enter_context(source)
-            return
-        with self._link, source, contextlib.suppress(OSError):
+        is_exiting = isinstance(sys.exc_info()[1], (KeyboardInterrupt, SystemExit)) and not _process.is_interactive()
+        if (is_exiting or self._peer.signals.received) and not self._peer.is_closing():
+            self._is_closed = True
+            self._peer.lingering.append(self)
+        else:
+            self.drop()
+
+    def drop(self) -> None:
+        self._is_closed = True
+        with self._link, self._source, contextlib.suppress(OSError):
             # The peer closes its end after dropping the stage, so the next one cannot overlap with it.
             self._link.shutdown(socket.SHUT_WR)
-            while not self._peer.is_closing() and source.read(1 << 16):
+            while not self._peer.is_closing() and self._source.read(1 << 16):
                 pass

@@ -5,6 +5,8 @@ Workers map the file, so they share those buffers.
 """
 
 import array
+import functools
+import importlib
 import io
 import mmap
 import os
@@ -19,7 +21,7 @@ from typing import Any, BinaryIO
 
 import cloudpickle
 
-from ._values import class_name
+from ._values import class_name, is_importable
 
 #: Smaller arrays are copied, and stay writable.
 MIN_SHARED_BYTES = 1 << 20
@@ -27,6 +29,9 @@ _ALIGNMENT = 64
 _NUMBER = struct.Struct("<Q")
 _SPAN = struct.Struct("<QQ")
 _PLAIN = (int, float, bool, str, bytes, type(None))
+_CACHED_FUNCTION = type(functools.cache(id))
+#: Their functions are methods of a hidden generator. A copy of that would give all workers the same numbers.
+_RANDOM_MODULES = ("random", "numpy.random")
 #: The readers whose records are being loaded.
 _loading: list["StageReader"] = []
 
@@ -52,8 +57,8 @@ class Surroundings:
 @dataclass
 class _Table:
     surroundings: Surroundings
-    classes: int
-    function: int
+    #: The position of the function, of the definitions that inputs refer to, and of the classes by name.
+    code: int
     #: The position of an array with the position of each input.
     inputs: int
 
@@ -79,15 +84,24 @@ def _shared_value(position: int) -> object:
     return _loading[-1].load(position)
 
 
-def _is_importable(kind: type) -> bool:
-    return kind.__module__ != "__main__" and "<locals>" not in kind.__qualname__
+def _definition(number: int) -> object:
+    return _loading[-1].definitions[number]
+
+
+def _module_attribute(module: str, name: str) -> object:
+    return getattr(importlib.import_module(module), name)
+
+
+def _cached(function: Callable[..., object], parameters: dict[str, Any]) -> object:
+    return functools.lru_cache(**parameters)(function)
 
 
 class _RecordPickler(cloudpickle.Pickler):  # type: ignore[misc]
-    def __init__(self, writer: "StageWriter") -> None:
+    def __init__(self, writer: "StageWriter", is_input: bool) -> None:
         self.output = io.BytesIO()
         self.spans: list[bytes] = []
         self._writer = writer
+        self._is_input = is_input
         spans = self.spans
 
         def keep_in_band(buffer: pickle.PickleBuffer) -> bool:
@@ -98,14 +112,27 @@ class _RecordPickler(cloudpickle.Pickler):  # type: ignore[misc]
 
         super().__init__(self.output, protocol=5, buffer_callback=keep_in_band)
 
-    def reducer_override(self, value: object) -> Any:
+    def reducer_override(self, value: Any) -> Any:
         if isinstance(value, Shared):
             return _shared_value, (self._writer.write_shared(value.value),)
         if isinstance(value, types.CodeType):
             # cloudpickle drops the file name, which tracebacks need.
             return _restore_file_name, (cloudpickle.dumps(value), value.co_filename)
-        if isinstance(value, type) and not _is_importable(value):
-            self._writer.note_class(value)
+        if value is self._writer:
+            return dict, (self._writer.classes(),)
+        if isinstance(value, (type, types.FunctionType, _CACHED_FUNCTION)) and not is_importable(value):
+            # Each pickle of a class or function has global variables of its own, so there must be only one.
+            if self._is_input:
+                return _definition, (self._writer.number_of(value),)
+            if isinstance(value, type):
+                self._writer.note_class(value)
+            elif not isinstance(value, types.FunctionType):
+                return _cached, (value.__wrapped__, value.cache_parameters())
+        elif isinstance(value, (types.MethodType, types.BuiltinMethodType)):
+            name = getattr(value, "__name__", "")
+            for module in _RANDOM_MODULES:
+                if getattr(sys.modules.get(module), name, None) is value:
+                    return _module_attribute, (module, name)
         return super().reducer_override(value)
 
 
@@ -117,6 +144,7 @@ class StageWriter:
         self._buffers: dict[tuple[int, int], tuple[object, bytes]] = {}
         self._shared: dict[int, tuple[object, int]] = {}
         self._classes: dict[str, set[type]] = {}
+        self._definitions: dict[int, tuple[object, int]] = {}
 
     def _append(self, data: bytes | memoryview) -> int:
         position = self._end
@@ -125,6 +153,12 @@ class StageWriter:
 
     def note_class(self, kind: type) -> None:
         self._classes.setdefault(class_name(kind), set()).add(kind)
+
+    def classes(self) -> dict[str, type]:
+        return {name: next(iter(kinds)) for name, kinds in self._classes.items() if len(kinds) == 1}
+
+    def number_of(self, definition: object) -> int:
+        return self._definitions.setdefault(id(definition), (definition, len(self._definitions)))[1]
 
     def write_buffer(self, buffer: pickle.PickleBuffer) -> bytes:
         raw = buffer.raw()
@@ -141,10 +175,10 @@ class StageWriter:
             self._shared[id(value)] = (value, self._write_record(value))
         return self._shared[id(value)][1]
 
-    def _write_record(self, value: object) -> int:
+    def _write_record(self, value: object, is_input: bool = True) -> int:
         if type(value) in _PLAIN:
             return self._append(_NUMBER.pack(0) + pickle.dumps(value, protocol=5))
-        pickler = _RecordPickler(self)
+        pickler = _RecordPickler(self, is_input)
         pickler.dump(value)
         position = self._append(_NUMBER.pack(len(pickler.spans)) + b"".join(pickler.spans))
         self._append(pickler.output.getvalue())
@@ -152,15 +186,16 @@ class StageWriter:
 
     def write(self, function: object, inputs: Sequence[object], surroundings: Surroundings) -> dict[str, type]:
         """Returns the classes that results can refer to by name. The file is then positioned at its end."""
-        function_position = self._write_record(function)
         positions = array.array("Q", map(self._write_record, inputs))
-        classes = {name: next(iter(kinds)) for name, kinds in self._classes.items() if len(kinds) == 1}
-        table = _Table(surroundings, self._write_record(classes), function_position, self._append(positions.tobytes()))
+        definitions = [definition for definition, _ in self._definitions.values()]
+        # The last item is pickled as the classes that the others have used.
+        code = self._write_record((function, definitions, self), is_input=False)
+        table = _Table(surroundings, code, self._append(positions.tobytes()))
         table_position = self._append(pickle.dumps(table))
         self._file.seek(0)
         self._file.write(_NUMBER.pack(table_position))
         self._file.seek(self._end)
-        return classes
+        return self.classes()
 
 
 class StageReader:
@@ -170,6 +205,7 @@ class StageReader:
         self._memory = memoryview(mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ))
         self._table: _Table = pickle.loads(self._memory[_NUMBER.unpack_from(self._memory)[0] :])
         self.surroundings = self._table.surroundings
+        self.definitions: list[object] = []
 
     def load(self, position: int) -> Any:
         (count,) = _NUMBER.unpack_from(self._memory, position)
@@ -181,17 +217,13 @@ class StageReader:
         finally:
             _loading.pop()
 
-    def load_classes(self) -> dict[str, type]:
+    def load_code(self) -> tuple[Callable[[Any], object], dict[str, type]]:
         """Also puts the script's classes into `__main__`, where `pickle` and `torch.save` look for them."""
-        classes: dict[str, type] = self.load(self._table.classes)
+        function, self.definitions, classes = self.load(self._table.code)
         for name, kind in classes.items():
             if name == f"__main__:{kind.__name__}":
                 setattr(sys.modules["__main__"], kind.__name__, kind)
-        return classes
-
-    def load_function(self) -> Callable[[Any], object]:
-        function: Callable[[Any], object] = self.load(self._table.function)
-        return function
+        return function, classes
 
     def load_input(self, index: int) -> Any:
         position: int = struct.unpack_from("Q", self._memory, self._table.inputs + 8 * index)[0]

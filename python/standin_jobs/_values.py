@@ -20,6 +20,10 @@ Classes = Mapping[str, type]
 _PLAIN = (int, float, bool, str, bytes, type(None))
 
 
+def is_importable(definition: Any) -> bool:
+    return definition.__module__ != "__main__" and "<" not in getattr(definition, "__qualname__", "")
+
+
 def class_name(kind: type) -> str:
     return f"{kind.__module__}:{kind.__qualname__}"
 
@@ -46,13 +50,34 @@ class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         # A class that has been pickled by value has lost its qualified name.
         self._names = {id(kind): name for name, kind in classes.items()}
 
-    def reducer_override(self, value: object) -> Any:
+    def reducer_override(self, value: Any) -> Any:
         if isinstance(value, type):
             if id(value) in self._names:
                 return script_class, (self._names[id(value)],)
             if _find_in_script(class_name(value)) is value:
                 return script_class, (class_name(value),)
+        elif type(value) is getattr(sys.modules.get("numpy"), "ndarray", None) and not value.flags.writeable:
+            # A part of a shared array would stay read-only.
+            return value.copy().__reduce_ex__(5)
         return super().reducer_override(value)
+
+
+class _ClassFinder(cloudpickle.Pickler):  # type: ignore[misc]
+    def __init__(self) -> None:
+        super().__init__(io.BytesIO(), protocol=5, buffer_callback=lambda _: None)
+        self.found: dict[str, type] = {}
+
+    def reducer_override(self, value: object) -> Any:
+        if isinstance(value, type) and not is_importable(value):
+            self.found[class_name(value)] = value
+            return script_class, (class_name(value),)
+        return super().reducer_override(value)
+
+
+def classes_in(value: object) -> dict[str, type]:
+    finder = _ClassFinder()
+    finder.dump(value)
+    return finder.found
 
 
 class _ValueUnpickler(pickle.Unpickler):

@@ -66,8 +66,9 @@ class _Stage:
         for name in os.environ.keys() - wanted.keys():
             del os.environ[name]
         os.environ.update(wanted)
-        self._classes.update(self._reader.load_classes())
-        return self._reader.load_function()
+        function, classes = self._reader.load_code()
+        self._classes.update(classes)
+        return function
 
     def run(self, index: int, progress: bytes, output: BinaryIO) -> tuple[bytes, bytes]:
         """Returns the kind and the body of the answer."""

@@ -4,8 +4,10 @@ with standin.start() as job, joblib.parallel_config(backend=Backend(job)):
     search = GridSearchCV(model, grid, n_jobs=-1).fit(X, y)
 """
 
+import threading
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 import joblib
@@ -39,6 +41,9 @@ def _unwrap(value: object) -> object:
 
 def _key(call: _Call) -> object:
     function, arguments, keywords = call
+    if type(function).__module__ == "sklearn.utils.parallel":
+        # This wrapper also has the warning filters.
+        function = getattr(function, "function", function)
     is_sklearn = (getattr(function, "__module__", None) or "").startswith("sklearn.")
     relevant = {name: value for name, value in keywords.items() if not (is_sklearn and name in _SKLEARN_INTERNALS)}
     return function, [_unwrap(value) for value in arguments], {name: _unwrap(value) for name, value in relevant.items()}
@@ -59,6 +64,20 @@ def _share_arguments(calls: list[_Call]) -> list[_Call]:
     ]
 
 
+@dataclass
+class _ParallelCall:
+    calls: list[_Call] = field(default_factory=list)
+    callbacks: list[Callable[[], object]] = field(default_factory=list)
+    results: list[object] | None = None
+
+
+class _OpenCalls(threading.local):
+    """The generator of one call of `Parallel` can make another."""
+
+    def __init__(self) -> None:
+        self.stack: list[_ParallelCall] = []
+
+
 class Backend(ParallelBackendBase):  # type: ignore[misc]
     """Runs each call of `joblib.Parallel` as one stage, with these options. A failure is a `TaskFailed`."""
 
@@ -66,7 +85,7 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
         super().__init__(nesting_level=0)
         self._job = job
         self._options: StageOptions = {"name": "joblib", "key": _key, **options}
-        self.start_call()
+        self._open = _OpenCalls()
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         if n_jobs == 0:
@@ -77,23 +96,23 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
         return SequentialBackend(nesting_level=1), None
 
     def start_call(self) -> None:
-        self._calls: list[_Call] = []
-        self._callbacks: list[Callable[[], object]] = []
-        self._results: list[object] | None = None
+        self._open.stack.append(_ParallelCall())
 
     def stop_call(self) -> None:
-        self.start_call()
+        self._open.stack.pop()
 
-    def submit(self, batch: Any, callback: Callable[[], object]) -> slice:
-        first = len(self._calls)
-        self._calls.extend(batch.items)
-        self._callbacks.append(callback)
-        return slice(first, len(self._calls))
+    def submit(self, batch: Any, callback: Callable[[], object]) -> tuple[_ParallelCall, slice]:
+        call = self._open.stack[-1]
+        first = len(call.calls)
+        call.calls.extend(batch.items)
+        call.callbacks.append(callback)
+        return call, slice(first, len(call.calls))
 
-    def retrieve_result(self, batch: slice, timeout: float | None = None) -> list[object]:
-        if self._results is None:
+    def retrieve_result(self, submitted: tuple[_ParallelCall, slice], timeout: float | None = None) -> list[object]:
+        call, batch = submitted
+        if call.results is None:
             # Each callback makes joblib submit more calls, until the list has all of them.
-            for callback in self._callbacks:
+            for callback in call.callbacks:
                 callback()
-            self._results = self._job.map(_run, _share_arguments(self._calls), **self._options)
-        return self._results[batch]
+            call.results = self._job.map(_run, _share_arguments(call.calls), **self._options)
+        return call.results[batch]

@@ -26,7 +26,7 @@ def test_results_from_other_machines_have_the_classes_of_the_script(site: Site) 
                 made = job.map(make, range(12), concurrency=1)
                 print(made == [Local(Point(n, Color.RED)) for n in range(12)])
                 print(job.map(lambda local: local.point, made) == [local.point for local in made])
-                print(job.finish(made[3].point) == Point(3, Color.RED))
+                print(job.finish(made[3]) == Local(Point(3, Color.RED)))
         main()
     """)
     cluster = Cluster(site, 3)
@@ -61,7 +61,7 @@ def test_inputs_in_the_order_of_a_set_are_refused_with_advice_for_python(site: S
     site.write("""
         words = {f"word {n}" for n in range(20)}
         with standin.start() as job:
-            log("agreed", job.map(len, [words, {word: 1 for word in words}]))
+            log("agreed", job.map(len, [words, frozenset(words)]))
             try:
                 job.map(str.upper, list(words))
             except standin.JobError as error:
@@ -77,9 +77,25 @@ def test_inputs_in_the_order_of_a_set_are_refused_with_advice_for_python(site: S
     assert "sort a set" in error and "`job.revise`" in error and "::" not in error
 
 
+def test_an_inserted_lambda_does_not_get_the_stored_result_of_another(site: Site) -> None:
+    site.write("""
+        with standin.start() as job:
+            if os.path.exists("edited"):
+                print(job.once(lambda: os.listdir("/")))
+            job.once(lambda: time.time())
+            job.fail("a bug")
+    """)
+    cluster = Cluster(site, 1)
+    cluster.start()
+    cluster.exits(70)
+    site.touch("edited")
+    cluster.start()
+    assert cluster.exits(1, "different inputs") == ""
+
+
 def test_keys_stay_as_stored_jobs_have_them_and_tell_values_apart(site: Site) -> None:
     job = site.run("""
-        import collections, dataclasses, functools, pathlib, re
+        import cmath, collections, math, dataclasses, functools, pathlib, re
         import numpy as np
         from standin_jobs._keys import KeyMaker
         Point = dataclasses.make_dataclass("Point", ["x"], namespace={"__module__": "__main__"})
@@ -95,16 +111,22 @@ def test_keys_stay_as_stored_jobs_have_them_and_tell_values_apart(site: Site) ->
                 np.zeros(99), np.ones(99), np.zeros((9, 11)), np.zeros(99, int), np.arange(9)[::2], np.arange(9)[::3],
                 np.float64(1), np.int64(1), adder(1), adder(2), functools.partial(pow, 1), functools.partial(pow, 2),
                 pathlib.Path("a"), pathlib.Path("b"), collections.Counter("a"), collections.Counter("b"), range(3),
+                math.sqrt, cmath.sqrt, np.cross, np.linalg.cross, np.sin, np.cos, lambda x: x + 1, lambda x: x * 1,
+                {1: 0, 2: 0}, {2: 0, 1: 0}, {1: 0}.keys(), np.array(1), np.array(["a", 1], object), np.zeros(0),
+                np.zeros(2, "i1,f8"), np.ones(2, "i1,f8"), np.array(["2020"], "M8[D]"),
             ]
         first, second = ([maker.key(value) for value in values()] for maker in (KeyMaker(), KeyMaker()))
         print(first == second, len(set(first)) == len(first))
+        square = np.arange(9.0).reshape(3, 3)
+        print(KeyMaker().key([square.T, square[:, 0]]) == KeyMaker().key([square.T.copy(), square[:, 0].copy()]))
     """)
     assert job.exits(0).splitlines() == [
         "(1, 1.0, None, '\\xe9')",
-        "{'a': set(1, 3), 'b': [2]}",
+        "{'b': [2], 'a': set(1, 3)}",
         "str#aa20c23e3201834050679e1d88941b9a",
         "[1, ...]",
         "re._compile(('a', 32))",
         "copyreg.__newobj__((__main__.Point), {'x': 1}, None, None)",
         "True True",
+        "True",
     ]

@@ -1,5 +1,6 @@
 """The guarantees of a job when processes and machines die."""
 
+import contextlib
 import os
 import signal
 
@@ -42,16 +43,24 @@ def test_a_lost_machine_costs_little_and_its_replacement_gets_the_result(site: S
 
 @pytest.mark.parametrize(
     ("number", "target"),
-    [(signal.SIGINT, "group"), (signal.SIGINT, "script"), (signal.SIGTERM, "script"), (signal.SIGTERM, "all")],
+    [
+        (signal.SIGINT, "group"),
+        (signal.SIGINT, "script"),
+        (signal.SIGTERM, "script"),
+        (signal.SIGTERM, "all"),
+        (signal.SIGTERM, "handler"),
+    ],
 )
 def test_a_signal_repeats_nothing(site: Site, number: signal.Signals, target: str) -> None:
-    site.write(COUNTING.replace("TASKS", "1"))
+    handler = "    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))" if target == "handler" else ""
+    site.write(handler + COUNTING.replace("TASKS", "1"))
     cluster = Cluster(site, 1)
     cluster.start()
     wait_until("the task has advanced", lambda: len(site.lines("steps-0")) >= 20)
     script = cluster.machines[0].child.pid
-    for pid in {"group": [-script], "script": [script], "all": site.survivors()[::-1]}[target]:
-        os.kill(pid, number)
+    for pid in {"group": [-script], "all": site.survivors()[::-1]}.get(target, [script]):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
     cluster.exits(128 + number)
     assert "Traceback" not in cluster.machines[0].err
     site.touch("go")

@@ -77,5 +77,6 @@ def test_calls_keep_their_order_and_get_their_own_copy_of_a_shared_argument(site
                     print([total for total, _ in results] == list(range(1000, 1000 + count)), shared)
                     assert os.getpid() not in [pid for _, pid in results]
             print(Parallel(2, batch_size=3)(delayed(abs)(-n) for n in range(8)))
+            print(Parallel(2)(delayed(sum)(Parallel(2)(delayed(abs)(n) for _ in "ab")) for n in range(6)))
     """)
-    assert job.exits(0) == "True [1000]\n" * 3 + "[0, 1, 2, 3, 4, 5, 6, 7]\n"
+    assert job.exits(0) == "True [1000]\n" * 3 + "[0, 1, 2, 3, 4, 5, 6, 7]\n[0, 2, 4, 6, 8, 10]\n"

@@ -156,6 +156,51 @@ def test_a_large_array_is_stored_once_and_cannot_be_changed(site: Site) -> None:
     assert job.exits(0) == "True\nTrue\n"
 
 
+def test_inputs_share_the_definitions_of_the_function(site: Site) -> None:
+    job = site.run("""
+        import functools
+        import numpy as np
+        scale, ballast, big = 1, bytes(500_000), np.zeros((1000, 1000))
+        class Item:
+            def value(self):
+                return scale + len(ballast)
+        @functools.cache
+        def fibonacci(n):
+            return n if n < 2 else fibonacci(n - 1) + fibonacci(n - 2)
+        def work(item):
+            global scale
+            scale = fibonacci(50)
+            mapping = next(line for line in open("/proc/self/maps") if "memfd:standin" in line).split()[0]
+            start, end = (int(address, 16) for address in mapping.split("-"))
+            return item.value(), end - start < 1_000_000
+        with standin.start() as job:
+            print(set(job.map(work, [Item() for _ in range(50)])), job.once(lambda: big[0]).flags.writeable)
+    """)
+    assert job.exits(0) == "{(12586769025, True)} True\n"
+
+
+def test_workers_and_stages_draw_different_random_numbers(site: Site) -> None:
+    job = site.run("""
+        from random import gauss, random
+        from numpy.random import rand
+        with standin.start() as job:
+            draws = [job.map(lambda _: (random(), gauss(0, 1), rand()), range(4)) for _ in range(2)]
+            print(len({number for stage in draws for task in stage for number in task}))
+    """)
+    assert job.exits(0) == "24\n"
+
+
+def test_another_thread_can_close_the_results(site: Site) -> None:
+    job = site.run("""
+        import threading
+        with standin.start() as job:
+            outcomes = job.results(time.sleep, [600])
+            threading.Timer(0.5, outcomes.close).start()
+            print(list(outcomes))
+    """)
+    assert job.exits(0) == "[]\n"
+
+
 def test_forks_of_the_script_and_of_a_task_do_not_disturb_the_job(site: Site) -> None:
     job = site.run("""
         import multiprocessing
