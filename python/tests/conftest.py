@@ -8,6 +8,9 @@ from pathlib import Path
 import pytest
 from harness import Site, wait_until
 
+# A shell starts a background command with SIGINT ignored, and the scripts would inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+
 
 @pytest.fixture(scope="session")
 def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
