@@ -23,6 +23,7 @@ mod events;
 #[cfg(test)]
 mod fixtures;
 mod jobs;
+mod machine;
 mod map;
 mod python;
 #[cfg(test)]

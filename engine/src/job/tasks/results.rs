@@ -20,9 +20,11 @@ use crate::job::{Job, JobError, Worker, codec};
 use crate::lock::lock;
 use crate::peer::WaitError;
 
+/// Python users read it in the log too, so it has no Rust syntax.
 const FINAL_FAILURE: &str = "a restart does not retry this task, because the program started another stage after the \
-    failure, and that stage may depend on it; to retry it and keep all finished work, add `.retry_failed(1)` to its \
-    stage, or raise that number; if a later stage has used the failure, also call `Job::revise` before that stage";
+    failure, and that stage may depend on it; to retry it and keep all finished work, set its stage's \
+    `retry_failed` to 1, or raise that number; if a later stage has used the failure, also call `job.revise` before \
+    that stage";
 
 /// The results of a [`Map`](super::Map), in the order in which tasks finish. That order is the same in every process.
 ///

@@ -13,8 +13,9 @@ use standin::job::{JobError, Settings};
 use super::WORK_DIR;
 use super::delivery::Delivery;
 use super::plan::CommandPlan;
-use super::process::{self, MapError, MapProcess, OutcomeSink, gpu_count};
+use super::process::{MapError, MapProcess, OutcomeSink};
 use crate::jobs::directory::is_store;
+use crate::machine::{self, gpu_count};
 use crate::run::{Console, LaunchArguments, ScratchDir, create_private, find_program, hash_of};
 
 /// The default deadline of a shutdown, which gives a task 45% of it.
@@ -171,7 +172,7 @@ pub fn run(
         names = delivery.check_names();
         outcome
     };
-    let runtime = process::runtime()?;
+    let runtime = machine::runtime()?;
     let status = runtime.block_on(work).map_or_else(|error| error.report(console), |()| 0);
     if let Some(job) = own_job.as_ref().filter(|job| status != 0 && is_store(&job.dir)) {
         let dir = job.dir.display();

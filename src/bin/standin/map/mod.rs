@@ -33,7 +33,6 @@ use crate::screen;
 use delivery::Delivery;
 use inputs::{InputList, TaskParameter};
 use plan::{CommandPlan, CommandTemplate, TaskLimits};
-pub use process::{GPU, gpu_count, runtime};
 
 /// The directory of this command's files within a data directory.
 pub const WORK_DIR: &str = "standin-map";

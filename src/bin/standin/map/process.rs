@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use rustix::process::{Signal, getpid, kill_process};
 use standin::job::{Job, JobError, Settings};
-use tokio::runtime::{self, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
@@ -19,13 +18,13 @@ use super::attempt::{AttemptRunner, CommandOutput};
 use super::delivery::Delivery;
 use super::plan::{CommandPlan, TaskLimits};
 use super::records::{RecordFile, ResultRecord};
+use crate::machine::{GPU, gpu_count, runtime};
 use crate::run::{Console, progress_of, write_atomically};
 use crate::screen::count;
 
 /// The job stops if this many first tasks have all failed, and no other has succeeded.
 const PROBING_TASKS: u32 = 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-pub const GPU: &str = "gpu";
 const AGREEMENT_STAGE: &str = "map command";
 const OTHER_JOB: &str = "the settings lead to a job with another command or other inputs, because a job keeps those of \
                          its first process. To change them, stop all processes, and start them with empty data \
@@ -94,27 +93,6 @@ impl OutcomeSink<'_> {
             Self::Launcher(file) => file.sync().map_err(|e| unwritable(&e)),
         }
     }
-}
-
-pub fn runtime() -> Result<Runtime, String> {
-    let built = runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    built.map_err(|e| format!("cannot start: {e}"))
-}
-
-/// The number of GPUs that this machine offers to tasks.
-pub fn gpu_count(resolved: &Settings) -> u16 {
-    let declared = resolved.resources.as_ref().and_then(|resources| resources.get(GPU).copied());
-    let is_device = |entry: &fs::DirEntry| {
-        entry.file_name().to_str().and_then(|name| name.strip_prefix("nvidia")?.parse::<u16>().ok()).is_some()
-    };
-    let found = || match std::env::var("CUDA_VISIBLE_DEVICES") {
-        // CUDA ignores an invalid entry, such as -1, and all that follow it.
-        Ok(list) => {
-            list.split(',').map(str::trim).take_while(|id| id.starts_with(char::is_alphanumeric)).count()
-        }
-        Err(_) => fs::read_dir("/dev").into_iter().flatten().flatten().filter(is_device).count(),
-    };
-    declared.unwrap_or_else(|| found().try_into().unwrap_or(u16::MAX))
 }
 
 /// A process that has joined its job.

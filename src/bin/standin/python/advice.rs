@@ -2,14 +2,13 @@
 
 use standin::job::JobError;
 
-const TERMS: [(&str, &str); 4] = [
+const TERMS: [(&str, &str); 3] = [
     (
         "a `HashSet` has no fixed order: use a `BTreeSet`",
         "sort a set before you iterate over it, and get a random seed from `job.once`",
     ),
     ("`Job::revise`", "`job.revise`"),
     ("use `Job::run`, and give", "pass `name=`, and give"),
-    ("`.retry_failed(1)`", "`retry_failed=1`"),
 ];
 
 pub fn for_python(text: &str) -> String {

@@ -27,7 +27,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::map::{GPU, gpu_count, runtime};
+use crate::machine::{GPU, gpu_count, runtime};
 use script::{ScriptCommand, ScriptLink};
 use workers::WorkerPool;
 

@@ -16,7 +16,7 @@ use tokio::net::unix::OwnedWriteHalf;
 
 use super::workers::{OpenStage, WorkerPool};
 use super::{advice, frames};
-use crate::map::GPU;
+use crate::machine::GPU;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]

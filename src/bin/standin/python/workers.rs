@@ -15,7 +15,7 @@ use serde_bytes::ByteBuf;
 use standin::job::{ChildGroup, Task, TaskError};
 
 use super::frames;
-use crate::map::GPU;
+use crate::machine::GPU;
 
 const POLL: Duration = Duration::from_millis(50);
 /// A supervisor may signal a worker before this process. The attempt waits this many polls for that signal.
