@@ -223,6 +223,21 @@ fn needs_unshare_process_1_reaps_the_orphans_of_its_tasks() {
 }
 
 #[test]
+#[ignore = "make test: needs unshare"]
+fn needs_unshare_process_1_reaps_the_orphans_of_failed_tasks_although_proc_shows_another_namespace() {
+    let desk = Desk::new();
+    // A zombie still receives signals.
+    let script = r#"[ "$1" != 1 ] || { sleep 600 >/dev/null 2>&1 & echo $! >"$GATES/orphan"; exit 3; }
+        for _ in $(seq 100); do kill -0 "$(cat "$GATES/orphan")" || exec echo reaped; sleep 0.05; done"#;
+    let mut command = desk.0.command("unshare");
+    command.args(["--map-root-user", "--pid", "--fork", "--kill-child"]).env("GATES", desk.0.root());
+    command.args([env!("CARGO_BIN_EXE_standin"), "map", "--shell", script]);
+    let run = Launcher::start(command.args("--each n=1..2 -j 1 --attempts 1".split(' ')));
+    run.exits_with(70);
+    assert_eq!(run.stdout(), "reaped\n");
+}
+
+#[test]
 fn a_stop_does_not_wait_for_the_grace_time_and_a_nested_job_ends_with_its_task() {
     let desk = Desk::new();
     let inner = r#"env -i GATES="$GATES" TASK_INDEX=0 sh -c 'touch "$GATES/waits"; exec sleep 600'"#;

@@ -39,6 +39,13 @@ fn limit(number: u64) -> u64 {
     owner() * GROUP_NUMBERS + number
 }
 
+/// Another group's child can join this group, but its own group must get its exit status.
+fn is_mark_of_another_group(found: Option<u64>, number: u64) -> bool {
+    found.is_some_and(|found| {
+        found % PROVISIONAL / GROUP_NUMBERS == owner() && found % GROUP_NUMBERS != number
+    })
+}
+
 /// Starts a child, and gives it and its early descendants the limit and the out-of-memory score.
 ///
 /// Code can run before the child's program only after a `fork`, which would stall a large peer. Instead, the child
@@ -131,7 +138,9 @@ pub(super) fn descendants(child: Pid, number: u64, is_young: bool) -> Vec<Descen
         let is_provisional = found == Some(limit(number) + PROVISIONAL);
         if stat.is_zombie {
             // Outside the group, one with the provisional limit may be the child of another thread, which waits for it.
-            if getpid().is_init() && (is_in_group || found == Some(limit(number))) {
+            let is_own =
+                found == Some(limit(number)) || (is_in_group && !is_mark_of_another_group(found, number));
+            if is_own && getpid().is_init() {
                 // It may have another parent.
                 let _ = waitpid(Some(pid), WaitOptions::NOHANG);
             }

@@ -155,9 +155,7 @@ impl ChildGroup {
         if !procfs::is_proc_usable() {
             // The child counts as a member of its group until it is reaped.
             self.reaped = self.child.try_wait().ok().flatten();
-            // So do exited orphans that this process has adopted.
-            while self.reaped.is_some() && matches!(waitpgid(self.pid(), WaitOptions::NOHANG), Ok(Some(_))) {}
-            self.is_gone |= test_kill_process_group(self.pid()) == Err(Errno::SRCH);
+            self.is_gone |= self.reaped.is_some() && self.reap_group();
             return (!self.is_gone).then_some(0).into_iter().collect();
         }
         // A process that forks and exits during a search is missed together with its child.
@@ -168,6 +166,12 @@ impl ChildGroup {
         }
         self.is_gone = found.is_empty();
         found.iter().map(|process| process.pid.as_raw_pid().unsigned_abs()).collect()
+    }
+
+    /// Reaps the members of the process group that this process has adopted, and returns whether it is then empty.
+    fn reap_group(&self) -> bool {
+        while matches!(waitpgid(self.pid(), WaitOptions::NOHANG), Ok(Some(_))) {}
+        test_kill_process_group(self.pid()) == Err(Errno::SRCH)
     }
 
     /// Sends SIGTERM to the child and its descendants. Further calls do nothing.
@@ -211,6 +215,9 @@ impl Drop for ChildGroup {
         if !self.is_gone && getpid().is_init() {
             // Only now has this process adopted all children of the child. The search reaps them.
             drop(self.descendants());
+            for _ in (0..SEARCHES).take_while(|_| !procfs::is_proc_usable() && !self.reap_group()) {
+                std::thread::park_timeout(SEARCH_INTERVAL);
+            }
         }
     }
 }
@@ -235,6 +242,27 @@ mod tests {
         for daemon in daemons.join().unwrap() {
             assert_eq!(daemon.wait_with_output().unwrap().stdout, b"alive\n");
         }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_daemon_whose_main_thread_has_exited_is_killed() {
+        let code = "import ctypes, threading, time
+def linger():
+    while ') Z ' not in open('/proc/self/stat').read():
+        time.sleep(0.01)
+    print(flush=True)
+    time.sleep(30)
+    print('alive', flush=True)
+threading.Thread(target=linger).start()
+ctypes.CDLL(None).pthread_exit(0)";
+        let mut command = Command::new("setsid");
+        let mut group =
+            ChildGroup::spawn(command.args(["python3", "-c", code]).stdout(Stdio::piped())).unwrap();
+        let mut output = group.take_stdout().unwrap();
+        io::Read::read_exact(&mut output, &mut [0]).unwrap();
+        drop(group);
+        assert_eq!(io::read_to_string(output).unwrap(), "");
     }
 
     /// Not a test: starts groups while another thread starts children without variables.

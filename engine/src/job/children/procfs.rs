@@ -36,7 +36,7 @@ pub(super) fn is_proc_usable() -> bool {
 pub(super) struct ProcessStat {
     pub(super) parent: Option<Pid>,
     pub(super) group: i32,
-    /// Whether it has exited, and nobody has waited for it yet.
+    /// Whether all its threads have exited, and nobody has waited for it yet.
     pub(super) is_zombie: bool,
     /// False while a process replaces its program, although its environment then appears to be empty.
     pub(super) has_no_variables: bool,
@@ -52,7 +52,7 @@ pub(super) fn stat_of(pid: Pid) -> Option<ProcessStat> {
     (exit_signal != "-1").then_some(ProcessStat {
         parent: Pid::from_raw(fields.get(1)?.parse().ok()?),
         group: fields.get(2)?.parse().ok()?,
-        is_zombie: state == "Z",
+        is_zombie: state == "Z" && matches!(*fields.get(17)?, "0" | "1"),
         has_no_variables: matches!(fields.get(47..49), Some([start, end]) if start == end && *end != "0"),
     })
 }
