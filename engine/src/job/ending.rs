@@ -492,9 +492,7 @@ fn late_process(node: &NodeId) -> WaitCause {
     WaitCause::new(
         BlockerKind::Program,
         format!("{node} to receive the outcome of the job, which has ended"),
-        format!(
-            "Every process must call `job.finish` or `job.result`. If the program on {node} hangs, stop it."
-        ),
+        format!("Every process must reach the end of the job. If the program on {node} hangs, stop it."),
     )
 }
 
