@@ -3,6 +3,7 @@
 import atexit
 import contextlib
 import functools
+import inspect
 import math
 import os
 import sys
@@ -13,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
 from . import _frames, _process, _task, _values
 from ._errors import JobError, TaskFailed
 from ._keys import KeyMaker, lambda_outline
-from ._peer import Answers, Peer
-from ._stage_file import StageWriter, Surroundings, anonymous_file
+from ._peer import Peer, ResponseStream
+from ._stage_file import StageWriter, TaskEnvironment, anonymous_file
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -67,11 +68,17 @@ def _name_of(function: object) -> str:
     return name.encode(errors="replace")[:MAX_NAME_BYTES].decode(errors="ignore")
 
 
+def _check_function(function: object) -> None:
+    if not callable(function):
+        raise TypeError(f"the first argument must be a function, not {type(function).__name__}")
+    if inspect.iscoroutinefunction(function):
+        raise TypeError("a task cannot be an `async def`; pass a function that calls it with `asyncio.run`")
+
+
 def _stage_call(function: object, options: StageOptions, retry_failed: int) -> dict[str, object]:
     if unknown := options.keys() - StageOptions.__annotations__.keys():
         raise TypeError(f"unknown option {min(unknown)!r}; the options are {', '.join(StageOptions.__annotations__)}")
-    if not callable(function):
-        raise TypeError(f"the first argument must be a function, not {type(function).__name__}")
+    _check_function(function)
     return {
         "name": options.get("name") or _name_of(function),
         "concurrency": _count("concurrency", options.get("concurrency"), 0, 65535),
@@ -108,8 +115,8 @@ class Results(Generic[R]):
     Closing it, or dropping the last reference to it, cancels the remaining tasks.
     """
 
-    def __init__(self, answers: Answers, inputs: list[Any], classes: _values.Classes) -> None:
-        self._answers = answers
+    def __init__(self, responses: ResponseStream, inputs: list[Any], classes: _values.Classes) -> None:
+        self._responses = responses
         self._inputs = inputs
         self._classes = classes
 
@@ -117,13 +124,13 @@ class Results(Generic[R]):
         return self
 
     def __next__(self) -> tuple[int, R | TaskFailed]:
-        kind, index, body = next(self._answers)
+        kind, index, body = next(self._responses)
         if kind == _frames.FAILURE:
             return index, TaskFailed(index, self._inputs[index], body.decode().replace(_frames.LINE_SEPARATOR, "\n"))
         return index, _decode(f"the result of task {index}", body, self._classes)
 
     def close(self) -> None:
-        self._answers.close()
+        self._responses.close()
 
     def __enter__(self) -> "Results[R]":
         return self
@@ -146,10 +153,11 @@ class Job:
     def __reduce__(self) -> NoReturn:
         raise TypeError("a task cannot use the job; start all stages from the script")
 
-    def _surroundings(self) -> Surroundings:
+    def _environment(self) -> TaskEnvironment:
         names = self._variables.keys() | os.environ.keys()
         changed = {name: os.environ.get(name) for name in names if os.environ.get(name) != self._variables.get(name)}
-        return Surroundings([os.path.abspath(entry) for entry in sys.path], list(sys.argv), os.getcwd(), changed)
+        path = [os.path.abspath(entry) for entry in sys.path]
+        return TaskEnvironment(path, list(sys.argv), os.getcwd(), sys.getrecursionlimit(), changed)
 
     def _start_stage(
         self, function: Callable[[T], R], inputs: Iterable[T], options: StageOptions, retry_failed: int = 0
@@ -157,7 +165,7 @@ class Job:
         self._peer.check()
         call, items = _stage_call(function, options, retry_failed), list(inputs)
         with anonymous_file() as file:
-            classes = StageWriter(file).write(function, items, self._surroundings())
+            classes = StageWriter(file).write(function, items, self._environment())
             self._classes |= classes
             call["keys"] = _keys(items, options.get("key"))
             return Results(self._peer.request({"stage": call}, file), items, classes)
@@ -189,8 +197,7 @@ class Job:
 
     def once(self, function: Callable[[], R], **options: "Unpack[StageOptions]") -> R:
         """Calls `function` on one machine, and returns its result in every process. Use it for a seed or a listing."""
-        if not callable(function):
-            raise TypeError(f"the first argument must be a function, not {type(function).__name__}")
+        _check_function(function)
         is_named = bool(options.get("name"))
         options["name"] = options.get("name") or _name_of(function)
         options.setdefault("concurrency", 1)
@@ -217,8 +224,8 @@ class Job:
     def _call(self, call: object, data: bytes = b"") -> bytes:
         with anonymous_file() as file:
             _frames.write(file, _frames.RESULT, data)
-            with contextlib.closing(self._peer.request(call, file)) as answers:
-                return b"".join(answer.body for answer in answers)
+            with contextlib.closing(self._peer.request(call, file)) as responses:
+                return b"".join(frame.body for frame in responses)
 
     def __enter__(self) -> "Job":
         return self
@@ -241,6 +248,7 @@ def start() -> Job:
         raise JobError(
             "a task cannot start a job; if it imports the script, guard the script with `if __name__ == ...`"
         )
+    _process.open_standard_streams()
     _process.set_exit_statuses()
     peer = Peer()
     atexit.register(peer.close)

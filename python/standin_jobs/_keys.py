@@ -13,6 +13,8 @@ from typing import Any
 
 import cloudpickle
 
+from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable
+
 MAX_KEY_LENGTH = 120
 _PLAIN = (float, complex, bool, type(None))
 
@@ -51,6 +53,7 @@ class KeyMaker:
         # Each entry keeps its object alive, so that no other one gets its id.
         self._large: dict[int, tuple[object, str]] = {}
         self._in_progress: set[int] = set()
+        self._open_sets = 0
 
     def key(self, value: object) -> str:
         kind = type(value)
@@ -59,6 +62,9 @@ class KeyMaker:
         if id(value) in self._large:
             return self._large[id(value)][1]
         if id(value) in self._in_progress:
+            if self._open_sets and not isinstance(value, (type, types.FunctionType, CACHED_FUNCTION)):
+                # The text would depend on the member of the set with which the walk starts.
+                raise ValueError("a set contains objects that refer to each other")
             return "..."
         self._in_progress.add(id(value))
         try:
@@ -95,9 +101,13 @@ class KeyMaker:
             # A task can see the order.
             return "{" + ", ".join(f"{self.key(k)}: {self.key(v)}" for k, v in value.items()) + "}"
         if isinstance(value, (set, frozenset)):
-            return f"{kind.__name__}({', '.join(sorted(map(self.key, value)))})"
+            return self._describe_set(value)
         if isinstance(value, type):
-            return _name(value)
+            return self._describe_class(value)
+        if kind is CACHED_FUNCTION and not is_importable(value):
+            return self.key(value.__wrapped__)
+        if generator := global_generator_name(value):
+            return f"generator of {generator[0]}"
         if kind is types.ModuleType:
             return f"module {value.__name__}"
         if kind is types.FunctionType:
@@ -112,6 +122,31 @@ class KeyMaker:
         if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
             return self._describe_array(value)
         return self._describe_object(value)
+
+    def _describe_set(self, value: set[object] | frozenset[object]) -> str:
+        self._open_sets += 1
+        try:
+            members = sorted(map(self.key, value))
+        finally:
+            self._open_sets -= 1
+        if attributes := getattr(value, "__dict__", None):
+            members.append(f"attributes={self.key(attributes)}")
+        return f"{type(value).__name__}({', '.join(members)})"
+
+    def _describe_class(self, kind: type) -> str:
+        """A function can create many classes of one name, which differ in their fields, constants or closures."""
+        if is_importable(kind):
+            return _name(kind)
+        parts: list[object] = list(getattr(kind, "_fields", ()) if issubclass(kind, tuple) else ())
+        for name, member in vars(kind).items() if "<locals>" in kind.__qualname__ else ():
+            function = getattr(member, "__func__", member)
+            if isinstance(function, types.FunctionType):
+                # What a decorator such as `dataclass` generates depends on the version of Python.
+                if name != "__repr__" and function.__code__.co_filename != "<string>":
+                    parts += _cell_contents(function)
+            elif type(member) in (*_PLAIN, int, str, bytes, tuple) and not name.startswith("_"):
+                parts.append(member)
+        return f"{_name(kind)}({self._join(parts)})" if parts else _name(kind)
 
     def _describe_array(self, array: Any) -> str:
         """Leaves out the layout in memory, and the padding between fields."""

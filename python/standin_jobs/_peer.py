@@ -69,7 +69,7 @@ class Peer:
         self._has_exited = threading.Event()
         self.signals = StopSignals(self._pass_on)
         #: Stages that stay open while the script unwinds after a signal, so that their tasks can save their progress.
-        self.lingering: list[Answers] = []
+        self.lingering: list[ResponseStream] = []
         while not self._start():
             pass
         _peers.add(self)
@@ -80,7 +80,8 @@ class Peer:
         """Returns false after a recovery. The script has seen nothing yet, so only the peer must start again."""
         self._control, theirs = _socket_pair()
         script, arguments = _process.identity()
-        worker = [sys.executable, "-u", "-c", _WORKER, *(os.path.abspath(entry) for entry in sys.path)]
+        flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]
+        worker = [sys.executable, *flags, "-u", "-c", _WORKER, *(os.path.abspath(entry) for entry in sys.path)]
         options = [f"--package={__version__}", f"--script={script}", f"--arguments={arguments}"]
         self._control.sendall(_GREETING)
         # Ctrl-C in a notebook signals the whole group.
@@ -127,7 +128,8 @@ class Peer:
     def check(self) -> None:
         if os.getpid() != self._owner:
             raise JobError("a fork of the script cannot use its job")
-        for name in self.signals.received:
+        if self.signals.received:
+            name = self.signals.received[0]
             raise JobError(f"stopped by {name.name}", 128 + name)
         if self._is_closing.is_set():
             raise JobError("the job has ended in this process; make all calls inside its `with` block, before `finish`")
@@ -138,7 +140,7 @@ class Peer:
             return self._exit_error()
         return JobError("the job's standin process has dropped a request; it may have too many open files")
 
-    def request(self, call: object, file: BinaryIO) -> "Answers":
+    def request(self, call: object, file: BinaryIO) -> "ResponseStream":
         """Appends the call to the file, which has its data, and passes both to the peer."""
         self.check()
         self._drop_lingering()
@@ -149,7 +151,7 @@ class Peer:
         # If the peer is gone, reading the answer reports that.
         with theirs, contextlib.suppress(ConnectionError):
             socket.send_fds(self._control, [_REQUEST], [theirs.fileno(), file.fileno()])
-        return Answers(self, ours)
+        return ResponseStream(self, ours)
 
     def _drop_lingering(self) -> None:
         while self.lingering:
@@ -188,7 +190,7 @@ class Peer:
             self._control.close()
 
 
-class Answers(Iterator[_frames.Frame]):
+class ResponseStream(Iterator[_frames.Frame]):
     """The results and failures of one request. Closing it cancels the request."""
 
     def __init__(self, peer: Peer, link: socket.socket) -> None:

@@ -38,7 +38,26 @@ def identity() -> tuple[str, str]:
     return program, hashlib.sha256(b"".join(os.fsencode(argument) + b"\0" for argument in arguments)).hexdigest()
 
 
-def _flush() -> None:
+def open_standard_streams() -> None:
+    """Otherwise a socket of the job would take the place of a closed one."""
+    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
+        os.set_inheritable(descriptor, True)
+    os.close(descriptor)
+
+
+def report(text: str) -> None:
+    """Prints to the standard error. A broken one must neither hide an error nor change the exit status."""
+    try:
+        if sys.stderr is not None:
+            print(text, file=sys.stderr, flush=True)
+    except OSError:
+        with contextlib.suppress(OSError), open(os.devnull, "wb") as nothing:
+            os.dup2(nothing.fileno(), sys.stderr.fileno())
+    except ValueError:
+        pass
+
+
+def flush() -> None:
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(OSError, ValueError, AttributeError):
             stream.flush()
@@ -56,7 +75,7 @@ def _reset_input() -> None:
 
 def restart() -> NoReturn:
     """Runs the script again, because it has seen results that a recovery has rolled back. Any thread can call it."""
-    _flush()
+    flush()
     try:
         with contextlib.suppress(OSError):
             _reset_input()
@@ -67,9 +86,8 @@ def restart() -> NoReturn:
 
 
 def abort(error: JobError) -> NoReturn:
-    with contextlib.suppress(OSError, ValueError):
-        print(f"Error: {error}", file=sys.stderr)
-    _flush()
+    report(f"Error: {error}")
+    flush()
     os._exit(error.exit_status)
 
 
@@ -82,7 +100,7 @@ def _on_uncaught(kind: type[BaseException], error: BaseException, frames: Traceb
         own = os.path.dirname(__file__)
         calls = [call for call in traceback.extract_tb(frames) if os.path.dirname(call.filename) != own]
         place = f" ({calls[-1].filename}, line {calls[-1].lineno})" if calls else ""
-        print(f"Error{place}: {error}", file=sys.stderr)
+        report(f"Error{place}: {error}")
         sys.exit(error.exit_status if isinstance(error, JobError) else TASK_FAILED_STATUS)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from ._process import is_interactive
 
-#: `timeout` and Slurm signal both a process and its group. Within these seconds, that is one request.
+#: `timeout`, Slurm and uv can deliver a signal twice. Within these seconds, that is one request.
 DUPLICATE_WINDOW = 0.5
 
 _DEFAULTS = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: signal.SIG_DFL}
@@ -35,7 +35,7 @@ class StopSignals:
 
     def _handle(self, number: int, _frame: object) -> None:
         name = signal.Signals(number)
-        if self.received == [name] == [signal.SIGTERM] and time.monotonic() - self._first_at < DUPLICATE_WINDOW:
+        if self.received == [name] and time.monotonic() - self._first_at < DUPLICATE_WINDOW:
             return
         self.received.append(name)
         if len(self.received) == 1:

@@ -5,8 +5,6 @@ Workers map the file, so they share those buffers.
 """
 
 import array
-import functools
-import importlib
 import io
 import mmap
 import os
@@ -19,21 +17,19 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
-import cloudpickle
-
-from ._values import class_name, is_importable
+from ._code import CodePickler, forget_loaded_classes
+from ._definitions import CACHED_FUNCTION, is_importable
+from ._values import PLAIN_TYPES, name_classes
 
 #: Smaller arrays are copied, and stay writable.
 MIN_SHARED_BYTES = 1 << 20
 _ALIGNMENT = 64
 _NUMBER = struct.Struct("<Q")
 _SPAN = struct.Struct("<QQ")
-_PLAIN = (int, float, bool, str, bytes, type(None))
-_CACHED_FUNCTION = type(functools.cache(id))
-#: Their functions are methods of a hidden generator. A copy of that would give all workers the same numbers.
-_RANDOM_MODULES = ("random", "numpy.random")
 #: The readers whose records are being loaded.
 _loading: list["StageReader"] = []
+#: The names that the latest stage has added to this worker's `__main__`.
+_installed: list[str] = []
 
 
 class Shared:
@@ -44,19 +40,20 @@ class Shared:
 
 
 @dataclass
-class Surroundings:
+class TaskEnvironment:
     """What a task may expect of its process, because the script has it."""
 
     path: list[str]
     argv: list[str]
     directory: str
+    recursion_limit: int
     #: The variables that the script has changed since it started the job. `None` removes one.
     variables: dict[str, str | None]
 
 
 @dataclass
 class _Table:
-    surroundings: Surroundings
+    environment: TaskEnvironment
     #: The position of the function, of the definitions that inputs refer to, and of the classes by name.
     code: int
     #: The position of an array with the position of each input.
@@ -69,17 +66,6 @@ def anonymous_file() -> BinaryIO:
     return tempfile.TemporaryFile()
 
 
-def _rename(constant: object, file_name: str) -> object:
-    if not isinstance(constant, types.CodeType):
-        return constant
-    nested = tuple(_rename(inner, file_name) for inner in constant.co_consts)
-    return constant.replace(co_filename=file_name, co_consts=nested)
-
-
-def _restore_file_name(data: bytes, file_name: str) -> object:
-    return _rename(pickle.loads(data), file_name)
-
-
 def _shared_value(position: int) -> object:
     return _loading[-1].load(position)
 
@@ -88,15 +74,7 @@ def _definition(number: int) -> object:
     return _loading[-1].definitions[number]
 
 
-def _module_attribute(module: str, name: str) -> object:
-    return getattr(importlib.import_module(module), name)
-
-
-def _cached(function: Callable[..., object], parameters: dict[str, Any]) -> object:
-    return functools.lru_cache(**parameters)(function)
-
-
-class _RecordPickler(cloudpickle.Pickler):  # type: ignore[misc]
+class _RecordPickler(CodePickler):
     def __init__(self, writer: "StageWriter", is_input: bool) -> None:
         self.output = io.BytesIO()
         self.spans: list[bytes] = []
@@ -115,24 +93,14 @@ class _RecordPickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, Shared):
             return _shared_value, (self._writer.write_shared(value.value),)
-        if isinstance(value, types.CodeType):
-            # cloudpickle drops the file name, which tracebacks need.
-            return _restore_file_name, (cloudpickle.dumps(value), value.co_filename)
         if value is self._writer:
             return dict, (self._writer.classes(),)
-        if isinstance(value, (type, types.FunctionType, _CACHED_FUNCTION)) and not is_importable(value):
+        if isinstance(value, (type, types.FunctionType, CACHED_FUNCTION)) and not is_importable(value):
             # Each pickle of a class or function has global variables of its own, so there must be only one.
             if self._is_input:
                 return _definition, (self._writer.number_of(value),)
             if isinstance(value, type):
                 self._writer.note_class(value)
-            elif not isinstance(value, types.FunctionType):
-                return _cached, (value.__wrapped__, value.cache_parameters())
-        elif isinstance(value, (types.MethodType, types.BuiltinMethodType)):
-            name = getattr(value, "__name__", "")
-            for module in _RANDOM_MODULES:
-                if getattr(sys.modules.get(module), name, None) is value:
-                    return _module_attribute, (module, name)
         return super().reducer_override(value)
 
 
@@ -143,7 +111,7 @@ class StageWriter:
         # Each entry keeps its object alive, so that no other one gets its address.
         self._buffers: dict[tuple[int, int], tuple[object, bytes]] = {}
         self._shared: dict[int, tuple[object, int]] = {}
-        self._classes: dict[str, set[type]] = {}
+        self._classes: dict[int, type] = {}
         self._definitions: dict[int, tuple[object, int]] = {}
 
     def _append(self, data: bytes | memoryview) -> int:
@@ -152,10 +120,10 @@ class StageWriter:
         return position
 
     def note_class(self, kind: type) -> None:
-        self._classes.setdefault(class_name(kind), set()).add(kind)
+        self._classes[id(kind)] = kind
 
     def classes(self) -> dict[str, type]:
-        return {name: next(iter(kinds)) for name, kinds in self._classes.items() if len(kinds) == 1}
+        return name_classes(self._classes.values())
 
     def number_of(self, definition: object) -> int:
         return self._definitions.setdefault(id(definition), (definition, len(self._definitions)))[1]
@@ -176,7 +144,7 @@ class StageWriter:
         return self._shared[id(value)][1]
 
     def _write_record(self, value: object, is_input: bool = True) -> int:
-        if type(value) in _PLAIN:
+        if type(value) in PLAIN_TYPES:
             return self._append(_NUMBER.pack(0) + pickle.dumps(value, protocol=5))
         pickler = _RecordPickler(self, is_input)
         pickler.dump(value)
@@ -184,13 +152,13 @@ class StageWriter:
         self._append(pickler.output.getvalue())
         return position
 
-    def write(self, function: object, inputs: Sequence[object], surroundings: Surroundings) -> dict[str, type]:
+    def write(self, function: object, inputs: Sequence[object], environment: TaskEnvironment) -> dict[str, type]:
         """Returns the classes that results can refer to by name. The file is then positioned at its end."""
         positions = array.array("Q", map(self._write_record, inputs))
         definitions = [definition for definition, _ in self._definitions.values()]
         # The last item is pickled as the classes that the others have used.
         code = self._write_record((function, definitions, self), is_input=False)
-        table = _Table(surroundings, code, self._append(positions.tobytes()))
+        table = _Table(environment, code, self._append(positions.tobytes()))
         table_position = self._append(pickle.dumps(table))
         self._file.seek(0)
         self._file.write(_NUMBER.pack(table_position))
@@ -204,7 +172,7 @@ class StageReader:
     def __init__(self, descriptor: int) -> None:
         self._memory = memoryview(mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ))
         self._table: _Table = pickle.loads(self._memory[_NUMBER.unpack_from(self._memory)[0] :])
-        self.surroundings = self._table.surroundings
+        self.environment = self._table.environment
         self.definitions: list[object] = []
 
     def load(self, position: int) -> Any:
@@ -219,10 +187,14 @@ class StageReader:
 
     def load_code(self) -> tuple[Callable[[Any], object], dict[str, type]]:
         """Also puts the script's classes into `__main__`, where `pickle` and `torch.save` look for them."""
+        forget_loaded_classes()
+        while _installed:
+            vars(sys.modules["__main__"]).pop(_installed.pop(), None)
         function, self.definitions, classes = self.load(self._table.code)
         for name, kind in classes.items():
             if name == f"__main__:{kind.__name__}":
                 setattr(sys.modules["__main__"], kind.__name__, kind)
+                _installed.append(kind.__name__)
         return function, classes
 
     def load_input(self, index: int) -> Any:

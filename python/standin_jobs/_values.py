@@ -7,33 +7,39 @@ whose instances are unequal to its own.
 import io
 import pickle
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import cloudpickle
 
+from ._definitions import class_name, is_importable, look_up
 from ._frames import MAX_BODY_BYTES
+from ._keys import KeyMaker
 
 #: The classes that a stage's function and inputs use, and that cannot be imported.
 Classes = Mapping[str, type]
 
-_PLAIN = (int, float, bool, str, bytes, type(None))
+#: Their pickles refer to no class and have no buffer.
+PLAIN_TYPES = (int, float, bool, str, bytes, type(None))
 
 
-def is_importable(definition: Any) -> bool:
-    return definition.__module__ != "__main__" and "<" not in getattr(definition, "__qualname__", "")
-
-
-def class_name(kind: type) -> str:
-    return f"{kind.__module__}:{kind.__qualname__}"
+def name_classes(kinds: Iterable[type]) -> dict[str, type]:
+    """Numbers the classes that share a name, in an order that is the same in every process."""
+    groups: dict[str, list[type]] = {}
+    for kind in kinds:
+        groups.setdefault(class_name(kind), []).append(kind)
+    names = {}
+    for name, group in groups.items():
+        if len(group) == 1:
+            names[name] = group[0]
+        else:
+            names |= {f"{name}#{number}": kind for number, kind in enumerate(sorted(group, key=KeyMaker().key))}
+    return names
 
 
 def _find_in_script(name: str) -> Any:
     module, _, path = name.partition(":")
-    found: Any = sys.modules["__main__"] if module == "__main__" else None
-    for part in path.split("."):
-        found = getattr(found, part, None)
-    return found
+    return look_up(module, path) if module == "__main__" else None
 
 
 def script_class(name: str) -> type:
@@ -65,11 +71,11 @@ class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
 class _ClassFinder(cloudpickle.Pickler):  # type: ignore[misc]
     def __init__(self) -> None:
         super().__init__(io.BytesIO(), protocol=5, buffer_callback=lambda _: None)
-        self.found: dict[str, type] = {}
+        self.found: list[type] = []
 
     def reducer_override(self, value: object) -> Any:
         if isinstance(value, type) and not is_importable(value):
-            self.found[class_name(value)] = value
+            self.found.append(value)
             return script_class, (class_name(value),)
         return super().reducer_override(value)
 
@@ -77,7 +83,7 @@ class _ClassFinder(cloudpickle.Pickler):  # type: ignore[misc]
 def classes_in(value: object) -> dict[str, type]:
     finder = _ClassFinder()
     finder.dump(value)
-    return finder.found
+    return name_classes(finder.found)
 
 
 class _ValueUnpickler(pickle.Unpickler):
@@ -98,7 +104,7 @@ def loads(data: bytes, classes: Classes) -> Any:
 
 def dumps(value: object, classes: Classes) -> bytes:
     """Also checks that the value can be read again, because it may be the only copy of hours of work."""
-    if type(value) in _PLAIN:
+    if type(value) in PLAIN_TYPES:
         data = pickle.dumps(value, protocol=5)
     else:
         file = io.BytesIO()

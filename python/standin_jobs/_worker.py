@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Callable
 from typing import Any, BinaryIO
 
-from . import _frames, _task
+from . import _frames, _process, _task
 from ._errors import Cancelled, Permanent
 from ._stage_file import StageReader
 
@@ -51,12 +51,13 @@ class _Stage:
         os.close(descriptor)
 
     def _load(self) -> Callable[[Any], object]:
-        surroundings = self._reader.surroundings
-        sys.path[:], sys.argv[:] = surroundings.path, surroundings.argv
-        os.chdir(surroundings.directory)
+        environment = self._reader.environment
+        sys.path[:], sys.argv[:] = environment.path, environment.argv
+        os.chdir(environment.directory)
+        sys.setrecursionlimit(environment.recursion_limit)
         has_gpus = "CUDA_VISIBLE_DEVICES" in self._variables
         wanted = dict(self._variables)
-        for name, value in surroundings.variables.items():
+        for name, value in environment.variables.items():
             if name.startswith("STANDIN_") or (has_gpus and name == "CUDA_VISIBLE_DEVICES"):
                 continue
             if value is None:
@@ -81,7 +82,7 @@ class _Stage:
         except BaseException as error:
             text = _describe(error)
             if not attempt.is_cancelled and not isinstance(error, Cancelled):
-                print(f"standin: an attempt of task {index} has failed:\n{text}", file=sys.stderr)
+                _process.report(f"standin: an attempt of task {index} has failed:\n{text}")
             kind = _frames.PERMANENT if isinstance(error, Permanent) else _frames.FAILURE
             lines = (line for line in text.splitlines() if line.strip(" ~^"))
             answer = kind, _frames.LINE_SEPARATOR.join(lines).encode(errors="backslashreplace")
@@ -117,9 +118,7 @@ def _serve(link: socket.socket) -> None:
             for number in _STOP_SIGNALS:
                 signal.signal(number, _on_signal)
             kind, body = stage.run(frame.number, frame.body, output)
-            for stream in (sys.stdout, sys.stderr):
-                with contextlib.suppress(OSError, ValueError):
-                    stream.flush()
+            _process.flush()
             if os.getpid() != process:
                 os._exit(0)
             _frames.write(output, kind, body)

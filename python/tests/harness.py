@@ -37,6 +37,12 @@ def wait_until(what: str, holds: Callable[[], object]) -> None:
         time.sleep(0.01)
 
 
+def loopback_hosts(count: int) -> list[str]:
+    """Addresses that no other test uses."""
+    high, low = divmod(os.getpid() % 65536, 256)
+    return [f"127.{high}.{low}.{next(_hosts) % 250 + 2}" for _ in range(count)]
+
+
 class Process:
     """A process that leads its own group, as the foreground job of a terminal does."""
 
@@ -108,12 +114,13 @@ class Site:
         self.write(code)
         return self.python(**variables)
 
-    def survivors(self) -> list[int]:
-        """The processes of this test, which inherit its home directory."""
+    def survivors(self, home: Path | None = None) -> list[int]:
+        """The processes of this test, or only those with this home directory."""
         found = []
         for entry in Path("/proc").glob("[0-9]*"):
             try:
-                if f"HOME={self.root}".encode() in (entry / "environ").read_bytes().split(b"\0"):
+                variables = (entry / "environ").read_bytes().split(b"\0")
+                if any((variable + b"/").startswith(f"HOME={home or self.root}/".encode()) for variable in variables):
                     found.append(int(entry.name))
             except OSError:
                 pass
@@ -125,8 +132,7 @@ class Cluster:
 
     def __init__(self, site: Site, size: int, **settings: str) -> None:
         self.site = site
-        high, low = divmod(os.getpid() % 65536, 256)
-        self._addresses = [f"127.{high}.{low}.{next(_hosts)}:17400" for _ in range(size)]
+        self._addresses = [f"{host}:17400" for host in loopback_hosts(size)]
         self._settings = settings | {
             "STANDIN_TOKEN": subprocess.check_output([site.command, "token", "new"], text=True).strip(),
             "STANDIN_CONTACTS": ",".join(self._addresses),
@@ -139,9 +145,10 @@ class Cluster:
             own = {"STANDIN_LISTEN": self._addresses[at], "STANDIN_DATA_DIR": f"disk-{at}", "MACHINE": str(at)}
             self.machines[at] = self.site.python("job.py", *arguments, **self._settings, **own)
 
-    def command(self, *words: str) -> str:
+    def command(self, *words: str) -> Process:
+        """Runs the `standin` command as an operator."""
         peer = self._addresses[0].replace(":17400", ":17401")
-        return self.site.spawn([self.site.command, *words, "--peer", peer], **self._settings).exits(0)
+        return self.site.spawn([self.site.command, *words, "--peer", peer], **self._settings)
 
     def destroy(self, *which: int) -> None:
         for at in which:

@@ -1,5 +1,8 @@
 """All processes of a job get equal results, or an error."""
 
+import json
+import re
+
 from harness import Cluster, Site, wait_until
 
 
@@ -32,6 +35,39 @@ def test_results_from_other_machines_have_the_classes_of_the_script(site: Site) 
     cluster = Cluster(site, 3)
     cluster.start()
     assert cluster.exits(0) == "True\nTrue\nTrue\n"
+
+
+def test_results_have_the_right_one_of_several_classes_with_one_name(site: Site) -> None:
+    site.write("""
+        import collections, dataclasses
+        RATE = 1
+        def model(size):
+            @dataclasses.dataclass(frozen=True)
+            class Model:
+                calls = 0
+                def predict(self):
+                    return size * RATE
+            return Model
+        def use(value):
+            log("machines", os.environ["MACHINE"])
+            while len(set(open("machines"))) < 2:
+                time.sleep(0.01)
+            type(value).calls = 100
+            return value
+        Made = dataclasses.make_dataclass("Made", ["x"])
+        Row = collections.namedtuple("Row", "low high")
+        with standin.start() as job:
+            old = job.map(use, [Row(1, 9)] * 2, concurrency=1)[0]
+            Row = collections.namedtuple("Row", "high low")
+            inputs = [model(1)(), model(2)(), Made(1), old, Row(9, 1), {model(3)(), model(4)()}]
+            results = job.map(use, inputs[:-1] * 4, concurrency=1) + job.map(frozenset, inputs[-1:])
+            RATE = 10
+            print(results == inputs[:-1] * 4 + inputs[-1:], [row.low for row in results[3:5]])
+            print(results[1].predict(), results[1].calls, hasattr(Made, "calls"))
+    """)
+    cluster = Cluster(site, 2)
+    cluster.start()
+    assert cluster.exits(0) == "True [1, 1]\n20 0 False\n"
 
 
 def test_two_scripts_do_not_share_a_development_cluster(site: Site) -> None:
@@ -95,7 +131,7 @@ def test_an_inserted_lambda_does_not_get_the_stored_result_of_another(site: Site
 
 def test_keys_stay_as_stored_jobs_have_them_and_tell_values_apart(site: Site) -> None:
     job = site.run("""
-        import cmath, collections, math, dataclasses, functools, pathlib, re
+        import cmath, collections, math, dataclasses, functools, pathlib, random, re
         import numpy as np
         from standin_jobs._keys import KeyMaker
         Point = dataclasses.make_dataclass("Point", ["x"], namespace={"__module__": "__main__"})
@@ -105,7 +141,17 @@ def test_keys_stay_as_stored_jobs_have_them_and_tell_values_apart(site: Site) ->
             print(KeyMaker().key(value))
         def adder(n):
             return lambda x: x + n
+        def model(size, rate):
+            class Model:
+                SIZE = size
+                def step(self):
+                    return rate
+            return Model()
+        class Tagged(set):
+            def __init__(self, tag):
+                self.tag = tag
         def values():
+            random.random(), np.random.normal()
             return [
                 1, 1.0, True, "1", b"1", [1], (1,), {1}, {1: 1}, 10**5000, 10**5000 + 1, Point(1), Point(2), abs, len,
                 np.zeros(99), np.ones(99), np.zeros((9, 11)), np.zeros(99, int), np.arange(9)[::2], np.arange(9)[::3],
@@ -114,6 +160,9 @@ def test_keys_stay_as_stored_jobs_have_them_and_tell_values_apart(site: Site) ->
                 math.sqrt, cmath.sqrt, np.cross, np.linalg.cross, np.sin, np.cos, lambda x: x + 1, lambda x: x * 1,
                 {1: 0, 2: 0}, {2: 0, 1: 0}, {1: 0}.keys(), np.array(1), np.array(["a", 1], object), np.zeros(0),
                 np.zeros(2, "i1,f8"), np.ones(2, "i1,f8"), np.array(["2020"], "M8[D]"),
+                functools.cache(adder(3)), functools.cache(adder(4)), model(1, 1), model(1, 2), model(2, 1),
+                collections.namedtuple("P", "a b")(1, 2), collections.namedtuple("P", "b a")(1, 2),
+                Tagged("a"), Tagged("b"), random.random, np.random.normal,
             ]
         first, second = ([maker.key(value) for value in values()] for maker in (KeyMaker(), KeyMaker()))
         print(first == second, len(set(first)) == len(first))
@@ -130,3 +179,27 @@ def test_keys_stay_as_stored_jobs_have_them_and_tell_values_apart(site: Site) ->
         "True True",
         "True",
     ]
+
+
+def test_a_client_cannot_send_anything_that_is_unpickled(site: Site) -> None:
+    site.write("""
+        def work(n):
+            standin.save(os.urandom(1 << 20), force=True)
+            log("started")
+            wait_for("go")
+            return os.urandom(1 << 20)
+        with standin.start() as job:
+            print(len(job.once(lambda: os.urandom(1 << 20))), len(job.map(work, [0])[0]))
+    """)
+    cluster = Cluster(site, 1)
+    cluster.start()
+    wait_until("the task runs", lambda: site.lines("started"))
+    actors = re.findall(r"^([\w.-]+/\S+)", cluster.command("actors").exits(0), re.MULTILINE)
+    assert any(actor.startswith("standin.scheduler/") for actor in actors)
+    # Unpickling it would create a directory.
+    payload = json.dumps(list(b"cos\nmkdir\n(Vunpickled\ntR."))
+    for actor in {actor.split("/")[0]: actor for actor in actors}.values():
+        cluster.command("ask", actor, "report", payload).exits(1, "not allowed: only members of the cluster")
+    site.touch("go")
+    assert cluster.exits(0) == "1048576 1048576\n"
+    assert not (site.root / "unpickled").exists()

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import signal
+import time
 
 import pytest
 from harness import Cluster, Site, wait_until
@@ -67,6 +68,29 @@ def test_a_signal_repeats_nothing(site: Site, number: signal.Signals, target: st
     cluster.start()
     assert cluster.exits(0) == "[0]\n"
     assert site.lines("starts")[1].split()[1] == site.lines("steps-0")[-1]
+
+
+def test_an_interrupt_that_uv_repeats_lets_a_slow_task_save(site: Site) -> None:
+    job = site.run("""
+        def work():
+            log("started")
+            wait_for("interrupted")
+            time.sleep(0.5)
+            try:
+                standin.save(1)
+            except standin.Cancelled:
+                log("saved")
+                raise
+        with standin.start() as job:
+            job.once(work, grace_period=5)
+    """)
+    wait_until("the task runs", lambda: site.lines("started"))
+    job.signal_group(signal.SIGINT)
+    time.sleep(0.02)
+    job.child.send_signal(signal.SIGINT)
+    site.touch("interrupted")
+    job.exits(130)
+    assert site.lines("saved")
 
 
 def test_the_death_of_the_script_ends_everything_although_a_fork_holds_its_sockets(site: Site) -> None:
@@ -182,7 +206,7 @@ def test_a_recovery_restarts_a_script_that_has_seen_results_which_were_rolled_ba
     cluster = Cluster(site, 3, STANDIN_SAVEPOINTS=location, STANDIN_SAVEPOINT_EVERY="1h", STANDIN_RECOVER_AFTER="12s")
     cluster.start()
     wait_until("all have the first result", lambda: len(site.lines("early")) == 3)
-    cluster.command("savepoint", "take")
+    cluster.command("savepoint", "take").exits(0)
     site.touch("saved")
     wait_until("all have the second result", lambda: len(site.lines("late")) == 3)
     cluster.destroy(1, 2)

@@ -119,7 +119,7 @@ def test_gpu_tasks_see_their_own_device_and_free_it_with_their_stage(site: Site)
     assert job.exits(0) == "['4', '7'] [False, False]\n"
 
 
-def test_tasks_get_the_surroundings_of_the_script_but_not_its_token(site: Site) -> None:
+def test_tasks_get_the_environment_of_the_script_but_not_its_token(site: Site) -> None:
     site.write("""
         def look(_):
             import helper
@@ -137,6 +137,33 @@ def test_tasks_get_the_surroundings_of_the_script_but_not_its_token(site: Site) 
     cluster = Cluster(site, 1)
     cluster.start()
     assert cluster.exits(0) == "[(5, 'inner', [None, 'yes', '1'], '')]\n"
+
+
+def test_tasks_get_the_options_of_the_interpreter(site: Site) -> None:
+    site.write("""
+        sys.setrecursionlimit(9999)
+        with standin.start() as job:
+            print(job.once(lambda: (sys.flags.optimize, sys.warnoptions, sys.getrecursionlimit())))
+    """)
+    assert site.python("-O", "-W", "error", "job.py").exits(0) == "(1, ['error'], 9999)\n"
+
+
+@pytest.mark.parametrize("redirection", ["2>&-", "2>/dev/full", "2> >(:)"])
+def test_a_broken_standard_error_changes_neither_the_failure_nor_the_status(site: Site, redirection: str) -> None:
+    site.write("""
+        import ctypes
+        def fail():
+            raise standin.Permanent("the real cause")
+        with standin.start() as job:
+            ctypes.CDLL(None).dprintf(2, b"from a library")
+            try:
+                job.once(fail)
+            except standin.TaskFailed as error:
+                log("errors", error)
+                raise
+    """)
+    assert site.spawn(["bash", "-c", f"exec python job.py {redirection}"]).exits(70) == ""
+    assert "Permanent: the real cause" in site.lines("errors")[-1]
 
 
 def test_a_large_array_is_stored_once_and_cannot_be_changed(site: Site) -> None:
@@ -190,6 +217,35 @@ def test_workers_and_stages_draw_different_random_numbers(site: Site) -> None:
     assert job.exits(0) == "24\n"
 
 
+def test_a_seed_in_a_task_applies_to_objects_that_hold_the_global_generator(site: Site) -> None:
+    job = site.run("""
+        import numpy as np
+        from scipy.stats import norm
+        def draw(seed):
+            np.random.seed(seed)
+            return norm.rvs()
+        with standin.start() as job:
+            print(job.map(draw, range(4)) == list(map(draw, range(4))))
+    """)
+    assert job.exits(0) == "True\n"
+
+
+def test_what_tasks_add_to_a_class_ends_with_their_stage(site: Site) -> None:
+    job = site.run("""
+        class Cache:
+            pass
+        def work(_):
+            Cache.table = getattr(Cache, "table", SCALE)
+            return Cache.table, os.getpid()
+        with standin.start() as job:
+            SCALE = 1
+            ((first, worker),) = job.map(work, [0])
+            SCALE = 2
+            print(first, job.map(work, [0]) == [(2, worker)])
+    """)
+    assert job.exits(0) == "1 True\n"
+
+
 def test_another_thread_can_close_the_results(site: Site) -> None:
     job = site.run("""
         import threading
@@ -225,6 +281,8 @@ def test_forks_of_the_script_and_of_a_task_do_not_disturb_the_job(site: Site) ->
         ("job.map(abs, [1], attempts=0)", 1, "attempts must be an integer from 1"),
         ("job.map(abs, [1], retries=2)", 1, "unknown option 'retries'"),
         ("job.map([1], abs)", 1, "must be a function"),
+        ("import asyncio; job.map(asyncio.sleep, [1])", 1, "calls it with `asyncio.run`"),
+        ("a = type('A', (), {})(); a.all = {a}; job.map(id, [a])", 1, "refer to each other); pass `key=`"),
         ("job.map(lambda _: job.once(int), [1])", 1, "a task cannot use the job"),
         ("job.map(lambda _: standin.start(), [1], attempts=1)", 70, "a task cannot start a job"),
         ("job.map(lambda _: (n for n in [1]), [1])", 70, "the result cannot be pickled"),

@@ -1,0 +1,37 @@
+"""The names by which other processes know a class, a function or a global random generator."""
+
+import functools
+import sys
+from typing import Any
+
+import cloudpickle
+
+CACHED_FUNCTION = type(functools.cache(id))
+#: What `random.seed` and `numpy.random.seed` change. With a copy, all workers would draw the same numbers.
+_GLOBAL_GENERATORS = (("random", "_inst"), ("numpy.random.mtrand", "_rand"))
+
+
+def look_up(module: str, path: str) -> Any:
+    found: Any = sys.modules.get(module)
+    for part in path.split("."):
+        found = getattr(found, part, None)
+    return found
+
+
+def is_importable(definition: Any) -> bool:
+    module = str(definition.__module__)
+    by_value = ("__main__", *cloudpickle.list_registry_pickle_by_value())
+    if any(f"{module}.".startswith(f"{name}.") for name in by_value):
+        return False
+    return module == "builtins" or look_up(module, getattr(definition, "__qualname__", "")) is definition
+
+
+def class_name(kind: type) -> str:
+    return f"{kind.__module__}:{kind.__qualname__}"
+
+
+def global_generator_name(value: object) -> tuple[str, str] | None:
+    for module, name in _GLOBAL_GENERATORS:
+        if value is not None and getattr(sys.modules.get(module), name, None) is value:
+            return module, name
+    return None
