@@ -1,7 +1,11 @@
 import contextlib
+import importlib.metadata
 import os
 import shutil
 import signal
+import subprocess
+import sys
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,6 +24,28 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     package = shutil.copytree(Path(__file__).parents[1] / "standin_jobs", directory / "standin_jobs")
     (package / "bin").mkdir()
     (package / "bin/standin").symlink_to(command)
+    return directory
+
+
+@pytest.fixture(scope="session")
+def wheels(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory from which the package and its dependency can be installed without an index."""
+    directory = tmp_path_factory.mktemp("wheels")
+    dependency = importlib.metadata.distribution("cloudpickle")
+    with zipfile.ZipFile(directory / f"cloudpickle-{dependency.version}-py3-none-any.whl", "w") as wheel:
+        for file in dependency.files or []:
+            if file.suffix != ".pyc":
+                wheel.write(file.locate(), file)
+    if released := os.environ.get("TESTED_WHEEL"):
+        shutil.copy(released, directory)
+        return directory
+    # Much smaller than the command, and it shows that the wheel keeps the permissions.
+    command = tmp_path_factory.mktemp("command") / "standin"
+    command.write_text(f'#!/bin/sh\nexec "{os.environ["TESTED_COMMAND"]}" "$@"\n')
+    command.chmod(0o755)
+    build = [sys.executable, "-B", "-m", "hatchling", "build", "--target", "wheel", "--directory", str(directory)]
+    variables = os.environ | {"STANDIN_WHEEL_COMMAND": str(command)}
+    subprocess.run(build, cwd=Path(__file__).parents[1], env=variables, check=True)
     return directory
 
 

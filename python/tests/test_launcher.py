@@ -1,6 +1,14 @@
 """`standin run` with a Python script."""
 
-from harness import Site
+import contextlib
+import os
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+from harness import Site, wait_until
+from sshd import SSHD, Hosts
 
 SCRIPT = """
     import helper
@@ -28,3 +36,63 @@ def test_a_failed_job_resumes_after_a_fix_and_is_named_after_its_script(site: Si
 
 def test_the_package_runs_the_command(site: Site) -> None:
     assert site.python("-m", "standin_jobs", "map", "--each", "n=1..2", "echo").exits(0) == "1\n2\n"
+
+
+def write_counting_script(site: Site, interpreter: str, wheels: Path) -> list[str]:
+    """Returns the end of the command line. With uv, only the script's own header provides the package."""
+    site.write(f"""
+        def count(n):
+            step = standin.restore(0)
+            log("{site.root}/starts", n, step, os.environ.get("MACHINE"))
+            while not os.path.exists("{site.root}/go"):
+                time.sleep(0.02)
+                step += 1
+                log(f"{site.root}/steps-{{n}}", step)
+                standin.save(step)
+            return n * n
+        with standin.start() as job:
+            print(job.finish(job.map(count, range(3), concurrency=1)))
+    """)
+    packages = site.variables.pop("PYTHONPATH")
+    if interpreter == "python":
+        return ["--env", f"PYTHONPATH={packages}", "--", "python", "job.py"]
+    shutil.copytree(wheels, site.root / "wheels")
+    script = site.root / "job.py"
+    script.write_text('# /// script\n# dependencies = ["standin-jobs"]\n# ///\n' + script.read_text())
+    return ["--send", "wheels", "--", "uv", "run", "--offline", "--no-index", "--find-links", "wheels", "job.py"]
+
+
+def wait_for_steps(site: Site) -> None:
+    wait_until("all tasks have advanced", lambda: all(len(site.lines(f"steps-{n}")) >= 150 for n in range(3)))
+
+
+def test_a_uv_script_repeats_nothing_after_an_interruption(site: Site, wheels: Path) -> None:
+    command = write_counting_script(site, "uv", wheels)
+    first = site.spawn([site.command, "run", "-n", "3", *command])
+    wait_for_steps(site)
+    first.signal_group(signal.SIGINT)
+    first.exits(130)
+    site.touch("go")
+    assert "[0, 1, 4]\n" in site.spawn([site.command, "run", "-n", "3", "--resume", *command]).exits(0)
+    last_starts = {n: step for n, step, _ in map(str.split, site.lines("starts"))}
+    assert last_starts == {n: site.lines(f"steps-{n}")[-1] for n in "012"}
+
+
+@pytest.mark.skipif(not os.path.exists(SSHD) and "CI" not in os.environ, reason="it needs sshd")
+@pytest.mark.parametrize("interpreter", ["python", "uv"])
+def test_a_script_on_hosts_survives_a_wiped_one(site: Site, wheels: Path, interpreter: str) -> None:
+    command = write_counting_script(site, interpreter, wheels)
+    with contextlib.closing(Hosts(site)) as hosts:
+        run = site.spawn([site.command, "run", *hosts.options, *command])
+        wait_for_steps(site)
+        task, _, host = site.lines("starts")[-1].split()
+        before = len(site.lines("starts"))
+        hosts.wipe(host)
+
+        def resumed() -> list[int]:
+            return [int(step) for n, step, _ in map(str.split, site.lines("starts")[before:]) if n == task]
+
+        wait_until("the task runs again", resumed)
+        site.touch("go")
+        assert "[0, 1, 4]\n" in run.exits(0)
+    assert resumed()[0] >= 50

@@ -1,0 +1,115 @@
+"""Random faults on real processes. TESTED_SEEDS=A..B selects other seeds."""
+
+import contextlib
+import hashlib
+import os
+import random
+import signal
+import time
+from pathlib import Path
+
+import pytest
+from harness import Cluster, Site, wait_until
+
+FIRST_SEED, END_SEED = map(int, os.environ.get("TESTED_SEEDS", "0..1").split(".."))
+MACHINES = 3
+STAGES = 4
+TASKS = 40
+STEPS = 20
+FAULTS = ["wipe", "kill script", "kill peer", "kill worker", "terminate", "freeze", "kill all"]
+
+#: A result depends on every step, and on all results of the previous stage. Some values exceed what a record holds.
+SCRIPT = f"""
+    import hashlib
+    def chain(task):
+        name, text = task
+        log("starts", name, os.getpid())
+        first, text, _ = standin.restore((0, text, b""))
+        for step in range(first, {STEPS}):
+            time.sleep(0 if os.path.exists("go") else 0.03)
+            text = hashlib.sha256(f"{{name}} {{step}} {{text}}".encode()).hexdigest()
+            standin.save((step + 1, text, os.urandom(100_000 * (step % 2))))
+        return text, os.urandom(100_000 * (text < "4"))
+    with standin.start() as job:
+        text = ""
+        for stage in range({STAGES}):
+            texts = [""] * {TASKS}
+            for n, (result, _) in job.results(
+                chain, [(f"{{stage}}.{{n}}", text) for n in range({TASKS})], concurrency=1, attempts=100
+            ):
+                log("received", f"{{stage}}.{{n}}")
+                texts[n] = result
+            text = hashlib.sha256("".join(texts).encode()).hexdigest()
+        wait_for("go")
+        print(job.finish(text))
+"""
+
+
+def reference() -> str:
+    text = ""
+    for stage in range(STAGES):
+        texts = [text] * TASKS
+        for step in range(STEPS):
+            texts = [hashlib.sha256(f"{stage}.{n} {step} {old}".encode()).hexdigest() for n, old in enumerate(texts)]
+        text = hashlib.sha256("".join(texts).encode()).hexdigest()
+    return text
+
+
+def parent_of(pid: int) -> int | None:
+    with contextlib.suppress(OSError):
+        return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
+    return None
+
+
+def kill(site: Site, pid: int, number: signal.Signals = signal.SIGKILL) -> None:
+    if pid in site.survivors():
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+def inject(cluster: Cluster, fault: str, at: int, pause: float) -> None:
+    """Injects a fault into one machine, and starts it again if it has ended."""
+    site, machine = cluster.site, cluster.machines[at]
+    (peer,) = (pid for pid in site.survivors() if parent_of(pid) == machine.child.pid)
+    if fault == "kill worker":
+        for pid in {int(line.split()[1]) for line in site.lines("starts")}:
+            if parent_of(pid) == peer:
+                kill(site, pid)
+        return
+    if fault == "freeze":
+        machine.signal_group(signal.SIGSTOP)
+        time.sleep(pause)
+        machine.signal_group(signal.SIGCONT)
+        return
+    if fault == "wipe":
+        cluster.destroy(at)
+    elif fault == "kill peer":
+        kill(site, peer)
+    else:
+        kill(site, machine.child.pid, signal.SIGTERM if fault == "terminate" else signal.SIGKILL)
+    wait_until("the machine has ended", lambda: machine.child.poll() is not None and peer not in site.survivors())
+    cluster.start(at)
+
+
+@pytest.mark.parametrize("seed", range(FIRST_SEED, END_SEED))
+def test_random_faults_cause_no_wrong_result_and_lose_no_finished_task(site: Site, seed: int) -> None:
+    site.write(SCRIPT)
+    cluster, generator = Cluster(site, MACHINES), random.Random(seed)
+    cluster.start()
+    wait_until("a task has finished", lambda: site.lines("received"))
+    for fault in generator.sample(FAULTS, len(FAULTS)):
+        # Two disks must not be lost together.
+        wait_until("the cluster is healthy", lambda: cluster.command("status").child.wait() == 0)
+        time.sleep(generator.random())
+        if fault != "kill all":
+            inject(cluster, fault, generator.randrange(MACHINES), pause=4 * generator.random())
+            continue
+        for machine in cluster.machines.values():
+            machine.signal_group(signal.SIGKILL)
+        wait_until("all have ended", lambda: all(m.child.poll() for m in cluster.machines.values()))
+        wait_until("no process is left", lambda: not site.survivors())
+        finished, earlier_starts = set(site.lines("received")), len(site.lines("starts"))
+        cluster.start()
+    site.touch("go")
+    assert cluster.exits(0) == reference() + "\n"
+    assert not finished & {line.split()[0] for line in site.lines("starts")[earlier_starts:]}
