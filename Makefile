@@ -6,9 +6,9 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup demo bank test test-python test-real test-long test-released test-upgrade golden chaos measure scale \
-	bench bench-quick bench-jobs bench-guard check check-format check-lints check-docs check-licences check-scripts check-api \
-	check-fresh check-platforms audit api fix
+.PHONY: help setup demo bank dist test test-python test-real test-long test-released test-upgrade test-dist golden chaos \
+	measure scale bench bench-quick bench-jobs bench-python bench-guard check check-format check-lints check-docs \
+	check-licences check-scripts check-api check-fresh check-platforms audit api fix
 
 WHOLE := --workspace --all-features
 TARGET = $(shell bash -c 'source scripts/tools.sh; target_directory')
@@ -41,6 +41,10 @@ bank: setup ## runs transfers between accounts while peers are killed at random 
 	cargo build --locked $(WHOLE) --bin bank
 	$(TARGET)/debug/bank $(ARGS)
 
+dist: ## writes a wheel and an archive of the command to dist/ (needs micromamba)
+	@scripts/setup
+	@scripts/dist
+
 test: setup ## runs all fast tests (ONE=text runs only those whose name contains the text)
 	@scripts/test $(if $(ONE),one $(ONE),default)
 ifndef ONE
@@ -60,6 +64,7 @@ test-long: setup ## runs the slow tests: soak tests, more seeds, and the test su
 	@scripts/test long $(ONE)
 ifndef ONE
 	@STANDIN_REAL=1 scripts/test campaigns
+	@TESTED_SEEDS=1..21 scripts/test-python -k random_faults
 	@scripts/released --tests $(RELEASES)
 	cargo test --locked --manifest-path benches/Cargo.toml --lib --bins
 endif
@@ -69,6 +74,9 @@ test-released: setup ## runs the documented programs and examples of all release
 
 test-upgrade: setup ## upgrades real processes from the baseline and from earlier releases (part of test-long)
 	@scripts/test long compatibility::binaries
+
+test-dist: dist ## runs the tests of the Python package on the files in dist/, and installs it from a git URL
+	@scripts/test-python --dist
 
 golden: setup ## records the data directories of a release (RELEASE=commit); see raft-tests/data/README.md
 	$(if $(RELEASE),,$(error name the release: make golden RELEASE=commit))

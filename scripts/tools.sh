@@ -127,6 +127,22 @@ use_seaweedfs() {
     return 1
 }
 
+# Provides patchelf, and sets `portable` to the prefix of a compiler's programs, and `portable_glibc` to the version of
+# glibc for which it builds.
+use_portable_compiler() {
+    portable_glibc=2.28
+    local root=$tools/gcc-14-glibc-$portable_glibc
+    portable=$root/bin/x86_64-conda-linux-gnu-
+    PATH=$PATH:$root/bin
+    [[ -x ${portable}g++ && -x $root/bin/patchelf ]] && return
+    command -v micromamba >/dev/null || fail "install micromamba, which fetches a compiler for glibc $portable_glibc"
+    say 'downloading a compiler, once for this machine'
+    micromamba create --yes --quiet --prefix "$root" --channel conda-forge \
+        gxx_impl_linux-64=14 "sysroot_linux-64=$portable_glibc" patchelf >&2 && return
+    rm -rf "$root"
+    fail 'the compiler could not be installed'
+}
+
 # has_release COMMIT: whether the history has a released commit. In CI it must.
 has_release() {
     local why
