@@ -21,6 +21,7 @@ OTHERS := benches examples/deploy/check scripts/list-api
 BENCH_JOBS_TOOLS := @scripts/setup unshare:util-linux ip:iproute2; \
 	scripts/ray-and-dask || echo "bench: skipping the comparison with Ray and Dask" >&2
 BENCH_JOBS := cd benches && cargo run --locked --release --bin jobs --
+BENCH_PYTHON := $(BENCH_JOBS) --python ../dist/*.whl
 BENCH_SHAPES := cd benches && cargo bench --locked --bench shapes --
 # Where `make bench` saves its raw samples: an absolute path outside the repository.
 SAMPLES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/standin/bench-samples
@@ -103,13 +104,14 @@ measure: setup ## measures idle CPU use, recovery times and the cost of reliabil
 scale: setup ## measures 30 processes, 100,000 actors and a 1 GB state for docs/scale.md (6 minutes once built)
 	@scripts/test scale --release --test it $(ONE)
 
-bench: setup ## runs all benchmarks and writes benches/RESULTS.md (about 20 minutes; SAMPLES=dir for the raw samples)
+bench: setup dist ## runs all benchmarks and writes benches/RESULTS.md (about 30 minutes; SAMPLES=dir for the raw samples)
 	@scripts/setup etcd:etcd-server || echo "bench: skipping the comparison with etcd" >&2
 	$(BENCH_JOBS_TOOLS)
 	$(BENCH_JOBS) --save "$(SAMPLES)"
+	$(BENCH_PYTHON) --save "$(SAMPLES)"
 	$(BENCH_SHAPES) all --save "$(SAMPLES)" --out .
 
-bench-quick: setup ## runs one smaller round of all benchmarks, and only prints the results (about 7 minutes)
+bench-quick: setup ## runs one smaller round of all Rust benchmarks, and only prints the results (about 7 minutes)
 	$(BENCH_SHAPES) all --quick
 	$(BENCH_JOBS_TOOLS)
 	$(BENCH_JOBS) --quick
@@ -117,6 +119,10 @@ bench-quick: setup ## runs one smaller round of all benchmarks, and only prints 
 bench-jobs: setup ## benchmarks only whole jobs and recovery, beside Ray and Dask (about 10 minutes; 5 with ARGS=--quick)
 	$(BENCH_JOBS_TOOLS)
 	$(BENCH_JOBS) $(ARGS)
+
+bench-python: setup dist ## benchmarks only Python jobs, beside Ray, Dask and joblib (about 10 minutes)
+	$(BENCH_JOBS_TOOLS)
+	$(BENCH_PYTHON) $(ARGS)
 
 bench-guard: ## fails if a hot path exceeds benches/instructions.json by 5% (ARGS=--renew updates the file)
 	@scripts/setup valgrind

@@ -38,8 +38,16 @@ impl fmt::Display for Contender {
 }
 
 /// The virtual environment that `scripts/ray-and-dask` creates.
-fn python_environment() -> Option<PathBuf> {
+pub fn python_environment() -> Option<PathBuf> {
     Some(benches::cache_directory()?.join("tools/ray-and-dask"))
+}
+
+/// The name of a package in that environment, with its version.
+pub fn installed_version(name: &str) -> Option<String> {
+    let packages = fs::read_to_string(python_environment()?.join("installed")).ok()?;
+    let version =
+        packages.lines().find_map(|line| line.strip_prefix(&name.to_lowercase())?.strip_prefix("=="))?;
+    Some(format!("{name} {version}"))
 }
 
 impl Contender {
@@ -52,10 +60,7 @@ impl Contender {
         if self == Self::Standin {
             return Some(self.to_string());
         }
-        let packages = fs::read_to_string(python_environment()?.join("installed")).ok()?;
-        let version =
-            packages.lines().find_map(|line| line.strip_prefix(&self.package())?.strip_prefix("=="))?;
-        Some(format!("{self} {version}"))
+        installed_version(&self.to_string())
     }
 
     fn program(self) -> Fallible<Vec<OsString>> {
@@ -68,43 +73,53 @@ impl Contender {
 
     /// Runs the steps on a new cluster, and returns a record for each.
     pub async fn run(self, steps: &[Step], timeout: Duration) -> Fallible<Vec<Record>> {
-        // The name is short because Ray puts Unix sockets below it, whose paths are limited to 107 bytes.
-        let home = tempfile::Builder::new().prefix("j").tempdir()?;
-        let (records, log) = (home.path().join("records"), home.path().join("log"));
-        let output = File::create(&log)?;
-        let mut process = Command::new("unshare")
-            .args(UNSHARE)
-            .args(["sh", "-c", INIT, "sh"])
-            .args(self.program()?)
-            .arg(serde_json::to_string(steps)?)
-            .arg(&records)
-            // No setting of the user's, such as a proxy or a cluster address, reaches a contender.
-            .env_clear()
-            .envs(env::var_os("PATH").map(|path| ("PATH", path)))
-            .envs([("HOME", home.path()), ("TMPDIR", home.path())])
-            .env("PYTHONPATH", Path::new(env!("CARGO_MANIFEST_DIR")).join("jobs"))
-            .env("PYTHONDONTWRITEBYTECODE", "1")
-            .current_dir(home.path())
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output)
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(|error| format!("unshare did not start: {error}"))?;
-        let problem = match tokio::time::timeout(timeout, process.wait()).await {
-            Ok(Ok(status)) if status.success() => return checked(steps, &fs::read_to_string(records)?),
-            Ok(status) => format!("it ended with {}", status?),
-            Err(_) => {
-                process.kill().await?;
-                format!("it did not finish within {timeout:?}")
-            }
-        };
-        let done = fs::read_to_string(records).unwrap_or_default().lines().count();
-        let log = String::from_utf8_lossy(&fs::read(log)?).into_owned();
-        let lines: Vec<&str> = log.lines().collect();
-        let tail = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n");
-        Err(format!("{problem}, after {done} of {} steps. Its log ends with:\n{tail}", steps.len()).into())
+        let program = [self.program()?, vec![serde_json::to_string(steps)?.into()]].concat();
+        checked(steps, &run_isolated(&program, None, timeout).await?)
     }
+}
+
+/// Runs a program with the path of a file for its records as the last argument, and returns that file's text.
+pub async fn run_isolated(
+    program: &[OsString],
+    packages: Option<&Path>,
+    timeout: Duration,
+) -> Fallible<String> {
+    // The name is short because Ray puts Unix sockets below it, whose paths are limited to 107 bytes.
+    let home = tempfile::Builder::new().prefix("j").tempdir()?;
+    let (records, log) = (home.path().join("records"), home.path().join("log"));
+    let output = File::create(&log)?;
+    let modules = Path::new(env!("CARGO_MANIFEST_DIR")).join("jobs");
+    let mut process = Command::new("unshare")
+        .args(UNSHARE)
+        .args(["sh", "-c", INIT, "sh"])
+        .args(program)
+        .arg(&records)
+        // No setting of the user's, such as a proxy or a cluster address, reaches a contender.
+        .env_clear()
+        .envs(env::var_os("PATH").map(|path| ("PATH", path)))
+        .envs([("HOME", home.path()), ("TMPDIR", home.path())])
+        .env("PYTHONPATH", env::join_paths([&*modules].into_iter().chain(packages))?)
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .current_dir(home.path())
+        .stdin(Stdio::null())
+        .stdout(output.try_clone()?)
+        .stderr(output)
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(|error| format!("unshare did not start: {error}"))?;
+    let problem = match tokio::time::timeout(timeout, process.wait()).await {
+        Ok(Ok(status)) if status.success() => return Ok(fs::read_to_string(records)?),
+        Ok(status) => format!("it ended with {}", status?),
+        Err(_) => {
+            process.kill().await?;
+            format!("it did not finish within {timeout:?}")
+        }
+    };
+    let done = fs::read_to_string(records).unwrap_or_default().lines().count();
+    let log = String::from_utf8_lossy(&fs::read(log)?).into_owned();
+    let lines: Vec<&str> = log.lines().collect();
+    let tail = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n");
+    Err(format!("{problem}, after {done} steps. Its log ends with:\n{tail}").into())
 }
 
 /// Parses the records. The only wrong result that is not an error is that of a counter which is gone or has restarted.

@@ -3,10 +3,11 @@
 mod contender;
 mod driver;
 mod peer;
+mod python;
 mod results;
 mod work;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use standin::job::Settings;
 
 use contender::{Contender, require_isolation};
+use python::PythonSizes;
 use work::{PARTS, Step, Work};
 
 type Fallible<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -31,7 +33,10 @@ struct Cli {
     /// Runs only these systems.
     #[arg(long, value_delimiter = ',')]
     contender: Vec<Contender>,
-    /// Saves the raw samples as DIR/jobs.json, for the results page. Use a directory outside the repository.
+    /// Compares Python jobs on one machine instead, with this wheel.
+    #[arg(long, value_name = "WHEEL", conflicts_with = "contender")]
+    python: Option<PathBuf>,
+    /// Saves the raw samples in this directory, for the results page. Use a directory outside the repository.
     #[arg(long, value_name = "DIR")]
     save: Option<PathBuf>,
     #[command(subcommand)]
@@ -197,7 +202,21 @@ async fn compare(cli: &Cli) -> Fallible<()> {
     Ok(())
 }
 
+async fn compare_python(cli: &Cli, wheel: &Path) -> Fallible<()> {
+    let sizes = match (cli.quick, cli.smoke) {
+        (true, _) => PythonSizes { turns: 1, tiny_tasks: 2000, candidates: 6 },
+        (_, true) => PythonSizes { turns: 1, tiny_tasks: 50, candidates: 1 },
+        _ => PythonSizes { turns: 3, tiny_tasks: 10_000, candidates: 28 },
+    };
+    let samples = python::compare(wheel, &sizes).await?;
+    print!("{}", details(&samples));
+    Ok(cli.save.as_ref().map_or(Ok(()), |directory| samples.save(directory))?)
+}
+
 async fn run(mut cli: Cli) -> Fallible<()> {
+    if let Some(wheel) = &cli.python {
+        return compare_python(&cli, wheel).await;
+    }
     let Some(role) = cli.role.take() else { return compare(&cli).await };
     require_isolation()?;
     match role {

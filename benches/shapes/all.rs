@@ -27,8 +27,8 @@ pub struct Options {
     /// Runs one round with smaller sizes.
     #[arg(long)]
     quick: bool,
-    /// Also writes RESULTS.md into this directory. The samples of `jobs` must already be in the directory of
-    /// `--save`, which then defaults to ~/.cache/standin/bench-samples.
+    /// Also writes RESULTS.md into this directory. The samples of `jobs` and `python` must already be in the
+    /// directory of `--save`, which then defaults to ~/.cache/standin/bench-samples.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
@@ -38,7 +38,7 @@ pub fn run(options: &Options, save: Option<&Path>) -> io::Result<()> {
     let samples = save.map(Path::to_owned).or_else(|| Some(cache_directory()?.join("bench-samples")));
     let samples = samples.ok_or_else(|| io::Error::other("there is no home directory; pass `--save`"))?;
     // Fail before the measurements if the page could not be rendered after them.
-    Samples::load(&[Part::Jobs], &samples)?;
+    Samples::load(&[Part::Jobs, Part::Python], &samples)?;
     run_parts(options, Some(&samples))?;
     render(&samples, out)
 }

@@ -31,6 +31,7 @@ const fn cost(key: &'static str, label: &'static str) -> Measure {
 #[serde(rename_all = "lowercase")]
 pub enum Part {
     Jobs,
+    Python,
     Pagerank,
     Checkpoints,
     Many,
@@ -42,8 +43,9 @@ pub enum Part {
 }
 
 impl Part {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Jobs,
+        Self::Python,
         Self::Pagerank,
         Self::Checkpoints,
         Self::Many,
@@ -62,6 +64,7 @@ impl Part {
     pub fn measures(self) -> &'static [Measure] {
         match self {
             Self::Jobs => jobs::ALL,
+            Self::Python => python::ALL,
             Self::Pagerank => pagerank::ALL,
             Self::Checkpoints => checkpoints::ALL,
             Self::Many => many::ALL,
@@ -96,6 +99,13 @@ part! { jobs:
     WORKER_STATE = rate("worker-state", "State survived a killed follower or worker (1 = yes)");
     RECOVER_LEADER = cost("recover-leader", "Recovery from a killed leader (s)");
     LEADER_STATE = rate("leader-state", "State survived a killed leader (1 = yes)");
+}
+
+part! { python:
+    FIRST_JOB = cost("first-job", "From `pip install` to a job that has survived `kill -9` (s)");
+    FIRST_TASK = cost("first-task", "From the script's start to its first task (s)");
+    TINY = cost("tiny", "Tiny Python tasks (s)");
+    GRID_SEARCH = cost("grid-search", "`GridSearchCV` (s)");
 }
 
 part! { pagerank:

@@ -19,6 +19,7 @@ pub enum Parameter {
     JobRounds,
     ShuffleMib,
     SlowTasks,
+    Fits,
     FailedRuns,
     Nodes,
     Supersteps,

@@ -1,20 +1,10 @@
 """The benchmarks on Ray: a head without task slots, and one node for each machine."""
 
-from . import common
+from . import common, ray_offline
 
 # isort: split
-import os
 import time
 from collections.abc import Callable
-from pathlib import Path
-
-os.environ["RAY_USAGE_STATS_ENABLED"] = "0"
-# Ray would otherwise report to its server that the statistics are disabled.
-os.environ["RAY_USAGE_STATS_REPORT_URL"] = ""
-# With this, Ray uses loopback instead of looking for a route to the internet, on Linux too.
-os.environ["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"
-# Ray lowers the priority of its workers, which would slow them down when all machines share the same cores.
-os.environ["RAY_worker_niceness"] = "0"  # noqa: SIM112 (Ray spells it this way)
 
 import ray
 import ray.cluster_utils
@@ -24,9 +14,7 @@ OBJECT_STORE_BYTES = 2**30
 
 class Ray(common.Cluster):
     def __init__(self) -> None:
-        # Without this file, the head queries cloud metadata addresses even if usage statistics are disabled.
-        with open(Path.home() / "ray_bootstrap_config.yaml", "x") as config:
-            config.write("{}")
+        ray_offline.prepare_head()
         self.cluster = ray.cluster_utils.Cluster(shutdown_at_exit=False)
         self.cluster.add_node(num_cpus=0, include_dashboard=False)
         self.started = 0

@@ -26,13 +26,14 @@ ratios, and can differ slightly from the ratio of the medians.
 /// If a part is missing or unreadable, or lacks a figure of standin or of a floor.
 pub fn page(directory: &Path) -> io::Result<String> {
     let all = Samples::load(&Part::ALL, directory)?;
-    let [jobs, pagerank, checkpoints, many, remote, tells, local, commits, scale] = &all[..] else {
+    let [jobs, python, pagerank, checkpoints, many, remote, tells, local, commits, scale] = &all[..] else {
         unreachable!("every part is loaded");
     };
     let sections = [
         format!("# Benchmark results\n\n{}\n", conditions(&all)),
         sections::jobs(jobs)?,
         sections::recovery(jobs)?,
+        sections::python(python)?,
         sections::pagerank(pagerank)?,
         sections::large_states(checkpoints)?,
         sections::many_actors(many)?,

@@ -6,7 +6,7 @@ use super::rows::{
     FLOOR, Group, NOT_MEASURED, best, comparison, incomplete, median, parameter, ratio, required,
 };
 use crate::format::{grouped, number, table};
-use crate::measures::{checkpoints, commits, jobs, local, many, pagerank, remote, scale, tells};
+use crate::measures::{checkpoints, commits, jobs, local, many, pagerank, python, remote, scale, tells};
 use crate::{Measure, Parameter, STANDIN, Samples};
 
 const SYSTEMS: [&str; 2] = ["Ray", "Dask"];
@@ -83,6 +83,29 @@ pub fn recovery(samples: &Samples) -> io::Result<String> {
          empty disk. The coordinators of Ray and Dask are never killed, and their actors do not save state.\n\
          All systems use their default failure detection, which accounts for most of Ray's time.\n\n{}",
         table(&SYSTEMS_HEADER, &rows)
+    ))
+}
+
+pub fn python(samples: &Samples) -> io::Result<String> {
+    const OTHERS: [&str; 3] = ["Ray", "Dask", "joblib"];
+    let row = |measure: &Measure| {
+        let mut row = vec![measure.label.to_owned(), median(samples, *measure, STANDIN)?];
+        row.extend(OTHERS.map(|system| median(samples, *measure, system).unwrap_or_default()));
+        let best = best(samples, *measure, &OTHERS);
+        row.push(best.map_or_else(String::new, |best| {
+            format!("{} ({best})", ratio(samples, *measure, STANDIN, best))
+        }));
+        Ok(row)
+    };
+    let header = [&SYSTEMS_HEADER[..2], &OTHERS, &SYSTEMS_HEADER[4..]].concat();
+    Ok(format!(
+        "## Python\n\n\
+         All systems run Python tasks on one machine: {} tiny ones, and {} fits of a random forest.\n\
+         Versions: {}.\n\n{}",
+        parameter(samples, Parameter::TinyTasks)?,
+        parameter(samples, Parameter::Fits)?,
+        samples.versions.join(", "),
+        table(&header, &python::ALL.iter().map(row).collect::<io::Result<Vec<_>>>()?),
     ))
 }
 

@@ -1,7 +1,7 @@
 //! Renders pages from synthetic samples, through their files.
 
 use super::*;
-use crate::measures::{checkpoints, commits, jobs, local, pagerank, remote};
+use crate::measures::{checkpoints, commits, jobs, local, pagerank, python, remote};
 use crate::{Figures, Measure, Parameter, details};
 
 /// Complete samples, in which every value is 1.
@@ -15,7 +15,7 @@ impl Fixture {
     fn samples(part: Part) -> Samples {
         use Parameter::*;
         let contenders: &[&str] = match part {
-            Part::Jobs | Part::Many | Part::Tells => &["standin"],
+            Part::Jobs | Part::Python | Part::Many | Part::Tells => &["standin"],
             Part::Pagerank => &["standin", "floor", "no-checkpoints", "reliable"],
             Part::Checkpoints => &["standin", "floor", "floor-large-packets"],
             Part::Remote => &["standin", "floor", "floor-apart"],
@@ -24,7 +24,7 @@ impl Fixture {
             Part::Scale => &["11", "101"],
         };
         let sizes =
-            [TinyTasks, JobRounds, ShuffleMib, SlowTasks, Nodes, Supersteps, StateMib, Actors, Voters];
+            [TinyTasks, JobRounds, ShuffleMib, SlowTasks, Fits, Nodes, Supersteps, StateMib, Actors, Voters];
         let mut samples = Samples::new(part, 3, &sizes.map(|size| (size, 1024)));
         samples.conditions.commit = "abc".to_owned();
         for measure in part.measures() {
@@ -92,6 +92,13 @@ fn recovery_shows_the_median_the_worst_and_the_fate_of_the_state() {
 }
 
 #[test]
+fn a_python_row_leaves_out_the_systems_that_lack_its_work() {
+    let mut fixture = Fixture::new();
+    fixture.set(Part::Python, python::GRID_SEARCH, &[("standin", &[50.0]), ("joblib", &[40.0])]);
+    assert_eq!(fixture.row(python::GRID_SEARCH.label), ["50.0", "", "", "40.0", "0.80 (joblib)"]);
+}
+
+#[test]
 fn pagerank_compares_each_variant_with_the_floor_and_with_the_previous_one() {
     let mut fixture = Fixture::new();
     let times: [(&str, &[f64]); 4] =
@@ -132,7 +139,8 @@ fn the_page_is_short_and_has_the_headings_that_other_pages_link_to() {
     let headings = Vec::from_iter(page.lines().filter_map(|line| line.strip_prefix("## ")));
     assert_eq!(
         headings.join(", "),
-        "Whole jobs, Recovery, PageRank, Large states, Many small actors, Messages, Durable commits, Growth, Method"
+        "Whole jobs, Recovery, Python, PageRank, Large states, Many small actors, Messages, Durable commits, Growth, \
+         Method"
     );
     assert_eq!(cells(&page, "Peers"), ["11", "101"]);
     assert!(page.lines().count() < 140, "{page}");
