@@ -1,15 +1,15 @@
 """Pickles the script's functions for its workers, where cloudpickle alone would change their behavior."""
 
+import contextlib
 import functools
-import importlib
 import pickle
 import types
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import cloudpickle
 
-from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable
+from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable, module_attribute
 
 
 def _rename(constant: object, file_name: str) -> object:
@@ -23,18 +23,26 @@ def _restore_file_name(data: bytes, file_name: str) -> object:
     return _rename(pickle.loads(data), file_name)
 
 
-def _module_attribute(module: str, name: str) -> object:
-    return getattr(importlib.import_module(module), name)
-
-
 def _cached(function: Callable[..., object], parameters: dict[str, Any]) -> object:
     return functools.lru_cache(**parameters)(function)
 
 
-def forget_loaded_classes() -> None:
-    """cloudpickle would reuse a class of an earlier stage, with the attributes that tasks have added to it."""
-    for table in ("_DYNAMIC_CLASS_TRACKER_BY_ID", "_DYNAMIC_CLASS_TRACKER_BY_CLASS"):
-        getattr(cloudpickle.cloudpickle, table, {}).clear()
+@contextlib.contextmanager
+def untracked_classes() -> Iterator[None]:
+    """Makes cloudpickle forget the classes that it loads in this block.
+
+    It would reuse one in the next stage, with the attributes that tasks have added. And if a result contained one by
+    value, it would overwrite the attributes of the script's original.
+    """
+    by_id = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {})
+    by_class = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_CLASS", {})
+    known = set(by_id)
+    try:
+        yield
+    finally:
+        for identifier in set(by_id) - known:
+            if (kind := by_id.pop(identifier, None)) is not None:
+                by_class.pop(kind, None)
 
 
 class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
@@ -45,5 +53,5 @@ class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(value, CACHED_FUNCTION) and not is_importable(value):
             return _cached, (value.__wrapped__, value.cache_parameters())
         if generator := global_generator_name(value):
-            return _module_attribute, generator
+            return module_attribute, generator
         return super().reducer_override(value)

@@ -1,7 +1,10 @@
 """The names by which other processes know a class, a function or a global random generator."""
 
 import functools
+import importlib
 import sys
+from collections import Counter
+from collections.abc import Collection
 from typing import Any
 
 import cloudpickle
@@ -28,6 +31,17 @@ def is_importable(definition: Any) -> bool:
 
 def class_name(kind: type) -> str:
     return f"{kind.__module__}:{kind.__qualname__}"
+
+
+def namesakes(kinds: Collection[type]) -> list[type]:
+    """The classes that share their name with another one, as those from one factory function do."""
+    counts = Counter(map(class_name, kinds))
+    return [kind for kind in kinds if counts[class_name(kind)] > 1]
+
+
+def module_attribute(module: str, name: str) -> object:
+    """Stored pickles refer to this function by its name."""
+    return getattr(importlib.import_module(module), name)
 
 
 def global_generator_name(value: object) -> tuple[str, str] | None:

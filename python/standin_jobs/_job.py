@@ -90,8 +90,8 @@ def _stage_call(function: object, options: StageOptions, retry_failed: int) -> d
     }
 
 
-def _keys(inputs: list[Any], key: Callable[[Any], object] | None) -> list[str]:
-    values, maker = list(map(key, inputs)) if key else inputs, KeyMaker()
+def _keys(inputs: list[Any], key: Callable[[Any], object] | None, maker: KeyMaker) -> list[str]:
+    values = list(map(key, inputs)) if key else inputs
     try:
         return [maker.key(value) for value in values]
     except (TypeError, ValueError, RecursionError) as error:
@@ -165,9 +165,10 @@ class Job:
         self._peer.check()
         call, items = _stage_call(function, options, retry_failed), list(inputs)
         with anonymous_file() as file:
-            classes = StageWriter(file).write(function, items, self._environment())
+            writer = StageWriter(file)
+            classes = writer.write(function, items, self._environment())
             self._classes |= classes
-            call["keys"] = _keys(items, options.get("key"))
+            call["keys"] = _keys(items, options.get("key"), KeyMaker(writer.used_classes.values()))
             return Results(self._peer.request({"stage": call}, file), items, classes)
 
     def results(self, function: Callable[[T], R], inputs: Iterable[T], **options: "Unpack[StageOptions]") -> Results[R]:

@@ -8,14 +8,16 @@ import hashlib
 import pickle
 import sys
 import types
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
 import cloudpickle
 
-from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable
+from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable, namesakes
 
 MAX_KEY_LENGTH = 120
+#: The walk through a graph of sets can take exponential time.
+MAX_CYCLES_IN_SETS = 200_000
 _PLAIN = (float, complex, bool, type(None))
 
 
@@ -49,11 +51,13 @@ def _cell_contents(function: types.FunctionType) -> Iterator[object]:
 class KeyMaker:
     """Computes the keys of one stage. A large object that many inputs share is read once."""
 
-    def __init__(self) -> None:
+    def __init__(self, classes: Collection[type] = ()) -> None:
+        self._namesakes = set(map(id, namesakes(classes)))
         # Each entry keeps its object alive, so that no other one gets its id.
         self._large: dict[int, tuple[object, str]] = {}
         self._in_progress: set[int] = set()
         self._open_sets = 0
+        self._cycles_in_sets = 0
 
     def key(self, value: object) -> str:
         kind = type(value)
@@ -62,18 +66,20 @@ class KeyMaker:
         if id(value) in self._large:
             return self._large[id(value)][1]
         if id(value) in self._in_progress:
-            if self._open_sets and not isinstance(value, (type, types.FunctionType, CACHED_FUNCTION)):
-                # The text would depend on the member of the set with which the walk starts.
-                raise ValueError("a set contains objects that refer to each other")
+            self._cycles_in_sets += self._open_sets > 0
+            if self._cycles_in_sets > MAX_CYCLES_IN_SETS:
+                raise ValueError("sets contain too many objects that refer to each other")
             return "..."
         self._in_progress.add(id(value))
+        earlier_cycles = self._cycles_in_sets
         try:
             text = self._describe(value)
         finally:
             self._in_progress.remove(id(value))
         if len(text) > MAX_KEY_LENGTH:
             text = _digest(kind, text.encode(errors="surrogatepass"))
-        if "#" in text:
+        # The text of a cycle depends on where the walk has entered it, and that depends on the order of a set.
+        if "#" in text and not (self._open_sets and self._cycles_in_sets > earlier_cycles):
             self._large[id(value)] = (value, text)
         return text
 
@@ -134,11 +140,11 @@ class KeyMaker:
         return f"{type(value).__name__}({', '.join(members)})"
 
     def _describe_class(self, kind: type) -> str:
-        """A function can create many classes of one name, which differ in their fields, constants or closures."""
+        """A fix can change a class's constants and closures, so they count only if its name is ambiguous."""
         if is_importable(kind):
             return _name(kind)
         parts: list[object] = list(getattr(kind, "_fields", ()) if issubclass(kind, tuple) else ())
-        for name, member in vars(kind).items() if "<locals>" in kind.__qualname__ else ():
+        for name, member in vars(kind).items() if id(kind) in self._namesakes else ():
             function = getattr(member, "__func__", member)
             if isinstance(function, types.FunctionType):
                 # What a decorator such as `dataclass` generates depends on the version of Python.

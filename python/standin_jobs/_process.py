@@ -51,9 +51,10 @@ def report(text: str) -> None:
         if sys.stderr is not None:
             print(text, file=sys.stderr, flush=True)
     except OSError:
-        with contextlib.suppress(OSError), open(os.devnull, "wb") as nothing:
+        with contextlib.suppress(Exception), open(os.devnull, "wb") as nothing:
             os.dup2(nothing.fileno(), sys.stderr.fileno())
-    except ValueError:
+    except Exception:
+        # The script may have replaced the stream with any object.
         pass
 
 

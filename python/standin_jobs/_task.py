@@ -40,13 +40,15 @@ def _own_attempt() -> Attempt | None:
     return current
 
 
-def encode(what: str, value: object, classes: _values.Classes) -> bytes:
+def encode(value: object, classes: _values.Classes, is_progress: bool) -> bytes:
     try:
-        return _values.dumps(value, classes)
+        return _values.dumps(value, classes, is_progress)
     except MemoryError:
         raise
     except Exception as error:
-        raise Permanent(f"{what} cannot be pickled and read again: {error}") from error
+        raise Permanent(
+            f"the {'progress' if is_progress else 'result'} cannot be pickled and read again: {error}"
+        ) from error
 
 
 def save(progress: object, *, force: bool = False) -> None:
@@ -60,7 +62,7 @@ def save(progress: object, *, force: bool = False) -> None:
         return
     started, must_stop = time.monotonic(), attempt.is_cancelled
     if force or must_stop or started >= attempt.next_save:
-        attempt.progress = encode("the progress", progress, attempt.classes)
+        attempt.progress = encode(progress, attempt.classes, is_progress=True)
         _frames.write(attempt.output, _frames.PROGRESS, attempt.progress)
         attempt.next_save = started + max(MIN_INTERVAL, PAUSE_FACTOR * (time.monotonic() - started))
     if must_stop:

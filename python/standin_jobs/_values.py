@@ -4,15 +4,17 @@ A class of the script is pickled by its name. If it went by value, a process wou
 whose instances are unequal to its own.
 """
 
+import contextlib
+import hashlib
 import io
 import pickle
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 import cloudpickle
 
-from ._definitions import class_name, is_importable, look_up
+from ._definitions import class_name, global_generator_name, is_importable, look_up, module_attribute, namesakes
 from ._frames import MAX_BODY_BYTES
 from ._keys import KeyMaker
 
@@ -23,18 +25,16 @@ Classes = Mapping[str, type]
 PLAIN_TYPES = (int, float, bool, str, bytes, type(None))
 
 
-def name_classes(kinds: Iterable[type]) -> dict[str, type]:
-    """Numbers the classes that share a name, in an order that is the same in every process."""
+def name_classes(kinds: Collection[type]) -> dict[str, type]:
+    """Adds a digest to a name that several classes have. Leaves out those that still cannot be told apart."""
+    ambiguous = set(map(id, namesakes(kinds)))
     groups: dict[str, list[type]] = {}
     for kind in kinds:
-        groups.setdefault(class_name(kind), []).append(kind)
-    names = {}
-    for name, group in groups.items():
-        if len(group) == 1:
-            names[name] = group[0]
-        else:
-            names |= {f"{name}#{number}": kind for number, kind in enumerate(sorted(group, key=KeyMaker().key))}
-    return names
+        with contextlib.suppress(TypeError, ValueError, RecursionError):
+            key = KeyMaker(kinds).key(kind).encode(errors="surrogatepass") if id(kind) in ambiguous else None
+            name = class_name(kind) + (f"#{hashlib.sha256(key).hexdigest()[:32]}" if key else "")
+            groups.setdefault(name, []).append(kind)
+    return {name: group[0] for name, group in groups.items() if len(group) == 1}
 
 
 def _find_in_script(name: str) -> Any:
@@ -42,29 +42,33 @@ def _find_in_script(name: str) -> Any:
     return look_up(module, path) if module == "__main__" else None
 
 
-def script_class(name: str) -> type:
+def script_class(name: str, copy: bytes = b"") -> type:
     """Stored pickles refer to this function by its name."""
-    found = _find_in_script(name)
+    found = pickle.loads(copy) if copy else _find_in_script(name)
     if not isinstance(found, type):
         raise pickle.UnpicklingError(f"the script has no class {name.partition(':')[2]}")
     return found
 
 
 class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
-    def __init__(self, file: io.BytesIO, classes: Classes) -> None:
+    def __init__(self, file: io.BytesIO, classes: Classes, is_progress: bool) -> None:
         super().__init__(file, protocol=5)
+        self._is_progress = is_progress
         # A class that has been pickled by value has lost its qualified name.
         self._names = {id(kind): name for name, kind in classes.items()}
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, type):
-            if id(value) in self._names:
-                return script_class, (self._names[id(value)],)
+            if name := self._names.get(id(value)):
+                # A digest can differ in another process, or after a fix.
+                return script_class, ((name, cloudpickle.dumps(value)) if "#" in name else (name,))
             if _find_in_script(class_name(value)) is value:
                 return script_class, (class_name(value),)
         elif type(value) is getattr(sys.modules.get("numpy"), "ndarray", None) and not value.flags.writeable:
             # A part of a shared array would stay read-only.
             return value.copy().__reduce_ex__(5)
+        elif not self._is_progress and (generator := global_generator_name(value)):
+            return module_attribute, generator
         return super().reducer_override(value)
 
 
@@ -94,7 +98,7 @@ class _ValueUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         found, classes = super().find_class(module, name), self._classes
         if found is script_class:
-            return lambda name: classes[name] if name in classes else script_class(name)
+            return lambda name, *copy: classes[name] if name in classes else script_class(name, *copy)
         return found
 
 
@@ -102,13 +106,13 @@ def loads(data: bytes, classes: Classes) -> Any:
     return _ValueUnpickler(data, classes).load() if classes else pickle.loads(data)
 
 
-def dumps(value: object, classes: Classes) -> bytes:
+def dumps(value: object, classes: Classes, is_progress: bool = False) -> bytes:
     """Also checks that the value can be read again, because it may be the only copy of hours of work."""
     if type(value) in PLAIN_TYPES:
         data = pickle.dumps(value, protocol=5)
     else:
         file = io.BytesIO()
-        _ValuePickler(file, classes).dump(value)
+        _ValuePickler(file, classes, is_progress).dump(value)
         data = file.getvalue()
         loads(data, classes)
     if len(data) > MAX_BODY_BYTES:

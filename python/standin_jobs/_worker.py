@@ -44,14 +44,14 @@ def _describe(error: BaseException) -> str:
 
 class _Stage:
     def __init__(self, descriptor: int, variables: dict[str, str]) -> None:
-        self._reader = StageReader(descriptor)
+        self.reader = StageReader(descriptor)
         self._variables = variables
         self._function: Callable[[Any], object] | None = None
         self._classes: dict[str, type] = {}
         os.close(descriptor)
 
     def _load(self) -> Callable[[Any], object]:
-        environment = self._reader.environment
+        environment = self.reader.environment
         sys.path[:], sys.argv[:] = environment.path, environment.argv
         os.chdir(environment.directory)
         sys.setrecursionlimit(environment.recursion_limit)
@@ -67,7 +67,7 @@ class _Stage:
         for name in os.environ.keys() - wanted.keys():
             del os.environ[name]
         os.environ.update(wanted)
-        function, classes = self._reader.load_code()
+        function, classes = self.reader.load_code()
         self._classes.update(classes)
         return function
 
@@ -77,8 +77,8 @@ class _Stage:
         try:
             if self._function is None:
                 self._function = self._load()
-            result = self._function(self._reader.load_input(index))
-            answer = _frames.RESULT, _task.encode("the result", result, self._classes)
+            result = self._function(self.reader.load_input(index))
+            answer = _frames.RESULT, _task.encode(result, self._classes, is_progress=False)
         except BaseException as error:
             text = _describe(error)
             if not attempt.is_cancelled and not isinstance(error, Cancelled):
@@ -108,11 +108,13 @@ def _serve(link: socket.socket) -> None:
     stage = None
     while True:
         frame, files = _receive(link)
-        if frame.kind == _frames.STAGE:
-            stage = _Stage(files[0], variables)
-        elif frame.kind == _frames.RELEASE:
-            stage = None
+        if frame.kind in (_frames.STAGE, _frames.RELEASE):
+            mapping = stage.reader.close() if stage else None
+            stage = _Stage(files[0], variables) if frame.kind == _frames.STAGE else None
+            # A class is part of a cycle. A full collection takes longer than a short stage, so it is the last resort.
             gc.collect(1)
+            if mapping and mapping() is not None:
+                gc.collect()
         elif stage is not None:
             # The previous task may have installed handlers of its own.
             for number in _STOP_SIGNALS:

@@ -4,8 +4,8 @@ with standin.start() as job, joblib.parallel_config(backend=Backend(job)):
     search = GridSearchCV(model, grid, n_jobs=-1).fit(X, y)
 """
 
+import copy
 import threading
-from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 import joblib
 from joblib.parallel import ParallelBackendBase, SequentialBackend
 
+from ._definitions import global_generator_name
 from ._job import Job, StageOptions
-from ._stage_file import Shared
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -23,45 +23,43 @@ if TYPE_CHECKING:
 ALL_WORKERS = 64
 #: scikit-learn passes these to its own functions. They differ between processes, and do not affect a result.
 _SKLEARN_INTERNALS = ("caller", "callback_ctx")
-_PLAIN = (int, float, bool, type(None))
 
 _Call = tuple[Callable[..., object], tuple[Any, ...], dict[str, Any]]
 
 
-def _run(call: _Call) -> object:
-    function, arguments, keywords = call
+def _flatten(calls: list[_Call]) -> list[tuple[Any, ...]]:
+    """Makes all arguments members of one tuple, so that those of several calls are stored once."""
+
+    def freeze(value: object) -> object:
+        # As with joblib's own backend, a seed in the script then applies to the calls.
+        return copy.deepcopy(value) if global_generator_name(value) else value
+
+    return [
+        (function, tuple(keywords), *map(freeze, (*keywords.values(), *arguments)))
+        for function, arguments, keywords in calls
+    ]
+
+
+def _unflatten(flat: tuple[Any, ...]) -> _Call:
+    function, names, *values = flat
+    return function, tuple(values[len(names) :]), dict(zip(names, values, strict=False))
+
+
+def _run(flat: tuple[Any, ...]) -> object:
+    function, arguments, keywords = _unflatten(flat)
     # The other cores have tasks of their own.
     with joblib.parallel_config(backend="sequential"):
         return function(*arguments, **keywords)
 
 
-def _unwrap(value: object) -> object:
-    return value.value if isinstance(value, Shared) else value
-
-
-def _key(call: _Call) -> object:
-    function, arguments, keywords = call
+def _key(flat: tuple[Any, ...]) -> object:
+    function, arguments, keywords = _unflatten(flat)
     if type(function).__module__ == "sklearn.utils.parallel":
         # This wrapper also has the warning filters.
         function = getattr(function, "function", function)
     is_sklearn = (getattr(function, "__module__", None) or "").startswith("sklearn.")
     relevant = {name: value for name, value in keywords.items() if not (is_sklearn and name in _SKLEARN_INTERNALS)}
-    return function, [_unwrap(value) for value in arguments], {name: _unwrap(value) for name, value in relevant.items()}
-
-
-def _share_arguments(calls: list[_Call]) -> list[_Call]:
-    """Stores an argument of several calls only once."""
-    uses = Counter(id(value) for _, arguments, keywords in calls for value in (*arguments, *keywords.values()))
-    marks: dict[int, Shared] = {}
-
-    def share(value: object) -> object:
-        is_shared = uses[id(value)] > 1 and type(value) not in _PLAIN
-        return marks.setdefault(id(value), Shared(value)) if is_shared else value
-
-    return [
-        (function, tuple(map(share, arguments)), {name: share(value) for name, value in keywords.items()})
-        for function, arguments, keywords in calls
-    ]
+    return function, arguments, relevant
 
 
 @dataclass
@@ -114,5 +112,5 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
             # Each callback makes joblib submit more calls, until the list has all of them.
             for callback in call.callbacks:
                 callback()
-            call.results = self._job.map(_run, _share_arguments(call.calls), **self._options)
+            call.results = self._job.map(_run, _flatten(call.calls), **self._options)
         return call.results[batch]

@@ -70,6 +70,60 @@ def test_results_have_the_right_one_of_several_classes_with_one_name(site: Site)
     assert cluster.exits(0) == "True [1, 1]\n20 0 False\n"
 
 
+def test_a_fix_of_a_local_class_keeps_the_results_and_their_classes(site: Site) -> None:
+    script = """
+        import dataclasses
+        def model(label, depth):
+            class Model:
+                DEPTH = depth
+                def name(self):
+                    return label
+            return Model
+        def main():
+            @dataclasses.dataclass
+            class Settings:
+                LIMIT = FIX
+                n: int
+            models = [model("linear", 20), model("tree", FIX)]
+            def fit(settings):
+                log("runs", settings.n)
+                return models[settings.n]()
+            with standin.start() as job:
+                fitted = job.map(fit, [Settings(0), Settings(1)])
+                print([each.name() for each in fitted], type(fitted[0]) is models[0]) if FIX > 20 else job.fail("a bug")
+        main()
+    """
+    cluster = Cluster(site, 1)
+    for depth, status, output in [("10", 70, ""), ("30", 0, "['linear', 'tree'] True\n")]:
+        site.write(script.replace("FIX", depth))
+        cluster.start()
+        assert cluster.exits(status) == output
+    assert sorted(site.lines("runs")) == ["0", "1"]
+
+
+def test_keys_tell_classes_of_one_name_apart_and_do_not_depend_on_the_order_of_a_cyclic_set(site: Site) -> None:
+    job = site.run("""
+        from standin_jobs._keys import KeyMaker
+        def model(size, rate):
+            class Model:
+                SIZE = size
+                def step(self):
+                    return rate
+            return Model
+        models = [model(1, 1), model(1, 2), model(2, 1)]
+        print(len(set(map(KeyMaker(models).key, models))))
+        class Node:
+            pass
+        def ring():
+            nodes = [Node() for _ in range(6)]
+            for at, node in enumerate(nodes):
+                node.name, node.neighbours = str(at) * 200, {nodes[at - 1], nodes[at - 5]}
+            return nodes
+        print(len({tuple(map(KeyMaker().key, nodes)) for nodes in [ring() for _ in range(30)]}))
+    """)
+    assert job.exits(0) == "3\n1\n"
+
+
 def test_two_scripts_do_not_share_a_development_cluster(site: Site) -> None:
     for name in "ab":
         code = f"""
@@ -141,12 +195,6 @@ def test_keys_stay_as_stored_jobs_have_them_and_tell_values_apart(site: Site) ->
             print(KeyMaker().key(value))
         def adder(n):
             return lambda x: x + n
-        def model(size, rate):
-            class Model:
-                SIZE = size
-                def step(self):
-                    return rate
-            return Model()
         class Tagged(set):
             def __init__(self, tag):
                 self.tag = tag
@@ -160,7 +208,7 @@ def test_keys_stay_as_stored_jobs_have_them_and_tell_values_apart(site: Site) ->
                 math.sqrt, cmath.sqrt, np.cross, np.linalg.cross, np.sin, np.cos, lambda x: x + 1, lambda x: x * 1,
                 {1: 0, 2: 0}, {2: 0, 1: 0}, {1: 0}.keys(), np.array(1), np.array(["a", 1], object), np.zeros(0),
                 np.zeros(2, "i1,f8"), np.ones(2, "i1,f8"), np.array(["2020"], "M8[D]"),
-                functools.cache(adder(3)), functools.cache(adder(4)), model(1, 1), model(1, 2), model(2, 1),
+                functools.cache(adder(3)), functools.cache(adder(4)),
                 collections.namedtuple("P", "a b")(1, 2), collections.namedtuple("P", "b a")(1, 2),
                 Tagged("a"), Tagged("b"), random.random, np.random.normal,
             ]

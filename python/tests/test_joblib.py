@@ -62,6 +62,17 @@ def test_a_random_search_needs_a_seed_that_all_processes_share(site: Site) -> No
     assert "different inputs" in error
 
 
+def test_calls_get_the_state_of_a_global_generator_that_is_their_argument(site: Site) -> None:
+    job = site.run("""
+        import joblib, numpy as np
+        from standin_jobs.joblib import Backend
+        np.random.seed(0)
+        with standin.start() as job, joblib.parallel_config(backend=Backend(job)):
+            print(joblib.Parallel(2)([joblib.delayed(lambda it: it.rand())(np.random.mtrand._rand)]), np.random.rand())
+    """)
+    assert job.exits(0) == "[0.5488135039273248] 0.5488135039273248\n"
+
+
 def test_calls_keep_their_order_and_get_their_own_copy_of_a_shared_argument(site: Site) -> None:
     job = site.run("""
         from joblib import Parallel, delayed, parallel_config

@@ -183,6 +183,35 @@ def test_a_large_array_is_stored_once_and_cannot_be_changed(site: Site) -> None:
     assert job.exits(0) == "True\nTrue\n"
 
 
+def test_what_many_inputs_contain_is_stored_once_and_keeps_its_references(site: Site) -> None:
+    job = site.run("""
+        import numpy as np
+        def stage_files():
+            links = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
+            return [os.stat(link).st_size for link in links if os.path.exists(link) and "memfd" in os.readlink(link)]
+        def change(input):
+            numbers, words, n = input
+            numbers += n
+            words.append(n)
+            return numbers[0] == n and len(words) == 10_001 and max(stage_files()) < 1e6
+        class Node:
+            pass
+        numbers, words = np.zeros(10_000), list(map(str, range(10_000)))
+        graph = {Node(): n for n in range(1000)}
+        nodes, large = list(graph), np.zeros(1 << 20)
+        class Holder:
+            def __call__(self, _):
+                return large[0], [[] for _ in range(100_000)][0]
+        with standin.start() as job:
+            print(all(job.map(change, [(numbers, words, n) for n in range(200)])))
+            print(job.map(lambda pair: pair[0][pair[1]], [(graph, node) for node in nodes[:3]]))
+            print(job.map(lambda it: it[0][it[1][it[2]]], [(graph, nodes, n) for n in range(3)]))
+            job.map(Holder(), [0])
+            print(len(job.once(stage_files)))
+    """)
+    assert job.exits(0) == "True\n[0, 1, 2]\n[0, 1, 2]\n1\n"
+
+
 def test_inputs_share_the_definitions_of_the_function(site: Site) -> None:
     job = site.run("""
         import functools
@@ -226,8 +255,10 @@ def test_a_seed_in_a_task_applies_to_objects_that_hold_the_global_generator(site
             return norm.rvs()
         with standin.start() as job:
             print(job.map(draw, range(4)) == list(map(draw, range(4))))
+            norm = job.once(lambda: norm(0, 1))
+            print(job.map(draw, range(4)) == list(map(draw, range(4))))
     """)
-    assert job.exits(0) == "True\n"
+    assert job.exits(0) == "True\nTrue\n"
 
 
 def test_what_tasks_add_to_a_class_ends_with_their_stage(site: Site) -> None:
@@ -282,7 +313,12 @@ def test_forks_of_the_script_and_of_a_task_do_not_disturb_the_job(site: Site) ->
         ("job.map(abs, [1], retries=2)", 1, "unknown option 'retries'"),
         ("job.map([1], abs)", 1, "must be a function"),
         ("import asyncio; job.map(asyncio.sleep, [1])", 1, "calls it with `asyncio.run`"),
-        ("a = type('A', (), {})(); a.all = {a}; job.map(id, [a])", 1, "refer to each other); pass `key=`"),
+        (
+            "A = type('A', (), {}); nodes = {A() for _ in range(12)}; [setattr(a, 'all', {*nodes}) for a in nodes]\n"
+            "    job.map(id, [nodes])",
+            1,
+            "refer to each other); pass `key=`",
+        ),
         ("job.map(lambda _: job.once(int), [1])", 1, "a task cannot use the job"),
         ("job.map(lambda _: standin.start(), [1], attempts=1)", 70, "a task cannot start a job"),
         ("job.map(lambda _: (n for n in [1]), [1])", 70, "the result cannot be pickled"),
