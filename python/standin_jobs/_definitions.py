@@ -33,10 +33,10 @@ def class_name(kind: type) -> str:
     return f"{kind.__module__}:{kind.__qualname__}"
 
 
-def namesakes(kinds: Collection[type]) -> list[type]:
-    """The classes that share their name with another one, as those from one factory function do."""
+def namesakes(kinds: Collection[type]) -> set[int]:
+    """The ids of the classes that share their name with another one, as those from one factory function do."""
     counts = Counter(map(class_name, kinds))
-    return [kind for kind in kinds if counts[class_name(kind)] > 1]
+    return {id(kind) for kind in kinds if counts[class_name(kind)] > 1}
 
 
 def module_attribute(module: str, name: str) -> object:

@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
 
 from . import _frames, _process, _task, _values
+from ._definitions import namesakes
 from ._errors import JobError, TaskFailed
 from ._keys import KeyMaker, lambda_outline
 from ._peer import Peer, ResponseStream
@@ -168,7 +169,7 @@ class Job:
             writer = StageWriter(file)
             classes = writer.write(function, items, self._environment())
             self._classes |= classes
-            call["keys"] = _keys(items, options.get("key"), KeyMaker(writer.used_classes.values()))
+            call["keys"] = _keys(items, options.get("key"), KeyMaker(namesakes(writer.used_classes.values())))
             return Results(self._peer.request({"stage": call}, file), items, classes)
 
     def results(self, function: Callable[[T], R], inputs: Iterable[T], **options: "Unpack[StageOptions]") -> Results[R]:

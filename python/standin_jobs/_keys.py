@@ -8,12 +8,12 @@ import hashlib
 import pickle
 import sys
 import types
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Any
 
 import cloudpickle
 
-from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable, namesakes
+from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable
 
 MAX_KEY_LENGTH = 120
 #: The walk through a graph of sets can take exponential time.
@@ -51,8 +51,8 @@ def _cell_contents(function: types.FunctionType) -> Iterator[object]:
 class KeyMaker:
     """Computes the keys of one stage. A large object that many inputs share is read once."""
 
-    def __init__(self, classes: Collection[type] = ()) -> None:
-        self._namesakes = set(map(id, namesakes(classes)))
+    def __init__(self, namesakes: Container[int] = ()) -> None:
+        self._namesakes = namesakes
         # Each entry keeps its object alive, so that no other one gets its id.
         self._large: dict[int, tuple[object, str]] = {}
         self._in_progress: set[int] = set()

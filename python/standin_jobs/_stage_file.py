@@ -1,12 +1,14 @@
 """The anonymous file in which a script passes a stage's function and inputs to the workers of its own machine.
 
-The file starts with the position of its table. Each record is a pickle, preceded by the positions of its large buffers.
-Workers map the file, so they share those buffers.
+The file starts with the position of its table. Each record has a header, the positions of its large buffers, and a
+pickle. Workers map the file, so they share those buffers.
+
+A record can continue a *base*: another record with the large members that several tuples have in common. The two are
+consecutive pickles with one memo, so all references between them are kept.
 """
 
 import array
 import io
-import itertools
 import mmap
 import os
 import pickle
@@ -30,18 +32,11 @@ MIN_SHARED_BYTES = 1 << 20
 _MIN_REPEATED_BYTES = 4 << 10
 _ALIGNMENT = 64
 _NUMBER = struct.Struct("<Q")
+#: The position of the base or 0, the number of buffers, and the length of the pickle.
+_HEADER = struct.Struct("<QQQ")
 _SPAN = struct.Struct("<QQ")
 #: The readers whose records are being loaded.
 _loading: list["StageReader"] = []
-
-
-@dataclass
-class _Repeated:
-    """Takes the place of a member of several tuples. Each task gets a copy of its own."""
-
-    position: int
-    #: The objects in it whose identity matters, by their ids.
-    objects: dict[int, object]
 
 
 @dataclass
@@ -65,6 +60,12 @@ class _Table:
     inputs: int
 
 
+@dataclass
+class _Record:
+    position: int
+    memo: Any
+
+
 def anonymous_file() -> BinaryIO:
     if hasattr(os, "memfd_create"):
         return open(os.memfd_create("standin"), "w+b")
@@ -73,10 +74,6 @@ def anonymous_file() -> BinaryIO:
 
 def _is_tiny(value: Any) -> bool:
     return type(value) in PLAIN_TYPES and sys.getsizeof(value) < _MIN_REPEATED_BYTES
-
-
-def _repeated_value(position: int) -> object:
-    return _loading[-1].load(position)
 
 
 def _definition(number: int) -> object:
@@ -99,18 +96,7 @@ class _RecordPickler(CodePickler):
 
         super().__init__(self.output, protocol=5, buffer_callback=keep_in_band)
 
-    def objects_with_identity(self) -> dict[int, object]:
-        """Those that have been pickled, and that are mutable or equal only to themselves."""
-        return {
-            address: value
-            for address, (_, value) in self.memo.copy().items()
-            if getattr(type(value), "__hash__", None) in (None, object.__hash__)
-            and not isinstance(value, (type, types.FunctionType, types.ModuleType))
-        }
-
     def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, _Repeated):
-            return _repeated_value, (value.position,)
         if value is self._writer:
             return dict, (self._writer.classes(),)
         if isinstance(value, (type, types.FunctionType, CACHED_FUNCTION)) and not is_importable(value):
@@ -128,8 +114,6 @@ class StageWriter:
         self._end = file.write(bytes(_NUMBER.size))
         # Each entry keeps its object alive, so that no other one gets its address.
         self._buffers: dict[tuple[int, int], tuple[object, bytes]] = {}
-        self._repeated: dict[int, _Repeated] = {}
-        self._are_separate: dict[tuple[int, ...], bool] = {}
         #: The classes that cannot be imported, by their ids.
         self.used_classes: dict[int, type] = {}
         self._definitions: dict[int, tuple[object, int]] = {}
@@ -155,47 +139,52 @@ class StageWriter:
             self._buffers[address, raw.nbytes] = (owner, _SPAN.pack(self._append(raw), raw.nbytes))
         return self._buffers[address, raw.nbytes][1]
 
-    def _pickle(self, value: object, is_input: bool = True) -> _RecordPickler:
-        pickler = _RecordPickler(self, is_input)
-        pickler.dump(value)
-        return pickler
-
-    def _write_record(self, pickler: _RecordPickler) -> int:
-        position = self._append(_NUMBER.pack(len(pickler.spans)) + b"".join(pickler.spans))
-        self._append(pickler.output.getvalue())
+    def _write_record(self, data: bytes, spans: Sequence[bytes] = (), base: int = 0) -> int:
+        position = self._append(_HEADER.pack(base, len(spans), len(data)) + b"".join(spans))
+        self._append(data)
         return position
 
-    def _write_repeated(self, inputs: Sequence[object]) -> None:
-        def members() -> Iterator[object]:
-            tuples = (value for value in inputs if type(value) is tuple)
-            return (member for value in tuples for member in value if not _is_tiny(member))
+    def _write_value(self, value: object, base: _Record | None = None, is_input: bool = True) -> _Record:
+        pickler = _RecordPickler(self, is_input)
+        if base:
+            pickler.memo = base.memo
+        pickler.dump(value)
+        position = self._write_record(pickler.output.getvalue(), pickler.spans, base.position if base else 0)
+        pickler.output.close()
+        return _Record(position, pickler.memo)
 
-        counts = Counter(map(id, members()))
-        for member in members():
-            if counts.pop(id(member), 0) > 1 and (pickler := self._pickle(member)).output.tell() >= _MIN_REPEATED_BYTES:
-                self._repeated[id(member)] = _Repeated(self._write_record(pickler), pickler.objects_with_identity())
+    def _is_large(self, value: object) -> bool:
+        pickler = _RecordPickler(self, is_input=True)
+        pickler.dump(value)
+        return pickler.output.tell() >= _MIN_REPEATED_BYTES
 
-    def _write_input(self, value: object) -> int:
-        if type(value) in PLAIN_TYPES:
-            return self._append(_NUMBER.pack(0) + pickle.dumps(value, protocol=5))
-        if type(value) is tuple and (ids := tuple(self._repeated.keys() & map(id, value))):
-            parts = [self._repeated[address].objects.keys() for address in ids]
-            if ids not in self._are_separate:
-                self._are_separate[ids] = all(a.isdisjoint(b) for a, b in itertools.combinations(parts, 2))
-            pickler = self._pickle(tuple(self._repeated.get(id(member), member) for member in value))
-            rest = pickler.objects_with_identity().keys()
-            # With `(graph, node)`, separate records would give the task a node that is not in its graph.
-            if self._are_separate[ids] and all(rest.isdisjoint(part) for part in parts):
-                return self._write_record(pickler)
-        return self._write_record(self._pickle(value))
+    def _write_inputs(self, inputs: Sequence[object]) -> Iterator[int]:
+        tuples = [value for value in inputs if type(value) is tuple]
+        uses = Counter(id(member) for value in tuples for member in value if not _is_tiny(member))
+        members = (member for value in tuples for member in value if uses.pop(id(member), 0) > 1)
+        large = {id(member): member for member in members if self._is_large(member)}
+
+        def group_of(value: object) -> frozenset[int]:
+            return frozenset(large.keys() & map(id, value) if large and type(value) is tuple else ())
+
+        groups = Counter(map(group_of, tuples))
+        bases = {
+            group: self._write_value([large[address] for address in group])
+            for group, count in groups.items()
+            if group and count > 1
+        }
+        for value in inputs:
+            if type(value) in PLAIN_TYPES:
+                yield self._write_record(pickle.dumps(value, protocol=5))
+            else:
+                yield self._write_value(value, bases.get(group_of(value))).position
 
     def write(self, function: object, inputs: Sequence[object], environment: TaskEnvironment) -> dict[str, type]:
         """Returns the classes that results can refer to by name. The file is then positioned at its end."""
-        self._write_repeated(inputs)
-        positions = array.array("Q", map(self._write_input, inputs))
+        positions = array.array("Q", self._write_inputs(inputs))
         definitions = [definition for definition, _ in self._definitions.values()]
         # The last item is pickled as the classes that the others have used.
-        code = self._write_record(self._pickle((function, definitions, self), is_input=False))
+        code = self._write_value((function, definitions, self), is_input=False).position
         table = _Table(environment, code, self._append(positions.tobytes()))
         table_position = self._append(pickle.dumps(table))
         self._file.seek(0)
@@ -214,14 +203,25 @@ class StageReader:
         self.definitions: list[object] = []
         self._installed: list[str] = []
 
+    def _read(self, position: int) -> tuple[list[memoryview], list[bytearray | memoryview]]:
+        """Returns the pickles and the buffers of a record, after those of its base."""
+        base, count, length = _HEADER.unpack_from(self._memory, position)
+        pickles, buffers = self._read(base) if base else ([], [])
+        spans, data = position + _HEADER.size, position + _HEADER.size + count * _SPAN.size
+        for at, size in _SPAN.iter_unpack(self._memory[spans:data]):
+            view = self._memory[at : at + size]
+            buffers.append(bytearray(view) if size < MIN_SHARED_BYTES else view)
+        return [*pickles, self._memory[data : data + length]], buffers
+
     def load(self, position: int) -> Any:
-        (count,) = _NUMBER.unpack_from(self._memory, position)
-        spans, data = position + _NUMBER.size, position + _NUMBER.size + count * _SPAN.size
-        views = (self._memory[at : at + length] for at, length in _SPAN.iter_unpack(self._memory[spans:data]))
-        buffers = [bytearray(view) if len(view) < MIN_SHARED_BYTES else view for view in views]
+        pickles, buffers = self._read(position)
         _loading.append(self)
         try:
-            return pickle.loads(self._memory[data:], buffers=buffers)
+            if len(pickles) == 1:
+                return pickle.loads(pickles[0], buffers=buffers)
+            unpickler = pickle.Unpickler(io.BytesIO(b"".join(pickles)), buffers=buffers)
+            unpickler.load()
+            return unpickler.load()
         finally:
             _loading.pop()
 

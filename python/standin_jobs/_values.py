@@ -9,6 +9,7 @@ import hashlib
 import io
 import pickle
 import sys
+import weakref
 from collections.abc import Collection, Mapping
 from typing import Any
 
@@ -23,15 +24,17 @@ Classes = Mapping[str, type]
 
 #: Their pickles refer to no class and have no buffer.
 PLAIN_TYPES = (int, float, bool, str, bytes, type(None))
+_MAX_COPY_BYTES = 64 << 10
+_copies: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictionary()
 
 
 def name_classes(kinds: Collection[type]) -> dict[str, type]:
     """Adds a digest to a name that several classes have. Leaves out those that still cannot be told apart."""
-    ambiguous = set(map(id, namesakes(kinds)))
+    ambiguous = namesakes(kinds)
     groups: dict[str, list[type]] = {}
     for kind in kinds:
         with contextlib.suppress(TypeError, ValueError, RecursionError):
-            key = KeyMaker(kinds).key(kind).encode(errors="surrogatepass") if id(kind) in ambiguous else None
+            key = KeyMaker(ambiguous).key(kind).encode(errors="surrogatepass") if id(kind) in ambiguous else None
             name = class_name(kind) + (f"#{hashlib.sha256(key).hexdigest()[:32]}" if key else "")
             groups.setdefault(name, []).append(kind)
     return {name: group[0] for name, group in groups.items() if len(group) == 1}
@@ -50,6 +53,16 @@ def script_class(name: str, copy: bytes = b"") -> type:
     return found
 
 
+def _copy_of(kind: type) -> bytes:
+    """Empty if the class is large or cannot be pickled, because of the global variables that its methods use."""
+    if kind not in _copies:
+        _copies[kind] = b""
+        with contextlib.suppress(Exception):
+            data = cloudpickle.dumps(kind)
+            _copies[kind] = data if len(data) <= _MAX_COPY_BYTES else b""
+    return _copies[kind]
+
+
 class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     def __init__(self, file: io.BytesIO, classes: Classes, is_progress: bool) -> None:
         super().__init__(file, protocol=5)
@@ -61,7 +74,7 @@ class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(value, type):
             if name := self._names.get(id(value)):
                 # A digest can differ in another process, or after a fix.
-                return script_class, ((name, cloudpickle.dumps(value)) if "#" in name else (name,))
+                return script_class, ((name, _copy_of(value)) if "#" in name else (name,))
             if _find_in_script(class_name(value)) is value:
                 return script_class, (class_name(value),)
         elif type(value) is getattr(sys.modules.get("numpy"), "ndarray", None) and not value.flags.writeable:

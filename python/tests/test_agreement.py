@@ -111,7 +111,7 @@ def test_keys_tell_classes_of_one_name_apart_and_do_not_depend_on_the_order_of_a
                     return rate
             return Model
         models = [model(1, 1), model(1, 2), model(2, 1)]
-        print(len(set(map(KeyMaker(models).key, models))))
+        print(len(set(map(KeyMaker(set(map(id, models))).key, models))))
         class Node:
             pass
         def ring():

@@ -195,16 +195,19 @@ def test_what_many_inputs_contain_is_stored_once_and_keeps_its_references(site: 
             words.append(n)
             return numbers[0] == n and len(words) == 10_001 and max(stage_files()) < 1e6
         class Node:
-            pass
+            __slots__ = ["mark"]
+            def __hash__(self):
+                return 1
         numbers, words = np.zeros(10_000), list(map(str, range(10_000)))
-        graph = {Node(): n for n in range(1000)}
+        graph = {Node(): n for n in range(600)}
         nodes, large = list(graph), np.zeros(1 << 20)
         class Holder:
             def __call__(self, _):
                 return large[0], [[] for _ in range(100_000)][0]
         with standin.start() as job:
             print(all(job.map(change, [(numbers, words, n) for n in range(200)])))
-            print(job.map(lambda pair: pair[0][pair[1]], [(graph, node) for node in nodes[:3]]))
+            pairs = [(graph, node) for node in nodes]
+            print(job.map(lambda pair: max(stage_files()) < 1e6 and pair[0][pair[1]], pairs, key=len)[:3])
             print(job.map(lambda it: it[0][it[1][it[2]]], [(graph, nodes, n) for n in range(3)]))
             job.map(Holder(), [0])
             print(len(job.once(stage_files)))
@@ -233,6 +236,23 @@ def test_inputs_share_the_definitions_of_the_function(site: Site) -> None:
             print(set(job.map(work, [Item() for _ in range(50)])), job.once(lambda: big[0]).flags.writeable)
     """)
     assert job.exits(0) == "{(12586769025, True)} True\n"
+
+
+def test_a_result_does_not_depend_on_the_globals_of_its_class(site: Site) -> None:
+    job = site.run("""
+        import threading
+        OPENED = []
+        def model(size):
+            class Model:
+                def fit(self):
+                    OPENED.append(threading.Lock())
+                    self.size = size
+                    return self
+            return Model()
+        with standin.start() as job:
+            print([fitted.size for fitted in job.map(lambda it: it.fit(), [model(1), model(2)])])
+    """)
+    assert job.exits(0) == "[1, 2]\n"
 
 
 def test_workers_and_stages_draw_different_random_numbers(site: Site) -> None:
