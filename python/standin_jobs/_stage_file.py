@@ -3,11 +3,12 @@
 The file starts with the position of its table. Each record has a header, the positions of its large buffers, and a
 pickle. Workers map the file, so they share those buffers.
 
-A record can continue a *base*: another record with the large members that several tuples have in common. The two are
-consecutive pickles with one memo, so all references between them are kept.
+A large member of several tuples has a record of its own. Later records refer to the objects in it by their numbers in
+its memo, so the task of `(graph, node)` gets a node of its own copy of the graph.
 """
 
 import array
+import enum
 import io
 import mmap
 import os
@@ -18,7 +19,7 @@ import tempfile
 import types
 import weakref
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
@@ -32,8 +33,8 @@ MIN_SHARED_BYTES = 1 << 20
 _MIN_REPEATED_BYTES = 4 << 10
 _ALIGNMENT = 64
 _NUMBER = struct.Struct("<Q")
-#: The position of the base or 0, the number of buffers, and the length of the pickle.
-_HEADER = struct.Struct("<QQQ")
+#: The number of buffers, and the length of the pickle.
+_HEADER = struct.Struct("<QQ")
 _SPAN = struct.Struct("<QQ")
 #: The readers whose records are being loaded.
 _loading: list["StageReader"] = []
@@ -58,12 +59,7 @@ class _Table:
     code: int
     #: The position of an array with the position of each input.
     inputs: int
-
-
-@dataclass
-class _Record:
-    position: int
-    memo: Any
+    has_links: bool
 
 
 def anonymous_file() -> BinaryIO:
@@ -74,6 +70,13 @@ def anonymous_file() -> BinaryIO:
 
 def _is_tiny(value: Any) -> bool:
     return type(value) in PLAIN_TYPES and sys.getsizeof(value) < _MIN_REPEATED_BYTES
+
+
+def _has_identity(value: object) -> bool:
+    """Whether a task could tell it from a copy. If not, referring to it would load a large record for nothing."""
+    numpy_type = getattr(sys.modules.get("numpy"), "dtype", type)
+    constants = (type, types.FunctionType, types.BuiltinFunctionType, types.ModuleType, enum.Enum, numpy_type)
+    return type(value) not in (str, bytes, tuple, frozenset) and not isinstance(value, constants)
 
 
 def _definition(number: int) -> object:
@@ -108,12 +111,38 @@ class _RecordPickler(CodePickler):
         return super().reducer_override(value)
 
 
+class _LinkingPickler(_RecordPickler):
+    """Slower, because it looks up every object."""
+
+    def persistent_id(self, value: object) -> object:
+        return self._writer.links.get(id(value))
+
+
+class _LinkingUnpickler(pickle.Unpickler):
+    def __init__(self, reader: "StageReader", position: int, memos: dict[int, Any]) -> None:
+        data, buffers = reader.record(position)
+        super().__init__(io.BytesIO(data), buffers=buffers)
+        self._reader = reader
+        self._memos = memos
+
+    def persistent_load(self, link: tuple[int, int]) -> object:
+        position, number = link
+        if position not in self._memos:
+            other = _LinkingUnpickler(self._reader, position, self._memos)
+            other.load()
+            self._memos[position] = other.memo.copy()
+        return self._memos[position][number]
+
+
 class StageWriter:
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._end = file.write(bytes(_NUMBER.size))
         # Each entry keeps its object alive, so that no other one gets its address.
         self._buffers: dict[tuple[int, int], tuple[object, bytes]] = {}
+        self._linked: list[object] = []
+        #: The record and the number of each object that later records can refer to, by its id.
+        self.links: dict[int, tuple[int, int]] = {}
         #: The classes that cannot be imported, by their ids.
         self.used_classes: dict[int, type] = {}
         self._definitions: dict[int, tuple[object, int]] = {}
@@ -139,53 +168,40 @@ class StageWriter:
             self._buffers[address, raw.nbytes] = (owner, _SPAN.pack(self._append(raw), raw.nbytes))
         return self._buffers[address, raw.nbytes][1]
 
-    def _write_record(self, data: bytes, spans: Sequence[bytes] = (), base: int = 0) -> int:
-        position = self._append(_HEADER.pack(base, len(spans), len(data)) + b"".join(spans))
-        self._append(data)
-        return position
-
-    def _write_value(self, value: object, base: _Record | None = None, is_input: bool = True) -> _Record:
-        pickler = _RecordPickler(self, is_input)
-        if base:
-            pickler.memo = base.memo
+    def _pickle(self, value: object, is_input: bool = True) -> _RecordPickler:
+        pickler = (_LinkingPickler if is_input and self.links else _RecordPickler)(self, is_input)
         pickler.dump(value)
-        position = self._write_record(pickler.output.getvalue(), pickler.spans, base.position if base else 0)
-        pickler.output.close()
-        return _Record(position, pickler.memo)
+        return pickler
 
-    def _is_large(self, value: object) -> bool:
-        pickler = _RecordPickler(self, is_input=True)
-        pickler.dump(value)
-        return pickler.output.tell() >= _MIN_REPEATED_BYTES
+    def _write_record(self, data: bytes, spans: Sequence[bytes] = ()) -> int:
+        return self._append(b"".join([_HEADER.pack(len(spans), len(data)), *spans, data]))
 
-    def _write_inputs(self, inputs: Sequence[object]) -> Iterator[int]:
-        tuples = [value for value in inputs if type(value) is tuple]
-        uses = Counter(id(member) for value in tuples for member in value if not _is_tiny(member))
-        members = (member for value in tuples for member in value if uses.pop(id(member), 0) > 1)
-        large = {id(member): member for member in members if self._is_large(member)}
+    def _write_value(self, value: object, is_input: bool = True) -> int:
+        if type(value) in PLAIN_TYPES:
+            return self._write_record(pickle.dumps(value, protocol=5))
+        pickler = self._pickle(value, is_input)
+        return self._write_record(pickler.output.getvalue(), pickler.spans)
 
-        def group_of(value: object) -> frozenset[int]:
-            return frozenset(large.keys() & map(id, value) if large and type(value) is tuple else ())
-
-        groups = Counter(map(group_of, tuples))
-        bases = {
-            group: self._write_value([large[address] for address in group])
-            for group, count in groups.items()
-            if group and count > 1
-        }
-        for value in inputs:
-            if type(value) in PLAIN_TYPES:
-                yield self._write_record(pickle.dumps(value, protocol=5))
-            else:
-                yield self._write_value(value, bases.get(group_of(value))).position
+    def _write_common_members(self, inputs: Sequence[object]) -> None:
+        members = [member for value in inputs if type(value) is tuple for member in value if not _is_tiny(member)]
+        uses = Counter(map(id, members))
+        for member in members:
+            if uses.pop(id(member), 0) < 2 or (pickler := self._pickle(member)).output.tell() < _MIN_REPEATED_BYTES:
+                continue
+            position = self._write_record(pickler.output.getvalue(), pickler.spans)
+            for address, (number, value) in pickler.memo.copy().items():
+                if value is member or _has_identity(value):
+                    self.links[address] = (position, number)
+                    self._linked.append(value)
 
     def write(self, function: object, inputs: Sequence[object], environment: TaskEnvironment) -> dict[str, type]:
         """Returns the classes that results can refer to by name. The file is then positioned at its end."""
-        positions = array.array("Q", self._write_inputs(inputs))
+        self._write_common_members(inputs)
+        positions = array.array("Q", map(self._write_value, inputs))
         definitions = [definition for definition, _ in self._definitions.values()]
         # The last item is pickled as the classes that the others have used.
-        code = self._write_value((function, definitions, self), is_input=False).position
-        table = _Table(environment, code, self._append(positions.tobytes()))
+        code = self._write_value((function, definitions, self), is_input=False)
+        table = _Table(environment, code, self._append(positions.tobytes()), bool(self.links))
         table_position = self._append(pickle.dumps(table))
         self._file.seek(0)
         self._file.write(_NUMBER.pack(table_position))
@@ -203,25 +219,20 @@ class StageReader:
         self.definitions: list[object] = []
         self._installed: list[str] = []
 
-    def _read(self, position: int) -> tuple[list[memoryview], list[bytearray | memoryview]]:
-        """Returns the pickles and the buffers of a record, after those of its base."""
-        base, count, length = _HEADER.unpack_from(self._memory, position)
-        pickles, buffers = self._read(base) if base else ([], [])
+    def record(self, position: int) -> tuple[memoryview, list[bytearray | memoryview]]:
+        """Returns the pickle and its buffers."""
+        count, length = _HEADER.unpack_from(self._memory, position)
         spans, data = position + _HEADER.size, position + _HEADER.size + count * _SPAN.size
-        for at, size in _SPAN.iter_unpack(self._memory[spans:data]):
-            view = self._memory[at : at + size]
-            buffers.append(bytearray(view) if size < MIN_SHARED_BYTES else view)
-        return [*pickles, self._memory[data : data + length]], buffers
+        views = (self._memory[at : at + size] for at, size in _SPAN.iter_unpack(self._memory[spans:data]))
+        return self._memory[data : data + length], [bytearray(v) if len(v) < MIN_SHARED_BYTES else v for v in views]
 
     def load(self, position: int) -> Any:
-        pickles, buffers = self._read(position)
         _loading.append(self)
         try:
-            if len(pickles) == 1:
-                return pickle.loads(pickles[0], buffers=buffers)
-            unpickler = pickle.Unpickler(io.BytesIO(b"".join(pickles)), buffers=buffers)
-            unpickler.load()
-            return unpickler.load()
+            if self._table.has_links:
+                return _LinkingUnpickler(self, position, {}).load()
+            data, buffers = self.record(position)
+            return pickle.loads(data, buffers=buffers)
         finally:
             _loading.pop()
 
