@@ -3,7 +3,7 @@
 The file starts with the position of its table. Each record has a header, the positions of its large buffers, and a
 pickle. Workers map the file, so they share those buffers.
 
-A large member of several tuples has a record of its own. Later records refer to the objects in it by their numbers in
+A large member of several tuples has a record of its own. Those tuples refer to the objects in it by their numbers in
 its memo, so the task of `(graph, node)` gets a node of its own copy of the graph.
 """
 
@@ -31,6 +31,8 @@ from ._values import PLAIN_TYPES, name_classes
 MIN_SHARED_BYTES = 1 << 20
 #: From this size, the file has a value only once, although several inputs contain it.
 _MIN_REPEATED_BYTES = 4 << 10
+#: Each pair of them is compared.
+_MAX_LINKED_MEMBERS = 16
 _ALIGNMENT = 64
 _NUMBER = struct.Struct("<Q")
 #: The number of buffers, and the length of the pickle.
@@ -62,6 +64,14 @@ class _Table:
     has_links: bool
 
 
+@dataclass(eq=False)
+class _CommonMember:
+    position: int
+    size: int
+    #: The member, and the objects in it that have an identity: by their ids, each with its number in the memo.
+    objects: dict[int, tuple[int, object]]
+
+
 def anonymous_file() -> BinaryIO:
     if hasattr(os, "memfd_create"):
         return open(os.memfd_create("standin"), "w+b")
@@ -73,7 +83,7 @@ def _is_tiny(value: Any) -> bool:
 
 
 def _has_identity(value: object) -> bool:
-    """Whether a task could tell it from a copy. If not, referring to it would load a large record for nothing."""
+    """Whether a task could tell it from a copy. Two members that share only other objects can have separate records."""
     numpy_type = getattr(sys.modules.get("numpy"), "dtype", type)
     constants = (type, types.FunctionType, types.BuiltinFunctionType, types.ModuleType, enum.Enum, numpy_type)
     return type(value) not in (str, bytes, tuple, frozenset) and not isinstance(value, constants)
@@ -114,23 +124,30 @@ class _RecordPickler(CodePickler):
 class _LinkingPickler(_RecordPickler):
     """Slower, because it looks up every object."""
 
+    def __init__(self, writer: "StageWriter", members: list[_CommonMember]) -> None:
+        super().__init__(writer, is_input=True)
+        self._members = members
+
     def persistent_id(self, value: object) -> object:
-        return self._writer.links.get(id(value))
+        for member in self._members:
+            if found := member.objects.get(id(value)):
+                return member.position, found[0]
+        return None
 
 
 class _LinkingUnpickler(pickle.Unpickler):
-    def __init__(self, reader: "StageReader", position: int, memos: dict[int, Any]) -> None:
+    def __init__(self, reader: "StageReader", position: int) -> None:
         data, buffers = reader.record(position)
         super().__init__(io.BytesIO(data), buffers=buffers)
         self._reader = reader
-        self._memos = memos
+        self._memos: dict[int, Any] = {}
 
     def persistent_load(self, link: tuple[int, int]) -> object:
         position, number = link
         if position not in self._memos:
-            other = _LinkingUnpickler(self._reader, position, self._memos)
-            other.load()
-            self._memos[position] = other.memo.copy()
+            member = _LinkingUnpickler(self._reader, position)
+            member.load()
+            self._memos[position] = member.memo.copy()
         return self._memos[position][number]
 
 
@@ -140,9 +157,8 @@ class StageWriter:
         self._end = file.write(bytes(_NUMBER.size))
         # Each entry keeps its object alive, so that no other one gets its address.
         self._buffers: dict[tuple[int, int], tuple[object, bytes]] = {}
-        self._linked: list[object] = []
-        #: The record and the number of each object that later records can refer to, by its id.
-        self.links: dict[int, tuple[int, int]] = {}
+        self._common: dict[int, _CommonMember] = {}
+        self._separate: dict[tuple[_CommonMember, _CommonMember], bool] = {}
         #: The classes that cannot be imported, by their ids.
         self.used_classes: dict[int, type] = {}
         self._definitions: dict[int, tuple[object, int]] = {}
@@ -168,40 +184,52 @@ class StageWriter:
             self._buffers[address, raw.nbytes] = (owner, _SPAN.pack(self._append(raw), raw.nbytes))
         return self._buffers[address, raw.nbytes][1]
 
-    def _pickle(self, value: object, is_input: bool = True) -> _RecordPickler:
-        pickler = (_LinkingPickler if is_input and self.links else _RecordPickler)(self, is_input)
-        pickler.dump(value)
-        return pickler
-
     def _write_record(self, data: bytes, spans: Sequence[bytes] = ()) -> int:
         return self._append(b"".join([_HEADER.pack(len(spans), len(data)), *spans, data]))
 
-    def _write_value(self, value: object, is_input: bool = True) -> int:
-        if type(value) in PLAIN_TYPES:
-            return self._write_record(pickle.dumps(value, protocol=5))
-        pickler = self._pickle(value, is_input)
+    def _write_value(self, value: object, pickler: _RecordPickler) -> int:
+        pickler.dump(value)
         return self._write_record(pickler.output.getvalue(), pickler.spans)
 
     def _write_common_members(self, inputs: Sequence[object]) -> None:
         members = [member for value in inputs if type(value) is tuple for member in value if not _is_tiny(member)]
         uses = Counter(map(id, members))
         for member in members:
-            if uses.pop(id(member), 0) < 2 or (pickler := self._pickle(member)).output.tell() < _MIN_REPEATED_BYTES:
+            if uses.pop(id(member), 0) < 2:
                 continue
-            position = self._write_record(pickler.output.getvalue(), pickler.spans)
-            for address, (number, value) in pickler.memo.copy().items():
-                if value is member or _has_identity(value):
-                    self.links[address] = (position, number)
-                    self._linked.append(value)
+            pickler = _RecordPickler(self, is_input=True)
+            pickler.dump(member)
+            if len(data := pickler.output.getvalue()) >= _MIN_REPEATED_BYTES:
+                memo = pickler.memo.copy()
+                objects = {at: entry for at, entry in memo.items() if entry[1] is member or _has_identity(entry[1])}
+                self._common[id(member)] = _CommonMember(self._write_record(data, pickler.spans), len(data), objects)
+
+    def _are_separate(self, first: _CommonMember, second: _CommonMember) -> bool:
+        if (first, second) not in self._separate:
+            self._separate[first, second] = first.objects.keys().isdisjoint(second.objects.keys())
+        return self._separate[first, second]
+
+    def _write_input(self, value: object) -> int:
+        if type(value) in PLAIN_TYPES:
+            return self._write_record(pickle.dumps(value, protocol=5))
+        linked: list[_CommonMember] = []
+        if self._common and type(value) is tuple:
+            common = [self._common[address] for address in self._common.keys() & map(id, value)]
+            # The records of two members that overlap would each have a copy of the objects in both.
+            for member in sorted(common, key=lambda member: -member.size)[:_MAX_LINKED_MEMBERS]:
+                if all(self._are_separate(member, larger) for larger in linked):
+                    linked.append(member)
+        pickler = _LinkingPickler(self, linked) if linked else _RecordPickler(self, is_input=True)
+        return self._write_value(value, pickler)
 
     def write(self, function: object, inputs: Sequence[object], environment: TaskEnvironment) -> dict[str, type]:
         """Returns the classes that results can refer to by name. The file is then positioned at its end."""
         self._write_common_members(inputs)
-        positions = array.array("Q", map(self._write_value, inputs))
+        positions = array.array("Q", map(self._write_input, inputs))
         definitions = [definition for definition, _ in self._definitions.values()]
         # The last item is pickled as the classes that the others have used.
-        code = self._write_value((function, definitions, self), is_input=False)
-        table = _Table(environment, code, self._append(positions.tobytes()), bool(self.links))
+        code = self._write_value((function, definitions, self), _RecordPickler(self, is_input=False))
+        table = _Table(environment, code, self._append(positions.tobytes()), bool(self._common))
         table_position = self._append(pickle.dumps(table))
         self._file.seek(0)
         self._file.write(_NUMBER.pack(table_position))
@@ -230,7 +258,7 @@ class StageReader:
         _loading.append(self)
         try:
             if self._table.has_links:
-                return _LinkingUnpickler(self, position, {}).load()
+                return _LinkingUnpickler(self, position).load()
             data, buffers = self.record(position)
             return pickle.loads(data, buffers=buffers)
         finally:

@@ -212,10 +212,13 @@ def test_what_many_inputs_contain_is_stored_once_and_keeps_its_references(site: 
             texts = [[f"{n} {word}" for word in words[:3000]] for n in range(10)]
             pairs = [(first, second) for first in texts for second in texts]
             print(sum(job.map(lambda pair: max(stage_files()) < 1e6 and pair[0] == pair[1], pairs)))
+            days = [[float(n)] * 500 for n in range(1200)]
+            windows = [days[n : n + 2] for n in range(1199)]
+            print(job.map(lambda pair: pair[0][1][0], [(window, n) for window in windows for n in (0, 1)])[-1])
             job.map(Holder(), [0])
             print(len(job.once(stage_files)))
     """)
-    assert job.exits(0) == "True\n[0, 1, 2]\n[0, 1, 2]\n10\n1\n"
+    assert job.exits(0) == "True\n[0, 1, 2]\n[0, 1, 2]\n10\n1199.0\n1\n"
 
 
 def test_inputs_share_the_definitions_of_the_function(site: Site) -> None:
