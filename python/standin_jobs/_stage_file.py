@@ -83,10 +83,12 @@ def _is_tiny(value: Any) -> bool:
 
 
 def _has_identity(value: object) -> bool:
-    """Whether a task could tell it from a copy. Two members that share only other objects can have separate records."""
+    """Whether a second copy would be noticed, or be large. Members that share nothing else count as separate."""
     numpy_type = getattr(sys.modules.get("numpy"), "dtype", type)
     constants = (type, types.FunctionType, types.BuiltinFunctionType, types.ModuleType, enum.Enum, numpy_type)
-    return type(value) not in (str, bytes, tuple, frozenset) and not isinstance(value, constants)
+    if type(value) in (str, bytes, tuple, frozenset):
+        return sys.getsizeof(value) >= _MIN_REPEATED_BYTES
+    return not isinstance(value, constants)
 
 
 def _definition(number: int) -> object:
@@ -198,11 +200,18 @@ class StageWriter:
             if uses.pop(id(member), 0) < 2:
                 continue
             pickler = _RecordPickler(self, is_input=True)
-            pickler.dump(member)
+            try:
+                pickler.dump(member)
+            except (RecursionError, pickle.PicklingError):
+                # After the other members of its tuple, it may be less deep.
+                continue
             if len(data := pickler.output.getvalue()) >= _MIN_REPEATED_BYTES:
                 memo = pickler.memo.copy()
                 objects = {at: entry for at, entry in memo.items() if entry[1] is member or _has_identity(entry[1])}
                 self._common[id(member)] = _CommonMember(self._write_record(data, pickler.spans), len(data), objects)
+                # Each node of a graph would otherwise get a record with the whole graph.
+                for address in objects:
+                    uses.pop(address, 0)
 
     def _are_separate(self, first: _CommonMember, second: _CommonMember) -> bool:
         if (first, second) not in self._separate:

@@ -215,10 +215,14 @@ def test_what_many_inputs_contain_is_stored_once_and_keeps_its_references(site: 
             days = [[float(n)] * 500 for n in range(1200)]
             windows = [days[n : n + 2] for n in range(1199)]
             print(job.map(lambda pair: pair[0][1][0], [(window, n) for window in windows for n in (0, 1)])[-1])
+            chain = [{}]
+            for _ in range(5000):
+                chain.append({"previous": chain[-1]})
+            print(job.map(lambda it: it[0][-1] is it[1], [(chain, chain[-1], n) for n in (0, 1)], key=len))
             job.map(Holder(), [0])
             print(len(job.once(stage_files)))
     """)
-    assert job.exits(0) == "True\n[0, 1, 2]\n[0, 1, 2]\n10\n1199.0\n1\n"
+    assert job.exits(0) == "True\n[0, 1, 2]\n[0, 1, 2]\n10\n1199.0\n[True, True]\n1\n"
 
 
 def test_inputs_share_the_definitions_of_the_function(site: Site) -> None:
