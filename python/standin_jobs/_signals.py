@@ -18,7 +18,7 @@ class StopSignals:
 
     def __init__(self, on_first: Callable[[signal.Signals], None]) -> None:
         self._on_first = on_first
-        self._first_at = 0.0
+        self._received_at = 0.0
         self.received: list[signal.Signals] = []
 
     def install(self) -> None:
@@ -35,10 +35,11 @@ class StopSignals:
 
     def _handle(self, number: int, _frame: object) -> None:
         name = signal.Signals(number)
-        if self.received == [name] and time.monotonic() - self._first_at < DUPLICATE_WINDOW:
+        if self.received == [name] and time.monotonic() - self._received_at < DUPLICATE_WINDOW:
             return
+        # The duplicate can interrupt this handler, so the time must be set first.
+        self._received_at = time.monotonic()
         self.received.append(name)
         if len(self.received) == 1:
-            self._first_at = time.monotonic()
             self._on_first(name)
         raise KeyboardInterrupt if name == signal.SIGINT else SystemExit(128 + number)

@@ -93,6 +93,26 @@ def test_an_interrupt_that_uv_repeats_lets_a_slow_task_save(site: Site) -> None:
     assert site.lines("saved")
 
 
+def test_a_repeated_signal_counts_once_at_whichever_line_it_interrupts_the_handler(site: Site) -> None:
+    job = site.run("""
+        import contextlib, itertools
+        from standin_jobs._signals import StopSignals
+        for line in range(10):
+            passed_on, lines = [], itertools.count()
+            signals = StopSignals(passed_on.append)
+            def trace(frame, event, _):
+                if event == "line" and frame.f_code.co_name == "_handle" and next(lines) == line:
+                    signals._handle(signal.SIGTERM, frame)
+                return trace
+            with contextlib.suppress(SystemExit):
+                sys.settrace(trace)
+                signals._handle(signal.SIGTERM, None)
+            sys.settrace(None)
+            print(len(signals.received), len(passed_on))
+    """)
+    assert job.exits(0) == "1 1\n" * 10
+
+
 def test_the_death_of_the_script_ends_everything_although_a_fork_holds_its_sockets(site: Site) -> None:
     job = site.run("""
         import ctypes
