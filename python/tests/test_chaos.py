@@ -31,6 +31,7 @@ SCRIPT = f"""
             standin.save((step + 1, text, os.urandom(100_000 * (step % 2))))
         return text, os.urandom(100_000 * (text < "4"))
     with standin.start() as job:
+        log("joined", os.getpid())
         text = ""
         for stage in range({STAGES}):
             texts = [""] * {TASKS}
@@ -96,17 +97,19 @@ def test_random_faults_cause_no_wrong_result_and_lose_no_finished_task(site: Sit
     site.write(SCRIPT)
     cluster, generator = Cluster(site, MACHINES), random.Random(seed)
     cluster.start()
+    machines = cluster.machines.values()
     wait_until("a task has finished", lambda: site.lines("received"))
     for fault in generator.sample(FAULTS, len(FAULTS)):
-        # Two disks must not be lost together.
+        wait_until("all have joined", lambda: {str(m.child.pid) for m in machines} <= set(site.lines("joined")))
+        # A disk must not be lost while it has the only copy of a value.
         wait_until("the cluster is healthy", lambda: cluster.command("status").child.wait() == 0)
         time.sleep(generator.random())
         if fault != "kill all":
             inject(cluster, fault, generator.randrange(MACHINES), pause=4 * generator.random())
             continue
-        for machine in cluster.machines.values():
+        for machine in machines:
             machine.signal_group(signal.SIGKILL)
-        wait_until("all have ended", lambda: all(m.child.poll() for m in cluster.machines.values()))
+        wait_until("all have ended", lambda: all(m.child.poll() for m in machines))
         wait_until("no process is left", lambda: not site.survivors())
         finished, earlier_starts = set(site.lines("received")), len(site.lines("starts"))
         cluster.start()
