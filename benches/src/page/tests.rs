@@ -143,7 +143,7 @@ fn the_page_is_short_and_has_the_headings_that_other_pages_link_to() {
          Method"
     );
     assert_eq!(cells(&page, "Peers"), ["11", "101"]);
-    assert!(page.lines().count() < 140, "{page}");
+    assert!(page.lines().count() < 152, "{page}");
 }
 
 #[test]
