@@ -28,6 +28,6 @@ def test_the_wheel_runs_a_job_and_installs_the_command(site: Site, wheels: Path)
 
 @pytest.mark.skipif("TESTED_WHEEL" not in os.environ, reason="it builds the command; `make test-dist` runs it")
 def test_the_package_installs_from_a_git_url(site: Site) -> None:
-    url = f"standin-jobs @ git+{Path(__file__).parents[2].as_uri()}#subdirectory=python"
+    url = f"git+{Path(__file__).parents[2].as_uri()}#subdirectory=python"
     # Optimization would take another ten minutes.
     install_and_use(site, url, CARGO_TARGET_DIR=str(site.root / "target"), CARGO_PROFILE_RELEASE_OPT_LEVEL="0")
