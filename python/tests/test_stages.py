@@ -89,17 +89,19 @@ def test_a_timeout_ends_stuck_native_code_and_its_subprocess(site: Site) -> None
 def test_a_task_continues_from_its_last_save_after_each_timeout(site: Site) -> None:
     job = site.run("""
         def count(last):
+            log("starts")
+            if len(open("starts").readlines()) == 3:
+                return standin.restore(0)
             for step in range(standin.restore(0), last):
                 log("steps", step)
                 time.sleep(0.02)
                 standin.report_progress(step / last)
                 standin.save(step + 1)
-            return "done"
         with standin.start() as job:
-            print(job.map(count, [150], timeout=2, grace_period=30))
+            print(*job.map(count, [10_000], timeout=2, grace_period=30))
     """)
-    assert job.exits(0) == "['done']\n"
-    assert site.lines("steps") == [str(step) for step in range(150)]
+    saved = int(job.exits(0))
+    assert saved >= 2 and site.lines("steps") == [str(step) for step in range(saved)]
 
 
 def test_gpu_tasks_see_their_own_device_and_free_it_with_their_stage(site: Site) -> None:
