@@ -94,6 +94,8 @@ fn recovery_shows_the_median_the_worst_and_the_fate_of_the_state() {
 #[test]
 fn a_python_row_leaves_out_the_systems_that_lack_its_work() {
     let mut fixture = Fixture::new();
+    fixture.set(Part::Python, python::TINY, &[("standin", &[1.0]), ("Ray", &[8.0]), ("Dask", &[20.0])]);
+    assert_eq!(fixture.row(python::TINY.label), ["1.00", "8.00", "20.0", "8.00 (Ray)"]);
     fixture.set(Part::Python, python::GRID_SEARCH, &[("standin", &[50.0]), ("joblib", &[40.0])]);
     assert_eq!(fixture.row(python::GRID_SEARCH.label), ["50.0", "", "", "40.0", "0.80 (joblib)"]);
 }
