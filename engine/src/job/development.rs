@@ -4,11 +4,11 @@
 //! first free slot of the running cluster that has its executable and its arguments. Otherwise it joins a cluster of
 //! its executable that has never been full, because each process may have its own arguments, or it creates one.
 
+mod ports;
+
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
-use std::ops::Range;
+use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -17,17 +17,18 @@ use crate::identity::Authority;
 use crate::job::arguments::ProcessArguments;
 use crate::limits::MAX_DEVELOPMENT_PEERS;
 use crate::peer::{Builder, Peer};
+use ports::ClaimedPort;
 
 const PORTS: &str = "ports";
 const OWNER: &str = "owner";
 /// A file that exists once all slots have been taken at the same time.
 const FORMED: &str = "formed";
-/// Below the ports of `standin run` and those that the kernel assigns, because a port is free until its process runs.
-const PORT_RANGE: Range<u16> = 20_000..24_000;
 
 /// A process's slot in a development cluster. Dropping it frees the slot.
 pub(super) struct DevelopmentSlot {
     _lock: File,
+    /// The ports of the cluster, if this process has created it.
+    _ports: Vec<ClaimedPort>,
     /// The position among the processes that use the same settings, counted from 0.
     index: usize,
 }
@@ -181,9 +182,10 @@ fn join(
     let cluster = (0..running.len()).find(|cluster| !running.contains(cluster)).unwrap_or(running.len());
     let dir = meeting_place(base, peers, cluster);
     own_dir(&dir)?;
-    create_cluster(&dir, peers)?;
+    let ports = create_cluster(&dir, peers)?;
     own.write(&dir)?;
-    enter(&dir, peers, cluster)
+    let joined = enter(&dir, peers, cluster)?;
+    Ok(joined.map(|(builder, slot)| (builder, DevelopmentSlot { _ports: ports, ..slot })))
 }
 
 fn warn_of_other_directory(directory: &str) {
@@ -220,7 +222,7 @@ fn enter(dir: &Path, peers: usize, cluster: usize) -> io::Result<Option<(Builder
         "no settings: this process joins a development cluster on this machine, whose data does not persist"
     );
     let builder = Peer::builder(node).identity(identity).data_dir(data).listen(own);
-    let slot = DevelopmentSlot { _lock: lock, index: cluster * peers + index };
+    let slot = DevelopmentSlot { _lock: lock, _ports: vec![], index: cluster * peers + index };
     Ok(Some((builder.contacts(addrs).bootstrap(true), slot)))
 }
 
@@ -277,31 +279,14 @@ fn free_slots(dir: &Path, peers: usize) -> io::Result<Vec<(usize, File)>> {
 }
 
 /// Creates a new CA, and finds free ports.
-fn create_cluster(dir: &Path, peers: usize) -> io::Result<()> {
+fn create_cluster(dir: &Path, peers: usize) -> io::Result<Vec<ClaimedPort>> {
     for file in ["ca.pem", "ca.key", PORTS, FORMED] {
         remove(&dir.join(file))?;
     }
     Authority::create("development").and_then(|authority| authority.save(dir)).map_err(io::Error::other)?;
-    let addrs = Vec::from_iter(free_addresses(peers)?.iter().map(SocketAddr::to_string));
-    fs::write(dir.join(PORTS), addrs.join("\n"))
-}
-
-/// Starts at a random port, because those of another cluster are free too while its processes are not running.
-fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
-    let start = usize::from(RandomState::new().hash_one(()) as u16) % PORT_RANGE.len();
-    let mut free = vec![];
-    for port in PORT_RANGE.cycle().skip(start).take(PORT_RANGE.len()) {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        match UdpSocket::bind(address) {
-            Ok(_) => free.push(address),
-            Err(e) if e.kind() == ErrorKind::AddrInUse => {}
-            Err(e) => return Err(e),
-        }
-        if free.len() == count {
-            return Ok(free);
-        }
-    }
-    Err(io::Error::other(format!("fewer than {count} of the UDP ports {PORT_RANGE:?} are free")))
+    let ports = ports::claim(peers)?;
+    fs::write(dir.join(PORTS), Vec::from_iter(ports.iter().map(|port| port.address.to_string())).join("\n"))?;
+    Ok(ports)
 }
 
 /// The address `at` ports after `first`. Beyond the last port, the operating system chooses one.
@@ -326,6 +311,8 @@ fn remove(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     #[test]
