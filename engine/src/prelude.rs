@@ -3,6 +3,8 @@
 pub use crate::actor::{Actor, ActorRef, Context, Handler, Kind, Message};
 pub use crate::id::NodeId;
 pub use crate::identity::Identity;
+#[cfg(feature = "peer")]
+pub use crate::job::Job;
 pub use crate::{CallError, Placement};
 #[cfg(feature = "peer")]
 pub use crate::{Handle, Peer};
