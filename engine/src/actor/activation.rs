@@ -19,6 +19,7 @@ use crate::id::{ActorId, Epoch};
 use crate::lock::lock;
 
 /// Observes every poll of a handler. Test harnesses use it to check which host executes an actor (invariant 3).
+#[doc(hidden)]
 pub trait Observer: Send + Sync + 'static {
     /// A handler is about to be polled.
     fn on_poll_begin(&self, actor: &ActorId, epoch: Epoch);

@@ -43,6 +43,7 @@ pub enum MigrateError {
 
 /// The reason why a stored state could not be restored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[doc(hidden)]
 pub enum StateError {
     /// The state cannot be decoded.
     #[error("the state cannot be decoded: {0}")]
@@ -64,6 +65,7 @@ pub enum StateError {
 ///
 /// # Errors
 /// Returns [`CodecError`] if the codec fails or panics, or if the result exceeds [`MAX_CHECKPOINT_BYTES`].
+#[doc(hidden)]
 pub fn encode_state<A: Actor>(actor: &A) -> Result<Vec<u8>, CodecError> {
     guarded(|| actor.encode()).and_then(|bytes| within(bytes, MAX_CHECKPOINT_BYTES, "checkpoint"))
 }
@@ -121,6 +123,7 @@ pub fn decode_state<A: Actor>(version: u32, bytes: &[u8]) -> Result<A, StateErro
 ///
 /// # Errors
 /// Fails with [`Reason::Codec`]. The message was not executed.
+#[doc(hidden)]
 pub fn encode_message<M: Message>(message: &M) -> Result<Vec<u8>, CallError> {
     append_message(room(), message)
 }
@@ -129,6 +132,7 @@ pub fn encode_message<M: Message>(message: &M) -> Result<Vec<u8>, CallError> {
 ///
 /// # Errors
 /// Fails for the same reasons as [`encode_message`].
+#[doc(hidden)]
 pub fn append_message<M: Message>(frame: Vec<u8>, message: &M) -> Result<Vec<u8>, CallError> {
     append::<_, MAX_MESSAGE_BYTES>(frame, message, "message", Some(reads::<M>))
         .map_err(|e| CallError::not_executed(Reason::Codec(e.0)))
@@ -146,6 +150,7 @@ pub(super) fn why_not_encoded(error: CallError) -> String {
 ///
 /// # Errors
 /// Fails with [`Reason::Codec`]. The message was not executed.
+#[doc(hidden)]
 pub fn decode_message<M: Message>(payload: &[u8]) -> Result<M, CallError> {
     guarded(|| msgpack::from_slice(payload))
         .map_err(|e| CallError::not_executed(Reason::Codec(format!("message {}: {e}", M::NAME))))
@@ -155,6 +160,7 @@ pub fn decode_message<M: Message>(payload: &[u8]) -> Result<M, CallError> {
 ///
 /// # Errors
 /// Fails with [`Reason::Codec`]. The message was executed.
+#[doc(hidden)]
 pub fn encode_reply<R: Serialize>(reply: &R) -> Result<Vec<u8>, CallError> {
     append::<_, MAX_MESSAGE_BYTES>(room(), reply, "reply", None)
         .map_err(|e| CallError::executed(Reason::Codec(e.0)))
@@ -170,6 +176,7 @@ pub(super) fn encode_own_reply<R: Serialize + DeserializeOwned>(reply: &R) -> Re
 ///
 /// # Errors
 /// Fails with [`Reason::Codec`]. The message was executed.
+#[doc(hidden)]
 pub fn decode_reply<M: Message>(payload: &[u8]) -> Result<M::Reply, CallError> {
     guarded(|| msgpack::from_slice(payload))
         .map_err(|e| CallError::executed(Reason::Codec(format!("reply to {}: {e}", M::NAME))))

@@ -26,9 +26,11 @@ pub(crate) const TOPIC_KIND: &str = "standin.topic";
 pub(crate) const SUBSCRIPTION_MESSAGE: &str = "change";
 
 /// A type-erased handle to the peer that runs an activation.
+#[doc(hidden)]
 pub type Outside = Arc<dyn Any + Send + Sync>;
 
 /// Creates an [`Outside`] handle. The host must not store such a handle itself, because the peer owns the host.
+#[doc(hidden)]
 pub type OutsideDoor = Box<dyn Fn() -> Outside + Send + Sync>;
 
 /// Gives a handler access to the actor runtime: reliable messages, timers, watches, checkpoints and the peer.

@@ -337,6 +337,7 @@ impl<A: Actor> StateReader for TypedReader<A> {
 
 /// The registry of the kinds that a peer can host.
 #[derive(Clone, Default)]
+#[doc(hidden)]
 pub struct Kinds {
     by_name: VecMap<&'static str, Kind>,
     defaults: PolicyDefaults,

@@ -12,6 +12,7 @@ use crate::actor::later::{CallId, LateCall};
 use crate::error::{CallError, Reason};
 
 /// A callback that sends the encoded reply to another peer. It must not block or panic.
+#[doc(hidden)]
 pub type WireReply = Box<dyn FnOnce(Result<Vec<u8>, CallError>) + Send>;
 
 /// Why a caller on this peer has no reply; and its message, if that was never looked at.

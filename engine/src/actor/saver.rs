@@ -8,6 +8,7 @@ use crate::rope::Rope;
 
 /// An encoded state that is ready to be stored as a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct NewCheckpoint {
     /// The actor that owns the state.
     pub actor: ActorId,
@@ -30,6 +31,7 @@ pub struct NewCheckpoint {
 
 /// The reason why a checkpoint did not become durable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[doc(hidden)]
 pub enum SaveError {
     /// A newer epoch of the actor exists, so this activation has ended.
     #[error("a newer epoch of the actor exists")]
@@ -43,6 +45,7 @@ pub enum SaveError {
 }
 
 /// The interface through which a host uses its peer. No method may block.
+#[doc(hidden)]
 pub trait Saver: Send + Sync + 'static {
     /// Makes a checkpoint durable. The result arrives when the checkpoint has committed or the attempt has failed.
     /// Dropping the sender counts as [`SaveError::Failed`]. Each activation has at most one checkpoint in flight.

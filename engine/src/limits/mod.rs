@@ -2,12 +2,13 @@
 //!
 //! Every queue, size and wait in a peer is bounded. This module lists the limits that a program is likely to encounter.
 
-mod all;
+mod public;
+mod tuning;
 
 #[doc(inline)]
-pub use all::{ASKED_AT_ONCE, JOB_LINGER, MAX_MISSING_TOLD};
+pub use public::{ASKED_AT_ONCE, JOB_LINGER, MAX_MISSING_TOLD};
 #[doc(inline)]
-pub use all::{
+pub use public::{
     CERTIFICATE_BACKDATE, CERTIFICATE_LIFETIME, CHUNKED_BYTES, DEFAULT_CALL_DEADLINE,
     DEFAULT_CHECKPOINT_INTERVAL, DEFAULT_COPIES, DEFAULT_MAILBOX, DEFAULT_MAX_VOTERS, DOWN_LONG,
     EVENT_BACKLOG, FAR_DEADLINE, FORGOTTEN_AFTER, GATHER_ROUTINE_SAVES, HEAVY_MESSAGE_BYTES, KEPT_ROOM_BYTES,
@@ -20,12 +21,12 @@ pub use all::{
     RETURN_PATIENCE, SAVE_DEADLINE, SESSION_EXPIRY, STOP_DRAIN_DEADLINE,
 };
 #[doc(inline)]
-pub use all::{CERTIFICATE_WARNING, IDENTITY_LOOK, MAX_CONTACT_ADDRESSES, MAX_CONTACT_NAMES};
+pub use public::{CERTIFICATE_WARNING, IDENTITY_LOOK, MAX_CONTACT_ADDRESSES, MAX_CONTACT_NAMES};
 
 // Tuning values that a release exported. This list never grows: a new constant lives beside its user, and is private
 // unless users need it.
 #[doc(hidden)]
-pub use all::{
+pub use tuning::{
     ACTORS_SHOWN, ACTORS_TOLD, ADMISSION_RETRY, AGED_TIMERS, APPEND_REPLY_PATIENCE, BLOB_PIECE_BYTES,
     BUNDLE_BYTES, BUNDLE_WASTE, BUNDLE_WASTE_BYTES, BUNDLES_PER_MOVE, CHECKPOINT_RETRY, CHUNK_APART_BYTES,
     CHUNK_BYTES, CHUNK_FILTER_BITS, CHUNK_GARBAGE_EIGHTHS, CHUNK_READ_BYTES, CHUNK_READS_AHEAD,
@@ -72,10 +73,10 @@ pub use all::{
 };
 #[cfg(feature = "testing")]
 #[doc(hidden)]
-pub use all::{APPLIED_TRAIL, MAX_VIOLATIONS};
+pub use tuning::{APPLIED_TRAIL, MAX_VIOLATIONS};
 #[cfg(feature = "http")]
 #[doc(hidden)]
-pub use all::{
+pub use tuning::{
     HTTP_CONNECTION_LIFETIME, HTTP_HEADER_DEADLINE, HTTP_SEND_DEADLINE, HTTP_STOP_DEADLINE,
     MAX_HTTP_CONNECTIONS, MAX_HTTP_HEADER_BYTES, MAX_HTTP_HEADERS, PULSE_DEADLINE, REFUSED_SOCKET_REST,
 };

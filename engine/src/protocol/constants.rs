@@ -33,23 +33,30 @@ pub const MAX_CLIENT_SESSIONS: usize = 16_384;
 pub const MAX_DIRECTORY_BYTES: usize = 640 << 20;
 /// The minimum number of recently stopped actors that the cluster remembers, so that a delayed duplicate of a creation
 /// request does not create them again.
+#[doc(hidden)]
 pub const SPENT_NONCES: usize = 16_384;
 
 // What a peer refuses of another.
 
 /// The maximum size of the hello frame, in bytes. This frame is read before the remote peer is known.
+#[doc(hidden)]
 pub const MAX_HELLO_BYTES: usize = 4 << 10;
 /// The maximum size of a frame on any stream, in bytes.
+#[doc(hidden)]
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
 /// The maximum size of a bulk stream's header, in bytes.
+#[doc(hidden)]
 pub const MAX_STREAM_HEADER_BYTES: usize = 64 << 10;
 /// The maximum number of labels of one peer. A label's name and value can each be up to 64 bytes long.
 pub const MAX_LABELS: usize = 32;
 /// The maximum number of checkpoints or creations in one committed batch.
+#[doc(hidden)]
 pub const MAX_BATCH_ITEMS: usize = 4096;
 /// The maximum number of copies in one repair request to a peer.
+#[doc(hidden)]
 pub const MAX_REPAIRS_PER_ORDER: usize = 256;
 /// The maximum number of reliable messages in one batch to one receiver.
+#[doc(hidden)]
 pub const MAX_PARCELS: usize = 1024;
 
 // What it refuses of a checkpoint or its copy.
@@ -58,14 +65,19 @@ pub const MAX_PARCELS: usize = 1024;
 /// wait for the checkpoint get an error.
 pub const MAX_CHECKPOINT_BYTES: usize = 2 << 30;
 /// The maximum combined size of a checkpoint's outbox, session table and dead letters, in bytes.
+#[doc(hidden)]
 pub const MAX_SESSIONS_BYTES: usize = 128 << 20;
 /// The maximum size of a copy's manifest, in bytes. It fits in a frame, and lists all chunks of the largest state.
+#[doc(hidden)]
 pub const MAX_MANIFEST_BYTES: usize = 12 << 20;
 /// The maximum size of a checkpoint that is fetched with one request, in bytes. Larger ones use a separate stream.
+#[doc(hidden)]
 pub const MAX_SHORT_COPY_BYTES: usize = 4 << 10;
 /// The maximum size of one batch of checkpoints, in bytes. A larger checkpoint is written alone.
+#[doc(hidden)]
 pub const SAVE_BATCH_BYTES: usize = 32 << 20;
 /// The maximum size of one value in the store (a log entry, a snapshot or a copy), in bytes.
+#[doc(hidden)]
 pub const MAX_STORED_VALUE_BYTES: usize = 1 << 30;
 /// Longest chunk of a large checkpoint, in bytes.
 pub const MAX_CHUNK_BYTES: usize = 64 << 10;

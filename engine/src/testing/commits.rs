@@ -19,6 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// Fails if the commit is not confirmed within 30 s.
+#[doc(hidden)]
 pub async fn commit_nothing(peer: &Peer, number: u64) -> Result<(), Failure> {
     let by = peer.shared.own.incarnation().ok_or("not a member yet")?;
     match peer.shared.rpc.propose(command(by, number)?, PATIENCE).await? {

@@ -45,16 +45,19 @@ mod fleet;
 mod identical;
 mod invariants;
 mod memory_location;
+#[doc(hidden)]
 pub mod pieces;
 mod supervisor;
 mod trial;
 mod watch;
 mod world;
 
+#[doc(hidden)]
 pub use crate::prng::Prng;
 pub use crate::task::Process;
 pub use crate::transport::{HostTraffic, SimNetwork, Traffic, Weather};
 pub use cluster::{Cluster, PATIENCE};
+#[doc(hidden)]
 pub use commits::commit_nothing;
 pub use directory::{Directory, DirectorySnapshot, Entry};
 // A name of earlier releases.
@@ -72,11 +75,13 @@ pub use world::{SimClock, World};
 
 /// Returns whether a peer considers itself the leader. This equals [`Status::leads`](crate::Status::leads), but is
 /// cheap enough to poll frequently.
+#[doc(hidden)]
 pub fn leads(peer: &crate::Peer) -> bool {
     peer.shared.own.consensus().is_some_and(|consensus| consensus.leads())
 }
 
 /// Returns the number of checkpoint commits, across the whole cluster, that a peer has observed since it started.
+#[doc(hidden)]
 pub fn checkpoints_committed(peer: &crate::Peer) -> u64 {
     peer.shared.own.consensus().map_or(0, |consensus| consensus.applied().saves())
 }

@@ -43,6 +43,7 @@ impl SimulatedMachines for IdenticalMachines {
 /// A machine is *supervised* from the start of its `main` until the caller kills it or collects its outcome. The caller
 /// decides when to poll, which outcomes are acceptable, and when a machine returns. The supervisor has no task or
 /// randomness of its own, so it does not affect what a seed does.
+#[doc(hidden)]
 pub struct Supervisor<T, M = Cluster> {
     /// The machines. Use it for faults that a process survives, such as partitions and pauses.
     pub cluster: M,

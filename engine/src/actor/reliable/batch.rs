@@ -12,6 +12,7 @@ use crate::lock::lock;
 use crate::protocol::reliable::{MessageSource, Receipt, ReliableMessage, Replied};
 
 /// A callback that receives the receipt. It must not block or panic.
+#[doc(hidden)]
 pub type WireReceipt = Box<dyn FnOnce(Receipt) + Send>;
 
 /// The way back to the sender. Dropped, it has the messages sent again.

@@ -43,6 +43,7 @@ pub struct Undelivered {
 
 /// The result of looking up a receiver's life: the log index of its creation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Resolved {
     /// The actor exists, and was created at this log index.
     Life(u64),
@@ -53,6 +54,7 @@ pub enum Resolved {
 }
 
 /// The interface through which actors' reliable messages use the peer. No method may block.
+#[doc(hidden)]
 pub trait ReliableLink: Send + Sync + 'static {
     /// Returns the log index of an actor's creation, as far as this peer knows.
     fn life_of(&self, actor: &ActorId) -> Option<u64>;

@@ -1,20 +1,20 @@
-//! The bounds and tuning values that the library exports. Nothing that a peer can grow is without a bound. Those that
-//! no release may change come from `protocol/constants`.
+//! Tuning values that a release exported. They stay public, but programs do not need them.
 
 use std::time::Duration;
 
-use crate::protocol::constants::MAX_CHUNK_BYTES;
-#[doc(inline)]
 pub use crate::protocol::constants::{
-    MAX_ACTOR_KEY_BYTES, MAX_BATCH_ITEMS, MAX_CHECKPOINT_BYTES, MAX_CLIENT_SESSIONS, MAX_DIRECTORY_BYTES,
-    MAX_FRAME_BYTES, MAX_HELLO_BYTES, MAX_KIND_BYTES, MAX_LABELS, MAX_LEASE, MAX_MANIFEST_BYTES, MAX_MEMBERS,
-    MAX_NODE_ID_BYTES, MAX_PARCELS, MAX_REPAIRS_PER_ORDER, MAX_SESSIONS_BYTES, MAX_SHORT_COPY_BYTES,
-    MAX_STORED_VALUE_BYTES, MAX_STREAM_HEADER_BYTES, SAVE_BATCH_BYTES, SPENT_NONCES,
+    MAX_BATCH_ITEMS, MAX_FRAME_BYTES, MAX_HELLO_BYTES, MAX_MANIFEST_BYTES, MAX_PARCELS,
+    MAX_REPAIRS_PER_ORDER, MAX_SESSIONS_BYTES, MAX_SHORT_COPY_BYTES, MAX_STORED_VALUE_BYTES,
+    MAX_STREAM_HEADER_BYTES, SAVE_BATCH_BYTES, SPENT_NONCES,
 };
+use crate::protocol::constants::{MAX_CHUNK_BYTES, MAX_CLIENT_SESSIONS};
 
-/// The maximum number of requests in progress at the receiver, per connection and lane (traffic class). The sender
-/// counts calls and large messages against the same limit.
-pub const MAX_REQUESTS_IN_FLIGHT: usize = 4096;
+/// Hides each item itself. In the `standin` crate's documentation, rustdoc ignores the attribute of a re-export.
+macro_rules! hidden {
+    ($($item:item)*) => { $(#[doc(hidden)] $item)* };
+}
+
+hidden! {
 /// The maximum number of frames queued at the sender, per connection and lane.
 pub const MAX_QUEUED_FRAMES: usize = 4096;
 /// The maximum number of connections that one acceptor keeps open.
@@ -110,34 +110,18 @@ pub const STREAM_IDLE_DEADLINE: Duration = Duration::from_secs(10);
 pub const APPEND_REPLY_PATIENCE: Duration = Duration::from_secs(2);
 /// The maximum size of a Raft log entry, in bytes. The entry must fit into a frame together with its headers.
 pub const MAX_PROPOSAL_BYTES: usize = MAX_FRAME_BYTES - (64 << 10);
-/// The maximum number of actor kinds that one peer can register.
-pub const MAX_KINDS: usize = 1024;
-/// The default capacity of an actor's mailbox, in messages.
-pub const DEFAULT_MAILBOX: usize = 1024;
-/// The deadline from which a call within one peer uses a coarse timer, which can fire two [ticks](PATIENCE_TICK) late.
-pub const FAR_DEADLINE: Duration = Duration::from_secs(10);
-/// The interval at which a peer checks the [long deadlines](FAR_DEADLINE) of calls to its own actors.
-pub const PATIENCE_TICK: Duration = Duration::from_millis(100);
 /// The number of shards in the list of waiting callers, which reduces lock contention.
 pub const PATIENCE_SHARDS: usize = 16;
 /// The number of free slots in the list of waiting callers that each thread caches.
 pub const PLACES_KEPT: usize = 32;
-/// The deadline of a call for which the caller does not specify one.
-pub const DEFAULT_CALL_DEADLINE: Duration = Duration::from_secs(30);
-/// The maximum number of calls that can wait at one peer for actors whose home node is unavailable.
-pub const MAX_HELD_CALLS: usize = 65_536;
 /// The maximum number of concurrent restores on one peer.
 pub const MAX_PARALLEL_RESTORES: usize = 64;
 /// The number of restores of [small](MAX_SHORT_COPY_BYTES) checkpoints that count as one concurrent restore.
 pub const SHORT_RESTORES: usize = 4;
-/// The number of events by which a slow subscriber can fall behind before it misses events.
-pub const EVENT_BACKLOG: usize = 4096;
 /// How long a report is cached, as a multiple of the time that it took to build.
 pub const REPORT_SHARE: u32 = 10;
 /// The maximum time for which a report is cached.
 pub const REPORT_KEPT: Duration = Duration::from_secs(1);
-/// The default number of other peers that store a copy of each checkpoint.
-pub const DEFAULT_COPIES: u8 = 2;
 /// The maximum time that a busy leader delays a checkpoint commit or a creation in order to batch it.
 pub const GATHER_WRITES: Duration = Duration::from_millis(5);
 /// The maximum number of commands that a leader holds for batching. Further proposers wait.
@@ -181,33 +165,14 @@ pub const IDLE_MAILBOX_KEEPS: usize = 32;
 pub const MAX_SPARE_LETTER_BYTES: usize = 256;
 /// The number of small jobs (one write and one send) that a thread runs inline instead of waking another thread.
 pub const ERRANDS_AT_ONCE: usize = 2;
-/// The longest time that a handler can take to count as quick. Running it inline is cheaper than waking a thread.
-pub const QUICK_TURN: Duration = Duration::from_micros(10);
-/// The number of consecutive [quick](QUICK_TURN) handlers after which a caller may run the actor's next one inline.
-pub const QUICK_TURNS: u8 = 16;
 /// The maximum nesting depth of handlers that run inline on one thread.
 pub const VISITS_WITHIN: u8 = 4;
-/// The maximum mailbox capacity that a kind can set, in messages.
-pub const MAX_MAILBOX: usize = 1 << 20;
-/// The maximum number of message types that one kind can handle.
-pub const MAX_MESSAGES_PER_KIND: usize = 1024;
-/// The maximum length of a message type's name, in bytes.
-pub const MAX_MESSAGE_NAME_BYTES: usize = 128;
-/// The maximum size of an encoded message or reply, in bytes: the maximum frame size minus 64 KiB for headers.
-pub const MAX_MESSAGE_BYTES: usize = MAX_FRAME_BYTES - (64 << 10);
-/// The default delay between an actor's first unsaved change and its next checkpoint.
-pub const DEFAULT_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum and maximum delay before a failed checkpoint is retried.
 pub const CHECKPOINT_RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// The minimum and maximum delay before an actor restarts after a panic.
-pub const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(5));
 /// The time without a panic after which an actor's restart backoff is reset.
 pub const RESTART_BACKOFF_RESET: Duration = Duration::from_secs(60);
 /// The maximum length of a stored panic message, in bytes.
 pub const MAX_PANIC_TEXT_BYTES: usize = 1024;
-/// The maximum number of [local actors](crate::LocalActor) on one peer. Spawning can fail slightly earlier, because
-/// threads reserve capacity in batches of [`LOCAL_ACTORS_GRANTED`].
-pub const MAX_LOCAL_ACTORS: usize = 1 << 20;
 /// The number of local actors for which a shard reserves capacity in one batch.
 pub const LOCAL_ACTORS_GRANTED: usize = 1 << 10;
 /// The number of shards in the list of local actors, which reduces lock contention.
@@ -225,8 +190,6 @@ pub const MAX_APPLY_LAG: u32 = 5;
 pub const MAX_PROBE_ROUNDS: usize = 64;
 /// The default delay before a joining peer asks for admission again.
 pub const ADMISSION_RETRY: Duration = Duration::from_millis(100);
-/// The default maximum number of voters in a cluster. Additional peers follow the log as non-voting learners.
-pub const DEFAULT_MAX_VOTERS: usize = 15;
 /// The maximum number of writes that wait for a disk sync. Further writes are refused, because the disk is hung.
 pub const MAX_UNSYNCED_WRITES: usize = 16_384;
 /// The size of each of the store's write buffers, for the log and for the copies, in bytes.
@@ -244,34 +207,18 @@ pub const SHORTAGE_PATIENCE: Duration = Duration::from_secs(10);
 pub const SHORTAGE_RETRY: Duration = Duration::from_millis(100);
 /// The maximum number of table files that one store keeps open.
 pub const STORE_OPEN_FILES: i32 = 256;
-/// The number of file descriptors that one peer may need for its store, its large checkpoints and its sockets.
-pub const OPEN_FILES: u64 = 512;
-/// The free disk space reserved for the Raft log, in bytes. Below it, a peer accepts no more checkpoint copies. On a
-/// small disk, the reserve is at most 1/16 of the capacity.
-pub const KEPT_ROOM_BYTES: u64 = 128 << 20;
 /// The space reserved for the Raft log is at most the disk's capacity divided by this number.
 pub const KEPT_ROOM_SHARE: u64 = 16;
 /// The number of threads that write tables and chunks for all stores of a process. Each store uses one at a time.
 pub const STORE_FLUSH_THREADS: i32 = 4;
-/// The amount by which the start of a new certificate's validity is backdated, to allow for clock skew.
-pub const CERTIFICATE_BACKDATE: Duration = Duration::from_secs(24 * 3600);
-/// The default validity period of a new certificate, measured from its backdated start.
-pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// The maximum size of a certificate or key file, in bytes.
 pub const MAX_PEM_BYTES: u64 = 256 << 10;
-/// The interval at which a peer checks its certificate files for changes.
-pub const IDENTITY_LOOK: Duration = Duration::from_secs(5);
-/// How long before its certificate expires a peer starts to log a daily warning, which leaves time to obtain a new one.
-/// For a short-lived certificate, the warnings start only after 75% of its validity period has passed.
-pub const CERTIFICATE_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The maximum number of links to other peers that one transport keeps.
 pub const MAX_LINKS: usize = 2048;
 /// The idle time after which a link is closed. An idle link can stay open for up to twice this time.
 pub const LINK_IDLE: Duration = Duration::from_secs(5);
 /// The minimum delay before redialing a link whose remote end was an older incarnation than expected.
 pub const STALE_REDIAL: Duration = Duration::from_millis(100);
-/// The size in bytes from which a message or reply uses a separate stream, so that it does not delay smaller ones.
-pub const HEAVY_MESSAGE_BYTES: usize = 256 << 10;
 /// The size in bytes from which a frame is written without being copied.
 pub const ZERO_COPY_BYTES: usize = 8 << 10;
 /// The minimum interval between log messages about rejected connections.
@@ -280,16 +227,12 @@ pub const LOG_EVERY: Duration = Duration::from_secs(10);
 pub const MAX_OBSTACLE_BYTES: usize = 1 << 10;
 /// How long a shutdown waits for the remote ends of its connections to be notified.
 pub const SHUTDOWN_LINGER: Duration = Duration::from_millis(500);
-/// The maximum deadline of a request. Longer deadlines are reduced to this value.
-pub const MAX_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 /// The maximum number of bytes queued at the sender for one link, or for one connection's reply lane.
 pub const MAX_QUEUED_BYTES: usize = 128 << 20;
 /// The maximum number of connections that one node can have open to an acceptor.
 pub const MAX_CONNECTIONS_PER_NODE: usize = 32;
 /// The initial and maximum interval at which a process polls for its job's outcome and for work.
 pub const JOB_POLL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
-/// How long the processes that know a job's result wait for an unavailable member to return and fetch it.
-pub const JOB_LINGER: Duration = Duration::from_secs(30);
 /// How long a process of a job may take to leave with `Timing::lan`. Slower timings extend it in proportion.
 pub const JOB_LEAVE_DEADLINE: Duration = Duration::from_secs(15);
 /// The interval at which a process logs that it is waiting for other processes.
@@ -320,16 +263,8 @@ pub const TASK_TURN: Duration = Duration::from_millis(10);
 pub const MAX_TASKS_PER_TURN: usize = 256;
 /// How long a topic waits before it retries sending to slow subscribers.
 pub const TOPIC_RETRY: Duration = Duration::from_millis(20);
-/// The maximum number of calls that one `ask_all` request runs concurrently.
-pub const ASKED_AT_ONCE: usize = 256;
-/// The maximum number of errors that an `ask_all` request reports individually. Further errors are only counted.
-pub const MAX_MISSING_TOLD: usize = 1024;
 /// The timeout of one join request to one process.
 pub const JOIN_DEADLINE: Duration = Duration::from_secs(2);
-/// The maximum number of host names among a peer's contacts. Each name can resolve to many machines.
-pub const MAX_CONTACT_NAMES: usize = 64;
-/// The maximum number of addresses that a peer uses from resolving its contacts' host names.
-pub const MAX_CONTACT_ADDRESSES: usize = 256;
 /// The maximum number of host names that are resolved concurrently. Each lookup occupies a thread.
 pub const MAX_NAMES_AT_ONCE: usize = 8;
 /// The minimum interval between a peer's lookups of its contacts, so that many joining peers do not overload DNS.
@@ -359,17 +294,11 @@ pub const SAVES_PER_LOOK: usize = 512;
 pub const PARALLEL_FLUSHES: usize = 4;
 /// The maximum time that a busy peer delays a checkpoint in order to batch it with others.
 pub const GATHER_SAVES: Duration = Duration::from_millis(10);
-/// The maximum time that a periodic checkpoint waits to be batched with others, if its interval is 500 ms or more.
-pub const GATHER_ROUTINE_SAVES: Duration = Duration::from_millis(100);
-/// How long a checkpoint may take to commit, not counting its transfer. After that it fails and is retried later.
-pub const SAVE_DEADLINE: Duration = Duration::from_secs(15);
 /// The timeout for creating an actor on its home node.
 pub const CREATE_DEADLINE: Duration = Duration::from_secs(10);
 /// The maximum number of actors in one creation request, and their maximum total size in bytes. A larger actor is sent
 /// alone.
 pub const CREATE_AT_ONCE: (usize, usize) = (1024, 256 << 10);
-/// The size in bytes from which a checkpoint is split into chunks, so that only new chunks are written and sent.
-pub const CHUNKED_BYTES: usize = 256 << 10;
 /// The minimum, typical and maximum size of a chunk, in bytes. The last chunk may be smaller.
 pub const CHUNK_BYTES: (usize, usize, usize) = (8 << 10, 16 << 10, MAX_CHUNK_BYTES);
 /// The size in bytes from which replies and messages are shared between checkpoints instead of copied. They are split
@@ -443,13 +372,6 @@ pub const TAKE_OVER_LOOK: Duration = Duration::from_secs(1);
 pub const TAKE_OVER_LOOK_SHARE: u32 = 20;
 /// The minimum and maximum delay before a restore is retried.
 pub const RESTORE_RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// How long the last peers to leave a cluster wait for a member that is down.
-pub const RETURN_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a voter can be unresponsive before another peer replaces it as a voter. A job waits only 5 seconds,
-/// unless it has stable machines.
-pub const DOWN_LONG: Duration = Duration::from_secs(60);
-/// The time until a node is forgotten after it left (first value) or died (second value), unless an actor needs it.
-pub const FORGOTTEN_AFTER: (Duration, Duration) = (Duration::from_secs(3600), Duration::from_secs(24 * 3600));
 /// The time without a commit after which a leader transfers its leadership.
 pub const HUNG_COMMIT: Duration = Duration::from_secs(2);
 /// How long a disk with pending operations may make no progress before its peer gives up its lease.
@@ -464,10 +386,6 @@ pub const CONDITION_REST: u32 = 5;
 pub const SYNCS_PER_SETTLE: u32 = 32;
 /// The idle time after which the store syncs its marker of the last acknowledged write.
 pub const SETTLE_AFTER_QUIET: Duration = Duration::from_millis(50);
-/// The maximum number of undelivered reliable messages per sender. Backpressure starts at half this number.
-pub const MAX_OUTBOX_MESSAGES: usize = 65_536;
-/// The maximum total size of one sender's undelivered reliable messages, in bytes.
-pub const MAX_OUTBOX_BYTES: usize = 32 << 20;
 /// The maximum size of one batch of reliable messages to one receiver, in bytes. A larger message is sent alone.
 pub const PARCELS_BYTES: usize = 1 << 20;
 /// The maximum number of unacknowledged batches of reliable messages in flight to one receiver.
@@ -485,15 +403,10 @@ pub const SESSIONS_BEFORE_SWEEP: usize = 64;
 pub const IDLE_SWEEP: Duration = Duration::from_secs(60);
 /// The number of watched actors and sessions on a peer at which it removes those that no longer have a watcher.
 pub const WATCHED_BEFORE_SWEEP: usize = 1024;
-/// The maximum total size of the session replies that one actor stores, in bytes. The oldest are evicted first.
-pub const MAX_REPLIES_BYTES: usize = 24 << 20;
 /// The total size of stored replies at which an actor removes those of closed sessions, in bytes.
 pub const REPLIES_BEFORE_SWEEP: usize = 1 << 20;
 /// The target size of one batch of replies to a session, in bytes. The last reply may exceed it.
 pub const REPLIES_AT_ONCE_BYTES: usize = 8 << 20;
-/// The maximum number of acknowledged messages that an actor remembers per session, because a client that resumes the
-/// session may send them again.
-pub const MESSAGES_KEPT_PER_SENDER: usize = 16;
 /// The maximum number of acknowledged messages that a receiver remembers across all sessions, in addition to one per
 /// session.
 pub const MAX_MESSAGES_KEPT: usize = 1024;
@@ -503,9 +416,6 @@ pub const REPLIES_KEPT_BYTES: usize = 4 << 10;
 pub const FAREWELL_BYTES: usize = 4 << 10;
 /// The maximum number of receivers to which a closing session sends a final acknowledgement.
 pub const MAX_FAREWELLS: usize = 1024;
-/// How long an abandoned session stays open so that it can be resumed. A session is abandoned when its process is gone,
-/// or when a program drops it after reading its id.
-pub const SESSION_EXPIRY: Duration = Duration::from_secs(3600);
 /// The number of open sessions above which the oldest abandoned sessions are closed early.
 pub const SESSIONS_CROWDED: usize = MAX_CLIENT_SESSIONS / 8 * 7;
 /// The interval at which a peer checks whether too many sessions are open.
@@ -521,8 +431,6 @@ pub const DELIVERY_RETRY: (Duration, Duration) = (Duration::from_millis(5), Dura
 pub const STALL_PATIENCE: Duration = Duration::from_secs(1);
 /// How long a kind with an eager outbox batches reliable messages before it makes them durable.
 pub const EAGER_CHECKPOINT_DELAY: Duration = Duration::from_millis(20);
-/// How long `Peer::stop` tries to deliver the reliable messages that the stopped actor had sent.
-pub const STOP_DRAIN_DEADLINE: Duration = Duration::from_secs(10);
 /// The size in bytes below which an actor verifies its encoded state inline, which takes less than 0.1 ms.
 pub const READ_AT_ONCE_BYTES: usize = 16 << 10;
 /// If verifying an encoded state takes longer than this, the actor stops verifying it inline.
@@ -535,12 +443,6 @@ pub const MAX_SHAPES: usize = 4096;
 pub const FAILING_CHECKPOINTS_SHARE: u32 = 20;
 /// The interval at which a state that cannot be encoded is reported.
 pub const FAILING_CHECKPOINTS_TOLD: Duration = Duration::from_secs(60);
-/// The maximum number of actors that one actor can watch.
-pub const MAX_WATCHED: usize = 1024;
-/// The maximum number of pending timers of one actor.
-pub const MAX_TIMERS: usize = 4096;
-/// The maximum total size of the messages in one actor's pending timers, in bytes.
-pub const MAX_TIMER_BYTES: usize = 8 << 20;
 /// The minimum period of a periodic timer.
 pub const SHORTEST_PERIOD: Duration = Duration::from_millis(1);
 /// The maximum number of callers that can wait for deferred replies from one actor.
@@ -555,14 +457,8 @@ pub const LATE_REPLIES_KEPT: Duration = Duration::from_secs(2);
 pub const AGED_TIMERS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// How long an activation that is stopping keeps handling queued messages. The callers of the remaining ones retry.
 pub const FINISH_DEADLINE: Duration = Duration::from_secs(1);
-/// The number of times that a handler can panic on one reliable message before the message becomes a dead letter.
-pub const MAX_PANICS_PER_MESSAGE: u32 = 5;
 /// The maximum number of one actor's messages for which its host counts panics.
 pub const MAX_SUSPECTS: usize = 64;
-/// The maximum number of dead letters that one actor keeps. The oldest is dropped first.
-pub const MAX_DEAD_LETTERS: usize = 64;
-/// The maximum size of a dead letter's payload, in bytes. A longer payload is truncated.
-pub const MAX_DEAD_LETTER_BYTES: usize = 4 << 10;
 /// The maximum number of concurrent HTTP connections. A further connection closes the oldest one.
 #[cfg(feature = "http")]
 pub const MAX_HTTP_CONNECTIONS: usize = 128;
@@ -596,3 +492,4 @@ pub const APPLIED_TRAIL: usize = 65_536;
 /// The maximum number of invariant violations that a test cluster records.
 #[cfg(feature = "testing")]
 pub const MAX_VIOLATIONS: usize = 64;
+}
