@@ -22,7 +22,7 @@ BENCH_JOBS_TOOLS := @scripts/setup unshare:util-linux ip:iproute2; \
 	scripts/ray-and-dask || echo "bench: skipping the comparison with Ray and Dask" >&2
 BENCH_JOBS := cd benches && cargo run --locked --release --bin jobs --
 BENCH_PYTHON := $(BENCH_JOBS) --python ../dist/*.whl
-BENCH_SHAPES := cd benches && cargo bench --locked --bench shapes --
+BENCH_SHAPES := source scripts/tools.sh; cd benches && cargo bench --locked --bench shapes --
 # Where `make bench` saves its raw samples: an absolute path outside the repository.
 SAMPLES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/standin/bench-samples
 
@@ -105,7 +105,7 @@ scale: setup ## measures 30 processes, 100,000 actors and a 1 GB state for docs/
 	@scripts/test scale --release --test it $(ONE)
 
 bench: setup dist ## runs all benchmarks and writes benches/RESULTS.md (about 30 minutes; SAMPLES=dir for the raw samples)
-	@scripts/setup etcd:etcd-server || echo "bench: skipping the comparison with etcd" >&2
+	@source scripts/tools.sh; use_unpacked etcd etcd-server || echo "bench: skipping the comparison with etcd" >&2
 	$(BENCH_JOBS_TOOLS)
 	$(BENCH_JOBS) --save "$(SAMPLES)"
 	$(BENCH_PYTHON) --save "$(SAMPLES)"
@@ -134,7 +134,7 @@ check-format: ## checks that the Rust code is formatted
 	cargo fmt --all -- --check
 	for package in $(OTHERS); do cargo fmt --manifest-path $$package/Cargo.toml -- --check; done
 
-check-scripts: ## runs shellcheck, ruff and mypy on the shell and Python scripts
+check-scripts: ## runs shellcheck, ruff, mypy and actionlint on the scripts and the workflow
 	@scripts/check scripts
 
 check-licences: ## checks that all dependencies have permissive licences and come from allowed sources

@@ -93,23 +93,42 @@ update_package_lists() {
     if [[ $(id -u) -eq 0 ]]; then apt-get update; else sudo -n apt-get update; fi >&2
 }
 
-download_promtool() { apt-get download promtool 2>/dev/null || apt-get download prometheus; }
+# download_one_of PACKAGE...
+download_one_of() {
+    local package
+    for package; do apt-get download "$package" && return; done
+    return 1
+}
 
-# Debian's package with promtool would also start a Prometheus server, so it is only unpacked.
-use_promtool() {
-    command -v promtool >/dev/null && return
+# use_unpacked PROGRAM PACKAGE...: takes a program from the first of these Debian packages that exists. The package is
+# not installed, because that would start a server.
+use_unpacked() {
+    local program=$1 dir status=0
+    shift
+    command -v "$program" >/dev/null && return
     command -v apt-get >/dev/null || return
-    say 'downloading promtool, once for this machine'
-    local dir status=0
+    say "downloading $program, once for this machine"
     dir=$(mktemp -d)
     (
         cd "$dir" &&
-            { download_promtool &>/dev/null || { update_package_lists && download_promtool; }; } &&
+            { download_one_of "$@" &>/dev/null || { update_package_lists && download_one_of "$@"; }; } &&
             dpkg-deb --extract ./*.deb . &&
-            install -D usr/bin/promtool "$tools/bin/promtool"
+            install -D "usr/bin/$program" "$tools/bin/$program"
     ) || status=1
     rm -rf "$dir"
     return "$status"
+}
+
+# use_conda_package PROGRAM VERSION: provides a program whose package on conda-forge has the same name.
+use_conda_package() {
+    local root=$tools/$1-$2
+    PATH=$PATH:$root/bin
+    command -v "$1" >/dev/null && return
+    command -v micromamba >/dev/null || return
+    say "downloading $1, once for this machine"
+    micromamba create --yes --quiet --prefix "$root" --channel conda-forge "$1=$2" >&2 && return
+    rm -rf "$root"
+    return 1
 }
 
 # Provides `weed`. Releases before 4.18 let several concurrent conditional writes succeed.

@@ -12,6 +12,7 @@ mod packages;
 mod pages;
 mod randomness;
 mod reference;
+mod setup;
 mod shared_builds;
 mod types;
 

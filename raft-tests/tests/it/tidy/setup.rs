@@ -1,0 +1,59 @@
+//! `scripts/setup` installs no package that starts a service. Mocks take the place of apt and dpkg.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use super::root;
+
+/// A mock package file holds its installation script. The package `wanted` depends on `dependency`.
+const MOCKS: [(&str, &str); 4] = [
+    (
+        "apt-get",
+        r#"for argument; do case $argument in Dir::Cache::archives=*) dir=${argument#*=} ;; esac; done
+        echo 'ldconfig' >"$dir/wanted.deb"
+        echo "$SCRIPT" >"$dir/dependency.deb"
+        case "$*" in *--download-only) ;; *) touch "$INSTALLED" ;; esac"#,
+    ),
+    ("dpkg-deb", r#"if [ "$1" = --field ]; then basename "$2" .deb; else cat "$2"; fi"#),
+    ("dpkg-query", r#"echo "$STATUS""#),
+    ("sudo", r#"shift; exec "$@""#),
+];
+
+/// Returns whether anything was installed, given the dependency's installation script and its status in dpkg.
+fn installs(script: &str, status: &str, options: &[&str]) -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, body) in MOCKS {
+        let path = dir.path().join(name);
+        fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let installed = dir.path().join("installed");
+    let output = Command::new(root().join("scripts/setup"))
+        .args(options)
+        .arg("no-such-program:wanted")
+        .env("PATH", format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap()))
+        .envs([("SCRIPT", script), ("STATUS", status)])
+        .env("INSTALLED", &installed)
+        .output()
+        .unwrap();
+    assert_eq!(output.status.success(), installed.exists(), "{output:?}");
+    let is_explained = String::from_utf8_lossy(&output.stderr).contains("dependency would start a service");
+    assert_eq!(is_explained, !installed.exists(), "{output:?}");
+    installed.exists()
+}
+
+#[test]
+fn a_new_package_that_starts_a_service_is_installed_only_on_request() {
+    for script in [
+        "invoke-rc.d --skip-systemd-native ssh $_dh_action || exit 1",
+        "deb-systemd-invoke start 'dbus.service' >/dev/null || true",
+        "systemctl enable getty@tty1.service || true",
+    ] {
+        assert!(!installs(script, "unknown ok not-installed", &[]), "{script}");
+        assert!(installs(script, "", &["--allow-services"]), "{script}");
+        assert!(installs(script, "install ok installed", &[]), "{script}");
+    }
+    assert!(installs("deb-systemd-invoke try-restart 'nftables.service'", "", &[]));
+    assert!(installs("# systemctl start nothing", "", &[]));
+}
