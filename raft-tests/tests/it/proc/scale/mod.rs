@@ -1,13 +1,15 @@
 //! Ten times the size, and ten times that, with a process for each machine. `make scale` runs these one after the
-//! other, and `docs/scale.md` has what they print.
+//! other, and they write the tables of `docs/reference/scale.md`.
 
 pub mod load;
+mod table;
 
 use standin::Event;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use self::load::Load;
+use self::table::{Table, grouped};
 use super::fleet::{Fleet, Port};
 use super::words::{Answer, Want};
 use crate::support::usage::{peak_memory, processor_time};
@@ -64,81 +66,91 @@ async fn among_many_actors_questions_and_machines_that_come_and_go_pause_nobody(
     let actors = std::env::var("ACTORS").map_or(100_000, |actors| actors.parse().unwrap());
     let (mut fleet, leader, _) = Fleet::with_counters(actors).await;
     let (other, goes) = ((leader + 1) % 3, (leader + 2) % 3);
+    let mut table = Table::new("Event");
+    table.column(format!("Duration with {} actors", grouped(actors)));
     let mut since = Instant::now();
     let mut nobody_paused = |fleet: &Fleet, what: &str| {
-        println!("{actors} actors: {what}: {:.1?}", since.elapsed());
+        table.time(what, since.elapsed());
         assert_eq!([leader, other].map(|at| fleet.pauses(at)), [0, 0], "{what}");
         since = Instant::now();
     };
     for at in [other, leader] {
         fleet.run(at, Load::AskMissing(10_000)).await;
-        nobody_paused(&fleet, "10,000 questions at once");
     }
+    nobody_paused(&fleet, "Two peers in turn make 10,000 concurrent asks to actors that do not exist");
     fleet.lose(goes).await;
     fleet.run(goes, Load::UntilRunning(actors / 3)).await;
     fleet.run(goes, Load::UntilWhole).await;
-    nobody_paused(&fleet, "a machine dies, is replaced, and has all copies");
+    nobody_paused(&fleet, "A machine dies and is replaced, and all copies are repaired");
     for _ in 0..100 {
         let new = fleet.add().await;
         fleet.run(new, Load::UntilJoined).await;
         fleet.run(new, Load::Leave).await;
         fleet.kill(new).await;
     }
-    nobody_paused(&fleet, "a hundred machines come and leave");
+    nobody_paused(&fleet, "100 machines join and leave, one at a time");
     fleet.run(goes, Load::Leave).await;
-    nobody_paused(&fleet, "a machine leaves with a third of the actors");
+    nobody_paused(&fleet, "A machine that is home to a third of the actors leaves");
     println!("{actors} actors: idle then, leader and other: {:.1?}%", fleet.idle([leader, other]).await);
-    nobody_paused(&fleet, "those names are gone");
+    assert_eq!([leader, other].map(|at| fleet.pauses(at)), [0, 0], "those names are gone");
+    table.publish();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make scale"]
 async fn more_peers() {
     let mut fleet = Fleet::start(1).await;
-    let mut last = 0;
+    let (mut table, mut last) = (Table::new("Peers"), 0);
     for peers in [5, 11, 30] {
+        table.column(peers);
         let mut begun = Instant::now();
         while last + 1 < peers {
             begun = Instant::now();
             last = fleet.add().await;
             fleet.run(last, Load::UntilJoined).await;
         }
-        println!("{peers} peers: the last one joins: {:.2?}", begun.elapsed());
+        table.time("Adding a peer", begun.elapsed());
         let leader = fleet.leader().await;
         let other = (leader + 1) % peers;
-        println!("{peers} peers: a follower is replaced: {:.2?}", fleet.lose(other).await.elapsed());
-        println!("{peers} peers: idle, leader and other: {:.1?}%", fleet.idle([leader, other]).await);
-        println!("{peers} peers: the leader is replaced: {:.2?}", fleet.lose(leader).await.elapsed());
+        table.time("Replacing a follower", fleet.lose(other).await.elapsed());
+        let idle = fleet.idle([leader, other]).await;
+        table.time("Replacing the leader", fleet.lose(leader).await.elapsed());
+        table.cell("Idle CPU use of the leader, of one core", format!("{:.1}%", idle[0]));
+        table.cell("Idle CPU use of another peer, of one core", format!("{:.1}%", idle[1]));
     }
+    table.publish();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make scale"]
 async fn more_actors() {
+    let mut table = Table::new("Small actors on three machines");
     for actors in [1_000, 10_000, 100_000] {
-        let tell = |what: &str, took: Duration| println!("{actors} actors: {what}: {took:.2?}");
+        table.column(grouped(actors));
         let (mut fleet, leader, took) = Fleet::with_counters(actors).await;
         let (other, all_run) = ((leader + 1) % 3, Load::UntilRunning(actors / 3));
-        tell("created", took);
-        tell("status()", fleet.run(other, Load::Status).await);
-        println!("{actors} actors: most memory: {:?} MB", [0, 1, 2].map(|at| fleet.megabytes(at)));
-        tell("actors()", fleet.run(other, Load::List).await);
-        println!("{actors} actors: idle, leader and other: {:.1?}%", fleet.idle([leader, other]).await);
+        println!("{actors} actors: created: {took:.2?}");
+        table.time("`status()`", fleet.run(other, Load::Status).await);
+        let memory = (0..3).map(|at| fleet.megabytes(at)).max().unwrap();
+        table.time("`actors()`", fleet.run(other, Load::List).await);
+        table.cell("Peak memory of a peer after creation", format!("{memory} MB"));
+        let idle = fleet.idle([leader, other]).await;
+        table.cell("Highest idle CPU use, of one core", format!("{:.1}%", idle[0].max(idle[1])));
 
         let begun = fleet.lose(other).await;
-        tell("a replacement is in", begun.elapsed());
+        table.time("Replacement with an empty disk: joined", begun.elapsed());
         fleet.run(other, all_run.clone()).await;
-        tell("and runs all its actors", begun.elapsed());
+        table.time("Replacement with an empty disk: its third of the actors runs", begun.elapsed());
         fleet.run(other, Load::UntilWhole).await;
-        tell("and all copies are whole", begun.elapsed());
+        table.time("Replacement with an empty disk: all copies repaired", begun.elapsed());
 
         let begun = Instant::now();
         fleet.kill(other).await;
         fleet.restart(other, Port::Same).await;
         fleet.run(other, Load::UntilJoined).await;
-        tell("one is back on its disk", begun.elapsed());
+        table.time("Restart on the same disk: joined", begun.elapsed());
         fleet.run(other, all_run.clone()).await;
-        tell("and runs all its actors", begun.elapsed());
+        table.time("Restart on the same disk: its third of the actors runs", begun.elapsed());
 
         let begun = Instant::now();
         fleet.kill_all().await;
@@ -146,15 +158,18 @@ async fn more_actors() {
         for at in 0..3 {
             fleet.run(at, all_run.clone()).await;
         }
-        tell("all three restart, and all actors run", begun.elapsed());
+        table.time("Restart of all three peers after a kill: all actors run", begun.elapsed());
         fleet.run(0, Load::AskAll(0..1_000, 0)).await;
     }
+    table.publish();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make scale"]
 async fn larger_states() {
+    let mut table = Table::new("State of one actor");
     for megabytes in [1, 10, 100, 1_000] {
+        table.column(format!("{} MB", grouped(megabytes)));
         let (mut fleet, leader, _) = Fleet::with_counters(0).await;
         let (host, bytes) = ((leader + 1) % 3, megabytes * 1_000_000);
         fleet.run(host, Load::CreateSource).await;
@@ -166,8 +181,10 @@ async fn larger_states() {
         println!("{megabytes} MB: most memory, host and holder: {memory:?} MB");
         let begun = fleet.lose(host).await;
         fleet.run(host, Load::Change(bytes)).await;
-        println!("{megabytes} MB: replaced, and answers durably: {:.2?}", begun.elapsed());
+        table.time("From the kill of its host to the next durable reply", begun.elapsed());
+        table.cell("Peak memory of a process that stores a copy", format!("{} MB", memory[1]));
     }
+    table.publish();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -186,12 +203,15 @@ async fn more_messages() {
         }
     }
     fleet.run(0, Load::CreateSource).await;
-    let mut first = 0;
+    let (mut table, mut first) = (Table::new("Receivers"), 0);
     for actors in sizes {
+        table.column(grouped(actors));
         let all = first..first + actors;
         first = all.end;
         let sent = fleet.run(0, Load::SendToAll(all.clone())).await;
         let asked = fleet.run(0, Load::AskAll(all, 1)).await;
-        println!("{actors} actors: a reliable message to each: {sent:.2?}; all asked at once: {asked:.2?}");
+        table.time("Asking all of them concurrently", asked);
+        table.time("One reliable message from one actor to each, confirmed by an ask", sent);
     }
+    table.publish();
 }
