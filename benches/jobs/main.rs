@@ -1,4 +1,5 @@
-//! Whole jobs and recovery on standin, Ray and Dask: `make bench-jobs`. `docs/benchmarks.md` describes the method.
+//! Whole jobs and recovery on standin, Ray and Dask: `make bench-jobs`. `docs/reference/benchmarks.md` describes the
+//! method.
 
 mod contender;
 mod driver;

@@ -69,8 +69,12 @@
 #[doc(inline)]
 pub use standin_engine::{
     ActorChange, Call, CallError, Client, Event, MessageSource, Outcome, PhaseStatus, Reason, Standing,
-    actor, client, clock, id, identity, limits, prelude, report,
+    actor, client, id, identity, limits, prelude, report,
 };
+
+// Public in a release, but not needed by new programs.
+#[doc(hidden)]
+pub use standin_engine::clock;
 
 #[cfg(feature = "macros")]
 #[doc(hidden)]

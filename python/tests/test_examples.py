@@ -7,7 +7,8 @@ import pytest
 from harness import Site
 
 PYTHON = Path(__file__).parents[1]
-PROGRAMS = re.findall(r"```python\n(.*?)```", (PYTHON.parent / "docs/python.md").read_text(), re.DOTALL)
+PAGES = "".join((PYTHON.parent / page).read_text() for page in ["README.md", "docs/start/python.md"])
+PROGRAMS = re.findall(r"```python\n(.*?)```", PAGES, re.DOTALL)
 
 
 def test_the_search_finds_the_true_parameters(site: Site) -> None:
@@ -44,8 +45,8 @@ def test_training_that_is_killed_ends_with_the_weights_of_an_undisturbed_run(sit
     assert site.python(str(PYTHON / "examples/train.py"), "1000").exits(0).count("accuracy 0.9") == 3
 
 
-@pytest.mark.parametrize("number", range(3))
+@pytest.mark.parametrize("number", range(4))
 def test_a_program_of_the_manual_runs(site: Site, number: int) -> None:
-    assert len(PROGRAMS) == 3
+    assert len(PROGRAMS) == 4
     (site.root / "job.py").write_text(PROGRAMS[number])
     assert site.python().exits(0)

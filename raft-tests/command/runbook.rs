@@ -1,4 +1,5 @@
-//! Runs every `standin` command of docs/savepoints.md against a real job, with directories in place of its locations.
+//! Runs every `standin` command of docs/operate/savepoints.md against a real job, with directories in place of its
+//! locations.
 
 use serde_json::Value;
 use standin::identity::Token;
@@ -10,7 +11,7 @@ use crate::deployment::{JOB_MODULE, OUTCOME};
 use crate::job_process::{Process, Sandbox, poll, reserved_port};
 use crate::{PATIENCE, text};
 
-const PAGE: &str = include_str!("../../docs/savepoints.md");
+const PAGE: &str = include_str!("../../docs/operate/savepoints.md");
 
 /// The commands in the page's console blocks, without the program's name.
 fn documented_commands() -> Vec<Vec<String>> {

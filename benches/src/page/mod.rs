@@ -17,7 +17,7 @@ All processes share one machine and one disk, and communicate over loopback. The
 new processes, and the figures are medians. The *floor* is the same work on bare tokio, quinn and files, without any
 actor library. A *ratio* is standin's speed relative to the alternative or the floor. It is the median of the rounds'
 ratios, and can differ slightly from the ratio of the medians.
-[Benchmarks](../docs/benchmarks.md) describes each workload, and how to print every contender with its spread.
+[Benchmarks](../docs/reference/benchmarks.md) describes each workload, and how to print every contender with its spread.
 ";
 
 /// Renders the page from the samples that the parts have saved in the directory.
@@ -48,16 +48,30 @@ pub fn page(directory: &Path) -> io::Result<String> {
 fn conditions(all: &[Samples]) -> String {
     format!(
         "`make bench` generates this page. In every table, a ratio above 1 means that standin is faster.\n\n\
-         - Date: {}\n- Commit: {}\n- Machine: {}\n- Rounds: {}",
+         - Date: {}\n- Machine: {}\n- Rounds: {}{}",
         by_part(all, |samples| samples.conditions.date.clone()),
-        by_part(all, |samples| samples.conditions.commit.clone()),
         by_part(all, |samples| samples.conditions.machine.clone()),
         by_part(all, |samples| samples.rounds.to_string()),
+        other_commits(all),
     )
+}
+
+/// Names the parts that have measured other code than most. The samples have the commits themselves.
+fn other_commits(all: &[Samples]) -> String {
+    let groups = grouped(all, |samples| samples.conditions.commit.clone());
+    let parts = Vec::from_iter(groups.into_iter().skip(1).flat_map(|(_, parts)| parts));
+    if parts.is_empty() { String::new() } else { format!("\n- From another commit: {}", parts.join(", ")) }
 }
 
 /// States the most common value, followed by the parts that differ, because the parts can run at different times.
 fn by_part(all: &[Samples], value: impl Fn(&Samples) -> String) -> String {
+    let mut groups = grouped(all, value);
+    let (common, _) = groups.remove(0);
+    groups.iter().fold(common, |text, (value, parts)| format!("{text}; {value} for {}", parts.join(", ")))
+}
+
+/// Returns each value with the names of its parts, the most common value first.
+fn grouped(all: &[Samples], value: impl Fn(&Samples) -> String) -> Vec<(String, Vec<String>)> {
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for samples in all {
         let (value, part) = (value(samples), samples.part.name());
@@ -67,6 +81,5 @@ fn by_part(all: &[Samples], value: impl Fn(&Samples) -> String) -> String {
         }
     }
     groups.sort_by_key(|(_, parts)| std::cmp::Reverse(parts.len()));
-    let (common, _) = groups.remove(0);
-    groups.iter().fold(common, |text, (value, parts)| format!("{text}; {value} for {}", parts.join(", ")))
+    groups
 }

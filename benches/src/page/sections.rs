@@ -216,7 +216,7 @@ pub fn growth(samples: &Samples) -> io::Result<String> {
     use scale::{CREATE, IDLE_CPU, LEADER_BYTES, LEADER_PACKETS, MEMORY, SNAPSHOT, SNAPSHOT_BYTES};
     Ok(format!(
         "## Growth\n\n\
-         These runs use a simulated network and disks. [Scalability](../docs/scale.md) measures real processes.\n\n\
+         These runs are simulated. [Scalability](../docs/reference/scale.md) measures real processes.\n\n\
          {}\n{}",
         by_size(samples, "Peers", &[IDLE_CPU, LEADER_PACKETS, LEADER_BYTES])?,
         by_size(samples, "Actors in the directory", &[MEMORY, SNAPSHOT_BYTES, SNAPSHOT, CREATE])?

@@ -129,7 +129,7 @@ fn absent_alternatives_failed_runs_and_mixed_commits_are_disclosed() {
     fixture.part(Part::Jobs).parameters.insert(Parameter::FailedRuns, 2);
     fixture.part(Part::Jobs).conditions.commit = "def".to_owned();
     let page = fixture.page().unwrap();
-    assert!(page.contains("- Commit: abc; def for jobs\n"), "{page}");
+    assert!(page.contains("- From another commit: jobs\n"), "{page}");
     assert!(page.contains("Failed runs, which the figures omit: 2."), "{page}");
     assert_eq!(cells(&page, commits::IN_FLIGHT_64.label)[1], "not measured");
     assert_eq!(cells(&page, jobs::TINY.label), ["1.00", "not measured", "not measured"]);

@@ -294,6 +294,19 @@ pub trait Handler<M: Message>: Actor {
     /// Further calls wait for capacity, and fail with [`Reason::Full`](crate::Reason::Full) if none becomes available
     /// in time.
     ///
+    /// - Checkpoints store each caller's remaining time, so deadlines survive restores and moves. Waiting callers do
+    ///   not block other calls to the actor or to its peer.
+    /// - If a rollback undid the call, its retry is handled as a new message.
+    /// - To answer retries, the actor keeps each reply until the caller's deadline, up to 1,024 replies and 1 MiB in
+    ///   total.
+    /// - If the actor stops, waiting callers get `Stopped`, even while its reliable messages are still being delivered.
+    ///   If it calls `ctx.stop()` while it has replies that it could not send, it waits up to two seconds for those
+    ///   callers to retry.
+    /// - If the actor is stopped and recreated under the same name, the new actor rejects a peer's retry of a call to
+    ///   the old one. A peer's retry never creates an actor on call. A retry from a `Client` counts as a new call,
+    ///   because clients do not follow the Raft log. If a client is disconnected while the actor stops, both actors can
+    ///   therefore handle its call.
+    ///
     /// ```
     /// # use standin_engine as standin;
     /// # use serde::{Deserialize, Serialize};

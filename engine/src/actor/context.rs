@@ -239,7 +239,8 @@ impl<A: Actor> Context<A> {
     /// or a move. You can set it again in [`Actor::on_restored`].
     ///
     /// After each tick, queued messages take precedence for as long as the tick took. A slow timer therefore uses at
-    /// most about half of a busy actor's time.
+    /// most about half of a busy actor's time. After a pause, one delayed tick can arrive separately, just before the
+    /// merged one.
     ///
     /// The minimum period is [`SHORTEST_PERIOD`](crate::limits::SHORTEST_PERIOD) (1 ms).
     ///

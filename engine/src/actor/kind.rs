@@ -74,7 +74,8 @@ impl<A: Actor> KindOf<A> {
     ///
     /// Any call with a message that the kind handles creates the actor, even a read. A call with any other message does
     /// not. A reliable message always creates its receiver, and becomes a dead letter if the kind does not handle it.
-    /// The actor then exists until it is stopped.
+    /// If that creation panics five times, the waiting messages are reported as undelivered. The actor exists until it
+    /// is stopped.
     ///
     /// A call does not recreate an actor that was [stopped](crate::Peer::stop). It fails with
     /// [`Reason::NoSuchActor`](crate::Reason::NoSuchActor) until you [create](crate::Peer::create) the actor

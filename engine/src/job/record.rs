@@ -1,7 +1,7 @@
 //! The files in which a process describes its job, so that the `standin` command needs no running cluster.
 //!
-//! docs/managing-jobs.md specifies them. The job never reads them, so a failed write only causes a warning. Their names
-//! have a prefix, because a data directory may also hold the user's files.
+//! docs/operate/managing-jobs.md specifies them. The job never reads them, so a failed write only causes a warning.
+//! Their names have a prefix, because a data directory may also hold the user's files.
 
 use serde_json::json;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-# A job that ends, on five identical pods. Requires Kubernetes 1.31 or later; see docs/deployment.md.
+# A job that ends, on five identical pods. Requires Kubernetes 1.31 or later; see docs/operate/deployment.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -84,7 +84,7 @@ spec:
             - { name: STANDIN_DATA_DIR, value: "/var/lib/standin/data" }
             - { name: STANDIN_HTTP, value: "0.0.0.0:7402" }
             - { name: STANDIN_FAILOVER_AFTER, value: "30s" } # actors continue if no replacement arrives
-            # To survive the loss of all pods, with the Cargo feature `savepoints`; see docs/savepoints.md:
+            # To survive the loss of all pods, with the Cargo feature `savepoints`; see docs/operate/savepoints.md:
             # - { name: STANDIN_SAVEPOINTS, value: "s3://your-bucket/your-job" }
             - { name: STANDIN_GIVE_UP_AFTER, value: "30m" }
             - { name: STANDIN_JOB_EXIT_STATUS, value: "true" }

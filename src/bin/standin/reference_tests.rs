@@ -1,4 +1,4 @@
-//! docs/reference.md lists every command, flag, environment variable and exit status.
+//! docs/reference/settings.md lists every command, flag, environment variable and exit status.
 
 use clap::{Command, CommandFactory};
 
@@ -6,7 +6,7 @@ use crate::{Cli, EXIT_STATUS};
 
 /// The part of the page that describes this command.
 fn reference() -> String {
-    let page = std::fs::read_to_string("docs/reference.md").unwrap();
+    let page = std::fs::read_to_string("docs/reference/settings.md").unwrap();
     page.split_once("\n## The `standin` command\n").unwrap().1.to_owned()
 }
 
@@ -37,7 +37,11 @@ fn undocumented(parent: &Command, prefix: &str, page: &str) -> Vec<String> {
 
 #[test]
 fn every_command_and_flag_is_in_the_reference() {
-    assert_eq!(undocumented(&Cli::command(), "", &reference()), [""; 0], "missing from docs/reference.md");
+    assert_eq!(
+        undocumented(&Cli::command(), "", &reference()),
+        [""; 0],
+        "missing from docs/reference/settings.md"
+    );
 }
 
 #[test]
@@ -57,7 +61,7 @@ fn every_exit_status_is_in_the_reference() {
     for status in statuses {
         assert!(
             page.contains(&format!("\n| {status} |")),
-            "docs/reference.md lacks the exit status {status}"
+            "docs/reference/settings.md lacks the exit status {status}"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Compares a record with `docs/guarantees.md` and the pages that it refers to.
+//! Compares a record with `docs/reference/guarantees.md` and the pages that it refers to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -323,7 +323,7 @@ fn every_variable_means_the_same_as_its_flag_and_fills_only_a_field_that_is_not_
 
 #[test]
 fn the_reference_lists_every_key_flag_and_variable() {
-    let page = std::fs::read_to_string("../docs/reference.md").unwrap();
+    let page = std::fs::read_to_string("../docs/reference/settings.md").unwrap();
     let rows = page.lines().skip_while(|line| !line.starts_with("| Key in the file")).skip(2);
     let rows: Vec<&str> = rows.take_while(|line| line.starts_with('|')).collect();
     let cell = |row: &str, column| {

@@ -94,6 +94,46 @@ impl ContextError {
 }
 
 /// The context of one attempt of a task, for a stage with inputs of type `T`. See [`Job::run`](crate::job::Job::run).
+///
+/// # Calling actors
+///
+/// A task can call actors with a plain `ask` or `tell`. Its result and its saved progress are committed only after the
+/// effects of those calls are durable. The calls themselves do not wait for a checkpoint, so many calls share one. The
+/// same holds for the step of a loop: its state is committed, and its later stages start, only after its calls are
+/// durable. A task's error waits for its calls too, for up to 30 seconds, and does not count if their host is lost.
+/// Progress whose calls are not durable by then is discarded.
+///
+/// If the actor's host dies or a handler panics before that, the attempt is cancelled, and the task runs again from its
+/// saved progress. Some calls then arrive twice, so make them idempotent, for example by including the task's input.
+/// This counts as a failed attempt only if one of the task's own `tell`s causes the panic again, or if failures have
+/// already restarted the task 10 times in this process without new progress. A task may handle a panic that an `ask`
+/// returns. The library confirms a running task's calls about once a second, so a later failure does not affect the
+/// task. This takes a checkpoint, regardless of the actor's policy.
+///
+/// To keep the same cause from restarting a task again, the library temporarily sends the calls to that actor as
+/// durable calls. Each call then waits for its handler and a checkpoint, even a `tell`. This lasts 10 seconds, plus
+/// four times the duration of the work that was lost. It applies after a panic, when the actor's host starts to leave,
+/// and to background tokio tasks whose calls have restarted a task. It does not apply to `try_tell`, or to a `tell`
+/// with a deferred reply. A move of the actor can restart a task that has just sent it a `tell`, and starts such a
+/// period the second time. A `tell` whose handler outlasts its deadline ends the period and restarts its task. A
+/// background caller gets the error.
+///
+/// If an actor's state cannot be encoded for 10 seconds, tasks stop waiting for it, and the process prints a warning. A
+/// failure of that actor then undoes their calls.
+///
+/// What waits for the effect of a call depends on the caller:
+///
+/// - A task's or step's own future or thread, also with `block_on`: that task or step waits.
+/// - Any other tokio task or thread, such as one from `tokio::spawn`: all tasks and steps that are running in this
+///   process wait, because the library cannot tell which of them started it.
+/// - The program's main flow, which is the tokio task or thread that called `Job::start`: nothing waits.
+/// - A handler: nothing waits, so use [`Context::send`](crate::actor::Context::send).
+///
+/// Nothing waits for a call that is read-only, is made through a `Client`, or goes to an actor with the checkpoint
+/// policy `Never`.
+///
+/// Short tasks cause more frequent checkpoints. A busy actor pauses between them for four times as long as its state
+/// takes to encode, and for a second at most.
 pub struct Task<T> {
     attempt: Arc<TaskAttempt>,
     input: PhantomData<fn(T)>,

@@ -56,6 +56,9 @@ impl Job {
     /// [handle](crate::job::Stored), directly or within another stored value. Start stages in the step's own future,
     /// not in another tokio task: a process that has skipped rounds cannot identify such a stage, and gets an error.
     ///
+    /// The log warns of such a stage. For a tokio task that is older than the loop, it is detected only if the step
+    /// does nothing but wait for it. A process skips ahead when it has fallen two rounds behind.
+    ///
     /// If `step` calls actors, its later stages start, and its state is committed, only after the effects of those
     /// calls are durable. If a failure may have rolled them back, the step's future is dropped and `step` is called
     /// again for the same round.

@@ -36,6 +36,36 @@ const RETRY_TITLE_BYTES: usize = 100;
 ///
 /// Await the stage to get all results in input order, or receive them [one by one](Map::results). Awaiting returns
 /// [`JobError::Task`] if a task fails. Results of other tasks are kept, so a new run repeats only the rest.
+///
+/// # Concurrent branches
+///
+/// Give each branch its own stage names if you can. Branches that share a name, or that call `map`, must start those
+/// stages in the same order in every process, including a replacement that receives all results immediately. The
+/// library keeps that order in two ways:
+///
+/// - Concurrent stages return in the order in which they finished. This suffices for the branches of a `join!` or a
+///   `FuturesUnordered` that await nothing but whole stages and loops. The items of `.results()` are not ordered in
+///   this way, so a branch that starts stages between two items must use its own names.
+/// - A stage does not return before the stages that were started while it ran have been started in this process too.
+///   This covers a branch that sleeps or does I/O beside a stage. The wait ends after 5 seconds, or after 30 seconds
+///   with a warning if such a name is used again. All these waits together take about a minute at most.
+///
+/// Where that does not restore the order, a stage waits until the time at which it first started, with a warning, and
+/// normally for five minutes at most. It fails if another branch uses its name meanwhile, or if its inputs differ.
+///
+/// Avoid a long pause that the end of another stage can cut short, because a replay cannot tell it from a second
+/// branch. The stage after that pause fails if its name is used several times. Otherwise a replay may repeat up to five
+/// minutes of the pause, and all of it if all processes were restarted or replaced before a later stage had ended.
+///
+/// The library sees calls, not branches, and cannot compare captured data. Two stages with the same name and the same
+/// inputs can therefore still receive each other's results, for example in these cases:
+///
+/// - Their branches race in separate tokio tasks, or pause at the same time while no stage runs.
+/// - One branch pauses for more than five minutes or is dropped, and the other one also pauses before it uses the name.
+/// - Such a branch used the name directly after another stage.
+/// - One branch is dropped, and all processes restart before any has started the second of the two stages.
+///
+/// Distinct names prevent this, and so does passing what differs as an input, which turns a swap into an error.
 #[must_use = "no task runs until you await this stage or read its `results`"]
 pub struct Map<R> {
     job: Job,
@@ -309,8 +339,20 @@ impl<R: DeserializeOwned> Map<R> {
     /// Sets how many of this stage's tasks this process runs concurrently. With 0, it runs none. The default is the
     /// number of CPU cores, or as many as fit if the stage [needs](Map::needs) resources.
     ///
-    /// Concurrent stages of [`Job::run`] and [`Job::map`] share the cores, unless they set this option or need
-    /// resources. Set it for tasks that wait for tasks of another stage.
+    /// Concurrent stages of [`Job::run`] and [`Job::map`] together run one task per core. Async stages, [`Job::once`],
+    /// [`Job::share`], and stages that set this option or need resources have only their own limits. Set it for tasks
+    /// that wait for tasks of another stage, to avoid the wait for a core.
+    ///
+    /// A free core or unit goes to the stage with the fewest running tasks. If that stage needs several units, they are
+    /// reserved for it as they become free. Running tasks may be waiting for a task that has not started, so both rules
+    /// have exceptions:
+    ///
+    /// - If no waiting task has got a core for 3 seconds, and the process uses less than 25% of its cores, not counting
+    ///   subprocesses, the running tasks no longer count against the cores.
+    /// - If the process is busier than that, one extra task starts instead. Each further one waits eight times as long,
+    ///   up to an hour.
+    /// - If reserved units have been idle for 2 minutes, other stages use them until the tasks in the way have ended.
+    ///   The next reservation lasts eight times as long.
     pub fn concurrency(self, tasks: usize) -> Self {
         self.with(|plan| plan.concurrency = Some(tasks))
     }

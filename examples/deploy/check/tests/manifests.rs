@@ -49,7 +49,7 @@ fn check_pods(
     assert_eq!(budget.selector.as_ref().unwrap().match_labels, labels);
 
     let env = container.env.as_ref().unwrap();
-    let reference = read("docs/reference.md");
+    let reference = read("docs/reference/settings.md");
     for variable in env {
         assert!(reference.contains(&format!("`{}`", variable.name)), "{} is not a setting", variable.name);
     }

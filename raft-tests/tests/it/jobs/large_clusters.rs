@@ -1,4 +1,5 @@
-//! The figures of docs/scale.md for jobs on many simulated machines. The variable `MACHINES` sets their number.
+//! The figures of docs/reference/scale.md for jobs on many simulated machines. The variable `MACHINES` sets their
+//! number.
 
 use serde_bytes::ByteBuf;
 use standin::job::{Task, TaskError};

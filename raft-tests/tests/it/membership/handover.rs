@@ -302,7 +302,7 @@ fn a_departure_succeeds_although_the_peer_is_partitioned_meanwhile() {
     });
 }
 
-/// Checks the advice in `docs/operations.md`.
+/// Checks the advice in `docs/operate/operations.md`.
 #[test]
 fn if_one_of_two_machines_dies_only_its_disk_brings_the_cluster_back() {
     on_simulated_ground(async {

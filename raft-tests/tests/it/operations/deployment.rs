@@ -354,7 +354,7 @@ tests:
 #[test]
 #[ignore = "make test: needs promtool"]
 fn needs_promtool_the_documented_alerts_fire_for_an_outage_of_one_cluster_among_several() {
-    let page = read("../../docs/metrics.md");
+    let page = read("../../docs/operate/metrics.md");
     let (rules, _) = page.split_once("```yaml\n").unwrap().1.split_once("```").unwrap();
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("rules.yaml"), rules).unwrap();

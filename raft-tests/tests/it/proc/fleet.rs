@@ -262,7 +262,8 @@ impl Fleet {
         keys
     }
 
-    /// Everything that must hold once nothing more happens: the invariants of docs/guarantees.md, from outside.
+    /// Everything that must hold once nothing more happens: the invariants of docs/reference/guarantees.md, from
+    /// outside.
     pub async fn check(&mut self, strays: usize) {
         self.joined().await;
         let Sight { status, actors, .. } = self.calm().await;

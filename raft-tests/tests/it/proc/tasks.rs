@@ -1,4 +1,4 @@
-//! Tasks on real threads in real processes: signals, and the figures of docs/tasks.md.
+//! Tasks on real threads in real processes: signals, and the figures of docs/reference/scale.md.
 
 use serde_bytes::ByteBuf;
 use standin::job::{Job, JobError};

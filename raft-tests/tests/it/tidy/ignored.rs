@@ -46,7 +46,7 @@ fn without_a_target(source: &Source) -> Vec<Fault> {
     let fault = |(n, test, reason): (usize, &str, Option<&str>)| match expected_reason(&source.path, test) {
         expected if expected.as_deref() == reason => None,
         Some(expected) => Some(source.fault(n, format!("{test} needs #[ignore = {expected:?}]"))),
-        None => Some(source.fault(n, format!("no make target runs {test}: see docs/testing.md"))),
+        None => Some(source.fault(n, format!("no make target runs {test}: see docs/internals/testing.md"))),
     };
     tests(source).into_iter().filter_map(fault).collect()
 }

@@ -123,15 +123,60 @@ fn programs_on_pages_are_compiled() {
 }
 
 #[test]
+fn the_readme_the_first_page_and_the_api_reference_start_with_the_same_program() {
+    let first_program = |path: &str| {
+        let text = fs::read_to_string(root().join(path)).unwrap().replace("//! ", "").replace("//!", "");
+        text.split("no_run\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap().to_owned()
+    };
+    let program = first_program("README.md");
+    assert!(program.contains("job.run(") && program.contains("task.save("), "{program}");
+    assert_eq!(first_program("docs/start/write-a-job.md"), program);
+    assert_eq!(first_program("src/lib.rs"), program);
+}
+
+#[test]
+fn the_index_lists_every_page() {
+    let index = fs::read_to_string(root().join("docs/README.md")).unwrap();
+    let is_missing = |page: &Source| {
+        let path = page.path.strip_prefix("docs/").filter(|path| *path != "README.md");
+        path.is_some_and(|path| !index.contains(&format!("]({path})")))
+    };
+    let missing = pages().into_iter().filter(is_missing);
+    expect_none(missing.map(|page| page.fault(1, "add this page to docs/README.md")).collect());
+}
+
+#[test]
+fn only_the_compatibility_page_names_commits() {
+    let is_hash = |word: &str| {
+        let is_mixed = word.contains(|c: char| c.is_ascii_digit()) && word.contains(char::is_alphabetic);
+        (7..=8).contains(&word.len()) && is_mixed && word.chars().all(|c| c.is_ascii_hexdigit())
+    };
+    let (mut faults, mut allowed) = (Vec::new(), 0);
+    for page in pages() {
+        for (n, _) in prose(&page).filter(|(_, line)| line.split(|c: char| !c.is_alphanumeric()).any(is_hash))
+        {
+            if page.path == "docs/compatibility.md" {
+                allowed += 1;
+            } else {
+                faults.push(page.fault(n, "name a release by its version number"));
+            }
+        }
+    }
+    assert!(allowed > 0, "no commit was recognized");
+    expect_none(faults);
+}
+
+#[test]
 fn each_warning_is_explained_to_operators() {
-    let page = fs::read_to_string(root().join("docs/log-messages.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/reference/log-messages.md")).unwrap();
     let mut found = 0;
     let mut faults = Vec::new();
     for source in sources().iter().filter(|s| s.ships() && !s.path.contains("/testing/")) {
         for (n, text) in log_lines(source) {
             found += 1;
             if !page.contains(&format!("`{text}")) {
-                faults.push(source.fault(n, format!("{text:?} needs a row in docs/log-messages.md")));
+                faults
+                    .push(source.fault(n, format!("{text:?} needs a row in docs/reference/log-messages.md")));
             }
         }
     }

@@ -36,7 +36,7 @@ fn exported_metrics() -> BTreeSet<String> {
 
 #[test]
 fn the_documented_metrics_are_the_exported_ones() {
-    let page = read("docs/metrics.md");
+    let page = read("docs/operate/metrics.md");
     let documented: BTreeSet<String> = first_cells(section(&page, "## Metrics"))
         .filter_map(|cell| cell.strip_prefix('`')?.split(['`', '{']).next())
         .map(|name| name.trim_end_matches("_total").trim_end_matches("_info").to_owned())
@@ -44,7 +44,7 @@ fn the_documented_metrics_are_the_exported_ones() {
     let exported = exported_metrics();
     assert!(exported.len() > 20, "only {exported:?} were found");
     let different: Vec<_> = exported.symmetric_difference(&documented).collect();
-    assert!(different.is_empty(), "docs/metrics.md and the library disagree about {different:?}");
+    assert!(different.is_empty(), "docs/operate/metrics.md and the library disagree about {different:?}");
 }
 
 fn limits_in(text: &str) -> BTreeSet<&str> {
@@ -55,18 +55,21 @@ fn limits_in(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn the_documented_limits_are_the_public_ones() {
-    let (source, page) = (read("engine/src/limits/mod.rs"), read("docs/limits.md"));
+    let (source, page) = (read("engine/src/limits/mod.rs"), read("docs/reference/limits.md"));
     let exports = source.split("#[doc(inline)]").skip(1).filter_map(|rest| rest.split(';').next());
     let public: BTreeSet<&str> = exports.flat_map(limits_in).collect();
     assert!(public.len() > 20, "only {public:?} were found");
     let documented = limits_in(&page);
     let different: Vec<_> = public.symmetric_difference(&documented).collect();
-    assert!(different.is_empty(), "docs/limits.md and `standin::limits` disagree about {different:?}");
+    assert!(
+        different.is_empty(),
+        "docs/reference/limits.md and `standin::limits` disagree about {different:?}"
+    );
 }
 
 #[test]
 fn every_exit_status_of_a_job_is_documented() {
-    let (source, page) = (read("engine/src/job/error.rs"), read("docs/reference.md"));
+    let (source, page) = (read("engine/src/job/error.rs"), read("docs/reference/settings.md"));
     let documented: BTreeSet<u8> = first_cells(section(&page, "## Job settings"))
         .flat_map(|cell| cell.split(", "))
         .filter_map(|status| status.parse().ok())
@@ -78,5 +81,5 @@ fn every_exit_status_of_a_job_is_documented() {
     let statuses: BTreeSet<u8> = arms.map(|(_, terms)| sum(terms)).collect();
     assert!(statuses.len() > 3, "only {statuses:?} were found");
     let missing: Vec<_> = statuses.difference(&documented).collect();
-    assert!(missing.is_empty(), "docs/reference.md lacks the exit statuses {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/settings.md lacks the exit statuses {missing:?}");
 }

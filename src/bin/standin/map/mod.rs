@@ -1,4 +1,4 @@
-//! `standin map`: runs a command for each of many inputs. docs/map.md describes the behavior.
+//! `standin map`: runs a command for each of many inputs. docs/start/map.md describes the behavior.
 //!
 //! - `inputs` reads the lists of values, and `plan` turns them and the command into the command lines of the tasks.
 //! - `process` is an ordinary job program. It runs each `attempt`, whose `checkpoint` it saves, and whose

@@ -1,4 +1,5 @@
-//! `standin run`: starts a job on this machine or over SSH, and supervises it. docs/run.md describes the behavior.
+//! `standin run`: starts a job on this machine or over SSH, and supervises it. docs/operate/run.md describes the
+//! behavior.
 //!
 //! - `supervisor` decides which processes to restart and stop, and whether the job may be deleted. `plan` decides what
 //!   to do with a job that a `survey` finds on the hosts, or that is `kept` on this machine. Neither has I/O.

@@ -1,6 +1,7 @@
 //! The directory through which the other commands on this machine find a job on hosts. It holds none of the job's data.
 //!
-//! It has the files of a process that docs/managing-jobs.md specifies, `run.json`, and the token until the run ends.
+//! It has the files of a process that docs/operate/managing-jobs.md specifies, `run.json`, and the token until the run
+//! ends.
 
 use std::fs::{self, File};
 use std::io;
