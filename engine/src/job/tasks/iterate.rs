@@ -48,16 +48,15 @@ impl Job {
     /// returns [`ControlFlow::Continue`] with the next state, or [`ControlFlow::Break`] with the loop's result.
     ///
     /// Every process runs the loop, and all continue with the same state: the first one that any of them produces. A
-    /// replacement joins at the current round, and a slow process skips ahead, which drops the future of its current
-    /// step. Do not assume that a process runs `step` for every round.
+    /// replacement joins at the current round, and a process that falls two rounds behind skips ahead, which drops the
+    /// future of its current step. Do not assume that a process runs `step` for every round.
     ///
     /// Stages that `step` starts belong to the round. Their results and stored values are deleted after the following
     /// round, so disk use does not grow. A stored value is kept for as long as the state or the loop's result has its
     /// [handle](crate::job::Stored), directly or within another stored value. Start stages in the step's own future,
     /// not in another tokio task: a process that has skipped rounds cannot identify such a stage, and gets an error.
-    ///
-    /// The log warns of such a stage. For a tokio task that is older than the loop, it is detected only if the step
-    /// does nothing but wait for it. A process skips ahead when it has fallen two rounds behind.
+    /// The log warns of it. If that tokio task is older than the loop, the stage is detected only if the step does
+    /// nothing but wait for it.
     ///
     /// If `step` calls actors, its later stages start, and its state is committed, only after the effects of those
     /// calls are durable. If a failure may have rolled them back, the step's future is dropped and `step` is called
