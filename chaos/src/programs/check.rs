@@ -15,8 +15,11 @@ impl ProgramRecord {
     /// A process that returns the job's result must have received exactly the failures on which that result is based.
     pub fn check_outcomes(&self) -> Checked {
         for process in &self.processes {
-            let (Some(result), Some((_, own))) = (&process.result, process.stages.last()) else { continue };
-            if let Some(place) = own.failed.symmetric_difference(&result.failed).next() {
+            let (Some(result), Some((last, own))) = (&process.result, process.stages.last()) else {
+                continue;
+            };
+            let mut different = own.failed.symmetric_difference(&result.failed);
+            if let Some(place) = different.next().filter(|_| !self.may_be_abandoned(process, *last)) {
                 return Err(
                     format!("tasks_have_one_outcome: task 0 of {place:x} both failed and succeeded").into()
                 );
@@ -43,7 +46,8 @@ impl ProgramRecord {
             let node = format!("peer-{}", process.machine + 1);
             for (place, flow) in &process.stages {
                 // A process that a restart has ended may have seen failures that were retried since.
-                let failed = process.result.as_ref().map_or(&flow.failed, |result| &result.failed);
+                let result = process.result.as_ref().filter(|_| !self.may_be_abandoned(process, *place));
+                let failed = result.map_or(&flow.failed, |result| &result.failed);
                 let expected = evaluations.entry(failed.clone()).or_insert_with(|| evaluate(program, failed));
                 if expected.values.get(place) != Some(&flow.value) {
                     return Err(format!("stages_have_the_right_results: {node} is wrong in {place:x}").into());
@@ -79,6 +83,12 @@ impl ProgramRecord {
             self.last_start > Some(at)
                 && self.impairments_since(at).any(|impairment| impairment.machine == process.machine)
         })
+    }
+
+    /// Whether a process may have dropped a loop's step, with a failure that the others retried in its absence. It then
+    /// continues from their state. If its own state had been committed, their stages would contradict the result.
+    fn may_be_abandoned(&self, process: &ProgramProcess, place: Place) -> bool {
+        self.stages_in_loops.contains(&place) && self.has_missed_a_restart(process)
     }
 
     /// Whether the other version of the program has proposed the job's result. The correction changes the keys of a

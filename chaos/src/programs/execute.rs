@@ -214,6 +214,7 @@ impl Execution {
         let place = mix(self.round, id);
         tracing::debug!(process = self.process, id, place = format!("{place:x}"), "a stage starts");
         self.record().started.entry(place).or_insert_with(Instant::now);
+        self.record().stages_in_loops.extend((self.round != 0).then_some(place));
         self.note_event(ProgramEvent::StageStarts(place));
         place
     }

@@ -50,6 +50,7 @@ pub struct ProgramRecord {
     pub hanging: BTreeSet<usize>,
     pub stages_with_hangs: BTreeSet<Place>,
     pub stages_with_results: BTreeSet<Place>,
+    pub stages_in_loops: BTreeSet<Place>,
     /// How many episodes have started.
     pub episodes: usize,
     /// Whether the program delays its end, which would hide a blocker that outlasts its cause.
