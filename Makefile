@@ -101,7 +101,7 @@ chaos: setup ## injects faults into simulated and real clusters for 15 minutes (
 measure: setup ## measures idle CPU use, recovery times and the cost of reliability (ONE=name runs one measurement)
 	@scripts/test measure --release $(ONE)
 
-scale: setup ## measures 30 processes, 100,000 actors and a 1 GB state, and rewrites docs/reference/scale.md (6 minutes once built)
+scale: setup ## measures 30 processes, 100,000 actors and a 1 GB state, and rewrites docs/reference/scale.md (8 minutes once built)
 	@STANDIN_REWRITE=1 scripts/test scale --release --test it $(ONE)
 
 bench: setup dist ## runs all benchmarks and writes benches/RESULTS.md (about 30 minutes; SAMPLES=dir for the raw samples)
