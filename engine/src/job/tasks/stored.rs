@@ -89,12 +89,50 @@ impl Job {
     ///
     /// # Errors
     /// Returns [`JobError::Stage`] if the value no longer exists, or another error if this process has left the job,
-    /// as it does in [`Job::finish`].
+    /// as it does in [`Job::finish`]. If all copies of the value are lost, propagating the error fails the job.
     pub async fn fetch<T: DeserializeOwned>(&self, handle: &Stored<T>) -> Result<T, JobError> {
         match values::get(self.peer(), &handle.location).await {
             Ok(bytes) => codec::decode(&bytes),
-            Err(error) if values::is_gone(&error) => Err(JobError::Stage(why_gone(&error).into())),
+            Err(error) if values::is_gone(&error) => {
+                let failure = JobError::Stage(why_gone(&error).into());
+                // A restart cannot bring it back. A value that was only deleted may be of a round that is over.
+                if error.reason == Reason::Lost {
+                    self.note_failure(&failure);
+                }
+                Err(failure)
+            }
             Err(error) => Err(self.explain(error.into())),
+        }
+    }
+}
+
+#[cfg(feature = "testing")]
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+
+    use crate::actor::Copies;
+    use crate::job::{Job, JobError, VOTE_LEASES, kinds};
+    use crate::testing::{Cluster, World};
+
+    #[tokio::test(start_paused = true)]
+    async fn programs_that_end_with_a_lost_value_fail_the_job() {
+        let setup = |peer| kinds(peer).value_copies(Copies::Count(0));
+        let mut cluster = Cluster::simulated(World::new(1), 3, setup).await.unwrap();
+        let writer = Job::on(cluster.peer(2).clone()).await.unwrap();
+        let stage = writer.run_async("store", [()], |(), task| async move { Ok(task.store(&7_u8)?) });
+        let handle = stage.await.unwrap().remove(0);
+        cluster.kill(2);
+        cluster.replace(2).await.unwrap();
+        let jobs = join_all(cluster.peers().map(|peer| Job::on(peer.clone()))).await;
+        let end = async |job: Result<Job, JobError>| {
+            let job = job.unwrap();
+            job.fetch(&handle).await.unwrap_err();
+            job.quit(VOTE_LEASES).await;
+            job.ended_by()
+        };
+        for cause in join_all(jobs.into_iter().map(end)).await {
+            assert!(matches!(&cause, Some(JobError::Failed(why)) if why.contains("are lost")), "{cause:?}");
         }
     }
 }
