@@ -10,7 +10,9 @@ use tokio::sync::OnceCell;
 
 use crate::archive::packs::{IndexEntry, PACK_BYTES, aligned, pack_file};
 use crate::archive::shared::PartAddress;
-use crate::archive::{Archive, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged, is_damage};
+use crate::archive::{
+    Archive, Catalog, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged, is_damage,
+};
 use crate::lock::lock;
 use crate::protocol::state::State;
 use crate::task::run_blocking;
@@ -67,11 +69,21 @@ impl SavepointReader {
 
     /// Loads the indexes of some parts in a folder.
     pub(crate) async fn open(archive: &Archive, folder: String, parts: &[SavepointPart]) -> io::Result<Self> {
-        Self::load(archive, own_parts(&folder, parts).collect()).await
+        let (reader, damage) = Self::load(archive, own_parts(&folder, parts).collect()).await?;
+        damage.map_or(Ok(reader), Err)
     }
 
     /// Loads the indexes of all parts of a savepoint.
     pub(crate) async fn open_savepoint(archive: &Archive, head: &SavepointHead) -> io::Result<Self> {
+        let (reader, damage) = Self::open_readable_parts(archive, head).await?;
+        damage.map_or(Ok(reader), Err)
+    }
+
+    /// Loads the indexes that are intact, and returns the error of the first that is not.
+    pub(crate) async fn open_readable_parts(
+        archive: &Archive,
+        head: &SavepointHead,
+    ) -> io::Result<(Self, Option<io::Error>)> {
         let (mut parts, mut positions) =
             (Vec::from_iter(own_parts(&head.name().folder(), &head.parts)), BTreeMap::new());
         // The list has each base before its deltas, so references cannot form a cycle.
@@ -90,7 +102,7 @@ impl SavepointReader {
         Self::load(archive, parts).await
     }
 
-    async fn load(archive: &Archive, parts: Vec<LocatedPart>) -> io::Result<Self> {
+    async fn load(archive: &Archive, parts: Vec<LocatedPart>) -> io::Result<(Self, Option<io::Error>)> {
         let (mut index, mut damage) = (vec![], None);
         let loads = Vec::from_iter(parts.iter().map(|located| archive.index(&located.folder, &located.part)));
         let mut trailers = stream::iter(loads).buffered(INDEXES_IN_FLIGHT).enumerate();
@@ -105,19 +117,19 @@ impl SavepointReader {
             }
         }
         drop(trailers);
-        damage.map_or(Ok(()), Err)?;
         let sort = move || {
             index.sort_unstable_by_key(|(entry, _)| entry.digest);
             index
         };
         let index = run_blocking(sort).await?;
-        Ok(Self {
+        let reader = Self {
             archive: archive.clone(),
             parts,
             index,
             blocks: Mutex::default(),
             withdrawn: Mutex::default(),
-        })
+        };
+        Ok((reader, damage))
     }
 
     fn find(&self, digest: &[u8; 32]) -> Option<&(IndexEntry, usize)> {
@@ -135,6 +147,25 @@ impl SavepointReader {
         all.retain(|(entry, part)| self.parts[*part].address.is_none() || is_needed(&entry.digest));
         all.sort_unstable_by_key(|(entry, part)| (*part, entry.offset));
         all.into_iter().map(|(entry, _)| entry.digest).collect()
+    }
+
+    /// The part that has a checkpoint, followed by those that it is a delta of.
+    fn parts_of(&self, digest: &[u8; 32]) -> impl Iterator<Item = &LocatedPart> {
+        let first = self.find(digest).map(|(_, at)| &self.parts[*at]);
+        std::iter::successors(first, |newer| self.parts.get(newer.base?))
+    }
+
+    /// Returns a test for whether a checkpoint depends on a part in which an earlier reader has found damage.
+    pub(crate) async fn suspects(&self, catalog: &Catalog) -> io::Result<impl Fn(&[u8; 32]) -> bool> {
+        let mut withdrawn = BTreeSet::new();
+        for address in Vec::from_iter(self.parts.iter().filter_map(|located| located.address)) {
+            if !catalog.packs().await?.is_described(address) {
+                withdrawn.insert(Some(address));
+            }
+        }
+        Ok(move |digest: &[u8; 32]| {
+            !withdrawn.is_empty() && self.parts_of(digest).any(|located| withdrawn.contains(&located.address))
+        })
     }
 
     /// Starts to read the record of a checkpoint.
@@ -193,8 +224,7 @@ impl SavepointReader {
     /// Keeps later savepoints from sharing a checkpoint that has turned out to be damaged. Returns the error with the
     /// paths of its parts.
     pub(crate) async fn report_damage(&self, digest: &[u8; 32], error: &io::Error) -> io::Error {
-        let first = self.find(digest).map(|(_, at)| &self.parts[*at]);
-        let chain = Vec::from_iter(std::iter::successors(first, |newer| self.parts.get(newer.base?)));
+        let chain = Vec::from_iter(self.parts_of(digest));
         let mut paths = String::new();
         for (located, position) in chain.into_iter().zip(0..) {
             if !lock(&self.withdrawn).contains(&located.address) {

@@ -2,9 +2,10 @@
 
 use futures_util::stream::{self, StreamExt};
 use std::collections::HashSet;
+use std::fmt::Display;
 use std::io;
 
-use crate::archive::{Archive, SavepointHead, SavepointName, SavepointReader, damaged, is_damage};
+use crate::archive::{Archive, Catalog, SavepointHead, SavepointName, SavepointReader, damaged, is_damage};
 use crate::checkpoint::verify_copy;
 use crate::protocol::state::State;
 use crate::savepoint::{Location, Savepoint, SavepointError, describe};
@@ -15,11 +16,28 @@ impl Location {
     /// Downloads a savepoint and verifies all of its data against its digests. Meanwhile, a marker in the
     /// location keeps a running cluster from deleting the savepoint, if the caller may write there.
     ///
+    /// With that permission, the verdict is also recorded: recoveries skip a damaged savepoint, and use it again once
+    /// it has been repaired and verified.
+    ///
     /// # Errors
     /// Returns [`SavepointError::Damaged`] if a part is missing or corrupt, and [`SavepointError::Refused`] if there is
     /// no savepoint with this name.
     pub async fn verify(&self, name: &str) -> Result<Savepoint, SavepointError> {
-        self.holding(name, self.verified(name)).await.map(|(_, savepoint)| savepoint)
+        let outcome = self.holding(name, self.verified(name)).await.map(|(_, savepoint)| savepoint);
+        let damage = match &outcome {
+            Ok(_) => None,
+            Err(SavepointError::Damaged(why)) => Some(why.trim_start_matches(&self.damage_prefix(name))),
+            Err(_) => return outcome,
+        };
+        if let Some(name) = SavepointName::parse(name) {
+            // The caller may lack the permission.
+            drop(self.archive.record_verdict(name, damage).await);
+        }
+        outcome
+    }
+
+    fn damage_prefix(&self, name: impl Display) -> String {
+        format!("savepoint {name} in {self} is damaged: ")
     }
 
     /// Protects a savepoint from retention while `read` runs. `read` must start by checking that it exists.
@@ -50,11 +68,21 @@ impl Location {
         let found = SavepointName::parse(name).filter(|name| catalog.find(*name).is_some());
         let name = found.ok_or_else(|| self.unknown_name(name))?;
         let check = async {
-            let head = catalog.complete_head(name).await?;
-            verify_contents(&self.archive, &head).await.map(|()| head)
+            let load = async {
+                let head = catalog.complete_head(name).await?;
+                self.archive.load(&head).await.map(|loaded| (head, loaded))
+            };
+            match load.await {
+                Ok((head, (state, reader))) => verify_needed(&state, &reader, |_| true).await.map(|()| head),
+                Err(e) if is_damage(&e) => {
+                    drop(withdraw_further_damage(&self.archive, name).await);
+                    Err(e)
+                }
+                Err(e) => Err(e),
+            }
         };
         let head = check.await.map_err(|e| match is_damage(&e) {
-            true => SavepointError::Damaged(format!("savepoint {name} in {self} is damaged: {e}")),
+            true => SavepointError::Damaged(format!("{}{e}", self.damage_prefix(name))),
             false => self.error(&e),
         })?;
         let savepoint = describe(name, Some(&head), &records, &catalog);
@@ -62,35 +90,65 @@ impl Location {
     }
 }
 
-async fn verify_contents(archive: &Archive, head: &SavepointHead) -> io::Result<()> {
-    let (state, reader) = archive.load(head).await?;
-    let check = |digest: [u8; 32]| {
-        let reader = &reader;
-        async move {
-            match verify_copy(reader, &digest).await {
-                Err(e) if is_damage(&e) => Err((digest, reader.report_damage(&digest, &e).await)),
-                outcome => outcome.map_err(|e| (digest, e)),
-            }
+/// Reads what is left of a savepoint that cannot be loaded, so that the next one shares none of its damage.
+async fn withdraw_further_damage(archive: &Archive, name: SavepointName) -> io::Result<()> {
+    let Some(head) = archive.head(name).await? else { return Ok(()) };
+    let (reader, _) = SavepointReader::open_readable_parts(archive, &head).await?;
+    find_damage(&reader, reader.digests(|_| true)).await.map(drop)
+}
+
+/// Verifies those checkpoints of a state for which `is_selected` holds.
+async fn verify_needed(
+    state: &State,
+    reader: &SavepointReader,
+    is_selected: impl Fn(&[u8; 32]) -> bool,
+) -> io::Result<()> {
+    let all = kept_checkpoints(state).map(|(digest, _)| digest);
+    let needed: HashSet<[u8; 32]> = all.filter(|digest| is_selected(digest)).collect();
+    let mut digests = reader.digests(|digest| needed.contains(digest));
+    digests.retain(|digest| is_selected(digest));
+    let Some(SavepointDamage { digest, error, others }) = find_damage(reader, digests).await? else {
+        return Ok(());
+    };
+    let error = naming_actor(error, state, &digest);
+    Err(if others == 0 { error } else { damaged(format!("{error}; further damaged checkpoints: {others}")) })
+}
+
+/// The first damaged checkpoint, and the number of further ones.
+struct SavepointDamage {
+    digest: [u8; 32],
+    error: io::Error,
+    others: u64,
+}
+
+/// Reports all damage among these checkpoints to the store, so that the next savepoint shares none of it.
+async fn find_damage(
+    reader: &SavepointReader,
+    digests: Vec<[u8; 32]>,
+) -> io::Result<Option<SavepointDamage>> {
+    let check = |digest: [u8; 32]| async move {
+        let mut outcome = verify_copy(reader, &digest).await;
+        if outcome.as_ref().is_err_and(is_damage) {
+            // The download may have been corrupted on its way.
+            reader.clear_cache();
+            outcome = verify_copy(reader, &digest).await;
+        }
+        match outcome {
+            Err(e) if is_damage(&e) => Err((digest, reader.report_damage(&digest, &e).await)),
+            outcome => outcome.map_err(|e| (digest, e)),
         }
     };
-    let needed: HashSet<[u8; 32]> = kept_checkpoints(&state).map(|(digest, _)| digest).collect();
-    let digests = reader.digests(|digest| needed.contains(digest));
     let mut checks = stream::iter(digests).map(check).buffered(CHECKPOINTS_IN_FLIGHT);
-    // All damage must be reported to the store, so that the next savepoint shares none of it.
-    let (mut first, mut others) = (None, 0_u64);
+    let mut found: Option<SavepointDamage> = None;
     while let Some(outcome) = checks.next().await {
-        match outcome {
-            Ok(()) => {}
-            Err((_, e)) if !is_damage(&e) => return Err(e),
-            Err(_) if first.is_some() => others += 1,
-            Err(damage) => first = Some(damage),
+        match (outcome, &mut found) {
+            (Ok(()), _) => {}
+            (Err((_, error)), _) if !is_damage(&error) => return Err(error),
+            (Err(_), Some(first)) => first.others += 1,
+            (Err((digest, error)), None) => found = Some(SavepointDamage { digest, error, others: 0 }),
         }
     }
-    match first.map(|(digest, e)| naming_actor(e, &state, &digest)) {
-        None => Ok(()),
-        Some(e) if others == 0 => Err(e),
-        Some(e) => Err(damaged(format!("{e}; further damaged checkpoints: {others}"))),
-    }
+    Ok(found)
 }
 
 fn naming_actor(error: io::Error, state: &State, digest: &[u8; 32]) -> io::Error {
@@ -109,6 +167,18 @@ pub(super) fn kept_checkpoints(state: &State) -> impl Iterator<Item = ([u8; 32],
 }
 
 impl Archive {
+    /// Loads a savepoint for a recovery, and verifies the checkpoints in parts that are known to have damage. Each
+    /// savepoint that shares such a part would otherwise cost a whole recovery that fails.
+    pub(crate) async fn load_for_recovery(
+        &self,
+        head: &SavepointHead,
+        catalog: &Catalog,
+    ) -> io::Result<(State, SavepointReader)> {
+        let (state, reader) = self.load(head).await?;
+        verify_needed(&state, &reader, reader.suspects(catalog).await?).await?;
+        Ok((state, reader))
+    }
+
     /// Loads the state and the indexes of a savepoint, and checks that they agree with each other and with the head.
     pub(crate) async fn load(&self, head: &SavepointHead) -> io::Result<(State, SavepointReader)> {
         let (folder, lost_actors) = (head.name().folder(), head.lost_actors);

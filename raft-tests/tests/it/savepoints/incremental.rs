@@ -203,6 +203,80 @@ fn corrupt_packs_are_named_and_uploaded_again() {
     });
 }
 
+impl Site {
+    /// The first packs of the parts that were uploaded for a savepoint.
+    fn shared_packs_of(&self, savepoint: &str) -> Vec<String> {
+        let is_pack =
+            |path: &String| path.starts_with(&format!("packs/{savepoint}/")) && path.ends_with(".0");
+        self.store.paths().into_iter().filter(is_pack).collect()
+    }
+
+    fn flip_byte(&self, path: &str, at: usize) {
+        let mut bytes = self.store.get(path).unwrap();
+        bytes[at] ^= 1;
+        self.store.set(path, Some(bytes));
+    }
+}
+
+#[test]
+fn damage_behind_a_missing_pack_or_a_corrupt_index_is_uploaded_again() {
+    for is_missing in [true, false] {
+        on_simulated_ground(async {
+            let site = Site::sharing(13, 3).await;
+            create_bulks(&site.peer(0), 0..2, LARGE).await;
+            let (first, _) = site.measured_savepoint(0).await;
+            let packs = site.shared_packs_of(&first);
+            if is_missing {
+                site.store.set(&packs[0], None);
+            } else {
+                site.flip_byte(&packs[0], site.store.get(&packs[0]).unwrap().len() - 3);
+            }
+            site.flip_byte(&packs[1], LARGE / 2);
+            site.store.location().verify(&first).await.unwrap_err();
+            let (second, _) = site.measured_savepoint(0).await;
+            site.store.location().verify(&second).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn the_verdict_of_a_verification_protects_the_last_intact_savepoint() {
+    on_simulated_ground(async {
+        let mut site = Site::sharing(14, 3).await;
+        let (intact, _) = site.measured_savepoint(0).await;
+        create_bulks(&site.peer(0), 0..1, LARGE).await;
+        let (newest, _) = site.measured_savepoint(0).await;
+        site.destroy(0..3);
+        let (location, pack) = (site.store.location(), site.shared_packs_of(&newest).remove(0));
+        site.flip_byte(&pack, LARGE / 2);
+        location.verify(&newest).await.unwrap_err();
+        assert!(location.list().await.unwrap()[0].problem.is_some());
+        let refusal = location.delete(&intact).await.unwrap_err().to_string();
+        assert!(refusal.contains("a recovery would start from it"), "{refusal}");
+
+        site.flip_byte(&pack, LARGE / 2);
+        location.verify(&newest).await.unwrap();
+        assert_eq!(location.list().await.unwrap()[0].problem, None);
+    });
+}
+
+#[test]
+fn a_recovery_skips_all_savepoints_that_share_known_damage() {
+    on_simulated_ground(async {
+        let mut site = Site::sharing(15, 3).await;
+        create_bulks(&site.peer(0), 0..1, LARGE).await;
+        site.measured_savepoint(0).await;
+        create_bulks(&site.peer(0), 1..2, LARGE).await;
+        let (sharing, _) = site.measured_savepoint(0).await;
+        let (newest, _) = site.measured_savepoint(0).await;
+        site.flip_byte(&site.shared_packs_of(&sharing)[0], LARGE / 2);
+        site.store.location().verify(&newest).await.unwrap_err();
+        site.assert_recovers(0..1, LARGE).await;
+        assert!(site.peer(0).actors().iter().all(|actor| actor.id != *bulk_named(1).id()));
+        assert_eq!(site.generations(), 2);
+    });
+}
+
 #[test]
 fn another_holder_takes_over_an_upload_that_hangs() {
     on_simulated_ground(async {
