@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tokio::time::Instant;
 
 use super::evaluate::{Evaluation, Place, evaluate};
 use super::generate::Statement;
@@ -15,11 +16,8 @@ impl ProgramRecord {
     /// A process that returns the job's result must have received exactly the failures on which that result is based.
     pub fn check_outcomes(&self) -> Checked {
         for process in &self.processes {
-            let (Some(result), Some((last, own))) = (&process.result, process.stages.last()) else {
-                continue;
-            };
-            let mut different = own.failed.symmetric_difference(&result.failed);
-            if let Some(place) = different.next().filter(|_| !self.may_be_abandoned(process, *last)) {
+            let (Some(result), Some((_, own))) = (&process.result, process.stages.last()) else { continue };
+            if let Some(place) = own.failed.symmetric_difference(&result.failed).next() {
                 return Err(
                     format!("tasks_have_one_outcome: task 0 of {place:x} both failed and succeeded").into()
                 );
@@ -88,7 +86,9 @@ impl ProgramRecord {
     /// Whether a process may have dropped a loop's step, with a failure that the others retried in its absence. It then
     /// continues from their state. If its own state had been committed, their stages would contradict the result.
     fn may_be_abandoned(&self, process: &ProgramProcess, place: Place) -> bool {
-        self.stages_in_loops.contains(&place) && self.has_missed_a_restart(process)
+        let is_before_restart = |at: &Instant| Some(*at) < self.last_start;
+        process.ended_in_loops.get(&place).is_some_and(is_before_restart)
+            && self.has_missed_a_restart(process)
     }
 
     /// Whether the other version of the program has proposed the job's result. The correction changes the keys of a

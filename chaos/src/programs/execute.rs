@@ -214,7 +214,6 @@ impl Execution {
         let place = mix(self.round, id);
         tracing::debug!(process = self.process, id, place = format!("{place:x}"), "a stage starts");
         self.record().started.entry(place).or_insert_with(Instant::now);
-        self.record().stages_in_loops.extend((self.round != 0).then_some(place));
         self.note_event(ProgramEvent::StageStarts(place));
         place
     }
@@ -223,6 +222,9 @@ impl Execution {
         tracing::debug!(process = self.process, place = format!("{place:x}"), "a stage ends");
         flow.value = combine(flow.value, results);
         self.record().processes[self.process].stages.push((place, flow.clone()));
+        if self.round != 0 {
+            self.record().processes[self.process].ended_in_loops.entry(place).or_insert_with(Instant::now);
+        }
         flow
     }
 

@@ -25,6 +25,8 @@ pub struct ProgramProcess {
     pub is_corrected: bool,
     /// What it had after each stage.
     pub stages: Vec<(Place, Flow)>,
+    /// When each of those that belong to a loop first ended.
+    pub ended_in_loops: BTreeMap<Place, Instant>,
     /// When it first received a task's failure.
     pub saw_failure_at: Option<Instant>,
     /// Whether it has skipped a round of a loop whose step starts stages in a spawned task.
@@ -50,7 +52,6 @@ pub struct ProgramRecord {
     pub hanging: BTreeSet<usize>,
     pub stages_with_hangs: BTreeSet<Place>,
     pub stages_with_results: BTreeSet<Place>,
-    pub stages_in_loops: BTreeSet<Place>,
     /// How many episodes have started.
     pub episodes: usize,
     /// Whether the program delays its end, which would hide a blocker that outlasts its cause.

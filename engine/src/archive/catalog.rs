@@ -13,7 +13,7 @@ use crate::archive::{
 
 /// The number of damaged savepoints that an error describes.
 const DESCRIBED: usize = 3;
-/// The file in which a reader says which data of a savepoint is corrupt.
+/// The file in which a peer says why it could not restore from a savepoint.
 pub(super) const DAMAGED: &str = "damaged";
 /// The file that marks a savepoint for a departure. It is kept only while it is the newest, so that stopping a few
 /// peers does not replace all savepoints.
@@ -85,14 +85,13 @@ impl Catalog {
         Ok(head)
     }
 
-    /// Like [`Catalog::complete_head`], but also fails if a reader has found the savepoint to be damaged.
+    /// Like [`Catalog::complete_head`], but also fails if a peer has found the savepoint to be damaged.
     pub(crate) async fn usable_head(&self, name: SavepointName) -> io::Result<SavepointHead> {
-        let head = self.complete_head(name).await?;
         if self.find(name).is_some_and(|entry| entry.files.contains_key(DAMAGED)) {
             let why: Option<String> = self.archive.read(&name.path(DAMAGED)).await?;
             return Err(damaged(why.unwrap_or_default()));
         }
-        Ok(head)
+        self.complete_head(name).await
     }
 
     /// The savepoints from which the next generation may start, best first. An operator's restore rules out all that
@@ -133,16 +132,6 @@ impl Archive {
             Some(why) => self.write(&name.path(DAMAGED), &why).await,
             None => self.delete(&name.path(DAMAGED)).await,
         }
-    }
-
-    /// Records the outcome of a verification. Missing files get no marker, because every listing shows them.
-    pub(crate) async fn record_verdict(&self, name: SavepointName, damage: Option<&str>) -> io::Result<()> {
-        let catalog = Catalog::read(self).await?;
-        if damage.is_some() || catalog.find(name).is_some_and(|entry| entry.files.contains_key(DAMAGED)) {
-            catalog.complete_head(name).await?;
-            self.set_damage(name, damage.map(str::to_owned)).await?;
-        }
-        Ok(())
     }
 
     /// Marks a savepoint that only a departing peer has asked for.

@@ -213,13 +213,12 @@ impl Shared {
         let newest =
             records.newest_cluster().zip(records.newest()).filter(|_| !lock(&savepoints.claim).is_loaded);
         let Some((cluster_id, &Generation { base, .. })) = newest else { return Ok(()) };
-        let catalog = Catalog::read(&savepoints.archive).await?;
-        let (head, skipped) = catalog.best(records).await?;
+        let (head, skipped) = Catalog::read(&savepoints.archive).await?.best(records).await?;
         for why in skipped {
             crate::warn!(node = %self.own.node, why, "recovering from an older savepoint");
         }
         self.check_software(&head)?;
-        let (state, reader) = match savepoints.archive.load_for_recovery(&head, &catalog).await {
+        let (state, reader) = match savepoints.archive.load(&head).await {
             Err(e) if is_damage(&e) => {
                 savepoints.archive.set_damage(head.name(), Some(e.to_string())).await?;
                 // The next step tries the savepoint before it.
