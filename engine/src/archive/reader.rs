@@ -10,9 +10,7 @@ use tokio::sync::OnceCell;
 
 use crate::archive::packs::{IndexEntry, PACK_BYTES, aligned, pack_file};
 use crate::archive::shared::PartAddress;
-use crate::archive::{
-    Archive, Catalog, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged, is_damage,
-};
+use crate::archive::{Archive, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged, is_damage};
 use crate::lock::lock;
 use crate::protocol::state::State;
 use crate::task::run_blocking;
@@ -155,17 +153,9 @@ impl SavepointReader {
         std::iter::successors(first, |newer| self.parts.get(newer.base?))
     }
 
-    /// Returns a test for whether a checkpoint depends on a part in which an earlier reader has found damage.
-    pub(crate) async fn suspects(&self, catalog: &Catalog) -> io::Result<impl Fn(&[u8; 32]) -> bool> {
-        let mut withdrawn = BTreeSet::new();
-        for address in Vec::from_iter(self.parts.iter().filter_map(|located| located.address)) {
-            if !catalog.packs().await?.is_described(address) {
-                withdrawn.insert(Some(address));
-            }
-        }
-        Ok(move |digest: &[u8; 32]| {
-            !withdrawn.is_empty() && self.parts_of(digest).any(|located| withdrawn.contains(&located.address))
-        })
+    /// Whether reading a checkpoint involves one of these shared parts.
+    pub(crate) fn depends_on(&self, digest: &[u8; 32], parts: &BTreeSet<PartAddress>) -> bool {
+        self.parts_of(digest).filter_map(|located| located.address).any(|address| parts.contains(&address))
     }
 
     /// Starts to read the record of a checkpoint.

@@ -1,5 +1,7 @@
 //! Keeps savepoints that retention would delete, and deletes those that it would keep.
 
+use std::io;
+
 use crate::archive::SavepointName;
 use crate::savepoint::{Location, SavepointError};
 
@@ -24,12 +26,14 @@ impl Location {
         let entry =
             SavepointName::parse(name).and_then(|name| catalog.find(name)).filter(|entry| entry.has_head());
         let entry = entry.ok_or_else(|| self.unknown_name(name))?;
-        let best = match catalog.best(&records).await {
-            Ok((head, _)) => Some(head.name()),
-            Err(e) if crate::archive::is_damage(&e) => None,
-            Err(e) => return Err(self.error(&e)),
+        let if_any = |found: io::Result<SavepointName>| match found {
+            Ok(name) => Ok(Some(name)),
+            Err(e) if crate::archive::is_damage(&e) => Ok(None),
+            Err(e) => Err(self.error(&e)),
         };
-        let refusal = if best == Some(entry.name) {
+        let best = if_any(catalog.best(&records).await.map(|(head, _)| head.name()))?;
+        let intact = if_any(catalog.best_without_known_damage(&records).await)?;
+        let refusal = if [best, intact].contains(&Some(entry.name)) {
             "a recovery would start from it; wait for a newer savepoint, or delete the whole location"
                 .to_owned()
         } else if records.restored().next_back().is_some_and(|(_, restored)| restored == entry.name) {

@@ -2,7 +2,6 @@
 
 use futures_util::stream::{self, StreamExt};
 use std::collections::HashSet;
-use std::fmt::Display;
 use std::io;
 
 use crate::archive::{Archive, Catalog, SavepointHead, SavepointName, SavepointReader, damaged, is_damage};
@@ -16,28 +15,11 @@ impl Location {
     /// Downloads a savepoint and verifies all of its data against its digests. Meanwhile, a marker in the
     /// location keeps a running cluster from deleting the savepoint, if the caller may write there.
     ///
-    /// With that permission, the verdict is also recorded: recoveries skip a damaged savepoint, and use it again once
-    /// it has been repaired and verified.
-    ///
     /// # Errors
     /// Returns [`SavepointError::Damaged`] if a part is missing or corrupt, and [`SavepointError::Refused`] if there is
     /// no savepoint with this name.
     pub async fn verify(&self, name: &str) -> Result<Savepoint, SavepointError> {
-        let outcome = self.holding(name, self.verified(name)).await.map(|(_, savepoint)| savepoint);
-        let damage = match &outcome {
-            Ok(_) => None,
-            Err(SavepointError::Damaged(why)) => Some(why.trim_start_matches(&self.damage_prefix(name))),
-            Err(_) => return outcome,
-        };
-        if let Some(name) = SavepointName::parse(name) {
-            // The caller may lack the permission.
-            drop(self.archive.record_verdict(name, damage).await);
-        }
-        outcome
-    }
-
-    fn damage_prefix(&self, name: impl Display) -> String {
-        format!("savepoint {name} in {self} is damaged: ")
+        self.holding(name, self.verified(name)).await.map(|(_, savepoint)| savepoint)
     }
 
     /// Protects a savepoint from retention while `read` runs. `read` must start by checking that it exists.
@@ -73,7 +55,7 @@ impl Location {
                 self.archive.load(&head).await.map(|loaded| (head, loaded))
             };
             match load.await {
-                Ok((head, (state, reader))) => verify_needed(&state, &reader, |_| true).await.map(|()| head),
+                Ok((head, (state, reader))) => verify_contents(&state, &reader).await.map(|()| head),
                 Err(e) if is_damage(&e) => {
                     drop(withdraw_further_damage(&self.archive, name).await);
                     Err(e)
@@ -82,7 +64,7 @@ impl Location {
             }
         };
         let head = check.await.map_err(|e| match is_damage(&e) {
-            true => SavepointError::Damaged(format!("{}{e}", self.damage_prefix(name))),
+            true => SavepointError::Damaged(format!("savepoint {name} in {self} is damaged: {e}")),
             false => self.error(&e),
         })?;
         let savepoint = describe(name, Some(&head), &records, &catalog);
@@ -97,16 +79,16 @@ async fn withdraw_further_damage(archive: &Archive, name: SavepointName) -> io::
     find_damage(&reader, reader.digests(|_| true)).await.map(drop)
 }
 
-/// Verifies those checkpoints of a state for which `is_selected` holds.
-async fn verify_needed(
+async fn verify_contents(state: &State, reader: &SavepointReader) -> io::Result<()> {
+    let needed: HashSet<[u8; 32]> = kept_checkpoints(state).map(|(digest, _)| digest).collect();
+    verify_checkpoints(state, reader, reader.digests(|digest| needed.contains(digest))).await
+}
+
+async fn verify_checkpoints(
     state: &State,
     reader: &SavepointReader,
-    is_selected: impl Fn(&[u8; 32]) -> bool,
+    digests: Vec<[u8; 32]>,
 ) -> io::Result<()> {
-    let all = kept_checkpoints(state).map(|(digest, _)| digest);
-    let needed: HashSet<[u8; 32]> = all.filter(|digest| is_selected(digest)).collect();
-    let mut digests = reader.digests(|digest| needed.contains(digest));
-    digests.retain(|digest| is_selected(digest));
     let Some(SavepointDamage { digest, error, others }) = find_damage(reader, digests).await? else {
         return Ok(());
     };
@@ -166,19 +148,27 @@ pub(super) fn kept_checkpoints(state: &State) -> impl Iterator<Item = ([u8; 32],
     checkpoints.map(|(_, checkpoint)| (checkpoint.digest, checkpoint.copies > 0))
 }
 
-impl Archive {
-    /// Loads a savepoint for a recovery, and verifies the checkpoints in parts that are known to have damage. Each
-    /// savepoint that shares such a part would otherwise cost a whole recovery that fails.
-    pub(crate) async fn load_for_recovery(
+impl Catalog {
+    /// Verifies the checkpoints of a loaded savepoint that are in parts with known damage. It omits actors without
+    /// copies, whose loss causes no rollback.
+    pub(crate) async fn verify_suspects(
         &self,
         head: &SavepointHead,
-        catalog: &Catalog,
-    ) -> io::Result<(State, SavepointReader)> {
-        let (state, reader) = self.load(head).await?;
-        verify_needed(&state, &reader, reader.suspects(catalog).await?).await?;
-        Ok((state, reader))
+        state: &State,
+        reader: &SavepointReader,
+    ) -> io::Result<()> {
+        let parts = self.withdrawn_parts(head).await?;
+        if parts.is_empty() {
+            return Ok(());
+        }
+        let needed =
+            kept_checkpoints(state).filter(|(_, keeps_copies)| *keeps_copies).map(|(digest, _)| digest);
+        let suspects = Vec::from_iter(needed.filter(|digest| reader.depends_on(digest, &parts)));
+        verify_checkpoints(state, reader, suspects).await
     }
+}
 
+impl Archive {
     /// Loads the state and the indexes of a savepoint, and checks that they agree with each other and with the head.
     pub(crate) async fn load(&self, head: &SavepointHead) -> io::Result<(State, SavepointReader)> {
         let (folder, lost_actors) = (head.name().folder(), head.lost_actors);

@@ -223,7 +223,7 @@ fn damage_behind_a_missing_pack_or_a_corrupt_index_is_uploaded_again() {
     for is_missing in [true, false] {
         on_simulated_ground(async {
             let site = Site::sharing(13, 3).await;
-            create_bulks(&site.peer(0), 0..2, LARGE).await;
+            create_bulks(&site.peer(0), 0..4, LARGE).await;
             let (first, _) = site.measured_savepoint(0).await;
             let packs = site.shared_packs_of(&first);
             if is_missing {
@@ -233,47 +233,49 @@ fn damage_behind_a_missing_pack_or_a_corrupt_index_is_uploaded_again() {
             }
             site.flip_byte(&packs[1], LARGE / 2);
             site.store.location().verify(&first).await.unwrap_err();
-            let (second, _) = site.measured_savepoint(0).await;
+            let (second, uploaded) = site.measured_savepoint(0).await;
+            assert!(uploaded < 3 * LARGE, "{uploaded} bytes were uploaded");
             site.store.location().verify(&second).await.unwrap();
         });
     }
 }
 
 #[test]
-fn the_verdict_of_a_verification_protects_the_last_intact_savepoint() {
-    on_simulated_ground(async {
-        let mut site = Site::sharing(14, 3).await;
-        let (intact, _) = site.measured_savepoint(0).await;
-        create_bulks(&site.peer(0), 0..1, LARGE).await;
-        let (newest, _) = site.measured_savepoint(0).await;
-        site.destroy(0..3);
-        let (location, pack) = (site.store.location(), site.shared_packs_of(&newest).remove(0));
-        site.flip_byte(&pack, LARGE / 2);
-        location.verify(&newest).await.unwrap_err();
-        assert!(location.list().await.unwrap()[0].problem.is_some());
-        let refusal = location.delete(&intact).await.unwrap_err().to_string();
-        assert!(refusal.contains("a recovery would start from it"), "{refusal}");
-
-        site.flip_byte(&pack, LARGE / 2);
-        location.verify(&newest).await.unwrap();
-        assert_eq!(location.list().await.unwrap()[0].problem, None);
-    });
-}
-
-#[test]
-fn a_recovery_skips_all_savepoints_that_share_known_damage() {
+fn known_damage_protects_the_last_intact_savepoint_and_a_recovery_starts_there() {
     on_simulated_ground(async {
         let mut site = Site::sharing(15, 3).await;
         create_bulks(&site.peer(0), 0..1, LARGE).await;
-        site.measured_savepoint(0).await;
+        let (intact, _) = site.measured_savepoint(0).await;
         create_bulks(&site.peer(0), 1..2, LARGE).await;
         let (sharing, _) = site.measured_savepoint(0).await;
         let (newest, _) = site.measured_savepoint(0).await;
         site.flip_byte(&site.shared_packs_of(&sharing)[0], LARGE / 2);
         site.store.location().verify(&newest).await.unwrap_err();
+        let refusal = site.store.location().delete(&intact).await.unwrap_err().to_string();
+        assert!(refusal.contains("a recovery would start from it"), "{refusal}");
         site.assert_recovers(0..1, LARGE).await;
         assert!(site.peer(0).actors().iter().all(|actor| actor.id != *bulk_named(1).id()));
         assert_eq!(site.generations(), 2);
+    });
+}
+
+#[test]
+fn the_other_actors_are_restored_if_all_savepoints_have_known_damage() {
+    on_simulated_ground(async {
+        let mut site = Site::sharing(16, 3).await;
+        create_bulks(&site.peer(0), 1..2, LARGE).await;
+        let (first, _) = site.measured_savepoint(0).await;
+        let pack = site.shared_packs_of(&first).remove(0);
+        create_bulks(&site.peer(0), 0..1, LARGE).await;
+        for _ in 0..4 {
+            site.measured_savepoint(0).await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        site.flip_byte(&pack, LARGE / 2);
+        for name in site.savepoints().await {
+            site.store.location().verify(&name).await.unwrap_err();
+        }
+        site.assert_recovers(0..1, LARGE).await;
     });
 }
 
