@@ -1,11 +1,11 @@
 //! Which savepoints a location has, and which of them a recovery may use.
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use tokio::sync::OnceCell;
 
-use crate::archive::shared::{PackListing, PartAddress};
+use crate::archive::shared::PackListing;
 use crate::archive::{
     Archive, GenerationRecords, REQUESTS_IN_FLIGHT, SMALL_TIMEOUT, SavepointHead, SavepointName, damaged,
     is_damage, within,
@@ -103,44 +103,28 @@ impl Catalog {
         names.filter(|name| is_later(name) && records.taker_of(*name).is_some()).chain(restored).collect()
     }
 
+    /// The usable candidates that successive recoveries may try, best first. The list ends with the first that shares
+    /// no part in which a reader has found damage.
+    pub(crate) async fn recovery_order(&self, records: &GenerationRecords) -> io::Result<Vec<SavepointName>> {
+        let mut order = vec![];
+        for name in self.candidates(records) {
+            let head = match self.usable_head(name).await {
+                Err(e) if is_damage(&e) => continue,
+                head => head?,
+            };
+            order.push(name);
+            let (parts, packs) = (self.archive.shared_parts(&head).await?, self.packs().await?);
+            if parts.iter().all(|shared| packs.is_described(shared.address())) {
+                break;
+            }
+        }
+        Ok(order)
+    }
+
     /// The head of the best usable candidate, and the reasons for which better ones are not usable.
     pub(crate) async fn best(&self, records: &GenerationRecords) -> io::Result<(SavepointHead, Vec<String>)> {
-        self.best_except(records, &[]).await
-    }
-
-    /// The best usable candidate that shares no part in which a reader has found damage.
-    pub(crate) async fn best_without_known_damage(
-        &self,
-        records: &GenerationRecords,
-    ) -> io::Result<SavepointName> {
-        let mut suspects = vec![];
-        loop {
-            let (head, _) = self.best_except(records, &suspects).await?;
-            if self.withdrawn_parts(&head).await?.is_empty() {
-                return Ok(head.name());
-            }
-            suspects.push(head.name());
-        }
-    }
-
-    /// The shared parts of a savepoint in which a reader has found damage. The savepoint may not need the damaged data.
-    pub(crate) async fn withdrawn_parts(&self, head: &SavepointHead) -> io::Result<BTreeSet<PartAddress>> {
-        let mut withdrawn = BTreeSet::new();
-        for shared in self.archive.shared_parts(head).await? {
-            if !self.packs().await?.is_described(shared.address()) {
-                withdrawn.insert(shared.address());
-            }
-        }
-        Ok(withdrawn)
-    }
-
-    pub(crate) async fn best_except(
-        &self,
-        records: &GenerationRecords,
-        excluded: &[SavepointName],
-    ) -> io::Result<(SavepointHead, Vec<String>)> {
         let mut skipped = vec![];
-        for name in self.candidates(records).into_iter().filter(|name| !excluded.contains(name)) {
+        for name in self.candidates(records) {
             match self.usable_head(name).await {
                 Ok(head) => return Ok((head, skipped)),
                 Err(e) if is_damage(&e) => skipped.push(format!("savepoint {name} is damaged: {e}")),

@@ -147,17 +147,6 @@ impl SavepointReader {
         all.into_iter().map(|(entry, _)| entry.digest).collect()
     }
 
-    /// The part that has a checkpoint, followed by those that it is a delta of.
-    fn parts_of(&self, digest: &[u8; 32]) -> impl Iterator<Item = &LocatedPart> {
-        let first = self.find(digest).map(|(_, at)| &self.parts[*at]);
-        std::iter::successors(first, |newer| self.parts.get(newer.base?))
-    }
-
-    /// Whether reading a checkpoint involves one of these shared parts.
-    pub(crate) fn depends_on(&self, digest: &[u8; 32], parts: &BTreeSet<PartAddress>) -> bool {
-        self.parts_of(digest).filter_map(|located| located.address).any(|address| parts.contains(&address))
-    }
-
     /// Starts to read the record of a checkpoint.
     pub(crate) async fn record(&self, digest: &[u8; 32]) -> io::Result<RecordCursor> {
         let (entry, at) =
@@ -214,7 +203,8 @@ impl SavepointReader {
     /// Keeps later savepoints from sharing a checkpoint that has turned out to be damaged. Returns the error with the
     /// paths of its parts.
     pub(crate) async fn report_damage(&self, digest: &[u8; 32], error: &io::Error) -> io::Error {
-        let chain = Vec::from_iter(self.parts_of(digest));
+        let first = self.find(digest).map(|(_, at)| &self.parts[*at]);
+        let chain = Vec::from_iter(std::iter::successors(first, |newer| self.parts.get(newer.base?)));
         let mut paths = String::new();
         for (located, position) in chain.into_iter().zip(0..) {
             if !lock(&self.withdrawn).contains(&located.address) {

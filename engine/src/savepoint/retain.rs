@@ -1,7 +1,5 @@
 //! Keeps savepoints that retention would delete, and deletes those that it would keep.
 
-use std::io;
-
 use crate::archive::SavepointName;
 use crate::savepoint::{Location, SavepointError};
 
@@ -19,22 +17,23 @@ impl Location {
     /// Deletes a savepoint. A running cluster frees the data that it alone has used after its next savepoint.
     ///
     /// # Errors
-    /// Returns [`SavepointError::Refused`] if there is no savepoint with this name, if a recovery would start from it,
+    /// Returns [`SavepointError::Refused`] if there is no savepoint with this name, if a recovery may start from it,
     /// or if it is being read.
     pub async fn delete(&self, name: &str) -> Result<(), SavepointError> {
         let (records, catalog) = self.survey().await?;
         let entry =
             SavepointName::parse(name).and_then(|name| catalog.find(name)).filter(|entry| entry.has_head());
         let entry = entry.ok_or_else(|| self.unknown_name(name))?;
-        let if_any = |found: io::Result<SavepointName>| match found {
-            Ok(name) => Ok(Some(name)),
-            Err(e) if crate::archive::is_damage(&e) => Ok(None),
-            Err(e) => Err(self.error(&e)),
+        let best = match catalog.best(&records).await {
+            Ok((head, _)) => Some(head.name()),
+            Err(e) if crate::archive::is_damage(&e) => None,
+            Err(e) => return Err(self.error(&e)),
         };
-        let best = if_any(catalog.best(&records).await.map(|(head, _)| head.name()))?;
-        let intact = if_any(catalog.best_without_known_damage(&records).await)?;
-        let refusal = if [best, intact].contains(&Some(entry.name)) {
+        let refusal = if best == Some(entry.name) {
             "a recovery would start from it; wait for a newer savepoint, or delete the whole location"
+                .to_owned()
+        } else if catalog.recovery_order(&records).await.map_err(|e| self.error(&e))?.contains(&entry.name) {
+            "a recovery may need it: the newer savepoints share a damaged pack; take a new savepoint first"
                 .to_owned()
         } else if records.restored().next_back().is_some_and(|(_, restored)| restored == entry.name) {
             "it is the one that was restored last".to_owned()

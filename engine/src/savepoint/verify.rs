@@ -4,7 +4,7 @@ use futures_util::stream::{self, StreamExt};
 use std::collections::HashSet;
 use std::io;
 
-use crate::archive::{Archive, Catalog, SavepointHead, SavepointName, SavepointReader, damaged, is_damage};
+use crate::archive::{Archive, SavepointHead, SavepointName, SavepointReader, damaged, is_damage};
 use crate::checkpoint::verify_copy;
 use crate::protocol::state::State;
 use crate::savepoint::{Location, Savepoint, SavepointError, describe};
@@ -81,14 +81,7 @@ async fn withdraw_further_damage(archive: &Archive, name: SavepointName) -> io::
 
 async fn verify_contents(state: &State, reader: &SavepointReader) -> io::Result<()> {
     let needed: HashSet<[u8; 32]> = kept_checkpoints(state).map(|(digest, _)| digest).collect();
-    verify_checkpoints(state, reader, reader.digests(|digest| needed.contains(digest))).await
-}
-
-async fn verify_checkpoints(
-    state: &State,
-    reader: &SavepointReader,
-    digests: Vec<[u8; 32]>,
-) -> io::Result<()> {
+    let digests = reader.digests(|digest| needed.contains(digest));
     let Some(SavepointDamage { digest, error, others }) = find_damage(reader, digests).await? else {
         return Ok(());
     };
@@ -146,26 +139,6 @@ pub(super) fn kept_checkpoints(state: &State) -> impl Iterator<Item = ([u8; 32],
     let checkpoints =
         state.actors.iter().filter(|line| !line.stopping()).filter_map(|line| line.checkpoint());
     checkpoints.map(|(_, checkpoint)| (checkpoint.digest, checkpoint.copies > 0))
-}
-
-impl Catalog {
-    /// Verifies the checkpoints of a loaded savepoint that are in parts with known damage. It omits actors without
-    /// copies, whose loss causes no rollback.
-    pub(crate) async fn verify_suspects(
-        &self,
-        head: &SavepointHead,
-        state: &State,
-        reader: &SavepointReader,
-    ) -> io::Result<()> {
-        let parts = self.withdrawn_parts(head).await?;
-        if parts.is_empty() {
-            return Ok(());
-        }
-        let needed =
-            kept_checkpoints(state).filter(|(_, keeps_copies)| *keeps_copies).map(|(digest, _)| digest);
-        let suspects = Vec::from_iter(needed.filter(|digest| reader.depends_on(digest, &parts)));
-        verify_checkpoints(state, reader, suspects).await
-    }
 }
 
 impl Archive {

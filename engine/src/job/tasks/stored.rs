@@ -89,8 +89,8 @@ impl Job {
     ///
     /// # Errors
     /// Returns [`JobError::Stage`] if the value no longer exists, or another error if this process has left the job,
-    /// as it does in [`Job::finish`]. If all copies of the value are lost, a program that then ends without a result fails
-    /// the job, as after a task's failure.
+    /// as it does in [`Job::finish`]. If all copies of the value are lost, a program that then ends without a result
+    /// fails the job, as after a task's failure.
     pub async fn fetch<T: DeserializeOwned>(&self, handle: &Stored<T>) -> Result<T, JobError> {
         match values::get(self.peer(), &handle.location).await {
             Ok(bytes) => codec::decode(&bytes),

@@ -3,8 +3,8 @@
 use std::io;
 
 use crate::archive::{
-    Archive, Catalog, Generation, GenerationKind, GenerationRecords, SavepointHead, SavepointReader,
-    is_damage, is_permanent, within,
+    Catalog, Generation, GenerationKind, GenerationRecords, SavepointHead, SavepointReader, is_damage,
+    is_permanent, within,
 };
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis};
@@ -213,48 +213,22 @@ impl Shared {
         let newest =
             records.newest_cluster().zip(records.newest()).filter(|_| !lock(&savepoints.claim).is_loaded);
         let Some((cluster_id, &Generation { base, .. })) = newest else { return Ok(()) };
-        let (head, state, reader) = self.choose_savepoint(&savepoints.archive, records).await?;
+        let (head, skipped) = Catalog::read(&savepoints.archive).await?.best(records).await?;
+        for why in skipped {
+            crate::warn!(node = %self.own.node, why, "recovering from an older savepoint");
+        }
+        self.check_software(&head)?;
+        let (state, reader) = match savepoints.archive.load(&head).await {
+            Err(e) if is_damage(&e) => {
+                savepoints.archive.set_damage(head.name(), Some(e.to_string())).await?;
+                // The next step tries the savepoint before it.
+                return Err(io::Error::other(e.to_string()));
+            }
+            loaded => loaded?,
+        };
         let mut claim = lock(&savepoints.claim);
         claim.loaded = Some(Box::new(LoadedSavepoint { cluster_id, base, head, state, reader }));
         claim.is_loaded = true;
         Ok(())
-    }
-
-    /// Skips the savepoints that need a part with known damage, because each would cost a whole recovery. If all of
-    /// them do, it returns the newest, so that the other actors run.
-    async fn choose_savepoint(
-        &self,
-        archive: &Archive,
-        records: &GenerationRecords,
-    ) -> io::Result<(SavepointHead, State, SavepointReader)> {
-        let catalog = Catalog::read(archive).await?;
-        let (mut corrupt, mut reasons, mut fallback) = (vec![], vec![], None);
-        loop {
-            let (head, skipped) = match catalog.best_except(records, &corrupt).await {
-                Err(e) if is_damage(&e) => return fallback.ok_or(e),
-                best => best?,
-            };
-            self.check_software(&head)?;
-            let (state, reader) = match archive.load(&head).await {
-                Err(e) if is_damage(&e) => {
-                    archive.set_damage(head.name(), Some(e.to_string())).await?;
-                    // The next step tries the savepoint before it.
-                    return Err(io::Error::other(e.to_string()));
-                }
-                loaded => loaded?,
-            };
-            match catalog.verify_suspects(&head, &state, &reader).await {
-                Err(e) if is_damage(&e) => reasons.push(format!("savepoint {} is damaged: {e}", head.name())),
-                Err(e) => return Err(e),
-                Ok(()) => {
-                    for why in reasons.iter().chain(&skipped) {
-                        crate::warn!(node = %self.own.node, why, "recovering from an older savepoint");
-                    }
-                    return Ok((head, state, reader));
-                }
-            }
-            corrupt.push(head.name());
-            fallback.get_or_insert((head, state, reader));
-        }
     }
 }

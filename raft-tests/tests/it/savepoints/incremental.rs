@@ -241,41 +241,20 @@ fn damage_behind_a_missing_pack_or_a_corrupt_index_is_uploaded_again() {
 }
 
 #[test]
-fn known_damage_protects_the_last_intact_savepoint_and_a_recovery_starts_there() {
+fn the_last_intact_savepoint_cannot_be_deleted() {
     on_simulated_ground(async {
-        let mut site = Site::sharing(15, 3).await;
-        create_bulks(&site.peer(0), 0..1, LARGE).await;
+        let site = Site::sharing(15, 3).await;
         let (intact, _) = site.measured_savepoint(0).await;
-        create_bulks(&site.peer(0), 1..2, LARGE).await;
+        site.store.location().keep(&intact).await.unwrap();
+        create_bulks(&site.peer(0), 0..1, LARGE).await;
         let (sharing, _) = site.measured_savepoint(0).await;
         let (newest, _) = site.measured_savepoint(0).await;
         site.flip_byte(&site.shared_packs_of(&sharing)[0], LARGE / 2);
         site.store.location().verify(&newest).await.unwrap_err();
         let refusal = site.store.location().delete(&intact).await.unwrap_err().to_string();
-        assert!(refusal.contains("a recovery would start from it"), "{refusal}");
-        site.assert_recovers(0..1, LARGE).await;
-        assert!(site.peer(0).actors().iter().all(|actor| actor.id != *bulk_named(1).id()));
-        assert_eq!(site.generations(), 2);
-    });
-}
-
-#[test]
-fn the_other_actors_are_restored_if_all_savepoints_have_known_damage() {
-    on_simulated_ground(async {
-        let mut site = Site::sharing(16, 3).await;
-        create_bulks(&site.peer(0), 1..2, LARGE).await;
-        let (first, _) = site.measured_savepoint(0).await;
-        let pack = site.shared_packs_of(&first).remove(0);
-        create_bulks(&site.peer(0), 0..1, LARGE).await;
-        for _ in 0..4 {
-            site.measured_savepoint(0).await;
-        }
-        sleep(Duration::from_secs(1)).await;
-        site.flip_byte(&pack, LARGE / 2);
-        for name in site.savepoints().await {
-            site.store.location().verify(&name).await.unwrap_err();
-        }
-        site.assert_recovers(0..1, LARGE).await;
+        assert!(refusal.contains("a recovery may need it"), "{refusal}");
+        site.measured_savepoint(0).await;
+        site.store.location().delete(&intact).await.unwrap();
     });
 }
 
