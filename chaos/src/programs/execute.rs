@@ -282,6 +282,7 @@ impl Execution {
                 Ok(task.store(&ChainLink { result: task_result(place, before, round), previous })?)
             };
             let newest = job.run_async("link", [previous], store).await.map_err(unexpected)?.pop();
+            self.record().inner_stages.insert((place, round));
             Ok(if round + 1 < CHAIN_LINKS { Continue(newest) } else { Break(newest) })
         };
         let build = || job.iterate(&name, None, step);
@@ -294,6 +295,7 @@ impl Execution {
             {
                 results.insert(0, result);
                 next = previous;
+                self.record().inner_stages.insert((place, CHAIN_LINKS + results.len() as u64));
             }
         }
         self.covers(if is_scoped { "chains in scopes" } else { "chains of handles" });
@@ -319,6 +321,7 @@ impl Execution {
             results.extend(
                 first.transpose().map_err(|error| self.unexpected(place, error))?.map(|(_, result)| result),
             );
+            self.record().inner_stages.insert((place, number));
         }
         self.covers("stages left early");
         Ok(self.end_stage(place, flow, results))

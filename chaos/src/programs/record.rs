@@ -52,6 +52,8 @@ pub struct ProgramRecord {
     pub hanging: BTreeSet<usize>,
     pub stages_with_hangs: BTreeSet<Place>,
     pub stages_with_results: BTreeSet<Place>,
+    /// The stages that have ended within statements that run many, each with its statement and its number there.
+    pub inner_stages: BTreeSet<(Place, u64)>,
     /// How many episodes have started.
     pub episodes: usize,
     /// Whether the program delays its end, which would hide a blocker that outlasts its cause.
@@ -104,7 +106,8 @@ impl ProgramRecord {
     /// A number that changes whenever the job advances. Repeating a task does not change it.
     pub fn progress(&self) -> usize {
         let steps = |process: &ProgramProcess| process.stages.len() + usize::from(process.result.is_some());
-        self.processes.iter().map(steps).sum::<usize>().wrapping_sub(self.pending.len())
+        (self.processes.iter().map(steps).sum::<usize>() + self.inner_stages.len())
+            .wrapping_sub(self.pending.len())
     }
 
     /// The machines that have had several processes, if a task has deliberately failed.
