@@ -65,7 +65,8 @@ fn mark(_port: u16) -> io::Result<UnixDatagram> {
     Err(ErrorKind::Unsupported.into())
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(target_os = "linux")]
+#[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 

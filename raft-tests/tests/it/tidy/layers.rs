@@ -61,7 +61,7 @@ const LAYERS: [(&str, &[&str]); 13] = [
 /// Upper layers, and the only files under `engine/src/` that may import them.
 const IMPORTED_ONLY_BY: [(&str, &[&str]); 3] = [
     ("disk_identity", &["savepoint/", "peer/builder", "peer/membership/", "peer/savepoints/", "testing/"]),
-    ("job", &["job/", "assembly.rs", "testing/"]),
+    ("job", &["job/", "assembly.rs", "prelude.rs", "testing/"]),
     ("savepoint", &["savepoint/", "peer/", "job/", "testing/"]),
 ];
 

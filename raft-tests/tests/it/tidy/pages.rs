@@ -149,7 +149,7 @@ fn the_index_lists_every_page() {
 fn only_the_compatibility_page_names_commits() {
     let is_hash = |word: &str| {
         let is_mixed = word.contains(|c: char| c.is_ascii_digit()) && word.contains(char::is_alphabetic);
-        (7..=8).contains(&word.len()) && is_mixed && word.chars().all(|c| c.is_ascii_hexdigit())
+        (7..=8).contains(&word.len()) && is_mixed && word.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'))
     };
     let (mut faults, mut allowed) = (Vec::new(), 0);
     for page in pages() {
