@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// SplitMix64 (Steele, Lea and Flood).
 #[derive(Debug, Clone)]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub struct Prng(u64);
 
 impl Prng {

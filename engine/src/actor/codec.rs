@@ -43,7 +43,7 @@ pub enum MigrateError {
 
 /// The reason why a stored state could not be restored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub enum StateError {
     /// The state cannot be decoded.
     #[error("the state cannot be decoded: {0}")]

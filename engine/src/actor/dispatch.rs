@@ -18,7 +18,7 @@ use crate::protocol::reliable::{Receipt, ReliableBatch};
 
 /// A pending reply. It always resolves, to a reply or to an error. If the message was never handled, the error may
 /// return the message too.
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub struct Pending<M: Message>(oneshot::Receiver<Result<M::Reply, Box<Unanswered>>>);
 
 impl<M: Message> Pending<M> {

@@ -41,7 +41,7 @@ use crate::report::KindCounts;
 use crate::task::Spawner;
 
 /// The dependencies of a [`Host`].
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub struct HostEnvironment {
     /// The kinds that the host can run.
     pub kinds: Arc<Kinds>,
@@ -61,7 +61,7 @@ pub struct HostEnvironment {
 
 /// The reason why an activation could not start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub enum ActivationError {
     /// This peer has not registered the kind.
     #[error("the kind {0} is not registered on this peer")]
@@ -83,7 +83,7 @@ pub enum ActivationError {
 
 /// The parameters of a new activation.
 #[derive(Debug, Clone, Copy)]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub struct Start<'a> {
     /// The sequence number of the restored checkpoint. The next checkpoint gets the following number.
     pub seq: u64,
@@ -151,7 +151,7 @@ impl HostShard {
 ///
 /// An activation that has ended on its own keeps its entry, so that its epoch is not started again. The entry is
 /// removed by [`Host::stop`], or replaced by a start under a newer epoch.
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub struct Host {
     environment: HostEnvironment,
     hasher: DefaultHashBuilder,

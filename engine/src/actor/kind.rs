@@ -338,7 +338,7 @@ impl<A: Actor> StateReader for TypedReader<A> {
 
 /// The registry of the kinds that a peer can host.
 #[derive(Clone, Default)]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub struct Kinds {
     by_name: VecMap<&'static str, Kind>,
     defaults: PolicyDefaults,

@@ -12,12 +12,12 @@ use crate::clock::{Clock, Mono};
 /// The gate is closed permanently, because another process took over this peer's node id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this peer was retired")]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub struct Retired;
 
 /// Whether actors may run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub enum GateState {
     /// The peer holds a lease.
     Open,
@@ -44,7 +44,7 @@ pub(crate) type LeaseWait<'a> = BoxFuture<'a, Result<(), Retired>>;
 ///
 /// An expiry wakes no task: the next poll detects it. Opening the gate wakes every waiter. There is at most one waiter
 /// per actor, in addition to direct callers of [`Gate::wait_open`].
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub struct Gate {
     clock: Arc<dyn Clock>,
     until: AtomicU64,

@@ -28,7 +28,7 @@ use crate::protocol::reliable::{BatchExtension, ReliableBatch, ReliableMessage};
 
 /// The event that a caller waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub enum Mode {
     /// The reply.
     Ask,
@@ -40,7 +40,7 @@ pub enum Mode {
 
 /// The reason why a mailbox rejected a message. The message was not executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub enum Refused {
     /// No such actor runs on this peer.
     NotHere,

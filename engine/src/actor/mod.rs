@@ -92,7 +92,8 @@ pub use {
     reliable::link::ReliableLink as Post,
 };
 
-// Parts of the runtime, for `Peer`. No job needs them.
+// Parts of the runtime, for `Peer`. No job needs them. Each is also hidden where it is defined, for the documentation
+// of `standin`. Types are not hidden from this crate's own rustdoc, whose output the API check needs for auto traits.
 #[doc(hidden)]
 pub use {
     activation::Observer,

@@ -8,7 +8,7 @@ use crate::rope::Rope;
 
 /// An encoded state that is ready to be stored as a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub struct NewCheckpoint {
     /// The actor that owns the state.
     pub actor: ActorId,
@@ -31,7 +31,7 @@ pub struct NewCheckpoint {
 
 /// The reason why a checkpoint did not become durable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub enum SaveError {
     /// A newer epoch of the actor exists, so this activation has ended.
     #[error("a newer epoch of the actor exists")]

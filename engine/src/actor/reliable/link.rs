@@ -43,7 +43,7 @@ pub struct Undelivered {
 
 /// The result of looking up a receiver's life: the log index of its creation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
+#[cfg_attr(not(doc), doc(hidden))]
 pub enum Resolved {
     /// The actor exists, and was created at this log index.
     Life(u64),
