@@ -15,7 +15,9 @@ use crate::report::{Blocker, BlockerKind, JobReport};
 /// example the lost majority after other processes have given up.
 const UNBLOCKED_AFTER: Duration = Duration::from_secs(60);
 /// The longest extra time for another process's blocker. That process exits first, which may unblock the job.
-const OTHERS_GRACE: Duration = Duration::from_secs(120);
+const MAX_OTHERS_GRACE: Duration = Duration::from_secs(120);
+/// However short the limit is, that process needs time to leave, and its blocker remains visible for a few seconds.
+const MIN_OTHERS_GRACE: Duration = Duration::from_secs(15);
 
 /// What a process observes at one time. Without a blocker, the other fields do not matter.
 #[derive(Clone, Default)]
@@ -87,7 +89,8 @@ impl GiveUpRule {
         if self.has_advanced(sample) || self.unblocked >= UNBLOCKED_AFTER.min(self.limit) {
             self.blocked = Duration::ZERO;
         }
-        let grace = if own.is_some() { Duration::ZERO } else { OTHERS_GRACE.min(self.limit) };
+        let grace =
+            if own.is_some() { Duration::ZERO } else { self.limit.clamp(MIN_OTHERS_GRACE, MAX_OTHERS_GRACE) };
         own.or(other).filter(|_| self.blocked >= self.limit + grace)
     }
 
@@ -113,7 +116,11 @@ mod tests {
 
     /// The second at which a process with a limit of 600 s gives up.
     fn end(sample_at: impl Fn(u64) -> JobSample) -> Option<u64> {
-        let mut rule = GiveUpRule::new(Duration::from_secs(600));
+        end_with_limit(600, sample_at)
+    }
+
+    fn end_with_limit(seconds: u64, sample_at: impl Fn(u64) -> JobSample) -> Option<u64> {
+        let mut rule = GiveUpRule::new(Duration::from_secs(seconds));
         (1..5000).find(|second| rule.step(&sample_at(*second), Duration::from_secs(1)).is_some())
     }
 
@@ -136,6 +143,14 @@ mod tests {
             end(|_| JobSample { other_blockers: vec![blocker(Disk)], ..JobSample::default() }),
             Some(720)
         );
+    }
+
+    #[test]
+    fn a_short_limit_leaves_another_process_time_to_exit() {
+        let other = JobSample { other_blockers: vec![blocker(Program)], ..JobSample::default() };
+        let until_exit = |second| if second <= 10 { other.clone() } else { JobSample::default() };
+        assert_eq!(end_with_limit(2, until_exit), None);
+        assert_eq!(end_with_limit(2, |_| other.clone()), Some(17));
     }
 
     #[test]
