@@ -188,12 +188,9 @@ fn corrupt_packs_are_named_and_uploaded_again() {
         let mut site = Site::sharing(7, 3).await;
         create_bulks(&site.peer(0), 0..3, LARGE).await;
         let (first, _) = site.measured_savepoint(0).await;
-        let is_pack = |path: &String| path.starts_with("packs/") && path.ends_with(".0");
-        let packs = Vec::from_iter(site.store.paths().into_iter().filter(is_pack));
+        let packs = site.shared_packs_of(&first);
         for pack in &packs {
-            let mut bytes = site.store.get(pack).unwrap();
-            bytes[LARGE / 2] ^= 1;
-            site.store.set(pack, Some(bytes));
+            site.flip_byte(pack, LARGE / 2);
         }
         let error = site.store.location().verify(&first).await.unwrap_err().to_string();
         assert!(packs.iter().any(|pack| error.contains(pack.strip_suffix('0').unwrap())), "{error}");
