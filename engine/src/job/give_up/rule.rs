@@ -15,9 +15,10 @@ use crate::report::{Blocker, BlockerKind, JobReport};
 /// example the lost majority after other processes have given up.
 const UNBLOCKED_AFTER: Duration = Duration::from_secs(60);
 /// The longest extra time for another process's blocker. That process exits first, which may unblock the job.
-const MAX_OTHERS_GRACE: Duration = Duration::from_secs(120);
-/// However short the limit is, that process needs time to leave, and its blocker remains visible for a few seconds.
-const MIN_OTHERS_GRACE: Duration = Duration::from_secs(15);
+const OTHERS_GRACE: Duration = Duration::from_secs(120);
+/// A short limit shortens both times above, but not below this. A process needs time to exit, and the next cause needs
+/// ten seconds to become a blocker.
+const MIN_WAIT: Duration = Duration::from_secs(15);
 
 /// What a process observes at one time. Without a blocker, the other fields do not matter.
 #[derive(Clone, Default)]
@@ -86,11 +87,10 @@ impl GiveUpRule {
                 self.blocked += interval;
             }
         }
-        if self.has_advanced(sample) || self.unblocked >= UNBLOCKED_AFTER.min(self.limit) {
+        if self.has_advanced(sample) || self.unblocked >= self.limit.clamp(MIN_WAIT, UNBLOCKED_AFTER) {
             self.blocked = Duration::ZERO;
         }
-        let grace =
-            if own.is_some() { Duration::ZERO } else { self.limit.clamp(MIN_OTHERS_GRACE, MAX_OTHERS_GRACE) };
+        let grace = if own.is_some() { Duration::ZERO } else { self.limit.clamp(MIN_WAIT, OTHERS_GRACE) };
         own.or(other).filter(|_| self.blocked >= self.limit + grace)
     }
 
@@ -186,6 +186,8 @@ mod tests {
         let moving =
             |second| if second <= 600 || second % 20 == 0 { other.clone() } else { JobSample::default() };
         assert_eq!(end(moving), Some(720));
+        let with_gap = |second| if (7..=17).contains(&second) { JobSample::default() } else { other.clone() };
+        assert_eq!(end_with_limit(2, with_gap), Some(18));
     }
 
     #[test]
