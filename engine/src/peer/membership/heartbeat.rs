@@ -222,12 +222,14 @@ impl Shared {
         answer.extension.reaches_store = self.reaches_store();
         if answer.lease.is_ok() {
             answer.extension.blocked_links = self.rpc.note_blocked_links(&node, unreachable);
-            let is_up = |node: &NodeId| {
-                self.own.state(|s| s.members.get(node).is_some_and(|m| m.standing == Standing::Up))
-                    == Some(true)
-            };
-            answer.extension.problems = self.own.problems.exchange(&node, problem, is_up);
+            let is_up =
+                |s: &State, node: &NodeId| s.members.get(node).is_some_and(|m| m.standing == Standing::Up);
+            answer.extension.problems = self
+                .own
+                .problems
+                .exchange(&node, problem, |node| self.own.state(|s| is_up(s, node)) == Some(true));
             if let Some(blockers) = blockers {
+                self.own.state(|s| lock(&self.own.shared_blockers).retain_members(|node| is_up(s, node)));
                 answer.extension.blockers =
                     lock(&self.own.shared_blockers).exchange(&node, blockers, self.own.now());
             }

@@ -60,6 +60,11 @@ impl SharedBlockers {
         }
     }
 
+    /// On the leader, forgets the blockers of members that have left or are down.
+    pub(crate) fn retain_members(&mut self, is_up: impl Fn(&NodeId) -> bool) {
+        self.by_member.retain(|node, _| is_up(node));
+    }
+
     /// On the leader, records the blockers of one member, and returns those of all others.
     pub(crate) fn exchange(&mut self, node: &NodeId, blockers: Vec<Blocker>, now: Mono) -> Vec<Blocker> {
         self.by_member.retain(|other, received| other != node && now < received.expires);

@@ -6,6 +6,7 @@ use standin::job::{self, Job};
 use standin::report::BlockerKind;
 use standin::testing::{Cluster, World};
 use standin::{CallError, Peer, Placement, Reason};
+use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -145,6 +146,23 @@ fn a_call_that_keeps_failing_blocks_with_its_error() {
             ended = job.retry(call) => panic!("{ended:?}"),
         }
         expect_blocker(job.peer(), None).await;
+    });
+}
+
+#[test]
+fn the_blocker_of_a_member_disappears_when_it_leaves() {
+    on_simulated_ground(async {
+        let cluster = start(3, job::kinds).await;
+        let leader = cluster.leader().await.unwrap();
+        let job = Job::on(cluster.peer((leader + 1) % 3).clone()).await.unwrap();
+        let call = || ready(Err::<(), _>(CallError::not_executed(Reason::Unavailable("the cause".into()))));
+        let blocked = job.clone();
+        tokio::spawn(async move { blocked.retry(call).await });
+        expect_blocker(cluster.peer(leader), Some((BlockerKind::Call, "the cause"))).await;
+        job.peer().leave(PATIENCE).await.unwrap();
+        // Blockers are exchanged twice a second, and would expire after three seconds.
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(cluster.peer(leader).report().blockers, []);
     });
 }
 
