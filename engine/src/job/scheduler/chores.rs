@@ -104,8 +104,8 @@ impl Scheduler {
             let log = stage.log.slice(0, &stage.header, stage.finished);
             chores.push(TaskChore::Archive { stage: key.clone(), log: Box::new(log) });
         }
-        chores
-            .extend(self.stages_to_park().into_iter().map(|(key, stage)| TaskChore::Park(stage.parked(key))));
+        let parked = self.stages_to_park().into_iter().filter_map(|(key, stage)| stage.parked(key));
+        chores.extend(parked.map(TaskChore::Park));
         if !self.garbage.is_empty() {
             chores.push(TaskChore::Delete(self.garbage.iter().take(DELETIONS).cloned().collect()));
         }

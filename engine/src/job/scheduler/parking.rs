@@ -3,6 +3,7 @@
 //! A replacement replays such a stage and may run more of its tasks, so it cannot be archived or dropped. Each parked
 //! state has a new generation, and the newest one counts. Chores can therefore be repeated or delayed.
 
+use crate::actor::{decode_value, encode_value};
 use crate::job::scheduler::messages::{ParkedStage, parked_name};
 use crate::job::scheduler::stage::Stage;
 use crate::job::scheduler::{Scheduler, Step};
@@ -19,7 +20,7 @@ pub(crate) fn parked_generation(key: &str, is_archived: &dyn Fn(&str) -> bool) -
 
 /// How many stages had an outcome before the stage with this encoded state.
 pub(crate) fn decision_of_parked(state: &[u8]) -> Option<u64> {
-    crate::msgpack::from_slice::<Stage>(state).ok()?.decided
+    decode_value::<Stage>(state).ok()?.decided
 }
 
 impl Stage {
@@ -31,9 +32,10 @@ impl Stage {
             && self.offers.values().all(|offer| offer.is_closing)
     }
 
-    pub(super) fn parked(&self, key: &str) -> ParkedStage {
-        let state = rmp_serde::to_vec(self).unwrap_or_default().into();
-        ParkedStage { key: key.to_owned(), generation: self.extension.generation, state }
+    /// Encodes the fields by name, because the header may omit one that is not its last.
+    pub(super) fn parked(&self, key: &str) -> Option<ParkedStage> {
+        let state = encode_value(self).ok()?.into();
+        Some(ParkedStage { key: key.to_owned(), generation: self.extension.generation, state })
     }
 }
 
@@ -55,7 +57,7 @@ impl Scheduler {
         let ParkedStage { key, generation, .. } = stored;
         let is_current = |stage: &&mut Stage| stage.extension.generation == *generation;
         let Some(stage) = self.stages.get_mut(key).filter(is_current) else { return };
-        if stage.parked(key) != *stored {
+        if stage.parked(key).as_ref() != Some(stored) {
             stage.extension.generation = generation.saturating_add(1);
         } else if stage.is_dormant() && parked_generation(key, is_archived) == Some(*generation) {
             self.earlier_tasks += u64::from(stage.done());
@@ -74,7 +76,7 @@ impl Scheduler {
         {
             return true;
         }
-        let Ok(mut stage) = crate::msgpack::from_slice::<Stage>(state) else { return false };
+        let Ok(mut stage) = decode_value::<Stage>(state) else { return false };
         stage.restore(key, step.now);
         stage.extension.generation = generation.saturating_add(1);
         self.earlier_tasks = self.earlier_tasks.saturating_sub(stage.done().into());

@@ -2,6 +2,7 @@
 
 mod failures;
 mod fleet;
+mod parking;
 mod records;
 mod scenarios;
 mod ten_hours;
