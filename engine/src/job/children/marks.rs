@@ -150,7 +150,7 @@ pub(super) fn descendants(child: Pid, number: u64, is_young: bool) -> Vec<Descen
         if is_in_group || found == Some(limit(number)) {
             return Some(descendant(true));
         }
-        let read = fs::read(format!("/proc/{pid}/environ"));
+        let read = fs::read(format!("/proc/{}/environ", stat.environment_thread));
         let environment = read.as_deref().unwrap_or_default();
         if assigns(environment, variable().as_bytes(), number.to_string().as_bytes()) {
             return Some(descendant(true));

@@ -244,25 +244,40 @@ mod tests {
         }
     }
 
-    #[test]
+    /// Prints its id when its main thread has exited, and "alive" unless it is then killed.
     #[cfg(target_os = "linux")]
-    fn a_daemon_whose_main_thread_has_exited_is_killed() {
-        let code = "import ctypes, threading, time
+    pub(super) const WITHOUT_MAIN_THREAD: &str = "import ctypes, os, threading, time
 def linger():
     while ') Z ' not in open('/proc/self/stat').read():
         time.sleep(0.01)
-    print(flush=True)
+    print(os.getpid(), flush=True)
     time.sleep(30)
     print('alive', flush=True)
 threading.Thread(target=linger).start()
 ctypes.CDLL(None).pthread_exit(0)";
-        let mut command = Command::new("setsid");
-        let mut group =
-            ChildGroup::spawn(command.args(["python3", "-c", code]).stdout(Stdio::piped())).unwrap();
-        let mut output = group.take_stdout().unwrap();
-        io::Read::read_exact(&mut output, &mut [0]).unwrap();
-        drop(group);
-        assert_eq!(io::read_to_string(output).unwrap(), "");
+
+    #[cfg(target_os = "linux")]
+    pub(super) fn reported_id(output: &mut ChildStdout) -> Pid {
+        let line = io::BufRead::lines(io::BufReader::new(output)).next().unwrap().unwrap();
+        Pid::from_raw(line.parse().unwrap()).unwrap()
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_daemon_whose_main_thread_has_exited_is_killed() {
+        // Without the final limit, which an early daemon may not get, only the variable identifies it.
+        for removes_limit in [false, true] {
+            let mut command = Command::new("setsid");
+            command.args(["python3", "-c", WITHOUT_MAIN_THREAD]).stdout(Stdio::piped());
+            let mut group = ChildGroup::spawn(&mut command).unwrap();
+            let mut output = group.take_stdout().unwrap();
+            let daemon = reported_id(&mut output);
+            if removes_limit {
+                marks::set_limit(daemon, None);
+            }
+            drop(group);
+            assert_eq!(io::read_to_string(output).unwrap(), "", "limit removed: {removes_limit}");
+        }
     }
 
     /// Not a test: starts groups while another thread starts children without variables.

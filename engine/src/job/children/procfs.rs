@@ -19,8 +19,7 @@ pub(super) fn candidates(child: Pid, is_young: bool) -> Vec<Pid> {
     if let Some(ids) = later.filter(|ids| ids.start <= ids.end && ids.len() <= MAX_PROBED_IDS) {
         return ids.filter_map(Pid::from_raw).collect();
     }
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).collect()
+    ids_in("/proc")
 }
 
 /// False on other systems than Linux, and if `/proc` shows the ids of another namespace.
@@ -38,27 +37,69 @@ pub(super) struct ProcessStat {
     pub(super) group: i32,
     /// Whether all its threads have exited, and nobody has waited for it yet.
     pub(super) is_zombie: bool,
+    /// The thread that shows the environment in `/proc`: the main thread, or another one if that has exited.
+    pub(super) environment_thread: Pid,
     /// False while a process replaces its program, although its environment then appears to be empty.
     pub(super) has_no_variables: bool,
 }
 
 /// Returns `None` for a process that is gone, and for the id of a thread.
 pub(super) fn stat_of(pid: Pid) -> Option<ProcessStat> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let fields =
-        Vec::from_iter(str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace());
+    let stat = stat_after_name(pid)?;
+    let fields = Vec::from_iter(stat.split_whitespace());
     // A thread has no signal for its parent.
-    let (state, exit_signal) = (*fields.first()?, *fields.get(35)?);
+    let (has_exited, exit_signal) = (*fields.first()? == "Z", *fields.get(35)?);
+    let is_zombie = has_exited && matches!(*fields.get(17)?, "0" | "1");
+    let other_thread = (has_exited && !is_zombie).then(|| other_thread_of(pid)).flatten();
+    let other_stat = other_thread.and_then(stat_after_name);
+    let mut bounds = other_stat.as_ref().unwrap_or(&stat).split_whitespace().skip(47);
+    let (environment_start, environment_end) = (bounds.next(), bounds.next());
     (exit_signal != "-1").then_some(ProcessStat {
         parent: Pid::from_raw(fields.get(1)?.parse().ok()?),
         group: fields.get(2)?.parse().ok()?,
-        is_zombie: state == "Z" && matches!(*fields.get(17)?, "0" | "1"),
-        has_no_variables: matches!(fields.get(47..49), Some([start, end]) if start == end && *end != "0"),
+        is_zombie,
+        environment_thread: other_thread.unwrap_or(pid),
+        has_no_variables: environment_start == environment_end
+            && environment_end.is_some_and(|end| end != "0"),
     })
+}
+
+/// The fields of `/proc/ID/stat` that follow the program's name, which may itself contain parentheses and spaces.
+fn stat_after_name(id: Pid) -> Option<String> {
+    let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
+    Some(str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.to_owned())
+}
+
+fn other_thread_of(pid: Pid) -> Option<Pid> {
+    ids_in(&format!("/proc/{pid}/task")).into_iter().find(|thread| *thread != pid)
+}
+
+fn ids_in(directory: &str) -> Vec<Pid> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).collect()
 }
 
 /// The soft limit of file locks, or `None` if there is no limit.
 pub(super) fn limit_of(pid: Pid) -> Option<u64> {
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
     limits.split_once("Max file locks")?.1.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn an_empty_environment_is_recognized_after_the_main_thread_has_exited() {
+        use crate::job::children::tests::{WITHOUT_MAIN_THREAD, reported_id};
+        use std::process::{Command, Stdio};
+
+        let clear = "import os, sys; os.execve(sys.executable, [sys.executable, '-c', sys.argv[1]], {})";
+        let mut python = Command::new("python3");
+        let mut daemon =
+            python.args(["-c", clear, WITHOUT_MAIN_THREAD]).stdout(Stdio::piped()).spawn().unwrap();
+        let stat = super::stat_of(reported_id(daemon.stdout.as_mut().unwrap())).unwrap();
+        daemon.kill().unwrap();
+        daemon.wait().unwrap();
+        assert!(stat.has_no_variables && !stat.is_zombie);
+    }
 }

@@ -8,6 +8,9 @@ use std::process::{Child, Command, Stdio};
 use super::marks;
 
 /// It reads `+ ID` for a new process group and `- ID` for one that has ended. Its argument is the marks' owner.
+///
+/// After the main thread of a process has exited, only its other threads show the environment. They are read first,
+/// because they may be short-lived.
 const SCRIPT: &str = r#"trap '' HUP INT TERM
 groups=' '
 while read -r change id; do
@@ -19,9 +22,11 @@ done
 for id in $groups; do kill -s KILL -- "-$id"; done
 read -r own _ </proc/self/stat && [ "$own" = $$ ] || exit
 for _ in 1 2 3 4 5; do
-    marked=$(grep -l -s -e "TASK_MARK_$1=" -e "^Max file locks  *$1" /proc/[0-9]*/environ /proc/[0-9]*/limits)
+    files='/proc/[0-9]*/environ /proc/[0-9]*/limits'
+    for file in $(grep -l -s '^State:.Z' /proc/[0-9]*/status); do files="${file%/*}/task/*/environ $files"; done
+    marked=$(grep -l -s -e "TASK_MARK_$1=" -e "^Max file locks  *$1" $files)
     [ -n "$marked" ] || break
-    for file in $marked; do id=${file#/proc/} && kill -s KILL "${id%/*}"; done
+    for file in $marked; do id=${file#/proc/} && kill -s KILL "${id%%/*}"; done
 done"#;
 
 pub(super) struct ChildWatchdog(Child);
@@ -53,5 +58,25 @@ impl Drop for ChildWatchdog {
     /// Closes the input, and waits until the shell has killed the children.
     fn drop(&mut self) {
         drop(self.0.wait());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_variable_identifies_a_process_whose_main_thread_has_exited() {
+        use crate::job::children::tests::{WITHOUT_MAIN_THREAD, reported_id};
+
+        // No real owner starts with a zero, so the script finds no child of another test.
+        let owner = format!("0{}", std::process::id());
+        let mut python = Command::new("python3");
+        python.args(["-c", WITHOUT_MAIN_THREAD]).env(format!("TASK_MARK_{owner}"), "0");
+        let mut daemon = python.stdout(Stdio::piped()).spawn().unwrap();
+        reported_id(daemon.stdout.as_mut().unwrap());
+        Command::new("/bin/sh").args(["-c", SCRIPT, "watchdog", &owner]).output().unwrap();
+        assert_eq!(daemon.wait_with_output().unwrap().stdout, b"");
     }
 }
