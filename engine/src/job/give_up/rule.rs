@@ -17,7 +17,7 @@ const UNBLOCKED_AFTER: Duration = Duration::from_secs(60);
 /// The longest extra time for another process's blocker. That process exits first, which may unblock the job.
 const OTHERS_GRACE: Duration = Duration::from_secs(120);
 /// A short limit shortens both times above, but not below this. A process needs time to exit, and the next cause needs
-/// ten seconds to become a blocker.
+/// `BLOCKED_AFTER` to become a blocker.
 const MIN_WAIT: Duration = Duration::from_secs(15);
 
 /// What a process observes at one time. Without a blocker, the other fields do not matter.
