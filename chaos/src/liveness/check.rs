@@ -17,6 +17,8 @@ const LONGEST_TASK: Duration = Duration::from_secs(6 * 3600 + 60);
 pub const REPORTED_WITHIN: Duration = Duration::from_secs(30);
 /// A blocker may outlast its cause by this long, while the cluster recovers.
 pub const CLEARED_WITHIN: Duration = Duration::from_secs(30);
+/// Members show each other's blockers, which they exchange through the leader. A copy may lag by this long.
+pub const SHARED_WITHIN: Duration = Duration::from_secs(6);
 /// A task that has timed out is not tried again for up to this long, even if the fault has healed.
 pub const LONGEST_BACKOFF: Duration = Duration::from_secs(60);
 /// A newcomer gets its vote within this time, if the cluster has a majority.
@@ -100,6 +102,8 @@ pub struct LivenessChecker {
     progress: Option<usize>,
     /// When each recent fault was last observed.
     recent: BTreeMap<(usize, Impediment), Duration>,
+    /// When each machine last had a blocker of each kind that the faults explain for it, if recently.
+    explained: BTreeMap<(usize, BlockerKind), Duration>,
     /// When tasks were last made to time out, if their retries may still be pending.
     timed_out_at: Option<Duration>,
     /// When the last newcomer started, unless it must have been admitted since.
@@ -122,6 +126,7 @@ impl LivenessChecker {
             failover,
             progress,
             recent,
+            explained: BTreeMap::new(),
             timed_out_at: None,
             newcomer_at: None,
             lacked_votes_at: None,
@@ -139,15 +144,32 @@ impl LivenessChecker {
         if now.faults.iter().any(|(_, fault)| *fault == Impediment::TasksTimeOut) {
             self.timed_out_at = Some(now.at);
         }
-        let recent = self.recent.keys().copied().collect();
         self.note_newcomers(now);
-        for (machine, kinds) in &now.blockers {
-            if let Some(kind) = kinds.iter().find(|kind| !self.explains(&recent, now, *machine, **kind)) {
-                return Err(format!("blockers_are_true: machine {machine} has {kind:?} after {recent:?}"));
-            }
-        }
+        self.check_blockers(now)?;
         self.check_cut_off_machines(now)?;
         self.check_stall(now)
+    }
+
+    fn check_blockers(&mut self, now: &Observation) -> Result<(), String> {
+        let recent = self.recent.keys().copied().collect();
+        let all = now.blockers.iter().flat_map(|(machine, kinds)| kinds.iter().map(|kind| (*machine, *kind)));
+        let (explained, others): (Vec<_>, Vec<_>) =
+            all.partition(|(machine, kind)| self.explains(&recent, now, *machine, *kind));
+        self.explained.extend(explained.into_iter().map(|blocker| (blocker, now.at)));
+        self.explained.retain(|_, seen| now.at - *seen <= SHARED_WITHIN);
+        // A machine that returns still has the blockers of its outage. Only a lack of the majority is never shared.
+        let is_shared = |machine: usize, kind: BlockerKind| {
+            let mut origins =
+                self.explained.keys().filter(|(origin, other)| *origin != machine && *other == kind);
+            kind != BlockerKind::Majority
+                && origins.any(|(origin, _)| !now.faults.contains(&(*origin, Impediment::CutOff)))
+        };
+        match others.into_iter().find(|(machine, kind)| !is_shared(*machine, *kind)) {
+            Some((machine, kind)) => {
+                Err(format!("blockers_are_true: machine {machine} has {kind:?} after {recent:?}"))
+            }
+            None => Ok(()),
+        }
     }
 
     fn note_newcomers(&mut self, now: &Observation) {

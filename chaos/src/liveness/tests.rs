@@ -8,7 +8,7 @@ use super::check::Impediment::{
 };
 use super::check::{
     CLEARED_WITHIN, Failover, Impediment, LONGEST_BACKOFF, LONGEST_SILENT_TASK, LONGEST_STALL,
-    LivenessChecker, Observation, REPORTED_WITHIN, link_faults,
+    LivenessChecker, Observation, REPORTED_WITHIN, SHARED_WITHIN, link_faults,
 };
 
 const MOMENT: Duration = Duration::from_secs(3);
@@ -131,6 +131,23 @@ fn a_blocker_needs_a_cause_of_its_kind() {
         assert_eq!(Script::advancing().run(MOMENT, &[(1, Down)], &[kind]), "blockers_are_true", "{kind:?}");
     }
     assert_eq!(Script::stalled().run(MOMENT, TWO_DOWN, &[Majority, Disk]), "blockers_are_true");
+}
+
+#[test]
+fn others_may_briefly_show_the_blocker_of_a_machine_that_has_returned() {
+    let cut_off = &[(1, CutOff)][..];
+    for (kind, faults, time, verdict) in [
+        (Call, &[][..], SHARED_WITHIN, "ok"),
+        (Call, &[], SHARED_WITHIN + MOMENT, "blockers_are_true"),
+        (Call, cut_off, MOMENT, "blockers_are_true"),
+        (Majority, &[], MOMENT, "blockers_are_true"),
+    ] {
+        let mut script = Script::advancing();
+        script.now.faults = cut_off.iter().copied().collect();
+        script.now.blockers = [(1, vec![kind])].into();
+        script.checker.check(&script.now).unwrap();
+        assert_eq!(script.run(time, faults, &[kind]), verdict, "{kind:?} {faults:?} {time:?}");
+    }
 }
 
 #[test]
