@@ -1,6 +1,7 @@
 //! `--send`, `--setup`, `--output`, and the rotation of logs.
 
 use std::fs;
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use super::{Lab, disconnect, pids};
@@ -49,6 +50,61 @@ fn needs_sshd_files_reach_a_replaced_host_and_the_job_is_kept_until_its_output_h
     assert_eq!(fs::read_dir(lab.desk.path("out")).unwrap().count(), 7);
     assert!(!(0..3).any(|at| lab.holds_job(at) || lab.job_dir(at).join("work").exists()));
     assert!(kept_file(&lab, "stray"));
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_deleted_files_are_sent_again_and_lost_output_is_reported() {
+    let lab = Lab::new();
+    lab.desk.write("input", "1");
+    lab.desk.prepend_to_program("cp prepared \"out/${HOME##* }\" || exit");
+    let run = lab.start(&["--send", "input", "--output", "out", "--setup", "cp input prepared"]);
+    let before = pids(&run);
+    let delete = |at: usize, patterns: &str| {
+        let mut shell = Command::new("sh");
+        let script = format!("rm -r {patterns}");
+        assert!(shell.args(["-c", &script]).current_dir(lab.job_dir(at)).status().unwrap().success());
+        Signal::KILL.send_to(before[at]);
+    };
+    delete(1, "bin token settings.toml");
+    run.pid("b", 2);
+    delete(0, "work/*/current work/*/set-*/ready");
+    run.pid("a", 2);
+    lab.desk.write("go", "");
+    let output = run.exits(1, &["fetched 3 files", "the files of 1 host are missing"]);
+    assert_eq!(output.matches("has lost some of the job's files").count(), 2, "{output}");
+    assert_eq!(output.matches("running the setup command").count(), 4, "{output}");
+    let remains =
+        output.lines().find_map(|line| line.split_once("[a] the rest of its working directory is in "));
+    let set = fs::read_dir(remains.unwrap().1).unwrap().next().unwrap().unwrap().path();
+    assert_eq!(fs::read_to_string(set.join("files/out/a")).unwrap(), "1");
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_deleted_output_is_reported_after_a_resume_with_other_files() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a");
+    lab.desk.prepend_to_program("touch out/$$");
+    lab.start(&["--output", "out"]).pid("a", 1);
+    lab.start(&["--stop"]).exits(0, &[]);
+    let work = fs::read_dir(lab.job_dir(0).join("work")).unwrap().next().unwrap().unwrap().path();
+    fs::remove_dir_all(work.join("current/files")).unwrap();
+    lab.desk.write("go", "");
+    lab.start(&["--output", "out", "--send", "go", "--resume"])
+        .exits(1, &["the files of 1 host are missing"]);
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_resumed_job_gets_its_deleted_program_again() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a");
+    lab.start(&[]).pid("a", 1);
+    lab.start(&["--stop"]).exits(0, &[]);
+    fs::remove_dir_all(lab.job_dir(0).join("bin")).unwrap();
+    lab.desk.write("go", "");
+    lab.start(&["--resume"]).exits(0, &["[a] has lost some of the job's files"]);
 }
 
 fn kept_file(lab: &Lab, name: &str) -> bool {

@@ -72,7 +72,7 @@ done'
 # keep_files SET CONDITION: moves those of the job's files to `kept` whose name `$f` meets the condition.
 keep_files() {
     [ -f "$1/ready" ] || return 0
-    kept=$(printf '%s/kept/%.8s-%.8s' "$dir" "$(basename "${1%/*}")" "$(cat /proc/sys/kernel/random/uuid)")
+    kept=$(kept_dir "$(basename "${1%/*}")")
     # The list stays in memory, because the disk may be full.
     { job_files "$1" || printf '/\0'; } | for_names "$1/files" 'for f; do
         shift

@@ -11,13 +11,38 @@
 #   kept/ID-RANDOM/             the other files that jobs have written to a working directory; never deleted
 #   setup.log                   the output of the last setup command
 
-# program_link FILE: the link for the program that this file names.
-program_link() { echo "$dir/work/$id/program-$(content "$1" | cut -d ' ' -f 2 | cut -d . -f 1)"; }
+# program_link FILE [JOB_ID]: the link for the program that this file names.
+program_link() { echo "$dir/work/${2:-$id}/program-$(content "$1" | cut -d ' ' -f 2 | cut -d . -f 1)"; }
 
 # Fails if the job has no output directory.
 output_dir() { path=$(content "work/$id/output") && [ -n "$path" ] && printf %s "$dir/work/$id/current/files/$path"; }
 
 has_output() { from=$(output_dir) && [ -n "$(ls -A "$from" 2>/dev/null)" ]; }
+
+is_whole_set() { [ -f "$1/ready" ] && [ -d "$1/files" ]; }
+
+# kept_dir JOB_ID: prints a new name for a directory of kept files.
+kept_dir() { printf '%s/kept/%.8s-%.8s' "$dir" "$1" "$(cat /proc/sys/kernel/random/uuid)"; }
+
+# abandon_sets SET...: keeps what a deletion has left of them. The output counts as lost, as with a replaced disk.
+abandon_sets() {
+    kept=$(kept_dir "$id")
+    rm -f "$work/disk" || exit 1
+    for old; do
+        [ -d "$old" ] || continue
+        mkdir -p "$kept" && mv "$old" "$kept/" || exit 1
+    done
+    [ ! -d "$kept" ] || reply notice "the rest of its working directory is in $kept"
+}
+
+# Does nothing if the program's set or the current one is whole, or if another command is sending files.
+abandon_work() {
+    work=$dir/work/$id
+    if ! lock || ! is_ours || is_running; then return 0; fi
+    (umask 077 && mkdir -p "$work") || exit 1
+    exec 5>>"$work/lock"
+    ! flock -n 5 || is_whole_set "$(program_link job)" || is_whole_set "$work/current" || abandon_sets "$work"/set-*
+}
 
 # remove_set SET: the current set takes the job's output with it.
 # shellcheck disable=SC2034 # carry.sh reads these variables.
@@ -49,6 +74,7 @@ receive_files() {
     exec 5>>"$work/lock"
     flock -n 5 || reply notice "waiting for another command that is sending files"
     until flock -n 5; do reply busy && sleep 1 || exit 1; done
+    [ ! -L "$work/current" ] || is_whole_set "$work/current" || abandon_sets "$work/$(readlink "$work/current")"
     used=$(for link in "$work/current" "$(program_link job)" "$(program_link previous)"; do readlink "$link"; done)
     for old in "$work"/set-*; do
         case "$used set-$2" in *"${old##*/}"*) ;; *) (remove_set "$old") || reply notice "cannot remove $old" ;; esac

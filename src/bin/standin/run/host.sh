@@ -63,6 +63,7 @@ is_locked() { [ -f "$dir/$1" ] && ! flock -n -s 7 7<"$dir/$1"; }
 is_running() { [ ! -e "$dir/status" ] && is_locked running; }
 is_ours() { [ "$(content job | cut -d ' ' -f 1)" = "$id" ]; }
 program() { content job | cut -d ' ' -f 3; }
+has_program() { [ -n "$(ls -A "$dir/bin/$1" 2>/dev/null)" ]; }
 has_ended() { content ended | grep -q -x -F -e "$id"; }
 
 # describe FILE: replies with the file if it is about the current job. An earlier release leaves the file behind.
@@ -92,6 +93,9 @@ inspect() {
     reply program "$(program)"
     reply numbers "$(content numbers)"
     [ ! -e "$dir/previous" ] || reply trial
+    { has_program "$(program)" && [ -s "$dir/token" ] && [ -e "$dir/settings.toml" ]; } || reply incomplete
+    ! is_whole_set "$(program_link job "$(content job | cut -d ' ' -f 1)")" || reply work
+    ! is_locked rolling || reply rolling
     for file in origin started reported; do describe "$file"; done
     # `vacate` removes the lock file, but not the directories of the store.
     [ -z "$(ls -d "$dir/data/lock" "$dir"/data/*/ 2>/dev/null)" ] || reply data
@@ -352,13 +356,16 @@ hold_trial() { hold trial; }
 
 lock_job() { if ! lock || ! is_ours; then fail "cannot lock the job, or it was removed or replaced"; fi; }
 
-# stage FINGERPRINT NUMBER NUMBERS SETTINGS NAME SIZE: like `install`, but only adds a program to the existing job.
+# stage FINGERPRINT NUMBER NUMBERS SETTINGS NAME SIZE: like `install`, but only adds a program to the existing job, and
+# replaces the token and the settings if they have been deleted.
 stage() {
     receive "$6"
     lock_job
     cd "$dir" && echo "$3" >numbers.new && { sync numbers.new "$upload" 2>/dev/null || :; } &&
         mv numbers.new numbers || exit 1
-    [ -z "$(ls -A "bin/$2" 2>/dev/null)" ] || return 0
+    [ -s token ] || printf '%s\n' "$token" >token || exit 1
+    [ -e settings.toml ] || printf '%s' "$4" >settings.toml || exit 1
+    ! has_program "$2" || return 0
     mkdir -p "bin/$2" && mv "$upload" "bin/$2/$5"
 }
 

@@ -27,7 +27,7 @@ use super::program::{JobProgram, OWNED_VARIABLES, SETTINGS_FILE, cluster_variabl
 use super::roll_plan::ProgramNumbers;
 use super::ssh::{SshClient, SshError, SshSession, shell_line};
 use super::supervisor::{ProcessExit, RunEvent};
-use super::survey::{HostSurvey, InstalledJob, has_unlisted_host, parse_exit};
+use super::survey::{HostSurvey, InstalledJob, fingerprint_parts, has_unlisted_host, parse_exit};
 use crate::screen::size;
 
 /// The delay before the first reconnection to a host, and the limit up to which it doubles.
@@ -218,7 +218,7 @@ impl HostLauncher {
         {
             return Ok(survey);
         }
-        if survey.program != self.number {
+        if survey.program != self.number || survey.is_incomplete {
             self.upload(slot, "stage").await?;
         }
         self.call(
@@ -227,6 +227,35 @@ impl HostLauncher {
         )
         .await?;
         self.fleet.inspect(slot).await
+    }
+
+    /// Sends what has been deleted from the job's directory on a host, if the host has this launcher's program.
+    async fn repair(&self, slot: usize, survey: &HostSurvey) -> Result<(), SshError> {
+        let program_of =
+            |job: &InstalledJob| (job.id.clone(), fingerprint_parts(&job.fingerprint).0.to_owned());
+        let has_this_program = survey.job.as_ref().map(program_of) == Some(program_of(&self.job));
+        let is_idle = !survey.is_running && !survey.is_on_trial;
+        let lacks_work = self.program.files.is_some() && !survey.has_working_directory;
+        if self.has_ended || !has_this_program || !is_idle || !(survey.is_incomplete || lacks_work) {
+            return Ok(());
+        }
+        // A roll marks only one host, and may have staged files on this one that the upload would remove.
+        let reachable = (0..self.fleet.hosts.len()).filter(|slot| self.slots.borrow()[*slot].is_reachable);
+        if join_all(reachable.map(|slot| self.fleet.inspect(slot)))
+            .await
+            .iter()
+            .flatten()
+            .any(|it| it.is_rolling)
+        {
+            return Ok(());
+        }
+        let (label, console) = (self.fleet.hosts[slot].label(), &self.fleet.console);
+        console.notify(&format!("[{label}] has lost some of the job's files; sending them again"));
+        let replies = if lacks_work { self.call(slot, &["abandon_work"]).await? } else { vec![] };
+        for text in replies.iter().filter_map(|reply| reply.strip_prefix("notice ")) {
+            console.notify(&format!("[{label}] {text}"));
+        }
+        self.upload(slot, "stage").await
     }
 
     /// Fails if another command has replaced this launcher's program on all other hosts.
@@ -252,6 +281,7 @@ impl HostLauncher {
     /// Makes sure that the host has this job, and returns the calls that start its process.
     async fn prepare(&self, slot: usize) -> Result<Vec<u8>, SshError> {
         let mut survey = self.fleet.inspect(slot).await?;
+        self.repair(slot, &survey).await?;
         let is_first = self.slots.borrow()[slot].offsets.is_none();
         if is_first && self.updates_hosts {
             survey = self.update(slot, survey).await?;

@@ -35,6 +35,12 @@ pub struct HostSurvey {
     pub numbers: ProgramNumbers,
     /// Whether a roll has installed the program, and has not accepted it yet.
     pub is_on_trial: bool,
+    /// Whether the program, the token or the settings have been deleted from the job's directory.
+    pub is_incomplete: bool,
+    /// Whether the host has a working directory for its program.
+    pub has_working_directory: bool,
+    /// Whether a command is rolling the job.
+    pub is_rolling: bool,
     /// Earlier releases have recorded neither this field nor the next two.
     pub origin: JobOrigin,
     /// Identifies the variables with which the process was started.
@@ -71,6 +77,9 @@ impl HostSurvey {
                 "program" => this.program = value.parse().unwrap_or(0),
                 "numbers" => this.numbers = ProgramNumbers::parse(value),
                 "trial" => this.is_on_trial = true,
+                "incomplete" => this.is_incomplete = true,
+                "work" => this.has_working_directory = true,
+                "rolling" => this.is_rolling = true,
                 "origin" => this.origin = JobOrigin::parse(value),
                 "started" => {
                     this.environment = words.next();
