@@ -125,13 +125,12 @@ async fn metrics_show_progress_under_a_bounded_number_of_stage_labels() {
     let mut stages = vec![start_hanging_stage(job, "a \"b\" \\", "bad input")];
     let series =
         |state, count| format!(r#"standin_stage_tasks{{stage="a \"b\" \\",state="{state}"}} {count}"#);
-    let expected = [series("done", 3), series("running", 1), series("waiting", 1), series("failed", 1)];
-    let metrics = until(addr, "/metrics", |_, body| expected.iter().all(|line| body.contains(line))).await;
-    for text in
-        ["job_progress_known 1", "job_unsaved_seconds{machine=\"peer-1\"}", "stage_remaining_seconds{"]
-    {
-        assert!(metrics.contains(text), "no {text} in\n{metrics}");
-    }
+    let counts = [series("done", 3), series("running", 1), series("waiting", 1), series("failed", 1)];
+    // A stage has no estimate during its first 100 ms, which its quick tasks may not need.
+    let others =
+        ["job_progress_known 1", "job_unsaved_seconds{machine=\"peer-1\"}", "stage_remaining_seconds{"];
+    let expected = Vec::from_iter(counts.iter().map(String::as_str).chain(others));
+    let metrics = until(addr, "/metrics", |_, body| expected.iter().all(|text| body.contains(text))).await;
     assert!(!metrics.contains("train[1]") && !metrics.contains("bad input"), "{metrics}");
 
     stages.extend((0..40).map(|n| start_hanging_stage(job, &format!("file_x{n}"), "bad input")));
