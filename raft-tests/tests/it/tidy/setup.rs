@@ -2,17 +2,20 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::Command;
 
 use super::root;
 
-/// A mock package file holds its installation script. The package `wanted` depends on `dependency`.
+/// A mock package file holds its installation script. The package `wanted` depends on `dependency`, which apt
+/// leaves in place if it comes from a local mirror.
 const MOCKS: [(&str, &str); 4] = [
     (
         "apt-get",
         r#"for argument; do case $argument in Dir::Cache::archives=*) dir=${argument#*=} ;; esac; done
         echo 'ldconfig' >"$dir/wanted.deb"
-        echo "$SCRIPT" >"$dir/dependency.deb"
+        echo "$SCRIPT" >"${MIRROR:-$dir}/dependency.deb"
+        case "$*" in *--print-uris*) [ -z "$MIRROR" ] || echo "'file:$MIRROR/dependenc%79.deb' dependency.deb 9" ;; esac
         case "$*" in *--download-only) ;; *) touch "$INSTALLED" ;; esac"#,
     ),
     ("dpkg-deb", r#"if [ "$1" = --field ]; then basename "$2" .deb; else cat "$2"; fi"#),
@@ -22,6 +25,12 @@ const MOCKS: [(&str, &str); 4] = [
 
 /// Returns whether anything was installed, given the dependency's installation script and its status in dpkg.
 fn installs(script: &str, status: &str, options: &[&str]) -> bool {
+    let [downloaded, local] = [false, true].map(|is_local| installs_from(is_local, script, status, options));
+    assert_eq!(downloaded, local, "a local mirror makes a difference: {script}");
+    downloaded
+}
+
+fn installs_from(is_local_mirror: bool, script: &str, status: &str, options: &[&str]) -> bool {
     let dir = tempfile::tempdir().unwrap();
     for (name, body) in MOCKS {
         let path = dir.path().join(name);
@@ -35,6 +44,7 @@ fn installs(script: &str, status: &str, options: &[&str]) -> bool {
         .env("PATH", format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap()))
         .envs([("SCRIPT", script), ("STATUS", status)])
         .env("INSTALLED", &installed)
+        .env("MIRROR", if is_local_mirror { dir.path() } else { Path::new("") })
         .output()
         .unwrap();
     assert_eq!(output.status.success(), installed.exists(), "{output:?}");
