@@ -45,7 +45,7 @@ fn a_run_that_is_interrupted_leaves_nothing_and_removes_what_a_killed_one_left()
     killed.wait().unwrap();
     let (mut interrupted, second) = begin("interrupted");
     assert_eq!(left_of(&killed, &first), Vec::<String>::new(), "what was killed");
-    let told = Command::new("kill").args(["-INT", &interrupted.id().to_string()]).status().unwrap();
+    let told = Command::new("sh").args(["-c", &format!("kill -INT {}", interrupted.id())]).status().unwrap();
     assert!(told.success());
     assert_eq!(interrupted.wait().unwrap().code(), Some(130));
     assert_eq!(left_of(&interrupted, &second), Vec::<String>::new(), "what was interrupted");
