@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::crew::{Crew, STEP, cluster_in};
 use crate::support::bulk::noise;
+use crate::support::usage::{peak_memory, processor_time};
 use crate::support::*;
 
 const PROGRESS_BYTES: usize = 2048;
@@ -84,5 +85,8 @@ fn measure_a_large_cluster_that_loses_a_machine_every_ten_seconds() {
         println!(
             "{machines} machines: tasks of 30 s took {took:.1?}; the busiest machine has transferred {busiest} MB"
         );
+        let process = std::process::id();
+        let (cpu, memory) = (processor_time(process), peak_memory(process) as f64 / 1e9);
+        println!("the simulation has used {cpu:.0?} of CPU time and {memory:.1} GB of memory");
     });
 }
