@@ -21,16 +21,16 @@ jobs:
       # Nothing is compiled twice, and the incremental data would fill the runner's disk.
       CARGO_INCREMENTAL: "0"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           # The compatibility tests build earlier releases.
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - name: Install Rust
         run: rustup toolchain install 1.95 --component clippy,rustfmt && rustup default 1.95
       - name: Cache RocksDB and the tools
-        uses: actions/cache@v4
+        uses: actions/cache@v5
         with:
           path: ~/.cache/standin
           key: standin-${{ hashFiles('Cargo.lock', 'scripts/rocksdb', 'scripts/tools.sh') }}
