@@ -16,7 +16,14 @@ use crate::task::{run_blocking, spawn};
 /// The actors of which this disk may hold chunks. Whoever relies on some of them to be there, or adds some that no
 /// copy names yet, holds the actor's lock for as long; who removes those that no copy names holds it alone.
 #[derive(Default)]
-pub(crate) struct ChunkPins(Mutex<HashMap<ActorId, Arc<RwLock<()>>>>);
+pub(crate) struct ChunkPins(Mutex<HashMap<ActorId, ChunkPin>>);
+
+#[derive(Default)]
+struct ChunkPin {
+    lock: Arc<RwLock<()>>,
+    /// Whether the last sweep found the chunks in use.
+    has_missed_sweep: bool,
+}
 
 /// Nothing of an actor's chunks is removed while this is held.
 pub(super) type InUse = Arc<OwnedRwLockReadGuard<()>>;
@@ -31,13 +38,21 @@ impl ChunkPins {
     }
 
     pub(super) async fn hold(&self, actor: &ActorId) -> InUse {
-        let pin = lock(&self.0).entry(actor.clone()).or_default().clone();
+        let pin = lock(&self.0).entry(actor.clone()).or_default().lock.clone();
         Arc::new(pin.read_owned().await)
     }
 
     /// To remove what is not needed. None if there is nothing, or somebody is at it.
     pub(super) fn clear(&self, actor: &ActorId) -> Option<OwnedRwLockWriteGuard<()>> {
-        lock(&self.0).get(actor)?.clone().try_write_owned().ok()
+        let mut pins = lock(&self.0);
+        let pin = pins.get_mut(actor)?;
+        let guard = pin.lock.clone().try_write_owned().ok();
+        pin.has_missed_sweep = guard.is_none();
+        guard
+    }
+
+    pub(super) fn has_missed_sweep(&self, actor: &ActorId) -> bool {
+        lock(&self.0).get(actor).is_some_and(|pin| pin.has_missed_sweep)
     }
 
     /// Whether the disk may hold chunks of an actor.
@@ -49,7 +64,7 @@ impl ChunkPins {
     pub(super) fn forget(&self, actor: &ActorId) {
         let mut pins = lock(&self.0);
         // This map, and the guard.
-        if pins.get(actor).is_some_and(|pin| Arc::strong_count(pin) <= 2) {
+        if pins.get(actor).is_some_and(|pin| Arc::strong_count(&pin.lock) <= 2) {
             pins.remove(actor);
         }
     }

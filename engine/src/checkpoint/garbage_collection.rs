@@ -159,7 +159,7 @@ impl Checkpoints {
     }
 
     /// Removes chunks that no copy names.
-    async fn sweep(&self, actors: impl IntoIterator<Item = ActorId>) {
+    pub(super) async fn sweep(&self, actors: impl IntoIterator<Item = ActorId>) {
         for actor in actors.into_iter().filter(|actor| self.chunk_pins.has(actor)) {
             let Some(alone) = self.chunk_pins.clear(&actor) else {
                 lock(&self.collectable).insert(actor);

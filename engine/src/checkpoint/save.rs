@@ -125,6 +125,10 @@ impl Checkpoints {
         done: SaveDone,
     ) {
         let Ok(turn) = self.large_saves.acquire().await else { return };
+        // Consecutive checkpoints leave the collector no time in which the chunks are unused.
+        if self.chunk_pins.has_missed_sweep(&place.0) {
+            self.sweep(vec![place.0.clone()]).await;
+        }
         let in_use = self.hold_chunks(&place.0).await;
         let (here, successors) =
             tokio::join!(self.own_chunk_names(&place.0), self.successors(&place.0, &content));

@@ -2,6 +2,7 @@
 
 mod blocked_disk;
 mod bulk_repair;
+mod busy_actor;
 pub mod chunks;
 mod copies;
 mod extensions;
