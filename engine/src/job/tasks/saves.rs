@@ -1,7 +1,7 @@
 //! Decides when the progress of a stage's running tasks is stored, and stores it.
 //!
 //! Small progress travels in the report to the scheduler. Larger progress is one value per attempt, whose versions
-//! share their chunks. A process stores the versions of all its tasks together, so that they share a log entry.
+//! share their chunks. A process stores the progress of all its tasks together, so that they share a log entry.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -22,11 +22,14 @@ use crate::peer::job_host::{ValueWrite, VersionWriter};
 
 /// Progress of up to this many bytes stays in the scheduler's state.
 const INLINE_BYTES: usize = 1 << 10;
-/// The same for an attempt that has failed, because its task may stay in that state for the rest of the job.
-const FAILED_INLINE_BYTES: usize = 128;
+/// Every checkpoint of the scheduler repeats that progress, so the running tasks of a stage share this many bytes.
+const STAGE_INLINE_BYTES: usize = 16 << 10;
+/// Progress of up to this many bytes is always inline, because a reference would not be smaller. It is the limit for
+/// an attempt that has failed, whose task may stay in that state for the rest of the job.
+const MIN_INLINE_BYTES: usize = 128;
 /// The minimum interval between saves.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Every member receives every log entry, so the interval between versions grows with their number, up to this.
+/// Every member receives every log entry, so the interval between saves grows with their number, up to this.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(15);
 const MAX_INTERVAL: Duration = Duration::from_millis(1500);
 /// The interval is at least this multiple of the time that a save has taken.
@@ -48,13 +51,21 @@ pub(super) struct ProgressValue {
     next_version: u64,
 }
 
-/// When a stage's tasks in this process next store versions. Large progress has a separate time, so that it does not
-/// delay small progress.
+/// When a stage's tasks in this process next store progress. Each [`SizeClass`] has a separate time, so that large
+/// progress does not delay small progress.
 #[derive(Default)]
-pub(super) struct SaveSchedule(Mutex<[Mono; 2]>);
+pub(super) struct SaveSchedule(Mutex<[Mono; 3]>);
 
-fn size_class(bytes: &[u8]) -> usize {
-    usize::from(bytes.len() >= CHUNKED_BYTES)
+enum SizeClass {
+    Inline,
+    Whole,
+    Chunked,
+}
+
+impl SizeClass {
+    fn of_value(bytes: &[u8]) -> Self {
+        if bytes.len() >= CHUNKED_BYTES { Self::Chunked } else { Self::Whole }
+    }
 }
 
 /// Progress that has once been a value stays one. The scheduler would otherwise delete the value.
@@ -75,11 +86,11 @@ pub(super) fn take_last(attempt: &TaskAttempt, has_failed: bool) -> Option<Taken
     let moves_out = has_failed
         && attempt.peer.job_host().keeps_values_on_disk()
         && is_inline(&data, INLINE_BYTES)
-        && !is_inline(&data, FAILED_INLINE_BYTES);
+        && !is_inline(&data, MIN_INLINE_BYTES);
     if moves_out {
         data.unsent = data.unsent.or(data.sent);
     }
-    take(&mut data, if moves_out { FAILED_INLINE_BYTES } else { INLINE_BYTES })
+    take(&mut data, if moves_out { MIN_INLINE_BYTES } else { INLINE_BYTES })
 }
 
 impl SaveSchedule {
@@ -89,19 +100,26 @@ impl SaveSchedule {
         attempts: impl Iterator<Item = &'a Arc<TaskAttempt>>,
         now: Mono,
     ) -> Vec<(Arc<TaskAttempt>, TakenProgress)> {
+        let saving = Vec::from_iter(attempts.filter(|attempt| lock(&attempt.data).progress.is_some()));
+        let Some(host) = saving.first().map(|attempt| attempt.peer.job_host()) else { return vec![] };
+        let members = host.member_count().max(1);
+        let share = (STAGE_INLINE_BYTES / members / saving.len()).clamp(MIN_INLINE_BYTES, INLINE_BYTES);
+        let inline_limit = if host.keeps_values_on_disk() { share } else { INLINE_BYTES };
+        let interval = INTERVAL_PER_MEMBER.saturating_mul(u32::try_from(members).unwrap_or(u32::MAX));
+        let interval = interval.clamp(INTERVAL, MAX_INTERVAL);
+        // A task that is almost due must not wait for the whole next interval of a large cluster.
+        let soon = now + interval.saturating_sub(INTERVAL);
         let (mut next, mut due) = (lock(&self.0), vec![]);
         let is_open = next.map(|at| now >= at);
-        for attempt in attempts {
+        for attempt in saving {
             let mut data = lock(&attempt.data);
-            let class = data.progress.as_deref().map(size_class).filter(|_| !is_inline(&data, INLINE_BYTES));
-            if now < data.next_send || class.is_some_and(|class| !is_open[class]) {
+            let value = data.progress.as_deref().filter(|_| !is_inline(&data, inline_limit));
+            let class = value.map_or(SizeClass::Inline, SizeClass::of_value) as usize;
+            if soon < data.next_send || !is_open[class] {
                 continue;
             }
-            let Some(progress) = take(&mut data, INLINE_BYTES) else { continue };
-            if let Some(class) = class {
-                let members = u32::try_from(attempt.peer.job_host().member_count()).unwrap_or(u32::MAX);
-                next[class] = now + INTERVAL_PER_MEMBER.saturating_mul(members).clamp(INTERVAL, MAX_INTERVAL);
-            }
+            let Some(progress) = take(&mut data, inline_limit) else { continue };
+            next[class] = now + interval;
             due.push((attempt.clone(), progress));
         }
         due
@@ -109,7 +127,7 @@ impl SaveSchedule {
 
     fn note_write(&self, bytes: &[u8], started: Mono, now: Mono) {
         let took = now.since(started).saturating_sub(GATHER_ROUTINE_SAVES);
-        let next = &mut lock(&self.0)[size_class(bytes)];
+        let next = &mut lock(&self.0)[SizeClass::of_value(bytes) as usize];
         *next = (started + took * INTERVAL_FACTOR).max(*next);
     }
 }

@@ -112,3 +112,37 @@ fn the_progress_of_failed_tasks_does_not_travel_with_the_scheduler_and_is_kept_f
         assert_eq!(crew.result().await, [1; FAILING as usize]);
     });
 }
+
+#[test]
+fn small_progress_that_is_saved_at_different_times_shares_log_entries() {
+    let cost = async |tasks_per_machine: u64, length: usize| {
+        let world = World::new(3);
+        let crew = Crew::start_on(cluster_in(&world, 3, |peer| peer).await, move |job, _| async move {
+            let stage = job.run_async("save", 0..3 * tasks_per_machine, move |n, task| async move {
+                sleep(Duration::from_millis(n * 379 % 1000)).await;
+                for step in 0..20 {
+                    task.force_save(&noise(20 * n + step, length))?;
+                    sleep(Duration::from_secs(1)).await;
+                }
+                Ok(())
+            });
+            stage.concurrency(tasks_per_machine as usize).await
+        });
+        sleep(Duration::from_secs(4)).await;
+        let (entries, bytes) = (crew.cluster.peer(0).status().applied, world.network().traffic().bytes);
+        sleep(Duration::from_secs(4)).await;
+        (crew.cluster.peer(0).status().applied - entries, world.network().traffic().bytes - bytes)
+    };
+    on_simulated_ground(async {
+        let (_, bytes_of_values) = cost(60, 2000).await;
+        for length in [16, 900] {
+            let (entries, bytes) = cost(60, length).await;
+            // Three machines save twice a second for four seconds.
+            assert!(entries <= 36, "{entries} entries for {length} bytes");
+            assert!(
+                bytes < bytes_of_values,
+                "{bytes} bytes were sent for {length}, {bytes_of_values} for 2000"
+            );
+        }
+    });
+}
