@@ -32,7 +32,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Every member receives every log entry, so the interval between saves grows with their number, up to this.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(15);
 const MAX_INTERVAL: Duration = Duration::from_millis(1500);
-/// The interval is at least this multiple of the time that a save has taken.
+/// The interval is at least this multiple of the time that a save typically takes.
 const INTERVAL_FACTOR: u32 = 4;
 
 /// Progress that has been taken from an attempt in order to store it.
@@ -42,13 +42,27 @@ pub(super) struct TakenProgress {
     is_inline: bool,
 }
 
-/// The value in which an attempt keeps its progress.
+/// The value in which an attempt keeps its progress, and how long its saves take.
 #[derive(Default)]
 pub(super) struct ProgressValue {
     writer: Option<Arc<VersionWriter>>,
     /// The number of earlier values, which the log has stopped accepting.
     replaced: u32,
     next_version: u64,
+    writes: TypicalDuration,
+    confirmations: TypicalDuration,
+}
+
+/// The shorter of the last two durations. A single slow save may only have met a fault, and must not suspend saving.
+#[derive(Default)]
+struct TypicalDuration {
+    last: Duration,
+}
+
+impl TypicalDuration {
+    fn after(&mut self, took: Duration) -> Duration {
+        took.min(std::mem::replace(&mut self.last, took))
+    }
 }
 
 /// When a stage's tasks in this process next store progress. Each [`SizeClass`] has a separate time, so that large
@@ -125,8 +139,9 @@ impl SaveSchedule {
         due
     }
 
-    fn note_write(&self, bytes: &[u8], started: Mono, now: Mono) {
-        let took = now.since(started).saturating_sub(GATHER_ROUTINE_SAVES);
+    fn note_write(&self, attempt: &TaskAttempt, bytes: &[u8], started: Mono) {
+        let took = attempt.now().since(started).saturating_sub(GATHER_ROUTINE_SAVES);
+        let took = lock(&attempt.data).value.writes.after(took);
         let next = &mut lock(&self.0)[SizeClass::of_value(bytes) as usize];
         *next = (started + took * INTERVAL_FACTOR).max(*next);
     }
@@ -167,6 +182,7 @@ pub(super) async fn store(
         Payload::Stored(value)
     };
     let mut data = lock(&attempt.data);
+    let took = data.value.confirmations.after(took);
     (data.next_send, data.sent) = (begun + INTERVAL.max(took * INTERVAL_FACTOR), Some(saved_at));
     drop(data);
     Ok(vec![(attempt, AttemptUpdate::Saved(payload))])
@@ -190,7 +206,7 @@ async fn store_version(
         let write = || async {
             let started = attempt.now();
             let outcome = writer.write(version, bytes.clone(), schedule.is_none()).await?;
-            schedule.inspect(|schedule| schedule.note_write(bytes, started, attempt.now()));
+            schedule.inspect(|schedule| schedule.note_write(attempt, bytes, started));
             Ok(outcome)
         };
         if retrying(&attempt.peer, values::WRITE, || write().boxed()).await? == ValueWrite::Stored {

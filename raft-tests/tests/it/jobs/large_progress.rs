@@ -146,3 +146,25 @@ fn small_progress_that_is_saved_at_different_times_shares_log_entries() {
         }
     });
 }
+
+#[test]
+fn one_slow_write_does_not_suspend_saving() {
+    on_simulated_ground(async {
+        let world = World::new(4);
+        let mut crew = Crew::start_on(cluster_in(&world, 3, |peer| peer).await, |job, diary| async move {
+            job.run_async("mutate", [0], move |_, task| mutate(diary.clone(), 250, 2000, task)).await
+        });
+        sleep(Duration::from_secs(3)).await;
+        let (victim, leader) = (crew.machine_of(0).await, crew.cluster.leader().await.unwrap());
+        let disk = world.disk(crew.cluster.dir(other_than(&crew.cluster, &[victim, leader])));
+        disk.set_stalled(true);
+        sleep(Duration::from_secs(4)).await;
+        disk.set_stalled(false);
+        sleep(Duration::from_secs(8)).await;
+        let step = crew.entries_of(0).last().unwrap().step;
+        crew.kill(victim);
+        assert_eq!(crew.result().await, [true]);
+        let resumed = crew.entries_of(0).into_iter().find(|entry| entry.machine != victim).unwrap();
+        assert!(resumed.step + 20 >= step, "it has resumed at step {} of {step}", resumed.step);
+    });
+}
