@@ -130,9 +130,9 @@ impl Destinations {
         self.full.len() > before
     }
 
-    /// How many other disks should store a checkpoint. Even with `copies: 0`, some disk must.
-    fn wanted(&self, copies: u8) -> usize {
-        copy_rules::count(copies).max(usize::from(self.own.is_none()))
+    /// How many other disks should store a checkpoint. One more takes the place of a full own disk.
+    pub(super) fn wanted(&self, copies: u8) -> usize {
+        copy_rules::count(copies) + usize::from(self.own.is_none())
     }
 
     /// Whether a checkpoint needs another disk, and none with space is left.
@@ -163,7 +163,7 @@ impl Destinations {
         self.rules.shortfall(order.copies, has.iter().chain(self.own))
     }
 
-    fn is_short(&self, order: &SaveOrder, has: &Disks) -> bool {
+    pub(super) fn is_short(&self, order: &SaveOrder, has: &Disks) -> bool {
         order.encoded.length <= self.max_length
             && (has.len() < self.wanted(order.copies) || self.shortfall(order, has) > 0)
     }

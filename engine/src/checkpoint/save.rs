@@ -19,7 +19,6 @@ use crate::limits::{
     GATHER_ROUTINE_SAVES, GATHER_SAVES, MAX_BATCH_ITEMS, PARALLEL_FLUSHES, SAVE_BATCH_BYTES, SAVE_DEADLINE,
 };
 use crate::protocol::command::{Checkpoint, Command, CommandRefused, Commit, Response};
-use crate::protocol::copy_rules;
 use crate::protocol::disk_set::Disks;
 use crate::protocol::values::VALUE_KIND;
 use crate::store::CopyKey;
@@ -244,7 +243,7 @@ impl Checkpoints {
         if stored.as_ref().is_err_and(is_no_space) {
             // Another voter or stable member must take this disk's place.
             to.exclude_own();
-            if batch.iter().zip(&holders).any(|(order, has)| has.is_empty() || to.shortfall(order, has) > 0) {
+            if batch.iter().zip(&holders).any(|(order, has)| to.is_short(order, has)) {
                 (holders, failure) = self.replicate(batch, &mut to, holders).await;
             }
         }
@@ -264,7 +263,7 @@ impl Checkpoints {
         };
         let items = batch.iter().zip(holders).map(|(order, mut holders)| {
             let required = match to.shortfall(order, &holders) {
-                0 => to.others.len().min(copy_rules::count(order.copies)),
+                0 => to.others.len().min(to.wanted(order.copies)),
                 // The log only counts copies. It refuses this checkpoint, however many other disks have it.
                 missing => holders.len() + missing,
             };

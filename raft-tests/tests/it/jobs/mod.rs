@@ -29,6 +29,7 @@ mod resources;
 mod restarts;
 mod revisions;
 mod scheduling;
+mod spread_values;
 mod stalled_stages;
 mod stalls;
 mod swaps;

@@ -1,0 +1,37 @@
+//! The tolerance of `value-copies`, with full disks and absent holders.
+
+use standin::actor::Copies;
+use standin::job::Job;
+use standin::testing::{Cluster, World};
+
+use super::crew::cluster_in;
+use crate::support::bulk::noise;
+use crate::support::*;
+
+const MACHINES: usize = 5;
+
+async fn with_one_copy(world: &World) -> Cluster {
+    cluster_in(world, MACHINES, |peer| peer.value_copies(Copies::Count(1))).await
+}
+
+/// For each value, the machines that hold it, as the last machine knows them.
+fn holders(cluster: &Cluster) -> Vec<Vec<usize>> {
+    let actors = cluster.peer(MACHINES - 1).actors().into_iter();
+    let disk = |at: usize| cluster.peer(at).status().raft_id.unwrap();
+    let values = actors.filter(|actor| actor.id.kind() == "standin.value");
+    values.map(|value| (0..MACHINES).filter(|at| value.holders.contains(&disk(*at))).collect()).collect()
+}
+
+#[test]
+fn another_disk_takes_the_place_of_a_full_writer_before_the_result_is_visible() {
+    on_simulated_ground(async {
+        let world = World::new(1);
+        let cluster = with_one_copy(&world).await;
+        world.disk(cluster.dir(MACHINES - 1)).set_capacity(Some(100_000));
+        let job = Job::on(cluster.peer(MACHINES - 1).clone()).await.unwrap();
+        job.run_async("store", 0..4, |n, task| async move { Ok(task.store(&noise(n, 300_000))?) })
+            .await
+            .unwrap();
+        assert_eq!(Vec::from_iter(holders(&cluster).iter().map(Vec::len)), [2; 4]);
+    });
+}
