@@ -35,12 +35,12 @@ async fn perform(peer: &Peer, chore: TaskChore, lists: &KnownLists) -> Result<Ch
         TaskChore::Spill { stage, from, records } => {
             let bytes = codec::encode(&records)?;
             let segment = LogSegment(records.len() as u64, bytes.len() as u64);
-            values::put(peer, segment.location(&stage, from).key, bytes.into()).await?;
+            values::put_record(peer, segment.location(&stage, from).key, bytes.into()).await?;
             ChoreReceipt::Spilled { stage, from, segment }
         }
         TaskChore::Archive { stage, log } => {
             // A single part, because readers do not know its length.
-            values::put_part(peer, &archive_key(&stage), 0, codec::encode(&log)?.into()).await?;
+            values::put_single_record(peer, &archive_key(&stage), codec::encode(&log)?.into()).await?;
             ChoreReceipt::Archived { stage }
         }
         TaskChore::Delete(garbage) => {
@@ -53,7 +53,7 @@ async fn perform(peer: &Peer, chore: TaskChore, lists: &KnownLists) -> Result<Ch
         }
         TaskChore::Park(parked) => {
             let key = archive_key(&parked_name(&parked.key, parked.generation));
-            values::put_part(peer, &key, 0, parked.state.into_vec().into()).await?;
+            values::put_single_record(peer, &key, parked.state.into_vec().into()).await?;
             // An earlier chore may have stored an older state.
             let state = values::get_single(peer, &key).await?.into();
             ChoreReceipt::Parked(ParkedStage { state, ..parked })

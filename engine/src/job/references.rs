@@ -37,7 +37,7 @@ impl ReferenceList {
 
     /// Stores the list for the value with this key.
     pub(super) async fn store_for(self, peer: &Peer, key: &str) -> Result<(), JobError> {
-        Ok(values::put_part(peer, &format!("{key}{SUFFIX}"), 0, codec::encode(&self.0)?.into()).await?)
+        Ok(values::put_single_record(peer, &format!("{key}{SUFFIX}"), codec::encode(&self.0)?.into()).await?)
     }
 }
 

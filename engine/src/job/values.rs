@@ -9,6 +9,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::actor::Copies;
 use crate::error::{CallError, Reason};
 use crate::id::ActorId;
 use crate::job::ending::is_missing;
@@ -54,11 +55,31 @@ pub(super) fn part_names(value: &ValueRef) -> impl Iterator<Item = String> {
 
 /// Stores bytes durably. A key must always be used for the same bytes.
 pub(super) fn put(peer: &Peer, key: String, bytes: Bytes) -> BoxFuture<'_, Result<ValueRef, CallError>> {
+    put_parts(peer, key, bytes, None)
+}
+
+/// Like [`put`], for the job's own records. They have majority copies, as the scheduler does.
+pub(super) async fn put_record(peer: &Peer, key: String, bytes: Bytes) -> Result<(), CallError> {
+    put_parts(peer, key, bytes, Some(Copies::Majority)).await.map(drop)
+}
+
+/// Like [`put_record`], with a single part of any length.
+pub(super) async fn put_single_record(peer: &Peer, key: &str, bytes: Bytes) -> Result<(), CallError> {
+    put_part(peer, key, 0, bytes, Some(Copies::Majority)).await
+}
+
+fn put_parts(
+    peer: &Peer,
+    key: String,
+    bytes: Bytes,
+    copies: Option<Copies>,
+) -> BoxFuture<'_, Result<ValueRef, CallError>> {
     async move {
         let value = ValueRef { key, offset: 0, len: bytes.len() as u64 };
         let chunks = bytes.chunks(PART_BYTES as usize).zip(0..);
-        let puts =
-            chunks.map(|(chunk, number)| put_part(peer, &value.key, number, bytes.slice_ref(chunk)).boxed());
+        let puts = chunks.map(|(chunk, number)| {
+            put_part(peer, &value.key, number, bytes.slice_ref(chunk), copies).boxed()
+        });
         stream::iter(Vec::from_iter(puts)).buffer_unordered(PARTS_IN_FLIGHT).try_collect::<()>().await?;
         Ok(value)
     }
@@ -66,12 +87,18 @@ pub(super) fn put(peer: &Peer, key: String, bytes: Bytes) -> BoxFuture<'_, Resul
 }
 
 /// Does nothing if the part exists.
-pub(super) async fn put_part(peer: &Peer, key: &str, number: u64, bytes: Bytes) -> Result<(), CallError> {
+async fn put_part(
+    peer: &Peer,
+    key: &str,
+    number: u64,
+    bytes: Bytes,
+    copies: Option<Copies>,
+) -> Result<(), CallError> {
     let (host, part) = (peer.job_host(), part_id(key, number)?);
     if let Some(outcome) = value_actors::if_in_use(peer, || value_actors::put(peer, &part, &bytes)).await {
         return outcome;
     }
-    let writer = host.value_writer(part);
+    let writer = host.value_writer(part, copies);
     retrying(peer, WRITE, || writer.write(0, bytes.clone(), true).boxed()).await.map(drop)
 }
 

@@ -198,8 +198,9 @@ async fn store_version(
             let value = &mut lock(&attempt.data).value;
             let key = attempt.key(&format!("p{}", value.replaced));
             let part = values::part_id(&key, 0)?;
-            let writer =
-                value.writer.get_or_insert_with(|| Arc::new(attempt.peer.job_host().value_writer(part)));
+            let writer = value
+                .writer
+                .get_or_insert_with(|| Arc::new(attempt.peer.job_host().value_writer(part, None)));
             value.next_version += 1;
             (key, writer.clone(), value.next_version)
         };

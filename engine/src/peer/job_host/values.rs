@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
+use crate::actor::Copies;
 use crate::actor::SaveError;
 use crate::checkpoint::{Content, FetchError, RAW_VALUE};
 use crate::clock::moment;
@@ -122,6 +123,7 @@ pub(crate) enum ValueWrite {
 pub(crate) struct VersionWriter {
     shared: Arc<Shared>,
     value: ActorId,
+    copies: u8,
     state: Mutex<WriterState>,
 }
 
@@ -141,17 +143,16 @@ impl VersionWriter {
         bytes: Bytes,
         is_urgent: bool,
     ) -> Result<ValueWrite, CallError> {
-        let Self { shared, value, state } = self;
+        let Self { shared, value, copies, state } = self;
         shared.own.check_usable()?;
         let _in_progress = shared.hosting.note_creations(vec![value.clone()]);
         let Some(epoch) = self.reserve().await? else {
             return shared.catch_up_for_values().await.map(|()| ValueWrite::Refused);
         };
         let content = Content { kind_version: RAW_VALUE, state: bytes, sessions: Rope::default() };
-        let copies = shared.kinds.copies_of(VALUE_KIND).encoded();
         let saved = tokio::select! {
             biased;
-            saved = shared.checkpoints.save((value.clone(), epoch, version), copies, content, is_urgent) => saved,
+            saved = shared.checkpoints.save((value.clone(), epoch, version), *copies, content, is_urgent) => saved,
             () = shared.own.stopped() => return Err(CallError::unknown(Reason::Shutdown)),
         };
         match saved {
@@ -212,8 +213,10 @@ impl JobHost<'_> {
         while !self.keeps_values_on_disk() && self.shared.own.pause(self.timing().heartbeat).await {}
     }
 
-    pub(crate) fn value_writer(self, value: ActorId) -> VersionWriter {
-        VersionWriter { shared: self.shared.clone(), value, state: Mutex::default() }
+    /// Without `copies`, the value gets those of the setting `value-copies`.
+    pub(crate) fn value_writer(self, value: ActorId, copies: Option<Copies>) -> VersionWriter {
+        let copies = copies.unwrap_or_else(|| self.shared.kinds.copies_of(VALUE_KIND)).encoded();
+        VersionWriter { shared: self.shared.clone(), value, copies, state: Mutex::default() }
     }
 
     /// Returns the bytes of a value that lie in a range, in pieces.

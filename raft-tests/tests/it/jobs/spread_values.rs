@@ -3,6 +3,8 @@
 use standin::actor::Copies;
 use standin::job::Job;
 use standin::testing::{Cluster, World};
+use std::time::Duration;
+use tokio::time::sleep;
 
 use super::crew::cluster_in;
 use crate::support::bulk::noise;
@@ -33,5 +35,19 @@ fn another_disk_takes_the_place_of_a_full_writer_before_the_result_is_visible() 
             .await
             .unwrap();
         assert_eq!(Vec::from_iter(holders(&cluster).iter().map(Vec::len)), [2; 4]);
+    });
+}
+
+#[test]
+fn the_archives_of_stages_keep_majority_copies() {
+    on_simulated_ground(async {
+        let cluster = with_one_copy(&World::new(2)).await;
+        let job = Job::on(cluster.peer(0).clone()).await.unwrap();
+        for input in 0..20_u64 {
+            job.run_async("small", [input], |n, _| async move { Ok(n) }).await.unwrap();
+        }
+        sleep(Duration::from_secs(5)).await;
+        let archives = holders(&cluster);
+        assert!(!archives.is_empty() && archives.iter().all(|machines| machines.len() >= 3), "{archives:?}");
     });
 }
