@@ -74,6 +74,10 @@ pub(super) struct AttemptData {
     pub(super) fraction: Option<FractionTrend>,
     /// The values of the handles in the task's input.
     pub(super) fetched: BTreeMap<ValueRef, Arc<Vec<u8>>>,
+    /// Whether those values or the progress are being fetched.
+    pub(super) is_fetching: bool,
+    /// When they arrived, if the attempt has a timeout.
+    pub(super) fetched_at: Mono,
     /// The values that the task has stored, one after the other.
     pub(super) stored: Vec<u8>,
     /// The handles within those values.
@@ -98,6 +102,12 @@ impl TaskAttempt {
     /// The key for one of this attempt's values. No other attempt has the same.
     pub(super) fn key(&self, what: &str) -> String {
         format!("{}-{}-{}-{what}", self.key_prefix, self.grant, self.task())
+    }
+
+    /// When the attempt times out. Waiting for its data does not count.
+    pub(super) fn expiry(&self, timeout: Duration) -> Option<Mono> {
+        let data = lock(&self.data);
+        (!data.is_fetching).then(|| self.started.max(data.fetched_at) + timeout)
     }
 
     pub(super) fn cancel(&self, why: Cancellation, now: Mono) {

@@ -358,6 +358,7 @@ impl TaskLanes {
     /// Fetches the task's saved progress, and the values of the handles in its input.
     async fn prepare(&self, attempt: &TaskAttempt) -> Result<(), TaskError> {
         let ActiveStage { peer, plan, .. } = &*self.stage;
+        lock(&attempt.data).is_fetching = attempt.assignment.progress.is_some() || plan.inputs.has_handles();
         if let Some(progress) = attempt.assignment.progress.clone() {
             match values::resolve(peer, progress).await {
                 Ok(bytes) => lock(&attempt.data).progress = Some(bytes.into()),
@@ -382,6 +383,11 @@ impl TaskLanes {
             Err(error) if values::is_gone(&error) => return Err(TaskError::permanent(why_gone(&error))),
             Err(error) => return Err(error.into()),
         }
+        let mut data = lock(&attempt.data);
+        if std::mem::take(&mut data.is_fetching) && plan.timeout.is_some() {
+            data.fetched_at = attempt.now();
+            self.changed.notify_one();
+        }
         Ok(())
     }
 
@@ -390,7 +396,7 @@ impl TaskLanes {
         let (now, mut table, mut next) = (self.now(), self.table(), None);
         let running = table.lanes.iter().filter_map(|(id, lane)| Some((*id, lane.current.clone()?)));
         for (id, attempt) in Vec::from_iter(running) {
-            let expiry = self.stage.plan.timeout.map(|timeout| attempt.started + timeout);
+            let expiry = self.stage.plan.timeout.and_then(|timeout| attempt.expiry(timeout));
             if expiry.is_some_and(|expiry| now >= expiry) {
                 attempt.cancel(Cancellation::TimedOut, now);
             } else if is_closing {

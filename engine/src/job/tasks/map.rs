@@ -386,7 +386,8 @@ impl<R: DeserializeOwned> Map<R> {
         self.with(|plan| plan.retry.backoff_ms = millis(first))
     }
 
-    /// Limits the duration of each attempt. There is no limit by default.
+    /// Limits the duration of each attempt. There is no limit by default. The time for fetching the task's saved
+    /// progress and stored inputs does not count.
     ///
     /// After the timeout, [`Task::save`] and [`Task::check`] return an error. A function that has not returned by
     /// the end of its [grace period](Map::grace_period) is abandoned: its thread keeps running, but its result is

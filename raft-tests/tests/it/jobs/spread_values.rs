@@ -6,7 +6,7 @@ use standin::testing::{Cluster, World};
 use std::time::Duration;
 use tokio::time::sleep;
 
-use super::crew::cluster_in;
+use super::crew::{Crew, cluster_in};
 use crate::support::bulk::noise;
 use crate::support::*;
 
@@ -50,4 +50,32 @@ fn the_archives_of_stages_keep_majority_copies() {
         let archives = holders(&cluster);
         assert!(!archives.is_empty() && archives.iter().all(|machines| machines.len() >= 3), "{archives:?}");
     });
+}
+
+#[test]
+fn waiting_for_the_holders_of_an_input_uses_no_attempt_but_the_timeout_applies_afterwards() {
+    for (seconds, expected) in [(8, Some(vec![3000])), (12, None)] {
+        on_simulated_ground(async move {
+            let mut crew = Crew::start_on(with_one_copy(&World::new(3)).await, move |job, _| async move {
+                let store =
+                    job.run_async("store", [1], |n, task| async move { Ok(task.store(&noise(n, 3000))?) });
+                let handles = store.await?;
+                sleep(Duration::from_secs(10)).await;
+                let read = job.run_async("read", handles, move |handle, task| async move {
+                    sleep(Duration::from_secs(seconds)).await;
+                    Ok(task.read(&handle)?.len())
+                });
+                Ok(read.timeout(Duration::from_secs(10)).attempts(1).await.ok())
+            });
+            sleep(Duration::from_secs(5)).await;
+            let absent = holders(&crew.cluster).remove(0);
+            absent.iter().for_each(|at| crew.kill(*at));
+            sleep(Duration::from_secs(30)).await;
+            assert!(!crew.cluster.peer(other_than(&crew.cluster, &absent)).report().blockers.is_empty());
+            for at in absent {
+                crew.restart(at).await.unwrap();
+            }
+            assert_eq!(crew.result().await, expected);
+        });
+    }
 }
