@@ -43,6 +43,8 @@ pub(super) enum ReaderEvent {
     FinalFailures,
     /// All outcomes were sent. The number says how many stages had finished before this one.
     Finished(u64),
+    /// Precedes a failure that no restart can repair.
+    Lost(JobError),
     Failed(JobError),
 }
 
@@ -322,11 +324,13 @@ impl StageReader {
                 // If the round was discarded meanwhile, the scheduler says so next.
                 Err(JobError::Call(error)) if values::is_gone(&error) => {
                     if missed_at.replace(self.cursor) == Some(self.cursor) {
-                        return Err(JobError::Stage(format!(
+                        let lost = JobError::Stage(format!(
                             "results of stage {:?} are lost, because all machines with copies are gone; run the job \
                              again with empty data directories (with savepoints, restore an earlier one)",
                             stage.plan.name.title
-                        )));
+                        ));
+                        drop(self.out.send(ReaderEvent::Lost(lost.clone())).await);
+                        return Err(lost);
                     }
                 }
                 Err(error) => return Err(error),

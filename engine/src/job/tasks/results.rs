@@ -151,6 +151,7 @@ impl OutcomeStream {
                 }
                 Some(ReaderEvent::FinalFailures) => self.has_final_failures = true,
                 Some(ReaderEvent::Finished(order)) => self.finished = Some(order),
+                Some(ReaderEvent::Lost(error)) => self.job.note_failure(&error),
                 Some(ReaderEvent::Failed(error)) => return Err(self.job.explain(error)),
                 None => return Err(WaitError::NotMember.into()),
             }

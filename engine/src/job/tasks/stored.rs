@@ -118,17 +118,34 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn programs_that_end_with_a_lost_value_fail_the_job() {
+        assert_loss_fails_the_job(0).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn programs_that_end_with_a_lost_result_fail_the_job() {
+        assert_loss_fails_the_job(30_000).await;
+    }
+
+    /// With enough padding, the result is itself a value.
+    async fn store_and_fetch(job: &Job, padding: usize) -> Result<u8, JobError> {
+        let stage = job.run_async("store", [padding], |padding, task| async move {
+            Ok((task.store(&7_u8)?, "x".repeat(padding)))
+        });
+        let (handle, _) = stage.await?.remove(0);
+        job.fetch(&handle).await
+    }
+
+    async fn assert_loss_fails_the_job(padding: usize) {
         let setup = |peer| kinds(peer).value_copies(Copies::Count(0));
         let mut cluster = Cluster::simulated(World::new(1), 3, setup).await.unwrap();
         let writer = Job::on(cluster.peer(2).clone()).await.unwrap();
-        let stage = writer.run_async("store", [()], |(), task| async move { Ok(task.store(&7_u8)?) });
-        let handle = stage.await.unwrap().remove(0);
+        store_and_fetch(&writer, padding).await.unwrap();
         cluster.kill(2);
         cluster.replace(2).await.unwrap();
         let jobs = join_all(cluster.peers().map(|peer| Job::on(peer.clone()))).await;
         let end = async |job: Result<Job, JobError>| {
             let job = job.unwrap();
-            job.fetch(&handle).await.unwrap_err();
+            store_and_fetch(&job, padding).await.unwrap_err();
             job.quit(VOTE_LEASES).await;
             job.ended_by()
         };
