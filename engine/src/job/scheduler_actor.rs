@@ -238,6 +238,7 @@ impl SchedulerActor {
             let news = (is_due || scheduler.has_news(read)).then(|| scheduler.read(read, true, &mut step));
             news.flatten().map(|news| ctx.reply_once(caller, &news)).is_none()
         });
+        scheduler.note_readers(activation.readers.iter().map(|(read, ..)| &read.spec.key), now);
         activation.workers.retain(|(wait, caller, since)| {
             let is_due = now.since(*since) >= LONGEST_WAIT || scheduler.has_work(wait, is_tick, &step);
             is_due.then(|| ctx.reply_once(caller, &())).is_none()

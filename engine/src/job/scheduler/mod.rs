@@ -120,6 +120,9 @@ pub(crate) struct Scheduler {
     /// Whether all members understand parked stages.
     #[serde(skip)]
     pub(crate) may_park: bool,
+    /// The stages that have returned from parking, and when each last had a waiting reader but no workers.
+    #[serde(skip)]
+    only_read: BTreeMap<String, Mono>,
     #[serde(skip)]
     health: BTreeMap<Incarnation, MachineHealth>,
     /// When the scheduler was last restored or paused. Timeouts count from then at the earliest.

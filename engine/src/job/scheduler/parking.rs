@@ -3,7 +3,10 @@
 //! A replacement replays such a stage and may run more of its tasks, so it cannot be archived or dropped. Each parked
 //! state has a new generation, and the newest one counts. Chores can therefore be repeated or delayed.
 
+use std::time::Duration;
+
 use crate::actor::{decode_value, encode_value};
+use crate::clock::Mono;
 use crate::job::scheduler::messages::{ParkedStage, parked_name};
 use crate::job::scheduler::stage::Stage;
 use crate::job::scheduler::{Scheduler, Step};
@@ -12,6 +15,8 @@ use crate::job::scheduler::{Scheduler, Step};
 const DORMANT_KEPT: (usize, usize) = (12, 4);
 /// The maximum number of stages that are parked concurrently.
 const PARKED_TOGETHER: usize = 32;
+/// A reader that still needs a stage asks again within this time after a reply.
+const READER_RETURNS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The newest generation of a parked stage. Generations have no gaps.
 pub(crate) fn parked_generation(key: &str, is_archived: &dyn Fn(&str) -> bool) -> Option<u32> {
@@ -40,9 +45,19 @@ impl Stage {
 }
 
 impl Scheduler {
+    /// Takes the stages of the waiting readers. A finished job offers no work, so only these show that a stage is in
+    /// use, and would be resumed as soon as it was parked.
+    pub(crate) fn note_readers<'a>(&mut self, keys: impl Iterator<Item = &'a String>, now: Mono) {
+        let is_only_read = |stage: &Stage| stage.extension.generation > 0 && stage.offers.is_empty();
+        let read = keys.filter(|key| self.stages.get(*key).is_some_and(is_only_read));
+        self.only_read.extend(read.map(|key| (key.clone(), now)));
+        self.only_read.retain(|_, read_at| now.since(*read_at) < READER_RETURNS_WITHIN);
+    }
+
     pub(super) fn stages_to_park(&self) -> Vec<(&String, &Stage)> {
-        let is_ready =
-            |(key, stage): &(&String, &Stage)| stage.is_dormant() && !self.retried.contains_key(*key);
+        let is_ready = |(key, stage): &(&String, &Stage)| {
+            stage.is_dormant() && !self.retried.contains_key(*key) && !self.only_read.contains_key(*key)
+        };
         let mut dormant = Vec::from_iter(self.stages.iter().filter(is_ready));
         if !self.may_park || dormant.len() <= DORMANT_KEPT.0 {
             return vec![];
@@ -57,7 +72,7 @@ impl Scheduler {
         let ParkedStage { key, generation, .. } = stored;
         let is_current = |stage: &&mut Stage| stage.extension.generation == *generation;
         let Some(stage) = self.stages.get_mut(key).filter(is_current) else { return };
-        if stage.parked(key).as_ref() != Some(stored) {
+        if stage.parked(key).as_ref() != Some(stored) || self.only_read.contains_key(key) {
             stage.extension.generation = generation.saturating_add(1);
         } else if stage.is_dormant() && parked_generation(key, is_archived) == Some(*generation) {
             self.earlier_tasks += u64::from(stage.done());

@@ -1,11 +1,12 @@
 //! Stages that the program leaves before their end do not burden the scheduler, and can still be replayed.
 
+use futures_util::future::join_all;
 use standin::job::{Job, JobError};
 use standin::testing::World;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::crew::{Crew, TaskDiary, cluster_in};
 use crate::support::*;
@@ -75,5 +76,31 @@ fn a_later_run_gets_the_same_first_results_and_can_finish_those_stages() {
                 "stage {stage}"
             );
         }
+    });
+}
+
+#[test]
+fn a_finished_job_does_not_keep_parking_the_stages_that_it_replays() {
+    const STAGES: usize = 16;
+    async fn abandon(job: &Job, stage: usize) {
+        let tasks = job.run_async(&format!("endless{stage}"), [()], |(), _| async {
+            sleep(Duration::from_hours(1)).await;
+            Ok(())
+        });
+        drop(timeout(Duration::from_secs(60), tasks.results().next()).await);
+    }
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            join_all((0..STAGES).map(|stage| abandon(&job, stage))).await;
+            sleep(Duration::from_secs(2)).await;
+            job.finish(7).await
+        })
+        .await;
+        assert_eq!(crew.result().await, 7);
+        crew.restart_all(3).await;
+        sleep(Duration::from_secs(58)).await;
+        let values = crew.actors(0, "standin.value").len();
+        assert!((1..=4 * STAGES).contains(&values), "{values} values");
+        assert_eq!(crew.result().await, 7);
     });
 }
