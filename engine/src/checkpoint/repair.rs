@@ -79,9 +79,15 @@ impl Shortages {
             }
             let missing_among = |spare| missing(state, line, living.rules(), &candidates, spare);
             // Full disks are asked last. Asking them at all keeps the repair pending until they have space.
-            Some(missing_among(&with_space))
+            let mut disks = Some(missing_among(&with_space))
                 .filter(|disks| !disks.is_empty())
-                .unwrap_or_else(|| missing_among(&candidates))
+                .unwrap_or_else(|| missing_among(&candidates));
+            if line.copies().1.eq([STORE]) && !disks.is_empty() {
+                // Only the first disk downloads the checkpoint, and the host's disk may be full.
+                disks.extend(with_space.iter().map(|c| c.raft_id));
+                disks.sort_by_key(|disk| with_space.iter().all(|c| c.raft_id != *disk));
+            }
+            disks
         })
     }
 

@@ -378,3 +378,21 @@ fn bad_copies_are_read_from_other_holders_and_an_actor_without_copies_is_omitted
         }
     });
 }
+
+#[test]
+fn savepoints_continue_after_a_recovery_although_a_host_has_no_space() {
+    on_simulated_ground(async {
+        let mut site = Site::sharing(16, 3).await;
+        create_bulks(&site.peer(0), 0..3, LARGE).await;
+        site.measured_savepoint(0).await;
+        site.destroy(0..3);
+        site.world.disk("machine-1/1".as_ref()).set_capacity(Some(LARGE as u64 / 2));
+        site.start(0..3).await;
+        let hosts_one =
+            |machine| site.machines.peer(machine).is_some_and(|peer| peer.status().actors_here == 1);
+        until("all actors run", || (0..3).all(hosts_one)).await;
+        sleep(Duration::from_secs(30)).await;
+        site.measured_savepoint(0).await;
+        site.assert_recovers(0..3, LARGE).await;
+    });
+}
