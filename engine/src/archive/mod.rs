@@ -159,7 +159,8 @@ impl Archive {
     /// Reads a range that must exist.
     async fn get_exactly(&self, path: &str, range: Range<u64>) -> io::Result<Bytes> {
         let length = range.end - range.start;
-        match self.retrying(|| within(BULK_TIMEOUT, self.bucket.get(path, range.clone()))).await? {
+        let read = self.retrying(|| within(BULK_TIMEOUT, self.bucket.get(path, range.clone()))).await;
+        match read.map_err(|e| io::Error::new(e.kind(), format!("cannot read {path}: {e}")))? {
             Some(bytes) if bytes.len() as u64 == length => Ok(bytes),
             Some(_) => Err(damaged(format!("{path} is truncated"))),
             None => Err(damaged(format!("{path} is missing"))),

@@ -83,13 +83,18 @@ impl IndexCache {
         lock(&self.0).insert(part.shared.address(), part);
     }
 
-    /// Returns `None` if the part is damaged.
+    /// Returns `None` if the part is damaged or unreadable.
     async fn load(&self, archive: &Archive, shared: SharedPart) -> io::Result<Option<Arc<IndexedPart>>> {
         if let Some(part) = lock(&self.0).get(&shared.address()) {
             return Ok(Some(part.clone()));
         }
+        let description = shared.address().description_path();
         let loaded = IndexedPart::load(archive, &shared.savepoint.shared_folder(), shared).await;
-        Ok(unless_damaged(loaded.map(Some))?.map(Arc::new).inspect(|part| self.insert(part.clone())))
+        if loaded.as_ref().is_err_and(|e| !is_damage(e)) {
+            // If the store serves other files, only this part is unreadable.
+            unless_damaged(archive.read::<SharedPart>(&description).await)?;
+        }
+        Ok(loaded.ok().map(Arc::new).inspect(|part| self.insert(part.clone())))
     }
 
     /// Like [`IndexCache::load`], for a part that no savepoint lists.

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::archive::{PartWriter, SavepointName, SharedPart, is_damage};
+use crate::archive::{PartWriter, SavepointName, SharedPart};
 use crate::checkpoint::{BaseChunks, copies_at, share_of};
 use crate::clock::Mono;
 use crate::lock::lock;
@@ -122,10 +122,8 @@ impl Shared {
         let keys = run_blocking(list).await.map_err(|e| e.to_string())?;
         let omitted = match &base {
             None => None,
-            Some(base) => match BaseChunks::read(archive, base).await {
-                Err(e) if is_damage(&e) => None,
-                chunks => Some(chunks.map_err(store)?),
-            },
+            // A base that cannot be read costs a full upload.
+            Some(base) => BaseChunks::read(archive, base).await.ok(),
         };
         let folder = if is_shared { savepoint.shared_folder() } else { savepoint.folder() };
         let mut writer = PartWriter::new(archive.clone(), folder, number);

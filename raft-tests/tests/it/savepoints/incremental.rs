@@ -396,3 +396,27 @@ fn savepoints_continue_after_a_recovery_although_a_host_has_no_space() {
         site.assert_recovers(0..3, LARGE).await;
     });
 }
+
+#[test]
+fn an_unreadable_pack_is_replaced_when_its_index_or_a_delta_needs_it() {
+    for is_restarted in [true, false] {
+        on_simulated_ground(async {
+            let mut site = Site::sharing(17, 3).await;
+            create_bulks(&site.peer(0), 0..1, LARGE).await;
+            let (first, _) = site.measured_savepoint(0).await;
+            site.uploads.lock().unwrap().unreadable = site.shared_packs_of(&first);
+            let mut state = noise(0, LARGE);
+            if is_restarted {
+                site.start(0..3).await;
+                site.formed(0..3).await;
+            } else {
+                state[9] ^= 1;
+                site.peer(0).ask_durable(&bulk_named(0), Fill(state.clone()), PATIENCE).await.unwrap();
+            }
+            site.peer(0).savepoint(Duration::from_secs(300)).await.unwrap();
+            site.destroy(0..3);
+            site.start(0..3).await;
+            assert!(site.formed(0..3).await.ask(&bulk_named(0), Holds(state)).await.unwrap());
+        });
+    }
+}

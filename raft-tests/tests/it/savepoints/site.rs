@@ -59,6 +59,8 @@ pub struct Template {
 pub struct Uploads {
     /// Makes one of this many requests fail.
     pub fails_every: Option<u64>,
+    /// Packs whose reads fail once they are stored.
+    pub unreadable: Vec<String>,
     requests: u64,
     /// The paths of the other requests.
     pub paths: Vec<String>,
@@ -92,6 +94,9 @@ fn location(
                 fate.error = Some(ErrorKind::ConnectionReset);
             }
             uploads.paths.extend(fate.error.is_none().then(|| path.to_owned()));
+        }
+        if !writes && uploads.lock().unwrap().unreadable.iter().any(|pack| pack == path) {
+            fate.error = Some(ErrorKind::Other);
         }
         if let Some(delays) = faults.listing.filter(|_| path == "savepoints") {
             (fate.request_delay, fate.reply_delay) = delays;
