@@ -69,6 +69,13 @@ impl PackListing {
 }
 
 impl Archive {
+    /// Deletes the packs of a failed upload. Only its uploader knows that the part will never be described.
+    pub(crate) async fn discard_part(&self, savepoint: SavepointName, number: u64) -> io::Result<()> {
+        let (address, packs) = (PartAddress { savepoint, number }, PackListing::read(self).await?);
+        let files = packs.0.get(&address).filter(|_| !packs.is_described(address));
+        self.delete_all(files.into_iter().flat_map(BTreeMap::keys).cloned().collect()).await
+    }
+
     /// Marks a part as complete, so that later attempts can use it.
     pub(crate) async fn describe_part(&self, shared: &SharedPart) -> io::Result<()> {
         let path = shared.address().description_path();

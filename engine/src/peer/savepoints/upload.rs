@@ -84,9 +84,10 @@ impl Shared {
             let is_wanted = || applied.savepoint_cut().is_some_and(|cut| cut.index == index);
             let unwanted =
                 async { while shared.own.pause(shared.own.timing.heartbeat).await && is_wanted() {} };
+            let mut incomplete = None;
             let outcome = tokio::select! {
                 biased;
-                outcome = shared.upload_part(&savepoints, cut, task) => outcome,
+                outcome = shared.upload_part(&savepoints, cut, task, &mut incomplete) => outcome,
                 () = unwanted => Err("the savepoint was abandoned".to_owned()),
             };
             let is_collected = !is_wanted();
@@ -97,15 +98,20 @@ impl Shared {
                 upload.status = outcome.unwrap_or_else(|why| UploadStatus::Failed(number, why));
                 upload.is_collected = is_collected;
             }
+            if let Some(savepoint) = incomplete {
+                drop(savepoints.archive.discard_part(savepoint, number).await);
+            }
         });
         status
     }
 
+    /// `incomplete` names the savepoint for as long as it may have shared packs of this part that nobody can use.
     async fn upload_part(
         &self,
         savepoints: &PeerSavepoints,
         cut: Arc<SavepointCut>,
         task: UploadTask,
+        incomplete: &mut Option<SavepointName>,
     ) -> Result<UploadStatus, String> {
         let (cluster, process) =
             cut.state.cluster.as_ref().zip(self.own.incarnation()).ok_or("it is not a member")?;
@@ -127,12 +133,15 @@ impl Shared {
         };
         let folder = if is_shared { savepoint.shared_folder() } else { savepoint.folder() };
         let mut writer = PartWriter::new(archive.clone(), folder, number);
+        *incomplete = is_shared.then_some(savepoint);
         let invalid = self.checkpoints.upload(&keys, omitted.as_ref(), &mut writer).await.map_err(store)?;
         if let Some(key) = invalid.first().filter(|_| is_share) {
             return Err(format!("its copy of {} is missing or corrupt, and is being repaired", key.actor));
         }
         let base = base.filter(|_| omitted.is_some()).map(|base| base.part.address());
         let part = SharedPart { savepoint, part: writer.finish().await.map_err(store)?, owner, base };
+        // Even a description that seems to fail may arrive, and then another attempt may use the part.
+        *incomplete = None;
         if is_shared {
             archive.describe_part(&part).await.map_err(store)?;
         }

@@ -420,3 +420,25 @@ fn an_unreadable_pack_is_replaced_when_its_index_or_a_delta_needs_it() {
         });
     }
 }
+
+#[test]
+fn a_failed_upload_frees_its_space() {
+    on_simulated_ground(async {
+        let store = MemoryLocation::new("job");
+        let location = store.with_faults(|path, writes| {
+            let mut fate = RequestFate::default();
+            fate.error = (writes && path.ends_with(".1")).then_some(ErrorKind::StorageFull);
+            fate
+        });
+        let setup = move |peer| {
+            bulk::kinds(peer).savepoints(location.clone()).savepoint_every(Duration::from_hours(1))
+        };
+        let cluster = Cluster::simulated(World::new(18), 1, setup).await.unwrap();
+        cluster.peer(0).savepoint(PATIENCE).await.unwrap();
+        // This needs two packs.
+        create_bulks(cluster.peer(0), 0..1, 17 << 20).await;
+        cluster.peer(0).savepoint(PATIENCE * 4).await.unwrap_err();
+        until("the first pack is deleted", || !store.paths().iter().any(|path| path.starts_with("packs/")))
+            .await;
+    });
+}
