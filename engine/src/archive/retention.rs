@@ -70,6 +70,7 @@ impl Retention {
         before: u64,
     ) -> io::Result<()> {
         catalog.archive.delete_all(self.expired_markers(catalog)).await?;
+        let needed = catalog.recovery_order(records).await?;
         let (mut kept, mut has_newer) = (0, false);
         for entry in catalog.expirable(records, own, before).filter(|entry| entry.has_head()) {
             let is_for_departure = entry.files.contains_key(DEPARTURE);
@@ -80,7 +81,10 @@ impl Retention {
                     Err(e) if is_damage(&e) => {}
                     Err(e) => return Err(e),
                 }
-            } else if !is_restored(records, entry.name) && entry.markers().next().is_none() {
+            } else if !is_restored(records, entry.name)
+                && !needed.contains(&entry.name)
+                && entry.markers().next().is_none()
+            {
                 catalog.archive.delete(&entry.name.path(SavepointHead::FILE)).await?;
             }
         }

@@ -86,7 +86,8 @@ impl Archive {
     pub(super) async fn withdraw(&self, part: Option<PartAddress>) {
         if let Some(part) = part {
             // A reader may lack the permission. Its error names the files, which can be deleted instead.
-            drop(self.delete(&part.description_path()).await);
+            let path = part.description_path();
+            drop(self.retrying(|| self.delete(&path)).await);
         }
     }
 

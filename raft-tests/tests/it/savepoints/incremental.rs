@@ -6,6 +6,7 @@ use standin::savepoint::OldCluster;
 use standin::testing::{Cluster, MemoryLocation, RequestFate, World};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -441,4 +442,37 @@ fn a_failed_upload_frees_its_space() {
         until("the first pack is deleted", || !store.paths().iter().any(|path| path.starts_with("packs/")))
             .await;
     });
+}
+
+#[test]
+fn an_intact_savepoint_remains_if_verify_overlaps_an_upload_or_meets_an_error() {
+    for overlaps in [true, false] {
+        on_simulated_ground(async {
+            let site = Site::sharing(19, 3).await;
+            let (intact, _) = site.measured_savepoint(0).await;
+            create_bulks(&site.peer(0), 0..1, LARGE).await;
+            let (sharing, _) = site.measured_savepoint(0).await;
+            site.measured_savepoint(0).await;
+            site.flip_byte(&site.shared_packs_of(&sharing)[0], LARGE / 2);
+            site.set_faults(0..3, Faults { upload: Duration::from_secs(5), ..Faults::default() });
+            let fails = AtomicBool::new(!overlaps);
+            let location = site.store.with_faults(move |path, writes| {
+                let mut fate = RequestFate::default();
+                let is_hit = writes && path.ends_with(".part") && fails.swap(false, Ordering::Relaxed);
+                fate.error = is_hit.then_some(ErrorKind::TimedOut);
+                fate
+            });
+            let take = async {
+                sleep(Duration::from_secs(if overlaps { 0 } else { 10 })).await;
+                site.peer(0).savepoint(PATIENCE * 4).await.unwrap()
+            };
+            let verify = async {
+                sleep(Duration::from_secs(2)).await;
+                location.verify(&sharing).await.unwrap_err();
+            };
+            let (newest, ()) = tokio::join!(take, verify);
+            sleep(Duration::from_secs(30)).await;
+            location.verify(if overlaps { &intact } else { &newest }).await.unwrap();
+        });
+    }
 }
