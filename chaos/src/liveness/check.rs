@@ -80,6 +80,8 @@ pub struct Observation {
     pub is_ending: bool,
     /// Has an entry for each machine whose process can answer.
     pub blockers: BTreeMap<usize, Vec<BlockerKind>>,
+    /// Those of the blockers that name another process as the one that waits.
+    pub copies: BTreeSet<(usize, BlockerKind)>,
 }
 
 /// Classifies the machines by the directed links that are cut.
@@ -102,7 +104,7 @@ pub struct LivenessChecker {
     progress: Option<usize>,
     /// When each recent fault was last observed.
     recent: BTreeMap<(usize, Impediment), Duration>,
-    /// When each machine last had a blocker of each kind that the faults explain for it, if recently.
+    /// When each machine last had its own blocker of each kind that the faults explain for it, if recently.
     explained: BTreeMap<(usize, BlockerKind), Duration>,
     /// When tasks were last made to time out, if their retries may still be pending.
     timed_out_at: Option<Duration>,
@@ -155,13 +157,15 @@ impl LivenessChecker {
         let all = now.blockers.iter().flat_map(|(machine, kinds)| kinds.iter().map(|kind| (*machine, *kind)));
         let (explained, others): (Vec<_>, Vec<_>) =
             all.partition(|(machine, kind)| self.explains(&recent, now, *machine, *kind));
-        self.explained.extend(explained.into_iter().map(|blocker| (blocker, now.at)));
+        let originals = explained.into_iter().filter(|blocker| !now.copies.contains(blocker));
+        self.explained.extend(originals.map(|blocker| (blocker, now.at)));
         self.explained.retain(|_, seen| now.at - *seen <= SHARED_WITHIN);
         // A machine that returns still has the blockers of its outage. Only a lack of the majority is never shared.
         let is_shared = |machine: usize, kind: BlockerKind| {
             let mut origins =
                 self.explained.keys().filter(|(origin, other)| *origin != machine && *other == kind);
             kind != BlockerKind::Majority
+                && now.copies.contains(&(machine, kind))
                 && origins.any(|(origin, _)| !now.faults.contains(&(*origin, Impediment::CutOff)))
         };
         match others.into_iter().find(|(machine, kind)| !is_shared(*machine, *kind)) {

@@ -93,7 +93,7 @@ impl LivenessMonitor {
         let mut faults = link_faults(&Vec::from_iter(samples.iter().map(|it| it.machine)), &self.cuts);
         let (has_newcomer, restarted) = (!self.started.is_empty(), self.restarted.clone());
         faults.extend(std::mem::take(&mut self.started).into_iter().map(|it| (it, Impediment::Down)));
-        let mut blockers = BTreeMap::new();
+        let (mut blockers, mut copies) = (BTreeMap::new(), BTreeSet::new());
         for MachineSample { machine, running, faults: own } in samples {
             faults.extend(own.into_iter().map(|fault| (machine, fault)));
             let Some((peer, process)) = running else { continue };
@@ -112,10 +112,13 @@ impl LivenessMonitor {
                     self.trace.say(situation);
                 }
             }
+            let of_others = reported.iter().filter(|blocker| blocker.node != *peer.node_id());
+            copies.extend(of_others.map(|blocker| (machine, blocker.kind)));
             blockers.insert(machine, kinds);
         }
         let (at, is_ending) = (elapsed(), self.is_ending);
-        self.last = Observation { at, progress, faults, has_newcomer, restarted, is_ending, blockers };
+        self.last =
+            Observation { at, progress, faults, has_newcomer, restarted, is_ending, blockers, copies };
         Ok(self.checker.check(&self.last)?)
     }
 }

@@ -146,7 +146,20 @@ fn others_may_briefly_show_the_blocker_of_a_machine_that_has_returned() {
         script.now.faults = cut_off.iter().copied().collect();
         script.now.blockers = [(1, vec![kind])].into();
         script.checker.check(&script.now).unwrap();
+        script.now.copies = [(0, kind)].into();
         assert_eq!(script.run(time, faults, &[kind]), verdict, "{kind:?} {faults:?} {time:?}");
+    }
+}
+
+#[test]
+fn only_an_original_excuses_a_blocker_and_only_a_copy_is_excused() {
+    for copies in [&[][..], &[1], &[0, 1]] {
+        let mut script = Script::advancing();
+        script.now.faults = [(1, CutOff)].into();
+        script.now.blockers = [(1, vec![Call])].into();
+        script.now.copies = copies.iter().map(|machine| (*machine, Call)).collect();
+        script.checker.check(&script.now).unwrap();
+        assert_eq!(script.run(MOMENT, &[], &[Call]), "blockers_are_true", "{copies:?}");
     }
 }
 
