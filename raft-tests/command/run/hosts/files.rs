@@ -107,6 +107,20 @@ fn needs_sshd_a_resumed_job_gets_its_deleted_program_again() {
     lab.start(&["--resume"]).exits(0, &["[a] has lost some of the job's files"]);
 }
 
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_output_that_is_deleted_under_a_running_process_is_reported() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a");
+    lab.desk.prepend_to_program("touch out/result");
+    let run = lab.start(&["--output", "out"]);
+    run.pid("a", 1);
+    let work = fs::read_dir(lab.job_dir(0).join("work")).unwrap().next().unwrap().unwrap().path();
+    fs::remove_dir_all(work.join("current/files")).unwrap();
+    lab.desk.write("go", "");
+    run.exits(1, &["the files of 1 host are missing"]);
+}
+
 fn kept_file(lab: &Lab, name: &str) -> bool {
     fs::read_dir(lab.job_dir(0).join("kept")).unwrap().any(|dir| dir.unwrap().path().join(name).exists())
 }

@@ -206,7 +206,10 @@ send_output() {
         return 0
     fi
     reply disks "$(content "work/$id/disks")"
-    reply disk "$(content "work/$id/disk")"
+    # A working directory that was deleted under the running process counts as a lost disk.
+    if [ ! -L "$dir/work/$id/current" ] || is_whole_set "$dir/work/$id/current"; then
+        reply disk "$(content "work/$id/disk")"
+    fi
     report_other_files
     from=$(output_dir) && [ -e "$from" ] || return 0
     early=$HOME/$output

@@ -296,7 +296,8 @@ impl Fleet {
         program: &JobProgram,
     ) -> Result<(), String> {
         let hosts = count(missing as u64, "host", "hosts");
-        let cause = format!("the files of {hosts} are missing (unreachable, replaced, or no longer listed)");
+        let cause =
+            format!("the files of {hosts} are missing (unreachable, replaced, deleted, or no longer listed)");
         match (missing, is_replicated(files)) {
             (0, false) if program.has_savepoints() => self.console.notify(
                 "savepoints contain no output files. If this job continues an earlier run from a savepoint, the files \
