@@ -15,7 +15,7 @@ const MOCKS: [(&str, &str); 4] = [
         r#"for argument; do case $argument in Dir::Cache::archives=*) dir=${argument#*=} ;; esac; done
         echo 'ldconfig' >"$dir/wanted.deb"
         echo "$SCRIPT" >"${MIRROR:-$dir}/dependency.deb"
-        case "$*" in *--print-uris*) [ -z "$MIRROR" ] || echo "'file:$MIRROR/dependenc%79.deb' dependency.deb 9" ;; esac
+        case "$*" in *--print-uris*) [ -z "$MIRROR" ] || echo "'$SCHEME:$MIRROR/dependenc%79.deb' dependency.deb 9" ;; esac
         case "$*" in *--download-only) ;; *) touch "$INSTALLED" ;; esac"#,
     ),
     ("dpkg-deb", r#"if [ "$1" = --field ]; then basename "$2" .deb; else cat "$2"; fi"#),
@@ -25,12 +25,14 @@ const MOCKS: [(&str, &str); 4] = [
 
 /// Returns whether anything was installed, given the dependency's installation script and its status in dpkg.
 fn installs(script: &str, status: &str, options: &[&str]) -> bool {
-    let [downloaded, local] = [false, true].map(|is_local| installs_from(is_local, script, status, options));
+    let [downloaded, local] = [None, Some("file")]
+        .map(|mirror| installs_from(mirror, "dependency would start a service", script, status, options));
     assert_eq!(downloaded, local, "a local mirror makes a difference: {script}");
     downloaded
 }
 
-fn installs_from(is_local_mirror: bool, script: &str, status: &str, options: &[&str]) -> bool {
+/// `mirror` is the URL scheme of a local mirror, and `refusal` the expected reason if nothing is installed.
+fn installs_from(mirror: Option<&str>, refusal: &str, script: &str, status: &str, options: &[&str]) -> bool {
     let dir = tempfile::tempdir().unwrap();
     for (name, body) in MOCKS {
         let path = dir.path().join(name);
@@ -42,13 +44,13 @@ fn installs_from(is_local_mirror: bool, script: &str, status: &str, options: &[&
         .args(options)
         .arg("no-such-program:wanted")
         .env("PATH", format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap()))
-        .envs([("SCRIPT", script), ("STATUS", status)])
+        .envs([("SCRIPT", script), ("STATUS", status), ("SCHEME", mirror.unwrap_or_default())])
         .env("INSTALLED", &installed)
-        .env("MIRROR", if is_local_mirror { dir.path() } else { Path::new("") })
+        .env("MIRROR", if mirror.is_some() { dir.path() } else { Path::new("") })
         .output()
         .unwrap();
     assert_eq!(output.status.success(), installed.exists(), "{output:?}");
-    let is_explained = String::from_utf8_lossy(&output.stderr).contains("dependency would start a service");
+    let is_explained = String::from_utf8_lossy(&output.stderr).contains(refusal);
     assert_eq!(is_explained, !installed.exists(), "{output:?}");
     installed.exists()
 }
@@ -66,4 +68,10 @@ fn a_new_package_that_starts_a_service_is_installed_only_on_request() {
     }
     assert!(installs("deb-systemd-invoke try-restart 'nftables.service'", "", &[]));
     assert!(installs("# systemctl start nothing", "", &[]));
+}
+
+#[test]
+fn a_package_that_cannot_be_inspected_is_installed_only_on_request() {
+    let installs = |options| installs_from(Some("mirror+file"), "cannot be inspected", "", "", options);
+    assert!(!installs(&[]) && installs(&["--allow-services"]));
 }
