@@ -48,12 +48,13 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::time::{Instant, sleep};
 
 use crate::backoff::backoff;
+use crate::lock::lock;
 
 /// The timeouts of small requests and of those that move much data. A bucket usually gives up earlier by itself.
 const SMALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -72,6 +73,8 @@ pub(crate) struct Archive {
     name: Arc<str>,
     bucket: Arc<dyn Bucket>,
     pace: Option<Arc<UploadPace>>,
+    /// The request owns the error, which therefore disappears if the request is cancelled.
+    retried: Arc<Mutex<Weak<io::Error>>>,
 }
 
 impl fmt::Display for Archive {
@@ -82,7 +85,7 @@ impl fmt::Display for Archive {
 
 impl Archive {
     pub(crate) fn new(name: String, bucket: Arc<dyn Bucket>) -> Self {
-        Self { name: name.into(), bucket, pace: None }
+        Self { name: name.into(), bucket, pace: None, retried: Arc::default() }
     }
 
     /// Limits the rate at which this clone uploads packs.
@@ -95,17 +98,24 @@ impl Archive {
         self.bucket.rewrite_interval()
     }
 
+    /// The error of a request that is being repeated, unless another such request has succeeded since.
+    pub(crate) fn retried_error(&self) -> Option<Arc<io::Error>> {
+        lock(&self.retried).upgrade()
+    }
+
     /// Repeats a request after errors that may pass.
     pub(crate) async fn retrying<T, F>(&self, mut request: impl FnMut() -> F) -> io::Result<T>
     where
         F: Future<Output = io::Result<T>>,
     {
         let end = Instant::now() + RETRY_PERIOD;
+        let mut last_error = None;
         for failures in 0..ATTEMPTS - 1 {
             let error = match request().await {
-                Err(error) if may_pass(&error) && Instant::now() < end => error,
-                outcome => return outcome,
+                Err(error) if may_pass(&error) && Instant::now() < end => last_error.insert(Arc::new(error)),
+                outcome => return outcome.inspect(|_| *lock(&self.retried) = Weak::new()),
             };
+            *lock(&self.retried) = Arc::downgrade(error);
             if failures == ATTEMPTS / 2 || error.kind() == io::ErrorKind::TimedOut {
                 crate::warn!(location = %self, %error, "a request to the savepoint location has failed; retrying");
             }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::id::{ActorId, NodeId};
+use crate::id::NodeId;
 use crate::lock::lock;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::shared::Shared;
@@ -33,11 +33,11 @@ impl Shared {
     }
 }
 
-fn cause(actor: &ActorId, full_disks: &[NodeId]) -> WaitCause {
+pub(super) fn cause(unsaved: impl std::fmt::Display, full_disks: &[NodeId]) -> WaitCause {
     let nodes = Vec::from_iter(full_disks.iter().map(NodeId::as_str)).join(", ");
     WaitCause::new(
         BlockerKind::Disk,
-        format!("disk space on {nodes} to save {actor}"),
+        format!("disk space on {nodes} to save {unsaved}"),
         "Enlarge these disks, delete other files on them, or add machines with free space. Work then continues \
          automatically. Do not delete anything in a data directory.",
     )

@@ -11,12 +11,12 @@ use crate::error::{CallError, Reason, unavailable};
 use crate::id::ActorId;
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
-use crate::peer::Peer;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::rpc::propose::undecided_read;
 use crate::peer::savepoints::blocker::store_wait;
 use crate::peer::savepoints::{LOCATION_PROBLEM, PeerSavepoints};
 use crate::peer::shared::Shared;
+use crate::peer::{Peer, disk_space};
 use crate::protocol::savepoint::{ACTOR_LOST, NOT_DOWNLOADED};
 use crate::protocol::state::State;
 use crate::report::BlockerKind;
@@ -145,6 +145,13 @@ impl Shared {
         }
     }
 
+    /// Describes the wait for a download from the last savepoint, if no member has space for it.
+    fn space_wait(&self) -> Option<WaitCause> {
+        let living = self.own.state(|s| Vec::from_iter(s.living().map(|(node, _)| node.clone())))?;
+        let are_full = !living.is_empty() && living.iter().all(|node| lock(&self.disks.full).contains(node));
+        are_full.then(|| disk_space::cause("the recovered data", &living))
+    }
+
     /// With automatic recovery, waits until no recovery can undo an actor's committed state.
     ///
     /// A failing store never ends this wait, because other machines may be starting the next generation from it. Fails
@@ -167,7 +174,7 @@ impl Shared {
             let (_, since) = download.get_or_insert_with(|| (why.clone(), Instant::now()));
             why.ends_with(NOT_DOWNLOADED) && since.elapsed() < DOWNLOAD_TIMEOUT
         };
-        let wait = self.own.waits.track();
+        let (wait, retry_wait) = (self.own.waits.track(), self.own.waits.track());
         loop {
             let mut attempt = pin!(self.savepoint_from(savepoints, index, false));
             let why = loop {
@@ -175,6 +182,9 @@ impl Shared {
                 if !self.gate.is_open() {
                     wait.set(None);
                 }
+                // An attempt fails only after minutes of retries.
+                let retried = savepoints.archive.retried_error().filter(|_| self.gate.is_open());
+                retry_wait.set(retried.map(|error| result_wait(&savepoints.describe(error))));
                 match timeout(self.own.timing.lease, &mut attempt).await {
                     Ok(Ok(_)) => return Ok(()),
                     Ok(Err(NoSavepoint::Impossible(why))) => return Err(why),
@@ -182,11 +192,12 @@ impl Shared {
                     Err(_) => {}
                 }
             };
+            let space_wait = self.space_wait().filter(|_| why.ends_with(NOT_DOWNLOADED));
             if is_downloading(&why) {
-                wait.set(None);
+                wait.set(space_wait);
                 continue;
             }
-            wait.set(result_wait(&why));
+            wait.set(space_wait.unwrap_or_else(|| result_wait(&why)));
             let is_overdue = first_failure.get_or_insert_with(Instant::now).elapsed() >= recover_after;
             if is_overdue && self.gate.is_open() && !self.is_recovery_due().await {
                 // The savepoint from which this generation was restored already has the result.

@@ -3,6 +3,7 @@
 use standin::actor::{FailoverPolicy, Kind};
 use standin::job::{self, Job, JobError};
 use standin::report::BlockerKind;
+use standin::savepoint::Location;
 use standin::testing::{IdenticalMachines, MemoryLocation, RequestFate, World};
 use standin::{Builder, Peer, Placement};
 use std::io::ErrorKind;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use crate::savepoints::site::{Faults, RECOVER_AFTER, Site, add_to_all};
+use crate::support::bulk::noise;
 use crate::support::{Add, Counter, PATIENCE, on_simulated_ground, until};
 
 #[test]
@@ -129,6 +131,17 @@ fn late_machines_run_the_actors_of_a_finished_job_and_take_no_periodic_savepoint
     });
 }
 
+fn single_machine(world: &World, location: Location) -> IdenticalMachines {
+    let setup = move |peer: Builder| {
+        job::kinds(peer)
+            .contacts([IdenticalMachines::addr(0)])
+            .bootstrap_expect(1)
+            .savepoints(location.clone())
+            .recover_after(RECOVER_AFTER)
+    };
+    IdenticalMachines::new(world.clone(), setup).unwrap()
+}
+
 async fn start_job(machines: &mut IdenticalMachines) -> Job {
     machines.start(0, None).await.unwrap();
     until("the machine has joined", || machines.peer(0).is_some()).await;
@@ -147,14 +160,7 @@ fn a_result_is_returned_only_once_a_savepoint_contains_it() {
             fate.error = (writes && rejects.load(Ordering::Relaxed)).then_some(ErrorKind::StorageFull);
             fate
         });
-        let setup = move |peer: Builder| {
-            job::kinds(peer)
-                .contacts([IdenticalMachines::addr(0)])
-                .bootstrap_expect(1)
-                .savepoints(location.clone())
-                .recover_after(RECOVER_AFTER)
-        };
-        let mut machines = IdenticalMachines::new(World::new(1), setup).unwrap();
+        let mut machines = single_machine(&World::new(1), location);
         let job = start_job(&mut machines).await;
         job.peer().savepoint(PATIENCE).await.unwrap();
 
@@ -173,5 +179,60 @@ fn a_result_is_returned_only_once_a_savepoint_contains_it() {
         is_full.store(true, Ordering::Relaxed);
         let late = machines.process(0).unwrap().spawn(async move { job.finish(2_u64).await });
         assert_eq!(timeout(PATIENCE * 2, late).await.unwrap().unwrap().unwrap(), 1);
+    });
+}
+
+/// Finishes a job, which must report a blocker until it is repaired.
+async fn finish_after(machines: &IdenticalMachines, job: Job, kind: BlockerKind, repair: impl FnOnce()) {
+    let result = machines.process(0).unwrap().spawn(async move { job.finish(1_u64).await });
+    sleep(Duration::from_secs(50)).await;
+    let blockers = machines.peer(0).unwrap().report().blockers;
+    assert!(blockers.iter().any(|it| it.kind == kind), "{blockers:?}");
+    repair();
+    assert_eq!(timeout(PATIENCE * 4, result).await.unwrap().unwrap().unwrap(), 1);
+}
+
+#[test]
+fn a_result_whose_upload_keeps_timing_out_has_a_blocker() {
+    on_simulated_ground(async {
+        let is_stalled = Arc::new(AtomicBool::new(false));
+        let stalls = is_stalled.clone();
+        let location = MemoryLocation::new("job").with_faults(move |path, writes| {
+            let mut fate = RequestFate::default();
+            if writes && path.ends_with(".0") && stalls.load(Ordering::Relaxed) {
+                fate.request_delay = Duration::from_secs(20);
+                fate.error = Some(ErrorKind::TimedOut);
+            }
+            fate
+        });
+        let mut machines = single_machine(&World::new(2), location);
+        let job = start_job(&mut machines).await;
+        job.peer().savepoint(PATIENCE).await.unwrap();
+        is_stalled.store(true, Ordering::Relaxed);
+        finish_after(&machines, job, BlockerKind::SavepointStore, || {
+            is_stalled.store(false, Ordering::Relaxed)
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_result_has_a_blocker_while_the_recovered_data_fits_on_no_disk() {
+    on_simulated_ground(async {
+        let world = World::new(3);
+        let mut machines = single_machine(&world, MemoryLocation::new("job").location());
+        let job = start_job(&mut machines).await;
+        let program = machines.process(0).unwrap().spawn(async move {
+            job.run_async("store", [1], |n, task| async move { Ok(task.store(&noise(n, 600_000))?) })
+                .await
+                .unwrap();
+            job.peer().savepoint(PATIENCE).await.unwrap();
+        });
+        program.await.unwrap();
+        machines.destroy(0);
+        let disk = world.disk("machine-0/1".as_ref());
+        disk.set_capacity(Some(500_000));
+        let job = start_job(&mut machines).await;
+        finish_after(&machines, job, BlockerKind::Disk, || disk.set_capacity(None)).await;
     });
 }
