@@ -158,7 +158,7 @@ impl Job {
     ///
     /// The results and stored values of the stages that `body` starts are deleted when it has returned. Only the stored
     /// values whose [handles](crate::job::Stored) are in its result are kept, also if a handle is within another stored
-    /// value.
+    /// value. Such a handle may also keep other values of the same task.
     ///
     /// A scope is a [loop](Job::iterate) with a single step, and has the same rules. All processes continue with the
     /// first result that any of them produces. A replacement skips a finished scope, and a slow process stops in the
