@@ -251,7 +251,8 @@ fn a_member_that_misses_the_end_says_that_the_job_may_have_finished() {
 fn an_actor_that_runs_without_a_local_copy_does_not_wait_for_absent_ones() {
     on_simulated_ground(async {
         let world = World::new(1);
-        let mut cluster = Cluster::simulated(world.clone(), 5, counters).await.unwrap();
+        // A majority must outlive the three holders.
+        let mut cluster = Cluster::simulated(world.clone(), 7, counters).await.unwrap();
         cluster.everything_lives_again().await.unwrap();
         let name = counter(&cluster, 0, "c", 1).await;
         world.disk(cluster.dir(0)).set_short_of_room(true);
