@@ -15,7 +15,8 @@ const MOCKS: [(&str, &str); 4] = [
         r#"for argument; do case $argument in Dir::Cache::archives=*) dir=${argument#*=} ;; esac; done
         echo 'ldconfig' >"$dir/wanted.deb"
         echo "$SCRIPT" >"${MIRROR:-$dir}/dependency.deb"
-        case "$*" in *--print-uris*) [ -z "$MIRROR" ] || echo "'$SCHEME:$MIRROR/dependenc%79.deb' dependency.deb 9" ;; esac
+        url=$SCHEME:$MIRROR/dependenc%79.deb
+        case "$*" in *--print-uris*) [ -z "$MIRROR" ] || echo "'$url' dependency.deb 9" ;; esac
         case "$*" in *--download-only) ;; *) touch "$INSTALLED" ;; esac"#,
     ),
     ("dpkg-deb", r#"if [ "$1" = --field ]; then basename "$2" .deb; else cat "$2"; fi"#),
