@@ -1,7 +1,7 @@
 //! Keeps the values of discarded rounds that a loop's state can still reach.
 //!
-//! A *reference list* is a value that names the parts to which something refers. A task in a loop stores one beside its
-//! stored values, if they contain handles. So does the task that proposes a round's outcome.
+//! A *reference list* is a value that records the handles within each of an attempt's stored values. A task in a loop
+//! stores one if there are such handles. So does the task that proposes a round's outcome.
 //! The lists of the rounds that are not discarded are the roots of a mark-and-sweep collection.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,16 +19,17 @@ use crate::peer::Peer;
 /// What the key of a reference list ends with. This is part of the stored format.
 const SUFFIX: &str = "-refs";
 
-/// The names of parts.
+/// The handles within each stored value of an attempt, by the offset of that value.
 #[derive(Debug, Default)]
-pub(super) struct ReferenceList(BTreeSet<String>);
+pub(super) struct ReferenceList(BTreeMap<u64, BTreeSet<ValueRef>>);
 
 impl ReferenceList {
     /// Adds those handles that belong to the same outermost loop as `key`. No sweep of that loop deletes the others.
-    pub(super) fn add(&mut self, key: &str, handles: &[ValueRef]) {
+    pub(super) fn add(&mut self, key: &str, offset: u64, handles: &[ValueRef]) {
         let Some(outermost) = outermost_loop(key) else { return };
-        let related = handles.iter().filter(|handle| outermost_loop(&handle.key) == Some(outermost));
-        self.0.extend(related.flat_map(values::part_names));
+        for handle in handles.iter().filter(|handle| outermost_loop(&handle.key) == Some(outermost)) {
+            self.0.entry(offset).or_default().insert(handle.clone());
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -43,7 +44,7 @@ impl ReferenceList {
 
 /// The lists that earlier sweeps have read, by name. A chain of values would otherwise be read again in every round.
 #[derive(Debug, Default, Clone)]
-pub(super) struct KnownLists(Arc<Mutex<BTreeMap<String, Arc<[String]>>>>);
+pub(super) struct KnownLists(Arc<Mutex<BTreeMap<String, Arc<ReferenceList>>>>);
 
 /// A cache is not part of a state.
 impl PartialEq for KnownLists {
@@ -54,13 +55,13 @@ impl PartialEq for KnownLists {
 
 impl KnownLists {
     /// Returns `None` if the list is lost.
-    async fn read(&self, peer: &Peer, name: String) -> Result<Option<Arc<[String]>>, JobError> {
+    async fn read(&self, peer: &Peer, name: String) -> Result<Option<Arc<ReferenceList>>, JobError> {
         if let Some(list) = lock(&self.0).get(&name) {
             return Ok(Some(list.clone()));
         }
-        let list: Arc<[String]> = match values::get_single(peer, values::key_of(&name)).await {
+        let list = match values::get_single(peer, values::key_of(&name)).await {
             Err(error) if error.reason == Reason::Lost => return Ok(None),
-            bytes => codec::decode::<Vec<String>>(&bytes?)?.into(),
+            bytes => Arc::new(ReferenceList(codec::decode(&bytes?)?)),
         };
         lock(&self.0).insert(name, list.clone());
         Ok(Some(list))
@@ -73,23 +74,32 @@ pub(super) async fn sweep(peer: &Peer, rounds: &LoopRounds, known: &KnownLists) 
     parts.retain(|part| outermost_loop(part).is_some_and(|id| rounds.current(id) > 0));
     let (unreachable, current): (Vec<_>, Vec<_>) =
         parts.into_iter().partition(|part| rounds.discarded(part).is_some());
-    let mut unreachable = BTreeSet::from_iter(unreachable);
-    let mut lists = Vec::from_iter(current.into_iter().filter(|part| values::key_of(part).ends_with(SUFFIX)));
+    let is_list = |part: &String| values::key_of(part).ends_with(SUFFIX);
+    let old_lists = BTreeSet::from_iter(unreachable.iter().filter(|part| is_list(part)).cloned());
+    let (mut unreachable, mut followed) = (BTreeSet::from_iter(unreachable), BTreeSet::new());
+    // Each list with the offsets of the values that are reachable.
+    let mut lists = Vec::from_iter(current.into_iter().filter(is_list).map(|list| (list, 0..=u64::MAX)));
     while !unreachable.is_empty()
-        && let Some(list) = lists.pop()
+        && let Some((list, offsets)) = lists.pop()
     {
-        let Some(referenced) = known.read(peer, list).await? else {
+        let Some(list) = known.read(peer, list).await? else {
             // Any value may be reachable.
             crate::warn!(
                 "the old values of a loop are not deleted, because a list of their references is lost"
             );
             return Ok(());
         };
-        for part in referenced.iter().filter(|_| !made(Mistake::ReachableValueDeleted)) {
-            unreachable.remove(part);
-            lists.extend(
-                unreachable.take(&values::part_name(&format!("{}{SUFFIX}", values::key_of(part)), 0)),
-            );
+        let handles = list.0.range(offsets).flat_map(|(_, handles)| handles);
+        for handle in handles.filter(|_| !made(Mistake::ReachableValueDeleted)) {
+            let inner = values::part_name(&format!("{}{SUFFIX}", handle.key), 0);
+            for part in values::part_names(handle) {
+                unreachable.remove(&part);
+            }
+            if old_lists.contains(&inner) && followed.insert(handle.clone()) {
+                unreachable.remove(&inner);
+                lists.push((inner, handle.offset..=handle.offset));
+            }
+            tokio::task::coop::consume_budget().await;
         }
     }
     lock(&known.0).retain(|name, _| !unreachable.contains(name));

@@ -315,7 +315,7 @@ impl<T> Task<T> {
         } else {
             data.stored.extend_from_slice(&bytes);
         }
-        data.references.add(&key, &handles);
+        data.references.add(&key, offset, &handles);
         Ok(Stored { location: ValueRef { key, offset, len }, value: PhantomData })
     }
 

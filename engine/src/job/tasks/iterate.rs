@@ -158,7 +158,7 @@ impl Job {
     ///
     /// The results and stored values of the stages that `body` starts are deleted when it has returned. Only the stored
     /// values whose [handles](crate::job::Stored) are in its result are kept, also if a handle is within another stored
-    /// value. Such a handle may also keep other values of the same task.
+    /// value. A task's values are deleted in parts of 4 MiB, so a handle also keeps the other bytes of its parts.
     ///
     /// A scope is a [loop](Job::iterate) with a single step, and has the same rules. All processes continue with the
     /// first result that any of them produces. A replacement skips a finished scope, and a slow process stops in the
@@ -295,7 +295,7 @@ impl Job {
         // This round is discarded only after the next one has stored its own reference list.
         handles.retain(|handle| !handle.key.starts_with(round.0.prefix()));
         let propose = move |attempt: &Arc<TaskAttempt>| {
-            lock(&attempt.data).references.add(&attempt.key("stored"), &handles);
+            lock(&attempt.data).references.add(&attempt.key("stored"), 0, &handles);
             Ok(proposal.as_deref().cloned().unwrap_or_default())
         };
         let stage =

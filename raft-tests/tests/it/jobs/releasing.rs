@@ -208,3 +208,55 @@ fn a_scope_returns_a_handle_only_after_the_upgrade_is_finalized() {
         assert_eq!(crew.result().await, 7);
     });
 }
+
+#[test]
+fn an_unreachable_value_keeps_nothing_although_another_value_of_its_task_is_reachable() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let job = &job;
+            let newest = job.iterate("notes", None, |round, previous: Option<Stored<Model>>| async move {
+                let stage = job.run_async("train", [previous], move |parent, task| async move {
+                    sleep(ROUND).await;
+                    task.store(&Model { round, parent })?;
+                    Ok(task.store(&Model { round, parent: None })?)
+                });
+                let model = stage.await?.remove(0);
+                Ok(if round < 9 { Continue(Some(model)) } else { Break(model) })
+            });
+            let newest = newest.await?;
+            sleep(ROUND * 2).await;
+            Ok(job.fetch(&newest).await?.round)
+        })
+        .await;
+        assert_eq!(crew.result().await, 9);
+        assert_eq!(stored_values(&crew), 3, "those of the last two rounds, and the one that they refer to");
+    });
+}
+
+#[test]
+fn each_reachable_value_of_a_task_keeps_its_own_handles() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let kept = job.scope("wrap", || async {
+                let mut parents = vec![];
+                for round in 0..3 {
+                    parents.push(train(&job, round, None).await?);
+                }
+                let stage = job.run("wrap", [parents], |parents, task| {
+                    let wrap = |parent| task.store(&Model { round: 9, parent: Some(parent) });
+                    Ok(parents.iter().cloned().map(wrap).collect::<Result<Vec<_>, _>>()?)
+                });
+                Ok(stage.await?.remove(0).split_off(1))
+            });
+            let (kept, mut rounds) = (kept.await?, vec![]);
+            sleep(ROUND * 2).await;
+            for handle in kept {
+                rounds.push(job.fetch(&job.fetch(&handle).await?.parent.unwrap()).await?.round);
+            }
+            Ok(rounds)
+        })
+        .await;
+        assert_eq!(crew.result().await, [1, 2]);
+        assert_eq!(stored_values(&crew), 3);
+    });
+}
