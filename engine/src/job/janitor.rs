@@ -6,7 +6,7 @@ use crate::job::references::KnownLists;
 use crate::job::scheduler::messages::{LogSegment, ParkedStage, archive_key, parked_name};
 use crate::job::scheduler::{ChoreReceipt, TaskChore};
 use crate::job::scheduler_actor::{NextChores, ask};
-use crate::job::{JobError, codec, references, values};
+use crate::job::{JobError, codec, orphans, references, values};
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
 use crate::task::join_all;
@@ -50,6 +50,10 @@ async fn perform(peer: &Peer, chore: TaskChore, lists: &KnownLists) -> Result<Ch
         TaskChore::Sweep(rounds) => {
             references::sweep(peer, &rounds, lists).await?;
             ChoreReceipt::Swept(rounds)
+        }
+        TaskChore::DeleteOrphans { stage, log } => {
+            orphans::delete(peer, &stage, *log).await?;
+            ChoreReceipt::OrphansDeleted { stage }
         }
         TaskChore::Park(parked) => {
             let key = archive_key(&parked_name(&parked.key, parked.generation));

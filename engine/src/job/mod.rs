@@ -59,6 +59,7 @@ mod give_up;
 pub(crate) mod golden;
 mod idle;
 mod janitor;
+mod orphans;
 mod page;
 #[cfg(feature = "job")]
 mod panic_exit;

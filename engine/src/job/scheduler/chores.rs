@@ -39,6 +39,11 @@ pub(crate) enum TaskChore {
     Sweep(LoopRounds),
     /// Store an unfinished stage that all processes have left.
     Park(ParkedStage),
+    /// Delete the values of a final stage's interrupted attempts.
+    DeleteOrphans {
+        stage: String,
+        log: Box<LogSlice>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,12 +60,20 @@ pub(crate) enum ChoreReceipt {
     Swept(LoopRounds),
     /// With the state that the value store has for that generation.
     Parked(ParkedStage),
+    OrphansDeleted {
+        stage: String,
+    },
 }
 
 impl Stage {
     /// Whether the stage will never change again.
     pub(super) fn is_final(&self) -> bool {
         self.finished.is_some() && !self.has_retryable_failures()
+    }
+
+    /// Whether the stage is final, and one chore can carry its whole log.
+    fn has_final_log(&self) -> bool {
+        self.is_final() && self.log.tail_bytes < INLINE_LOG_BYTES
     }
 }
 
@@ -73,8 +86,12 @@ impl Scheduler {
         self.stages.iter().find(|(_, stage)| is_full(stage)).map(|(key, _)| key)
     }
 
+    fn stage_with_orphans(&self) -> Option<(&String, &Stage)> {
+        self.stages.iter().find(|(_, stage)| stage.extension.may_have_orphans && stage.has_final_log())
+    }
+
     fn stages_to_archive(&self) -> Vec<(&String, &Stage)> {
-        let is_ready = |stage: &Stage| stage.is_final() && stage.log.tail_bytes < INLINE_LOG_BYTES;
+        let is_ready = |stage: &Stage| stage.has_final_log() && !stage.extension.may_have_orphans;
         let mut finished = Vec::from_iter(self.stages.iter().filter(|(_, stage)| is_ready(stage)));
         let bytes: usize = finished.iter().map(|(_, stage)| stage.log.tail_bytes).sum();
         if finished.len() <= FINISHED_KEPT.0 && bytes < INLINE_LOG_BYTES {
@@ -89,6 +106,7 @@ impl Scheduler {
         !self.garbage.is_empty()
             || (self.needs_sweep && now >= self.sweep_at)
             || self.stage_to_spill().is_some()
+            || self.stage_with_orphans().is_some()
             || !self.stages_to_archive().is_empty()
             || !self.stages_to_park().is_empty()
     }
@@ -99,6 +117,10 @@ impl Scheduler {
         if let Some((key, stage)) = self.stage_to_spill().and_then(|key| self.stages.get_key_value(key)) {
             let from = stage.log.spilled;
             chores.push(TaskChore::Spill { stage: key.clone(), from, records: stage.log.records(from) });
+        }
+        if let Some((key, stage)) = self.stage_with_orphans() {
+            let log = stage.log.slice(0, &stage.header, stage.finished);
+            chores.push(TaskChore::DeleteOrphans { stage: key.clone(), log: Box::new(log) });
         }
         for (key, stage) in self.stages_to_archive() {
             let log = stage.log.slice(0, &stage.header, stage.finished);
@@ -133,6 +155,9 @@ impl Scheduler {
             ChoreReceipt::Swept(rounds) => {
                 self.swept.note_sweep(rounds, &self.rounds);
                 self.needs_sweep &= self.swept != self.rounds;
+            }
+            ChoreReceipt::OrphansDeleted { stage } => {
+                self.stages.entry(stage).and_modify(|stage| stage.extension.may_have_orphans = false);
             }
             ChoreReceipt::Parked(stored) => self.note_parked(&stored, is_archived),
         }

@@ -116,7 +116,7 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
     to.named("scheduler", [scheduler]);
     let chores = [
         TaskChore::Spill { stage: stage(), from: 7, records },
-        TaskChore::Archive { stage: stage(), log: Box::new(log) },
+        TaskChore::Archive { stage: stage(), log: Box::new(log.clone()) },
         TaskChore::Delete(vec![value.clone()]),
         TaskChore::Sweep(rounds.clone()),
     ];
@@ -183,7 +183,7 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
     to.named("failures of an ended run", [RetriedFailures { extension, ..Default::default() }]);
     to.without_level("its sender handles a scheduler that does not know it");
     to.named("failures are confirmed", [ConfirmFailures { process, program: 300, handled: vec![key] }]);
-    large_data(to);
+    large_data(to, log);
 }
 
 fn failure_records(to: &mut Samples, spec: &StageSpec) {
@@ -231,7 +231,7 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
     to.named("scheduler with crashes", [Scheduler { stages, extension, ..Scheduler::default() }]);
 }
 
-fn large_data(to: &mut Samples) {
+fn large_data(to: &mut Samples, log: LogSlice) {
     to.since(crate::golden::LEVEL_7);
     to.named("versioned progress", [Payload::Versioned { key: "map0/7".into(), version: 300 }]);
     let parked = || ParkedStage { key: "map0".into(), generation: 7, state: vec![9; 3].into() };
@@ -241,6 +241,9 @@ fn large_data(to: &mut Samples) {
     to.named("receipt of parking", [ChoreReceipt::Parked(parked())]);
     to.named("stage that was parked", [StageTimes { generation: 7, ..StageTimes::default() }]);
     to.value("name of a parked stage", archive_key(&parked_name("map0", 7)));
+    to.named("stage with orphans", [StageTimes { may_have_orphans: true, ..StageTimes::default() }]);
+    to.named("chore for orphans", [TaskChore::DeleteOrphans { stage: "map0".into(), log: Box::new(log) }]);
+    to.named("receipt for orphans", [ChoreReceipt::OrphansDeleted { stage: "map0".into() }]);
 }
 
 fn task_records(to: &mut Samples, spec: &StageSpec) {

@@ -117,9 +117,9 @@ pub(crate) struct Scheduler {
     /// The rounds at the last sweep of each loop.
     #[serde(skip)]
     swept: LoopRounds,
-    /// Whether all members understand parked stages.
+    /// Whether the log has reached level 7, so that all members understand its chores and parked stages.
     #[serde(skip)]
-    pub(crate) may_park: bool,
+    pub(crate) is_level_7: bool,
     /// The stages that have returned from parking, and when each last had a waiting reader but no workers.
     #[serde(skip)]
     only_read: BTreeMap<String, Mono>,

@@ -59,7 +59,7 @@ impl Scheduler {
             stage.is_dormant() && !self.retried.contains_key(*key) && !self.only_read.contains_key(*key)
         };
         let mut dormant = Vec::from_iter(self.stages.iter().filter(is_ready));
-        if !self.may_park || dormant.len() <= DORMANT_KEPT.0 {
+        if !self.is_level_7 || dormant.len() <= DORMANT_KEPT.0 {
             return vec![];
         }
         dormant.sort_by_key(|(_, stage)| stage.header.opened_at);

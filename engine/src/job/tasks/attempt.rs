@@ -99,7 +99,7 @@ impl TaskAttempt {
         self.peer.job_host().now()
     }
 
-    /// The key for one of this attempt's values. No other attempt has the same.
+    /// The key for one of this attempt's values. No other attempt has the same. `orphans` parses it.
     pub(super) fn key(&self, what: &str) -> String {
         format!("{}-{}-{}-{what}", self.key_prefix, self.grant, self.task())
     }

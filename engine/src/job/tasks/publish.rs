@@ -102,7 +102,11 @@ impl ValuePacks {
             pack.extend_from_slice(&bytes);
             return Payload::Stored(ValueRef { key: key.clone(), offset, len });
         }
-        let key = attempt.key(what);
+        self.start_pack(attempt.key(what), bytes)
+    }
+
+    fn start_pack(&mut self, key: String, bytes: Vec<u8>) -> Payload {
+        let len = bytes.len() as u64;
         self.packs.push((key.clone(), bytes));
         Payload::Stored(ValueRef { key, offset: 0, len })
     }
@@ -151,6 +155,8 @@ pub(super) async fn ended(
             }
             AttemptEnd::Done(result) => {
                 let data = std::mem::take(&mut *lock(&attempt.data));
+                // The key of the result then shows that the values of earlier attempts are orphans.
+                let supersedes_values = attempt.assignment.fence > 0 && !data.stored.is_empty();
                 if !data.stored.is_empty() {
                     stored.push((attempt.key("stored"), data.stored));
                 }
@@ -158,7 +164,10 @@ pub(super) async fn ended(
                     let (peer, key) = (&stage.peer, attempt.key("stored"));
                     lists.push(async move { data.references.store_for(peer, &key).await }.boxed());
                 }
-                let result = results.add(&attempt, "result", result);
+                let result = match supersedes_values {
+                    true => results.start_pack(attempt.key("result"), result),
+                    false => results.add(&attempt, "result", result),
+                };
                 let result = match data.spawned.is_empty() {
                     true => TaskResult::Done(result),
                     false => {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use standin::job::{Job, JobError, Stored};
 use standin::testing::World;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -258,5 +259,48 @@ fn each_reachable_value_of_a_task_keeps_its_own_handles() {
         .await;
         assert_eq!(crew.result().await, [1, 2]);
         assert_eq!(stored_values(&crew), 3);
+    });
+}
+
+#[test]
+fn the_values_of_interrupted_attempts_are_deleted_with_the_end_of_their_stage() {
+    const TASKS: u64 = 60;
+    on_simulated_ground(async {
+        let world = World::new(2).with_sync(Duration::from_millis(30));
+        let mut crew = Crew::start_on(cluster_in(&world, 5, |peer| peer).await, |job, _| async move {
+            let stage = job.run_async("fill", 0..TASKS, |n, task| async move {
+                task.save(&noise(n, 3000))?;
+                sleep(ROUND + Duration::from_millis(37 * n)).await;
+                Ok((task.store(&n)?, noise(n, if n % 2 == 0 { 20_000 } else { 1 })))
+            });
+            let (results, mut numbers) = (stage.concurrency(1).await?, vec![]);
+            sleep(ROUND * 2).await;
+            for (handle, _) in results {
+                numbers.push(job.fetch(&handle).await?);
+            }
+            Ok(numbers)
+        });
+        for suffix in ["-stored#0", "-result#0", "-p0#0", "-stored#0"] {
+            sleep(ROUND * 2).await;
+            // Its reports are lost with it, unless the scheduler has replicated them.
+            let victim = crew.scheduler_host();
+            let process = format!("/{}-", crew.cluster.peer(victim).status().incarnation.unwrap().0);
+            let committed = || {
+                let values = crew.actors(victim, "standin.value").into_iter().filter(|it| it.host.is_none());
+                let keys = values.map(|it| it.id.key().to_owned());
+                BTreeSet::from_iter(keys.filter(|key| key.contains(&process) && key.ends_with(suffix)))
+            };
+            let before = committed();
+            until("another value is stored", || !committed().is_subset(&before)).await;
+            crew.kill(victim);
+            crew.replace(victim).await.unwrap();
+        }
+        assert_eq!(crew.result().await, Vec::from_iter(0..TASKS));
+        let values = crew.actors(0, "standin.value");
+        let purposes = Vec::from_iter(values.iter().filter_map(|it| it.id.key().splitn(3, '-').nth(2)));
+        assert_eq!(BTreeSet::from_iter(&purposes).len(), purposes.len(), "{purposes:?}");
+        assert!(purposes.iter().all(|purpose| !purpose.contains("-p")), "{purposes:?}");
+        crew.restart_all(5).await;
+        assert_eq!(crew.result().await, Vec::from_iter(0..TASKS));
     });
 }
