@@ -389,8 +389,8 @@ impl Message for CurrentRound {
 }
 
 impl Handler<CurrentRound> for SchedulerActor {
-    async fn read(&self, CurrentRound(id): CurrentRound, _: &Context<Self>) -> u64 {
-        self.scheduler.current_round(&id)
+    async fn read(&self, CurrentRound(id): CurrentRound, ctx: &Context<Self>) -> u64 {
+        self.scheduler.current_round(&id, &|stage| values::exists(ctx.peer(), &archive_key(stage)))
     }
 }
 

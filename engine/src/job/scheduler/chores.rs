@@ -155,6 +155,9 @@ impl Scheduler {
             ChoreReceipt::Swept(rounds) => {
                 self.swept.note_sweep(rounds, &self.rounds);
                 self.needs_sweep &= self.swept != self.rounds;
+                if self.is_level_7 {
+                    self.rounds.drop_implied(&mut self.swept, is_archived);
+                }
             }
             ChoreReceipt::OrphansDeleted { stage } => {
                 self.stages.entry(stage).and_modify(|stage| stage.extension.may_have_orphans = false);

@@ -106,7 +106,7 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
     (stage.history, stage.has_changed) = ([(1, history), (2, TaskHistory::default())].into(), false);
     let mut scheduler =
         Scheduler { presumed_dead: [process].into(), garbage: vec![value.clone()], ..Scheduler::default() };
-    scheduler.rounds.enter(&key);
+    scheduler.rounds.enter(&key, &|_| false);
     scheduler
         .retried
         .insert(key.clone(), RetriedFailures { tasks, program: 300, index: 7, ..Default::default() });

@@ -43,7 +43,7 @@ use self::messages::{
 pub(crate) use self::parking::{decision_of_parked, parked_generation};
 pub(crate) use self::programs::ProgramSet;
 use self::programs::RetriedFailures;
-pub(crate) use self::rounds::{LoopRounds, outermost_loop};
+pub(crate) use self::rounds::{LoopRounds, OUTCOME_STAGE, outermost_loop};
 use self::runs::RestoredWork;
 use self::stage::{Offer, Stage};
 pub(crate) use self::task_set::TaskSet;
@@ -188,8 +188,8 @@ impl Scheduler {
             .any(|history| history.suspicion.is_some())
     }
 
-    pub(crate) fn current_round(&self, id: &str) -> u64 {
-        self.rounds.current(id)
+    pub(crate) fn current_round(&self, id: &str, is_archived: &dyn Fn(&str) -> bool) -> u64 {
+        self.rounds.current_or_implied(id, is_archived)
     }
 
     pub(crate) fn decisions(&self) -> u64 {
@@ -210,7 +210,7 @@ impl Scheduler {
             self.mark_handled(key);
         }
         if !self.stages.contains_key(&spec.key) {
-            if let Some(depth) = self.rounds.discarded(&spec.key) {
+            if let Some(depth) = self.rounds.around(&spec.key, step.is_archived).discarded(&spec.key) {
                 return Err(Some(Box::new(StageNews::Discarded(depth))));
             }
             if (step.is_archived)(&spec.key) {
@@ -219,7 +219,7 @@ impl Scheduler {
             if let Some(generation) = parked_generation(&spec.key, step.is_archived) {
                 return Err(Some(Box::new(StageNews::Parked(generation))));
             }
-            self.enter_round(&spec.key);
+            self.enter_round(&spec.key, step);
         }
         let (process, is_new_run) = (spec.worker.incarnation.0, self.starts_new_run(spec, step).ok_or(None)?);
         let new = || Stage { family: family_of(&spec.key), ..Stage::new(spec, step.cluster.index) };
@@ -250,8 +250,8 @@ impl Scheduler {
     }
 
     /// Discards the stages of rounds that the stage with this key supersedes.
-    fn enter_round(&mut self, key: &str) {
-        if self.rounds.enter(key) {
+    fn enter_round(&mut self, key: &str, step: &Step<'_>) {
+        if self.rounds.enter(key, step.is_archived) {
             self.needs_sweep = true;
             self.retried.retain(|key, _| self.rounds.discarded(key).is_none());
             for (_, stage) in self.stages.extract_if(.., |key, _| self.rounds.discarded(key).is_some()) {

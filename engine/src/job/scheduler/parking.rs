@@ -85,7 +85,7 @@ impl Scheduler {
     pub(crate) fn resume(&mut self, parked: &ParkedStage, step: &Step<'_>) -> bool {
         let ParkedStage { key, generation, state } = parked;
         if self.stages.contains_key(key)
-            || self.rounds.discarded(key).is_some()
+            || self.rounds.around(key, step.is_archived).discarded(key).is_some()
             || (step.is_archived)(key)
             || parked_generation(key, step.is_archived) != Some(*generation)
         {

@@ -3,6 +3,17 @@
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The last round of a scope. A loop in this round needs no entry once the round's outcome is archived, because the
+/// archive proves that the loop has reached it. Finished scopes therefore do not accumulate in the scheduler.
+const IMPLIED_ROUND: u64 = 3;
+/// The last component of the key of the stage that stores a round's outcome.
+pub(crate) const OUTCOME_STAGE: &str = "state";
+
+/// The round that a loop has reached at least, according to the archives.
+fn implied_round(id: &str, is_archived: &dyn Fn(&str) -> bool) -> Option<u64> {
+    is_archived(&format!("{id}@{IMPLIED_ROUND}/{OUTCOME_STAGE}")).then_some(IMPLIED_ROUND)
+}
+
 /// The loops that contain a stage or value, outermost first, each with the round.
 ///
 /// A key starts with one component `LOOP@ROUND/` for each of them. A loop is identified by the text before its `@`.
@@ -25,6 +36,37 @@ pub(crate) struct LoopRounds(BTreeMap<String, u64>);
 impl LoopRounds {
     pub(crate) fn current(&self, id: &str) -> u64 {
         self.0.get(id).copied().unwrap_or_default()
+    }
+
+    /// Like [`LoopRounds::current`], also for a loop whose entry was dropped.
+    pub(super) fn current_or_implied(&self, id: &str, is_archived: &dyn Fn(&str) -> bool) -> u64 {
+        self.0.get(id).copied().or_else(|| implied_round(id, is_archived)).unwrap_or_default()
+    }
+
+    /// The rounds of the loops that contain `key`, including those whose entries were dropped.
+    pub(super) fn around(&self, key: &str, is_archived: &dyn Fn(&str) -> bool) -> Self {
+        Self(
+            rounds_in(key).map(|(id, _)| (id.to_owned(), self.current_or_implied(id, is_archived))).collect(),
+        )
+    }
+
+    /// Drops the entries that the archives imply, unless their loops need another sweep.
+    pub(super) fn drop_implied(&mut self, swept: &mut Self, is_archived: &dyn Fn(&str) -> bool) {
+        let implied = self.0.iter().filter(|(id, round)| {
+            // A sweep of the loops inside another one needs the entry of the outer loop.
+            let has_inner = || {
+                let prefix = format!("{id}@");
+                self.0.range(prefix.clone()..).next().is_some_and(|(inner, _)| inner.starts_with(&prefix))
+            };
+            **round == IMPLIED_ROUND
+                && swept.current(id) == IMPLIED_ROUND
+                && !has_inner()
+                && implied_round(id, is_archived).is_some()
+        });
+        for id in Vec::from_iter(implied.map(|(id, _)| id.clone())) {
+            self.0.remove(&id);
+            swept.0.remove(&id);
+        }
     }
 
     /// The depth of the outermost loop that has discarded the round of `key`, counted from 1.
@@ -51,10 +93,10 @@ impl LoopRounds {
     }
 
     /// Records that a stage was opened. Returns whether that discards a round.
-    pub(super) fn enter(&mut self, key: &str) -> bool {
+    pub(super) fn enter(&mut self, key: &str, is_archived: &dyn Fn(&str) -> bool) -> bool {
         let mut has_discarded = false;
         for (id, round) in rounds_in(key) {
-            if round > self.current(id) {
+            if round > self.current_or_implied(id, is_archived) {
                 self.0.insert(id.to_owned(), round);
                 has_discarded |= round > 1;
             }

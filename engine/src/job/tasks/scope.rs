@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 use crate::canary::{Mistake, made};
 use crate::job::JobError;
 use crate::job::scheduler::messages::SpecExtension;
-use crate::job::scheduler::{ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, note_use};
+use crate::job::scheduler::{ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, OUTCOME_STAGE, note_use};
 use crate::job::tasks::catch_up::CatchUpBudget;
 use crate::job::tasks::claim::NameClaim;
 use crate::job::tasks::delegation::{StepObserver, delegated_uses};
@@ -463,7 +463,7 @@ impl StageName {
     /// The stage whose only result is the outcome of one of this loop's rounds.
     pub(super) fn outcome(&self, round: Arc<StageScope>) -> InProgress {
         InProgress(Arc::new(StageName {
-            key: format!("{}state", round.prefix),
+            key: format!("{}{OUTCOME_STAGE}", round.prefix),
             title: format!("{}state", round.title),
             scope: round,
             name: None,

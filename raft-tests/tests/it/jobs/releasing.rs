@@ -304,3 +304,33 @@ fn the_values_of_interrupted_attempts_are_deleted_with_the_end_of_their_stage() 
         assert_eq!(crew.result().await, Vec::from_iter(0..TASKS));
     });
 }
+
+#[test]
+fn finished_scopes_leave_the_scheduler_and_are_still_skipped() {
+    let sent = async |scopes: u64| {
+        let world = World::new(3);
+        let mut crew =
+            Crew::start_on(cluster_in(&world, 3, |peer| peer).await, move |job, diary| async move {
+                let mut sum = 0;
+                for n in 0..scopes {
+                    let body = || async {
+                        diary.note(0, n);
+                        sleep(Duration::from_millis(200)).await;
+                        Ok(n)
+                    };
+                    sum += job.scope("step", body).await?;
+                }
+                Ok(sum)
+            });
+        crew.result().await;
+        let (runs, bytes) = (crew.diary().len(), world.network().traffic().bytes);
+        crew.restart_all(3).await;
+        assert_eq!(crew.result().await, (0..scopes).sum::<u64>());
+        assert_eq!(crew.diary().len(), runs, "a finished scope has run again");
+        bytes
+    };
+    on_simulated_ground(async {
+        let (few, many) = (sent(30).await, sent(240).await);
+        assert!(many < 9 * few, "{few} bytes for 30 scopes, and {many} for 240");
+    });
+}
