@@ -20,6 +20,8 @@ const FINISHED_KEPT: (usize, usize) = (12, 4);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of values that one chore deletes.
 const DELETIONS: usize = 256;
+/// The minimum interval between smaller deletions, each of which costs a checkpoint and a log entry.
+const DELETION_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TaskChore {
@@ -102,8 +104,12 @@ impl Scheduler {
         finished
     }
 
+    fn is_deletion_due(&self, now: Mono) -> bool {
+        self.garbage.len() >= DELETIONS || (!self.garbage.is_empty() && now >= self.delete_at)
+    }
+
     pub(crate) fn has_chores(&self, now: Mono) -> bool {
-        !self.garbage.is_empty()
+        self.is_deletion_due(now)
             || (self.needs_sweep && now >= self.sweep_at)
             || self.stage_to_spill().is_some()
             || self.stage_with_orphans().is_some()
@@ -128,7 +134,8 @@ impl Scheduler {
         }
         let parked = self.stages_to_park().into_iter().filter_map(|(key, stage)| stage.parked(key));
         chores.extend(parked.map(TaskChore::Park));
-        if !self.garbage.is_empty() {
+        if self.is_deletion_due(now) {
+            self.delete_at = now + DELETION_INTERVAL;
             chores.push(TaskChore::Delete(self.garbage.iter().take(DELETIONS).cloned().collect()));
         }
         if self.needs_sweep && now >= self.sweep_at {

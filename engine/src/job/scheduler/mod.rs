@@ -114,6 +114,8 @@ pub(crate) struct Scheduler {
     extension: SchedulerExtension,
     #[serde(skip)]
     sweep_at: Mono,
+    #[serde(skip)]
+    delete_at: Mono,
     /// The rounds at the last sweep of each loop.
     #[serde(skip)]
     swept: LoopRounds,
@@ -177,7 +179,10 @@ impl Scheduler {
     }
 
     pub(crate) fn is_active(&self) -> bool {
-        self.needs_sweep || !self.extension.restored.is_empty() || self.stages.values().any(Stage::is_active)
+        self.needs_sweep
+            || !self.garbage.is_empty()
+            || !self.extension.restored.is_empty()
+            || self.stages.values().any(Stage::is_active)
     }
 
     /// Whether decisions depend on [`ProcessView::is_expendable`], which is expensive to compute.

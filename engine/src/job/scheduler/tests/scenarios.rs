@@ -177,6 +177,9 @@ fn saves_that_are_reported_twice_keep_the_newest_progress() {
     bench.sync(1, 0, updates.clone());
     bench.sync(1, 0, updates);
     assert_eq!(bench.scheduler.chores(bench.now), [TaskChore::Delete(vec![value("older"); 2])]);
+    assert!(!bench.scheduler.has_chores(bench.now), "further deletions wait for each other");
+    bench.pass(1);
+    assert!(bench.scheduler.has_chores(bench.now));
 }
 
 #[test]
