@@ -325,8 +325,8 @@ impl StageReader {
                 Err(JobError::Call(error)) if values::is_gone(&error) => {
                     if missed_at.replace(self.cursor) == Some(self.cursor) {
                         let lost = JobError::Stage(format!(
-                            "results of stage {:?} are lost, because all machines with copies are gone; run the job \
-                             again with empty data directories (with savepoints, restore an earlier one)",
+                            "results of stage {:?} are lost, because all machines with copies are gone; restore an \
+                             earlier savepoint, or call `Job::revise` before this stage",
                             stage.plan.name.title
                         ));
                         drop(self.out.send(ReaderEvent::Lost(lost.clone())).await);
