@@ -76,6 +76,16 @@ impl Catalog {
         Ok(())
     }
 
+    /// Whether a reader has found damage in one of a savepoint's shared parts.
+    pub(crate) async fn has_withdrawn_part(&self, head: &SavepointHead) -> io::Result<bool> {
+        for shared in self.archive.shared_parts(head).await? {
+            if !self.packs().await?.is_described(shared.address()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the head of a savepoint whose files are all present. The packs are not read.
     pub(crate) async fn complete_head(&self, name: SavepointName) -> io::Result<SavepointHead> {
         let missing = || damaged(format!("{} is missing", name.path(SavepointHead::FILE)));
@@ -113,8 +123,7 @@ impl Catalog {
                 head => head?,
             };
             order.push(name);
-            let (parts, packs) = (self.archive.shared_parts(&head).await?, self.packs().await?);
-            if parts.iter().all(|shared| packs.is_described(shared.address())) {
+            if !self.has_withdrawn_part(&head).await? {
                 break;
             }
         }

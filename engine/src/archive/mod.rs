@@ -67,6 +67,10 @@ const RETRY_PERIOD: Duration = Duration::from_secs(300);
 /// The number of small requests that one operation has in flight.
 const REQUESTS_IN_FLIGHT: usize = 8;
 
+/// What to do about a savepoint that a recovery cannot read. The store may only be failing, so no recovery skips it.
+pub(crate) const IF_UNREADABLE: &str =
+    "if the store cannot serve that file again, choose an older savepoint with `standin savepoint restore`";
+
 /// A location: its name, and the bucket behind it. Clones share the bucket.
 #[derive(Clone)]
 pub(crate) struct Archive {

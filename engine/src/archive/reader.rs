@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -34,6 +34,14 @@ struct LocatedPart {
     base: Option<usize>,
 }
 
+impl LocatedPart {
+    /// After a failed read: whether this is a shared part, and the store serves other files.
+    async fn fails_alone(&self, archive: &Archive) -> bool {
+        let Some(address) = self.address else { return false };
+        archive.answers_about(address).await
+    }
+}
+
 /// The start of a record.
 pub(crate) struct RecordCursor {
     pub(crate) bytes: PackCursor,
@@ -49,7 +57,8 @@ pub(crate) struct SavepointReader {
     index: Vec<(IndexEntry, usize)>,
     /// The most recently used block is last.
     blocks: Mutex<VecDeque<(BlockAddress, Arc<OnceCell<Bytes>>)>>,
-    withdrawn: Mutex<BTreeSet<Option<PartAddress>>>,
+    /// The parts that this reader has tried to withdraw, and whether that has succeeded.
+    withdrawn: Mutex<BTreeMap<PartAddress, bool>>,
 }
 
 fn own_parts(folder: &str, parts: &[SavepointPart]) -> impl Iterator<Item = LocatedPart> {
@@ -67,13 +76,13 @@ impl SavepointReader {
 
     /// Loads the indexes of some parts in a folder.
     pub(crate) async fn open(archive: &Archive, folder: String, parts: &[SavepointPart]) -> io::Result<Self> {
-        let (reader, damage) = Self::load(archive, own_parts(&folder, parts).collect()).await?;
+        let (reader, damage) = Self::load(archive, own_parts(&folder, parts).collect(), false).await?;
         damage.map_or(Ok(reader), Err)
     }
 
     /// Loads the indexes of all parts of a savepoint.
     pub(crate) async fn open_savepoint(archive: &Archive, head: &SavepointHead) -> io::Result<Self> {
-        let (reader, damage) = Self::open_readable_parts(archive, head).await?;
+        let (reader, damage) = Self::load(archive, Self::locate(archive, head).await?, false).await?;
         damage.map_or(Ok(reader), Err)
     }
 
@@ -82,6 +91,10 @@ impl SavepointReader {
         archive: &Archive,
         head: &SavepointHead,
     ) -> io::Result<(Self, Option<io::Error>)> {
+        Self::load(archive, Self::locate(archive, head).await?, true).await
+    }
+
+    async fn locate(archive: &Archive, head: &SavepointHead) -> io::Result<Vec<LocatedPart>> {
         let (mut parts, mut positions) =
             (Vec::from_iter(own_parts(&head.name().folder(), &head.parts)), BTreeMap::new());
         // The list has each base before its deltas, so references cannot form a cycle.
@@ -97,18 +110,24 @@ impl SavepointReader {
                 base,
             });
         }
-        Self::load(archive, parts).await
+        Ok(parts)
     }
 
-    async fn load(archive: &Archive, parts: Vec<LocatedPart>) -> io::Result<(Self, Option<io::Error>)> {
-        let (mut index, mut damage) = (vec![], None);
+    async fn load(
+        archive: &Archive,
+        parts: Vec<LocatedPart>,
+        skips_unreadable: bool,
+    ) -> io::Result<(Self, Option<io::Error>)> {
+        let (mut index, mut damage, mut withdrawn) = (vec![], None, BTreeMap::new());
         let loads = Vec::from_iter(parts.iter().map(|located| archive.index(&located.folder, &located.part)));
         let mut trailers = stream::iter(loads).buffered(INDEXES_IN_FLIGHT).enumerate();
         while let Some((at, entries)) = trailers.next().await {
             match entries {
                 Ok(entries) => index.extend(entries.into_iter().map(|entry| (entry, at))),
-                Err(e) if is_damage(&e) => {
-                    archive.withdraw(parts[at].address).await;
+                Err(e) if is_damage(&e) || (skips_unreadable && parts[at].fails_alone(archive).await) => {
+                    if let Some(address) = parts[at].address {
+                        withdrawn.insert(address, archive.withdraw(address).await.is_ok());
+                    }
                     damage.get_or_insert(e);
                 }
                 Err(e) => return Err(e),
@@ -125,7 +144,7 @@ impl SavepointReader {
             parts,
             index,
             blocks: Mutex::default(),
-            withdrawn: Mutex::default(),
+            withdrawn: Mutex::new(withdrawn),
         };
         Ok((reader, damage))
     }
@@ -200,21 +219,41 @@ impl SavepointReader {
         cell.get_or_try_init(|| self.archive.get_exactly(&path, from..from + length)).await.cloned()
     }
 
-    /// Keeps later savepoints from sharing a checkpoint that has turned out to be damaged. Returns the error with the
-    /// paths of its parts.
+    fn part_of(&self, digest: &[u8; 32]) -> Option<&LocatedPart> {
+        self.find(digest).map(|(_, at)| &self.parts[*at])
+    }
+
+    /// After a failed read of a checkpoint: whether it is in a shared part, and the store serves other files.
+    pub(crate) async fn fails_alone(&self, digest: &[u8; 32]) -> bool {
+        let Some(part) = self.part_of(digest) else { return false };
+        part.fails_alone(&self.archive).await
+    }
+
+    /// Whether this reader has reported the part that has a checkpoint.
+    pub(crate) fn has_reported(&self, digest: &[u8; 32]) -> bool {
+        let address = self.part_of(digest).and_then(|part| part.address);
+        address.is_some_and(|address| lock(&self.withdrawn).contains_key(&address))
+    }
+
+    /// Whether the store has refused a report, so that later savepoints will still share a bad part.
+    pub(crate) fn has_refused_reports(&self) -> bool {
+        lock(&self.withdrawn).values().any(|is_withdrawn| !is_withdrawn)
+    }
+
+    /// Keeps later savepoints from sharing a checkpoint that has turned out to be damaged or unreadable. Returns the
+    /// error with the paths of its parts.
     pub(crate) async fn report_damage(&self, digest: &[u8; 32], error: &io::Error) -> io::Error {
-        let first = self.find(digest).map(|(_, at)| &self.parts[*at]);
-        let chain = Vec::from_iter(std::iter::successors(first, |newer| self.parts.get(newer.base?)));
+        let chain = std::iter::successors(self.part_of(digest), |newer| self.parts.get(newer.base?));
         let mut paths = String::new();
-        for (located, position) in chain.into_iter().zip(0..) {
-            if !lock(&self.withdrawn).contains(&located.address) {
-                self.archive.withdraw(located.address).await;
-                lock(&self.withdrawn).insert(located.address);
+        for (located, position) in Vec::from_iter(chain).into_iter().zip(0..) {
+            if let Some(address) = located.address.filter(|it| !lock(&self.withdrawn).contains_key(it)) {
+                let is_withdrawn = self.archive.withdraw(address).await.is_ok();
+                lock(&self.withdrawn).insert(address, is_withdrawn);
             }
             let joint = if position == 0 { "in" } else { "or" };
             paths += &format!(" {joint} {}/{}.*", located.folder, located.part.number);
         }
-        damaged(format!("{error}{paths}"))
+        io::Error::new(error.kind(), format!("{error}{paths}"))
     }
 
     /// Makes the next reads ask the store again.

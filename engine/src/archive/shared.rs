@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use crate::archive::head::SharedList;
-use crate::archive::{Archive, PartWriter, SavepointHead, SavepointName, SavepointPart, damaged};
+use crate::archive::{Archive, PartWriter, SavepointHead, SavepointName, SavepointPart, damaged, is_damage};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct PartAddress {
@@ -83,12 +83,14 @@ impl Archive {
     }
 
     /// Deletes the description of a damaged shared part, so that the next savepoint uploads its checkpoints again.
-    pub(super) async fn withdraw(&self, part: Option<PartAddress>) {
-        if let Some(part) = part {
-            // A reader may lack the permission. Its error names the files, which can be deleted instead.
-            let path = part.description_path();
-            drop(self.retrying(|| self.delete(&path)).await);
-        }
+    pub(super) async fn withdraw(&self, part: PartAddress) -> io::Result<()> {
+        let path = part.description_path();
+        self.retrying(|| self.delete(&path)).await
+    }
+
+    /// Whether the store serves a part's description. If it does, a failed read of the part was not an outage.
+    pub(super) async fn answers_about(&self, part: PartAddress) -> bool {
+        self.read::<SharedPart>(&part.description_path()).await.err().is_none_or(|e| is_damage(&e))
     }
 
     /// Stores the list of a savepoint's shared parts as its part with this number, unless there are none.

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-use crate::archive::{SavepointReader, is_damage};
+use crate::archive::{IF_UNREADABLE, SavepointReader, is_damage};
 use crate::checkpoint::chunk::{Checked, Chunk};
 use crate::checkpoint::chunk_negotiation::{self, ChunkIndexes};
 use crate::checkpoint::chunk_pins::InUse;
@@ -339,7 +339,9 @@ impl Checkpoints {
                 // First, or the recovery that follows the actor's loss would use the same savepoint again.
                 archive.set_damage(name, Some(why)).await.map_err(other)
             }
-            read => read.map_err(|e| other(format!("cannot read savepoint {name} in {archive}: {e}"))),
+            read => read.map_err(|e| {
+                other(format!("cannot read savepoint {name} in {archive}: {e}; {IF_UNREADABLE}"))
+            }),
         }
     }
 

@@ -2,7 +2,8 @@
 
 use futures_util::stream::{self, StreamExt};
 use std::collections::HashSet;
-use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fmt, io};
 
 use crate::archive::{Archive, SavepointHead, SavepointName, SavepointReader, damaged, is_damage};
 use crate::checkpoint::verify_copy;
@@ -56,11 +57,11 @@ impl Location {
             };
             match load.await {
                 Ok((head, (state, reader))) => verify_contents(&state, &reader).await.map(|()| head),
-                Err(e) if is_damage(&e) => {
-                    drop(withdraw_further_damage(&self.archive, name).await);
-                    Err(e)
-                }
-                Err(e) => Err(e),
+                Err(e) if e.kind() == io::ErrorKind::Unsupported => Err(e),
+                Err(e) => match withdraw_further_damage(&self.archive, name).await {
+                    Ok(reader) => Err(noting_refusal(e, &reader)),
+                    Err(_) => Err(e),
+                },
             }
         };
         let head = check.await.map_err(|e| match is_damage(&e) {
@@ -73,10 +74,21 @@ impl Location {
 }
 
 /// Reads what is left of a savepoint that cannot be loaded, so that the next one shares none of its damage.
-async fn withdraw_further_damage(archive: &Archive, name: SavepointName) -> io::Result<()> {
-    let Some(head) = archive.head(name).await? else { return Ok(()) };
+async fn withdraw_further_damage(archive: &Archive, name: SavepointName) -> io::Result<SavepointReader> {
+    let head = archive.head(name).await?.ok_or_else(|| damaged("its head is missing"))?;
     let (reader, _) = SavepointReader::open_readable_parts(archive, &head).await?;
-    find_damage(&reader, reader.digests(|_| true)).await.map(drop)
+    find_damage(&reader, reader.digests(|_| true)).await?;
+    Ok(reader)
+}
+
+fn extended(error: &io::Error, suffix: impl fmt::Display) -> io::Error {
+    io::Error::new(error.kind(), format!("{error}{suffix}"))
+}
+
+fn noting_refusal(error: io::Error, reader: &SavepointReader) -> io::Error {
+    let note = "; the location has refused to record this, so later savepoints may have the same fault: verify it \
+                again with credentials that may delete files";
+    if reader.has_refused_reports() { extended(&error, note) } else { error }
 }
 
 async fn verify_contents(state: &State, reader: &SavepointReader) -> io::Result<()> {
@@ -86,10 +98,14 @@ async fn verify_contents(state: &State, reader: &SavepointReader) -> io::Result<
         return Ok(());
     };
     let error = naming_actor(error, state, &digest);
-    Err(if others == 0 { error } else { damaged(format!("{error}; further damaged checkpoints: {others}")) })
+    let error = match others {
+        0 => error,
+        _ => extended(&error, format!("; further damaged checkpoints: {others}")),
+    };
+    Err(noting_refusal(error, reader))
 }
 
-/// The first damaged checkpoint, and the number of further ones.
+/// The first damaged or unreadable checkpoint, and the number of further ones.
 struct SavepointDamage {
     digest: [u8; 32],
     error: io::Error,
@@ -101,26 +117,32 @@ async fn find_damage(
     reader: &SavepointReader,
     digests: Vec<[u8; 32]>,
 ) -> io::Result<Option<SavepointDamage>> {
+    let has_unreadable = &AtomicBool::new(false);
     let check = |digest: [u8; 32]| async move {
+        // Each checkpoint of an unreadable part would wait for its own retries.
+        if has_unreadable.load(Ordering::Relaxed) && reader.has_reported(&digest) {
+            return Ok(None);
+        }
         let mut outcome = verify_copy(reader, &digest).await;
         if outcome.as_ref().is_err_and(is_damage) {
             // The download may have been corrupted on its way.
             reader.clear_cache();
             outcome = verify_copy(reader, &digest).await;
         }
-        match outcome {
-            Err(e) if is_damage(&e) => Err((digest, reader.report_damage(&digest, &e).await)),
-            outcome => outcome.map_err(|e| (digest, e)),
+        let Err(error) = outcome else { return Ok(None) };
+        if !is_damage(&error) && !reader.fails_alone(&digest).await {
+            return Err(error);
         }
+        has_unreadable.fetch_or(!is_damage(&error), Ordering::Relaxed);
+        Ok(Some(SavepointDamage { digest, error: reader.report_damage(&digest, &error).await, others: 0 }))
     };
     let mut checks = stream::iter(digests).map(check).buffered(CHECKPOINTS_IN_FLIGHT);
     let mut found: Option<SavepointDamage> = None;
     while let Some(outcome) = checks.next().await {
-        match (outcome, &mut found) {
-            (Ok(()), _) => {}
-            (Err((_, error)), _) if !is_damage(&error) => return Err(error),
-            (Err(_), Some(first)) => first.others += 1,
-            (Err((digest, error)), None) => found = Some(SavepointDamage { digest, error, others: 0 }),
+        match (outcome?, &mut found) {
+            (None, _) => {}
+            (Some(_), Some(first)) => first.others += 1,
+            (first, None) => found = first,
         }
     }
     Ok(found)
@@ -129,7 +151,7 @@ async fn find_damage(
 fn naming_actor(error: io::Error, state: &State, digest: &[u8; 32]) -> io::Error {
     let owner = state.actors.iter().find(|line| line.checkpoint().is_some_and(|(_, c)| c.digest == *digest));
     match owner {
-        Some(line) => damaged(format!("{error} (the state of {})", line.id())),
+        Some(line) => extended(&error, format!(" (the state of {})", line.id())),
         None => error,
     }
 }

@@ -212,10 +212,20 @@ impl Shared {
     /// Writes the head, and the record of the first generation if the location has none. Returns the stored head.
     async fn publish(&self, savepoints: &PeerSavepoints, head: SavepointHead) -> io::Result<SavepointHead> {
         let archive = &savepoints.archive;
-        match archive.retrying(|| async { Catalog::read(archive).await?.check_packs(&head).await }).await {
+        let has_withdrawn_part = || async {
+            let catalog = Catalog::read(archive).await?;
+            catalog.check_packs(&head).await?;
+            catalog.has_withdrawn_part(&head).await
+        };
+        match archive.retrying(has_withdrawn_part).await {
             _ if made(Mistake::HeadBeforePacks) => {}
             Err(e) if is_damage(&e) => return Err(io::Error::other(not_shared(&e))),
-            checked => checked?,
+            Err(e) => return Err(e),
+            Ok(true) => {
+                let why = "a reader has found a bad pack during the upload; the next attempt replaces it";
+                return Err(io::Error::other(why));
+            }
+            Ok(false) => {}
         }
         let head = archive.create_head(head).await?;
         // A founder lists the savepoints after its claim. So either it sees this head, or this sees its record.

@@ -3,8 +3,8 @@
 use std::io;
 
 use crate::archive::{
-    Catalog, Generation, GenerationKind, GenerationRecords, SavepointHead, SavepointReader, is_damage,
-    is_permanent, within,
+    Catalog, Generation, GenerationKind, GenerationRecords, IF_UNREADABLE, SavepointHead, SavepointReader,
+    is_damage, is_permanent, within,
 };
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis};
@@ -223,6 +223,10 @@ impl Shared {
                 savepoints.archive.set_damage(head.name(), Some(e.to_string())).await?;
                 // The next step tries the savepoint before it.
                 return Err(io::Error::other(e.to_string()));
+            }
+            Err(e) if e.kind() != io::ErrorKind::Unsupported => {
+                let why = format!("savepoint {}: {e}; {IF_UNREADABLE}", head.name());
+                return Err(io::Error::new(e.kind(), why));
             }
             loaded => loaded?,
         };

@@ -6,7 +6,7 @@ use standin::savepoint::OldCluster;
 use standin::testing::{Cluster, MemoryLocation, RequestFate, World};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -454,7 +454,9 @@ fn an_intact_savepoint_remains_if_verify_overlaps_an_upload_or_meets_an_error() 
             let (sharing, _) = site.measured_savepoint(0).await;
             site.measured_savepoint(0).await;
             site.flip_byte(&site.shared_packs_of(&sharing)[0], LARGE / 2);
-            site.set_faults(0..3, Faults { upload: Duration::from_secs(5), ..Faults::default() });
+            site.set_faults(0..3, Faults { latency: Duration::from_millis(100), ..Faults::default() });
+            let heads = || site.store.paths().into_iter().rfind(|path| path.ends_with("/head"));
+            let before = heads();
             let fails = AtomicBool::new(!overlaps);
             let location = site.store.with_faults(move |path, writes| {
                 let mut fate = RequestFate::default();
@@ -467,7 +469,7 @@ fn an_intact_savepoint_remains_if_verify_overlaps_an_upload_or_meets_an_error() 
                 site.peer(0).savepoint(PATIENCE * 4).await.unwrap()
             };
             let verify = async {
-                sleep(Duration::from_secs(2)).await;
+                until("the head is written", || !overlaps || heads() != before).await;
                 location.verify(&sharing).await.unwrap_err();
             };
             let (newest, ()) = tokio::join!(take, verify);
@@ -475,4 +477,73 @@ fn an_intact_savepoint_remains_if_verify_overlaps_an_upload_or_meets_an_error() 
             location.verify(if overlaps { &intact } else { &newest }).await.unwrap();
         });
     }
+}
+
+#[test]
+fn a_pack_that_is_found_corrupt_during_an_upload_is_not_published_again() {
+    on_simulated_ground(async {
+        let site = Site::sharing(20, 3).await;
+        create_bulks(&site.peer(0), 0..1, LARGE).await;
+        let (first, _) = site.measured_savepoint(0).await;
+        site.flip_byte(&site.shared_packs_of(&first)[0], LARGE / 2);
+        site.set_faults(0..3, Faults { upload: Duration::from_secs(5), ..Faults::default() });
+        let (peer, location) = (site.peer(0), site.store.location());
+        let (taken, ()) = tokio::join!(peer.savepoint(PATIENCE * 4), async {
+            sleep(Duration::from_secs(2)).await;
+            location.verify(&first).await.unwrap_err();
+        });
+        let error = taken.unwrap_err().to_string();
+        assert!(error.contains("a bad pack"), "{error}");
+        location.verify(&site.measured_savepoint(0).await.0).await.unwrap();
+    });
+}
+
+#[test]
+fn verify_has_an_unreadable_pack_replaced_or_says_that_it_cannot() {
+    // The first read of a pack gets its index.
+    for good_reads in [0, 1] {
+        on_simulated_ground(async {
+            let site = Site::sharing(21, 3).await;
+            create_bulks(&site.peer(0), 0..3, LARGE).await;
+            let (first, _) = site.measured_savepoint(0).await;
+            let reader = |may_write: bool| {
+                let (pack, reads) = (site.shared_packs_of(&first).remove(0), AtomicU32::new(0));
+                site.store.with_faults(move |path, writes| {
+                    let mut fate = RequestFate::default();
+                    fate.error = (writes && !may_write).then_some(ErrorKind::PermissionDenied);
+                    if path == pack && reads.fetch_add(1, Ordering::Relaxed) >= good_reads {
+                        fate.error = Some(ErrorKind::Other);
+                    }
+                    fate
+                })
+            };
+            for may_write in [false, true] {
+                let error = reader(may_write).verify(&first).await.unwrap_err().to_string();
+                assert_eq!(error.contains("refused to record"), !may_write, "{error}");
+            }
+            let (second, uploaded) = site.measured_savepoint(0).await;
+            assert!(uploaded < 2 * LARGE, "{uploaded} bytes were uploaded");
+            reader(true).verify(&second).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_recovery_that_cannot_read_a_pack_advises_an_older_savepoint() {
+    on_simulated_ground(async {
+        let mut site = Site::sharing(22, 3).await;
+        create_bulks(&site.peer(0), 0..1, LARGE).await;
+        let (older, _) = site.measured_savepoint(0).await;
+        create_bulks(&site.peer(0), 1..2, LARGE).await;
+        let (newer, _) = site.measured_savepoint(0).await;
+        site.uploads.lock().unwrap().unreadable = site.shared_packs_of(&newer);
+        site.destroy(0..3);
+        // Only a peer with a name is returned before it has joined.
+        site.machines.start(0, Some("named".parse().unwrap())).await.unwrap();
+        sleep(Duration::from_secs(60)).await;
+        let blockers = format!("{:?}", site.peer(0).report().blockers);
+        assert!(blockers.contains("choose an older savepoint"), "{blockers}");
+        site.store.location().restore(&older, OldCluster::IsStopped).await.unwrap();
+        site.assert_recovers(0..1, LARGE).await;
+    });
 }
