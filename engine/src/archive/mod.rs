@@ -12,7 +12,7 @@
 //! savepoints/NAME/kept        a copy of the head, which exempts the savepoint from retention
 //! savepoints/NAME/reading-ID  the same while a process reads the savepoint
 //! packs/NAME/PART.N           the packs of a part that later savepoints may share
-//! packs/NAME/PART.part        describes that part; written after its packs
+//! packs/NAME/PART.part        describes that part; written after its packs, or empty if the part was abandoned
 //! ```
 
 mod bucket;

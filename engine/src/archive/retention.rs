@@ -179,22 +179,25 @@ impl Catalog {
         let (floor, mut unused) = (sweep.newest.map_or(0, |newest| newest.index), vec![]);
         for (address, files) in packs.0.iter().filter(|(address, _)| !referenced.contains(*address)) {
             let index = address.savepoint.index;
-            let is_unused = match &sweep.needed {
-                _ if index <= floor => true,
-                Some(needed)
-                    if index < sweep.before
-                        && address.savepoint.is_of(own)
-                        && packs.is_described(*address) =>
-                {
-                    sweep
-                        .indexes
-                        .described(&self.archive, *address)
-                        .await?
-                        .is_some_and(|part| !needed.may_reuse(&part))
-                }
-                _ => false,
-            };
-            unused.extend(files.keys().filter(|_| is_unused).cloned());
+            if index <= floor {
+                unused.extend(files.keys().cloned());
+                continue;
+            }
+            let needed =
+                sweep.needed.as_ref().filter(|_| index < sweep.before && address.savepoint.is_of(own));
+            let Some(needed) = needed else { continue };
+            let description = address.description_path();
+            let data = Vec::from_iter(files.keys().filter(|path| **path != description).cloned());
+            if data.is_empty() {
+                continue;
+            }
+            match sweep.indexes.described(&self.archive, *address).await? {
+                Some(part) if needed.may_reuse(&part) => {}
+                Some(_) => unused.extend(files.keys().cloned()),
+                // A full store may refuse the write, and must still lose the other parts.
+                None if self.archive.abandon_part(*address).await.unwrap_or(false) => unused.extend(data),
+                None => {}
+            }
         }
         self.archive.delete_all(unused).await
     }

@@ -107,7 +107,8 @@ impl IndexCache {
             return Ok(Some(part.clone()));
         }
         let path = address.description_path();
-        match unless_damaged(archive.retrying(|| archive.read::<SharedPart>(&path)).await)? {
+        match unless_damaged(archive.retrying(|| archive.read::<Option<SharedPart>>(&path)).await)?.flatten()
+        {
             Some(shared) if shared.address() == address => self.load(archive, shared).await,
             _ => Ok(None),
         }

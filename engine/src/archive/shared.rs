@@ -76,10 +76,18 @@ impl Archive {
         self.delete_all(files.into_iter().flat_map(BTreeMap::keys).cloned().collect()).await
     }
 
-    /// Marks a part as complete, so that later attempts can use it.
+    /// Marks a part as complete, so that later attempts can use it, unless a leader has abandoned it.
     pub(crate) async fn describe_part(&self, shared: &SharedPart) -> io::Result<()> {
         let path = shared.address().description_path();
-        self.retrying(|| self.write(&path, shared)).await
+        self.retrying(|| self.create(&path, shared)).await.map(drop)
+    }
+
+    /// Gives an incomplete part an empty description, which a late one cannot replace. Returns whether the part has
+    /// such a description, and can therefore never be used.
+    pub(super) async fn abandon_part(&self, part: PartAddress) -> io::Result<bool> {
+        let path = part.description_path();
+        Ok(self.create(&path, &None::<SharedPart>).await?
+            || self.read(&path).await? == Some(None::<SharedPart>))
     }
 
     /// Deletes the description of a damaged shared part, so that the next savepoint uploads its checkpoints again.

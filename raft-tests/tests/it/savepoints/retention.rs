@@ -1,14 +1,15 @@
 //! Retention spares the savepoints that are kept or being read, and the packs that they share.
 
 use standin::savepoint::SavepointError;
-use standin::testing::RequestFate;
+use standin::testing::{Cluster, MemoryLocation, RequestFate, World};
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::savepoints::site::{Site, bulk_named, create_bulks};
-use crate::support::bulk::{Fill, noise};
+use crate::support::bulk::{self, Fill, noise};
 use crate::support::{PATIENCE, on_simulated_ground, until};
 
 const LENGTH: usize = 50_000;
@@ -137,5 +138,37 @@ fn a_kept_savepoint_stays_whole_until_it_is_deleted() {
         replace_savepoints(&site, 9..10).await;
         assert_eq!(site.savepoints().await.len(), 3);
         assert!(matches!(location.keep(&name).await, Err(SavepointError::Refused(_))));
+    });
+}
+
+#[test]
+fn the_packs_of_a_killed_uploader_are_deleted_although_no_savepoint_succeeds() {
+    on_simulated_ground(async {
+        let store = MemoryLocation::new("job");
+        let is_failing = Arc::new(AtomicBool::new(false));
+        let fails = is_failing.clone();
+        let location = store.with_faults(move |path, writes| {
+            let mut fate = RequestFate::default();
+            let is_refused = writes && path.ends_with("/head") && fails.load(Ordering::Relaxed);
+            fate.error = is_refused.then_some(ErrorKind::StorageFull);
+            fate.reply_delay = Duration::from_secs(u64::from(writes && path.starts_with("packs/")));
+            fate
+        });
+        let setup = move |peer| {
+            bulk::kinds(peer).savepoints(location.clone()).savepoint_every(Duration::from_secs(10))
+        };
+        let mut cluster = Cluster::simulated(World::new(7), 1, setup).await.unwrap();
+        cluster.peer(0).savepoint(PATIENCE).await.unwrap();
+        is_failing.store(true, Ordering::Relaxed);
+        create_bulks(cluster.peer(0), 0..1, 2 << 20).await;
+        let first_pack = || store.paths().into_iter().find(|path| path.starts_with("packs/"));
+        until("a pack is stored", || first_pack().is_some()).await;
+        let pack = first_pack().unwrap();
+        cluster.kill(0);
+        cluster.restart(0).await.unwrap();
+        until("that pack is deleted", || store.get(&pack).is_none()).await;
+        is_failing.store(false, Ordering::Relaxed);
+        let name = cluster.peer(0).savepoint(PATIENCE).await.unwrap();
+        store.location().verify(&name).await.unwrap();
     });
 }
