@@ -63,6 +63,7 @@ pub(crate) use encoded::EncodedCheckpoint;
 pub(crate) use fetch::FetchError;
 pub(crate) use records::{BaseChunks, copy_record, verify_copy, write_copies};
 pub(crate) use repair::Walk;
+pub(crate) use replicate::MAX_NAMED_DISKS;
 pub(crate) use salvage::valid_copies;
 pub(crate) use value_reads::RAW_VALUE;
 

@@ -46,7 +46,7 @@ const NAME_BYTES: usize = 100;
 const LAST_RESORT_BYTES: usize = 64 << 10;
 
 /// The most full disks that are named as the cause of a failure.
-const MAX_NAMED_DISKS: usize = 5;
+pub(crate) const MAX_NAMED_DISKS: usize = 5;
 
 /// Copies that go to the same disks, and the frames that say so to each of them: names with manifests, many in a frame,
 /// and an empty frame.

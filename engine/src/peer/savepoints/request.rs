@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::archive::SavepointName;
+use crate::checkpoint::MAX_NAMED_DISKS;
 use crate::clock::moment;
 use crate::error::{CallError, Reason, unavailable};
 use crate::id::ActorId;
@@ -149,7 +150,8 @@ impl Shared {
     fn space_wait(&self) -> Option<WaitCause> {
         let living = self.own.state(|s| Vec::from_iter(s.living().map(|(node, _)| node.clone())))?;
         let are_full = !living.is_empty() && living.iter().all(|node| lock(&self.disks.full).contains(node));
-        are_full.then(|| disk_space::cause("the recovered data", &living))
+        are_full
+            .then(|| disk_space::cause("the recovered data", &living[..living.len().min(MAX_NAMED_DISKS)]))
     }
 
     /// With automatic recovery, waits until no recovery can undo an actor's committed state.
