@@ -44,7 +44,7 @@ pub(crate) use reuse::{DeltaBase, IndexCache, IndexedPart, NeededCheckpoints, Pa
 pub(crate) use shared::SharedPart;
 
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use futures_util::stream::{self, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ops::Range;
@@ -62,6 +62,8 @@ const BULK_TIMEOUT: Duration = Duration::from_secs(900);
 /// The requests that a savepoint cannot do without are tried this often, with exponential backoff and jitter.
 const ATTEMPTS: u32 = 10;
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(4));
+/// The number of attempts for requests whose callers should learn of an outage quickly.
+const BRIEF_ATTEMPTS: u32 = 4;
 /// No further attempt starts after this long.
 const RETRY_PERIOD: Duration = Duration::from_secs(300);
 /// The number of small requests that one operation has in flight.
@@ -187,16 +189,73 @@ impl Archive {
     }
 
     pub(crate) async fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        within(BULK_TIMEOUT, self.bucket.list(folder)).await
+        retrying_briefly(|| within(BULK_TIMEOUT, self.bucket.list(folder))).await
+    }
+
+    /// After a failed read: whether the store serves other requests, so that only that file is unreadable.
+    async fn is_available(&self) -> bool {
+        within(SMALL_TIMEOUT, self.bucket.get("probes/absent", 0..record::MAX_BYTES)).await.is_ok()
     }
 
     pub(crate) async fn delete(&self, path: &str) -> io::Result<()> {
-        within(SMALL_TIMEOUT, self.bucket.delete(path)).await
+        within(SMALL_TIMEOUT, self.bucket.delete(path)).await.map_err(|e| naming(path, e))
     }
 
     async fn delete_all(&self, paths: Vec<String>) -> io::Result<()> {
-        let deletions = Vec::from_iter(paths.iter().map(|path| self.delete(path)));
-        stream::iter(deletions).buffer_unordered(REQUESTS_IN_FLIGHT).try_collect().await
+        let deletions = Vec::from_iter(paths.iter().map(|path| retrying_briefly(|| self.delete(path))));
+        let mut deletions = stream::iter(deletions).buffer_unordered(REQUESTS_IN_FLIGHT);
+        let mut first = FirstError::default();
+        while let Some(outcome) = deletions.next().await {
+            first.note(outcome)?;
+        }
+        first.into_result()
+    }
+}
+
+/// Repeats a request a few times within a second, which hides isolated errors but no outage.
+pub(crate) async fn retrying_briefly<T, F>(mut request: impl FnMut() -> F) -> io::Result<T>
+where
+    F: Future<Output = io::Result<T>>,
+{
+    let end = Instant::now() + Duration::from_secs(1);
+    for failures in 0..BRIEF_ATTEMPTS - 1 {
+        match request().await {
+            Err(error) if may_pass(&error) && Instant::now() < end => {
+                sleep(backoff(RETRY_PAUSE, failures)).await
+            }
+            outcome => return outcome,
+        }
+    }
+    request().await
+}
+
+/// The first error of steps that do not depend on each other.
+#[derive(Default)]
+struct FirstError(Option<io::Error>);
+
+impl FirstError {
+    /// Fails only after a timeout, because each further step could take as long.
+    fn note<T>(&mut self, outcome: io::Result<T>) -> io::Result<Option<T>> {
+        match outcome {
+            Err(error) if error.kind() != io::ErrorKind::TimedOut => {
+                self.0.get_or_insert(error);
+                Ok(None)
+            }
+            outcome => outcome.map(Some),
+        }
+    }
+
+    fn into_result(self) -> io::Result<()> {
+        self.0.map_or(Ok(()), Err)
+    }
+}
+
+/// Adds a path to an error of the store. Other errors have one already.
+fn naming(path: &str, error: io::Error) -> io::Error {
+    if error.to_string().contains(path) {
+        error
+    } else {
+        io::Error::new(error.kind(), format!("{error} ({path})"))
     }
 }
 

@@ -10,7 +10,10 @@ use tokio::sync::OnceCell;
 
 use crate::archive::packs::{IndexEntry, PACK_BYTES, aligned, pack_file};
 use crate::archive::shared::PartAddress;
-use crate::archive::{Archive, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged, is_damage};
+use crate::archive::{
+    Archive, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged, is_damage, naming,
+    retrying_briefly,
+};
 use crate::lock::lock;
 use crate::protocol::state::State;
 use crate::task::run_blocking;
@@ -37,8 +40,7 @@ struct LocatedPart {
 impl LocatedPart {
     /// After a failed read: whether this is a shared part, and the store serves other files.
     async fn fails_alone(&self, archive: &Archive) -> bool {
-        let Some(address) = self.address else { return false };
-        archive.answers_about(address).await
+        self.address.is_some() && archive.is_available().await
     }
 }
 
@@ -265,7 +267,8 @@ impl SavepointReader {
 impl Archive {
     /// Reads the head of a savepoint. Returns `None` if it has none.
     pub(crate) async fn head(&self, name: SavepointName) -> io::Result<Option<SavepointHead>> {
-        match self.read::<SavepointHead>(&name.path(SavepointHead::FILE)).await? {
+        let path = name.path(SavepointHead::FILE);
+        match retrying_briefly(|| self.read::<SavepointHead>(&path)).await.map_err(|e| naming(&path, e))? {
             Some(head) if head.name() != name => {
                 Err(damaged(format!("{name} contains the metadata of savepoint {}", head.name())))
             }

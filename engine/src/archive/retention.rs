@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use crate::archive::catalog::{CatalogEntry, DEPARTURE};
 use crate::archive::shared::PartAddress;
 use crate::archive::{
-    Catalog, GenerationRecords, IndexCache, NeededCheckpoints, SavepointHead, SavepointName, damaged,
-    is_damage,
+    Catalog, FirstError, GenerationRecords, IndexCache, NeededCheckpoints, SavepointHead, SavepointName,
+    damaged, is_damage,
 };
 use crate::canary::{Mistake, made};
 use crate::id::ClusterId;
@@ -69,7 +69,7 @@ impl Retention {
         own: ClusterId,
         before: u64,
     ) -> io::Result<()> {
-        catalog.archive.delete_all(self.expired_markers(catalog)).await?;
+        let (mut expired, mut errors) = (self.expired_markers(catalog), FirstError::default());
         let needed = catalog.recovery_order(records).await?;
         let (mut kept, mut has_newer) = (0, false);
         for entry in catalog.expirable(records, own, before).filter(|entry| entry.has_head()) {
@@ -79,16 +79,16 @@ impl Retention {
                 match catalog.usable_head(entry.name).await {
                     Ok(_) => (kept, has_newer) = (kept + usize::from(!is_for_departure), true),
                     Err(e) if is_damage(&e) => {}
-                    Err(e) => return Err(e),
+                    unreadable => drop(errors.note(unreadable)?),
                 }
             } else if !is_restored(records, entry.name)
                 && !needed.contains(&entry.name)
                 && entry.markers().next().is_none()
             {
-                catalog.archive.delete(&entry.name.path(SavepointHead::FILE)).await?;
+                expired.push(entry.name.path(SavepointHead::FILE));
             }
         }
-        Ok(())
+        catalog.archive.delete_all(expired).await.and(errors.into_result())
     }
 
     fn expired_markers(&self, catalog: &Catalog) -> Vec<String> {
@@ -113,14 +113,15 @@ impl Catalog {
     ) -> io::Result<()> {
         let mut live =
             Vec::from_iter(self.entries.iter().filter(|entry| entry.has_head()).map(|entry| entry.name));
+        let mut errors = FirstError::default();
         for entry in self.expirable(records, own, sweep.before).filter(|entry| !entry.has_head()) {
-            if is_restored(records, entry.name) || self.reinstate(entry).await? {
+            if is_restored(records, entry.name) || errors.note(self.reinstate(entry).await)?.unwrap_or(true) {
                 live.push(entry.name);
             } else {
-                self.archive.delete_savepoint(entry).await?;
+                errors.note(self.archive.delete_savepoint(entry).await)?;
             }
         }
-        self.sweep_packs(&live, own, sweep).await
+        self.sweep_packs(&live, own, sweep).await.and(errors.into_result())
     }
 
     /// Puts a head back if a marker has appeared while it was being deleted.
@@ -170,7 +171,7 @@ impl Catalog {
             match list.await {
                 Ok(list) => referenced.extend(list.iter().map(|shared| shared.address())),
                 // It may be repaired, and can only use parts that are not newer than itself.
-                Err(e) if is_damage(&e) => {
+                Err(e) if is_damage(&e) || self.archive.is_available().await => {
                     referenced.extend(packs.0.keys().filter(|address| address.savepoint.index <= name.index));
                 }
                 Err(e) => return Err(e),

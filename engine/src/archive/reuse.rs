@@ -73,9 +73,12 @@ impl NeededCheckpoints {
 #[derive(Default)]
 pub(crate) struct IndexCache(Mutex<BTreeMap<PartAddress, Arc<IndexedPart>>>);
 
-/// Turns damage into `None`.
-fn unless_damaged<T>(outcome: io::Result<Option<T>>) -> io::Result<Option<T>> {
-    outcome.or_else(|e| if is_damage(&e) { Ok(None) } else { Err(e) })
+/// Returns `None` for a file that is damaged or unreadable, so that its data is uploaded again. Fails in an outage.
+async fn unless_unusable<T>(archive: &Archive, outcome: io::Result<Option<T>>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(e) if is_damage(&e) || archive.is_available().await => Ok(None),
+        outcome => outcome,
+    }
 }
 
 impl IndexCache {
@@ -88,13 +91,11 @@ impl IndexCache {
         if let Some(part) = lock(&self.0).get(&shared.address()) {
             return Ok(Some(part.clone()));
         }
-        let description = shared.address().description_path();
         let loaded = IndexedPart::load(archive, &shared.savepoint.shared_folder(), shared).await;
-        if loaded.as_ref().is_err_and(|e| !is_damage(e)) {
-            // If the store serves other files, only this part is unreadable.
-            unless_damaged(archive.read::<SharedPart>(&description).await)?;
-        }
-        Ok(loaded.ok().map(Arc::new).inspect(|part| self.insert(part.clone())))
+        Ok(unless_unusable(archive, loaded.map(Some))
+            .await?
+            .map(Arc::new)
+            .inspect(|part| self.insert(part.clone())))
     }
 
     /// Like [`IndexCache::load`], for a part that no savepoint lists.
@@ -107,8 +108,8 @@ impl IndexCache {
             return Ok(Some(part.clone()));
         }
         let path = address.description_path();
-        match unless_damaged(archive.retrying(|| archive.read::<Option<SharedPart>>(&path)).await)?.flatten()
-        {
+        let description = archive.retrying(|| archive.read::<Option<SharedPart>>(&path)).await;
+        match unless_unusable(archive, description).await?.flatten() {
             Some(shared) if shared.address() == address => self.load(archive, shared).await,
             _ => Ok(None),
         }
@@ -141,7 +142,7 @@ impl PartSelection {
             let Some(head) = archive.retrying(|| archive.head(entry.name)).await? else { return Ok(None) };
             archive.shared_parts(&head).await.map(Some)
         };
-        let previous = unless_damaged(previous.await)?.unwrap_or_default();
+        let previous = unless_unusable(archive, previous.await).await?.unwrap_or_default();
         let loads = Vec::from_iter(previous.into_iter().map(|shared| cache.load(archive, shared)));
         let listed: Vec<_> = stream::iter(loads).buffered(INDEXES_IN_FLIGHT).try_collect().await?;
         let is_later = |address: &&PartAddress| {

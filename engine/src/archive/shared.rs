@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use crate::archive::head::SharedList;
-use crate::archive::{Archive, PartWriter, SavepointHead, SavepointName, SavepointPart, damaged, is_damage};
+use crate::archive::{Archive, PartWriter, SavepointHead, SavepointName, SavepointPart, damaged};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct PartAddress {
@@ -94,11 +94,6 @@ impl Archive {
     pub(super) async fn withdraw(&self, part: PartAddress) -> io::Result<()> {
         let path = part.description_path();
         self.retrying(|| self.delete(&path)).await
-    }
-
-    /// Whether the store serves a part's description. If it does, a failed read of the part was not an outage.
-    pub(super) async fn answers_about(&self, part: PartAddress) -> bool {
-        self.read::<SharedPart>(&part.description_path()).await.err().is_none_or(|e| is_damage(&e))
     }
 
     /// Stores the list of a savepoint's shared parts as its part with this number, unless there are none.

@@ -23,6 +23,7 @@ pub use restore::OldCluster;
 
 use crate::archive::{
     Archive, Bucket, Catalog, GenerationLog, GenerationRecords, SavepointHead, SavepointName, is_damage,
+    retrying_briefly,
 };
 
 /// The place where a cluster keeps its savepoints. Each cluster needs a separate location.
@@ -121,10 +122,13 @@ impl Location {
         Ok(all)
     }
 
+    async fn records(&self) -> Result<GenerationRecords, SavepointError> {
+        let log = GenerationLog::new(self.archive.clone());
+        retrying_briefly(|| log.read_all()).await.map_err(|e| self.error(&e))
+    }
+
     async fn survey(&self) -> Result<(GenerationRecords, Catalog), SavepointError> {
-        let records =
-            GenerationLog::new(self.archive.clone()).read_all().await.map_err(|e| self.error(&e))?;
-        Ok((records, Catalog::read(&self.archive).await.map_err(|e| self.error(&e))?))
+        Ok((self.records().await?, Catalog::read(&self.archive).await.map_err(|e| self.error(&e))?))
     }
 
     fn unknown_name(&self, name: &str) -> SavepointError {

@@ -124,8 +124,8 @@ async fn find_damage(
             return Ok(None);
         }
         let mut outcome = verify_copy(reader, &digest).await;
-        if outcome.as_ref().is_err_and(is_damage) {
-            // The download may have been corrupted on its way.
+        if outcome.as_ref().is_err_and(is_damage) || (outcome.is_err() && reader.fails_alone(&digest).await) {
+            // The download may have been corrupted on its way, or have met an outage that has just ended.
             reader.clear_cache();
             outcome = verify_copy(reader, &digest).await;
         }

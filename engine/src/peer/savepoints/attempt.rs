@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::archive::{
     Catalog, Generation, GenerationKind, GenerationRecords, PartWriter, SavepointHead, SavepointName,
-    SavepointPart, is_damage, wall_clock_ms,
+    SavepointPart, is_damage, retrying_briefly, wall_clock_ms,
 };
 use crate::backoff::backoff;
 use crate::canary::{Mistake, made};
@@ -255,7 +255,7 @@ pub(super) async fn own_records(
     savepoints: &PeerSavepoints,
     cluster: ClusterId,
 ) -> io::Result<GenerationRecords> {
-    let records = savepoints.generations.refresh().await?;
+    let records = retrying_briefly(|| savepoints.generations.refresh()).await?;
     if records.count() > 0 && records.newest_cluster() != Some(cluster) {
         return Err(io::Error::other("another cluster uses it"));
     }

@@ -151,13 +151,14 @@ impl Shared {
                 ))
             };
             let (catalog, records) = survey().await?;
-            savepoints.retention.retire(&catalog, &records, cluster, before).await?;
+            let retired = savepoints.retention.retire(&catalog, &records, cluster, before).await;
             let needed =
                 run_blocking(move || (!has_succeeded).then(|| NeededCheckpoints::of(&state))).await?;
             let (catalog, records) = survey().await?;
             catalog
                 .sweep(&records, cluster, PackSweep { newest, before, needed, indexes: &savepoints.indexes })
                 .await
+                .and(retired)
         };
         if lock(&savepoints.contact).problem.is_some() {
             return;

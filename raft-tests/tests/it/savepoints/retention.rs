@@ -4,7 +4,7 @@ use standin::savepoint::SavepointError;
 use standin::testing::{Cluster, MemoryLocation, RequestFate, World};
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -170,5 +170,51 @@ fn the_packs_of_a_killed_uploader_are_deleted_although_no_savepoint_succeeds() {
         is_failing.store(false, Ordering::Relaxed);
         let name = cluster.peer(0).savepoint(PATIENCE).await.unwrap();
         store.location().verify(&name).await.unwrap();
+    });
+}
+
+#[test]
+fn no_single_unreadable_or_undeletable_file_stops_savepoints_or_retention() {
+    // A pack, its description, the state, the list of packs and the head.
+    for (position, is_readable) in (0..5).flat_map(|position| [(position, true), (position, false)]) {
+        on_simulated_ground(async {
+            let (site, name) = saved(8).await;
+            let file =
+                site.store.paths().into_iter().filter(|path| path.contains(&name)).nth(position).unwrap();
+            {
+                let uploads = &mut *site.uploads.lock().unwrap();
+                if is_readable { &mut uploads.locked } else { &mut uploads.unreadable }.push(file.clone());
+            }
+            replace_savepoints(&site, 1..9).await;
+            until(&format!("only {file} and three savepoints are left"), || {
+                site.stored_bytes("packs/") < 5 * LENGTH
+            })
+            .await;
+        });
+    }
+}
+
+#[test]
+fn isolated_errors_fail_neither_savepoints_nor_retention_nor_verify() {
+    on_simulated_ground(async {
+        let (store, requests) = (MemoryLocation::new("job"), Arc::new(AtomicU32::new(0)));
+        let counted = requests.clone();
+        let location = store.with_faults(move |_, _| {
+            let mut fate = RequestFate::default();
+            let number = counted.fetch_add(1, Ordering::Relaxed);
+            fate.error = (number > 1000 && number.is_multiple_of(19)).then_some(ErrorKind::ConnectionReset);
+            fate
+        });
+        let reader = location.clone();
+        let setup = move |peer| bulk::kinds(peer).savepoints(location.clone());
+        let cluster = Cluster::simulated(World::new(9), 1, setup).await.unwrap();
+        create_bulks(cluster.peer(0), 0..1, LENGTH).await;
+        cluster.peer(0).savepoint(PATIENCE).await.unwrap();
+        requests.store(1000, Ordering::Relaxed);
+        for _ in 0..20 {
+            reader.verify(&cluster.peer(0).savepoint(PATIENCE).await.unwrap()).await.unwrap();
+            let heads = || store.paths().iter().filter(|path| path.ends_with("/head")).count();
+            until("the old savepoints are deleted", || heads() <= 3).await;
+        }
     });
 }

@@ -61,6 +61,8 @@ pub struct Uploads {
     pub fails_every: Option<u64>,
     /// Packs whose reads fail once they are stored.
     pub unreadable: Vec<String>,
+    /// Files that can be neither written nor deleted.
+    pub locked: Vec<String>,
     requests: u64,
     /// The paths of the other requests.
     pub paths: Vec<String>,
@@ -97,6 +99,9 @@ fn location(
         }
         if !writes && uploads.lock().unwrap().unreadable.iter().any(|pack| pack == path) {
             fate.error = Some(ErrorKind::Other);
+        }
+        if writes && uploads.lock().unwrap().locked.iter().any(|file| file == path) {
+            fate.error = Some(ErrorKind::PermissionDenied);
         }
         if let Some(delays) = faults.listing.filter(|_| path == "savepoints") {
             (fate.request_delay, fate.reply_delay) = delays;
