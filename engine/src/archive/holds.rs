@@ -27,6 +27,10 @@ impl CatalogEntry {
         self.files.keys().map(String::as_str).filter(|file| file.starts_with(READING))
     }
 
+    fn head_files(&self) -> Vec<&'static str> {
+        [KEPT, SavepointHead::FILE].into_iter().filter(|file| self.files.contains_key(*file)).collect()
+    }
+
     /// The file names of all markers.
     pub(super) fn markers(&self) -> impl Iterator<Item = &str> {
         self.is_kept().then_some(KEPT).into_iter().chain(self.readers())
@@ -63,12 +67,26 @@ impl Archive {
         Ok(exists)
     }
 
+    /// Deletes a head, and the copy that keeps it.
+    pub(crate) async fn delete_head(&self, entry: &CatalogEntry) -> io::Result<()> {
+        for file in entry.head_files() {
+            self.delete_all(vec![entry.name.path(file)]).await?;
+        }
+        Ok(())
+    }
+
+    /// Undoes [`Archive::delete_head`].
+    pub(crate) async fn put_head_back(&self, entry: &CatalogEntry, head: &SavepointHead) -> io::Result<()> {
+        for file in entry.head_files() {
+            self.retrying(|| self.write_head_as(file, head)).await?;
+        }
+        Ok(())
+    }
+
     /// Deletes a savepoint's own files. The leader of the location's cluster deletes the shared parts that it leaves.
     pub(crate) async fn delete_savepoint(&self, entry: &CatalogEntry) -> io::Result<()> {
-        // These first, so that an interrupted deletion leaves no damaged savepoint.
-        for file in [KEPT, SavepointHead::FILE].into_iter().filter(|file| entry.files.contains_key(*file)) {
-            self.delete(&entry.name.path(file)).await?;
-        }
+        // First, so that an interrupted deletion leaves no damaged savepoint.
+        self.delete_head(entry).await?;
         let others = entry.files.keys().filter(|file| ![KEPT, SavepointHead::FILE].contains(&file.as_str()));
         self.delete_all(others.map(|file| entry.name.path(file)).collect()).await
     }

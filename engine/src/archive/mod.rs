@@ -31,7 +31,7 @@ mod reuse;
 mod shared;
 
 pub(crate) use bucket::Bucket;
-pub(crate) use catalog::Catalog;
+pub(crate) use catalog::{Catalog, CatalogEntry};
 pub(crate) use generations::{
     Generation, GenerationKind, GenerationLog, GenerationRecords, LocationOwner, SignOfLife,
 };

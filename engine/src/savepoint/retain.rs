@@ -1,6 +1,8 @@
 //! Keeps savepoints that retention would delete, and deletes those that it would keep.
 
-use crate::archive::SavepointName;
+use std::io;
+
+use crate::archive::{Catalog, CatalogEntry, GenerationRecords, SavepointName};
 use crate::savepoint::{Location, SavepointError};
 
 impl Location {
@@ -35,13 +37,43 @@ impl Location {
         } else if catalog.recovery_order(&records).await.map_err(|e| self.error(&e))?.contains(&entry.name) {
             "a recovery may need it: the newer savepoints share a damaged pack; take a new savepoint first"
                 .to_owned()
-        } else if records.restored().next_back().is_some_and(|(_, restored)| restored == entry.name) {
-            "it is the one that was restored last".to_owned()
-        } else if let Some(marker) = entry.readers().next() {
-            format!("it is being read; if that reader has been killed, remove {}", entry.name.path(marker))
+        } else if let Some(refusal) = use_of(entry, &records) {
+            refusal
+        } else if let Some(refusal) = self.delete_unless_used(entry).await? {
+            refusal
         } else {
-            return self.archive.delete_savepoint(entry).await.map_err(|e| self.error(&e));
+            return Ok(());
         };
         Err(SavepointError::Refused(format!("savepoint {name} in {self} was not deleted, because {refusal}")))
     }
+
+    /// Deletes the head, and puts it back if a reader or a restore has appeared since the listing of `entry`.
+    async fn delete_unless_used(&self, entry: &CatalogEntry) -> Result<Option<String>, SavepointError> {
+        let store = |e: io::Error| self.error(&e);
+        // Nobody can use a savepoint whose head cannot be read.
+        let head = self.archive.head(entry.name).await.ok().flatten();
+        let check = async {
+            self.archive.delete_head(entry).await.map_err(store)?;
+            // In this order: a restore writes its record before it removes its marker.
+            let catalog = Catalog::read(&self.archive).await.map_err(store)?;
+            let records = self.records().await?;
+            Ok(catalog.find(entry.name).and_then(|entry| use_of(entry, &records)))
+        };
+        let refusal = check.await;
+        match (&refusal, head) {
+            (Ok(None), _) => self.archive.delete_savepoint(entry).await.map_err(store)?,
+            (_, Some(head)) => self.archive.put_head_back(entry, &head).await.map_err(store)?,
+            (_, None) => {}
+        }
+        refusal
+    }
+}
+
+/// Describes how a savepoint is in use.
+fn use_of(entry: &CatalogEntry, records: &GenerationRecords) -> Option<String> {
+    if records.restored().next_back().is_some_and(|(_, restored)| restored == entry.name) {
+        return Some("it is the one that was restored last".to_owned());
+    }
+    let marker = entry.name.path(entry.readers().next()?);
+    Some(format!("it is being read; if that reader has been killed, remove {marker}"))
 }

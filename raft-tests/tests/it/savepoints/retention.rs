@@ -1,6 +1,6 @@
 //! Retention spares the savepoints that are kept or being read, and the packs that they share.
 
-use standin::savepoint::SavepointError;
+use standin::savepoint::{OldCluster, SavepointError};
 use standin::testing::{Cluster, MemoryLocation, RequestFate, World};
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -217,4 +217,30 @@ fn isolated_errors_fail_neither_savepoints_nor_retention_nor_verify() {
             until("the old savepoints are deleted", || heads() <= 3).await;
         }
     });
+}
+
+#[test]
+fn a_deletion_yields_to_a_reader_or_a_restore_that_starts_after_its_checks() {
+    for restores in [false, true] {
+        on_simulated_ground(async {
+            let (site, name) = saved(10).await;
+            site.store.location().keep(&name).await.unwrap();
+            replace_savepoints(&site, 1..2).await;
+            let slow_writer = site.store.with_faults(|_, writes| {
+                let mut fate = RequestFate::default();
+                fate.request_delay = Duration::from_secs(writes.into());
+                fate
+            });
+            let (deleted, used) = tokio::join!(slow_writer.delete(&name), async {
+                sleep(Duration::from_millis(500)).await;
+                match restores {
+                    true => site.store.location().restore(&name, OldCluster::IsStopped).await,
+                    false => slow_reader(&site, true).verify(&name).await,
+                }
+            });
+            used.unwrap();
+            assert!(matches!(deleted, Err(SavepointError::Refused(_))), "{deleted:?}");
+            assert!(site.store.location().verify(&name).await.unwrap().is_kept);
+        });
+    }
 }
