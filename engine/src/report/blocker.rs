@@ -63,7 +63,7 @@ pub enum BlockerKind {
     /// The program does not reach a step that the job needs, or blocks all threads of its runtime.
     Program,
     /// The job waits only for tasks or actors that have shown no progress for unusually long, or a handler has not
-    /// returned for ten minutes.
+    /// returned for ten minutes, or the savepoint with the job's result takes long.
     SlowTask,
     /// A call keeps failing and is being retried.
     Call,

@@ -23,6 +23,8 @@ use crate::protocol::state::State;
 use crate::report::BlockerKind;
 use crate::wire::{Answer, Request};
 
+/// A job's result has a blocker if one attempt to save it takes longer than this.
+const SLOW_ATTEMPT: Duration = Duration::from_secs(20);
 /// How many failed attempts a departing peer waits for. The departure of another peer can make one fail.
 const ATTEMPTS_BEFORE_LEAVING: usize = 2;
 
@@ -176,8 +178,9 @@ impl Shared {
             let (_, since) = download.get_or_insert_with(|| (why.clone(), Instant::now()));
             why.ends_with(NOT_DOWNLOADED) && since.elapsed() < DOWNLOAD_TIMEOUT
         };
-        let (wait, retry_wait) = (self.own.waits.track(), self.own.waits.track());
+        let [wait, retry_wait, slow_wait] = std::array::from_fn(|_| self.own.waits.track());
         loop {
+            let slow_at = Instant::now() + SLOW_ATTEMPT;
             let mut attempt = pin!(self.savepoint_from(savepoints, index, false));
             let why = loop {
                 // Without a lease, the last failure may be outdated, and another blocker has the cause.
@@ -186,6 +189,8 @@ impl Shared {
                 }
                 // An attempt fails only after minutes of retries.
                 let retried = savepoints.archive.retried_error().filter(|_| self.gate.is_open());
+                let is_slow = retried.is_none() && self.gate.is_open() && Instant::now() >= slow_at;
+                slow_wait.set(is_slow.then(slow_upload_wait));
                 retry_wait.set(retried.map(|error| result_wait(&savepoints.describe(error))));
                 match timeout(self.own.timing.lease, &mut attempt).await {
                     Ok(Ok(_)) => return Ok(()),
@@ -212,6 +217,14 @@ impl Shared {
             }
         }
     }
+}
+
+/// Describes the wait for an attempt of which this process knows no error. It may only have much to upload, so this
+/// is the kind of blocker on which no process gives up.
+fn slow_upload_wait() -> WaitCause {
+    let advice = "The job has finished, and returns its result once the upload is complete. If it has little data, \
+                  check the logs of all machines for failed requests to the savepoint location.";
+    WaitCause::new(BlockerKind::SlowTask, "the job's result to be saved in a savepoint", advice)
 }
 
 /// Describes the wait for a savepoint with the job's result, after an attempt has failed for this reason.

@@ -194,14 +194,23 @@ async fn finish_after(machines: &IdenticalMachines, job: Job, kind: BlockerKind,
 
 #[test]
 fn a_result_whose_upload_keeps_timing_out_has_a_blocker() {
+    assert_stalled_upload_is_reported(20, Some(ErrorKind::TimedOut), BlockerKind::SavepointStore);
+}
+
+#[test]
+fn a_result_whose_upload_is_slow_without_a_known_error_has_a_blocker() {
+    assert_stalled_upload_is_reported(60, None, BlockerKind::SlowTask);
+}
+
+fn assert_stalled_upload_is_reported(seconds: u64, error: Option<ErrorKind>, kind: BlockerKind) {
     on_simulated_ground(async {
         let is_stalled = Arc::new(AtomicBool::new(false));
         let stalls = is_stalled.clone();
         let location = MemoryLocation::new("job").with_faults(move |path, writes| {
             let mut fate = RequestFate::default();
             if writes && path.ends_with(".0") && stalls.load(Ordering::Relaxed) {
-                fate.request_delay = Duration::from_secs(20);
-                fate.error = Some(ErrorKind::TimedOut);
+                fate.request_delay = Duration::from_secs(seconds);
+                fate.error = error;
             }
             fate
         });
@@ -209,10 +218,7 @@ fn a_result_whose_upload_keeps_timing_out_has_a_blocker() {
         let job = start_job(&mut machines).await;
         job.peer().savepoint(PATIENCE).await.unwrap();
         is_stalled.store(true, Ordering::Relaxed);
-        finish_after(&machines, job, BlockerKind::SavepointStore, || {
-            is_stalled.store(false, Ordering::Relaxed)
-        })
-        .await;
+        finish_after(&machines, job, kind, || is_stalled.store(false, Ordering::Relaxed)).await;
     });
 }
 
