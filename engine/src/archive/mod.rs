@@ -193,7 +193,7 @@ impl Archive {
     }
 
     /// After a failed read: whether the store serves other requests, so that only that file is unreadable.
-    async fn is_available(&self) -> bool {
+    pub(crate) async fn is_available(&self) -> bool {
         within(SMALL_TIMEOUT, self.bucket.get("probes/absent", 0..record::MAX_BYTES)).await.is_ok()
     }
 

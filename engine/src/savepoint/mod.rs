@@ -108,7 +108,11 @@ impl Location {
         for name in catalog.entries.iter().filter(|entry| entry.has_head()).map(|entry| entry.name) {
             let (head, problem) = match catalog.usable_head(name).await {
                 Ok(head) => (Some(head), None),
-                Err(e) if is_damage(&e) || e.kind() == io::ErrorKind::Unsupported => {
+                Err(e)
+                    if is_damage(&e)
+                        || e.kind() == io::ErrorKind::Unsupported
+                        || self.archive.is_available().await =>
+                {
                     match self.archive.head(name).await {
                         // The leader has deleted it since the listing.
                         Ok(None) => continue,

@@ -244,3 +244,19 @@ fn a_deletion_yields_to_a_reader_or_a_restore_that_starts_after_its_checks() {
         });
     }
 }
+
+#[test]
+fn an_unreadable_head_does_not_hide_the_other_savepoints() {
+    on_simulated_ground(async {
+        let (site, name) = saved(11).await;
+        let head = format!("savepoints/{name}/head");
+        let unreadable = head.clone();
+        let reader = site.store.with_faults(move |path, _| {
+            let mut fate = RequestFate::default();
+            fate.error = (path == unreadable).then_some(ErrorKind::Other);
+            fate
+        });
+        let all = reader.list().await.unwrap();
+        assert!(all[0].problem.as_ref().unwrap().contains(&head) && all[1].problem.is_none(), "{all:?}");
+    });
+}
