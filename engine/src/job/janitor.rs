@@ -52,7 +52,7 @@ async fn perform(peer: &Peer, chore: TaskChore, lists: &KnownLists) -> Result<Ch
             ChoreReceipt::Swept(rounds)
         }
         TaskChore::DeleteOrphans { stage, log } => {
-            orphans::delete(peer, &stage, *log).await?;
+            orphans::delete(peer, &stage, log).await?;
             ChoreReceipt::OrphansDeleted { stage }
         }
         TaskChore::Park(parked) => {

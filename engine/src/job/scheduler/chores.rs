@@ -22,6 +22,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 const DELETIONS: usize = 256;
 /// The minimum interval between smaller deletions, each of which costs a checkpoint and a log entry.
 const DELETION_INTERVAL: Duration = Duration::from_millis(500);
+/// The time that a process gets to finish its writes after it has lost its tasks, in milliseconds.
+const ORPHAN_DELAY_MS: u64 = 5000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TaskChore {
@@ -41,10 +43,10 @@ pub(crate) enum TaskChore {
     Sweep(LoopRounds),
     /// Store an unfinished stage that all processes have left.
     Park(ParkedStage),
-    /// Delete the values of a final stage's interrupted attempts.
+    /// Delete the values of a final stage's interrupted attempts. There is no log if the stage has left the scheduler.
     DeleteOrphans {
         stage: String,
-        log: Box<LogSlice>,
+        log: Option<Box<LogSlice>>,
     },
 }
 
@@ -88,13 +90,20 @@ impl Scheduler {
         self.stages.iter().find(|(_, stage)| is_full(stage)).map(|(key, _)| key)
     }
 
-    fn stage_with_orphans(&self) -> Option<(&String, &Stage)> {
-        self.stages.iter().find(|(_, stage)| stage.extension.may_have_orphans && stage.has_final_log())
+    /// Records that a process may store values for tasks that it has lost, or has done so.
+    pub(super) fn expect_orphans(&mut self, key: &str) {
+        if self.is_level_7 {
+            self.extension.orphans_due_ms.insert(key.to_owned(), ORPHAN_DELAY_MS);
+        }
+    }
+
+    fn stage_with_orphans(&self) -> Option<&String> {
+        let mut due = self.extension.orphans_due_ms.iter().filter(|(_, ms)| **ms == 0).map(|(key, _)| key);
+        due.find(|key| self.stages.get(*key).is_none_or(Stage::has_final_log))
     }
 
     fn stages_to_archive(&self) -> Vec<(&String, &Stage)> {
-        let is_ready = |stage: &Stage| stage.has_final_log() && !stage.extension.may_have_orphans;
-        let mut finished = Vec::from_iter(self.stages.iter().filter(|(_, stage)| is_ready(stage)));
+        let mut finished = Vec::from_iter(self.stages.iter().filter(|(_, stage)| stage.has_final_log()));
         let bytes: usize = finished.iter().map(|(_, stage)| stage.log.tail_bytes).sum();
         if finished.len() <= FINISHED_KEPT.0 && bytes < INLINE_LOG_BYTES {
             return vec![];
@@ -124,9 +133,9 @@ impl Scheduler {
             let from = stage.log.spilled;
             chores.push(TaskChore::Spill { stage: key.clone(), from, records: stage.log.records(from) });
         }
-        if let Some((key, stage)) = self.stage_with_orphans() {
-            let log = stage.log.slice(0, &stage.header, stage.finished);
-            chores.push(TaskChore::DeleteOrphans { stage: key.clone(), log: Box::new(log) });
+        if let Some(key) = self.stage_with_orphans() {
+            let log = self.stages.get(key).map(|stage| stage.log.slice(0, &stage.header, stage.finished));
+            chores.push(TaskChore::DeleteOrphans { stage: key.clone(), log: log.map(Box::new) });
         }
         for (key, stage) in self.stages_to_archive() {
             let log = stage.log.slice(0, &stage.header, stage.finished);
@@ -167,7 +176,8 @@ impl Scheduler {
                 }
             }
             ChoreReceipt::OrphansDeleted { stage } => {
-                self.stages.entry(stage).and_modify(|stage| stage.extension.may_have_orphans = false);
+                self.extension.orphans_due_ms.retain(|key, ms| *key != stage || *ms > 0);
+                self.needs_sweep |= self.rounds.repeat_sweep(&stage, &mut self.swept, is_archived);
             }
             ChoreReceipt::Parked(stored) => self.note_parked(&stored, is_archived),
         }

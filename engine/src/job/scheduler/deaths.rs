@@ -83,16 +83,11 @@ impl Scheduler {
                 && let Some(holder) = stage.holders.remove(&process)
             {
                 self.extension.journal.record_loss(key, stage, &holder);
-                // The next attempts are repetitions, which `orphans` can tell from these.
-                for task in holder.tasks.iter().filter(|_| self.is_level_7) {
-                    stage
-                        .history
-                        .entry(task)
-                        .or_insert_with(|| TaskHistory { last: Some(process), ..TaskHistory::default() });
-                }
                 stage.requeue(&holder.tasks);
             }
-            stage.extension.may_have_orphans |= self.is_level_7 && !stage.holders.contains_key(&process);
+            if !stage.holders.contains_key(&process) {
+                self.expect_orphans(key);
+            }
         }
         stage.confirm_crashes(step);
         let logged = stage.log.end();

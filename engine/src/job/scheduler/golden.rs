@@ -7,10 +7,10 @@ use super::journal::{JournaledAttempt, JournaledTask, TaskJournal};
 use super::log::ResultLog;
 use super::machines::MachineThrottle;
 use super::messages::{
-    Assignment, AttemptNote, AwaitTasks, ConfirmFailures, FailedAttempt, LogSegment, LogSlice, ParkedStage,
-    Payload, ReadStage, ResumeStage, RetryPolicy, SpecExtension, StageHeader, StageNews, StageSpec,
-    SyncTasks, TaskDemand, TaskFraction, TaskOrders, TaskRecord, TaskResult, TaskUpdates, ValueRef,
-    archive_key, parked_name,
+    Assignment, AttemptNote, AttemptOrigin, AwaitTasks, ConfirmFailures, FailedAttempt, LogSegment, LogSlice,
+    ParkedStage, Payload, ReadStage, ResumeStage, RetryPolicy, SpecExtension, StageHeader, StageNews,
+    StageSpec, SyncTasks, TaskDemand, TaskFraction, TaskOrders, TaskRecord, TaskResult, TaskUpdates,
+    ValueRef, archive_key, parked_name,
 };
 use super::programs::{RetriedFailures, RetryExtension};
 use super::runs::RestoredWork;
@@ -241,8 +241,18 @@ fn large_data(to: &mut Samples, log: LogSlice) {
     to.named("receipt of parking", [ChoreReceipt::Parked(parked())]);
     to.named("stage that was parked", [StageTimes { generation: 7, ..StageTimes::default() }]);
     to.value("name of a parked stage", archive_key(&parked_name("map0", 7)));
-    to.named("stage with orphans", [StageTimes { may_have_orphans: true, ..StageTimes::default() }]);
-    to.named("chore for orphans", [TaskChore::DeleteOrphans { stage: "map0".into(), log: Box::new(log) }]);
+    let origin = AttemptOrigin { process: log.header.site_of, grant: 300 };
+    let payload = || Payload::Inline(vec![9; 3].into());
+    let results = [None, Some(payload())].map(|added| TaskResult::WithValues(payload(), added, origin));
+    to.named("result with stored values", results);
+    let orphans_due_ms = [("map0".into(), 1500)].into();
+    to.named(
+        "scheduler with orphans",
+        [SchedulerExtension { orphans_due_ms, ..SchedulerExtension::default() }],
+    );
+    let chores =
+        [None, Some(Box::new(log))].map(|log| TaskChore::DeleteOrphans { stage: "map0".into(), log });
+    to.named("chore for orphans", chores);
     to.named("receipt for orphans", [ChoreReceipt::OrphansDeleted { stage: "map0".into() }]);
 }
 

@@ -30,8 +30,10 @@ impl ResultLog {
 
     pub(super) fn push(&mut self, record: TaskRecord) {
         match record.1 {
-            TaskResult::Done(_) => {}
-            TaskResult::Expanded(..) => self.expansions_end = self.end() + 1,
+            TaskResult::Done(_) | TaskResult::WithValues(_, None, _) => {}
+            TaskResult::Expanded(..) | TaskResult::WithValues(_, Some(_), _) => {
+                self.expansions_end = self.end() + 1
+            }
             TaskResult::Failed(_) => self.failures_end = self.end() + 1,
         }
         self.tail_bytes += record.weight();

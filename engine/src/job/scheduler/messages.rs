@@ -72,6 +72,15 @@ pub(crate) enum TaskResult {
     /// The result, and the inputs of the tasks that this one adds.
     Expanded(Payload, Payload),
     Failed(String),
+    /// From log level 7 on, replaces the first two if the attempt has stored values. Those of others are orphans.
+    WithValues(Payload, Option<Payload>, AttemptOrigin),
+}
+
+/// Distinguishes the attempts of one task, as the keys of their values do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AttemptOrigin {
+    pub(crate) process: Incarnation,
+    pub(crate) grant: u64,
 }
 
 /// An entry in a stage's result log.
@@ -85,6 +94,9 @@ impl TaskRecord {
             TaskResult::Done(result) => result.weight(),
             TaskResult::Expanded(result, inputs) => result.weight() + inputs.weight(),
             TaskResult::Failed(why) => why.len(),
+            TaskResult::WithValues(result, inputs, _) => {
+                result.weight() + inputs.as_ref().map_or(0, Payload::weight) + 32
+            }
         }
     }
 }

@@ -149,6 +149,8 @@ extension! {
         restored: RestoredWork,
         /// The number of tasks that were done when that last happened.
         reused_tasks: u64,
+        /// The stages that may have values of interrupted attempts, and the time until those can be deleted.
+        orphans_due_ms: BTreeMap<String, u64>,
     }
 }
 
@@ -181,6 +183,7 @@ impl Scheduler {
     pub(crate) fn is_active(&self) -> bool {
         self.needs_sweep
             || !self.garbage.is_empty()
+            || self.extension.orphans_due_ms.values().any(|ms| *ms > 0)
             || !self.extension.restored.is_empty()
             || self.stages.values().any(Stage::is_active)
     }
@@ -292,6 +295,10 @@ impl Scheduler {
         self.acquit(worker.incarnation);
         self.announce_reuse(step);
         let mut revoked = sync.held.clone();
+        let known = self.stages.get(&key).map(|stage| stage.held_by(worker.incarnation)).unwrap_or_default();
+        if !revoked.without(&known).is_empty() {
+            self.expect_orphans(&key);
+        }
         let stage = match self.open(&sync.spec, step) {
             Ok(stage) => stage,
             // The process's reader resolves a conflict, or ends the stage there.
@@ -469,6 +476,7 @@ impl Scheduler {
         }
         self.health.retain(|process, _| step.cluster.presence(*process) != Presence::Gone);
         self.relax_throttles(passed, step);
+        self.extension.orphans_due_ms.values_mut().for_each(|ms| *ms = ms.saturating_sub(millis(passed)));
         self.announce_reuse(step);
         self.extend_runs(passed, step);
         self.forget_deaths(passed, step);

@@ -50,6 +50,22 @@ impl LoopRounds {
         )
     }
 
+    /// Makes the next sweep include `key`, if its round is discarded. Returns whether it is.
+    pub(super) fn repeat_sweep(
+        &mut self,
+        key: &str,
+        swept: &mut Self,
+        is_archived: &dyn Fn(&str) -> bool,
+    ) -> bool {
+        let around = self.around(key, is_archived);
+        let Some(depth) = around.discarded(key) else { return false };
+        for (id, _) in rounds_in(key).take(depth as usize) {
+            self.0.insert(id.to_owned(), around.current(id));
+            swept.0.remove(id);
+        }
+        true
+    }
+
     /// Drops the entries that the archives imply, unless their loops need another sweep.
     pub(super) fn drop_implied(&mut self, swept: &mut Self, is_archived: &dyn Fn(&str) -> bool) {
         let implied = self.0.iter().filter(|(id, round)| {

@@ -95,8 +95,6 @@ extension! {
         pub(super) failing: Option<FailureSeries>,
         /// The generation under which the stage would be parked.
         pub(super) generation: u32,
-        /// Whether a process has lost its tasks, and may have stored values for them that it never reported.
-        pub(super) may_have_orphans: bool,
     }
 }
 

@@ -9,8 +9,8 @@ use tokio::time::timeout;
 
 use crate::clock::millis;
 use crate::job::scheduler::messages::{
-    AttemptNote, FailedAttempt, Payload, RECORDED_AFTER_MS, RECORDED_ERROR_BYTES, TaskRecord, TaskResult,
-    ValueRef,
+    AttemptNote, AttemptOrigin, FailedAttempt, Payload, RECORDED_AFTER_MS, RECORDED_ERROR_BYTES, TaskRecord,
+    TaskResult, ValueRef,
 };
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::lanes::{AttemptEnd, EndedAttempt};
@@ -102,11 +102,7 @@ impl ValuePacks {
             pack.extend_from_slice(&bytes);
             return Payload::Stored(ValueRef { key: key.clone(), offset, len });
         }
-        self.start_pack(attempt.key(what), bytes)
-    }
-
-    fn start_pack(&mut self, key: String, bytes: Vec<u8>) -> Payload {
-        let len = bytes.len() as u64;
+        let key = attempt.key(what);
         self.packs.push((key.clone(), bytes));
         Payload::Stored(ValueRef { key, offset: 0, len })
     }
@@ -155,8 +151,8 @@ pub(super) async fn ended(
             }
             AttemptEnd::Done(result) => {
                 let data = std::mem::take(&mut *lock(&attempt.data));
-                // The key of the result then shows that the values of earlier attempts are orphans.
-                let supersedes_values = attempt.assignment.fence > 0 && !data.stored.is_empty();
+                let origin = (!data.stored.is_empty() && stage.peer.job_host().keeps_values_on_disk())
+                    .then_some(AttemptOrigin { process: stage.worker.incarnation, grant: attempt.grant });
                 if !data.stored.is_empty() {
                     stored.push((attempt.key("stored"), data.stored));
                 }
@@ -164,16 +160,12 @@ pub(super) async fn ended(
                     let (peer, key) = (&stage.peer, attempt.key("stored"));
                     lists.push(async move { data.references.store_for(peer, &key).await }.boxed());
                 }
-                let result = match supersedes_values {
-                    true => results.start_pack(attempt.key("result"), result),
-                    false => results.add(&attempt, "result", result),
-                };
-                let result = match data.spawned.is_empty() {
-                    true => TaskResult::Done(result),
-                    false => {
-                        let added = results.add(&attempt, "added", codec::encode(&data.spawned)?);
-                        TaskResult::Expanded(result, added)
-                    }
+                let result = results.add(&attempt, "result", result);
+                let added = (!data.spawned.is_empty()).then(|| codec::encode(&data.spawned)).transpose()?;
+                let result = match (added.map(|added| results.add(&attempt, "added", added)), origin) {
+                    (added, Some(origin)) => TaskResult::WithValues(result, added, origin),
+                    (Some(added), None) => TaskResult::Expanded(result, added),
+                    (None, None) => TaskResult::Done(result),
                 };
                 AttemptUpdate::Done(TaskRecord(task, result))
             }

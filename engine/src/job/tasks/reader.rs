@@ -451,9 +451,9 @@ struct ResultFetch {
 
 fn plan_fetch(fetches: &mut Vec<ResultFetch>, record: TaskRecord) {
     let stored = match &record.1 {
-        TaskResult::Done(Payload::Stored(value)) | TaskResult::Expanded(Payload::Stored(value), _) => {
-            Some(value)
-        }
+        TaskResult::Done(Payload::Stored(value))
+        | TaskResult::Expanded(Payload::Stored(value), _)
+        | TaskResult::WithValues(Payload::Stored(value), ..) => Some(value),
         _ => None,
     };
     let fits = |fetch: &&mut ResultFetch| match (&fetch.range, stored) {
@@ -488,8 +488,9 @@ impl ResultFetch {
             let (mut outcomes, mut added, mut at) = (vec![], vec![], 0);
             for TaskRecord(task, result) in self.records {
                 let result = match result {
-                    TaskResult::Done(result) => Ok(result),
-                    TaskResult::Expanded(result, inputs) => {
+                    TaskResult::Done(result) | TaskResult::WithValues(result, None, _) => Ok(result),
+                    TaskResult::Expanded(result, inputs)
+                    | TaskResult::WithValues(result, Some(inputs), _) => {
                         added.push(values::resolve(peer, inputs).await?);
                         Ok(result)
                     }

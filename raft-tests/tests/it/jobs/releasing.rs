@@ -334,3 +334,60 @@ fn finished_scopes_leave_the_scheduler_and_are_still_skipped() {
         assert!(many < 9 * few, "{few} bytes for 30 scopes, and {many} for 240");
     });
 }
+
+#[test]
+fn values_that_a_returning_process_stores_too_late_are_deleted() {
+    async fn fill(job: &Job) -> Result<usize, JobError> {
+        let stage = job.run_async("fill", 0..20_u64, |n, task| async move {
+            sleep(ROUND * 2).await;
+            Ok(task.store(&noise(n, 5000))?)
+        });
+        Ok(stage.concurrency(4).await?.len())
+    }
+    for (seed, is_scoped) in (0..2).flat_map(|seed| [(seed, false), (seed, true)]) {
+        on_simulated_ground(async {
+            let cluster =
+                cluster_in(&World::new(seed).with_sync(Duration::from_millis(5)), 5, |peer| peer).await;
+            let crew = Crew::start_on(cluster, move |job, _| async move {
+                if is_scoped {
+                    job.scope("fill", || fill(&job)).await?
+                } else {
+                    fill(&job).await?
+                };
+                for _ in 0..8 {
+                    job.scope("later", || async { Ok(()) }).await?;
+                    sleep(ROUND).await;
+                }
+                Ok(())
+            });
+            sleep(Duration::from_secs(2)).await;
+            let absent = (crew.scheduler_host() + 1) % 3;
+            if seed % 2 == 0 {
+                crew.cluster.process(absent).freeze()
+            } else {
+                crew.cluster.isolate(absent)
+            }
+            sleep(Duration::from_secs(20)).await;
+            crew.cluster.process(absent).thaw();
+            crew.cluster.heal_all();
+            sleep(Duration::from_secs(20)).await;
+            assert_eq!(stored_values(&crew), if is_scoped { 0 } else { 20 }, "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn the_small_result_of_a_repeated_attempt_stays_in_the_log() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(1, |job, _| async move {
+            let stage = job.run("store", [7_u64], |n, task| match task.attempt() {
+                1 => Err("the first attempt fails".into()),
+                _ => Ok(task.store(n)?),
+            });
+            job.fetch(&stage.await?[0]).await
+        })
+        .await;
+        assert_eq!(crew.result().await, 7);
+        assert_eq!(crew.actors(0, "standin.value").len(), 1);
+    });
+}
