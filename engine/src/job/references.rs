@@ -18,6 +18,8 @@ use crate::peer::Peer;
 
 /// What the key of a reference list ends with. This is part of the stored format.
 const SUFFIX: &str = "-refs";
+/// Concurrent loops are swept in turn, so a list stays in memory for this many sweeps after its last use.
+const MAX_IDLE_SWEEPS: u32 = 4;
 
 /// The handles within each stored value of an attempt, by the offset of that value.
 #[derive(Debug, Default)]
@@ -44,7 +46,13 @@ impl ReferenceList {
 
 /// The lists that earlier sweeps have read, by name. A chain of values would otherwise be read again in every round.
 #[derive(Debug, Default, Clone)]
-pub(super) struct KnownLists(Arc<Mutex<BTreeMap<String, Arc<ReferenceList>>>>);
+pub(super) struct KnownLists(Arc<Mutex<BTreeMap<String, KnownList>>>);
+
+#[derive(Debug)]
+struct KnownList {
+    list: Arc<ReferenceList>,
+    idle_sweeps: u32,
+}
 
 /// A cache is not part of a state.
 impl PartialEq for KnownLists {
@@ -56,20 +64,30 @@ impl PartialEq for KnownLists {
 impl KnownLists {
     /// Returns `None` if the list is lost.
     async fn read(&self, peer: &Peer, name: String) -> Result<Option<Arc<ReferenceList>>, JobError> {
-        if let Some(list) = lock(&self.0).get(&name) {
-            return Ok(Some(list.clone()));
+        if let Some(known) = lock(&self.0).get_mut(&name) {
+            known.idle_sweeps = 0;
+            return Ok(Some(known.list.clone()));
         }
         let list = match values::get_single(peer, values::key_of(&name)).await {
             Err(error) if error.reason == Reason::Lost => return Ok(None),
             bytes => Arc::new(ReferenceList(codec::decode(&bytes?)?)),
         };
-        lock(&self.0).insert(name, list.clone());
+        lock(&self.0).insert(name, KnownList { list: list.clone(), idle_sweeps: 0 });
         Ok(Some(list))
+    }
+
+    /// Forgets the lists that recent sweeps have not used, such as those of finished loops.
+    fn begin_sweep(&self) {
+        lock(&self.0).retain(|_, known| {
+            known.idle_sweeps += 1;
+            known.idle_sweeps <= MAX_IDLE_SWEEPS
+        });
     }
 }
 
 /// Deletes the unreachable values of discarded rounds.
 pub(super) async fn sweep(peer: &Peer, rounds: &LoopRounds, known: &KnownLists) -> Result<(), JobError> {
+    known.begin_sweep();
     let mut parts = retrying(peer, values::READ, || peer.job_host().value_names()).await?;
     parts.retain(|part| outermost_loop(part).is_some_and(|id| rounds.current(id) > 0));
     let (unreachable, current): (Vec<_>, Vec<_>) =
@@ -102,6 +120,20 @@ pub(super) async fn sweep(peer: &Peer, rounds: &LoopRounds, known: &KnownLists) 
             tokio::task::coop::consume_budget().await;
         }
     }
-    lock(&known.0).retain(|name, _| !unreachable.contains(name));
     Ok(values::delete_parts(peer, unreachable.into_iter().collect()).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_that_no_sweep_uses_leaves_the_cache() {
+        let known = KnownLists::default();
+        lock(&known.0).insert("list".into(), KnownList { list: Arc::default(), idle_sweeps: 0 });
+        (0..MAX_IDLE_SWEEPS).for_each(|_| known.begin_sweep());
+        assert_eq!(lock(&known.0).len(), 1);
+        known.begin_sweep();
+        assert!(lock(&known.0).is_empty());
+    }
 }
