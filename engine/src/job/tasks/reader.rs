@@ -326,7 +326,7 @@ impl StageReader {
                     if missed_at.replace(self.cursor) == Some(self.cursor) {
                         let lost = JobError::Stage(format!(
                             "results of stage {:?} are lost, because all machines with copies are gone; restore an \
-                             earlier savepoint, or call `Job::revise` before this stage",
+                             earlier savepoint, or call `Job::revise` before this stage, outside any loop or scope",
                             stage.plan.name.title
                         ));
                         drop(self.out.send(ReaderEvent::Lost(lost.clone())).await);

@@ -77,7 +77,7 @@ impl<'de, T> Deserialize<'de> for Stored<T> {
 pub(super) fn why_gone(error: &CallError) -> &'static str {
     if error.reason == Reason::Lost {
         "a stored value no longer exists, because all its copies are lost; restore an earlier savepoint, or call \
-         `Job::revise` before the stage that has stored it"
+         `Job::revise` before the stage that has stored it, outside any loop or scope"
     } else {
         "a stored value no longer exists: it belongs to a scope or to an earlier round of a loop, and was not part of \
          their result or state; or the attempt that stored it did not succeed"
