@@ -245,7 +245,7 @@ fn soak_needs_sshd_a_host_that_missed_the_end_of_a_job_does_not_revive_it() {
     lab.servers[2] = None;
     disconnect(&run);
     lab.desk.write("go", "");
-    run.exits(0, &["[c] is still unreachable", "[a] sum 285\n"]);
+    run.exits(0, &["[c] is still unreachable", "[a] sum 285\n", "The run has succeeded", "--stop --discard"]);
     assert!((0..3).all(|at| lab.holds_job(at)));
     lab.start(&["--stop", "--discard"])
         .exits(1, &["[a] deleted the finished job in ", "may still be running"]);

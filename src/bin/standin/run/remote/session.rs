@@ -177,10 +177,13 @@ impl Fleet {
                 if let Some(entry) = entry.filter(|_| end != RunEnd::Stopped) {
                     launcher.complete_entry(entry, &end).await;
                 }
-                let resume = order.next.resume(None);
+                let next = if end == RunEnd::Finished && delivered == Ok(true) {
+                    "The run has succeeded. To delete that data, use --stop --discard.".into()
+                } else {
+                    format!("To continue, run:\n  {}", order.next.resume(None))
+                };
                 console.notify(&format!(
-                    "the job's data stays on the hosts until you use --discard, because {why}. To continue, run:\n  \
-                     {resume}"
+                    "the job's data stays on the hosts until you use --discard, because {why}. {next}"
                 ));
             }
             _ => {
