@@ -185,7 +185,8 @@ fn developer(job: &JobDirectory) -> Result<Identity, String> {
 fn operator(token: Option<Token>) -> Result<Identity, String> {
     let token = token.ok_or_else(|| {
         format!(
-            "no identity: set STANDIN_TOKEN or --token-file FILE, or specify the directory with your \
+            "no identity: if `standin run` or `standin map` is still starting the job, try again later. Otherwise \
+             set STANDIN_TOKEN or --token-file FILE, or specify the directory with your \
              certificate in --identity DIR or STANDIN_IDENTITY. {}",
             how_to_issue("NAME", Role::Operator)
         )
