@@ -201,14 +201,21 @@ impl Archive {
         within(SMALL_TIMEOUT, self.bucket.delete(path)).await.map_err(|e| naming(path, e))
     }
 
-    async fn delete_all(&self, paths: Vec<String>) -> io::Result<()> {
+    async fn delete_all(&self, mut paths: Vec<String>) -> io::Result<()> {
+        // Otherwise the same undeletable files would spend the budget every time.
+        if paths.len() > REQUESTS_IN_FLIGHT {
+            let start = crate::random::u64().unwrap_or(0) % paths.len() as u64;
+            paths.rotate_left(start as usize);
+        }
         let deletions = Vec::from_iter(paths.iter().map(|path| retrying_briefly(|| self.delete(path))));
         let mut deletions = stream::iter(deletions).buffer_unordered(REQUESTS_IN_FLIGHT);
-        let mut first = FirstError::default();
-        while let Some(outcome) = deletions.next().await {
-            first.note(outcome)?;
+        let mut errors = FailureBudget::default();
+        while !errors.is_spent
+            && let Some(outcome) = deletions.next().await
+        {
+            errors.note(outcome);
         }
-        first.into_result()
+        errors.into_result()
     }
 }
 
@@ -229,24 +236,30 @@ where
     request().await
 }
 
-/// The first error of steps that do not depend on each other.
+/// The failures of steps that do not depend on each other. The next savepoint waits for those steps.
 #[derive(Default)]
-struct FirstError(Option<io::Error>);
+struct FailureBudget {
+    first: Option<(io::Error, Instant)>,
+    failures: u32,
+    /// Whether the remaining steps should be left for another time.
+    is_spent: bool,
+}
 
-impl FirstError {
-    /// Fails only after a timeout, because each further step could take as long.
-    fn note<T>(&mut self, outcome: io::Result<T>) -> io::Result<Option<T>> {
-        match outcome {
-            Err(error) if error.kind() != io::ErrorKind::TimedOut => {
-                self.0.get_or_insert(error);
-                Ok(None)
-            }
-            outcome => outcome.map(Some),
-        }
+impl FailureBudget {
+    const FAILURES: u32 = 16;
+    const PERIOD: Duration = Duration::from_secs(5);
+
+    fn note<T>(&mut self, outcome: io::Result<T>) -> Option<T> {
+        let count = |error| {
+            let (_, since) = self.first.get_or_insert((error, Instant::now()));
+            self.failures += 1;
+            self.is_spent = self.failures >= Self::FAILURES || since.elapsed() >= Self::PERIOD;
+        };
+        outcome.map_err(count).ok()
     }
 
     fn into_result(self) -> io::Result<()> {
-        self.0.map_or(Ok(()), Err)
+        self.first.map_or(Ok(()), |(error, _)| Err(error))
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::archive::catalog::{CatalogEntry, DEPARTURE};
 use crate::archive::shared::PartAddress;
 use crate::archive::{
-    Catalog, FirstError, GenerationRecords, IndexCache, NeededCheckpoints, SavepointHead, SavepointName,
+    Catalog, FailureBudget, GenerationRecords, IndexCache, NeededCheckpoints, SavepointHead, SavepointName,
     damaged, is_damage,
 };
 use crate::canary::{Mistake, made};
@@ -69,7 +69,7 @@ impl Retention {
         own: ClusterId,
         before: u64,
     ) -> io::Result<()> {
-        let (mut expired, mut errors) = (self.expired_markers(catalog), FirstError::default());
+        let (mut expired, mut errors) = (self.expired_markers(catalog), FailureBudget::default());
         let needed = catalog.recovery_order(records).await?;
         let (mut kept, mut has_newer) = (0, false);
         for entry in catalog.expirable(records, own, before).filter(|entry| entry.has_head()) {
@@ -79,7 +79,8 @@ impl Retention {
                 match catalog.usable_head(entry.name).await {
                     Ok(_) => (kept, has_newer) = (kept + usize::from(!is_for_departure), true),
                     Err(e) if is_damage(&e) => {}
-                    unreadable => drop(errors.note(unreadable)?),
+                    Err(e) if errors.is_spent => return Err(e),
+                    unreadable => drop(errors.note(unreadable)),
                 }
             } else if !is_restored(records, entry.name)
                 && !needed.contains(&entry.name)
@@ -113,12 +114,12 @@ impl Catalog {
     ) -> io::Result<()> {
         let mut live =
             Vec::from_iter(self.entries.iter().filter(|entry| entry.has_head()).map(|entry| entry.name));
-        let mut errors = FirstError::default();
+        let mut errors = FailureBudget::default();
         for entry in self.expirable(records, own, sweep.before).filter(|entry| !entry.has_head()) {
-            if is_restored(records, entry.name) || errors.note(self.reinstate(entry).await)?.unwrap_or(true) {
+            if is_restored(records, entry.name) || errors.note(self.reinstate(entry).await).unwrap_or(true) {
                 live.push(entry.name);
-            } else {
-                errors.note(self.archive.delete_savepoint(entry).await)?;
+            } else if !errors.is_spent {
+                errors.note(self.archive.delete_savepoint(entry).await);
             }
         }
         self.sweep_packs(&live, own, sweep).await.and(errors.into_result())

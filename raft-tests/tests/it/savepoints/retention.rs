@@ -260,3 +260,24 @@ fn an_unreadable_head_does_not_hide_the_other_savepoints() {
         assert!(all[0].problem.as_ref().unwrap().contains(&head) && all[1].problem.is_none(), "{all:?}");
     });
 }
+
+#[test]
+fn failing_deletions_delay_a_savepoint_only_for_a_limited_time() {
+    on_simulated_ground(async {
+        let store = MemoryLocation::new("job");
+        let contents = store.clone();
+        let location = store.with_faults(move |path, writes| {
+            let mut fate = RequestFate::default();
+            if writes && path.ends_with(".0") && contents.get(path).is_some() {
+                fate.request_delay = Duration::from_secs(10);
+                fate.error = Some(ErrorKind::Other);
+            }
+            fate
+        });
+        let setup = move |peer| bulk::kinds(peer).savepoints(location.clone());
+        let cluster = Cluster::simulated(World::new(12), 1, setup).await.unwrap();
+        for _ in 0..10 {
+            cluster.peer(0).savepoint(Duration::from_secs(30)).await.unwrap();
+        }
+    });
+}
