@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::OnceCell;
 
 use crate::archive::packs::{IndexEntry, PACK_BYTES, aligned, pack_file};
-use crate::archive::shared::PartAddress;
+use crate::archive::shared::{PartAddress, SharedPart};
 use crate::archive::{
     Archive, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged, is_damage, naming,
     retrying_briefly,
@@ -40,7 +40,9 @@ struct LocatedPart {
 impl LocatedPart {
     /// After a failed read: whether this is a shared part, and the store serves other files.
     async fn fails_alone(&self, archive: &Archive) -> bool {
-        self.address.is_some() && archive.is_available().await
+        let Some(address) = self.address else { return false };
+        // Unlike an absent file, this needs the same permissions as the packs.
+        archive.read::<SharedPart>(&address.description_path()).await.err().is_none_or(|e| is_damage(&e))
     }
 }
 

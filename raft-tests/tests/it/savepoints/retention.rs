@@ -281,3 +281,18 @@ fn failing_deletions_delay_a_savepoint_only_for_a_limited_time() {
         }
     });
 }
+
+#[test]
+fn a_reader_without_access_to_the_packs_withdraws_none() {
+    on_simulated_ground(async {
+        let (site, name) = saved(13).await;
+        let reader = site.store.with_faults(|path, writes| {
+            let mut fate = RequestFate::default();
+            fate.error = (!writes && path.starts_with("packs/")).then_some(ErrorKind::PermissionDenied);
+            fate
+        });
+        let before = site.stored_bytes("packs/");
+        reader.verify(&name).await.unwrap_err();
+        assert_eq!(site.stored_bytes("packs/"), before);
+    });
+}
