@@ -50,7 +50,7 @@ impl Location {
     /// Deletes the head, and puts it back if a reader or a restore has appeared since the listing of `entry`.
     async fn delete_unless_used(&self, entry: &CatalogEntry) -> Result<Option<String>, SavepointError> {
         let store = |e: io::Error| self.error(&e);
-        // Nobody can use a savepoint whose head cannot be read.
+        // A savepoint whose head cannot be read must be deletable too.
         let head = self.archive.head(entry.name).await.ok().flatten();
         let check = async {
             self.archive.delete_head(entry).await.map_err(store)?;
@@ -63,7 +63,14 @@ impl Location {
         match (&refusal, head) {
             (Ok(None), _) => self.archive.delete_savepoint(entry).await.map_err(store)?,
             (_, Some(head)) => self.archive.put_head_back(entry, &head).await.map_err(store)?,
-            (_, None) => {}
+            (Ok(Some(used)), None) => {
+                let why = format!(
+                    "savepoint {} is deleted although {used}; its head was unreadable, so use another savepoint",
+                    entry.name
+                );
+                return Err(store(io::Error::other(why)));
+            }
+            (Err(_), None) => {}
         }
         refusal
     }

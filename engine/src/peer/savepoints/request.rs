@@ -189,7 +189,10 @@ impl Shared {
                 }
                 // An attempt fails only after minutes of retries.
                 let retried = savepoints.archive.retried_error().filter(|_| self.gate.is_open());
-                let is_slow = retried.is_none() && self.gate.is_open() && Instant::now() >= slow_at;
+                let is_slow = retried.is_none()
+                    && first_failure.is_none()
+                    && self.gate.is_open()
+                    && Instant::now() >= slow_at;
                 slow_wait.set(is_slow.then(slow_upload_wait));
                 retry_wait.set(retried.map(|error| result_wait(&savepoints.describe(error))));
                 match timeout(self.own.timing.lease, &mut attempt).await {
