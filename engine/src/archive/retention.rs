@@ -116,7 +116,11 @@ impl Catalog {
             Vec::from_iter(self.entries.iter().filter(|entry| entry.has_head()).map(|entry| entry.name));
         let mut errors = FailureBudget::default();
         for entry in self.expirable(records, own, sweep.before).filter(|entry| !entry.has_head()) {
-            if is_restored(records, entry.name) || errors.note(self.reinstate(entry).await).unwrap_or(true) {
+            let is_unchecked = errors.is_spent && entry.markers().next().is_some();
+            if is_restored(records, entry.name)
+                || is_unchecked
+                || errors.note(self.reinstate(entry).await).unwrap_or(true)
+            {
                 live.push(entry.name);
             } else if !errors.is_spent {
                 errors.note(self.archive.delete_savepoint(entry).await);
@@ -161,7 +165,7 @@ impl Catalog {
         if packs.0.is_empty() || sweep.newest.is_some_and(|newest| !live.contains(&newest)) {
             return Ok(());
         }
-        let mut referenced = BTreeSet::<PartAddress>::new();
+        let (mut referenced, mut errors) = (BTreeSet::<PartAddress>::new(), FailureBudget::default());
         for name in
             live.iter().filter(|name| Some(**name) == sweep.newest || !made(Mistake::SharedPackDeleted))
         {
@@ -169,13 +173,12 @@ impl Catalog {
                 let head = self.archive.head(*name).await?.ok_or_else(|| damaged("its head is missing"))?;
                 self.archive.shared_parts(&head).await
             };
-            match list.await {
-                Ok(list) => referenced.extend(list.iter().map(|shared| shared.address())),
+            match if errors.is_spent { None } else { errors.note(list.await) } {
+                Some(list) => referenced.extend(list.iter().map(|shared| shared.address())),
                 // It may be repaired, and can only use parts that are not newer than itself.
-                Err(e) if is_damage(&e) || self.archive.is_available().await => {
-                    referenced.extend(packs.0.keys().filter(|address| address.savepoint.index <= name.index));
+                None => {
+                    referenced.extend(packs.0.keys().filter(|address| address.savepoint.index <= name.index))
                 }
-                Err(e) => return Err(e),
             }
         }
         let (floor, mut unused) = (sweep.newest.map_or(0, |newest| newest.index), vec![]);

@@ -3,8 +3,8 @@
 use standin::savepoint::{OldCluster, SavepointError};
 use standin::testing::{Cluster, MemoryLocation, RequestFate, World};
 use std::io::ErrorKind;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -294,5 +294,36 @@ fn a_reader_without_access_to_the_packs_withdraws_none() {
         let before = site.stored_bytes("packs/");
         reader.verify(&name).await.unwrap_err();
         assert_eq!(site.stored_bytes("packs/"), before);
+    });
+}
+
+#[test]
+fn kept_savepoints_whose_reads_hang_delay_the_next_one_only_for_a_limited_time() {
+    on_simulated_ground(async {
+        let (store, hanging) = (MemoryLocation::new("job"), Arc::new(OnceLock::<Vec<String>>::new()));
+        let folders = hanging.clone();
+        let location = store.with_faults(move |path, _| {
+            let mut fate = RequestFate::default();
+            let hangs = folders.get().is_some_and(|all| all.iter().any(|folder| path.starts_with(folder)));
+            fate.request_delay = Duration::from_hours(hangs.into());
+            fate
+        });
+        let setup = move |peer| {
+            bulk::kinds(peer).savepoints(location.clone()).savepoint_every(Duration::from_hours(1))
+        };
+        let cluster = Cluster::simulated(World::new(14), 1, setup).await.unwrap();
+        create_bulks(cluster.peer(0), 0..1, 2 << 20).await;
+        let mut kept = vec![];
+        for _ in 0..7 {
+            let name = cluster.peer(0).savepoint(PATIENCE).await.unwrap();
+            store.location().keep(&name).await.unwrap();
+            kept.push(format!("savepoints/{name}/"));
+        }
+        kept.pop();
+        kept.iter().for_each(|folder| store.set(&format!("{folder}head"), None));
+        hanging.set(kept).unwrap();
+        for _ in 0..2 {
+            cluster.peer(0).savepoint(Duration::from_secs(300)).await.unwrap();
+        }
     });
 }
