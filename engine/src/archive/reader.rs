@@ -42,7 +42,10 @@ impl LocatedPart {
     async fn fails_alone(&self, archive: &Archive) -> bool {
         let Some(address) = self.address else { return false };
         // Unlike an absent file, this needs the same permissions as the packs.
-        archive.read::<SharedPart>(&address.description_path()).await.err().is_none_or(|e| is_damage(&e))
+        match archive.read::<SharedPart>(&address.description_path()).await {
+            Ok(_) => true,
+            Err(e) => e.kind() != io::ErrorKind::PermissionDenied && archive.is_available().await,
+        }
     }
 }
 

@@ -511,7 +511,9 @@ fn verify_has_an_unreadable_pack_replaced_or_says_that_it_cannot() {
                 site.store.with_faults(move |path, writes| {
                     let mut fate = RequestFate::default();
                     fate.error = (writes && !may_write).then_some(ErrorKind::PermissionDenied);
-                    if path == pack && reads.fetch_add(1, Ordering::Relaxed) >= good_reads {
+                    let is_description = !writes && path.strip_suffix("part") == pack.strip_suffix('0');
+                    if is_description || (path == pack && reads.fetch_add(1, Ordering::Relaxed) >= good_reads)
+                    {
                         fate.error = Some(ErrorKind::Other);
                     }
                     fate
