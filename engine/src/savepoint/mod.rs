@@ -126,13 +126,14 @@ impl Location {
         Ok(all)
     }
 
-    async fn records(&self) -> Result<GenerationRecords, SavepointError> {
+    async fn records(&self) -> io::Result<GenerationRecords> {
         let log = GenerationLog::new(self.archive.clone());
-        retrying_briefly(|| log.read_all()).await.map_err(|e| self.error(&e))
+        retrying_briefly(|| log.read_all()).await
     }
 
     async fn survey(&self) -> Result<(GenerationRecords, Catalog), SavepointError> {
-        Ok((self.records().await?, Catalog::read(&self.archive).await.map_err(|e| self.error(&e))?))
+        let records = self.records().await.map_err(|e| self.error(&e))?;
+        Ok((records, Catalog::read(&self.archive).await.map_err(|e| self.error(&e))?))
     }
 
     fn unknown_name(&self, name: &str) -> SavepointError {

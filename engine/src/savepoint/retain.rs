@@ -49,14 +49,16 @@ impl Location {
 
     /// Deletes the head, and puts it back if a reader or a restore has appeared since the listing of `entry`.
     async fn delete_unless_used(&self, entry: &CatalogEntry) -> Result<Option<String>, SavepointError> {
-        let store = |e: io::Error| self.error(&e);
+        let store = |e: io::Error| {
+            SavepointError::Store(format!("{self}: {e}; savepoint {} may have been deleted", entry.name))
+        };
         // A savepoint whose head cannot be read must be deletable too.
         let head = self.archive.head(entry.name).await.ok().flatten();
         let check = async {
             self.archive.delete_head(entry).await.map_err(store)?;
             // In this order: a restore writes its record before it removes its marker.
             let catalog = Catalog::read(&self.archive).await.map_err(store)?;
-            let records = self.records().await?;
+            let records = self.records().await.map_err(store)?;
             Ok(catalog.find(entry.name).and_then(|entry| use_of(entry, &records)))
         };
         let refusal = check.await;
@@ -68,7 +70,7 @@ impl Location {
                     "savepoint {} is deleted although {used}; its head was unreadable, so use another savepoint",
                     entry.name
                 );
-                return Err(store(io::Error::other(why)));
+                return Err(self.error(&io::Error::other(why)));
             }
             (Err(_), None) => {}
         }

@@ -170,7 +170,7 @@ impl Shared {
         }
         let index =
             self.own.state(|s| s.actors.get(actor).map(|actor| actor.saved_at)).flatten().unwrap_or(0);
-        let mut first_failure = None;
+        let (mut first_failure, mut shows_failure) = (None, false);
         let mut download: Option<(String, Instant)> = None;
         // The reason names the awaited actor, so it changes while the downloads make progress.
         let mut is_downloading = |why: &String| {
@@ -186,13 +186,12 @@ impl Shared {
                 // Without a lease, the last failure may be outdated, and another blocker has the cause.
                 if !self.gate.is_open() {
                     wait.set(None);
+                    shows_failure = false;
                 }
                 // An attempt fails only after minutes of retries.
                 let retried = savepoints.archive.retried_error().filter(|_| self.gate.is_open());
-                let is_slow = retried.is_none()
-                    && first_failure.is_none()
-                    && self.gate.is_open()
-                    && Instant::now() >= slow_at;
+                let is_slow =
+                    retried.is_none() && !shows_failure && self.gate.is_open() && Instant::now() >= slow_at;
                 slow_wait.set(is_slow.then(slow_upload_wait));
                 retry_wait.set(retried.map(|error| result_wait(&savepoints.describe(error))));
                 match timeout(self.own.timing.lease, &mut attempt).await {
@@ -203,7 +202,8 @@ impl Shared {
                 }
             };
             let space_wait = self.space_wait().filter(|_| why.ends_with(NOT_DOWNLOADED));
-            if is_downloading(&why) {
+            shows_failure = !is_downloading(&why);
+            if !shows_failure {
                 wait.set(space_wait);
                 continue;
             }
