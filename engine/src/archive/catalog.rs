@@ -8,7 +8,7 @@ use tokio::sync::OnceCell;
 use crate::archive::shared::PackListing;
 use crate::archive::{
     Archive, GenerationRecords, IF_UNREADABLE, REQUESTS_IN_FLIGHT, SMALL_TIMEOUT, SavepointHead,
-    SavepointName, damaged, is_damage, within,
+    SavepointName, damaged, is_damage, with_suffix, within,
 };
 
 /// The number of damaged savepoints that an error describes.
@@ -138,7 +138,7 @@ impl Catalog {
                 Ok(head) => return Ok((head, skipped)),
                 Err(e) if is_damage(&e) => skipped.push(format!("savepoint {name} is damaged: {e}")),
                 Err(e) if e.kind() == io::ErrorKind::Unsupported => return Err(e),
-                Err(e) => return Err(io::Error::new(e.kind(), format!("{e}; {IF_UNREADABLE}"))),
+                Err(e) => return Err(with_suffix(&e, format!("; {IF_UNREADABLE}"))),
             }
         }
         // A living cluster may have replaced all candidates since the listing.

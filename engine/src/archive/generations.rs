@@ -60,6 +60,11 @@ pub(crate) struct SignOfLife {
 pub(crate) struct GenerationRecords(Vec<Generation>);
 
 impl GenerationRecords {
+    /// Whether the newest restore by an operator names this savepoint.
+    pub(crate) fn was_restored_last(&self, name: SavepointName) -> bool {
+        self.restored().next_back().is_some_and(|(_, restored)| restored == name)
+    }
+
     /// The number of the newest generation, or 0 if there is none.
     pub(crate) fn count(&self) -> u64 {
         self.0.len() as u64

@@ -27,6 +27,7 @@ mod packs;
 mod reader;
 mod record;
 mod retention;
+mod retry;
 mod reuse;
 mod shared;
 
@@ -40,6 +41,7 @@ pub(crate) use pace::UploadPace;
 pub(crate) use packs::{PackCursor, PartWriter};
 pub(crate) use reader::{RecordCursor, SavepointReader};
 pub(crate) use retention::{PackSweep, Retention};
+pub(crate) use retry::retrying_briefly;
 pub(crate) use reuse::{DeltaBase, IndexCache, IndexedPart, NeededCheckpoints, PartSelection};
 pub(crate) use shared::SharedPart;
 
@@ -51,21 +53,13 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use std::{fmt, io};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::backoff::backoff;
-use crate::lock::lock;
+use retry::FailureBudget;
 
 /// The timeouts of small requests and of those that move much data. A bucket usually gives up earlier by itself.
 const SMALL_TIMEOUT: Duration = Duration::from_secs(60);
 const BULK_TIMEOUT: Duration = Duration::from_secs(900);
-/// The requests that a savepoint cannot do without are tried this often, with exponential backoff and jitter.
-const ATTEMPTS: u32 = 10;
-const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(4));
-/// The number of attempts for requests whose callers should learn of an outage quickly.
-const BRIEF_ATTEMPTS: u32 = 4;
-/// No further attempt starts after this long.
-const RETRY_PERIOD: Duration = Duration::from_secs(300);
 /// The number of small requests that one operation has in flight.
 const REQUESTS_IN_FLIGHT: usize = 8;
 
@@ -102,33 +96,6 @@ impl Archive {
     /// The shortest time between two writes of one object that the store accepts.
     pub(crate) fn rewrite_interval(&self) -> Duration {
         self.bucket.rewrite_interval()
-    }
-
-    /// The error of a request that is being repeated, unless another such request has succeeded since.
-    pub(crate) fn retried_error(&self) -> Option<Arc<io::Error>> {
-        lock(&self.retried).upgrade()
-    }
-
-    /// Repeats a request after errors that may pass.
-    pub(crate) async fn retrying<T, F>(&self, mut request: impl FnMut() -> F) -> io::Result<T>
-    where
-        F: Future<Output = io::Result<T>>,
-    {
-        let end = Instant::now() + RETRY_PERIOD;
-        let mut last_error = None;
-        for failures in 0..ATTEMPTS - 1 {
-            let error = match request().await {
-                Err(error) if may_pass(&error) && Instant::now() < end => last_error.insert(Arc::new(error)),
-                outcome => return outcome.inspect(|_| *lock(&self.retried) = Weak::new()),
-            };
-            *lock(&self.retried) = Arc::downgrade(error);
-            if failures == ATTEMPTS / 2 || error.kind() == io::ErrorKind::TimedOut {
-                crate::warn!(location = %self, %error, "a request to the savepoint location has failed; retrying");
-            }
-            let (pause, share) = (backoff(RETRY_PAUSE, failures), crate::random::u64().unwrap_or(0) % 1000);
-            sleep(pause / 2 + pause.mul_f64(share as f64 / 2000.0)).await;
-        }
-        request().await
     }
 
     /// Reads and checks a record. Returns `None` if it does not exist.
@@ -198,7 +165,7 @@ impl Archive {
     }
 
     pub(crate) async fn delete(&self, path: &str) -> io::Result<()> {
-        within(SMALL_TIMEOUT, self.bucket.delete(path)).await.map_err(|e| naming(path, e))
+        within(SMALL_TIMEOUT, self.bucket.delete(path)).await.map_err(|e| with_path(path, e))
     }
 
     async fn delete_all(&self, mut paths: Vec<String>) -> io::Result<()> {
@@ -219,57 +186,14 @@ impl Archive {
     }
 }
 
-/// Repeats a request a few times within a second, which hides isolated errors but no outage.
-pub(crate) async fn retrying_briefly<T, F>(mut request: impl FnMut() -> F) -> io::Result<T>
-where
-    F: Future<Output = io::Result<T>>,
-{
-    let end = Instant::now() + Duration::from_secs(1);
-    for failures in 0..BRIEF_ATTEMPTS - 1 {
-        match request().await {
-            Err(error) if may_pass(&error) && Instant::now() < end => {
-                sleep(backoff(RETRY_PAUSE, failures)).await
-            }
-            outcome => return outcome,
-        }
-    }
-    request().await
-}
-
-/// The failures of steps that do not depend on each other. The next savepoint waits for those steps.
-#[derive(Default)]
-struct FailureBudget {
-    first: Option<(io::Error, Instant)>,
-    failures: u32,
-    /// Whether the remaining steps should be left for another time.
-    is_spent: bool,
-}
-
-impl FailureBudget {
-    const FAILURES: u32 = 16;
-    const PERIOD: Duration = Duration::from_secs(5);
-
-    fn note<T>(&mut self, outcome: io::Result<T>) -> Option<T> {
-        let count = |error| {
-            let (_, since) = self.first.get_or_insert((error, Instant::now()));
-            self.failures += 1;
-            self.is_spent = self.failures >= Self::FAILURES || since.elapsed() >= Self::PERIOD;
-        };
-        outcome.map_err(count).ok()
-    }
-
-    fn into_result(self) -> io::Result<()> {
-        self.first.map_or(Ok(()), |(error, _)| Err(error))
-    }
-}
-
 /// Adds a path to an error of the store. Other errors have one already.
-fn naming(path: &str, error: io::Error) -> io::Error {
-    if error.to_string().contains(path) {
-        error
-    } else {
-        io::Error::new(error.kind(), format!("{error} ({path})"))
-    }
+fn with_path(path: &str, error: io::Error) -> io::Error {
+    if error.to_string().contains(path) { error } else { with_suffix(&error, format!(" ({path})")) }
+}
+
+/// Extends the message of an error, and keeps its kind.
+pub(crate) fn with_suffix(error: &io::Error, suffix: impl fmt::Display) -> io::Error {
+    io::Error::new(error.kind(), format!("{error}{suffix}"))
 }
 
 /// Gives a request a timeout.
@@ -294,12 +218,6 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 pub(crate) fn is_permanent(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, NotFound, PermissionDenied, Unsupported};
     matches!(error.kind(), InvalidData | NotFound | PermissionDenied | Unsupported)
-}
-
-fn may_pass(error: &io::Error) -> bool {
-    use io::ErrorKind::{InvalidInput, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
-    !is_permanent(error)
-        && !matches!(error.kind(), InvalidInput | QuotaExceeded | ReadOnlyFilesystem | StorageFull)
 }
 
 fn no_conditional_writes() -> io::Error {

@@ -11,8 +11,8 @@ use tokio::sync::OnceCell;
 use crate::archive::packs::{IndexEntry, PACK_BYTES, aligned, pack_file};
 use crate::archive::shared::{PartAddress, SharedPart};
 use crate::archive::{
-    Archive, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged, is_damage, naming,
-    retrying_briefly,
+    Archive, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged, is_damage, retrying_briefly,
+    with_path, with_suffix,
 };
 use crate::lock::lock;
 use crate::protocol::state::State;
@@ -39,7 +39,7 @@ struct LocatedPart {
 
 impl LocatedPart {
     /// After a failed read: whether this is a shared part, and the store serves other files.
-    async fn fails_alone(&self, archive: &Archive) -> bool {
+    async fn is_isolated_failure(&self, archive: &Archive) -> bool {
         let Some(address) = self.address else { return false };
         // Unlike an absent file, this needs the same permissions as the packs.
         match archive.read::<SharedPart>(&address.description_path()).await {
@@ -131,7 +131,10 @@ impl SavepointReader {
         while let Some((at, entries)) = trailers.next().await {
             match entries {
                 Ok(entries) => index.extend(entries.into_iter().map(|entry| (entry, at))),
-                Err(e) if is_damage(&e) || (skips_unreadable && parts[at].fails_alone(archive).await) => {
+                Err(e)
+                    if is_damage(&e)
+                        || (skips_unreadable && parts[at].is_isolated_failure(archive).await) =>
+                {
                     if let Some(address) = parts[at].address {
                         withdrawn.insert(address, archive.withdraw(address).await.is_ok());
                     }
@@ -231,9 +234,9 @@ impl SavepointReader {
     }
 
     /// After a failed read of a checkpoint: whether it is in a shared part, and the store serves other files.
-    pub(crate) async fn fails_alone(&self, digest: &[u8; 32]) -> bool {
+    pub(crate) async fn is_isolated_failure(&self, digest: &[u8; 32]) -> bool {
         let Some(part) = self.part_of(digest) else { return false };
-        part.fails_alone(&self.archive).await
+        part.is_isolated_failure(&self.archive).await
     }
 
     /// Whether this reader has reported the part that has a checkpoint.
@@ -260,7 +263,7 @@ impl SavepointReader {
             let joint = if position == 0 { "in" } else { "or" };
             paths += &format!(" {joint} {}/{}.*", located.folder, located.part.number);
         }
-        io::Error::new(error.kind(), format!("{error}{paths}"))
+        with_suffix(&error, paths)
     }
 
     /// Makes the next reads ask the store again.
@@ -273,7 +276,7 @@ impl Archive {
     /// Reads the head of a savepoint. Returns `None` if it has none.
     pub(crate) async fn head(&self, name: SavepointName) -> io::Result<Option<SavepointHead>> {
         let path = name.path(SavepointHead::FILE);
-        match retrying_briefly(|| self.read::<SavepointHead>(&path)).await.map_err(|e| naming(&path, e))? {
+        match retrying_briefly(|| self.read::<SavepointHead>(&path)).await.map_err(|e| with_path(&path, e))? {
             Some(head) if head.name() != name => {
                 Err(damaged(format!("{name} contains the metadata of savepoint {}", head.name())))
             }

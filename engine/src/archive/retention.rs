@@ -56,10 +56,6 @@ impl Catalog {
     }
 }
 
-fn is_restored(records: &GenerationRecords, name: SavepointName) -> bool {
-    records.restored().next_back().is_some_and(|(_, restored)| restored == name)
-}
-
 impl Retention {
     /// The first step: deletes the heads of old savepoints, and expired markers.
     pub(crate) async fn retire(
@@ -82,7 +78,7 @@ impl Retention {
                     Err(e) if errors.is_spent => return Err(e),
                     unreadable => drop(errors.note(unreadable)),
                 }
-            } else if !is_restored(records, entry.name)
+            } else if !records.was_restored_last(entry.name)
                 && !needed.contains(&entry.name)
                 && entry.markers().next().is_none()
             {
@@ -117,7 +113,7 @@ impl Catalog {
         let mut errors = FailureBudget::default();
         for entry in self.expirable(records, own, sweep.before).filter(|entry| !entry.has_head()) {
             let is_unchecked = errors.is_spent && entry.markers().next().is_some();
-            if is_restored(records, entry.name)
+            if records.was_restored_last(entry.name)
                 || is_unchecked
                 || errors.note(self.reinstate(entry).await).unwrap_or(true)
             {

@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::Incarnation;
 use crate::job::retry::retrying;
-use crate::job::scheduler::messages::{
-    AttemptOrigin, LogSlice, Payload, TaskRecord, TaskResult, archive_key,
-};
+use crate::job::scheduler::messages::{AttemptOrigin, LogSlice, Payload, TaskRecord, TaskResult};
+use crate::job::tasks::read_archive;
 use crate::job::{JobError, codec, values};
 use crate::peer::Peer;
 
@@ -81,7 +80,7 @@ async fn read_log<'a>(
 ) -> Result<LoggedValues<'a>, JobError> {
     let log = match log {
         Some(log) => *log,
-        None => codec::decode(&values::get_single(peer, &archive_key(stage)).await?)?,
+        None => read_archive(peer, stage).await?,
     };
     let mut logged = LoggedValues { stage, keys: BTreeSet::new(), winners: BTreeMap::new() };
     let mut from = log.from;

@@ -230,7 +230,8 @@ impl SchedulerActor {
         let view = || (cluster_view(&peer, scheduler.has_suspects()), now);
         let (cluster, _) = activation.cluster.get_or_insert_with(view);
         let is_archived = |stage: &str| values::exists(&peer, &archive_key(stage));
-        scheduler.is_level_7 = scheduler.is_level_7 || peer.job_host().keeps_values_on_disk();
+        scheduler.keeps_values_on_disk =
+            scheduler.keeps_values_on_disk || peer.job_host().keeps_values_on_disk();
         let mut step = Step::new(now, cluster, &is_archived);
         input(scheduler, &mut step);
         activation.readers.retain(|(read, caller, since)| {

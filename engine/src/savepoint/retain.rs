@@ -80,7 +80,7 @@ impl Location {
 
 /// Describes how a savepoint is in use.
 fn use_of(entry: &CatalogEntry, records: &GenerationRecords) -> Option<String> {
-    if records.restored().next_back().is_some_and(|(_, restored)| restored == entry.name) {
+    if records.was_restored_last(entry.name) {
         return Some("it is the one that was restored last".to_owned());
     }
     let marker = entry.name.path(entry.readers().next()?);

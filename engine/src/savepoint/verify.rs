@@ -2,10 +2,12 @@
 
 use futures_util::stream::{self, StreamExt};
 use std::collections::HashSet;
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::{fmt, io};
 
-use crate::archive::{Archive, SavepointHead, SavepointName, SavepointReader, damaged, is_damage};
+use crate::archive::{
+    Archive, SavepointHead, SavepointName, SavepointReader, damaged, is_damage, with_suffix,
+};
 use crate::checkpoint::verify_copy;
 use crate::protocol::state::State;
 use crate::savepoint::{Location, Savepoint, SavepointError, describe};
@@ -81,14 +83,10 @@ async fn withdraw_further_damage(archive: &Archive, name: SavepointName) -> io::
     Ok(reader)
 }
 
-fn extended(error: &io::Error, suffix: impl fmt::Display) -> io::Error {
-    io::Error::new(error.kind(), format!("{error}{suffix}"))
-}
-
 fn noting_refusal(error: io::Error, reader: &SavepointReader) -> io::Error {
     let note = "; the location has refused to record this, so later savepoints may have the same fault: verify it \
                 again with credentials that may delete files";
-    if reader.has_refused_reports() { extended(&error, note) } else { error }
+    if reader.has_refused_reports() { with_suffix(&error, note) } else { error }
 }
 
 async fn verify_contents(state: &State, reader: &SavepointReader) -> io::Result<()> {
@@ -100,7 +98,7 @@ async fn verify_contents(state: &State, reader: &SavepointReader) -> io::Result<
     let error = naming_actor(error, state, &digest);
     let error = match others {
         0 => error,
-        _ => extended(&error, format!("; further damaged checkpoints: {others}")),
+        _ => with_suffix(&error, format!("; further damaged checkpoints: {others}")),
     };
     Err(noting_refusal(error, reader))
 }
@@ -124,13 +122,15 @@ async fn find_damage(
             return Ok(None);
         }
         let mut outcome = verify_copy(reader, &digest).await;
-        if outcome.as_ref().is_err_and(is_damage) || (outcome.is_err() && reader.fails_alone(&digest).await) {
+        if outcome.as_ref().is_err_and(is_damage)
+            || (outcome.is_err() && reader.is_isolated_failure(&digest).await)
+        {
             // The download may have been corrupted on its way, or have met an outage that has just ended.
             reader.clear_cache();
             outcome = verify_copy(reader, &digest).await;
         }
         let Err(error) = outcome else { return Ok(None) };
-        if !is_damage(&error) && !reader.fails_alone(&digest).await {
+        if !is_damage(&error) && !reader.is_isolated_failure(&digest).await {
             return Err(error);
         }
         has_unreadable.fetch_or(!is_damage(&error), Ordering::Relaxed);
@@ -151,7 +151,7 @@ async fn find_damage(
 fn naming_actor(error: io::Error, state: &State, digest: &[u8; 32]) -> io::Error {
     let owner = state.actors.iter().find(|line| line.checkpoint().is_some_and(|(_, c)| c.digest == *digest));
     match owner {
-        Some(line) => extended(&error, format!(" (the state of {})", line.id())),
+        Some(line) => with_suffix(&error, format!(" (the state of {})", line.id())),
         None => error,
     }
 }

@@ -92,7 +92,7 @@ impl Scheduler {
 
     /// Records that a process may store values for tasks that it has lost, or has done so.
     pub(super) fn expect_orphans(&mut self, key: &str) {
-        if self.is_level_7 {
+        if self.keeps_values_on_disk {
             self.extension.orphans_due_ms.insert(key.to_owned(), ORPHAN_DELAY_MS);
         }
     }
@@ -171,7 +171,7 @@ impl Scheduler {
             ChoreReceipt::Swept(rounds) => {
                 self.swept.note_sweep(rounds, &self.rounds);
                 self.needs_sweep &= self.swept != self.rounds;
-                if self.is_level_7 {
+                if self.keeps_values_on_disk {
                     self.rounds.drop_implied(&mut self.swept, is_archived);
                 }
             }

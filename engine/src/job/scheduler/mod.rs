@@ -43,7 +43,7 @@ use self::messages::{
 pub(crate) use self::parking::{decision_of_parked, parked_generation};
 pub(crate) use self::programs::ProgramSet;
 use self::programs::RetriedFailures;
-pub(crate) use self::rounds::{LoopRounds, OUTCOME_STAGE, outermost_loop};
+pub(crate) use self::rounds::{IMPLIED_ROUND, LoopRounds, OUTCOME_STAGE, outermost_loop};
 use self::runs::RestoredWork;
 use self::stage::{Offer, Stage};
 pub(crate) use self::task_set::TaskSet;
@@ -121,7 +121,7 @@ pub(crate) struct Scheduler {
     swept: LoopRounds,
     /// Whether the log has reached level 7, so that all members understand its chores and parked stages.
     #[serde(skip)]
-    pub(crate) is_level_7: bool,
+    pub(crate) keeps_values_on_disk: bool,
     /// The stages that have returned from parking, and when each last had a waiting reader but no workers.
     #[serde(skip)]
     only_read: BTreeMap<String, Mono>,
@@ -218,7 +218,7 @@ impl Scheduler {
             self.mark_handled(key);
         }
         if !self.stages.contains_key(&spec.key) {
-            if let Some(depth) = self.rounds.around(&spec.key, step.is_archived).discarded(&spec.key) {
+            if let Some(depth) = self.rounds.enclosing(&spec.key, step.is_archived).discarded(&spec.key) {
                 return Err(Some(Box::new(StageNews::Discarded(depth))));
             }
             if (step.is_archived)(&spec.key) {

@@ -59,7 +59,7 @@ impl Scheduler {
             stage.is_dormant() && !self.retried.contains_key(*key) && !self.only_read.contains_key(*key)
         };
         let mut dormant = Vec::from_iter(self.stages.iter().filter(is_ready));
-        if !self.is_level_7 || dormant.len() <= DORMANT_KEPT.0 {
+        if !self.keeps_values_on_disk || dormant.len() <= DORMANT_KEPT.0 {
             return vec![];
         }
         dormant.sort_by_key(|(_, stage)| stage.header.opened_at);
@@ -85,7 +85,7 @@ impl Scheduler {
     pub(crate) fn resume(&mut self, parked: &ParkedStage, step: &Step<'_>) -> bool {
         let ParkedStage { key, generation, state } = parked;
         if self.stages.contains_key(key)
-            || self.rounds.around(key, step.is_archived).discarded(key).is_some()
+            || self.rounds.enclosing(key, step.is_archived).discarded(key).is_some()
             || (step.is_archived)(key)
             || parked_generation(key, step.is_archived) != Some(*generation)
         {

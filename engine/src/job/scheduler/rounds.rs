@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The last round of a scope. A loop in this round needs no entry once the round's outcome is archived, because the
 /// archive proves that the loop has reached it. Finished scopes therefore do not accumulate in the scheduler.
-const IMPLIED_ROUND: u64 = 3;
+pub(crate) const IMPLIED_ROUND: u64 = 3;
 /// The last component of the key of the stage that stores a round's outcome.
 pub(crate) const OUTCOME_STAGE: &str = "state";
 
@@ -44,7 +44,7 @@ impl LoopRounds {
     }
 
     /// The rounds of the loops that contain `key`, including those whose entries were dropped.
-    pub(super) fn around(&self, key: &str, is_archived: &dyn Fn(&str) -> bool) -> Self {
+    pub(super) fn enclosing(&self, key: &str, is_archived: &dyn Fn(&str) -> bool) -> Self {
         Self(
             rounds_in(key).map(|(id, _)| (id.to_owned(), self.current_or_implied(id, is_archived))).collect(),
         )
@@ -57,10 +57,10 @@ impl LoopRounds {
         swept: &mut Self,
         is_archived: &dyn Fn(&str) -> bool,
     ) -> bool {
-        let around = self.around(key, is_archived);
-        let Some(depth) = around.discarded(key) else { return false };
+        let enclosing = self.enclosing(key, is_archived);
+        let Some(depth) = enclosing.discarded(key) else { return false };
         for (id, _) in rounds_in(key).take(depth as usize) {
-            self.0.insert(id.to_owned(), around.current(id));
+            self.0.insert(id.to_owned(), enclosing.current(id));
             swept.0.remove(id);
         }
         true

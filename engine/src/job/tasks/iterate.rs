@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use tokio::time::Instant;
 
+use crate::job::scheduler::IMPLIED_ROUND;
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::scheduler_actor::{CurrentRound, ask};
 use crate::job::tasks::attempt::TaskAttempt;
@@ -188,8 +189,8 @@ impl Job {
         R: Serialize + DeserializeOwned,
         F: Future<Output = Result<R, JobError>>,
     {
-        /// A round is discarded when the second one after it starts.
-        const LAST_ROUND: u64 = 2;
+        /// A round is discarded when the second one after it starts. The scheduler counts rounds from 1.
+        const LAST_ROUND: u64 = IMPLIED_ROUND - 1;
         let step = |round, state: Option<R>| {
             let result = state.ok_or_else(&mut body);
             async move {

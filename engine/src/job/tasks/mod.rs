@@ -42,7 +42,7 @@ pub use command::CommandEvent;
 pub use context::{ContextError, Task, TaskError};
 pub use map::Map;
 pub(super) use plan::StageMemory;
-pub(super) use reader::OUTDATED_FAILURE;
+pub(super) use reader::{OUTDATED_FAILURE, read_archive};
 pub(super) use resources::ResourcePool;
 pub use results::Results;
 pub(super) use scope::StageScope;

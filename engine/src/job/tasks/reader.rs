@@ -221,7 +221,7 @@ fn conflict(stage: &ActiveStage, header: &StageHeader) -> JobError {
     }
 }
 
-async fn read_archive(peer: &Peer, stage: &str) -> Result<LogSlice, JobError> {
+pub(in crate::job) async fn read_archive(peer: &Peer, stage: &str) -> Result<LogSlice, JobError> {
     codec::decode(&values::get_single(peer, &archive_key(stage)).await?)
 }
 
