@@ -13,7 +13,7 @@ use crate::archive::catalog::{CatalogEntry, DEPARTURE};
 use crate::archive::shared::PartAddress;
 use crate::archive::{
     Catalog, FailureBudget, GenerationRecords, IndexCache, NeededCheckpoints, SavepointHead, SavepointName,
-    damaged, is_damage,
+    SharedPart, is_damage,
 };
 use crate::canary::{Mistake, made};
 use crate::id::ClusterId;
@@ -165,11 +165,7 @@ impl Catalog {
         for name in
             live.iter().filter(|name| Some(**name) == sweep.newest || !made(Mistake::SharedPackDeleted))
         {
-            let list = async {
-                let head = self.archive.head(*name).await?.ok_or_else(|| damaged("its head is missing"))?;
-                self.archive.shared_parts(&head).await
-            };
-            match if errors.is_spent { None } else { errors.note(list.await) } {
+            match if errors.is_spent { None } else { errors.note(self.parts_of(*name).await).flatten() } {
                 Some(list) => referenced.extend(list.iter().map(|shared| shared.address())),
                 // It may be repaired, and can only use parts that are not newer than itself.
                 None => {
@@ -200,6 +196,15 @@ impl Catalog {
                 None => {}
             }
         }
-        self.archive.delete_all(unused).await
+        self.archive.delete_all(unused).await.and(errors.into_result())
+    }
+
+    /// The shared parts of a savepoint, or `None` if it is damaged or has been deleted since the listing.
+    async fn parts_of(&self, name: SavepointName) -> io::Result<Option<Vec<SharedPart>>> {
+        let read = async {
+            let Some(head) = self.archive.head(name).await? else { return Ok(None) };
+            self.archive.shared_parts(&head).await.map(Some)
+        };
+        read.await.or_else(|e| if is_damage(&e) { Ok(None) } else { Err(e) })
     }
 }

@@ -327,3 +327,33 @@ fn kept_savepoints_whose_reads_hang_delay_the_next_one_only_for_a_limited_time()
         }
     });
 }
+
+#[test]
+fn an_unreadable_kept_savepoint_is_reported_until_it_is_deleted() {
+    on_simulated_ground(async {
+        let (store, unreadable) = (MemoryLocation::new("job"), Arc::new(OnceLock::<String>::new()));
+        let head = unreadable.clone();
+        let location = store.with_faults(move |path, writes| {
+            let mut fate = RequestFate::default();
+            fate.error = (!writes && head.get().is_some_and(|head| head == path)).then_some(ErrorKind::Other);
+            fate
+        });
+        let setup = move |peer| bulk::kinds(peer).savepoints(location.clone());
+        let cluster = Cluster::simulated(World::new(15), 1, setup).await.unwrap();
+        let peer = cluster.peer(0);
+        create_bulks(peer, 0..1, 2 << 20).await;
+        let name = peer.savepoint(PATIENCE).await.unwrap();
+        store.location().keep(&name).await.unwrap();
+        for _ in 0..4 {
+            peer.savepoint(PATIENCE).await.unwrap();
+        }
+        let head = unreadable.get_or_init(|| format!("savepoints/{name}/head"));
+        let is_reported = || format!("{:?}", peer.report()).contains(head);
+        peer.savepoint(PATIENCE).await.unwrap();
+        until("the report names the file", is_reported).await;
+
+        store.location().delete(&name).await.unwrap();
+        peer.savepoint(PATIENCE).await.unwrap();
+        until("the problem is withdrawn", || !is_reported()).await;
+    });
+}
