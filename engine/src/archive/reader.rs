@@ -24,6 +24,8 @@ pub(super) const INDEXES_IN_FLIGHT: usize = 16;
 /// Small records are read in cached blocks, because a request for each would take most of the time of a restore.
 const BLOCK_BYTES: u64 = 256 << 10;
 const CACHED_BLOCKS: usize = 256;
+/// The number of other parts that are tried in order to tell a bad part from an outage.
+const SAMPLED_PARTS: usize = 3;
 
 /// A part's position in the reader, and an offset in it.
 type BlockAddress = (usize, u64);
@@ -38,14 +40,21 @@ struct LocatedPart {
 }
 
 impl LocatedPart {
-    /// After a failed read: whether this is a shared part, and the store serves other files.
-    async fn is_isolated_failure(&self, archive: &Archive) -> bool {
-        let Some(address) = self.address else { return false };
-        // Unlike an absent file, this needs the same permissions as the packs.
-        match archive.read::<SharedPart>(&address.description_path()).await {
-            Ok(_) => true,
-            Err(e) => e.kind() != io::ErrorKind::PermissionDenied && archive.is_available().await,
+    /// After a failed read: whether this is a shared part, and the store serves other files of shared parts.
+    async fn is_isolated_failure(&self, archive: &Archive, all: &[Self]) -> bool {
+        use io::ErrorKind::{PermissionDenied, WouldBlock};
+        let Some(own) = self.address else { return false };
+        let others = Vec::from_iter(all.iter().filter_map(|part| part.address).filter(|other| *other != own));
+        let sample = others.iter().step_by(others.len().div_ceil(SAMPLED_PARTS).max(1));
+        // Unlike an absent file, descriptions have the permissions and the rate limit of the packs.
+        for address in std::iter::once(&own).chain(sample) {
+            match archive.read::<SharedPart>(&address.description_path()).await {
+                Err(e) if matches!(e.kind(), PermissionDenied | WouldBlock) => return false,
+                Err(e) if !is_damage(&e) => {}
+                _ => return true,
+            }
         }
+        others.is_empty() && archive.is_available().await
     }
 }
 
@@ -133,7 +142,7 @@ impl SavepointReader {
                 Ok(entries) => index.extend(entries.into_iter().map(|entry| (entry, at))),
                 Err(e)
                     if is_damage(&e)
-                        || (skips_unreadable && parts[at].is_isolated_failure(archive).await) =>
+                        || (skips_unreadable && parts[at].is_isolated_failure(archive, &parts).await) =>
                 {
                     if let Some(address) = parts[at].address {
                         withdrawn.insert(address, archive.withdraw(address).await.is_ok());
@@ -236,7 +245,7 @@ impl SavepointReader {
     /// After a failed read of a checkpoint: whether it is in a shared part, and the store serves other files.
     pub(crate) async fn is_isolated_failure(&self, digest: &[u8; 32]) -> bool {
         let Some(part) = self.part_of(digest) else { return false };
-        part.is_isolated_failure(&self.archive).await
+        part.is_isolated_failure(&self.archive, &self.parts).await
     }
 
     /// Whether this reader has reported the part that has a checkpoint.
@@ -263,7 +272,7 @@ impl SavepointReader {
             let joint = if position == 0 { "in" } else { "or" };
             paths += &format!(" {joint} {}/{}.*", located.folder, located.part.number);
         }
-        with_suffix(&error, paths)
+        with_suffix(error, paths)
     }
 
     /// Makes the next reads ask the store again.

@@ -63,7 +63,7 @@ where
     request().await
 }
 
-/// The failures of steps that do not depend on each other. The next savepoint waits for those steps.
+/// The failures of steps that do not depend on each other.
 #[derive(Default)]
 pub(super) struct FailureBudget {
     first: Option<(io::Error, Instant)>,

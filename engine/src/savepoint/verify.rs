@@ -85,7 +85,7 @@ async fn withdraw_further_damage(archive: &Archive, name: SavepointName) -> io::
 
 fn noting_refusal(error: io::Error, reader: &SavepointReader) -> io::Error {
     let note = "; the location has refused to record this, so later savepoints may have the same fault: verify it \
-                again with credentials that may delete files";
+                again when the store accepts writes, with credentials that may delete files";
     if reader.has_refused_reports() { with_suffix(&error, note) } else { error }
 }
 

@@ -18,6 +18,7 @@ mod entry;
 mod fencing;
 mod incremental;
 mod pacing;
+mod prune;
 mod recovery_duties;
 mod request;
 mod schedule;
@@ -37,6 +38,7 @@ use crate::clock::millis;
 use crate::lock::lock;
 use crate::peer::savepoints::claim::ClaimProgress;
 use crate::peer::savepoints::fencing::StoreContact;
+use crate::peer::savepoints::prune::PruneQueue;
 use crate::peer::savepoints::upload::PartUpload;
 use crate::peer::shared::Shared;
 use crate::protocol::fence::poll_interval;
@@ -86,6 +88,7 @@ pub(crate) struct PeerSavepoints {
     /// What this process remembers from its times as the leader.
     indexes: IndexCache,
     retention: Retention,
+    prunes: PruneQueue,
     parts_ordered: AtomicU32,
     requested: Mutex<SavepointRequests>,
     is_requested: Notify,
@@ -126,6 +129,7 @@ impl PeerSavepoints {
             pace,
             indexes: IndexCache::default(),
             retention: Retention::default(),
+            prunes: PruneQueue::default(),
             parts_ordered: AtomicU32::new(0),
             requested: Mutex::default(),
             is_requested: Notify::new(),
@@ -171,7 +175,7 @@ impl Shared {
         let leads = self.own.consensus().is_some_and(|consensus| consensus.leads());
         let problem = {
             let contact = lock(&savepoints.contact);
-            let of_leader = contact.prune_problem.clone().or_else(|| contact.sign_problem.clone());
+            let of_leader = contact.sign_problem.clone().or_else(|| contact.prune_problem.clone());
             contact.problem.clone().or(failure).or(of_leader.filter(|_| leads))
         };
         Some(SavepointReport {

@@ -1,23 +1,18 @@
 //! When the leader takes savepoints, and what it does with their outcome.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::archive::{Catalog, NeededCheckpoints, PackSweep, SavepointName};
 use crate::backoff::backoff;
 use crate::clock::Mono;
-use crate::id::ClusterId;
 use crate::limits::MAX_OBSTACLE_BYTES;
 use crate::lock::lock;
 use crate::peer::savepoints::PeerSavepoints;
-use crate::peer::savepoints::attempt::{SavepointOccasion, own_records, unfinished_cut};
+use crate::peer::savepoints::attempt::{SavepointOccasion, unfinished_cut};
 use crate::peer::shared::Shared;
 use crate::protocol::command::{Command, Response};
-use crate::protocol::state::State;
 use crate::raft::Consensus;
-use crate::task::run_blocking;
 
 /// When the leader of one term takes its next savepoint.
 struct SavepointSchedule {
@@ -69,8 +64,8 @@ impl Shared {
                 (schedule.requested_at, schedule.failures) =
                     (now + lease / 2, schedule.failures.saturating_add(1));
             }
-            if let Some((index, has_succeeded)) = ended {
-                self.prune(&savepoints, cluster, index, has_succeeded).await;
+            if let Some(ended) = ended {
+                self.request_prune(&savepoints, cluster, ended).await;
             }
         }
     }
@@ -136,38 +131,5 @@ impl Shared {
             ended = take => ended,
             () = deposed => None,
         }
-    }
-
-    /// `before` is the index of the entry that has ended the last attempt.
-    async fn prune(&self, savepoints: &PeerSavepoints, cluster: ClusterId, before: u64, has_succeeded: bool) {
-        let Some(state) = self.own.state(State::clone) else { return };
-        let newest = state.extension.savepoints.newest.as_ref().and_then(|it| SavepointName::parse(&it.name));
-        let prune = async {
-            // In this order: an operator's restore writes its record before it removes its marker.
-            let survey = || async {
-                io::Result::Ok((
-                    Catalog::read(&savepoints.archive).await?,
-                    own_records(savepoints, cluster).await?,
-                ))
-            };
-            let (catalog, records) = survey().await?;
-            let retired = savepoints.retention.retire(&catalog, &records, cluster, before).await;
-            let needed =
-                run_blocking(move || (!has_succeeded).then(|| NeededCheckpoints::of(&state))).await?;
-            let (catalog, records) = survey().await?;
-            catalog
-                .sweep(&records, cluster, PackSweep { newest, before, needed, indexes: &savepoints.indexes })
-                .await
-                .and(retired)
-        };
-        if lock(&savepoints.contact).problem.is_some() {
-            return;
-        }
-        let problem =
-            prune.await.err().map(|e| savepoints.describe(format!("cannot delete old savepoints: {e}")));
-        if let Some(why) = &problem {
-            crate::warn!(node = %self.own.node, why, "could not delete old savepoints");
-        }
-        lock(&savepoints.contact).prune_problem = problem;
     }
 }

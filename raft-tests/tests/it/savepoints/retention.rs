@@ -1,6 +1,6 @@
 //! Retention spares the savepoints that are kept or being read, and the packs that they share.
 
-use standin::savepoint::{OldCluster, SavepointError};
+use standin::savepoint::{Location, OldCluster, SavepointError};
 use standin::testing::{Cluster, MemoryLocation, RequestFate, World};
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -22,6 +22,17 @@ async fn saved(seed: u64) -> (Site, String) {
     (site, name)
 }
 
+/// One peer with an actor in a shared pack, and the name of its kept savepoint.
+async fn with_kept_savepoint(seed: u64, location: Location) -> (Cluster, String) {
+    let operator = location.clone();
+    let setup = move |peer| bulk::kinds(peer).savepoints(location.clone());
+    let cluster = Cluster::simulated(World::new(seed), 1, setup).await.unwrap();
+    create_bulks(cluster.peer(0), 0..1, 2 << 20).await;
+    let name = cluster.peer(0).savepoint(PATIENCE).await.unwrap();
+    operator.keep(&name).await.unwrap();
+    (cluster, name)
+}
+
 /// Takes savepoints that have nothing in common with earlier ones, and lets the leader delete old ones.
 async fn replace_savepoints(site: &Site, seeds: std::ops::Range<u64>) {
     for seed in seeds {
@@ -32,7 +43,7 @@ async fn replace_savepoints(site: &Site, seeds: std::ops::Range<u64>) {
 }
 
 /// A reader that takes a long time for each pack, and that may be unable to write.
-fn slow_reader(site: &Site, may_write: bool) -> standin::savepoint::Location {
+fn slow_reader(site: &Site, may_write: bool) -> Location {
     site.store.with_faults(move |path, writes| {
         let mut fate = RequestFate::default();
         fate.request_delay = Duration::from_secs(if path.contains('.') { 20 } else { 0 });
@@ -338,12 +349,8 @@ fn an_unreadable_kept_savepoint_is_reported_until_it_is_deleted() {
             fate.error = (!writes && head.get().is_some_and(|head| head == path)).then_some(ErrorKind::Other);
             fate
         });
-        let setup = move |peer| bulk::kinds(peer).savepoints(location.clone());
-        let cluster = Cluster::simulated(World::new(15), 1, setup).await.unwrap();
+        let (cluster, name) = with_kept_savepoint(15, location).await;
         let peer = cluster.peer(0);
-        create_bulks(peer, 0..1, 2 << 20).await;
-        let name = peer.savepoint(PATIENCE).await.unwrap();
-        store.location().keep(&name).await.unwrap();
         for _ in 0..4 {
             peer.savepoint(PATIENCE).await.unwrap();
         }
@@ -355,5 +362,58 @@ fn an_unreadable_kept_savepoint_is_reported_until_it_is_deleted() {
         store.location().delete(&name).await.unwrap();
         peer.savepoint(PATIENCE).await.unwrap();
         until("the problem is withdrawn", || !is_reported()).await;
+    });
+}
+
+#[test]
+fn a_hanging_read_of_an_old_savepoint_delays_no_new_one() {
+    on_simulated_ground(async {
+        let (store, hanging) = (MemoryLocation::new("job"), Arc::new(OnceLock::<String>::new()));
+        let folder = hanging.clone();
+        let location = store.with_faults(move |path, _| {
+            let mut fate = RequestFate::default();
+            let hangs = folder.get().is_some_and(|folder| path.starts_with(folder) && path.ends_with(".0"));
+            fate.request_delay = Duration::from_hours(hangs.into());
+            fate
+        });
+        let (cluster, old) = with_kept_savepoint(16, location).await;
+        cluster.peer(0).savepoint(PATIENCE).await.unwrap();
+        hanging.set(format!("savepoints/{old}/")).unwrap();
+        for _ in 0..3 {
+            let name = cluster.peer(0).savepoint(Duration::from_secs(5)).await.unwrap();
+            store.location().verify(&name).await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_kept_savepoint_without_a_head_can_be_deleted() {
+    on_simulated_ground(async {
+        let (site, name) = saved(17).await;
+        site.store.location().keep(&name).await.unwrap();
+        site.store.set(&format!("savepoints/{name}/head"), None);
+        site.store.location().delete(&name).await.unwrap();
+        assert_eq!(site.stored_bytes(&format!("savepoints/{name}/")), 0);
+    });
+}
+
+#[test]
+fn an_outage_of_all_packs_withdraws_none_and_ends_a_verification_early() {
+    on_simulated_ground(async {
+        let site = Site::sharing(18, 3).await;
+        create_bulks(&site.peer(0), 0..12, LENGTH).await;
+        let name = site.peer(0).savepoint(PATIENCE).await.unwrap();
+        let before = site.stored_bytes("packs/");
+        for (kind, fails_writes) in
+            [(ErrorKind::WouldBlock, false), (ErrorKind::TimedOut, false), (ErrorKind::Other, true)]
+        {
+            let reader = site.store.with_faults(move |path, writes| {
+                let mut fate = RequestFate::default();
+                fate.error = (path.starts_with("packs/") && (fails_writes || !writes)).then_some(kind);
+                fate
+            });
+            tokio::time::timeout(Duration::from_secs(60), reader.verify(&name)).await.unwrap().unwrap_err();
+            assert_eq!(site.stored_bytes("packs/"), before, "{kind}");
+        }
     });
 }
