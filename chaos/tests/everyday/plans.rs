@@ -18,7 +18,10 @@ fn plans_without_an_injected_bug_pass() {
     let entries = std::fs::read_dir("plans/replay-only").unwrap();
     let all = Vec::from_iter(entries.map(|entry| entry.unwrap().path().display().to_string()));
     // Some of the others take half a minute.
-    let short = vec![plan("replay-only/everybody-waited-for-names-that-were-gone")];
+    let short = vec![
+        plan("replay-only/everybody-waited-for-names-that-were-gone"),
+        plan("replay-only/a-long-pause-delayed-the-retries-after-it"),
+    ];
     for path in if is_thorough() { all } else { short } {
         let run = chaos(&["replay", "--plan", &path]);
         assert!(run.status.success(), "{path}: {}", text(&run));

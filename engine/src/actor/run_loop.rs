@@ -218,6 +218,8 @@ impl<A: Actor> RunningActor<A> {
             if !self.is_on_fast_path() {
                 self.activation.inline.end().await;
                 self.before_next().await?;
+                // Every wait outside a handler leads here. A time from before it would delay the alarm by its length.
+                self.now = None;
             }
             match poll_fn(|task| self.poll_next(task)).await {
                 NextEvent::Item(MailboxItem::Letter(mut letter)) => {

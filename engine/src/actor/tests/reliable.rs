@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::actor::later::SavedReplies;
@@ -211,6 +212,28 @@ async fn an_eager_message_leaves_at_once() {
     let (batch, _) = rig.post.await_batch().await;
     assert_eq!(numbers(&batch), [5]);
     assert!(rig.log.next().is_none(), "before any checkpoint");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_wait_for_the_lease_does_not_delay_the_retry_after_it() {
+    let rig = rig_by_hand();
+    rig.start(10, 0, &Eager::default()).unwrap();
+    let mut receipts = vec![];
+    for number in [5, 6] {
+        let asked = rig.host.ask_local::<Eager, _>(&at::<Eager>(), Forward(number), true);
+        receipts.push(rig.post.await_batch().await.1);
+        assert!(asked.is_ok());
+    }
+    settle().await;
+    rig.gate.close();
+    receipts.into_iter().for_each(|receipt| receipt.send(Receipt::Later).unwrap());
+    settle().await;
+    rig.clock.advance(Duration::from_hours(1));
+    rig.reopen();
+    settle().await;
+    rig.clock.advance(Duration::from_secs(1));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(!rig.post.is_idle(), "the messages are sent again");
 }
 
 #[tokio::test]
