@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::Mutex;
 
-use crate::fleet::{Summary, Terms, run_all};
+use crate::fleet::{Summary, Terms, run_all, run_one};
 use crate::scenario::Scenario;
 use crate::{directed, programs, renew, savepoints, upgrade};
 
@@ -40,6 +40,10 @@ fn own_scenario(mistake: Mistake) -> Option<(Scenario, &'static str, Candidates)
 
 /// Makes every mistake (or those named) until it is caught, and prints a table.
 pub fn catch_all(only: &[String], seeds: &Range<u64>, terms: &Terms, jobs: usize) -> ExitCode {
+    if only.is_empty() && Mistake::ALL.iter().all(|mistake| renew::plans_for(*mistake).is_empty()) {
+        eprintln!("some bugs need the plans in chaos/plans; run this command in the repository's root");
+        return ExitCode::FAILURE;
+    }
     let minutes = terms.seconds / 60;
     println!("{:<30} {:<34} {:>6} {:>8}", "mistake", "caught by", "seeds", "minutes");
     let mut missed = 0;
@@ -77,9 +81,9 @@ pub fn catch_all(only: &[String], seeds: &Range<u64>, terms: &Terms, jobs: usize
             missed += u32::from(seed.is_none());
             continue;
         }
-        let terms = Terms { mistake: Some(name.clone()), ..terms.clone() };
+        let injected = Terms { mistake: Some(name.clone()), ..terms.clone() };
         let caught = Mutex::new((0_u64, None::<Summary>));
-        run_all(seeds.clone(), jobs, &terms, |run| {
+        run_all(seeds.clone(), jobs, &injected, |run| {
             let Ok(mut caught) = caught.lock() else { return true };
             caught.0 += 1;
             if run.violation.is_some() && caught.1.is_none() {
@@ -88,6 +92,10 @@ pub fn catch_all(only: &[String], seeds: &Range<u64>, terms: &Terms, jobs: usize
             caught.1.is_some()
         });
         let (tried, caught) = caught.into_inner().unwrap_or_default();
+        if let Some(run) = caught.as_ref().filter(|run| run_one(run.seed, terms).violation.is_some()) {
+            eprintln!("seed {} also fails without {name}; see `{}`", run.seed, terms.command(run.seed));
+            return ExitCode::FAILURE;
+        }
         let by = caught.as_ref().and_then(|run| run.violation.as_ref()).map(|v| v.invariant.as_str());
         let seed = caught.as_ref().map(|run| format!("   by seed {}", run.seed)).unwrap_or_default();
         println!("{name:<30} {:<34} {tried:>6} {:>8}{seed}", by.unwrap_or("NOT CAUGHT"), tried * minutes);

@@ -126,7 +126,7 @@ pub const A_RUN_ENDS: &str = "a_run_ends";
 pub const DEADLINE: Duration = Duration::from_secs(600);
 
 /// Runs one seed.
-fn run_one(seed: u64, terms: &Terms) -> Summary {
+pub fn run_one(seed: u64, terms: &Terms) -> Summary {
     summary(seed, run(&terms.arguments(seed), "", DEADLINE))
 }
 
