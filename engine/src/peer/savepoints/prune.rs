@@ -19,9 +19,10 @@ use crate::task::run_blocking;
 /// The next savepoint waits this long for the deletion of old ones, which may free the space that it needs.
 const PRUNE_WAIT: Duration = Duration::from_secs(2);
 
-struct EndedAttempt {
+/// Describes the attempt after which old savepoints are deleted.
+struct PruneRequest {
     cluster: ClusterId,
-    /// The index of the entry that has ended it.
+    /// The index of the entry that has ended the attempt.
     index: u64,
     has_succeeded: bool,
     /// A state from before this leader's next attempt, which may reuse parts that a later state does not need.
@@ -31,7 +32,7 @@ struct EndedAttempt {
 /// One prune runs at a time, and only the newest request waits behind it.
 #[derive(Default)]
 pub(super) struct PruneQueue {
-    waiting: Mutex<Option<EndedAttempt>>,
+    waiting: Mutex<Option<PruneRequest>>,
     running: tokio::sync::Mutex<()>,
 }
 
@@ -44,23 +45,23 @@ impl Shared {
         (index, has_succeeded): (u64, bool),
     ) {
         let Some(state) = self.own.state(State::clone) else { return };
-        let ended = EndedAttempt { cluster, index, has_succeeded, state };
-        if lock(&savepoints.prunes.waiting).replace(ended).is_some() {
+        let request = PruneRequest { cluster, index, has_succeeded, state };
+        if lock(&savepoints.prunes.waiting).replace(request).is_some() {
             return;
         }
         let (this, savepoints, (done, is_done)) =
             (self.clone(), savepoints.clone(), oneshot::channel::<()>());
         self.own.spawn(async move {
             let _running = savepoints.prunes.running.lock().await;
-            let Some(ended) = lock(&savepoints.prunes.waiting).take() else { return };
-            this.prune(&savepoints, ended).await;
+            let Some(request) = lock(&savepoints.prunes.waiting).take() else { return };
+            this.prune(&savepoints, request).await;
             drop(done);
         });
         drop(tokio::time::timeout(PRUNE_WAIT, is_done).await);
     }
 
-    async fn prune(&self, savepoints: &PeerSavepoints, ended: EndedAttempt) {
-        let EndedAttempt { cluster, index: before, has_succeeded, state } = ended;
+    async fn prune(&self, savepoints: &PeerSavepoints, request: PruneRequest) {
+        let PruneRequest { cluster, index: before, has_succeeded, state } = request;
         let newest = state.extension.savepoints.newest.as_ref().and_then(|it| SavepointName::parse(&it.name));
         let prune = async {
             // In this order: an operator's restore writes its record before it removes its marker.
