@@ -391,6 +391,12 @@ impl Execution {
         input: u64,
         task: Task<u64>,
     ) -> Result<(), TaskError> {
+        // Half of the tasks add theirs before they save progress, and do not repeat that when they resume.
+        let spawns = shape.behavior == TaskBehavior::Spawns && input + 2 < shape.all_tasks();
+        let spawns_first = spawns && input.is_multiple_of(2);
+        if spawns_first && task.restore::<(u64, u64, ByteBuf)>()?.is_none() {
+            task.spawn(input + 2)?;
+        }
         self.work(&shape, place, input, &task).await?;
         while self.hangs() {
             self.covers("attempts that hung");
@@ -398,7 +404,7 @@ impl Execution {
             sleep(STEP).await;
         }
         match shape.behavior {
-            TaskBehavior::Spawns if input + 2 < shape.all_tasks() => {
+            TaskBehavior::Spawns if spawns && !spawns_first => {
                 self.covers("tasks added");
                 task.spawn(input + 2)?;
             }

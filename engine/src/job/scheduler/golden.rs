@@ -21,6 +21,7 @@ use super::{
 };
 use crate::golden::{LEVEL_3, Samples};
 use crate::job::Worker;
+use crate::job::tasks::added_inputs::AddedInputs;
 use crate::report::{
     AttemptOutcome, AttemptReport, JobReport, RunningTask, StageReport, TaskFailure, TaskReport,
 };
@@ -234,6 +235,13 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
 fn large_data(to: &mut Samples, log: LogSlice) {
     to.since(crate::golden::LEVEL_7);
     to.named("versioned progress", [Payload::Versioned { key: "map0/7".into(), version: 300 }]);
+    let mut added = AddedInputs::default();
+    added.add(vec![9; 3]);
+    added.mark_saved();
+    to.bytes("progress with added inputs", added.attach_to(vec![7].into()).into(), |bytes| {
+        AddedInputs::detach_from(bytes.to_vec().into())
+            .is_ok_and(|(added, progress)| added.into_inputs() == [[9; 3]] && progress == [7][..])
+    });
     let parked = || ParkedStage { key: "map0".into(), generation: 7, state: vec![9; 3].into() };
     to.named("news of a parked stage", [StageNews::Parked(7)]);
     to.named("stage is resumed", [ResumeStage(parked())]);

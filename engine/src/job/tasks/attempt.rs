@@ -7,11 +7,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-use serde_bytes::ByteBuf;
-
 use crate::clock::Mono;
 use crate::job::references::ReferenceList;
 use crate::job::scheduler::messages::{Assignment, ValueRef};
+use crate::job::tasks::added_inputs::AddedInputs;
 use crate::job::tasks::fraction::FractionTrend;
 use crate::job::tasks::grace::SaveActivity;
 use crate::job::tasks::resources::ResourceLease;
@@ -82,8 +81,7 @@ pub(super) struct AttemptData {
     pub(super) stored: Vec<u8>,
     /// The handles within those values.
     pub(super) references: ReferenceList,
-    pub(super) spawned: Vec<ByteBuf>,
-    pub(super) spawned_bytes: usize,
+    pub(super) spawned: AddedInputs,
 }
 
 impl TaskAttempt {

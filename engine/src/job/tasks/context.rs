@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_bytes::ByteBuf;
 use std::error::Error;
 use std::fmt;
 use std::marker::PhantomData;
@@ -287,7 +286,12 @@ impl<T> Task<T> {
         }
         let bytes = bytes.map_err(ContextError::permanent)?;
         let mut data = lock(&attempt.data);
-        if data.progress.as_deref() != Some(&bytes[..]) {
+        if bytes.len() > data.spawned.room_for_progress() {
+            let why =
+                format!("a task's progress and added inputs are limited to {MAX_CHECKPOINT_BYTES} bytes");
+            return Err(ContextError::permanent(why));
+        }
+        if data.spawned.mark_saved() || data.progress.as_deref() != Some(&bytes[..]) {
             (data.progress, data.unsent) = (Some(bytes.into()), Some(begun));
         }
         data.encoding += attempt.now().since(begun);
@@ -336,7 +340,8 @@ impl<T> Task<T> {
 
 impl<T: Serialize + DeserializeOwned> Task<T> {
     /// Adds a task to this stage, unless the stage already has one with an equal input. This takes effect together
-    /// with this task's result, so an attempt that fails adds nothing.
+    /// with this task's result, so a task that fails adds nothing. [Saved progress](Task::save) includes the inputs
+    /// that were added before it, so a resumed attempt need not add them again.
     ///
     /// # Errors
     /// Fails if the input cannot be encoded, or if the inputs that this task adds exceed 256 MiB in total.
@@ -345,13 +350,12 @@ impl<T: Serialize + DeserializeOwned> Task<T> {
         let bytes = codec::encode_unchecked(&input).map_err(ContextError::permanent)?;
         codec::decode::<T>(&bytes).map_err(ContextError::permanent)?;
         let mut data = lock(&self.attempt.data);
-        if data.spawned_bytes + bytes.len() > MAX_SPAWNED_BYTES {
+        if data.spawned.bytes() + bytes.len() > MAX_SPAWNED_BYTES {
             let why =
                 format!("the inputs that one task adds are limited to {MAX_SPAWNED_BYTES} bytes in total");
             return Err(ContextError::permanent(why));
         }
-        data.spawned_bytes += bytes.len();
-        data.spawned.push(ByteBuf::from(bytes));
+        data.spawned.add(bytes);
         Ok(())
     }
 }

@@ -16,6 +16,7 @@ use crate::actor::{begin_caught, poll_caught};
 use crate::clock::Mono;
 use crate::job::scheduler::TaskSet;
 use crate::job::scheduler::messages::{Assignment, TaskFraction, ValueRef};
+use crate::job::tasks::added_inputs::AddedInputs;
 use crate::job::tasks::allocation::{LaneDemand, LaneSupply};
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::context::TaskError;
@@ -264,7 +265,7 @@ impl TaskLanes {
         }
         data.fetched.clear();
         let bytes = match &end {
-            AttemptEnd::Done(result) => result.len() + data.stored.len() + data.spawned_bytes,
+            AttemptEnd::Done(result) => result.len() + data.stored.len() + data.spawned.bytes(),
             _ => 0,
         };
         drop(data);
@@ -361,7 +362,12 @@ impl TaskLanes {
         lock(&attempt.data).is_fetching = attempt.assignment.progress.is_some() || plan.inputs.has_handles();
         if let Some(progress) = attempt.assignment.progress.clone() {
             match values::resolve(peer, progress).await {
-                Ok(bytes) => lock(&attempt.data).progress = Some(bytes.into()),
+                Ok(stored) => {
+                    let (spawned, progress) = AddedInputs::detach_from(stored.into())?;
+                    let mut data = lock(&attempt.data);
+                    data.spawned = spawned;
+                    data.progress = Some(progress);
+                }
                 Err(error) if values::is_gone(&error) => {
                     let (stage, task) = (&plan.name.title, attempt.task());
                     crate::warn!(

@@ -9,6 +9,7 @@
 //! - `runner` exchanges tasks with the scheduler, `lanes` executes them, and `attempt` is what a running task shares
 //!   with both. `grace` says how long a cancelled task may continue, and `fraction` estimates a task's time left.
 
+pub(super) mod added_inputs;
 mod allocation;
 mod attempt;
 mod catch_up;

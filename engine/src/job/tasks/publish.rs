@@ -161,7 +161,8 @@ pub(super) async fn ended(
                     lists.push(async move { data.references.store_for(peer, &key).await }.boxed());
                 }
                 let result = results.add(&attempt, "result", result);
-                let added = (!data.spawned.is_empty()).then(|| codec::encode(&data.spawned)).transpose()?;
+                let added = data.spawned.into_inputs();
+                let added = (!added.is_empty()).then(|| codec::encode(&added)).transpose()?;
                 let result = match (added.map(|added| results.add(&attempt, "added", added)), origin) {
                     (added, Some(origin)) => TaskResult::WithValues(result, added, origin),
                     (Some(added), None) => TaskResult::Expanded(result, added),

@@ -77,19 +77,29 @@ enum SizeClass {
 }
 
 impl SizeClass {
-    fn of_value(bytes: &[u8]) -> Self {
-        if bytes.len() >= CHUNKED_BYTES { Self::Chunked } else { Self::Whole }
+    fn of_value(bytes: usize) -> Self {
+        if bytes >= CHUNKED_BYTES { Self::Chunked } else { Self::Whole }
     }
+}
+
+/// The size of the newest progress in its stored form.
+fn stored_bytes(data: &AttemptData) -> usize {
+    data.progress.as_ref().map_or(0, Bytes::len) + data.spawned.attached_bytes()
 }
 
 /// Progress that has once been a value stays one. The scheduler would otherwise delete the value.
 fn is_inline(data: &AttemptData, limit: usize) -> bool {
-    data.value.writer.is_none() && data.progress.as_ref().is_none_or(|bytes| bytes.len() <= limit)
+    data.value.writer.is_none() && stored_bytes(data) <= limit
 }
 
 /// No more is taken until [`store`] has finished.
-fn take(data: &mut AttemptData, inline_limit: usize) -> Option<TakenProgress> {
-    let (bytes, saved_at) = (data.progress.clone()?, data.unsent.take()?);
+fn take(attempt: &TaskAttempt, data: &mut AttemptData, inline_limit: usize) -> Option<TakenProgress> {
+    // An earlier release cannot restore added inputs, so a later attempt must resume from before them.
+    if data.spawned.attached_bytes() > 0 && !attempt.peer.job_host().keeps_values_on_disk() {
+        return None;
+    }
+    let (progress, saved_at) = (data.progress.clone()?, data.unsent.take()?);
+    let bytes = data.spawned.attach_to(progress);
     data.next_send = Mono(u64::MAX);
     Some(TakenProgress { bytes, saved_at, is_inline: is_inline(data, inline_limit) })
 }
@@ -104,7 +114,7 @@ pub(super) fn take_last(attempt: &TaskAttempt, has_failed: bool) -> Option<Taken
     if moves_out {
         data.unsent = data.unsent.or(data.sent);
     }
-    take(&mut data, if moves_out { MIN_INLINE_BYTES } else { INLINE_BYTES })
+    take(attempt, &mut data, if moves_out { MIN_INLINE_BYTES } else { INLINE_BYTES })
 }
 
 impl SaveSchedule {
@@ -127,12 +137,12 @@ impl SaveSchedule {
         let is_open = next.map(|at| now >= at);
         for attempt in saving {
             let mut data = lock(&attempt.data);
-            let value = data.progress.as_deref().filter(|_| !is_inline(&data, inline_limit));
+            let value = (!is_inline(&data, inline_limit)).then(|| stored_bytes(&data));
             let class = value.map_or(SizeClass::Inline, SizeClass::of_value) as usize;
             if soon < data.next_send || !is_open[class] {
                 continue;
             }
-            let Some(progress) = take(&mut data, inline_limit) else { continue };
+            let Some(progress) = take(attempt, &mut data, inline_limit) else { continue };
             next[class] = now + interval;
             due.push((attempt.clone(), progress));
         }
@@ -142,7 +152,7 @@ impl SaveSchedule {
     fn note_write(&self, attempt: &TaskAttempt, bytes: &[u8], started: Mono) {
         let took = attempt.now().since(started).saturating_sub(GATHER_ROUTINE_SAVES);
         let took = lock(&attempt.data).value.writes.after(took);
-        let next = &mut lock(&self.0)[SizeClass::of_value(bytes) as usize];
+        let next = &mut lock(&self.0)[SizeClass::of_value(bytes.len()) as usize];
         *next = (started + took * INTERVAL_FACTOR).max(*next);
     }
 }

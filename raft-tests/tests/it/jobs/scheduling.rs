@@ -249,6 +249,36 @@ fn tasks_add_tasks_once_per_input_and_only_with_their_result() {
     });
 }
 
+#[test]
+fn a_task_that_resumes_from_its_progress_keeps_the_tasks_that_it_had_added() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, diary| async move {
+            let list = move |page: u32, task: standin::job::Task<u32>| {
+                let diary = diary.clone();
+                async move {
+                    for link in (task.restore()?.unwrap_or(1_u32)..400).filter(|_| page == 0) {
+                        diary.note(0, link.into());
+                        task.spawn(link)?;
+                        task.save(&(link + 1))?;
+                        sleep(Duration::from_millis(20)).await;
+                        if link == 5 {
+                            return Err("try again".into());
+                        }
+                    }
+                    Ok(page)
+                }
+            };
+            job.run_async("crawl", [0], list).await
+        })
+        .await;
+        until("the progress is too large to be inline", || crew.entries_of(0).len() > 300).await;
+        let victim = crew.machine_of(0).await;
+        crew.replace(victim).await.unwrap();
+        assert_eq!(crew.result().await, Vec::from_iter(0..400));
+        assert!(crew.entries_of(0).len() < 500, "the task has started again");
+    });
+}
+
 /// A map that may fail, and then one with the same place and inputs in every branch.
 async fn tolerant_branch(job: &Job, factor: u64, fails: bool) -> Result<Vec<u64>, JobError> {
     let first = job.map([0], move |_| assert!(!fails, "a bug")).attempts(2).await;

@@ -1,0 +1,120 @@
+//! The inputs that a task adds with `Task::spawn`.
+//!
+//! A task that resumes from saved progress does not repeat its earlier calls, so the progress includes their inputs.
+
+use bytes::Bytes;
+use serde_bytes::ByteBuf;
+use std::collections::BTreeSet;
+
+use crate::actor::MARK;
+use crate::job::JobError;
+use crate::limits::MAX_CHECKPOINT_BYTES;
+
+/// Starts progress that includes inputs, from log level 7 on. No encoded value starts like this. The inputs and then
+/// the task's own progress follow, each after its length as a big-endian `u32`.
+const HEADER: [u8; 2] = [MARK, 0x80];
+const LENGTH_BYTES: usize = size_of::<u32>();
+
+#[derive(Default)]
+pub(in crate::job) struct AddedInputs {
+    inputs: Vec<ByteBuf>,
+    bytes: usize,
+    /// The number and total size of the inputs that precede the newest progress.
+    saved: usize,
+    saved_bytes: usize,
+    /// The hashes of the inputs from earlier attempts, which must not accumulate if every attempt adds them.
+    restored: BTreeSet<[u8; 32]>,
+}
+
+fn stored_size(inputs: usize, bytes: usize) -> usize {
+    if inputs == 0 { 0 } else { HEADER.len() + (inputs + 1) * LENGTH_BYTES + bytes }
+}
+
+impl AddedInputs {
+    pub(in crate::job) fn add(&mut self, input: Vec<u8>) {
+        if self.restored.is_empty() || !self.restored.contains(blake3::hash(&input).as_bytes()) {
+            self.bytes += input.len();
+            self.inputs.push(input.into());
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(in crate::job) fn into_inputs(self) -> Vec<ByteBuf> {
+        self.inputs
+    }
+
+    /// Makes all inputs so far part of the progress, and returns whether any of them is new.
+    pub(in crate::job) fn mark_saved(&mut self) -> bool {
+        self.saved_bytes = self.bytes;
+        std::mem::replace(&mut self.saved, self.inputs.len()) < self.saved
+    }
+
+    /// The number of bytes that [`AddedInputs::attach_to`] adds.
+    pub(super) fn attached_bytes(&self) -> usize {
+        stored_size(self.saved, self.saved_bytes)
+    }
+
+    /// The maximum size of progress that is saved now.
+    pub(super) fn room_for_progress(&self) -> usize {
+        MAX_CHECKPOINT_BYTES.saturating_sub(stored_size(self.inputs.len(), self.bytes))
+    }
+
+    /// Returns the progress in its stored form.
+    pub(in crate::job) fn attach_to(&self, progress: Bytes) -> Bytes {
+        if self.saved == 0 {
+            return progress;
+        }
+        let mut stored = Vec::with_capacity(progress.len() + self.attached_bytes());
+        stored.extend(HEADER);
+        for part in self.inputs.iter().take(self.saved).map(|input| &input[..]).chain([&progress[..]]) {
+            // The codec limits a value to 2 GiB.
+            stored.extend((part.len() as u32).to_be_bytes());
+            stored.extend_from_slice(part);
+        }
+        stored.into()
+    }
+
+    /// The inverse of [`AddedInputs::attach_to`].
+    pub(in crate::job) fn detach_from(stored: Bytes) -> Result<(Self, Bytes), JobError> {
+        let mut added = Self::default();
+        let Some(mut rest) = stored.strip_prefix(&HEADER) else { return Ok((added, stored)) };
+        while let Some((length, tail)) = rest.split_first_chunk()
+            && let Some((part, tail)) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)
+        {
+            if tail.is_empty() {
+                added.restored.extend(added.inputs.iter().map(|input| *blake3::hash(input).as_bytes()));
+                added.mark_saved();
+                return Ok((added, stored.slice_ref(part)));
+            }
+            added.add(part.to_vec());
+            rest = tail;
+        }
+        Err(JobError::Codec("the saved progress is truncated".into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_includes_the_inputs_before_it_and_repeated_inputs_do_not_accumulate() {
+        let (mut added, progress) = (AddedInputs::default(), Bytes::from_static(&[7, 8]));
+        added.add(vec![1]);
+        assert_eq!(added.attach_to(progress.clone()), progress);
+        assert!(added.mark_saved());
+        added.add(vec![2]);
+        let stored = added.attach_to(progress.clone());
+        assert_eq!(stored.len(), progress.len() + added.attached_bytes());
+        assert!(AddedInputs::detach_from(stored.slice(..stored.len() - 1)).is_err());
+
+        let (mut added, restored) = AddedInputs::detach_from(stored).unwrap();
+        added.add(vec![1]);
+        assert!(!added.mark_saved());
+        added.add(vec![3]);
+        assert_eq!((added.into_inputs(), restored), (vec![vec![1].into(), vec![3].into()], progress));
+    }
+}
