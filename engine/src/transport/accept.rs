@@ -1,5 +1,6 @@
 //! Who may come in: the acceptor's half of a connection, up to the accepted hello.
 
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
 use quinn::{Connection, ConnectionError, Incoming, SendStream, TransportErrorCode, WriteError};
@@ -14,6 +15,7 @@ use crate::lock::lock;
 use crate::task::join_all;
 use crate::transport::accepted_connection::{self, Lanes};
 use crate::transport::counters::bump;
+use crate::transport::credentials::until_expired;
 use crate::transport::distrust;
 use crate::transport::endpoint::EndpointState;
 use crate::transport::frame::{Batch, FrameReader};
@@ -167,7 +169,16 @@ async fn welcome(shared: Arc<EndpointState>, incoming: Incoming, permit: OwnedSe
     } else if let Some(by) = shared.newest.retired(&remote.hello.node_id, remote.hello.incarnation) {
         shared.refuse(&connection, &Refusal::Retired { by });
     } else {
-        accepted_connection::run(&shared, &connection, &remote, &lanes).await;
+        let mut serving = pin!(accepted_connection::run(&shared, &connection, &remote, &lanes));
+        tokio::select! {
+            biased;
+            () = &mut serving => {}
+            // Members keep their connections, so that a missed renewal does not stop a running job.
+            () = until_expired(&connection), if shared.port == Port::Clients => {
+                shared.dismiss(&connection);
+                serving.await;
+            }
+        }
     }
     shared.accepted.remove(id);
 }

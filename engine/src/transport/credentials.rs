@@ -1,6 +1,7 @@
 //! What a transport proves itself with, and by which it judges others. It may be changed while connections stand.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
@@ -16,6 +17,23 @@ use crate::transport::judge::Judge;
 use crate::transport::port::Port;
 use crate::transport::socket::Network;
 use crate::transport::tls;
+
+/// The wall clock may jump, so a wait for a date checks it this often.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Completes when a certificate of the connection's other end has expired. The holder of a cluster token is exempt,
+/// because it can issue itself a new certificate.
+pub(super) async fn until_expired(connection: &quinn::Connection) {
+    let chain = tls::peer_chain(connection).unwrap_or_default();
+    let end = chain.iter().filter_map(|certificate| Validity::of_certificate(certificate)?.end()).min();
+    let Some(end) = end.filter(|_| !chain.first().is_some_and(is_renewed_automatically)) else {
+        return std::future::pending().await;
+    };
+    drop(chain);
+    while let Some(left) = end.checked_sub(UnixTime::now().as_secs()) {
+        tokio::time::sleep(Duration::from_secs(left.max(1)).min(EXPIRY_CHECK_INTERVAL)).await;
+    }
+}
 
 pub(super) struct Credentials {
     port: Port,

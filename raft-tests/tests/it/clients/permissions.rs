@@ -2,16 +2,19 @@
 
 use serde::{Deserialize, Serialize};
 use standin::actor::{ActorRef, Kind, Message};
-use standin::id::ActorId;
+use standin::id::{ActorId, NodeId};
 use standin::identity::Role;
 use standin::job::{self, Job, Topic};
 use standin::testing::Cluster;
-use standin::{ActorChange, Builder, CallError, Placement, Reason};
+use standin::{ActorChange, Builder, CallError, Client, Placement, Reason};
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::support::{Add, Counter, Fragile, Journal, counter, lose, on_simulated_ground, start, sum};
+use crate::support::{
+    Add, Counter, Fragile, Journal, PATIENCE, counter, lose, on_simulated_ground, start, sum,
+};
 
 /// Counters are private, and `Fragile` is public.
 fn with_kinds(peer: Builder) -> Builder {
@@ -133,4 +136,20 @@ fn clients_cannot_call_the_librarys_actors() {
         }
         assert_eq!(job.finish(7_u64).await.unwrap(), 7);
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::disallowed_methods, reason = "a certificate's dates are wall-clock dates")]
+async fn a_connected_client_loses_its_access_when_its_certificate_expires() {
+    let cluster = Cluster::start(1, |peer| with_port(with_kinds(peer))).await.unwrap();
+    let actor = cluster.peer(0).create("a", Fragile { n: 0 }, Placement::Here).await.unwrap();
+    let (name, expiry) = (NodeId::new("shop").unwrap(), SystemTime::now() + Duration::from_secs(8));
+    let identity = cluster.authority().issue_as(Role::Client, &name, UNIX_EPOCH, expiry).unwrap();
+    let client = Client::connect(identity, cluster.peer(0).client_addr()).await.unwrap();
+    while client.ask_within(&actor, Add(1), Duration::from_secs(5)).await.is_ok() {
+        assert!(SystemTime::now() < expiry + PATIENCE, "the client still has access");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(SystemTime::now() >= expiry);
+    cluster.shutdown().await;
 }
