@@ -88,7 +88,7 @@ impl ClientCore {
             actor,
             frame: question(asked),
             is_repeatable: true,
-            is_deferred: false,
+            is_deferred: asked.long_poll().is_some(),
             session: None,
         };
         let answer = self.ask(what, end).await?;
@@ -140,7 +140,8 @@ impl ClientCore {
         let ClientAnswer { outcome, host } =
             ClientAnswer::read(answer).map_err(|e| CallError::unknown(Reason::Codec(e.to_string())))?;
         if let (Some(actor), Some(host)) = (what.actor, host) {
-            self.peers.runs_at(actor, host.addr);
+            let is_referral = outcome.as_ref().is_err_and(|why| why.reason == Reason::NotHere);
+            self.peers.runs_at(actor, host.addr, is_referral);
         }
         let is_unfit = |why: &CallError| why.is_retry_safe() && is_gone(&why.reason);
         if outcome.as_ref().is_err_and(is_unfit) {

@@ -19,7 +19,7 @@ use crate::id::{ActorId, Incarnation};
 use crate::limits::{
     CLIENT_ANSWER_DEADLINE, CLIENT_CONNECTIONS, CLIENT_FEW_PORTS_KEPT, CLIENT_HOSTS_KNOWN, CLIENT_IDLE_LOOK,
     CLIENT_NAME_DEADLINE, CLIENT_NEXT_PEER, CLIENT_PORTS_DOUBTED, CLIENT_PORTS_FEW, CLIENT_PORTS_KEPT,
-    CLIENT_PORTS_TOLD,
+    CLIENT_PORTS_TOLD, MAX_MEMBERS,
 };
 use crate::lock::lock;
 use crate::report::Report;
@@ -361,7 +361,9 @@ impl Peers {
 
     /// Another peer than the one that was asked runs an actor: the next message goes there, once a connection stands.
     /// That peer may be out of reach from here, and then the others go on passing messages on.
-    pub(super) fn runs_at(self: &Arc<Self>, actor: &ActorId, host: SocketAddr) {
+    ///
+    /// After a referral, the asked peer forwards nothing, so the usual limit on connections does not apply.
+    pub(super) fn runs_at(self: &Arc<Self>, actor: &ActorId, host: SocketAddr, is_referral: bool) {
         let mut known = lock(&self.known);
         let port = known.hosts.get(&host).cloned();
         if let Some(port) = port.as_ref().filter(|port| port.is_open()) {
@@ -377,7 +379,7 @@ impl Peers {
         if known.hosts.len() >= CLIENT_CONNECTIONS {
             let is_idle = |addr: &SocketAddr| !self.transport.is_connected(&Dest::contact(*addr));
             known.hosts.retain(|addr, port| !port.works() || !is_idle(addr));
-            if known.hosts.len() >= CLIENT_CONNECTIONS {
+            if known.hosts.len() >= if is_referral { MAX_MEMBERS } else { CLIENT_CONNECTIONS } {
                 return;
             }
         }

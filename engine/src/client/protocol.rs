@@ -145,6 +145,16 @@ pub(crate) enum Question {
     CancelJob,
 }
 
+impl Question {
+    /// How long a peer may hold this question until it has news. Meanwhile it does not count as a call in flight.
+    pub(crate) fn long_poll(&self) -> Option<Duration> {
+        match self {
+            Question::Watch { wait_ms, .. } if *wait_ms > 0 => Some(Duration::from_millis(*wait_ms)),
+            _ => None,
+        }
+    }
+}
+
 /// Where a new actor is to live.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

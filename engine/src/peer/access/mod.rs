@@ -27,6 +27,7 @@ use crate::client::protocol::{Asked, answer};
 use crate::error::{CallError, Reason};
 use crate::id::NodeId;
 use crate::identity::{Identity, Role};
+use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::access::load::ClientLoad;
@@ -170,7 +171,7 @@ impl RequestHandler for ClientServer {
         reply.refuse(&Refusal::Malformed);
     }
 
-    fn on_request_as(&self, role: Role, from: &Arc<Remote>, _: Lane, body: Bytes, reply: Reply) {
+    fn on_request_as(&self, role: Role, from: &Arc<Remote>, _: Lane, body: Bytes, mut reply: Reply) {
         let from = Asker { role, name: from.hello.node_id.clone() };
         let Some(shared) = self.0.upgrade() else { return };
         match Asked::read(&body) {
@@ -178,7 +179,13 @@ impl RequestHandler for ClientServer {
             Ok(Asked::Question(question)) => {
                 let task = shared.clone();
                 let Some(port) = shared.client_port.get() else { return };
-                let share = match port.admit(body.len(), &reply) {
+                let admitted = match question.long_poll() {
+                    Some(wait) => port
+                        .admit_deferred(body.len(), wait + DEFAULT_CALL_DEADLINE, &mut reply)
+                        .map(|()| None),
+                    None => port.admit(body.len(), &reply).map(Some),
+                };
+                let share = match admitted {
                     Ok(share) => share,
                     Err(why) => return reply.send(answer(Err(why), None)),
                 };

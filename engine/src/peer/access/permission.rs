@@ -55,12 +55,19 @@ impl Shared {
         if why.reason != Reason::NotHere {
             return (why, None);
         }
+        let actor = ActorId::new(to.kind, to.key).ok();
+        // A session would drop its messages after a final error.
+        let may_get_host = |s: &State| {
+            actor.as_ref().is_some_and(|actor| s.actors.contains(actor))
+                || s.members.values().any(|member| member.kinds.contains(to.kind))
+        };
         let process = self.own.state(|s| {
-            let host = ActorId::new(to.kind, to.key).ok().and_then(|actor| s.actors.line(&actor)?.host);
+            let host = actor.as_ref().and_then(|actor| s.actors.line(actor)?.host);
             host.or_else(|| s.living().find(|(_, m)| m.kinds.contains(to.kind)).map(|(_, m)| m.incarnation))
         });
         match process.flatten() {
             Some(process) => (why, self.port_of(process)),
+            None if self.own.state(may_get_host) == Some(true) => (why, None),
             None => (unknown_kind(to.kind), None),
         }
     }

@@ -3,9 +3,9 @@
 use futures_util::future::join_all;
 use standin::client::ConnectError;
 use standin::identity::{Identity, Role};
-use standin::limits::{CLIENT_HANDSHAKES, MAX_MESSAGE_BYTES};
+use standin::limits::{CLIENT_HANDSHAKES, CLIENT_REQUESTS, MAX_MESSAGE_BYTES};
 use standin::testing::Cluster;
-use standin::{CallError, Client, Event, Outcome, Peer, Placement, Reason};
+use standin::{ActorChange, CallError, Client, Event, Outcome, Peer, Placement, Reason};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -161,5 +161,24 @@ fn more_calls_than_may_be_under_way_wait_in_their_client() {
             calls.spawn(async move { apples.ask_within(AddSlowly(1, 1), PATIENCE).await.unwrap() });
         }
         assert_eq!(calls.join_all().await.into_iter().max(), Some(700));
+    });
+}
+
+#[test]
+fn waiting_watchers_leave_room_for_calls() {
+    on_simulated_ground(async {
+        let cluster = start(1, open).await;
+        let apples = cluster.peer(0).create("apples", Counter { n: 0 }, Placement::Here).await.unwrap();
+        let (client, mut changes) = (shop(&cluster).await, vec![]);
+        let watchers = join_all((0..2 * CLIENT_REQUESTS).map(|_| client.watch(&apples))).await;
+        for watcher in watchers {
+            changes.push(tokio::spawn(async move { watcher?.next().await }));
+        }
+        tokio::time::sleep(PATIENCE).await;
+        assert_eq!(client.ask_within(&apples, Add(1), Duration::from_secs(1)).await, Ok(1));
+        client.stop(&apples).await.unwrap();
+        for change in changes {
+            assert_eq!(change.await.unwrap(), Ok(Some(ActorChange::Stopped)));
+        }
     });
 }

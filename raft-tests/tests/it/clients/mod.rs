@@ -2,6 +2,7 @@
 
 mod calls;
 mod diagnostics;
+mod gateways;
 mod load;
 mod methods;
 mod permissions;

@@ -1,0 +1,50 @@
+//! Clients of clusters in which not every peer registers every kind.
+
+use standin::identity::Role;
+use standin::limits::CLIENT_CONNECTIONS;
+use standin::testing::Cluster;
+use standin::{Builder, Client};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::time::sleep;
+
+use crate::support::*;
+
+/// The first two peers register no kind, and the client's contact is one of them.
+async fn with_hosts(hosts: usize) -> (Cluster, Client) {
+    let started = AtomicUsize::new(0);
+    let setup = move |peer: Builder| {
+        let peer = peer.clients(([127, 0, 0, 1], 0).into());
+        if started.fetch_add(1, Ordering::Relaxed) < 2 { peer } else { counters(peer) }
+    };
+    let cluster = start(2 + hosts, setup).await;
+    let identity = cluster.outsider(Role::Client, "shop").unwrap();
+    let client = cluster.client_at(identity, vec![cluster.peer(0).client_addr().unwrap()]).await.unwrap();
+    (cluster, client)
+}
+
+#[test]
+fn a_session_keeps_its_message_while_no_live_peer_registers_the_kind() {
+    on_simulated_ground(async {
+        let (mut cluster, client) = with_hosts(1).await;
+        let (actor, session) = (counter(&cluster, 2, "a", 0).await, client.session().await.unwrap());
+        cluster.leave(2).await.unwrap();
+        let returns = async {
+            sleep(PAST_LEASES).await;
+            cluster.replace(2).await.unwrap();
+        };
+        let (sum, ()) = tokio::join!(session.ask(&actor, Add(1)), returns);
+        assert_eq!(sum, Ok(1));
+    });
+}
+
+#[test]
+fn a_client_reaches_more_hosts_than_it_usually_connects_to() {
+    on_simulated_ground(async {
+        let hosts = CLIENT_CONNECTIONS + 2;
+        let (cluster, client) = with_hosts(hosts).await;
+        for at in 2..2 + hosts {
+            let actor = counter(&cluster, at, &at.to_string(), 0).await;
+            assert_eq!(client.ask_within(&actor, Add(1), PAST_LEASES).await, Ok(1), "on peer {at}");
+        }
+    });
+}
