@@ -56,6 +56,8 @@ pub(crate) struct ActivationState {
     handling_since: AtomicU64,
     /// Whether no reliable message waits in its outbox.
     drained: AtomicBool,
+    /// Why the state could not be encoded, unless a checkpoint has become durable since.
+    encoding_error: Mutex<Option<Box<str>>>,
 }
 
 impl ActivationState {
@@ -87,6 +89,7 @@ impl ActivationState {
             unsaved_since,
             handling_since: AtomicU64::new(0),
             drained: AtomicBool::new(false),
+            encoding_error: Mutex::default(),
         }
     }
 
@@ -168,9 +171,26 @@ impl ActivationState {
     }
 
     /// How long the restart after this panic has to wait.
-    pub(super) fn note_panic(&self) -> Duration {
+    pub(super) fn note_panic(&self, text: &str) -> Duration {
         self.kind.counters().panics.fetch_add(1, Ordering::Relaxed);
-        self.restarts().panicked(self.gate.now())
+        let mut restarts = self.restarts();
+        restarts.note_text(text);
+        restarts.panicked(self.gate.now())
+    }
+
+    pub(super) fn note_encoding_error(&self, error: Option<&str>) {
+        *lock(&self.encoding_error) = error.map(Box::from);
+    }
+
+    /// Describes the bug that keeps this actor from saving any work, as a relative clause.
+    pub(super) fn defect(&self) -> Option<String> {
+        let panic = self
+            .restarts()
+            .repeating_panic(|| self.gate.now())
+            .map(|text| format!("which keeps panicking: {text}"));
+        panic.or_else(|| {
+            Some(format!("whose state cannot be encoded: {}", lock(&self.encoding_error).as_ref()?))
+        })
     }
 
     pub(super) fn restarts(&self) -> MutexGuard<'_, RestartBackoff> {

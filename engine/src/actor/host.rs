@@ -393,6 +393,11 @@ impl Host {
         self.read(id.name()).get(id)?.activation.handling_since()
     }
 
+    /// See [`ActivationState::defect`].
+    pub(crate) fn defect_of(&self, id: &ActorId) -> Option<String> {
+        self.read(id.name()).get(id)?.activation.defect()
+    }
+
     /// The actor whose current handler started first. Examines every actor, and yields between shards.
     pub(crate) async fn longest_handler(&self) -> Option<ActorId> {
         let mut oldest = Vec::new();

@@ -381,7 +381,7 @@ impl<A: Actor> Door for Mailbox<A> {
             Opened { reliable, letter, reply }
         };
         let ReliableBatch { from, answered, items, extension, .. } = batch;
-        let BatchExtension { generation, precedes_barrier } = extension;
+        let BatchExtension { generation, precedes_barrier, .. } = extension;
         let ends = [items.first(), items.last()].map(|reliable| reliable.map_or(0, |reliable| reliable.seq));
         let more = items.len().saturating_sub(1) as u64;
         place.send(MailboxItem::Batch(Box::new(InboundBatch {

@@ -1,22 +1,35 @@
 //! How long an actor that panicked waits before it is restored.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::backoff::backoff;
 use crate::clock::Mono;
-use crate::limits::{MAX_PANICS_PER_MESSAGE, MAX_SUSPECTS, RESTART_BACKOFF, RESTART_BACKOFF_RESET};
+use crate::limits::{
+    MAX_PANICS_PER_MESSAGE, MAX_SESSIONS, MAX_SUSPECTS, RESTART_BACKOFF, RESTART_BACKOFF_RESET,
+};
 use crate::protocol::reliable::MessageSource;
+
+/// An actor is in a restart loop after this many panics in a row, which is more than one bad message causes.
+const LOOP_PANICS: u32 = 2 * MAX_PANICS_PER_MESSAGE;
 
 /// The panics of one actor in a row, across its activations on this peer.
 #[derive(Debug, Default)]
 pub(crate) struct RestartBackoff {
     in_a_row: u32,
     last: Mono,
-    /// Reliable messages that come again after a panic, and how often they led to one.
-    suspects: VecDeque<(MessageSource, u64, u32)>,
+    last_text: String,
+    /// Reliable messages that come again after a panic, by sender. Senders take turns, so all of them must be
+    /// remembered until their messages become dead letters.
+    suspects: BTreeMap<MessageSource, VecDeque<MessageSuspect>>,
     /// The same for timers and notifications.
     own_suspects: VecDeque<OwnSuspect>,
+}
+
+#[derive(Debug)]
+struct MessageSuspect {
+    seq: u64,
+    panics: u32,
 }
 
 /// A timer or notification whose handler panicked the last time it ran.
@@ -32,20 +45,24 @@ struct OwnSuspect {
 impl RestartBackoff {
     /// Whether a reliable message has led to so many panics that it is not to be handled again.
     pub(super) fn is_poison(&self, from: &MessageSource, seq: u64) -> bool {
-        let suspect = self.suspects.iter().find(|(s, n, _)| s == from && *n == seq);
-        suspect.is_some_and(|(_, _, panics)| *panics >= MAX_PANICS_PER_MESSAGE)
+        let suspect = self.suspects.get(from).and_then(|all| all.iter().find(|suspect| suspect.seq == seq));
+        suspect.is_some_and(|suspect| suspect.panics >= MAX_PANICS_PER_MESSAGE)
     }
 
     /// A reliable message led to a panic.
     pub(super) fn suspect(&mut self, from: &MessageSource, seq: u64) {
-        if let Some((_, _, panics)) = self.suspects.iter_mut().find(|(s, n, _)| s == from && *n == seq) {
-            *panics = panics.saturating_add(1);
+        if self.suspects.len() >= MAX_SESSIONS && !self.suspects.contains_key(from) {
+            self.suspects.clear();
+        }
+        let suspects = self.suspects.entry(from.clone()).or_default();
+        if let Some(suspect) = suspects.iter_mut().find(|suspect| suspect.seq == seq) {
+            suspect.panics = suspect.panics.saturating_add(1);
             return;
         }
-        if self.suspects.len() >= MAX_SUSPECTS {
-            self.suspects.pop_front();
+        if suspects.len() >= MAX_SUSPECTS {
+            suspects.pop_front();
         }
-        self.suspects.push_back((from.clone(), seq, 1));
+        suspects.push_back(MessageSuspect { seq, panics: 1 });
     }
 
     /// How many times in a row this timer or notification has caused a panic.
@@ -57,7 +74,7 @@ impl RestartBackoff {
     pub(super) fn note_panic_of(&mut self, key: u64) {
         let panics = self.panics_of(key).saturating_add(1);
         self.forget(key);
-        if self.own_suspects.len() >= MAX_SUSPECTS {
+        if self.own_suspects.len() >= MAX_SESSIONS {
             self.own_suspects.pop_front();
         }
         self.own_suspects.push_back(OwnSuspect { key, panics, is_dead_letter: false });
@@ -97,6 +114,15 @@ impl RestartBackoff {
         most.is_some_and(|most| self.in_a_row > most)
     }
 
+    /// The text of the last panic, if the actor is in a restart loop.
+    pub(super) fn repeating_panic(&self, now: impl FnOnce() -> Mono) -> Option<&str> {
+        (self.in_a_row >= LOOP_PANICS && now() < self.recent_until()).then_some(&self.last_text)
+    }
+
+    pub(super) fn note_text(&mut self, text: &str) {
+        text.clone_into(&mut self.last_text);
+    }
+
     /// Notes a panic, and says how long to wait: doubling from 10 ms to 5 s, from the start again
     /// after a minute without one, or after durable work.
     pub(super) fn panicked(&mut self, now: Mono) -> Duration {
@@ -113,6 +139,16 @@ impl RestartBackoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_panics_of_many_senders_that_take_turns_are_all_counted() {
+        let (mut restarts, senders) = (RestartBackoff::default(), || (0..400).map(MessageSource::Client));
+        for _ in 0..MAX_PANICS_PER_MESSAGE {
+            assert!(!senders().any(|sender| restarts.is_poison(&sender, 1)));
+            senders().for_each(|sender| restarts.suspect(&sender, 1));
+        }
+        assert!(senders().all(|sender| restarts.is_poison(&sender, 1) && !restarts.is_poison(&sender, 2)));
+    }
 
     #[test]
     fn waits_double_up_to_a_bound_and_start_over_after_a_quiet_minute() {

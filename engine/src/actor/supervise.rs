@@ -153,7 +153,7 @@ fn conclude<A: Actor>(
             if let Some(queue) = dismantle(running, &unknown) {
                 activation.park(Box::new(queue));
             }
-            let wait = activation.note_panic();
+            let wait = activation.note_panic(&text);
             if !activation.restarts().exceeds(activation.policy.max_restarts) {
                 return Some((wait, text));
             }
@@ -175,7 +175,7 @@ fn conclude<A: Actor>(
         }
         End::Unwritable(text) => {
             refuse(running, Reason::HostGone);
-            return Some((activation.note_panic(), text));
+            return Some((activation.note_panic(&text), text));
         }
         End::Superseded => refuse(running, Reason::HostGone),
         End::Retired => refuse(running, Reason::Retired),

@@ -118,7 +118,7 @@ impl WatchList {
         for (id, watching) in &mut self.list {
             let had_baseline = watching.has_seen();
             let is_absent = self.absent.contains(id) && !had_baseline;
-            let change = watching.step(self.link.look(id), now);
+            let change = watching.step(self.link.look_since(id, watching.last_seen()), now);
             self.has_late_baseline |= !had_baseline && watching.has_seen();
             if let Some(change) = change.or(is_absent.then_some(ActorChange::Stopped)) {
                 changes.push(WatchedChange { of: id.clone(), change });

@@ -364,9 +364,10 @@ impl ReliableLink for ClientDelivery {
             let numbers: Vec<u64> = batch.items.iter().map(|message| message.seq).collect();
             let last = numbers.last().copied().unwrap_or(0);
             let bytes = batch.items.iter().map(|message| message.payload.len() as u64).sum();
+            let timeout = batch.timeout() + transfer_time(bytes);
             let asked = Question::Deliver { batch };
             let _turn = caller.deliveries.acquire().await;
-            let end = Instant::now() + DELIVERY_DEADLINE + transfer_time(bytes);
+            let end = Instant::now() + timeout;
             match caller.look::<Delivered>(Some(&to), &asked, end).await {
                 Ok(delivered) => delivered.heard(last),
                 Err(why) if is_final(&why) => {

@@ -49,6 +49,7 @@ pub const ACTORS_SHOWN: usize = 24;
 /// How long a peer holds a client's watch request before it replies that the actor has not changed.
 pub const CLIENT_WATCH: Duration = Duration::from_secs(20);
 /// The maximum number of connections that one [`Client`](crate::Client) keeps to the hosts of the actors it calls.
+/// It opens more if other peers cannot forward its calls, because they do not register the kind.
 pub const CLIENT_CONNECTIONS: usize = 8;
 /// The maximum number of actors whose location one [`Client`](crate::Client) caches.
 pub const CLIENT_HOSTS_KNOWN: usize = 65_536;
@@ -422,7 +423,7 @@ pub const SESSIONS_CROWDED: usize = MAX_CLIENT_SESSIONS / 8 * 7;
 pub const SESSIONS_LOOK: Duration = Duration::from_secs(10);
 /// How long the closing of a dropped session is delayed in order to batch it with others.
 pub const GATHER_SESSION_ENDS: Duration = Duration::from_millis(50);
-/// The timeout of one attempt to deliver reliable messages, including the receiver's checkpoint.
+/// The timeout of the first attempt to deliver reliable messages, including the receiver's checkpoint.
 pub const DELIVERY_DEADLINE: Duration = Duration::from_secs(30);
 /// The minimum and maximum delay before the delivery of reliable messages is retried.
 pub const DELIVERY_RETRY: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
@@ -457,7 +458,7 @@ pub const LATE_REPLIES_KEPT: Duration = Duration::from_secs(2);
 pub const AGED_TIMERS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// How long an activation that is stopping keeps handling queued messages. The callers of the remaining ones retry.
 pub const FINISH_DEADLINE: Duration = Duration::from_secs(1);
-/// The maximum number of one actor's messages for which its host counts panics.
+/// The maximum number of one sender's messages for which their receiver's host counts panics.
 pub const MAX_SUSPECTS: usize = 64;
 /// The maximum number of concurrent HTTP connections. A further connection closes the oldest one.
 #[cfg(feature = "http")]

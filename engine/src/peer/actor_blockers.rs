@@ -108,7 +108,7 @@ impl Shared {
         let example = |kind| StallExample { kind, actor: None, wait: self.own.waits.track() };
         let mut examples = [BlockerKind::LostActor, BlockerKind::StalledActor].map(example);
         self.own.spawn(self.clone().watch_slow_handlers());
-        let restore_wait = self.own.waits.track();
+        let local_wait = self.own.waits.track();
         // The version of the directory at the start of the last search, and where that search continues.
         let (mut searched, mut cursor) = (None, None);
         while self.own.pause(if cursor.is_some() { SEARCH_PAUSE } else { CHECK_INTERVAL }).await
@@ -117,7 +117,7 @@ impl Shared {
             // Without a lease, this peer's directory may be outdated.
             let Some(applied) = self.own.applied().filter(|_| self.gate.is_open()) else {
                 examples.iter().for_each(|example| example.wait.set(None));
-                restore_wait.set(None);
+                local_wait.set(None);
                 continue;
             };
             let version = Some((applied.changed(), applied.thinned()));
@@ -133,7 +133,8 @@ impl Shared {
                 }
             });
             let is_explained = examples.iter().any(|example| example.actor.is_some());
-            restore_wait.set(self.failing_restore().filter(|_| !is_explained));
+            let cause = self.failing_restore().or_else(|| self.calls.stalled_receiver_cause());
+            local_wait.set(cause.filter(|_| !is_explained));
         }
     }
 

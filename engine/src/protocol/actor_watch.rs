@@ -18,6 +18,8 @@ pub enum ActorChange {
     /// The actor's host is unavailable, so the actor is not running.
     Recovering,
     /// The actor restarted from a checkpoint. Its changes after that checkpoint were rolled back.
+    ///
+    /// A watcher that has missed a move gets this too, if its peer can no longer rule out a rollback before the move.
     Recovered {
         /// The node that now runs the actor.
         node: NodeId,
@@ -90,6 +92,17 @@ impl ObservedActor {
         Some(Self { life: actor.life, epoch: actor.epoch, whole: actor.whole, from_seq, how })
     }
 
+    /// Limits the claim that no state was lost to what is known about all activations since `before`. `follow` returns
+    /// the newest epoch that descends from a given one through hand-overs alone.
+    pub(crate) fn since(mut self, before: &Self, follow: impl FnOnce(Epoch) -> Epoch) -> Self {
+        // A rollback is reported only once the actor runs.
+        let may_owe_rollback = !before.is_running() && !before.whole;
+        self.whole = self.whole
+            && !may_owe_rollback
+            && (self.epoch == before.epoch || follow(before.epoch) == self.epoch);
+        self
+    }
+
     /// Whether a live peer hosts the actor.
     pub(crate) fn is_running(&self) -> bool {
         matches!(self.how, How::Runs { .. })
@@ -109,6 +122,10 @@ impl Watching {
     /// A watch that reports the changes after `baseline`.
     pub(crate) fn since(baseline: ObservedActor) -> Self {
         Self { seen: Some(baseline), since: None }
+    }
+
+    pub(crate) fn last_seen(&self) -> Option<&ObservedActor> {
+        self.seen.as_ref()
     }
 
     /// Whether it was ever there.

@@ -208,6 +208,8 @@ fn barriers(to: &mut Samples) {
     let extension = BatchExtension { precedes_barrier: true, ..Default::default() };
     let batch = ReliableBatch { from, to: actor("1"), life: 5, answered: 0, items: vec![], extension };
     to.frames("parcels before a barrier", [Rare::Parcels(batch)]);
+    to.without_level("an older relay only keeps the timeout of the first attempt");
+    to.value("batch after a timeout", BatchExtension { timed_out_ms: 30_000, ..Default::default() });
 }
 
 fn hints() -> [Hints; 2] {

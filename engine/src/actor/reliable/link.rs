@@ -73,6 +73,11 @@ pub trait ReliableLink: Send + Sync + 'static {
     /// Returns the actor's state in the actor directory.
     fn look(&self, actor: &ActorId) -> Option<ObservedActor>;
 
+    /// Like `look`, but also accounts for the activations that a watcher has missed since its last observation.
+    fn look_since(&self, actor: &ActorId, _before: Option<&ObservedActor>) -> Option<ObservedActor> {
+        self.look(actor)
+    }
+
     /// Notifies `subscriber` whenever the actor's entry may have changed, until the subscriber is dropped.
     fn watch(&self, actor: &ActorId, subscriber: mpsc::Sender<()>);
 

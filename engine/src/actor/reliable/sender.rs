@@ -2,8 +2,11 @@
 
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::task::{Context as Task, Poll};
+use std::time::Duration;
+use tokio::time::Instant;
 
 use crate::actor::reliable::link::{ReliableLink, Resolved};
 use crate::actor::side_tasks::SideTasks;
@@ -25,19 +28,20 @@ pub(crate) struct Returned {
 }
 
 enum SendOutcome {
-    Delivered(u64, BTreeMap<u64, Replied>),
+    Delivered(RangeInclusive<u64>, BTreeMap<u64, Replied>),
     /// The same of a part of the batch.
-    Partly(u64, BTreeMap<u64, Replied>),
+    Partly(RangeInclusive<u64>, BTreeMap<u64, Replied>),
     Bound(u64),
-    Later,
+    /// With the time that the attempt has waited for a receipt.
+    Later(Duration),
     Over,
     NoSuchActor,
 }
 
 /// What follows from a job's end.
 pub(crate) enum Follow {
-    /// Messages up to a number have arrived, and these are the replies.
-    Arrived(ActorId, u64, BTreeMap<u64, Replied>),
+    /// The messages with these numbers have arrived, and these are the replies.
+    Arrived(ActorId, RangeInclusive<u64>, BTreeMap<u64, Replied>),
     /// A target's life became known: a checkpoint should hold that soon, for messages wait for it.
     Bound,
     /// So many messages to an actor will never arrive; if it was not known, none of them ever did.
@@ -135,7 +139,7 @@ impl ReliableSender {
             let end = match resolved.await {
                 Resolved::Life(life) => SendOutcome::Bound(life),
                 Resolved::NoSuchActor => SendOutcome::NoSuchActor,
-                Resolved::Later => SendOutcome::Later,
+                Resolved::Later => SendOutcome::Later(Duration::ZERO),
             };
             Returned { to, lane, end }
         })
@@ -143,23 +147,26 @@ impl ReliableSender {
 
     fn deliver(
         &self,
-        OutboxBatch { to, lane, life, answered, items }: OutboxBatch,
+        OutboxBatch { to, lane, life, answered, items, timed_out_ms }: OutboxBatch,
         may_wait: bool,
     ) -> BoxFuture<'static, Returned> {
         let (first, last) =
             (items.first().map_or(0, |first| first.seq), items.last().map_or(0, |last| last.seq));
         let precedes_barrier = self.outbox.precedes_barrier(&to, first);
         let (from, extension) =
-            (self.me.clone(), BatchExtension { generation: self.generation, precedes_barrier });
+            (self.me.clone(), BatchExtension { generation: self.generation, precedes_barrier, timed_out_ms });
         let batch = ReliableBatch { from, to: to.clone(), life, answered, items, extension };
+        // A receipt proves that earlier batches are durable too, but lacks their errors, which a session returns.
+        let covered_from = if matches!(self.me, MessageSource::Client(_)) { first } else { 0 };
+        let started = Instant::now();
         let delivered = if may_wait { self.link.deliver(batch) } else { self.link.deliver_at_once(batch) };
         Box::pin(async move {
             let end = match delivered.await {
-                Receipt::Durable(replies) => SendOutcome::Delivered(last, replies),
+                Receipt::Durable(replies) => SendOutcome::Delivered(covered_from..=last, replies),
                 Receipt::Partly { up_to, replies } if (first..last).contains(&up_to) => {
-                    SendOutcome::Partly(up_to, replies)
+                    SendOutcome::Partly(covered_from..=up_to, replies)
                 }
-                Receipt::Later | Receipt::Partly { .. } => SendOutcome::Later,
+                Receipt::Later | Receipt::Partly { .. } => SendOutcome::Later(started.elapsed()),
                 Receipt::Over => SendOutcome::Over,
             };
             Returned { to, lane, end }
@@ -182,19 +189,20 @@ impl ReliableSender {
             self.outbox.split_after_lookup(&to, lane);
         }
         match end {
-            SendOutcome::Delivered(up_to, replies) => {
-                self.outbox.delivered(&to, lane, up_to, now);
-                Follow::Arrived(to, up_to, replies)
+            SendOutcome::Delivered(numbers, replies) => {
+                self.outbox.delivered(&to, lane, numbers.clone(), now);
+                Follow::Arrived(to, numbers, replies)
             }
-            SendOutcome::Partly(up_to, replies) => {
-                self.outbox.partly_delivered(&to, lane, up_to, now);
-                Follow::Arrived(to, up_to, replies)
+            SendOutcome::Partly(numbers, replies) => {
+                self.outbox.partly_delivered(&to, lane, numbers.clone(), now);
+                Follow::Arrived(to, numbers, replies)
             }
             SendOutcome::Bound(life) => {
                 self.outbox.bind(&to, lane, life, number, now);
                 Follow::Bound
             }
-            SendOutcome::Later => {
+            SendOutcome::Later(took) => {
+                self.outbox.note_unanswered(&to, lane, took);
                 self.outbox.failed(&to, lane, now, |failures| backoff(DELIVERY_RETRY, failures));
                 Follow::Nothing
             }

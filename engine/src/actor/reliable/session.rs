@@ -230,10 +230,10 @@ impl SessionTask {
 
     fn follow(&mut self, follow: Follow) {
         match follow {
-            Follow::Arrived(to, up_to, mut replies) => {
+            Follow::Arrived(to, numbers, mut replies) => {
                 let bytes: usize = replies.values().flatten().map(|reply| reply.len()).sum();
                 for (number, WaitingSender { is_ask, done, .. }) in
-                    self.extract(|n, target| *target == to && n <= up_to)
+                    self.extract(|n, target| *target == to && numbers.contains(&n))
                 {
                     let reply = replies.remove(&number).unwrap_or_else(|| match is_ask {
                         true => Err(CallError::executed(Reason::ReplyGone)),

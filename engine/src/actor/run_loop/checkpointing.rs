@@ -164,6 +164,7 @@ impl<A: Actor> RunningActor<A> {
 
     fn cannot_encode(&mut self, error: &str) {
         self.unwritable = Some((self.checkpoints.next_number(), error.into()));
+        self.activation.note_encoding_error(Some(error));
         let now = self.activation.gate.now();
         self.checkpoints.failed(now);
         // What takes long in vain is not to take up the actor's time.
@@ -192,6 +193,7 @@ impl<A: Actor> RunningActor<A> {
                 }
                 self.activation.note_saved(self.checkpoints.is_dirty().then_some(self.taken_at));
                 (self.failing, self.unsaved) = (None, 0);
+                self.activation.note_encoding_error(None);
                 self.ctx.reliable().mark_pending();
             }
             Err(SaveError::Fenced) => return Err(End::Superseded),

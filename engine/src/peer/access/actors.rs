@@ -87,7 +87,7 @@ impl Shared {
         self.reads.catch_up(Instant::now() + DEFAULT_CALL_DEADLINE).await.map_err(undecided_read)?;
         let mut rings = self.hosting.actor_watchers.listen(actor);
         loop {
-            let look = self.own.look(actor);
+            let look = self.own.look_since(actor, seen.as_ref());
             if look != seen || !matches!(timeout_at(end, rings.recv()).await, Ok(Some(()))) {
                 return Ok(look);
             }

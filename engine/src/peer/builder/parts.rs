@@ -15,6 +15,7 @@ use crate::peer::calls::delivery::ReliableDelivery;
 use crate::peer::calls::flow_control::FlowControl;
 use crate::peer::calls::postponed::PostponedReports;
 use crate::peer::calls::scope::CallScopes;
+use crate::peer::calls::stalled_receivers::StalledReceiver;
 use crate::peer::checkpoint_cluster::CheckpointCluster;
 use crate::peer::directory::on_call::PeerDirectory;
 use crate::peer::hosting::Hosting;
@@ -102,6 +103,7 @@ impl PeerParts {
                 program,
                 dead_actors: DeadActors::default(),
                 postponed: PostponedReports::default(),
+                stalled_receiver: StalledReceiver::default(),
                 scopes: CallScopes::default(),
                 confirmations: Confirmations::new(calls.clone()),
             }

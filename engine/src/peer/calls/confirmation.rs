@@ -22,7 +22,9 @@ use crate::peer::calls::Calls;
 use crate::peer::calls::escalation::EscalationCause;
 use crate::peer::calls::scope::{CallLog, CallLossCause, LostCalls};
 use crate::peer::own_process::waits::{LONG_HANDLER_ADVICE, WaitCause};
-use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
+use crate::protocol::reliable::{
+    BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage, note_failed_delivery,
+};
 use crate::protocol::state::State;
 use crate::report::BlockerKind;
 use crate::watch;
@@ -187,7 +189,7 @@ enum StateFate {
 
 /// A batch that changes nothing. Message 0 precedes every sender's first one, so the receiver treats it as a duplicate,
 /// and acknowledges it when its current state is durable, or with an error if that state stays impossible to encode.
-fn barrier(actor: &ActorId, life: u64) -> ReliableBatch {
+fn barrier(actor: &ActorId, life: u64, timed_out_ms: u64) -> ReliableBatch {
     let duplicate = ReliableMessage {
         seq: 0,
         after: 0,
@@ -201,7 +203,7 @@ fn barrier(actor: &ActorId, life: u64) -> ReliableBatch {
         life,
         answered: 0,
         items: vec![duplicate],
-        extension: BatchExtension::default(),
+        extension: BatchExtension { timed_out_ms, ..BatchExtension::default() },
     }
 }
 
@@ -265,6 +267,7 @@ impl Calls {
         let (mut acknowledged, mut away_since, mut failures) = (None, None, 0_u32);
         // Whether this peer has just caught up with the leader.
         let mut is_current = false;
+        let mut timed_out_ms = 0;
         loop {
             let (life, epoch, has_live_host) = match self.fate(group, host) {
                 StateFate::Kept { life, epoch, has_live_host } => (life, epoch, has_live_host),
@@ -290,7 +293,8 @@ impl Calls {
             is_current = false;
             let exchange = async {
                 let turn = self.confirmations.barriers.acquire().await;
-                let receipt = self.deliver(barrier(&group.actor, life), false).await;
+                let started = Instant::now();
+                let receipt = self.deliver(barrier(&group.actor, life, timed_out_ms), false).await;
                 drop(turn);
                 if let Receipt::Durable(replies) = &receipt
                     && let Some(Err(why)) = replies.get(&0)
@@ -299,6 +303,7 @@ impl Calls {
                 }
                 let is_durable = matches!(receipt, Receipt::Durable(_));
                 if !is_durable {
+                    note_failed_delivery(&mut timed_out_ms, started.elapsed());
                     sleep(backoff((self.own.timing.heartbeat / 8, self.own.timing.lease), failures)).await;
                 }
                 is_durable

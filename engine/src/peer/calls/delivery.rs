@@ -11,6 +11,7 @@ use crate::error::Reason;
 use crate::id::ActorId;
 use crate::limits::{DELIVERY_DEADLINE, MAX_PANICS_PER_MESSAGE, MAX_PARCELS, RESTART_BACKOFF};
 use crate::peer::calls::Calls;
+use crate::peer::calls::stalled_receivers::are_all_hosts_unavailable;
 use crate::protocol::actor_watch::ObservedActor;
 use crate::protocol::event::Event;
 use crate::protocol::reliable::{MessageSource, Receipt, ReliableBatch, SenderStanding};
@@ -67,6 +68,7 @@ impl ReliableLink for ReliableDelivery {
                 Err(Reason::NoSuchActor) => Resolved::NoSuchActor,
                 Err(_) => Resolved::Later,
             };
+            calls.note_uncreated_receiver(&actor);
             if resolved == Resolved::NoSuchActor
                 && (calls.may_exist_soon(&actor) || calls.awaits_kind(&actor))
             {
@@ -80,6 +82,10 @@ impl ReliableLink for ReliableDelivery {
 
     fn look(&self, actor: &ActorId) -> Option<ObservedActor> {
         self.0.upgrade()?.own.look(actor)
+    }
+
+    fn look_since(&self, actor: &ActorId, before: Option<&ObservedActor>) -> Option<ObservedActor> {
+        self.0.upgrade()?.own.look_since(actor, before)
     }
 
     fn watch(&self, actor: &ActorId, subscriber: mpsc::Sender<()>) {
@@ -190,10 +196,7 @@ impl Calls {
     fn may_exist_soon(&self, actor: &ActorId) -> bool {
         let may_exist = |s: &State| match s.actors.line(actor) {
             Some(line) if !line.is_unborn() || line.host.is_some_and(|host| s.is_up(host)) => true,
-            _ => {
-                let hosts = || s.members.iter().filter(|(_, member)| member.kinds.contains(actor.kind()));
-                hosts().next().is_some() && hosts().all(|(node, _)| s.able_host(actor, node).is_none())
-            }
+            _ => are_all_hosts_unavailable(s, actor),
         };
         self.own.state(may_exist) == Some(true)
     }
@@ -214,7 +217,9 @@ impl Calls {
 
     /// Brings messages to their receiver, once it is somewhere: one attempt, within the deadline.
     pub(crate) async fn deliver(&self, batch: ReliableBatch, may_wait: bool) -> Receipt {
-        let end = Instant::now() + DELIVERY_DEADLINE;
+        let started = Instant::now();
+        let end = started + batch.timeout();
+        self.note_stalled_receiver(&batch);
         loop {
             match self.receiver(&batch) {
                 ReceiverHost::Over => return Receipt::Over,
@@ -222,7 +227,7 @@ impl Calls {
                 ReceiverHost::There(dest) => return self.deliver_there(&dest, batch, end).await,
                 ReceiverHost::Away => {}
             }
-            let left = end.saturating_duration_since(Instant::now());
+            let left = DELIVERY_DEADLINE.saturating_sub(started.elapsed());
             if !may_wait || left.is_zero() || self.own.phase.borrow().is_over() {
                 return Receipt::Later;
             }
@@ -288,6 +293,7 @@ impl Calls {
             return reply.refuse(&Refusal::Malformed);
         }
         let receipt: WireReceipt = Box::new(move |receipt| reply.send(encode(&receipt)));
+        self.note_stalled_receiver(&batch);
         self.hosting.restores.prioritize(&batch.to);
         if let Err(receipt) = self.hosting.accept_batch(batch, false, receipt) {
             receipt(Receipt::Later);

@@ -24,6 +24,7 @@ mod read;
 pub(crate) mod remote_call;
 pub(crate) mod route;
 pub(crate) mod scope;
+pub(crate) mod stalled_receivers;
 
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
@@ -40,6 +41,7 @@ use crate::peer::calls::dead_actors::DeadActors;
 use crate::peer::calls::flow_control::FlowControl;
 use crate::peer::calls::postponed::PostponedReports;
 use crate::peer::calls::scope::CallScopes;
+use crate::peer::calls::stalled_receivers::StalledReceiver;
 use crate::peer::hosting::Hosting;
 use crate::peer::leader::linearizable_read::LinearizableReads;
 use crate::peer::own_process::OwnProcess;
@@ -74,6 +76,7 @@ pub(crate) struct Calls {
     /// The number of this peer's program.
     pub(crate) program: u64,
     pub(crate) postponed: PostponedReports,
+    pub(crate) stalled_receiver: StalledReceiver,
     pub(crate) dead_actors: DeadActors,
     pub(crate) scopes: CallScopes,
     pub(crate) confirmations: Confirmations,

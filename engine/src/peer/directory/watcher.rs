@@ -52,8 +52,8 @@ impl Watcher {
     /// Waits for the next change. Returns `None` after [`ActorChange::Stopped`], or when this peer has stopped.
     pub async fn next(&mut self) -> Option<ActorChange> {
         while !self.is_over {
-            if let Some(change) = self.watching.step(self.shared.own.look(&self.actor), self.shared.own.now())
-            {
+            let observed = self.shared.own.look_since(&self.actor, self.watching.last_seen());
+            if let Some(change) = self.watching.step(observed, self.shared.own.now()) {
                 self.is_over = change == ActorChange::Stopped;
                 return Some(change);
             }

@@ -49,8 +49,9 @@ impl JobHost<'_> {
     #[cfg_attr(not(feature = "job"), allow(dead_code, reason = "only `Job::start` ends its process"))]
     pub(crate) fn has_only_unused_dead_actors(self) -> bool {
         let needed = self.shared.calls.dead_actors.needed();
-        let mut may_wait =
-            self.describe_first_dead(&needed).is_some() || self.shared.hosting.restores.is_busy();
+        let mut may_wait = self.describe_first_dead(&needed).is_some()
+            || self.shared.hosting.restores.is_busy()
+            || self.shared.calls.stalled_receiver_cause().is_some();
         let (mut cursor, mut has_more, mut has_unused) = (None, true, false);
         while has_more && !may_wait {
             let next = self.shared.own.state(|state| {

@@ -176,6 +176,18 @@ impl OwnProcess {
         self.state(|s| ObservedActor::look(s, actor)).flatten()
     }
 
+    /// Like [`Self::look`], for a watcher that may have missed several activations since its last observation.
+    pub(crate) fn look_since(
+        &self,
+        actor: &ActorId,
+        before: Option<&ObservedActor>,
+    ) -> Option<ObservedActor> {
+        let Some(before) = before else { return self.look(actor) };
+        self.applied()?.read_with_hand_overs(|state, hand_overs| {
+            Some(ObservedActor::look(state, actor)?.since(before, |epoch| hand_overs.follow(actor, epoch)))
+        })
+    }
+
     pub(crate) fn emit(&self, event: Event) {
         self.history.note(&event, self.now());
         // No subscriber is no error.

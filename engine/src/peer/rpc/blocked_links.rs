@@ -11,7 +11,6 @@ use crate::actor::Gate;
 use crate::clock::Mono;
 use crate::collections::VecMap;
 use crate::id::{Incarnation, NodeId, RaftId};
-use crate::limits::DELIVERY_DEADLINE;
 use crate::lock::lock;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::rpc::client::RpcClient;
@@ -223,8 +222,9 @@ impl RpcClient {
         let (Some(transport), Some(dest)) = (self.transport(), self.dest_of(to)) else {
             return reply.send(encode(&Receipt::Later));
         };
+        let timeout = batch.timeout();
         let frame = Rare::Parcels(batch).frame();
-        let deadline = DELIVERY_DEADLINE + transfer_time(frame.len() as u64);
+        let deadline = timeout + transfer_time(frame.len() as u64);
         // Queued before the task starts, so that batches keep their order.
         let receipt = transport.request(&dest, lane, frame, deadline);
         self.own.spawn(async move {

@@ -16,11 +16,14 @@ mod tests;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use crate::blob::Blob;
+use crate::clock::millis;
 use crate::error::CallError;
 use crate::extension::extension;
 use crate::id::ActorId;
+use crate::limits::DELIVERY_DEADLINE;
 
 pub use inbox::{Inbox, InboxVerdict};
 pub use outbox::{OutboxBatch, OutboxTask, OutgoingMessage, ReliableOutbox};
@@ -123,6 +126,28 @@ extension! {
         /// Whether a barrier to the same receiver follows the first message, so that the sender is blocked until these
         /// messages are accepted.
         pub precedes_barrier: bool,
+        /// The duration of the longest earlier attempt that has timed out, or 0.
+        pub timed_out_ms: u64,
+    }
+}
+
+/// The transport supports no longer timeout.
+const MAX_DELIVERY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+impl ReliableBatch {
+    /// How long this attempt waits for its receipt. A retry starts at the end of the receiver's mailbox, so with a
+    /// fixed timeout, a receiver that is always further behind could never acknowledge anything.
+    pub(crate) fn timeout(&self) -> Duration {
+        Duration::from_millis(self.extension.timed_out_ms.saturating_mul(2))
+            .clamp(DELIVERY_DEADLINE, MAX_DELIVERY_TIMEOUT)
+    }
+}
+
+/// Updates a value of [`BatchExtension::timed_out_ms`] after an attempt that has ended without a receipt.
+pub(crate) fn note_failed_delivery(timed_out_ms: &mut u64, took: Duration) {
+    // A timeout may fire slightly early.
+    if took >= DELIVERY_DEADLINE / 2 {
+        *timed_out_ms = millis(took).max(*timed_out_ms);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::blob::Blob;
@@ -11,7 +12,7 @@ use crate::id::ActorId;
 use crate::limits::{
     MAX_BATCHES_UNDER_WAY, MAX_OUTBOX_BYTES, MAX_OUTBOX_MESSAGES, MAX_PARCELS, PARCELS_BYTES,
 };
-use crate::protocol::reliable::ReliableMessage;
+use crate::protocol::reliable::{ReliableMessage, note_failed_delivery};
 
 /// What each message weighs besides its payload, about.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
@@ -81,6 +82,8 @@ struct OutboxLane {
     is_resting: bool,
     #[serde(skip)]
     failures: u32,
+    #[serde(skip)]
+    timed_out_ms: u64,
     /// The newest message that was waiting when the lookup of the target's life began.
     #[serde(skip)]
     looked_up: u64,
@@ -123,6 +126,8 @@ pub struct OutboxBatch {
     pub answered: u64,
     /// In order.
     pub items: Vec<ReliableMessage>,
+    /// See [`BatchExtension::timed_out_ms`](super::BatchExtension::timed_out_ms).
+    pub timed_out_ms: u64,
 }
 
 /// Something to do for an outbox. Each is answered, by [`ReliableOutbox::delivered`] and its like or
@@ -257,11 +262,13 @@ impl ReliableOutbox {
         self.extension.successors.entry(to.clone()).or_default().push_front(lane);
     }
 
-    /// A batch is durable at its target, up to this message.
-    pub fn delivered(&mut self, to: &ActorId, id: u64, up_to: u64, now: Mono) {
+    /// The messages with these numbers are durable at their target.
+    pub fn delivered(&mut self, to: &ActorId, id: u64, numbers: RangeInclusive<u64>, now: Mono) {
         let Some(lane) = self.lanes.get_mut(to).filter(|lane| lane.id == id) else { return };
         lane.failures = 0;
-        while let Some(kept) = lane.waiting.pop_front_if(|kept| kept.reliable.seq <= up_to) {
+        let end = lane.waiting.partition_point(|kept| kept.reliable.seq <= *numbers.end());
+        let start = lane.waiting.partition_point(|kept| kept.reliable.seq < *numbers.start());
+        for kept in lane.waiting.drain(start.min(end)..end) {
             self.messages = self.messages.saturating_sub(1);
             self.bytes = self.bytes.saturating_sub(kept.weight());
         }
@@ -273,11 +280,18 @@ impl ReliableOutbox {
     }
 
     /// A part of a batch was delivered: as much as one receipt has room for replies to. The rest is sent again at once.
-    pub fn partly_delivered(&mut self, to: &ActorId, id: u64, up_to: u64, now: Mono) {
+    pub fn partly_delivered(&mut self, to: &ActorId, id: u64, numbers: RangeInclusive<u64>, now: Mono) {
         if let Some(lane) = self.lane(to, id) {
-            lane.sent = lane.sent.min(up_to);
+            lane.sent = lane.sent.min(*numbers.end());
         }
-        self.delivered(to, id, up_to, now);
+        self.delivered(to, id, numbers, now);
+    }
+
+    /// Records how long a delivery has waited in vain, which determines the timeout of later ones.
+    pub(crate) fn note_unanswered(&mut self, to: &ActorId, id: u64, took: Duration) {
+        if let Some(lane) = self.lane(to, id) {
+            note_failed_delivery(&mut lane.timed_out_ms, took);
+        }
     }
 
     /// A job came to nothing: it is tried again after a wait that `pause` draws from the failures in a row.
@@ -482,7 +496,14 @@ impl OutboxLane {
         (self.sent, self.alone) = (last, alone);
         self.jobs += 1;
         let answered = self.waiting.front().map_or(0, |oldest| oldest.reliable.seq.saturating_sub(1));
-        Some(OutboxTask::Deliver(OutboxBatch { to: to.clone(), lane: self.id, life, answered, items }))
+        Some(OutboxTask::Deliver(OutboxBatch {
+            to: to.clone(),
+            lane: self.id,
+            life,
+            answered,
+            items,
+            timed_out_ms: self.timed_out_ms,
+        }))
     }
 
     /// The next messages that may leave and are not under way, up to number `last`.

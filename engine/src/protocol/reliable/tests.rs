@@ -42,7 +42,7 @@ fn a_message_leaves_when_the_checkpoint_that_holds_it_is_durable_and_is_kept_unt
     push(&mut outbox, &b, 2);
     assert_eq!(outbox.next(0), None);
     assert_eq!(delivery(outbox.next(1)), [(1, 0)]);
-    outbox.delivered(&b, 1, 1, Mono(1));
+    outbox.delivered(&b, 1, 0..=1, Mono(1));
     assert_eq!(delivery(outbox.next(2)), [(2, 1)], "the first is named as long as the lane lasts");
     outbox.failed(&b, 1, Mono(10), |failures| Duration::from_nanos(5 << failures));
     outbox.wake(Mono(14));
@@ -50,7 +50,7 @@ fn a_message_leaves_when_the_checkpoint_that_holds_it_is_durable_and_is_kept_unt
     assert_eq!(outbox.wakes_at(), Some(Mono(15)));
     outbox.wake(Mono(15));
     assert_eq!(delivery(outbox.next(2)), [(2, 1)]);
-    outbox.delivered(&b, 1, 2, Mono(16));
+    outbox.delivered(&b, 1, 0..=2, Mono(16));
     assert!(outbox.is_empty());
     push(&mut outbox, &b, 2);
     assert_eq!(delivery(outbox.next(2)), [(3, 0)], "all before it has arrived");
@@ -68,8 +68,8 @@ fn what_a_checkpoint_held_may_leave_at_once_and_lanes_do_not_wait_for_each_other
     assert_eq!(delivery(again.next(0)), [(1, 0), (3, 1)]);
     assert_eq!(delivery(again.next(0)), [(2, 0), (4, 2)]);
     assert_eq!(again.next(0), None);
-    again.delivered(&name("b"), 1, 3, Mono(1));
-    again.delivered(&name("c"), 2, 4, Mono(1));
+    again.delivered(&name("b"), 1, 0..=3, Mono(1));
+    again.delivered(&name("c"), 2, 0..=4, Mono(1));
     assert!(again.is_empty());
     assert_eq!(push(&mut again, &name("b"), 1), 5, "no number is given out twice");
 }
@@ -107,11 +107,11 @@ fn some_batches_are_under_way_at_once_and_are_all_brought_again_when_one_comes_t
     }
     let of = |n: u64| (n * full + 1, (n + 1) * full);
     assert_eq!(batches(&mut outbox), (0..most).map(of).collect::<Vec<_>>());
-    outbox.delivered(&b, 1, full, Mono(1));
+    outbox.delivered(&b, 1, 0..=full, Mono(1));
     assert_eq!(batches(&mut outbox), [of(most)], "one more for one that has arrived");
     let pause = |_| Duration::from_nanos(5);
     outbox.failed(&b, 1, Mono(10), pause);
-    outbox.delivered(&b, 1, full * 2, Mono(11));
+    outbox.delivered(&b, 1, 0..=full * 2, Mono(11));
     for _ in 0..most - 2 {
         push(&mut outbox, &b, 1);
         assert_eq!(batches(&mut outbox), [], "not before all have ended");
@@ -138,7 +138,7 @@ fn pauses_grow_from_failure_to_failure_until_something_arrives() {
     };
     assert_eq!([5, 10, 20].map(Mono), [1, 1, 1].map(|durable| paused(&mut outbox, durable).unwrap()));
     assert!(outbox.next(1).is_some());
-    outbox.delivered(&name("b"), 1, 1, Mono(0));
+    outbox.delivered(&name("b"), 1, 0..=1, Mono(0));
     assert_eq!(paused(&mut outbox, 2), Some(Mono(5)));
 }
 
@@ -154,7 +154,7 @@ fn what_becomes_of_the_jobs_of_an_older_lane_changes_nothing() {
     outbox.wake(Mono(9));
     outbox.next(1);
     let before = outbox.clone();
-    outbox.delivered(&b, 1, 1, Mono(10));
+    outbox.delivered(&b, 1, 0..=1, Mono(10));
     outbox.failed(&b, 1, Mono(10), |_| Duration::from_nanos(1));
     outbox.bind(&b, 1, 77, 1, Mono(10));
     assert_eq!((outbox.over(&b, 1), &outbox), (0, &before));
@@ -190,11 +190,11 @@ fn messages_whose_replies_are_wanted_are_under_way_alone() {
     assert_eq!(batches(&mut outbox), [(1, 1)]);
     ask(&mut outbox);
     assert_eq!(batches(&mut outbox), []);
-    outbox.delivered(&b, 1, 1, Mono(1));
+    outbox.delivered(&b, 1, 0..=1, Mono(1));
     assert_eq!(batches(&mut outbox), [(2, 2)]);
     push(&mut outbox, &b, 1);
     assert_eq!(batches(&mut outbox), []);
-    outbox.delivered(&b, 1, 2, Mono(2));
+    outbox.delivered(&b, 1, 0..=2, Mono(2));
     assert_eq!(batches(&mut outbox), [(3, 3)]);
 }
 
@@ -207,7 +207,7 @@ fn an_outbox_is_bounded() {
     }
     assert_eq!(outbox.push(&b, || Some(7), content(vec![]), 1), None);
     outbox.next(1);
-    outbox.delivered(&b, 1, 1, Mono(1));
+    outbox.delivered(&b, 1, 0..=1, Mono(1));
     assert!(outbox.push(&b, || Some(7), content(vec![]), 1).is_some());
 }
 
@@ -229,7 +229,7 @@ fn an_outbox_is_bounded_in_bytes_also_when_it_was_restored_and_what_is_gone_make
     let mut outbox = saved(&outbox).restored();
     assert_eq!((fill(&mut outbox), outbox.len()), ((0, None), most));
     outbox.next(1);
-    outbox.delivered(&b, 1, 3, Mono(1));
+    outbox.delivered(&b, 1, 0..=3, Mono(1));
     assert_eq!((fill(&mut outbox).0, outbox.len()), (3, most));
     assert_eq!((outbox.over(&b, 1), outbox.len()), (most as u64, 0));
     assert_eq!(fill(&mut outbox), (most, Some(half - 1)));
@@ -371,7 +371,7 @@ fn a_receipt_covers_as_many_messages_as_their_replies_fit_into_it_and_the_rest_i
         inbox.answered(&client, batch.answered);
         let (up_to, replies) = inbox.replies(&client, first, last);
         assert!(replies.into_keys().eq(first..=up_to));
-        outbox.partly_delivered(&b, batch.lane, up_to, Mono(1));
+        outbox.partly_delivered(&b, batch.lane, 0..=up_to, Mono(1));
         covered.push(up_to);
     }
     assert_eq!(covered, [2, 4, 5]);
@@ -519,7 +519,7 @@ impl World {
             if self.draw.chance(20) {
                 self.fail(job);
             } else if let Some(lane) = self.open.remove(&job) {
-                self.outbox.delivered(&name("b"), lane, up_to, self.now);
+                self.outbox.delivered(&name("b"), lane, 0..=up_to, self.now);
             }
         }
     }

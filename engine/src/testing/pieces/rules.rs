@@ -51,7 +51,7 @@ fn session() -> Result<Round, Failure> {
                         taken += 1;
                     }
                 }
-                outbox.delivered(&to, batch.lane, last, Mono(0));
+                outbox.delivered(&to, batch.lane, 0..=last, Mono(0));
             }
             assert!(taken == outbox.newest() && outbox.is_empty(), "a message is missing");
         });

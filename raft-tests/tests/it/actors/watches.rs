@@ -6,6 +6,7 @@ use standin::actor::{
     Restored,
 };
 use standin::id::{ActorId, NodeId};
+use standin::identity::Role;
 use standin::testing::{Cluster, Weather, World};
 use standin::{ActorChange, Builder, CallError, Event, Outcome, Placement, Reason, Watcher};
 use std::time::Duration;
@@ -351,5 +352,29 @@ fn one_that_cannot_get_over_a_panic_fails_loudly_until_it_is_revived_by_a_progra
         cluster.replace(1).await.unwrap();
         cluster.check_invariants().await.unwrap();
         cluster.shutdown().await;
+    });
+}
+
+#[test]
+fn a_watcher_that_has_missed_a_rollback_and_a_move_is_told_of_the_rollback() {
+    on_simulated_ground(async {
+        let cluster = start(3, |peer| counters(peer).clients(([127, 0, 0, 1], 0).into())).await;
+        let (peer, actor) = (cluster.peer(0), counter(&cluster, 0, "a", 0).await);
+        let client = cluster.client(Role::Client, "shop").await.unwrap();
+        let (mut inside, mut outside) =
+            (peer.watch(&actor).await.unwrap(), client.watch(&actor).await.unwrap());
+        for rolls_back in [false, true, false] {
+            if rolls_back {
+                peer.ask(&actor, Boom).await.unwrap_err();
+            }
+            for host in [1, 0] {
+                sum(&cluster, 0, &actor).await;
+                peer.move_to(&actor, &cluster.node(host)).await.unwrap();
+            }
+            sum(&cluster, 0, &actor).await;
+            for change in [next(&mut inside).await, outside.next().await.unwrap().unwrap()] {
+                assert_eq!(matches!(change, ActorChange::Recovered { .. }), rolls_back, "{change:?}");
+            }
+        }
     });
 }

@@ -13,4 +13,5 @@ mod recreation;
 mod self_stop;
 pub mod sends;
 mod sessions;
+mod stalled_receivers;
 mod undeliverable;
