@@ -1,4 +1,5 @@
-//! Guards against a race in openraft 0.10.0-alpha.37 that can make replicas diverge (its issue 2245, fixed in 0.10.2).
+//! Guards against a race in openraft 0.10.0-alpha.37 that can make replicas diverge (its issue 2245). Peers of
+//! standin 0.1.1 and earlier run that version.
 //!
 //! A replication task checks that its node still leads, and only then reads the commit index. If the node loses and
 //! regains leadership in between, the task sends the old vote and the old entries with the new commit index. A follower

@@ -29,7 +29,7 @@ use crate::raft::log_filter::quietly;
 use crate::raft::network::Networks;
 use crate::raft::serve::MAX_PENDING_REQUESTS;
 use crate::raft::state_machine::{Applied, RaftMachine};
-use crate::raft::types::{LogEntry, LogId, Raft, TypeConfig};
+use crate::raft::types::{LogEntry, LogId, Raft, TypeConfig, Vote};
 use crate::raft::write_batcher::WriteBatcher;
 use crate::store::Store;
 
@@ -142,7 +142,7 @@ fn openraft_config(c: &ConsensusConfig) -> Result<Arc<Config>, ConsensusError> {
         replication_lag_threshold: c.snapshots.every + c.snapshots.kept,
         purge_batch_size: 256,
         max_payload_entries: 1024,
-        backoff: "50ms 100ms 200ms ..500ms".into(),
+        backoff: Some("50ms 100ms 200ms ..500ms".into()),
         ..Config::default()
     };
     Ok(Arc::new(config.validate().map_err(|e| ConsensusError::Timing(e.to_string()))?))
@@ -271,6 +271,10 @@ impl Consensus {
         let metrics = self.0.raft.metrics();
         let seen = LeaderView::of(&metrics.borrow_watched());
         ViewWatcher { metrics, server: self.0.raft.server_metrics(), seen }
+    }
+
+    pub(super) fn vote(&self) -> Option<Vote> {
+        self.0.vote.get()
     }
 
     /// Whether this voter's vote, as of now or later, still is the given leader's in this term.

@@ -2,8 +2,8 @@
 
 use openraft::entry::RaftEntry;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership};
@@ -14,6 +14,7 @@ use crate::protocol::command::Command;
 use crate::protocol::golden::{extension, state};
 use crate::protocol::state::State;
 use crate::raft::codec::encode_state;
+use crate::raft::messages::{AppendReply, Candidacy};
 use crate::raft::network::{Rpc, StreamKind};
 use crate::raft::types::{LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 
@@ -44,16 +45,11 @@ fn entries() -> Vec<LogEntry> {
 #[expect(dead_code, reason = "it is there to be compiled")]
 fn are_all(
     entry: LogEntry,
-    appended: AppendEntriesResponse<TypeConfig>,
     streamed: StreamAppendError<TypeConfig>,
     transferred: TransferLeaderError<TypeConfig>,
 ) {
     match entry.payload {
         EntryPayload::Blank | EntryPayload::Normal(_) | EntryPayload::Membership(_) => {}
-    }
-    match appended {
-        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {}
-        AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
     }
     match streamed {
         StreamAppendError::Conflict(_) | StreamAppendError::HigherVote(_) => {}
@@ -104,14 +100,15 @@ fn requests(to: &mut Samples) {
         ..heartbeat.clone()
     };
     let election = VoteRequest::new(vote(false), None);
-    let transfer = VoteRequest { last_log_id: Some(id(7)), leadership_transfer: true, ..election.clone() };
+    let transfer =
+        VoteRequest { last_log_id: Some(id(7)), leadership_transfer_from: Some(vote(true)), ..election };
     to.frames("appended on a stream", [append.clone()]);
     let requests = [
         Rpc::Append(heartbeat),
         Rpc::Append(append),
-        Rpc::Vote(election.clone()),
-        Rpc::Vote(transfer),
-        Rpc::PreVote(election),
+        Rpc::Vote(Candidacy::of(&election)),
+        Rpc::Vote(Candidacy::of(&transfer)),
+        Rpc::PreVote(Candidacy::of(&election)),
         Rpc::TransferLeader(TransferLeaderRequest::new(vote(true), 7, None)),
         Rpc::TransferLeader(TransferLeaderRequest::new(vote(true), 7, Some(id(300)))),
     ];
@@ -120,11 +117,11 @@ fn requests(to: &mut Samples) {
 
 fn answers(to: &mut Samples) {
     let appended = [
-        AppendEntriesResponse::<TypeConfig>::Success,
-        AppendEntriesResponse::PartialSuccess(None),
-        AppendEntriesResponse::PartialSuccess(Some(id(300))),
-        AppendEntriesResponse::Conflict,
-        AppendEntriesResponse::HigherVote(vote(false)),
+        AppendReply::Success,
+        AppendReply::PartialSuccess(None),
+        AppendReply::PartialSuccess(Some(id(300))),
+        AppendReply::Conflict,
+        AppendReply::HigherVote(vote(false)),
     ];
     to.values("appended", appended);
     let streamed: [StreamAppendResult<TypeConfig>; 4] = [

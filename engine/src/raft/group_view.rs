@@ -42,7 +42,7 @@ impl View {
             committed: m.cluster_committed.map(|id| id.index),
             configuration: Configuration {
                 voters: membership.get_joint_config().iter().map(ids).collect(),
-                learners: membership.learner_ids().map(RaftId).collect(),
+                learners: membership.non_write_voter_ids().map(RaftId).collect(),
                 since: *m.membership_config.log_id(),
             },
             matched: m

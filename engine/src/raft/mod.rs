@@ -21,6 +21,7 @@ mod link;
 mod log;
 mod log_filter;
 mod membership;
+mod messages;
 mod network;
 mod runtime;
 mod serve;

@@ -5,7 +5,7 @@ use openraft::OptionalSend;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -25,6 +25,7 @@ use crate::raft::compression::compress;
 use crate::raft::link::{FrameSink, FrameSource, LinkError, RaftLink};
 use crate::raft::log::{Floor, index_after};
 use crate::raft::log_filter::quietly;
+use crate::raft::messages::{AppendReply, Candidacy};
 use crate::raft::snapshot::EncodedState;
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::types::{RaftSnapshot, SnapshotMeta, TypeConfig, Vote};
@@ -45,8 +46,8 @@ type AppendsInFlight = Mutex<VecDeque<usize>>;
 #[serde(bound = "")]
 pub(super) enum Rpc {
     Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<TypeConfig>),
-    PreVote(VoteRequest<TypeConfig>),
+    Vote(Candidacy),
+    PreVote(Candidacy),
     TransferLeader(TransferLeaderRequest<TypeConfig>),
 }
 
@@ -158,18 +159,20 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
         &mut self,
         rpc: Append,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         if self.streaming && needs_purged(&rpc, &self.floor) {
             return Err(purged());
         }
-        self.call(&Rpc::Append(guarded(rpc)), &option).await
+        let (previous, last) = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
+        let reply: AppendReply = self.call(&Rpc::Append(guarded(rpc)), &option).await?;
+        reply.into_result(previous, last).map_err(|e| RpcErrorFrom::from(e).0)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>, RpcError>>
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
@@ -204,7 +207,7 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.call(&Rpc::Vote(rpc), &option).await
+        self.call(&Rpc::Vote(Candidacy::of(&rpc)), &option).await
     }
 
     async fn pre_vote(
@@ -212,7 +215,7 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.call(&Rpc::PreVote(rpc), &option).await
+        self.call(&Rpc::PreVote(Candidacy::of(&rpc)), &option).await
     }
 
     async fn full_snapshot(
@@ -277,7 +280,7 @@ fn pipelined<'s, S>(
     source: Box<dyn FrameSource>,
     floor: Floor,
     link: Arc<dyn RaftLink>,
-) -> BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>
+) -> BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>
 where
     S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
 {
@@ -306,7 +309,7 @@ where
             Ok(None) => gap.load(Ordering::SeqCst).then(|| (Err(purged()), None)),
             Ok(Some(result)) => {
                 let go_on = result.is_ok();
-                Some((Ok(result), go_on.then_some((source, owed, gap, guard))))
+                Some((Ok(result.map_err(Into::into)), go_on.then_some((source, owed, gap, guard))))
             }
             Err(e) => Some((Err(e.0), None)),
         }

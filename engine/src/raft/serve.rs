@@ -1,7 +1,7 @@
 //! The receiving half of Raft's network.
 
 use futures_util::{StreamExt, stream};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, StreamAppendError};
 use std::io;
 use std::time::Duration;
 use tokio::sync::SemaphorePermit;
@@ -13,6 +13,7 @@ use crate::raft::compression::decompress;
 use crate::raft::consensus::Consensus;
 use crate::raft::link::{FrameSink, FrameSource, LinkError};
 use crate::raft::log_filter::quietly;
+use crate::raft::messages::AppendReply;
 use crate::raft::network::{Rpc, StreamKind};
 use crate::raft::snapshot::EncodedState;
 use crate::raft::types::{Raft, RaftSnapshot, SnapshotMeta, TypeConfig, Vote};
@@ -39,14 +40,16 @@ impl Consensus {
         let (raft, _pending) = (self.raft(), self.admit().await?);
         match decode(body)? {
             Rpc::Append(rpc) => {
-                let answer = raft.append_entries(guarded(rpc)).await.map_err(refused)?;
-                if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+                let answer = AppendReply::of(&raft.append_entries(guarded(rpc)).await.map_err(refused)?);
+                if !matches!(answer, AppendReply::HigherVote(_)) {
                     self.heard().note();
                 }
                 encode(&answer)
             }
-            Rpc::Vote(rpc) => encode(&raft.vote(rpc).await.map_err(refused)?),
-            Rpc::PreVote(rpc) => encode(&raft.pre_vote(rpc).await.map_err(refused)?),
+            Rpc::Vote(rpc) => encode(&raft.vote(rpc.into_request(self.vote())).await.map_err(refused)?),
+            Rpc::PreVote(rpc) => {
+                encode(&raft.pre_vote(rpc.into_request(self.vote())).await.map_err(refused)?)
+            }
             Rpc::TransferLeader(rpc) => encode(&raft.handle_transfer_leader(rpc).await.map_err(refused)?),
         }
     }
@@ -89,7 +92,7 @@ impl Consensus {
         });
         let mut replies = std::pin::pin!(self.raft().stream_append(requests));
         while let Some(reply) = replies.next().await {
-            let reply = reply.map_err(refused)?;
+            let reply = reply.map_err(refused)?.map_err(StreamAppendError::from);
             if !matches!(reply, Err(StreamAppendError::HigherVote(_))) {
                 self.heard().note();
             }
@@ -128,19 +131,17 @@ async fn install(
     // An empty append succeeds once the log is durable up to the snapshot's last entry.
     let check = async || {
         let empty = AppendEntriesRequest { vote, prev_log_id, entries: vec![], leader_commit: None };
-        io::Result::Ok(match raft.append_entries(empty).await.map_err(refused)? {
-            AppendEntriesResponse::HigherVote(vote) => Some(SnapshotResponse::new(vote)),
-            AppendEntriesResponse::Conflict => None,
+        io::Result::Ok(match AppendReply::of(&raft.append_entries(empty).await.map_err(refused)?) {
+            AppendReply::HigherVote(vote) => Some(SnapshotResponse::new(vote)),
+            AppendReply::Conflict => None,
             _ => Some(SnapshotResponse::new(vote)),
         })
     };
-    // A log that has that entry needs no snapshot. openraft 0.10.0-alpha.37 would install it anyway, possibly after it
-    // has applied later entries (fixed in 0.10.2).
+    // A log that has that entry needs no snapshot.
     if let Some(response) = check().await? {
         return Ok(response);
     }
     raft.install_full_snapshot(vote, RaftSnapshot { meta, snapshot }).await.map_err(refused)?;
-    // The leader takes the response to mean that all this is durable here, and never sends it again. But openraft
-    // responds at once if it has those entries, synced or not.
+    // The leader takes the response to mean that all this is durable here, and never sends it again.
     check().await?.ok_or_else(|| refused("there is a gap between the snapshot and the log"))
 }

@@ -454,9 +454,8 @@ impl RaftStateMachine<TypeConfig> for RaftMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: EncodedState) -> io::Result<()> {
-        // openraft 0.10.0-alpha.37 can apply entries before an earlier snapshot that waits in its command queue
-        // (fixed in 0.10.2). The applied state must never go back. The snapshot is still stored, because the log is
-        // about to be purged up to it.
+        // The applied state must never go back. The snapshot is still stored, because the log is about to be purged up
+        // to it.
         if self.applied.includes(meta.last_log_id) {
             return self.snapshots.write(meta, snapshot.bytes).await;
         }

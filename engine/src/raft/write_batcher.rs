@@ -71,7 +71,7 @@ fn load(command: &Command) -> usize {
 
 async fn write(raft: Raft, batch: Vec<WaitingProposal>, _under_way: BatchUnderWay) {
     let (commands, waiting): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-    let Ok(mut results) = raft.client_write_many(commands).await else { return };
+    let Ok(mut results) = raft.client_write_many(commands, WriteOption::default()).await else { return };
     for waiting in waiting {
         // Dropped without an answer, it means the same.
         let Some(Ok(result)) = results.next().await else { return };

@@ -86,7 +86,7 @@ async fn applied_after(request: Append, delivery: Delivery) -> u64 {
             sink.send(encode(&request).unwrap()).await.unwrap();
             source.recv().await.unwrap().unwrap();
         }
-        Delivery::Unguarded => assert!(follower.raft().append_entries(request).await.unwrap().is_success()),
+        Delivery::Unguarded => assert!(follower.raft().append_entries(request).await.unwrap().is_ok()),
     }
     // The clock is paused, so this returns only when the follower has nothing left to do.
     tokio::time::sleep(TIMEOUT).await;

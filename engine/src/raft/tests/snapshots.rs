@@ -85,7 +85,7 @@ async fn is_installed_after(logged: u64) -> bool {
     let append = async |last: u64, leader_commit| {
         let entries = (0..=last).map(blank).collect();
         let request = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit };
-        assert!(follower.raft().append_entries(request).await.unwrap().is_success());
+        assert!(follower.raft().append_entries(request).await.unwrap().is_ok());
     };
     append(logged, None).await;
 
