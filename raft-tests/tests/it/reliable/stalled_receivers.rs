@@ -32,8 +32,12 @@ impl Actor for Defect {
     fn encode(&self) -> Result<Vec<u8>, CodecError> {
         match self {
             Self::CannotBeEncoded => Err(CodecError::new("a bug in encode")),
-            _ => rmp_serde::to_vec(self).map_err(CodecError::new),
+            _ => serde_json::to_vec(self).map_err(CodecError::new),
         }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        serde_json::from_slice(bytes).map_err(CodecError::new)
     }
 }
 

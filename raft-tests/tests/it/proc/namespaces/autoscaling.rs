@@ -1,5 +1,6 @@
 //! An autoscaling group: every machine starts the same program with the same variables, and gets no other command.
 
+mod mission;
 mod waves;
 
 use chaos_process::monotonic_us;
@@ -25,6 +26,9 @@ const DISK: &str = "AUTOSCALING_DISK";
 const TASKS: &str = "AUTOSCALING_TASKS";
 const TASK_TIME: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(50);
+const REGISTERS: u64 = 11;
+/// Precedes the number of a round that a process starts.
+const ROUND: &str = "round ";
 
 /// The tasks that have reported to it. It waits for its home, so the job ends only if every name has an owner.
 #[derive(Default, Serialize, Deserialize)]
@@ -53,6 +57,26 @@ impl Handler<Record> for Register {
 async fn record(job: &Job, home: &str, task: Option<u64>) -> Result<u64, JobError> {
     let register = ActorRef::<Register>::new(home).unwrap();
     job.retry(|| job.peer().ask_durable(&register, Record(task), PATIENCE)).await
+}
+
+/// Starts a job with [`REGISTERS`] actors that have the default policy.
+async fn start_with_registers(settings: Settings) -> Result<Job, JobError> {
+    let job = Job::start_with(settings, |peer| peer.kind(Kind::of::<Register>().handles::<Record>())).await?;
+    for key in 0..REGISTERS {
+        job.retry(|| job.peer().create_if_absent(key.to_string(), Register::default(), Placement::Spread))
+            .await?;
+    }
+    Ok(job)
+}
+
+/// Finishes that job, and prints the number of tasks, the sum of their results and the sum of the registers.
+async fn finish_with_registers(job: &Job, tasks: u64, total: u64) -> Result<(), JobError> {
+    let mut recorded = 0;
+    for key in 0..REGISTERS {
+        recorded += record(job, &key.to_string(), None).await?;
+    }
+    println!("result {:?}", job.finish((tasks, total, recorded)).await?);
+    Ok(())
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -124,12 +148,15 @@ async fn program(dir: PathBuf, tasks: u64) -> Result<(), JobError> {
     Ok(())
 }
 
+fn number(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok().map(|text| text.parse().unwrap())
+}
+
 #[test]
 #[ignore = "make test: other tests start it as their child process"]
 #[expect(clippy::disallowed_methods, reason = "the process must end when the test does")]
 fn child_process() {
     let dir = PathBuf::from(std::env::var_os(DISK).expect("this is not a test; other tests start it"));
-    let number = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
     std::thread::spawn(|| {
         drop(std::io::stdin().read_line(&mut String::new()));
         std::process::exit(1);
@@ -137,9 +164,10 @@ fn child_process() {
     let logs = tracing_subscriber::fmt().with_env_filter("info,openraft=off").with_ansi(false);
     logs.with_writer(std::io::stderr).init();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let ended = match number(TASKS) {
-        Some(tasks) => runtime.block_on(program(dir, tasks)),
-        None => runtime.block_on(waves::program(number(waves::END_US).unwrap())),
+    let ended = match (number(TASKS), number(mission::END_US)) {
+        (Some(tasks), _) => runtime.block_on(program(dir, tasks)),
+        (_, Some(end_us)) => runtime.block_on(mission::program(&dir, end_us)),
+        _ => runtime.block_on(waves::program(number(waves::END_US).unwrap())),
     };
     if let Err(error) = ended {
         eprintln!("Error: {error}");
@@ -214,6 +242,50 @@ impl ScalingGroup {
         command.args(wrapped.get_args()).env(DISK, self.dir(host)).env("HOME", self.dir(host));
         command.envs(node.map(|node| ("STANDIN_NODE", node.as_str()))).stdin(Stdio::piped());
         self.processes.insert(host, Process::spawn(&mut command))
+    }
+
+    fn destroy(&mut self, host: u8) {
+        self.switch.unplug(&self.instances.remove(&host).unwrap());
+        self.processes[&host].kill();
+        fs::remove_dir_all(self.dir(host)).unwrap();
+    }
+
+    /// Does what the platform does: it launches the machines that are due, and restarts processes that exit with 1.
+    /// Returns those processes.
+    async fn supervise(&mut self, launches: &mut Vec<Instant>) -> Vec<Process> {
+        for _ in 0..launches.extract_if(.., |at| *at <= Instant::now()).count() {
+            let machine = self.provision().await;
+            self.launch(machine, None);
+        }
+        let mut failed = vec![];
+        for host in Vec::from_iter(self.instances.keys().copied()) {
+            let process = &self.processes[&host];
+            if !process.is_running() && !process.wait_for_exit().success() {
+                println!("restarting host {host} after: {:?}", process.exits_with(1).lines().last());
+                failed.extend(self.spawn(host, None));
+            }
+        }
+        failed
+    }
+
+    /// The highest round that an existing machine is in.
+    fn round(&self) -> u64 {
+        let last = |host| {
+            self.processes[host]
+                .stdout()
+                .lines()
+                .rev()
+                .find_map(|line| line.strip_prefix(ROUND)?.parse().ok())
+        };
+        self.instances.keys().filter_map(last).max().unwrap_or(0)
+    }
+
+    /// Checks the output of [`finish_with_registers`] on every machine. Task `n` returns `steps * n * n`.
+    fn check_result(&self, tasks: u64, steps: u64) {
+        let expected = (tasks, (0..tasks).map(|n| steps * n * n).sum::<u64>(), (0..tasks).sum::<u64>());
+        for host in self.instances.keys() {
+            self.processes[host].exits(0, &format!("result {expected:?}"));
+        }
     }
 
     fn report(&self, host: u8) -> Option<SelfReport> {

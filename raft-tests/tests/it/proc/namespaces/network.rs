@@ -158,6 +158,11 @@ impl Switch {
         self.namespace.run(&format!("ip link set {} down", machine.port));
     }
 
+    /// Stops or resumes all traffic of the shared subnet, also for machines that are added meanwhile.
+    pub fn set_forwarding(&self, is_on: bool) {
+        self.namespace.run(&format!("ip link set lan0 {}", if is_on { "up" } else { "down" }));
+    }
+
     /// Silently drops longer packets from and to a machine, whose own interface keeps its MTU.
     pub fn set_path_mtu(&self, machine: &Machine, mtu: u32) {
         self.namespace.run(&format!("ip link set {} mtu {mtu}", machine.port));

@@ -3,22 +3,20 @@
 //! The job has only a token, `contacts` and `peers`. The schedule of the waves never depends on the cluster's state.
 
 use chaos_process::monotonic_us;
-use standin::Placement;
-use standin::actor::Kind;
-use standin::job::{Job, JobError, Settings};
+use standin::job::{JobError, Settings};
 use standin::testing::Prng;
-use std::fs;
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use super::{Record, Register, ScalingGroup, TASK_TIME, record};
+use super::{
+    REGISTERS, ROUND, ScalingGroup, TASK_TIME, finish_with_registers, number, record, start_with_registers,
+};
 use crate::job_process::{Process, Signal};
 
 /// The program starts no round after this time, in [`monotonic_us`].
 pub const END_US: &str = "AUTOSCALING_END_US";
 const MACHINES: usize = 11;
-const REGISTERS: u64 = 11;
 const TASKS_PER_ROUND: u64 = 22;
 const STEPS: u64 = 3;
 const LATEST_REPLACEMENT_S: u64 = 180;
@@ -28,16 +26,10 @@ const WARM_UP: Duration = Duration::from_secs(20);
 const NOTICE: Duration = Duration::from_secs(3);
 /// Much shorter than a replacement can take, so the job must not wait for one.
 const LONGEST_ROUND: Duration = Duration::from_secs(90);
-const ROUND: &str = "round ";
 
 /// Task `n` computes `STEPS * n * n` with saved progress, and records `n` in an actor that has the default policy.
 pub async fn program(end_us: u64) -> Result<(), JobError> {
-    let kind = Kind::of::<Register>().handles::<Record>();
-    let job = &Job::start_with(Settings::default(), |peer| peer.kind(kind)).await?;
-    for key in 0..REGISTERS {
-        job.retry(|| job.peer().create_if_absent(key.to_string(), Register::default(), Placement::Spread))
-            .await?;
-    }
+    let job = &start_with_registers(Settings::default()).await?;
     let step = |round: u64, total: u64| async move {
         println!("{ROUND}{round}");
         let (in_task, tasks) = (job.clone(), (round + 1) * TASKS_PER_ROUND);
@@ -59,12 +51,7 @@ pub async fn program(end_us: u64) -> Result<(), JobError> {
         Ok(if is_last { Break((tasks, total)) } else { Continue(total) })
     };
     let (tasks, total): (u64, u64) = job.iterate("rounds", 0, step).await?;
-    let mut recorded = 0;
-    for key in 0..REGISTERS {
-        recorded += record(job, &key.to_string(), None).await?;
-    }
-    println!("result {:?}", job.finish((tasks, total, recorded)).await?);
-    Ok(())
+    finish_with_registers(job, tasks, total).await
 }
 
 struct SpotMarket {
@@ -98,9 +85,7 @@ impl SpotMarket {
             sleep(NOTICE).await;
         }
         for host in victims {
-            self.group.switch.unplug(&self.group.instances.remove(&host).unwrap());
-            self.group.processes[&host].kill();
-            fs::remove_dir_all(self.group.dir(host)).unwrap();
+            self.group.destroy(host);
             let delay = Duration::from_secs(self.random.below(LATEST_REPLACEMENT_S + 1));
             let launch = self.end.min(Instant::now() + delay);
             self.launches.push(launch);
@@ -108,37 +93,23 @@ impl SpotMarket {
         }
     }
 
-    /// Does for one second what the platform does: it launches machines, and restarts processes that exit with 1.
+    /// Supervises the machines for one second.
     async fn tend(&mut self) {
         sleep(Duration::from_secs(1)).await;
-        for _ in 0..self.launches.extract_if(.., |at| *at <= Instant::now()).count() {
-            let machine = self.group.provision().await;
-            self.group.launch(machine, None);
+        let round = self.group.round();
+        if round > self.round {
+            self.round = round;
+            self.round_began = Instant::now();
         }
-        for host in Vec::from_iter(self.group.instances.keys().copied()) {
-            let process = &self.group.processes[&host];
-            let round =
-                process.stdout().lines().rev().find_map(|line| line.strip_prefix(ROUND)?.parse().ok());
-            if let Some(round) = round.filter(|round: &u64| *round > self.round) {
-                self.round = round;
-                self.round_began = Instant::now();
-            }
-            if !process.is_running() && !process.wait_for_exit().success() {
-                println!("restarting host {host} after: {:?}", process.exits_with(1).lines().last());
-                self.failed.extend(self.group.spawn(host, None));
-            }
-        }
+        self.failed.extend(self.group.supervise(&mut self.launches).await);
         self.longest_round = self.longest_round.max(self.round_began.elapsed());
         assert!(self.longest_round < LONGEST_ROUND, "the job stalls in round {}", self.round);
     }
 
     fn check_result(&self) {
         let tasks = (self.round + 1) * TASKS_PER_ROUND;
-        let expected = (tasks, (0..tasks).map(|n| STEPS * n * n).sum::<u64>(), (0..tasks).sum::<u64>());
         assert_eq!(self.group.instances.len(), MACHINES);
-        for host in self.group.instances.keys() {
-            self.group.processes[host].exits(0, &format!("result {expected:?}"));
-        }
+        self.group.check_result(tasks, STEPS);
         let logs: String = self.group.processes.values().chain(&self.failed).map(Process::stderr).collect();
         assert_eq!(logs.matches(" bootstrapped a cluster").count(), 1);
         println!(
@@ -154,14 +125,13 @@ impl SpotMarket {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-long"]
 async fn soak_needs_netns_an_unattended_job_survives_random_waves_and_late_replacements() {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
-    let minutes = number("STANDIN_WAVE_MINUTES", 30);
+    let minutes = number("STANDIN_WAVE_MINUTES").unwrap_or(30);
     assert!((1..=50).contains(&minutes), "the subnet has addresses for up to 50 minutes");
     let (begin, length) = (Instant::now(), WARM_UP + Duration::from_secs(60 * minutes));
     let end_us = monotonic_us() + (length + WARM_UP).as_micros() as u64;
     let mut market = SpotMarket {
         group: ScalingGroup::launch_all(MACHINES, (END_US, end_us.to_string())).await,
-        random: Prng::new(number("STANDIN_SEED", 0)),
+        random: Prng::new(number("STANDIN_SEED").unwrap_or(0)),
         begin,
         end: begin + length,
         launches: vec![],
