@@ -2,6 +2,7 @@
 //! carries.
 
 use futures_util::StreamExt;
+use openraft::raft::WriteOption;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::batch_window::{BatchUnderWay, BatchWindow, CROWD};

@@ -1,5 +1,6 @@
 //! Clients of clusters in which not every peer registers every kind.
 
+use standin::actor::{ActorRef, Kind};
 use standin::identity::Role;
 use standin::limits::CLIENT_CONNECTIONS;
 use standin::testing::Cluster;
@@ -14,7 +15,8 @@ async fn with_hosts(hosts: usize) -> (Cluster, Client) {
     let started = AtomicUsize::new(0);
     let setup = move |peer: Builder| {
         let peer = peer.clients(([127, 0, 0, 1], 0).into());
-        if started.fetch_add(1, Ordering::Relaxed) < 2 { peer } else { counters(peer) }
+        let kind = Kind::of::<Counter>().handles::<Add>().created_on_call(|_| Counter { n: 0 });
+        if started.fetch_add(1, Ordering::Relaxed) < 2 { peer } else { peer.kind(kind) }
     };
     let cluster = start(2 + hosts, setup).await;
     let identity = cluster.outsider(Role::Client, "shop").unwrap();
@@ -26,8 +28,8 @@ async fn with_hosts(hosts: usize) -> (Cluster, Client) {
 fn a_session_keeps_its_message_while_no_live_peer_registers_the_kind() {
     on_simulated_ground(async {
         let (mut cluster, client) = with_hosts(1).await;
-        let (actor, session) = (counter(&cluster, 2, "a", 0).await, client.session().await.unwrap());
-        cluster.leave(2).await.unwrap();
+        let (actor, session) = (ActorRef::<Counter>::new("a").unwrap(), client.session().await.unwrap());
+        lose(&mut cluster, 2, 0).await;
         let returns = async {
             sleep(PAST_LEASES).await;
             cluster.replace(2).await.unwrap();

@@ -141,7 +141,7 @@ fn clients_cannot_call_the_librarys_actors() {
 #[tokio::test(flavor = "multi_thread")]
 #[expect(clippy::disallowed_methods, reason = "a certificate's dates are wall-clock dates")]
 async fn a_connected_client_loses_its_access_when_its_certificate_expires() {
-    let cluster = Cluster::start(1, |peer| with_port(with_kinds(peer))).await.unwrap();
+    let mut cluster = Cluster::start(1, |peer| with_port(with_kinds(peer))).await.unwrap();
     let actor = cluster.peer(0).create("a", Fragile { n: 0 }, Placement::Here).await.unwrap();
     let (name, expiry) = (NodeId::new("shop").unwrap(), SystemTime::now() + Duration::from_secs(8));
     let identity = cluster.authority().issue_as(Role::Client, &name, UNIX_EPOCH, expiry).unwrap();

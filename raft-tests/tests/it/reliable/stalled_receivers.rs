@@ -106,7 +106,7 @@ fn a_receiver_that_is_always_far_behind_acknowledges_messages_and_the_calls_of_t
 fn an_actor_in_a_restart_loop_is_a_blocker_while_messages_wait_for_it() {
     on_simulated_ground(async {
         for host in [0, 1] {
-            let cluster = start(3, defects).await;
+            let mut cluster = start(3, defects).await;
             let (peer, home) = (cluster.peer(0), Placement::On(cluster.node(2)));
             let actor = peer.create("a", Defect::PanicsWhenRestored, home).await.unwrap();
             peer.move_to(&actor, &cluster.node(host)).await.unwrap();
