@@ -44,6 +44,11 @@ pub fn catch_all(only: &[String], seeds: &Range<u64>, terms: &Terms, jobs: usize
         eprintln!("some bugs need the plans in chaos/plans; run this command in the repository's root");
         return ExitCode::FAILURE;
     }
+    if let Some(unknown) = only.iter().find(|name| Mistake::ALL.iter().all(|it| format!("{it:?}") != **name))
+    {
+        eprintln!("no bug is called {unknown}; the names are {:?}", Mistake::ALL);
+        return ExitCode::FAILURE;
+    }
     let minutes = terms.seconds / 60;
     println!("{:<30} {:<34} {:>6} {:>8}", "mistake", "caught by", "seeds", "minutes");
     let mut missed = 0;

@@ -51,7 +51,10 @@ pub fn plans_for(mistake: Mistake) -> Vec<PathBuf> {
 
 /// The invariant that one of the plans violates with the injected bug.
 pub fn detect_with_plans(paths: &[PathBuf], mistake: Mistake) -> Option<String> {
-    paths.iter().find_map(|path| detect(&plan_file::read(path).ok()?, mistake))
+    paths.iter().find_map(|path| {
+        let plan = plan_file::read(path).ok()?;
+        detect(&plan, mistake).filter(|_| check_passes(&plan).inspect_err(|why| eprintln!("{why}")).is_ok())
+    })
 }
 
 /// A plan that fails without an injected bug has found a real one, which another seed must not hide.

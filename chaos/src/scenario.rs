@@ -67,6 +67,13 @@ impl Scenario {
             found = found.or(verdict.is_err_and(|why| why.starts_with(invariant)).then_some(seed));
             found.is_none()
         });
+        self.run_children(found.into_iter(), 1, None, |seed, verdict| {
+            if let Err(why) = verdict {
+                eprintln!("seed {seed} also fails without {mistake}: {why}");
+                found = None;
+            }
+            true
+        });
         (tried, found)
     }
 
