@@ -48,6 +48,7 @@ pub(crate) type LeaseWait<'a> = BoxFuture<'a, Result<(), Retired>>;
 pub struct Gate {
     clock: Arc<dyn Clock>,
     until: AtomicU64,
+    opened_at: AtomicU64,
     changed: Notify,
     seen: watch::Sender<GateState>,
 }
@@ -56,7 +57,13 @@ impl Gate {
     /// Creates a gate that is closed until it is first extended.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let seen = watch::Sender::new(GateState::Shut);
-        Self { clock, until: AtomicU64::new(CLOSED), changed: Notify::new(), seen }
+        Self {
+            clock,
+            until: AtomicU64::new(CLOSED),
+            opened_at: AtomicU64::new(0),
+            changed: Notify::new(),
+            seen,
+        }
     }
 
     /// Returns the time on the clock that measures leases.
@@ -68,6 +75,9 @@ impl Gate {
     /// Keeps the gate open at least until `until`. This has no effect once the gate is retired.
     pub fn extend(&self, until: Mono) {
         self.note();
+        if !self.is_open() {
+            self.opened_at.store(self.now().0, Ordering::Release);
+        }
         let forward = |old: u64| (old != RETIRED && until.0 > old).then_some(until.0);
         if self.until.fetch_update(Ordering::AcqRel, Ordering::Acquire, forward).is_ok() {
             self.changed.notify_waiters();
@@ -98,6 +108,11 @@ impl Gate {
     #[inline]
     pub(super) fn is_open_at(&self, now: Mono) -> bool {
         is_before(now, self.until.load(Ordering::Acquire))
+    }
+
+    /// When the last interruption of the lease ended.
+    pub(super) fn opened_at(&self) -> Mono {
+        Mono(self.opened_at.load(Ordering::Acquire))
     }
 
     /// The time until the lease expires, or zero without one.

@@ -74,7 +74,8 @@ impl<A: Actor> RunningActor<A> {
             // A periodic timer would fail in the same way at every tick.
             self.ctx.timers().cancel(id);
         }
-        let took = self.now().since(begun);
+        // An outage is not work of the timer, and must not postpone its next tick by as long again.
+        let took = self.now().since(begun.max(self.activation.gate.opened_at()));
         (self.has_rung, self.messages_first_until) = (true, self.now() + took);
         if took >= LONG_TICK {
             tokio::task::yield_now().await;

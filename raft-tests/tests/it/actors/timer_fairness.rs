@@ -103,3 +103,26 @@ fn an_outage_pauses_a_periodic_timer() {
         cluster.shutdown().await;
     });
 }
+
+#[test]
+fn an_outage_during_a_tick_does_not_postpone_the_ticks_of_a_busy_actor() {
+    on_simulated_ground(async {
+        let cluster = start(3, tickers).await;
+        let [period, tick_takes] = [50, 50].map(Duration::from_millis);
+        let peer = cluster.peer(0);
+        let ticker =
+            peer.create("t", Ticker { period, tick_takes, ticks: 0 }, Placement::Here).await.unwrap();
+        cluster.isolate(0);
+        sleep(Duration::from_secs(60)).await;
+        cluster.heal_all();
+        let caller = || async {
+            let mut ticks = vec![];
+            for _ in 0..50 {
+                ticks.push(peer.ask(&ticker, Ticks(tick_takes)).await.unwrap());
+            }
+            ticks[49] - ticks[0]
+        };
+        let ticks = join_all([caller(), caller(), caller()]).await;
+        assert!(ticks.iter().all(|ticks| *ticks > 50), "{ticks:?}");
+    });
+}
