@@ -29,6 +29,11 @@ pub(crate) struct CatalogEntry {
 impl CatalogEntry {
     /// Whether its upload was completed.
     pub(crate) fn has_head(&self) -> bool {
+        !self.head_files().is_empty()
+    }
+
+    /// Earlier releases read no copy of the head.
+    pub(crate) fn has_original_head(&self) -> bool {
         self.files.contains_key(SavepointHead::FILE)
     }
 }

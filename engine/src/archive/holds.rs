@@ -2,6 +2,8 @@
 //!
 //! A marker is a copy of the head. Retention deletes a head, lists the files again, and puts the head back if a marker
 //! has appeared. A savepoint is therefore safe if its head still exists after the marker was written.
+//!
+//! A leader may end between those steps, so the copies that `keep` and `restore` write also serve as the head.
 
 use std::io;
 use std::time::Duration;
@@ -10,6 +12,9 @@ use crate::archive::catalog::CatalogEntry;
 use crate::archive::{Archive, SavepointHead, SavepointName, within};
 
 const KEPT: &str = "kept";
+const RESTORED: &str = "restored";
+/// A savepoint is complete if it has any of these files.
+pub(super) const HEAD_FILES: [&str; 3] = [SavepointHead::FILE, RESTORED, KEPT];
 const READING: &str = "reading-";
 /// A reader continues without protection after this long.
 const MARKER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,13 +32,8 @@ impl CatalogEntry {
         self.files.keys().map(String::as_str).filter(|file| file.starts_with(READING))
     }
 
-    fn head_files(&self) -> Vec<&'static str> {
-        [KEPT, SavepointHead::FILE].into_iter().filter(|file| self.files.contains_key(*file)).collect()
-    }
-
-    /// The file names of all markers.
-    pub(super) fn markers(&self) -> impl Iterator<Item = &str> {
-        self.is_kept().then_some(KEPT).into_iter().chain(self.readers())
+    pub(super) fn head_files(&self) -> Vec<&'static str> {
+        HEAD_FILES.into_iter().rev().filter(|file| self.files.contains_key(*file)).collect()
     }
 }
 
@@ -58,16 +58,24 @@ impl Archive {
 
     /// Protects a savepoint until it is deleted by name. Returns `false` if it does not exist.
     pub(crate) async fn keep(&self, name: SavepointName) -> io::Result<bool> {
-        let Some(head) = self.retrying(|| self.head(name)).await? else { return Ok(false) };
+        let original = || self.retrying(|| self.head_among(name, &[SavepointHead::FILE, RESTORED]));
+        let Some(head) = original().await? else {
+            return Ok(self.retrying(|| self.head(name)).await?.is_some());
+        };
         self.retrying(|| self.write_head_as(KEPT, &head)).await?;
-        let exists = self.retrying(|| self.head(name)).await?.is_some();
+        let exists = original().await?.is_some();
         if !exists {
             self.delete(&name.path(KEPT)).await?;
         }
         Ok(exists)
     }
 
-    /// Deletes a head, and the copy that keeps it.
+    /// Protects a savepoint that is about to be restored from a deletion of its head that is already in flight.
+    pub(crate) async fn copy_head_for_restore(&self, head: &SavepointHead) -> io::Result<()> {
+        self.retrying(|| self.write_head_as(RESTORED, head)).await
+    }
+
+    /// Deletes a head, and the copies that could replace it.
     pub(crate) async fn delete_head(&self, entry: &CatalogEntry) -> io::Result<()> {
         for file in entry.head_files() {
             self.delete_all(vec![entry.name.path(file)]).await?;
@@ -87,7 +95,7 @@ impl Archive {
     pub(crate) async fn delete_savepoint(&self, entry: &CatalogEntry) -> io::Result<()> {
         // First, so that an interrupted deletion leaves no damaged savepoint.
         self.delete_head(entry).await?;
-        let others = entry.files.keys().filter(|file| ![KEPT, SavepointHead::FILE].contains(&file.as_str()));
+        let others = entry.files.keys().filter(|file| !HEAD_FILES.contains(&file.as_str()));
         self.delete_all(others.map(|file| entry.name.path(file)).collect()).await
     }
 }

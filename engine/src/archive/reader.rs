@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use tokio::sync::OnceCell;
 
+use crate::archive::holds::HEAD_FILES;
 use crate::archive::packs::{IndexEntry, PACK_BYTES, aligned, pack_file};
 use crate::archive::shared::{PartAddress, SharedPart};
 use crate::archive::{
@@ -44,7 +45,10 @@ impl LocatedPart {
     async fn is_isolated_failure(&self, archive: &Archive, all: &[Self]) -> bool {
         use io::ErrorKind::{PermissionDenied, WouldBlock};
         let Some(own) = self.address else { return false };
-        let others = Vec::from_iter(all.iter().filter_map(|part| part.address).filter(|other| *other != own));
+        // A whole folder may be unreadable.
+        let others = Vec::from_iter(
+            all.iter().filter_map(|part| part.address).filter(|other| other.savepoint != own.savepoint),
+        );
         let sample = others.iter().step_by(others.len().div_ceil(SAMPLED_PARTS).max(1));
         // Unlike an absent file, descriptions have the permissions and the rate limit of the packs.
         for address in std::iter::once(&own).chain(sample) {
@@ -54,7 +58,7 @@ impl LocatedPart {
                 _ => return true,
             }
         }
-        others.is_empty() && archive.is_available().await
+        others.is_empty() && archive.read::<()>("packs/absent").await.is_ok()
     }
 }
 
@@ -284,7 +288,25 @@ impl SavepointReader {
 impl Archive {
     /// Reads the head of a savepoint. Returns `None` if it has none.
     pub(crate) async fn head(&self, name: SavepointName) -> io::Result<Option<SavepointHead>> {
-        let path = name.path(SavepointHead::FILE);
+        self.head_among(name, &HEAD_FILES).await
+    }
+
+    /// Reads the first of these copies of a head that exists.
+    pub(super) async fn head_among(
+        &self,
+        name: SavepointName,
+        files: &[&str],
+    ) -> io::Result<Option<SavepointHead>> {
+        for file in files {
+            if let Some(head) = self.head_in(name, file).await? {
+                return Ok(Some(head));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn head_in(&self, name: SavepointName, file: &str) -> io::Result<Option<SavepointHead>> {
+        let path = name.path(file);
         match retrying_briefly(|| self.read::<SavepointHead>(&path)).await.map_err(|e| with_path(&path, e))? {
             Some(head) if head.name() != name => {
                 Err(damaged(format!("{name} contains the metadata of savepoint {}", head.name())))

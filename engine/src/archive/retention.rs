@@ -80,9 +80,10 @@ impl Retention {
                 }
             } else if !records.was_restored_last(entry.name)
                 && !needed.contains(&entry.name)
-                && entry.markers().next().is_none()
+                && !entry.is_kept()
+                && entry.readers().next().is_none()
             {
-                expired.push(entry.name.path(SavepointHead::FILE));
+                expired.extend(entry.head_files().into_iter().map(|file| entry.name.path(file)));
             }
         }
         catalog.archive.delete_all(expired).await.and(errors.into_result())
@@ -112,7 +113,7 @@ impl Catalog {
             Vec::from_iter(self.entries.iter().filter(|entry| entry.has_head()).map(|entry| entry.name));
         let mut errors = FailureBudget::default();
         for entry in self.expirable(records, own, sweep.before).filter(|entry| !entry.has_head()) {
-            let is_unchecked = errors.is_spent && entry.markers().next().is_some();
+            let is_unchecked = errors.is_spent && entry.readers().next().is_some();
             if records.was_restored_last(entry.name)
                 || is_unchecked
                 || errors.note(self.reinstate(entry).await).unwrap_or(true)
@@ -127,7 +128,7 @@ impl Catalog {
 
     /// Puts a head back if a marker has appeared while it was being deleted.
     async fn reinstate(&self, entry: &CatalogEntry) -> io::Result<bool> {
-        for marker in entry.markers() {
+        for marker in entry.readers() {
             if self.reinstate_from(entry, marker).await? {
                 return Ok(true);
             }

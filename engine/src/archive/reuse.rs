@@ -71,7 +71,11 @@ impl NeededCheckpoints {
 
 /// The indexes of shared parts that this process has read. Parts never change.
 #[derive(Default)]
-pub(crate) struct IndexCache(Mutex<BTreeMap<PartAddress, Arc<IndexedPart>>>);
+pub(crate) struct IndexCache {
+    parts: Mutex<BTreeMap<PartAddress, Arc<IndexedPart>>>,
+    /// The last savepoint that this process has completed, and its parts. The next one must not wait to read them.
+    completed: Mutex<Option<(SavepointName, Vec<SharedPart>)>>,
+}
 
 /// Returns `None` for a file that is damaged or unreadable, so that its data is uploaded again. Fails in an outage.
 async fn unless_unusable<T>(archive: &Archive, outcome: io::Result<Option<T>>) -> io::Result<Option<T>> {
@@ -82,13 +86,17 @@ async fn unless_unusable<T>(archive: &Archive, outcome: io::Result<Option<T>>) -
 }
 
 impl IndexCache {
+    pub(crate) fn note_completed(&self, name: SavepointName, parts: Vec<SharedPart>) {
+        *lock(&self.completed) = Some((name, parts));
+    }
+
     pub(crate) fn insert(&self, part: Arc<IndexedPart>) {
-        lock(&self.0).insert(part.shared.address(), part);
+        lock(&self.parts).insert(part.shared.address(), part);
     }
 
     /// Returns `None` if the part is damaged or unreadable.
     async fn load(&self, archive: &Archive, shared: SharedPart) -> io::Result<Option<Arc<IndexedPart>>> {
-        if let Some(part) = lock(&self.0).get(&shared.address()) {
+        if let Some(part) = lock(&self.parts).get(&shared.address()) {
             return Ok(Some(part.clone()));
         }
         let loaded = IndexedPart::load(archive, &shared.savepoint.shared_folder(), shared).await;
@@ -104,7 +112,7 @@ impl IndexCache {
         archive: &Archive,
         address: PartAddress,
     ) -> io::Result<Option<Arc<IndexedPart>>> {
-        if let Some(part) = lock(&self.0).get(&address) {
+        if let Some(part) = lock(&self.parts).get(&address) {
             return Ok(Some(part.clone()));
         }
         let path = address.description_path();
@@ -134,11 +142,15 @@ impl PartSelection {
     ) -> io::Result<Self> {
         let catalog = archive.retrying(|| Catalog::read(archive)).await?;
         let packs = archive.retrying(|| catalog.packs()).await?;
-        lock(&cache.0).retain(|address, _| packs.0.contains_key(address));
+        lock(&cache.parts).retain(|address, _| packs.0.contains_key(address));
         let previous = async {
             let entry =
                 newest.and_then(|newest| catalog.find(newest)).filter(|it| !it.files.contains_key(DAMAGED));
             let Some(entry) = entry.filter(|_| !packs.0.is_empty()) else { return Ok(None) };
+            let completed = lock(&cache.completed).clone();
+            if let Some((_, parts)) = completed.filter(|(name, _)| *name == entry.name && entry.has_head()) {
+                return Ok(Some(parts));
+            }
             let Some(head) = archive.retrying(|| archive.head(entry.name)).await? else { return Ok(None) };
             archive.shared_parts(&head).await.map(Some)
         };

@@ -41,6 +41,8 @@ pub(super) const KEY: &str = "job";
 
 /// The others stop waiting for a node after this many of its processes have missed the outcome: it may never stay up.
 const MAX_MISSED_OUTCOMES: usize = 5;
+/// How long the processes of a failed job wait for a savepoint with its finished work.
+const FAILURE_SAVEPOINT_WAIT: Duration = Duration::from_secs(30);
 
 /// A process that reaches the job's end this much later than this one is no longer just slower.
 const LATE_PROCESS: Duration = JOB_LINGER.saturating_mul(2);
@@ -377,6 +379,10 @@ impl Job {
     pub(super) async fn leave_together(&self, failure: Option<String>) {
         #[cfg(feature = "job")]
         self.record_end(failure.as_deref()).boxed().await;
+        if failure.is_some() {
+            // The retry may run on other machines.
+            self.host().savepoint_before_leaving(Instant::now() + FAILURE_SAVEPOINT_WAIT).boxed().await;
+        }
         let departure = self.until_all_know(failure).await;
         self.inner.is_ending.store(true, Ordering::Release);
         self.leave(departure).await;

@@ -103,11 +103,16 @@ impl Location {
     /// # Errors
     /// Fails if the location cannot be read.
     pub async fn list(&self) -> Result<Vec<Savepoint>, SavepointError> {
+        const WITHDRAWN_PART: &str = "a reader has found a bad pack in it; run `standin savepoint verify`";
         let (records, catalog) = self.survey().await?;
         let mut all = vec![];
         for name in catalog.entries.iter().filter(|entry| entry.has_head()).map(|entry| entry.name) {
-            let (head, problem) = match catalog.usable_head(name).await {
-                Ok(head) => (Some(head), None),
+            let check = async {
+                let head = catalog.usable_head(name).await?;
+                io::Result::Ok((catalog.has_withdrawn_part(&head).await?, head))
+            };
+            let (head, problem) = match check.await {
+                Ok((is_suspect, head)) => (Some(head), is_suspect.then(|| WITHDRAWN_PART.to_owned())),
                 Err(e)
                     if is_damage(&e)
                         || e.kind() == io::ErrorKind::Unsupported

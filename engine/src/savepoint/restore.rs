@@ -2,7 +2,9 @@
 
 use std::io;
 
-use crate::archive::{Catalog, Generation, GenerationKind, GenerationLog, GenerationRecords, SavepointName};
+use crate::archive::{
+    Catalog, CatalogEntry, Generation, GenerationKind, GenerationLog, GenerationRecords, SavepointName,
+};
 use crate::savepoint::{Location, Savepoint, SavepointError};
 
 /// How often a restore tries to append its record while peers append theirs.
@@ -43,11 +45,19 @@ impl Location {
     ) -> Result<Savepoint, SavepointError> {
         let (head, savepoint) = self.verified(name).await?;
         self.archive.set_damage(head.name(), None).await.map_err(|e| self.error(&e))?;
+        self.archive.copy_head_for_restore(&head).await.map_err(|e| self.error(&e))?;
+        // If the records of the generations were lost, only the savepoints show which log indexes have been used.
+        let catalog = Catalog::read(&self.archive).await.map_err(|e| self.error(&e))?;
+        let newest = catalog
+            .entries
+            .iter()
+            .find(|entry| entry.has_head())
+            .map_or(head.index, |entry| entry.name.index);
         for _ in 0..APPEND_ATTEMPTS {
             let records = log.refresh().await.map_err(|e| self.error(&e))?;
             self.check_stopped(&log, old).await?;
             if log
-                .append(&records, &closing(records.next_base(head.index), head.name()))
+                .append(&records, &closing(records.next_base(newest), head.name()))
                 .await
                 .map_err(|e| self.unknown(&e))?
             {
@@ -55,7 +65,7 @@ impl Location {
                 // release ignores the marker.
                 let catalog = Catalog::read(&self.archive).await.map_err(|e| self.unknown(&e))?;
                 catalog.check_packs(&head).await.map_err(|e| self.unknown(&e))?;
-                if !catalog.find(head.name()).is_some_and(|entry| entry.has_head()) {
+                if !catalog.find(head.name()).is_some_and(CatalogEntry::has_original_head) {
                     self.archive.write_head(&head).await.map_err(|e| self.unknown(&e))?;
                 }
                 return Ok(savepoint);

@@ -23,9 +23,8 @@ impl Location {
     /// or if it is being read.
     pub async fn delete(&self, name: &str) -> Result<(), SavepointError> {
         let (records, catalog) = self.survey().await?;
-        let entry = SavepointName::parse(name)
-            .and_then(|name| catalog.find(name))
-            .filter(|entry| entry.has_head() || entry.is_kept());
+        let entry =
+            SavepointName::parse(name).and_then(|name| catalog.find(name)).filter(|entry| entry.has_head());
         let entry = entry.ok_or_else(|| self.unknown_name(name))?;
         let best = match catalog.best(&records).await {
             Ok((head, _)) => Some(head.name()),

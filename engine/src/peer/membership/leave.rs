@@ -174,7 +174,7 @@ impl Shared {
         }
         if departure != Departure::End {
             drop(tokio::time::timeout_at(tasks_end, self.serve_remote_tasks()).await);
-            drop(tokio::time::timeout_at(half(), self.savepoint_before_leaving()).await);
+            self.savepoint_before_leaving(half()).await;
         }
         let drains = matches!(departure, Departure::Drain | Departure::OperatorDrain);
         if drains && tokio::time::timeout_at(half(), self.drain()).await.is_err() {

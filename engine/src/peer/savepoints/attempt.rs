@@ -147,7 +147,11 @@ impl Shared {
             parts: parts.own,
         };
         drop(attempt);
+        let own_list = head.shared.clone();
         let head = self.publish(savepoints, head).await.map_err(store)?;
+        if head.shared == own_list {
+            savepoints.indexes.note_completed(head.name(), parts.shared);
+        }
         let SavepointHead { index, taken_at_ms, .. } = head;
         let (name, settings) = (head.name().to_string(), savepoints.settings.clone());
         Ok(TakenSavepoint { name, index, settings, taken_at_ms, bytes: head.bytes(), is_complete: true })

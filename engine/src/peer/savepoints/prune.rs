@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-use crate::archive::{Catalog, NeededCheckpoints, PackSweep, SavepointName};
+use crate::archive::{Catalog, NeededCheckpoints, PackSweep, SavepointName, within};
 use crate::id::ClusterId;
 use crate::lock::lock;
 use crate::peer::savepoints::PeerSavepoints;
@@ -18,6 +18,8 @@ use crate::task::run_blocking;
 
 /// The next savepoint waits this long for the deletion of old ones, which may free the space that it needs.
 const PRUNE_WAIT: Duration = Duration::from_secs(2);
+/// A prune that hangs is reported and abandoned, so that later ones can delete what they can.
+const PRUNE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Describes the attempt after which old savepoints are deleted.
 struct PruneRequest {
@@ -84,8 +86,10 @@ impl Shared {
         if lock(&savepoints.contact).problem.is_some() {
             return;
         }
-        let problem =
-            prune.await.err().map(|e| savepoints.describe(format!("cannot delete old savepoints: {e}")));
+        let problem = within(PRUNE_TIMEOUT, prune)
+            .await
+            .err()
+            .map(|e| savepoints.describe(format!("cannot delete old savepoints: {e}")));
         if let Some(why) = &problem {
             crate::warn!(node = %self.own.node, why, "could not delete old savepoints");
         }

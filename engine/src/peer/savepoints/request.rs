@@ -27,6 +27,8 @@ use crate::wire::{Answer, Request};
 const SLOW_ATTEMPT: Duration = Duration::from_secs(20);
 /// How many failed attempts a departing peer waits for. The departure of another peer can make one fail.
 const ATTEMPTS_BEFORE_LEAVING: usize = 2;
+/// How long it waits if its last request to the store has failed, which may have been an isolated error.
+const FAILING_STORE_WAIT: Duration = Duration::from_secs(10);
 
 /// After a recovery, a checkpoint that is not downloaded for this long counts as a failure of the savepoints.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
@@ -130,22 +132,22 @@ impl Shared {
     }
 
     /// Waits for a fresh savepoint, because a machine that gets notice is rarely the only one.
-    pub(crate) async fn savepoint_before_leaving(&self) {
-        let is_member = self.own.admission().is_some();
-        let Some(savepoints) =
-            self.savepoints.as_ref().filter(|it| is_member && lock(&it.contact).problem.is_none())
-        else {
+    pub(crate) async fn savepoint_before_leaving(&self, mut end: Instant) {
+        let Some(savepoints) = self.savepoints.as_ref().filter(|_| self.own.admission().is_some()) else {
             return;
         };
-        let index = self.applied_index() + 1;
+        if lock(&savepoints.contact).problem.is_some() {
+            end = end.min(Instant::now() + FAILING_STORE_WAIT);
+        }
+        let (index, mut why) = (self.applied_index() + 1, "there was not enough time".to_owned());
         for _ in 0..ATTEMPTS_BEFORE_LEAVING {
-            if !matches!(
-                self.savepoint_from(savepoints, index, true).await,
-                Err(NoSavepoint::AttemptFailed(_))
-            ) {
-                return;
+            match timeout_at(end, self.savepoint_from(savepoints, index, true)).await {
+                Ok(Ok(_) | Err(NoSavepoint::Impossible(_))) => return,
+                Ok(Err(NoSavepoint::AttemptFailed(error))) => why = error,
+                Err(_) => break,
             }
         }
+        crate::warn!(node = %self.own.node, why, "leaving without a new savepoint");
     }
 
     /// Describes the wait for a download from the last savepoint, if no member has space for it.

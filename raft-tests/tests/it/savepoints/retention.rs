@@ -121,13 +121,58 @@ fn a_reader_that_cannot_protect_its_savepoint_is_told_that_it_was_replaced() {
 
 #[test]
 fn a_head_that_was_deleted_as_its_marker_appeared_is_put_back() {
-    on_simulated_ground(async {
-        let (site, name) = saved(3).await;
-        site.store.location().keep(&name).await.unwrap();
-        site.store.set(&format!("savepoints/{name}/head"), None);
-        replace_savepoints(&site, 1..6).await;
-        site.store.location().verify(&name).await.unwrap();
-    });
+    for marker in ["kept", "reading-1"] {
+        on_simulated_ground(async {
+            let (site, name) = saved(3).await;
+            let head = format!("savepoints/{name}/head");
+            site.store.set(&format!("savepoints/{name}/{marker}"), site.store.get(&head));
+            site.store.set(&head, None);
+            replace_savepoints(&site, 1..6).await;
+            site.store.location().verify(&name).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_kept_or_restored_savepoint_survives_the_late_deletion_of_its_head_by_a_dead_leader() {
+    for is_kept in [false, true] {
+        on_simulated_ground(async {
+            let (mut site, name) = saved(19).await;
+            let (store, location) = (site.store.clone(), site.store.location());
+            let delete_head = || store.set(&format!("savepoints/{name}/head"), None);
+            site.destroy(0..3);
+            if is_kept {
+                location.keep(&name).await.unwrap();
+                delete_head();
+                assert!(site.savepoints().await.contains(&name));
+            }
+            location.restore(&name, OldCluster::IsStopped).await.unwrap();
+            delete_head();
+            site.start(0..3).await;
+            site.formed(0..3).await;
+            replace_savepoints(&site, 1..2).await;
+        });
+    }
+}
+
+#[test]
+fn an_unreadable_folder_of_packs_is_listed_as_a_problem_and_replaced() {
+    for has_other_folder in [false, true] {
+        on_simulated_ground(async {
+            let site = Site::sharing(20, 3).await;
+            create_bulks(&site.peer(0), 0..6, LENGTH).await;
+            let folder = format!("packs/{}/", site.peer(0).savepoint(PATIENCE).await.unwrap());
+            replace_savepoints(&site, 10..10 + u64::from(has_other_folder)).await;
+            let reader = site.store.with_faults(move |path, writes| {
+                let mut fate = RequestFate::default();
+                fate.error = (!writes && path.starts_with(&folder)).then_some(ErrorKind::Other);
+                fate
+            });
+            reader.verify(&site.savepoints().await[0]).await.unwrap_err();
+            assert!(reader.list().await.unwrap()[0].problem.is_some());
+            reader.verify(&site.peer(0).savepoint(PATIENCE).await.unwrap()).await.unwrap();
+        });
+    }
 }
 
 #[test]
@@ -377,12 +422,13 @@ fn a_hanging_read_of_an_old_savepoint_delays_no_new_one() {
             fate
         });
         let (cluster, old) = with_kept_savepoint(16, location).await;
-        cluster.peer(0).savepoint(PATIENCE).await.unwrap();
         hanging.set(format!("savepoints/{old}/")).unwrap();
         for _ in 0..3 {
             let name = cluster.peer(0).savepoint(Duration::from_secs(5)).await.unwrap();
             store.location().verify(&name).await.unwrap();
         }
+        sleep(Duration::from_secs(610)).await;
+        assert!(format!("{:?}", cluster.peer(0).report()).contains("cannot delete old savepoints"));
     });
 }
 

@@ -242,3 +242,39 @@ fn a_result_has_a_blocker_while_the_recovered_data_fits_on_no_disk() {
         finish_after(&machines, job, BlockerKind::Disk, || disk.set_capacity(None)).await;
     });
 }
+
+#[test]
+fn a_failed_poll_does_not_cancel_the_savepoint_of_a_departure() {
+    on_simulated_ground(async {
+        let site = Site::running(21, 1, Some(Duration::from_secs(60))).await;
+        site.set_faults(0..1, Faults { reads: Some(ErrorKind::WouldBlock), ..Faults::default() });
+        until("a poll has failed", || site.peer(0).report().savepoints.unwrap().problem.is_some()).await;
+        site.set_faults(0..1, Faults::default());
+        let before = site.savepoints().await;
+        site.peer(0).leave(PATIENCE).await.unwrap();
+        assert_ne!(site.savepoints().await[0], before[0]);
+    });
+}
+
+#[test]
+fn the_retry_of_a_failed_job_on_an_empty_machine_has_its_finished_work() {
+    on_simulated_ground(async {
+        let location = MemoryLocation::new("job").location();
+        let setup = move |peer: Builder| {
+            let peer = job::kinds(peer).contacts([IdenticalMachines::addr(0)]).bootstrap_expect(1);
+            peer.savepoints(location.clone()).recover_after(RECOVER_AFTER)
+        };
+        let mut machines = IdenticalMachines::new(World::new(22), setup).unwrap();
+        for run in 0..2_u32 {
+            machines.start(0, None).await.unwrap();
+            until("the peer has started", || machines.peer(0).is_some()).await;
+            let peer = machines.peer(0).unwrap();
+            peer.joined(PATIENCE).await.unwrap();
+            sleep(RECOVER_AFTER).await;
+            let job = Job::on(peer).await.unwrap();
+            assert_eq!(job.once("work", move || Ok(run)).await.unwrap(), 0);
+            drop(job.fail("a bug").await);
+            machines.destroy(0);
+        }
+    });
+}
