@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
 from . import _frames, _process, _task, _values
 from ._definitions import namesakes
 from ._errors import JobError, TaskFailed
-from ._keys import KeyMaker, lambda_outline
+from ._keys import KeyMaker, lambda_outline, parameters
 from ._peer import Peer, ResponseStream
 from ._stage_file import StageWriter, TaskEnvironment, anonymous_file
 
@@ -91,10 +91,13 @@ def _stage_call(function: object, options: StageOptions, retry_failed: int) -> d
     }
 
 
-def _keys(inputs: list[Any], key: Callable[[Any], object] | None, maker: KeyMaker) -> list[str]:
+def _keys(function: object, inputs: list[Any], key: Callable[[Any], object] | None, maker: KeyMaker) -> list[str]:
     values = list(map(key, inputs)) if key else inputs
     try:
-        return [maker.key(value) for value in values]
+        keys = [maker.key(value) for value in values]
+        if keys and not key and (bound := parameters(function)):
+            keys[0] += f" with {maker.key(bound)}"
+        return keys
     except (TypeError, ValueError, RecursionError) as error:
         advice = "pass `key=`, with a function that returns a simple value that identifies an input"
         raise TypeError(f"the inputs cannot be compared between processes ({error}); {advice}") from None
@@ -169,7 +172,7 @@ class Job:
             writer = StageWriter(file)
             classes = writer.write(function, items, self._environment())
             self._classes |= classes
-            call["keys"] = _keys(items, options.get("key"), KeyMaker(namesakes(writer.used_classes.values())))
+            call["keys"] = _keys(function, items, options.get("key"), KeyMaker(namesakes(writer.used_classes.values())))
             return Results(self._peer.request({"stage": call}, file), items, classes)
 
     def results(self, function: Callable[[T], R], inputs: Iterable[T], **options: "Unpack[StageOptions]") -> Results[R]:

@@ -4,6 +4,8 @@ Pickles cannot serve: their bytes depend on the order of sets and on which equal
 of the keys, so later releases must compute the same ones.
 """
 
+import dis
+import functools
 import hashlib
 import pickle
 import sys
@@ -46,6 +48,43 @@ def _cell_contents(function: types.FunctionType) -> Iterator[object]:
             yield cell.cell_contents
         except ValueError:
             yield None
+
+
+def _is_simple(value: object) -> bool:
+    members = value.values() if type(value) is dict else value if type(value) is tuple else [value]
+    scalars = (*_PLAIN, int, str, bytes, getattr(sys.modules.get("numpy"), "number", int))
+    return all(isinstance(member, scalars) for member in members)
+
+
+def parameters(function: object) -> list[object]:
+    """The simple values that a `partial` or a lambda binds. They tell apart the stages that one loop starts."""
+    values: list[object] = []
+    if isinstance(function, functools.partial):
+        values = [*parameters(function.func), *function.args, *dict(sorted(function.keywords.items())).values()]
+    elif isinstance(function, types.FunctionType) and function.__name__ == "<lambda>":
+        names = sorted(set(_global_names(function.__code__)) & function.__globals__.keys())
+        values = [*_cell_contents(function), *(function.__defaults__ or ()), *map(function.__globals__.get, names)]
+    simple = filter(_is_simple, values)
+    # A dictionary may have been filled in the order in which results arrived.
+    return [frozenset(value.items()) if isinstance(value, dict) else value for value in simple]
+
+
+def _global_names(code: types.CodeType) -> Iterator[str]:
+    yield from (step.argval for step in dis.get_instructions(code) if step.opname == "LOAD_GLOBAL")
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            yield from _global_names(constant)
+
+
+def _stable_sklearn_state(state: dict[str, Any]) -> dict[str, Any]:
+    """Leaves out what differs between processes and affects no result: timings, an address and an unused generator."""
+    volatile = {"refit_time_", "_stop_words_id"}
+    if "n_splits" in state and state.get("shuffle") is False:
+        volatile.add("random_state")
+    stable = {name: value for name, value in state.items() if name not in volatile}
+    if isinstance(results := stable.get("cv_results_"), dict):
+        stable["cv_results_"] = {name: column for name, column in results.items() if not name.endswith("_time")}
+    return stable
 
 
 class KeyMaker:
@@ -173,6 +212,8 @@ class KeyMaker:
         if isinstance(parts, str):
             return _name(value, parts)
         constructor, *rest = parts
+        if str(kind.__module__).startswith("sklearn."):
+            rest = [_stable_sklearn_state(part) if type(part) is dict else part for part in rest]
         # The constructor belongs to the library, so its defaults and closure are left out.
         maker = _name(constructor) if isinstance(constructor, types.FunctionType) else self.key(constructor)
         return f"{maker}({self._join(list(part) if isinstance(part, Iterator) else part for part in rest)})"

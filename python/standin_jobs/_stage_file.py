@@ -5,6 +5,8 @@ pickle. Workers map the file, so they share those buffers.
 
 A large member of several tuples has a record of its own. Those tuples refer to the objects in it by their numbers in
 its memo, so the task of `(graph, node)` gets a node of its own copy of the graph.
+
+If the function can reach an input through its global or captured variables, the input refers to the function's object.
 """
 
 import array
@@ -19,7 +21,7 @@ import tempfile
 import types
 import weakref
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
@@ -91,6 +93,15 @@ def _has_identity(value: object) -> bool:
     return not isinstance(value, constants)
 
 
+def _ids_of_inputs_and_members(inputs: Sequence[object]) -> Iterator[int]:
+    for value in inputs:
+        yield id(value)
+        if isinstance(value, (tuple, list)):
+            yield from map(id, value)
+        elif isinstance(value, dict):
+            yield from map(id, value.values())
+
+
 def _definition(number: int) -> object:
     return _loading[-1].definitions[number]
 
@@ -131,6 +142,8 @@ class _LinkingPickler(_RecordPickler):
         self._members = members
 
     def persistent_id(self, value: object) -> object:
+        if id(value) in self._writer.code_objects:
+            return self._writer.number_of(value)
         for member in self._members:
             if found := member.objects.get(id(value)):
                 return member.position, found[0]
@@ -144,7 +157,9 @@ class _LinkingUnpickler(pickle.Unpickler):
         self._reader = reader
         self._memos: dict[int, Any] = {}
 
-    def persistent_load(self, link: tuple[int, int]) -> object:
+    def persistent_load(self, link: int | tuple[int, int]) -> object:
+        if isinstance(link, int):
+            return self._reader.definitions[link]
         position, number = link
         if position not in self._memos:
             member = _LinkingUnpickler(self._reader, position)
@@ -154,8 +169,10 @@ class _LinkingUnpickler(pickle.Unpickler):
 
 
 class StageWriter:
-    def __init__(self, file: BinaryIO) -> None:
+    def __init__(self, file: BinaryIO, code_objects: Mapping[int, object] | None = None) -> None:
         self._file = file
+        #: The objects that inputs share with the function, by their ids.
+        self.code_objects = code_objects or {}
         self._end = file.write(bytes(_NUMBER.size))
         # Each entry keeps its object alive, so that no other one gets its address.
         self._buffers: dict[tuple[int, int], tuple[object, bytes]] = {}
@@ -193,13 +210,16 @@ class StageWriter:
         pickler.dump(value)
         return self._write_record(pickler.output.getvalue(), pickler.spans)
 
+    def _input_pickler(self, linked: list[_CommonMember]) -> _RecordPickler:
+        return _LinkingPickler(self, linked) if linked or self.code_objects else _RecordPickler(self, is_input=True)
+
     def _write_common_members(self, inputs: Sequence[object]) -> None:
         members = [member for value in inputs if type(value) is tuple for member in value if not _is_tiny(member)]
         uses = Counter(map(id, members))
         for member in members:
             if uses.pop(id(member), 0) < 2:
                 continue
-            pickler = _RecordPickler(self, is_input=True)
+            pickler = self._input_pickler([])
             try:
                 pickler.dump(member)
             except (RecursionError, pickle.PicklingError):
@@ -228,8 +248,19 @@ class StageWriter:
             for member in sorted(common, key=lambda member: -member.size)[:_MAX_LINKED_MEMBERS]:
                 if all(self._are_separate(member, larger) for larger in linked):
                     linked.append(member)
-        pickler = _LinkingPickler(self, linked) if linked else _RecordPickler(self, is_input=True)
-        return self._write_value(value, pickler)
+        return self._write_value(value, self._input_pickler(linked))
+
+    def _objects_to_share(self, code: _RecordPickler, inputs: Sequence[object]) -> dict[int, object]:
+        """All objects of the code that have an identity, if an input or one of its members is among them."""
+
+        def counts(value: object) -> bool:
+            return type(value) is tuple or (type(value) not in PLAIN_TYPES and _has_identity(value))
+
+        compound = [value for value in inputs if type(value) not in PLAIN_TYPES]
+        memo = code.memo.copy() if compound and not self.code_objects else {}
+        if not any(counts(memo[address][1]) for address in memo.keys() & _ids_of_inputs_and_members(compound)):
+            return {}
+        return {address: value for address, (_, value) in memo.items() if counts(value)}
 
     def write(self, function: object, inputs: Sequence[object], environment: TaskEnvironment) -> dict[str, type]:
         """Returns the classes that results can refer to by name. The file is then positioned at its end."""
@@ -237,8 +268,13 @@ class StageWriter:
         positions = array.array("Q", map(self._write_input, inputs))
         definitions = [definition for definition, _ in self._definitions.values()]
         # The last item is pickled as the classes that the others have used.
-        code = self._write_value((function, definitions, self), _RecordPickler(self, is_input=False))
-        table = _Table(environment, code, self._append(positions.tobytes()), bool(self._common))
+        pickler = _RecordPickler(self, is_input=False)
+        code = self._write_value((function, definitions, self), pickler)
+        # Only now is it known which functions the inputs contain, and what those can reach.
+        if shared := self._objects_to_share(pickler, inputs):
+            self._file.truncate(self._file.seek(0))
+            return StageWriter(self._file, shared).write(function, inputs, environment)
+        table = _Table(environment, code, self._append(positions.tobytes()), bool(self._common or self.code_objects))
         table_position = self._append(pickle.dumps(table))
         self._file.seek(0)
         self._file.write(_NUMBER.pack(table_position))

@@ -1,5 +1,7 @@
 """What a task can call: `save`, `restore` and `report_progress`."""
 
+import os
+import resource
 import struct
 import threading
 import time
@@ -26,6 +28,16 @@ class Attempt:
         self.is_cancelled = False
         self.next_save = 0.0
         self.next_report = 0.0
+        #: The resource usage of the subprocesses that had ended at the last save.
+        self.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
+
+    def has_used_subprocess(self) -> bool:
+        """Whether a subprocess has existed since the last save."""
+        try:
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        except ChildProcessError:
+            return resource.getrusage(resource.RUSAGE_CHILDREN) != self.ended_children
+        return True
 
 
 #: The attempt that this process is running.
@@ -55,13 +67,17 @@ def save(progress: object, *, force: bool = False) -> None:
     """Saves the task's progress, from which it continues on any machine. Outside a task, it does nothing.
 
     It is cheap enough for an inner loop, because it skips calls that come too soon, unless `force` is set. It raises
-    `Cancelled` after saving if the task should stop.
+    `Cancelled` if the task should stop. It saves first, unless the stop may have interrupted a subprocess, whose output
+    would be incomplete.
     """
     attempt = _own_attempt()
     if attempt is None:
         return
     started, must_stop = time.monotonic(), attempt.is_cancelled
+    if must_stop and attempt.has_used_subprocess():
+        raise Cancelled
     if force or must_stop or started >= attempt.next_save:
+        attempt.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
         attempt.progress = encode(progress, attempt.classes, is_progress=True)
         _frames.write(attempt.output, _frames.PROGRESS, attempt.progress)
         attempt.next_save = started + max(MIN_INTERVAL, PAUSE_FACTOR * (time.monotonic() - started))

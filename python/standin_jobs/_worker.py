@@ -53,7 +53,6 @@ class _Stage:
     def _load(self) -> Callable[[Any], object]:
         environment = self.reader.environment
         sys.path[:], sys.argv[:] = environment.path, environment.argv
-        os.chdir(environment.directory)
         sys.setrecursionlimit(environment.recursion_limit)
         has_gpus = "CUDA_VISIBLE_DEVICES" in self._variables
         wanted = dict(self._variables)
@@ -75,6 +74,7 @@ class _Stage:
         """Returns the kind and the body of the answer."""
         _task.current = attempt = _task.Attempt(output, self._classes, progress)
         try:
+            os.chdir(self.reader.environment.directory)
             if self._function is None:
                 self._function = self._load()
             result = self._function(self.reader.load_input(index))

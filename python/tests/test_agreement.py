@@ -3,6 +3,7 @@
 import json
 import re
 
+import pytest
 from harness import Cluster, Site, wait_until
 
 
@@ -251,3 +252,20 @@ def test_a_client_cannot_send_anything_that_is_unpickled(site: Site) -> None:
     site.touch("go")
     assert cluster.exits(0) == "1048576 1048576\n"
     assert not (site.root / "unpickled").exists()
+
+
+@pytest.mark.parametrize("function", ["functools.partial(pow, rate)", "lambda n: rate**n"])
+def test_a_stage_does_not_get_the_stored_results_of_another_parameter(site: Site, function: str) -> None:
+    site.write(f"""
+        import functools
+        with standin.start() as job:
+            for rate in [2, 5] if os.path.exists("edited") else [2, 3, 5]:
+                print(job.map({function}, [1, 2]))
+            job.fail("a bug")
+    """)
+    cluster = Cluster(site, 1)
+    cluster.start()
+    cluster.exits(70)
+    site.touch("edited")
+    cluster.start()
+    assert cluster.exits(1, "different inputs", "lambda or `partial`") == "[2, 4]\n"

@@ -91,3 +91,20 @@ def test_calls_keep_their_order_and_get_their_own_copy_of_a_shared_argument(site
             print(Parallel(2)(delayed(sum)(Parallel(2)(delayed(abs)(n) for _ in "ab")) for n in range(6)))
     """)
     assert job.exits(0) == "True [1000]\n" * 3 + "[0, 1, 2, 3, 4, 5, 6, 7]\n[0, 2, 4, 6, 8, 10]\n"
+
+
+def test_timings_and_unused_generators_in_estimators_do_not_count_as_inputs(site: Site) -> None:
+    site.write(
+        SEARCH
+        + """
+    from sklearn.ensemble import StackingClassifier
+    from sklearn.inspection import permutation_importance
+    with standin.start() as job, joblib.parallel_config(backend=Backend(job, concurrency=1)):
+        StackingClassifier([("a", LogisticRegression())], cv=2, n_jobs=-1).fit(X, y)
+        search = GridSearchCV(LogisticRegression(), {"C": [1, 2]}, cv=2).fit(X, y)
+        print(len(permutation_importance(search, X, y, n_jobs=-1, random_state=0).importances) == X.shape[1])
+    """
+    )
+    cluster = Cluster(site, 2)
+    cluster.start()
+    assert cluster.exits(0) == "True\n"

@@ -366,3 +366,41 @@ def test_a_mistake_gets_a_clear_error(site: Site, call: str, status: int, advice
 
 def test_an_invalid_setting_is_named(site: Site) -> None:
     site.run("standin.start()", STANDIN_PEERS="many").exits(1, "STANDIN_PEERS")
+
+
+def test_the_output_of_an_interrupted_subprocess_does_not_become_progress(site: Site) -> None:
+    job = site.run("""
+        import subprocess
+        def collect(_):
+            lines = standin.restore([])
+            for pause in ["true", "test -e paused || { touch paused; sleep 600; }"][len(lines):]:
+                lines.append(subprocess.getoutput(f"printf a; {pause}; printf b"))
+                standin.save(lines)
+            return lines
+        with standin.start() as job:
+            print(*job.map(collect, [0], timeout=3, grace_period=30))
+    """)
+    assert job.exits(0) == "['ab', 'ab']\n"
+
+
+def test_an_input_is_the_same_object_as_in_the_functions_globals(site: Site) -> None:
+    job = site.run("""
+        class Point(list):
+            pass
+        points, AUTO, table = [Point([0]), [3], (10,)], object(), list(range(5000))
+        def nearest(p):
+            return min(abs(p[0] - q[0]) for q in points if q is not p)
+        with standin.start() as job:
+            calls = [(nearest, p, table) for p in points]
+            print(job.map(nearest, points), job.map(lambda call: call[0](call[1]), calls))
+            print(job.map(lambda options: options["mode"] is AUTO, [{"mode": AUTO}, {"mode": object()}]))
+    """)
+    assert job.exits(0) == "[3, 3, 7] [3, 3, 7]\n[True, False]\n"
+
+
+def test_each_task_starts_in_the_directory_of_the_script(site: Site) -> None:
+    job = site.run("""
+        with standin.start() as job:
+            print(job.map(lambda _: (os.getcwd(), os.chdir("/")), range(3), concurrency=1).count((os.getcwd(), None)))
+    """)
+    assert job.exits(0) == "3\n"

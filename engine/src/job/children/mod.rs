@@ -177,13 +177,12 @@ impl ChildGroup {
     /// Sends SIGTERM to the child and its descendants. Further calls do nothing.
     pub fn terminate(&mut self) {
         if !std::mem::replace(&mut self.is_terminated, true) && !self.is_gone {
-            // Any of them may have exited.
-            for process in
-                self.descendants().iter().filter(|process| process.is_certain && !process.is_in_group)
-            {
+            let descendants = self.descendants();
+            // The child comes first, so that it knows why a descendant ends. Any of them may have exited.
+            let _ = kill_process_group(self.pid(), Signal::TERM);
+            for process in descendants.iter().filter(|process| process.is_certain && !process.is_in_group) {
                 let _ = kill_process(process.pid, Signal::TERM);
             }
-            let _ = kill_process_group(self.pid(), Signal::TERM);
         }
     }
 
