@@ -139,7 +139,7 @@ fn a_task_ends_with_all_its_descendants_while_the_job_continues() {
         wrapped) timeout 600 sh -c 'trap "touch warned" TERM; sleep 600; sleep 600' ;;
         session) setsid sleep 600 & env -i GATES="$GATES" X= TASK_INDEX=2 sleep 600 ;;
         polite) trap 'exit 0' TERM; echo partial; sleep 600 & wait ;;
-        background) sleep 600 & ;;
+        background) sleep 600 >/dev/null & ;;
         daemon) setsid env -i GATES="$GATES" X= TASK_INDEX=5 sleep 600 >/dev/null 2>&1 & sleep 0.2 ;;
         esac
         echo "$TASK_INPUT""#;
@@ -169,9 +169,11 @@ fn the_output_of_a_background_process_is_whole_or_the_attempt_fails() {
         brief) (echo a; sleep 0.3; echo b) >"$TASK_OUT/$1" 2>&1 & ;;
         slow) timeout 600 sh -c 'echo a; sleep 600' >"$TASK_OUT/$1" 2>&1 & ;;
         printing) while sleep 0.1; do echo more; done & ;;
+        silent) (sleep 600; echo late) & ;;
         esac"#;
-    let run = desk.map_shell("--each x=brief,slow,printing -j 3 --attempts 1 --output results", script);
-    run.exits(70, &["2 of 3 tasks failed", "a background process still wrote"]);
+    let run =
+        desk.map_shell("--each x=brief,slow,printing,silent -j 4 --attempts 1 --output results", script);
+    run.exits(70, &["3 of 4 tasks failed", "a background process still wrote", "still had its output open"]);
     assert_eq!((desk.read("results/brief").as_str(), desk.path("results/slow").exists()), ("a\nb\n", false));
     desk.assert_tidy();
 }
@@ -295,7 +297,7 @@ fn a_checkpoint_counts_if_it_is_renamed_within_the_grace_time_and_never_if_it_is
     desk.assert_tidy();
     desk.write("go", "");
     let second = desk.map_shell("--each x=late,in-place", script);
-    second.exits_with(0);
+    second.0.exits(0, "without the output of its earlier attempt");
     assert_eq!(second.stdout(), "late\nnothing\n");
 }
 

@@ -199,13 +199,14 @@ impl CommandPipes {
 
 /// Decides about the processes that a command has left, and that are about to be killed.
 fn give_up_on(background: &[u32], pipes: &CommandPipes, on_event: EventHandler<'_>) -> Result<(), TaskError> {
-    if pipes.pipes[0].is_some() && pipes.printed.is_some_and(|at| at.elapsed() < LINGER.0) {
-        return Err(
-            "the command has exited while a background process still wrote its output; make it wait".into()
-        );
+    // A process such as `sort` is silent until it prints the whole result.
+    if pipes.pipes[0].is_some() {
+        let why = "the command has exited while a background process still had its output open; make it wait, or \
+                   redirect the output of that process";
+        return Err(why.into());
     }
     on_event(CommandEvent::Background(background))?;
-    if pipes.pipes[0].is_some() || !background.is_empty() {
+    if !background.is_empty() {
         crate::warn!(
             "a command has left a background process, which is killed; make it wait for that process"
         );

@@ -48,8 +48,6 @@ pub struct TaskFile {
 /// The progress of a task. Jobs store it too.
 #[derive(Serialize, Deserialize)]
 struct SavedCheckpoint {
-    /// Whether the attempt had produced output, which a later one does not have.
-    had_output: bool,
     content: ByteBuf,
 }
 
@@ -156,11 +154,10 @@ impl AttemptRunner {
         let paths = AttemptPaths { out: &dir.join("out"), checkpoint: &dir.join(checkpoint::FILE_NAME) };
         let unwritable = |e: io::Error| format!("cannot write to {}: {e}", dir.display());
         fs::create_dir_all(if self.plan.has_output { paths.out } else { dir }).map_err(unwritable)?;
-        if let Some(SavedCheckpoint { had_output, content }) = task.restore()? {
+        if let Some(SavedCheckpoint { content }) = task.restore()? {
             fs::write(paths.checkpoint, content).map_err(unwritable)?;
-            if had_output {
-                self.warn_of_lost_output(index);
-            }
+            // Even a silent attempt may have had output in its own buffer.
+            self.warn_of_lost_output(index);
         }
         let mut saver = CheckpointSaver {
             runner: self,
@@ -186,10 +183,10 @@ impl AttemptRunner {
                 Err("the command has exited while a background process still wrote to {out}; make it wait"
                     .into())
             }
-            _ => saver.save(task, !stdout.is_empty(), task.check().is_err()),
+            _ => saver.save(task, task.check().is_err()),
         });
         if let Err(error) = status {
-            saver.save(task, !stdout.is_empty(), true)?;
+            saver.save(task, true)?;
             return Err(error);
         }
         let room = MAX_OUTPUT_BYTES - stdout.len() as u64;
@@ -254,7 +251,7 @@ impl CheckpointSaver<'_> {
         self.is_due
     }
 
-    fn save(&mut self, task: &Task<u32>, has_printed: bool, is_urgent: bool) -> Result<(), TaskError> {
+    fn save(&mut self, task: &Task<u32>, is_urgent: bool) -> Result<(), TaskError> {
         self.note_changes();
         let started = Instant::now();
         if !self.is_due || (started < self.next_save && !is_urgent) {
@@ -272,9 +269,8 @@ impl CheckpointSaver<'_> {
             Err(e) => return Err(TaskError::permanent(format!("cannot read its checkpoint: {e}"))),
         };
         if self.note_changes() {
-            let has_files = fs::read_dir(self.paths.out).is_ok_and(|mut files| files.next().is_some());
             // This fails if the task should stop, but saves first. The command keeps its grace period.
-            drop(task.force_save(&SavedCheckpoint { had_output: has_printed || has_files, content }));
+            drop(task.force_save(&SavedCheckpoint { content }));
         }
         self.next_save = started + started.elapsed() * SAVE_PAUSE_FACTOR;
         Ok(())
