@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use super::{HOSTS, Lab, pids};
-use crate::job_process::wait_until;
+use super::{HOSTS, Lab, disconnect, pids};
+use crate::job_process::{Signal, wait_until};
 use crate::run::{Launcher, PROGRAM, is_alive};
 
 /// Run it with `--nocapture` for a transcript.
@@ -153,4 +153,50 @@ fn needs_sshd_a_program_that_records_no_outcome_can_run_again_and_loses_no_data(
     lab.start(&["--name", name, "--resume"]).exits(0, &["[a] <xx>"]);
     lab.start(&["--name", name, "--stop", "--discard"]).exits(0, &["[a] deleted the finished job"]);
     assert!(lab.holds_job(0));
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_host_that_has_missed_a_resume_gets_the_fixed_program() {
+    let mut lab = Lab::new();
+    pids(&lab.start(&[]));
+    lab.start(&["--stop"]).exits_with(0);
+    lab.servers[2] = None;
+    lab.desk.write_program(&format!("echo fixed\n{}", lab.desk.read(PROGRAM)));
+    let resumed = lab.start(&["--resume"]);
+    resumed.expect("] fixed", 2);
+    drop(resumed);
+    lab.boot(2);
+    let attached = lab.start(&[]);
+    attached.expect("[c] fixed", 1);
+    lab.desk.write("go", "");
+    attached.exits(0, &["sum 285"]);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_refused_logins_and_new_host_names_cost_no_work() {
+    let lab = Lab::new();
+    let run = lab.start(&[]);
+    let processes = pids(&run);
+    run.expect("squares: 9/10 done", 1);
+    let set_login = |script| (0..3).for_each(|at| fs::write(lab.home(at).join(".bashrc"), script).unwrap());
+    set_login("echo maintenance >&2; exit 254");
+    disconnect(&run);
+    run.expect("is unreachable, retrying: maintenance", 3);
+
+    let dirs = [0, 1, 2].map(|at| lab.job_dir(at));
+    for (dir, process) in dirs.iter().zip(processes) {
+        Signal::KILL.send_to(process);
+        wait_until("the process has exited", || dir.join("status").exists());
+        fs::rename(dir, dir.with_file_name("old-name")).unwrap();
+    }
+    lab.desk.take_started_tasks();
+    set_login("");
+    run.expect("the job has data under the host name old-name", 3);
+    drop(run);
+    dirs.iter().for_each(|dir| fs::rename(dir.with_file_name("old-name"), dir).unwrap());
+    lab.desk.write("go", "");
+    lab.start(&["--resume"]).exits(0, &["sum 285"]);
+    assert_eq!(lab.desk.take_started_tasks(), [9]);
 }

@@ -8,6 +8,7 @@
 #   started          the job's id, a hash of the process's variables, and its contacts
 #   reported         exists if a launcher has delivered the output of the finished job, and has kept the job; contains
 #                    the job's id and that launcher's exit status
+#   resumes          the job's id, and how often it had been resumed when this host last took part
 #   numbers          the number of each program file that the job has had
 #   previous         the earlier content of `job`, while a roll has not accepted the new program
 #   draining         exists if a roll drains the process, which must be restarted afterwards
@@ -82,13 +83,21 @@ neighbours() {
     done
 }
 
+# Replies with the id and the host name of each idle job with data that is stored beside this host's directory.
+siblings() {
+    for dir in "$base"/*; do
+        [ ! -f "$dir/job" ] || [ ! -d "$dir/data" ] || is_running ||
+            reply sibling "$(content job | cut -d ' ' -f 1)" "${dir##*/}"
+    done
+}
+
 inspect() {
     reply address "$(echo "${SSH_CONNECTION-}" | cut -d ' ' -f 3)"
     reply machine "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)" "$dir"
     reply ended "$(content ended | tr '\n' ' ')"
     reply vacated "$(content vacated | tr '\n' ' ')"
     neighbours 2>/dev/null | head -n 16
-    [ -f "$dir/job" ] || return 0
+    [ -f "$dir/job" ] || { (siblings) 2>/dev/null | head -n 16 && return; }
     reply job "$(content job | cut -d ' ' -f 1,2)" "$(content token)"
     reply program "$(program)"
     reply numbers "$(content numbers)"
@@ -96,7 +105,7 @@ inspect() {
     { has_program "$(program)" && [ -s "$dir/token" ] && [ -e "$dir/settings.toml" ]; } || reply incomplete
     ! is_whole_set "$(program_link job "$(content job | cut -d ' ' -f 1)")" || reply work
     ! is_locked rolling || reply rolling
-    for file in origin started reported; do describe "$file"; done
+    for file in origin started reported resumes; do describe "$file"; done
     # `vacate` removes the lock file, but not the directories of the store.
     [ -z "$(ls -d "$dir/data/lock" "$dir"/data/*/ 2>/dev/null)" ] || reply data
     reply stderr "$(size stderr)"
@@ -143,7 +152,7 @@ install() {
     ! has_ended || return 0
     [ ! -e "$dir/job" ] || fail "another run has just installed a job with this name"
     cd "$dir" && rm -rf bin data token running status stopped previous draining stdout stderr stdout.old stderr.old &&
-        rm -f started reported && echo "$id $7" >origin &&
+        rm -f started reported resumes && echo "$id $7" >origin &&
         mkdir -p "bin/$2" && mv "$upload" "bin/$2/$5" && printf '%s' "$4" >settings.toml &&
         printf '%s\n' "$token" >token && echo "$3" >numbers && echo "$id $1 $2" >job.new &&
         { sync job.new token numbers settings.toml "bin/$2/$5" 2>/dev/null || :; } && mv job.new job
@@ -158,6 +167,13 @@ resume() {
     for log in stdout stderr; do
         [ ! -e "$dir/$log" ] || mv "$dir/$log" "$dir/$log.old"
     done
+}
+
+# note_resumes COUNT: another launcher may have recorded a higher one.
+note_resumes() {
+    lock && is_ours || return 0
+    count=$(content resumes | sed -n "s/^$id //p")
+    [ "${count:-0}" -ge "$1" ] || { echo "$id $1" >"$dir/resumes.new" && mv "$dir/resumes.new" "$dir/resumes"; }
 }
 
 # Runs in its own session, so that it outlives the connection. Finally it kills what the program has left behind.
@@ -339,7 +355,7 @@ discard() {
     reply deleted "${kib:-0}" "$dir"
     ! has_output || reply output
     cd "$dir" && add_id ended &&
-        rm -rf job token settings.toml bin data numbers previous draining origin started reported && remove_files
+        rm -rf job token settings.toml bin data numbers previous draining origin started reported resumes && remove_files
 }
 
 # hold FILE: keeps a lock until the launcher is gone. An earlier launcher's lock may take a moment to be released.

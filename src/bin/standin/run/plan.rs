@@ -153,10 +153,15 @@ impl JobHolders<'_> {
         self.0.iter().map(|(_, job)| fingerprint_parts(&job.fingerprint))
     }
 
-    /// A failure no longer counts once a launcher has stopped the job.
+    fn has_missed_resume(&self, host: &HostSurvey) -> bool {
+        self.any(|other| other.resumes > host.resumes)
+    }
+
+    /// A failure no longer counts once a launcher has stopped or resumed the job.
     fn outcome(&self) -> Option<RunEnd> {
+        let is_current = |host: &HostSurvey| !host.is_stopped && !self.has_missed_resume(host);
         let outcome =
-            |host: &HostSurvey| host.outcome().filter(|end| *end == RunEnd::Finished || !host.is_stopped);
+            |host: &HostSurvey| host.outcome().filter(|end| *end == RunEnd::Finished || is_current(host));
         self.0.iter().filter_map(|(host, _)| outcome(host)).max_by_key(RunEnd::exit_status)
     }
 }
@@ -249,7 +254,8 @@ fn run(
         return refuse("the hosts still hold the finished job of an earlier run", &[Resume, Discard]);
     }
     // During a roll, the hosts have different programs, and each of them identifies the job.
-    let is_same = holders.fingerprints().any(|held| held == parts);
+    let mut current = holders.0.iter().filter(|(host, _)| !holders.has_missed_resume(host));
+    let is_same = current.any(|(_, job)| fingerprint_parts(&job.fingerprint) == parts);
     let has_other_files = !is_same && holders.any(|host| host.origin.has_other_files(&wanted.origin));
     if let Some(outcome) = holders.outcome().filter(|end| *end != RunEnd::Finished || !has_other_files) {
         return Ok(HostPlan::Collect(outcome));

@@ -27,7 +27,9 @@ use super::program::{JobProgram, OWNED_VARIABLES, SETTINGS_FILE, cluster_variabl
 use super::roll_plan::ProgramNumbers;
 use super::ssh::{SshClient, SshError, SshSession, shell_line};
 use super::supervisor::{ProcessExit, RunEvent};
-use super::survey::{HostSurvey, InstalledJob, fingerprint_parts, has_unlisted_host, parse_exit};
+use super::survey::{
+    HostSurvey, InstalledJob, ResumeCount, fingerprint_parts, has_unlisted_host, parse_exit,
+};
 use crate::screen::size;
 
 /// The delay before the first reconnection to a host, and the limit up to which it doubles.
@@ -154,6 +156,7 @@ struct HostLauncher {
     has_ended: bool,
     /// Whether each host gets this command's program and settings when it is first reached.
     updates_hosts: bool,
+    resumes: ResumeCount,
     slots: RefCell<Vec<HostSlot>>,
     /// The ids of all disks on which the job may have written output files.
     disks: RefCell<BTreeSet<String>>,
@@ -278,12 +281,26 @@ impl HostLauncher {
         if is_replaced { Err(SshError::Failed(why.into())) } else { Ok(()) }
     }
 
+    /// Fails if an installation would start the job from scratch, although its data exists under another host name.
+    async fn check_not_renamed(&self, survey: &HostSurvey) -> Result<(), SshError> {
+        let Some(advice) = survey.renaming_advice(Some(&self.job.id)) else { return Ok(()) };
+        let hosts = join_all((0..self.fleet.hosts.len()).map(|slot| self.fleet.inspect(slot))).await;
+        if !self.program.has_savepoints() && hosts.iter().flatten().all(|host| !host.has_data) {
+            // The run waits, because the other hosts may return with their names.
+            return Err(SshError::Unreachable(advice));
+        }
+        Ok(())
+    }
+
     /// Makes sure that the host has this job, and returns the calls that start its process.
     async fn prepare(&self, slot: usize) -> Result<Vec<u8>, SshError> {
         let mut survey = self.fleet.inspect(slot).await?;
         self.repair(slot, &survey).await?;
         let is_first = self.slots.borrow()[slot].offsets.is_none();
-        if is_first && self.updates_hosts {
+        if self.has_ended && self.resumes.has_retried_failure_of(&survey) {
+            return Err(SshError::Failed("the host has missed the last run of the job".into()));
+        }
+        if is_first && !self.has_ended && (self.updates_hosts || self.resumes.is_missed_by(&survey)) {
             survey = self.update(slot, survey).await?;
         }
         if is_first && !self.has_ended && survey.vacated.contains(&self.job.id) {
@@ -308,6 +325,7 @@ impl HostLauncher {
                     self.fleet.ssh.call(&self.fleet.hosts[slot], &old.id, &["discard"]).await?;
                 }
                 self.check_current().await?;
+                self.check_not_renamed(&survey).await?;
                 let label = self.fleet.hosts[slot].label();
                 self.fleet.console.notify(&format!("[{label}] does not hold the job; installing it there"));
                 self.install(slot).await?;
@@ -320,6 +338,8 @@ impl HostLauncher {
         self.register_disk(slot).await?;
         let unknown = || SshError::Failed("its address is unknown; add address=IP to the hosts file".into());
         let start = self.start_call(slot, survey.address.ok_or_else(unknown)?)?;
+        let start =
+            [format!("(note_resumes {}) || exit\n", self.resumes.current).into_bytes(), start].concat();
         // The subshell releases the locks before the logs are followed.
         Ok([if resumes { &b"(resume)\n"[..] } else { b"" }, b"(\n", &start, b") || exit\n"].concat())
     }

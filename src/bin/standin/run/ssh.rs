@@ -100,7 +100,8 @@ impl SshClient {
         }
         session.finish().await.map_err(|error| match error {
             SshError::Unreachable(why) => SshError::Unreachable(why + host.port_hint()),
-            SshError::Failed(_) => error,
+            // A host refuses logins while it boots or is maintained, whatever its process does.
+            SshError::Failed(why) => SshError::Unreachable(why),
         })?;
         Err(SshError::Failed("the login did not run the command; does the account have a shell?".into()))
     }

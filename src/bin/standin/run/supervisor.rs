@@ -22,8 +22,8 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The user is notified when the cluster has not answered for this long.
 const SILENCE_NOTICE: Duration = Duration::from_secs(30);
-/// While no host is reachable, the user is reminded at this interval.
-const OUTAGE_NOTICE: Duration = Duration::from_secs(600);
+/// While the run waits for hosts, or for a process without a peer, the user is reminded at this interval.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 
 const GAVE_UP: i32 = 69;
 const FAILED: i32 = 70;
@@ -187,6 +187,8 @@ struct LiveProcess {
     probe_at: Option<Duration>,
     /// Since when all probes have found a running peer.
     peer_since: Option<Duration>,
+    /// When the user is next told that it still runs after the end of the job.
+    reminder_at: Option<Duration>,
 }
 
 impl LiveProcess {
@@ -267,6 +269,17 @@ impl JobSupervisor {
             .or_else(|| (!is_delivered).then(|| "its output was not delivered".into()))
     }
 
+    /// Whether the slot's process has received the job's result, and has then exited with status 0.
+    pub fn has_completed(&self, slot: usize) -> bool {
+        let exit = self.slots.get(slot).and_then(|slot| slot.last_exit.as_ref());
+        matches!(exit, Some(ProcessExit::Status { code: 0, had_peer: true } | ProcessExit::Unconfirmed))
+    }
+
+    /// Whether the job has finished, but no process that has its result was followed to its exit.
+    pub fn has_missed_output(&self) -> bool {
+        self.end() == Some(RunEnd::Finished) && !(0..self.slots.len()).any(|slot| self.has_completed(slot))
+    }
+
     /// Whether the savepoint location has refused a process before any cluster had formed.
     pub fn was_refused(&self) -> bool {
         let is_refused = |slot: &SupervisedSlot| slot.last_exit == Some(ProcessExit::Refused);
@@ -345,7 +358,7 @@ impl JobSupervisor {
     fn note_outage(&mut self, now: Duration) {
         if self.end.is_some() || self.has_active_slot(now) {
             self.outage_noted = now;
-        } else if now >= self.outage_noted + OUTAGE_NOTICE {
+        } else if now >= self.outage_noted + REMINDER_INTERVAL {
             self.outage_noted = now;
             let text = "still waiting for any host to be reachable; the job may be running. Check the network and \
                         the hosts, or detach with Ctrl-C";
@@ -472,7 +485,12 @@ impl JobSupervisor {
         let Some(process) = self.process(slot) else { return };
         process.probe_at = Some(now + PROBE_INTERVAL);
         process.peer_since = has_peer.then(|| process.peer_since.unwrap_or(now));
-        if process.peer_since.is_some_and(|since| now >= since.max(answered) + STRAGGLER_TIMEOUT) {
+        if !has_peer && now >= *process.reminder_at.get_or_insert(now + SILENCE_NOTICE) {
+            process.reminder_at = Some(now + REMINDER_INTERVAL);
+            let text = "is still running after the end of the job, and the run waits for it; if its program hangs, \
+                        kill that process";
+            self.notify(slot, text);
+        } else if process.peer_since.is_some_and(|since| now >= since.max(answered) + STRAGGLER_TIMEOUT) {
             if process.signalled.is_none() {
                 self.notify(slot, "is still waiting for the cluster although the job has ended; stopping it");
             }

@@ -1,6 +1,7 @@
 //! What the hosts hold. This module has no I/O.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
 use super::origin::JobOrigin;
 use super::roll_plan::ProgramNumbers;
@@ -53,6 +54,34 @@ pub struct HostSurvey {
     pub reported: Option<u8>,
     /// The names and the client addresses of the host's other running jobs.
     pub neighbours: Vec<(String, SocketAddr)>,
+    /// How often the job had been resumed when this host last took part.
+    pub resumes: u64,
+    /// If the host has no job: the ids and the host names of idle jobs with data beside its directory.
+    siblings: Vec<(String, String)>,
+}
+
+/// Identifies the hosts that were unreachable during a resume, and still have the earlier program or its failure.
+#[derive(Clone, Copy, Default)]
+pub struct ResumeCount {
+    /// The highest count on any host before this run.
+    before: u64,
+    /// What this run records on the hosts.
+    pub current: u64,
+}
+
+impl ResumeCount {
+    pub fn of<'a>(hosts: impl Iterator<Item = &'a HostSurvey>, resumes_now: bool) -> Self {
+        let before = hosts.map(|host| host.resumes).max().unwrap_or(0);
+        Self { before, current: before.saturating_add(resumes_now.into()) }
+    }
+
+    pub fn is_missed_by(self, host: &HostSurvey) -> bool {
+        host.resumes < self.before || self.has_retried_failure_of(host)
+    }
+
+    pub fn has_retried_failure_of(self, host: &HostSurvey) -> bool {
+        host.resumes < self.current && host.outcome() == Some(RunEnd::Failed) && !host.is_stopped
+    }
 }
 
 impl HostSurvey {
@@ -88,6 +117,8 @@ impl HostSurvey {
                 "neighbour" => {
                     this.neighbours.extend(words.next().zip(words.next().and_then(|it| it.parse().ok())))
                 }
+                "resumes" => this.resumes = value.parse().unwrap_or(0),
+                "sibling" => this.siblings.extend(words.next().zip(words.next())),
                 "data" => this.has_data = true,
                 "reported" => this.reported = Some(value.parse().unwrap_or(1)),
                 _ => {}
@@ -98,6 +129,17 @@ impl HostSurvey {
 
     pub fn outcome(&self) -> Option<RunEnd> {
         self.exit.as_ref()?.outcome()
+    }
+
+    /// What to do if the host's name has changed since it ran a job, or the job with this id. That cannot be told
+    /// from another host with the same home directory, so the data is never adopted automatically.
+    pub fn renaming_advice(&self, job: Option<&str>) -> Option<String> {
+        let (_, name) = self.siblings.iter().find(|(id, _)| job.is_none_or(|job| job == id))?;
+        let (_boot_id, dir) = self.machine.split_once(' ')?;
+        Some(format!(
+            "the job has data under the host name {name}. If the host was renamed, move {} to {dir}, and use --resume",
+            Path::new(dir).with_file_name(name).display()
+        ))
     }
 
     pub fn is_drained(&self) -> bool {

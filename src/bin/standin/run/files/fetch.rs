@@ -41,6 +41,8 @@ struct OutputFile {
     modified: String,
     /// The local file with the content. Several entries can share it.
     download: PathBuf,
+    /// Whether the host's process has run to its end, so that it was not interrupted while writing the result.
+    has_completed: bool,
 }
 
 impl OutputFile {
@@ -79,10 +81,15 @@ fn is_replicated(files: &[OutputFile]) -> bool {
 }
 
 /// Chooses the local path of each distinct version of a file. The newest version keeps its name, because an older one
-/// may be left from an interrupted attempt.
+/// may be left from an interrupted attempt. The exception is a shorter version from a process that has not completed.
 fn local_names(files: &[OutputFile]) -> BTreeMap<PathBuf, &OutputFile> {
     let mut newest_first = Vec::from_iter(files);
     newest_first.sort_by(|a, b| b.modified.cmp(&a.modified));
+    let completed = newest_first.iter().rev().filter(|file| file.has_completed);
+    let sizes = BTreeMap::from_iter(completed.map(|file| (&file.path, file.bytes)));
+    newest_first.sort_by_key(|file| {
+        !file.has_completed && sizes.get(&file.path).is_some_and(|size| file.bytes < *size)
+    });
     let directories: BTreeSet<&Path> = files.iter().flat_map(|file| file.path.ancestors().skip(1)).collect();
     let originals: BTreeSet<&Path> = files.iter().map(|file| &*file.path).collect();
     let mut versions = BTreeSet::new();
@@ -242,6 +249,7 @@ impl Fleet {
         program: &JobProgram,
         mut disks: BTreeSet<String>,
         is_reachable: impl Fn(usize) -> bool,
+        has_completed: impl Fn(usize) -> bool,
     ) -> Result<bool, String> {
         let dir = program.files.as_ref().and_then(PackedFiles::output);
         let downloads = dir.map(|dir| {
@@ -260,7 +268,8 @@ impl Fleet {
             let label = self.hosts[*slot].label();
             match result {
                 Ok(output) => {
-                    files.extend(output.files);
+                    let has_completed = has_completed(*slot);
+                    files.extend(output.files.into_iter().map(|file| OutputFile { has_completed, ..file }));
                     disks.extend(output.known_disks);
                     delivered.insert(output.disk);
                 }
@@ -360,6 +369,26 @@ mod tests {
         let expected =
             "d/e=nested d.from-a=file log=whole log.from-a=unrelated log.from-a.from-a=partial same=x";
         assert_eq!(names.join(" "), expected);
+    }
+
+    #[test]
+    fn a_newer_file_that_its_process_has_not_completed_gets_another_name() {
+        let file = |host: &str, bytes, has_completed| {
+            let [host, hash, modified] = [host; 3].map(String::from);
+            OutputFile {
+                host,
+                path: "result".into(),
+                hash,
+                modified,
+                bytes,
+                has_completed,
+                ..OutputFile::default()
+            }
+        };
+        for (bytes, has_completed, chosen) in [(30, false, "1"), (30, true, "2"), (2000, false, "2")] {
+            let files = [file("1", 1000, true), file("2", bytes, has_completed)];
+            assert_eq!(local_names(&files)[Path::new("result")].host, chosen);
+        }
     }
 
     #[test]

@@ -39,6 +39,8 @@ fn survey(state: &str) -> Option<HostSurvey> {
         "down" => return None,
         "empty" => return Some(HostSurvey::default()),
         "running" => "running",
+        "resumed" => "running;resumes 1",
+        "fixed" => "running;resumes 1;job 1 new.x t",
         "rolled" => "running;job 1 new.x t",
         "bad-trial" => "job 1 new.x t;trial;status 70 true failed",
         "other-job" => "job 2 old.x u",
@@ -72,6 +74,8 @@ const HOST_TABLE: &str = "\
     down          down          ------- ------- -------
     empty         down          ------- ------- -------
     running       other-job     ------- ------- -------
+    resumed       failed        AA----- ASSSS-S -------
+    fixed         stopped       ---AA-- SSSSS-S -------
     running       running       AA----- ASSSS-S O--OO--
     running       crashed       AA----- ASSSS-S O--OO--
     running       empty         AA----- ASSSS-S -------

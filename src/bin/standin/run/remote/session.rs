@@ -17,7 +17,7 @@ use crate::run::plan::{self, HostPlan, ListedHost, RunIntent, RunRemedy};
 use crate::run::program::JobProgram;
 use crate::run::roll_plan::ProgramNumbers;
 use crate::run::supervisor::{JobSupervisor, RunEnd};
-use crate::run::survey::{InstalledJob, check_addresses, has_unknown_host};
+use crate::run::survey::{InstalledJob, ResumeCount, check_addresses, has_unknown_host};
 use crate::run::{RunOrder, job_token, new_token};
 use crate::screen::count;
 
@@ -108,6 +108,13 @@ impl Fleet {
             }
         }
         let (fingerprint, mut surveys) = (program.fingerprint(port)?, self.survey(order.discards).await);
+        for (host, survey) in self.hosts.iter().zip(&surveys) {
+            if let Some(advice) = survey.as_ref().ok().and_then(|survey| survey.renaming_advice(None))
+                && surveys.iter().flatten().all(|survey| survey.job.is_none())
+            {
+                self.console.notify(&format!("[{}] {advice}", host.label()));
+            }
+        }
         let intent = match order.intent {
             RunIntent::Run if order.continues => plan::continuing(surveys.iter().flatten()),
             intent => intent,
@@ -140,6 +147,10 @@ impl Fleet {
             ended: ended_jobs(&surveys),
             has_ended: outcome.is_some(),
             updates_hosts: intent == RunIntent::Resume && outcome.is_none(),
+            resumes: ResumeCount::of(
+                surveys.iter().flatten(),
+                matches!(plan, HostPlan::Resume | HostPlan::Restart),
+            ),
             disks: RefCell::default(),
             slots: RefCell::new(surveys.iter().map(|survey| HostSlot::new(survey.as_ref().ok())).collect()),
         });
@@ -160,9 +171,11 @@ impl Fleet {
             Some(delivery) => {
                 launcher.collect_records(delivery, &end, entry.as_ref().map(LocalEntry::dir)).await
             }
-            None => Ok(()),
+None if supervisor.has_missed_output() => Err("the job has finished, but its output is incomplete, because no host has sent all of it; run the \
+                 command again".to_owned()),
+None => Ok(()),
         };
-        let (printed, fetched) = (console.flush().await, launcher.fetch_output(&end).await);
+        let (printed, fetched) = (console.flush().await, launcher.fetch_output(&end, &supervisor).await);
         let delivered = collected.and(printed).and_then(|is_printed| Ok(fetched? && is_printed));
         match supervisor.reason_to_keep(delivered == Ok(true)) {
             Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => {
@@ -272,12 +285,16 @@ impl HostLauncher {
     }
 
     /// Returns whether every host has delivered its files.
-    async fn fetch_output(&self, end: &RunEnd) -> Result<bool, String> {
+    async fn fetch_output(&self, end: &RunEnd, supervisor: &JobSupervisor) -> Result<bool, String> {
         if !matches!(end, RunEnd::Finished | RunEnd::FailedAfterFinish) {
             return Ok(false);
         }
         let is_reachable = |slot: usize| self.slots.borrow()[slot].is_reachable;
-        self.fleet.fetch_output(&self.job.id, &self.program, self.disks.take(), is_reachable).await
+        self.fleet
+            .fetch_output(&self.job.id, &self.program, self.disks.take(), is_reachable, |slot| {
+                supervisor.has_completed(slot)
+            })
+            .await
     }
 
     /// False only if every host shows that no peer has opened its data directory.

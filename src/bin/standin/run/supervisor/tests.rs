@@ -315,3 +315,29 @@ fn the_launchers_own_outage_is_not_blamed_on_the_job() {
     run.wait(30_000);
     assert!(run.notices.contains("this machine reaches no host"), "{}", run.notices);
 }
+
+#[test]
+fn a_process_that_hangs_after_the_job_is_named_periodically() {
+    let mut run = Scenario::begun(2);
+    run.exit(0, 0);
+    for (millis, notices) in [(2000, 0), (30_000, 1), (30_000, 1), (600_000, 2)] {
+        assert_eq!(run.probe(millis, 1, false), []);
+        assert_eq!(run.notices.matches("[2] is still running").count(), notices);
+    }
+}
+
+#[test]
+fn the_output_of_an_earlier_run_is_missed_unless_a_process_was_followed_to_its_exit() {
+    for is_followed in [false, true] {
+        let mut run = Scenario::new(2);
+        run.supervisor.end = Some(RunEnd::Finished);
+        if is_followed {
+            run.exit(0, 0);
+        }
+        for slot in 0..2 {
+            run.send(RunEvent::Unreachable(slot, "no route".into()));
+        }
+        run.wait(10_000);
+        assert_eq!((run.status(), run.supervisor.has_missed_output()), (Some(0), !is_followed));
+    }
+}
