@@ -29,7 +29,7 @@ use crate::job::retry::{may_retry, retrying};
 use crate::job::stored_outcome::FindOutcome;
 use crate::job::verdict::{AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
 use crate::job::{Job, JobError, Worker};
-use crate::limits::{JOB_LEAVE_DEADLINE, JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD};
+use crate::limits::{JOB_LEAVE_DEADLINE, JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD, MAX_MESSAGE_BYTES};
 use crate::lock::lock;
 use crate::peer::job_host::{Departure, JobMember, WaitCause};
 use crate::peer::{Peer, Timing};
@@ -41,6 +41,8 @@ pub(super) const KEY: &str = "job";
 
 /// The others stop waiting for a node after this many of its processes have missed the outcome: it may never stay up.
 const MAX_MISSED_OUTCOMES: usize = 5;
+/// A result travels in one message, together with a few other fields.
+const MAX_RESULT_BYTES: usize = MAX_MESSAGE_BYTES - 1024;
 /// How long the processes of a failed job wait for a savepoint with its finished work.
 const FAILURE_SAVEPOINT_WAIT: Duration = Duration::from_secs(30);
 
@@ -291,9 +293,18 @@ impl Job {
     /// - [`JobError::Signal`], [`JobError::Drained`] or [`JobError::Call`] if this process stopped taking part before
     ///   the job had a result, or before that savepoint.
     /// - [`JobError::Stage`] if a restart of the job has retried a task whose failure this process has received.
-    /// - [`JobError::Codec`] if the final result has a different type.
+    /// - [`JobError::Codec`] if the final result has a different type, or if `result` does not fit into a message
+    ///   (almost 16 MiB) and the job has several processes.
     pub async fn finish<R: Serialize + DeserializeOwned>(&self, result: R) -> Result<R, JobError> {
         let result = ByteBuf::from(encode(&result)?);
+        // The host of the ending would accept it, and no other process could ever receive it.
+        if result.len() > MAX_RESULT_BYTES && self.host().member_count() > 1 {
+            return Err(JobError::Codec(format!(
+                "the job is not finished, because its result has {} bytes and the limit is {MAX_RESULT_BYTES}; every \
+                 process has the results of the stages, so pass a summary to `finish`, and resume the job",
+                result.len()
+            )));
+        }
         self.confirm_failures().await?;
         decode(&self.end_with(Some(result)).await?)
     }

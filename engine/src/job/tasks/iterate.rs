@@ -4,12 +4,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use tokio::time::Instant;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 use crate::job::scheduler::IMPLIED_ROUND;
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::scheduler_actor::{CurrentRound, ask};
 use crate::job::tasks::attempt::TaskAttempt;
+use crate::job::tasks::reader::standing;
 use crate::job::tasks::results::with_remedy;
 use crate::job::tasks::scope::{InProgress, ROUND, RoundPhase, StageScope};
 use crate::job::tasks::stored::collect_handles;
@@ -19,6 +21,9 @@ use crate::lock::lock;
 use crate::peer::job_host::{LostCalls, WaitCause};
 use crate::report::BlockerKind;
 use crate::task::SpawnMark;
+
+/// How often a process that joins a loop checks that the outcome for which it waits still exists.
+const OUTCOME_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The outcome of a round, as it is stored: the state for the next round, or the loop's result.
 type RoundOutcome<S, R> = Result<S, R>;
@@ -265,18 +270,46 @@ impl Job {
 
     /// Whether other processes have completed this round.
     async fn is_behind(&self, name: &InProgress, round: u64) -> bool {
-        self.current_round(name).await.is_ok_and(|current| current > round)
+        // The program does not have the step's error yet, so a stage of another branch must not make it final.
+        let (failed, prefix) = (&self.inner.stages.failed, format!("{}@", name.0.key));
+        let withheld = Vec::from_iter(lock(failed).extract_if(.., |key| key.starts_with(&prefix)));
+        let current = self.current_round(name).await;
+        lock(failed).extend(withheld);
+        current.is_ok_and(|current| current > round)
+    }
+
+    /// Whether a round has an outcome. A failure of the scheduler may still undo that.
+    async fn has_outcome(&self, name: &InProgress, round: u64) -> Result<bool, JobError> {
+        let key = name.0.outcome(name.0.round(round)?).0.key.clone();
+        Ok(standing(self.peer(), &key).await.map_err(|error| self.explain(error))?.position().is_some())
     }
 
     /// Returns the newest round that is known to be complete, and its outcome.
     async fn join_loop(&self, name: &InProgress, initial: &Arc<Vec<u8>>) -> Result<(u64, Vec<u8>), JobError> {
         let since = SpawnMark::now();
         loop {
-            let round = self.current_round(name).await?.saturating_sub(1);
+            let current = self.current_round(name).await?;
+            // No round follows the last one. Its step must not run again, long after later stages have run.
+            let is_complete = current > 0 && {
+                let turn = self.inner.stages.turns.enter_first();
+                turn.awaiting(self.has_outcome(name, current)).await?
+            };
+            let round = if is_complete { current } else { current.saturating_sub(1) };
             let proposal = (round == 0).then(|| initial.clone());
-            if let Some(outcome) =
-                self.agree(name, &OpenRound(name.0.round(round)?), proposal, vec![]).await?
-            {
+            let open = OpenRound(name.0.round(round)?);
+            let is_undone = async {
+                sleep(OUTCOME_CHECK_INTERVAL).await;
+                while self.has_outcome(name, round).await? {
+                    sleep(OUTCOME_CHECK_INTERVAL).await;
+                }
+                Ok(None)
+            };
+            let outcome = tokio::select! {
+                biased;
+                outcome = self.agree(name, &open, proposal, vec![]) => outcome,
+                nothing = is_undone, if is_complete => nothing,
+            };
+            if let Some(outcome) = outcome? {
                 name.0.await_spawned_stages(since).await;
                 return Ok((round, outcome));
             }

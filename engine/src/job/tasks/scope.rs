@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::canary::{Mistake, made};
 use crate::job::JobError;
+use crate::job::revision::RevisionRace;
 use crate::job::scheduler::messages::SpecExtension;
 use crate::job::scheduler::{ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, OUTCOME_STAGE, note_use};
 use crate::job::tasks::catch_up::CatchUpBudget;
@@ -85,6 +86,7 @@ struct UsedNames {
     foreign_sites: BTreeSet<u64>,
     /// The number in the last call of `revise`, and a digest of all calls and their positions among the stages.
     revision: Option<(u64, u64)>,
+    revision_race: RevisionRace,
 }
 
 /// Uses of a name by spawned tasks, during rounds that this process has skipped.
@@ -245,7 +247,8 @@ impl StageScope {
     pub(in crate::job) fn revise(self: &Arc<Self>, number: u64) -> Result<(), JobError> {
         if !self.current().is_ok_and(|scope| scope.is_root()) {
             return Err(JobError::Stage(
-                "`Job::revise` cannot be called in a task or in a loop's step; call it before the stage or loop".into(),
+                "`Job::revise` cannot be called in a task or in a loop's step, or in a scope; call it before the stage \
+                 or loop, or rename the affected stages within it, which keeps the results of the others".into(),
             ));
         }
         let mut names = lock(&self.names);
@@ -253,6 +256,7 @@ impl StageScope {
         if number > 0 {
             let parts = [earlier.map_or(0, |(_, digest)| digest), position, number].map(u64::to_le_bytes);
             let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(parts.as_flattened()).as_bytes();
+            names.revision_race.note_revision();
             names.revision = Some((number, u64::from_le_bytes([a, b, c, d, e, f, g, h])));
         }
         Ok(())
@@ -303,6 +307,7 @@ impl StageScope {
         let start = names.attempt(name, site);
         self.started.notify_waiters();
         let count = names.count_use(name)?;
+        names.revision_race.note_start(name);
         let is_alone = names.running.is_empty() && names.loops.is_empty();
         let mut origin = names.note_start(name, count);
         if !is_alone {

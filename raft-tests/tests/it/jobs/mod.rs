@@ -25,6 +25,7 @@ mod progress;
 mod records;
 mod refusals;
 mod releasing;
+mod replays;
 mod resources;
 mod restarts;
 mod revisions;

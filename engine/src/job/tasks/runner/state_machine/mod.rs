@@ -34,6 +34,8 @@ const PUBLICATIONS_IN_FLIGHT: usize = 3;
 const MAX_ABANDONED: usize = 256;
 /// The number of errors in one report that are sent in full. The scheduler could not keep more.
 const WHOLE_ERRORS: usize = 16;
+/// Results accumulate while the scheduler is away, and must still fit into a message.
+const REPORT_BYTES: usize = 4 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RunnerPhase {
@@ -264,7 +266,7 @@ impl<A> StageRunner<A> {
     }
 
     fn start_report(&mut self, now: Mono, load: &ProcessLoad, demand: TaskDemand) -> RunnerReport {
-        let updates = std::mem::take(&mut self.reports.unsent);
+        let updates = self.reports.take_updates();
         // Based on the clock, so that it also exceeds those of an earlier runner of this stage in this process.
         self.reports.sequence = now.0.max(self.reports.sequence + 1);
         self.reports.in_flight =
@@ -325,6 +327,19 @@ impl<A> StageRunner<A> {
 }
 
 impl ReportState {
+    /// Leaves the results that exceed [`REPORT_BYTES`] for the next report.
+    fn take_updates(&mut self) -> TaskUpdates {
+        let (mut updates, mut bytes) = (std::mem::take(&mut self.unsent), 0);
+        let last = updates.results.iter().position(|record| {
+            bytes += record.weight();
+            bytes >= REPORT_BYTES
+        });
+        if let Some(last) = last {
+            self.unsent.results = updates.results.split_off(last + 1);
+        }
+        updates
+    }
+
     /// Keeps only a task's newest progress, so that an outage does not grow the report. Older progress that is a
     /// separate value stays, so that the scheduler deletes it.
     fn queue_save(&mut self, task: u32, progress: Payload) {

@@ -325,3 +325,16 @@ fn tasks_are_short_relative_to_the_round_trip() {
         assert_eq!(it.check()[0], NoteShortTasks(is_short));
     }
 }
+
+#[test]
+fn results_that_exceed_one_report_follow_in_the_next() {
+    let (mut it, attempts) = Scenario::running([1, 2, 3]);
+    for id in attempts {
+        let result = TaskResult::Done(Payload::Inline(vec![0; REPORT_BYTES / 2].into()));
+        it.step(Updated(id, AttemptUpdate::Done(TaskRecord(id.task, result))));
+    }
+    for count in [2, 1] {
+        assert_eq!(it.report().updates.results.len(), count);
+        it.reply(TaskOrders::default());
+    }
+}

@@ -1,0 +1,112 @@
+//! What a process repeats when it runs the program again.
+
+use futures_util::future::try_join;
+use standin::job::{JobError, TaskError};
+use standin::testing::Process;
+use std::ops::ControlFlow::{Break, Continue};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+use tokio::time::sleep;
+
+use crate::jobs::crew::Crew;
+use crate::operations::logs::Log;
+use crate::support::*;
+
+const TICK: Duration = Duration::from_millis(1);
+
+#[test]
+fn a_replacement_runs_no_step_of_a_finished_loop() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, diary| async move {
+            let step = |round, ()| {
+                diary.note(0, round);
+                async move { Ok(if round < 3 { Continue(()) } else { Break(round) }) }
+            };
+            job.iterate("train", (), step).await
+        })
+        .await;
+        assert_eq!(crew.result().await, 3);
+        let steps = crew.diary().len();
+        crew.replace(1).await.unwrap();
+        assert_eq!((crew.result().await, crew.diary().len()), (3, steps));
+    });
+}
+
+#[test]
+fn stages_of_other_branches_do_not_make_a_failure_final_while_it_leaves_its_scope() {
+    on_simulated_ground(async {
+        let is_fixed = Arc::new(AtomicBool::new(false));
+        let shared = is_fixed.clone();
+        let mut crew = Crew::start(3, move |job, _| {
+            let is_fixed = shared.load(Ordering::Relaxed);
+            async move {
+                let (job, has_ended) = (&job, &AtomicBool::new(false));
+                let scope = job.scope("scope", || async {
+                    let task = move |(), _| async move {
+                        if is_fixed { Ok(7) } else { Err(TaskError::permanent("a bug")) }
+                    };
+                    let results = job.run_async("train", [()], task).await;
+                    has_ended.store(true, Ordering::Relaxed);
+                    results
+                });
+                // It is polled together with the scope, so it starts its stage immediately after the failure.
+                let sibling = async {
+                    std::future::poll_fn(|_| {
+                        if has_ended.load(Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }
+                    })
+                    .await;
+                    job.once("sibling", || Ok(())).await
+                };
+                Ok(try_join(scope, sibling).await?.0)
+            }
+        })
+        .await;
+        assert!(crew.error().await.contains("a bug"));
+        sleep(PAST_LEASES).await;
+        is_fixed.store(true, Ordering::Relaxed);
+        crew.restart_all(3).await;
+        assert_eq!(crew.result().await, [7]);
+    });
+}
+
+#[test]
+fn a_revision_beside_a_running_branch_causes_a_warning() {
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("warn");
+        for (pause, warnings) in [(5000, 0), (1000, 1)] {
+            let mut crew = Crew::start(1, move |job, _| async move {
+                let in_branch = job.clone();
+                let branch = Process::current().unwrap().spawn(async move {
+                    in_branch.once("first", || Ok(())).await?;
+                    sleep(2000 * TICK).await;
+                    in_branch.once("second", || Ok(())).await
+                });
+                sleep(pause * TICK).await;
+                job.revise(1)?;
+                job.once("main", || Ok(())).await?;
+                branch.await.unwrap()
+            })
+            .await;
+            crew.result().await;
+            assert_eq!(
+                log.take().iter().filter(|line| line.contains("a branch was still running")).count(),
+                warnings
+            );
+        }
+    });
+}
+
+#[test]
+fn a_result_that_other_processes_cannot_receive_is_refused_everywhere() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(3, |job, _| async move {
+            let refused = job.finish("x".repeat(17 << 20)).await.map(drop);
+            assert!(matches!(refused, Err(JobError::Codec(_))), "{refused:?}");
+            job.finish(7).await
+        })
+        .await;
+        assert_eq!(crew.result().await, 7);
+    });
+}
