@@ -162,9 +162,12 @@ fn soak_needs_sshd_a_host_that_has_missed_a_resume_gets_the_fixed_program() {
     pids(&lab.start(&[]));
     lab.start(&["--stop"]).exits_with(0);
     lab.servers[2] = None;
+    lab.start(&["--discard"]).exits(1, &["a new job needs every host"]);
     lab.desk.write_program(&format!("echo fixed\n{}", lab.desk.read(PROGRAM)));
     let resumed = lab.start(&["--resume"]);
     resumed.expect("] fixed", 2);
+    // No launcher has followed the stopped process to its end, so its output is still there.
+    assert_ne!(resumed.pid("a", 1), resumed.pid("a", 2));
     drop(resumed);
     lab.boot(2);
     let attached = lab.start(&[]);
@@ -199,4 +202,18 @@ fn soak_needs_sshd_refused_logins_and_new_host_names_cost_no_work() {
     lab.desk.write("go", "");
     lab.start(&["--resume"]).exits(0, &["sum 285"]);
     assert_eq!(lab.desk.take_started_tasks(), [9]);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_process_that_is_killed_with_its_runner_is_restarted_despite_a_surviving_child() {
+    let lab = Lab::new();
+    lab.desk.write_program(&format!("sleep 300 &\n{}", lab.desk.read(PROGRAM)));
+    let run = lab.start(&[]);
+    let [process, ..] = pids(&run);
+    let runner = fs::read_to_string(lab.job_dir(0).join("pid")).unwrap();
+    [runner.trim().parse().unwrap(), process].into_iter().for_each(|pid| Signal::KILL.send_to(pid));
+    assert_ne!(run.pid("a", 2), process);
+    lab.desk.write("go", "");
+    run.exits(0, &["[a] sum 285"]);
 }

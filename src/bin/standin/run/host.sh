@@ -16,6 +16,7 @@
 #   pid              the process group of the program
 #   running          locked while the program runs
 #   status           the program's exit status, and whether it has ever started a peer
+#   followed         exists if a launcher has followed the last process to its exit, and so has its output
 #   stopped          exists if the program must not be restarted until a new launcher resumes the job
 #   ended            the ids of recent jobs that have been removed
 #   vacated          those among them that hosts which were not listed may still hold
@@ -163,8 +164,11 @@ resume() {
     lock && is_ours && [ -e "$dir/stopped" ] || return 0
     rm -f "$dir/stopped" "$dir/reported"
     ! is_running || return 0
+    # Finished tasks will not print again, so output that nobody has seen stays, unless it has an outdated result.
+    logs=stderr
+    if [ -e "$dir/followed" ] || [ "$(content data/standin-outcome)" = finished ]; then logs="stdout stderr"; fi
     rm -f "$dir/status" "$dir/running"
-    for log in stdout stderr; do
+    for log in $logs; do
         [ ! -e "$dir/$log" ] || mv "$dir/$log" "$dir/$log.old"
     done
 }
@@ -212,7 +216,7 @@ start() {
     lock && is_ours && [ ! -e "$dir/stopped" ] && ! is_running || return 0
     ! is_final "$(exit_status)" || return 0
     enter_work
-    rm -f "$dir/running" "$dir/status" "$dir/draining" "$dir/data/standin-outcome" || exit 1
+    rm -f "$dir/running" "$dir/status" "$dir/draining" "$dir/followed" "$dir/data/standin-outcome" || exit 1
     exec 9>"$dir/running"
     flock 9 && : >>"$dir/stdout" && : >>"$dir/stderr" || exit 1
     setup=$1
@@ -250,12 +254,16 @@ forward() {
 # pad LOG: keeps the announced length if the log is truncated meanwhile. The launcher drops zeros from the error log.
 pad() { if [ "$1" = stderr ]; then cat /dev/zero; else yes ''; fi; }
 
+# Whether the runner was killed, and has left processes that hold its lock. They would never report a status.
+has_lost_runner() { is_ours && ! kill -0 "$(content pid)" 2>/dev/null && is_running; }
+
 # follow STDOUT_OFFSET STDERR_OFFSET: sends the logs until the program exits.
 follow() {
     out=$1 err=$2
     while :; do
         # This also ends the loop when the launcher is gone.
         reply following || exit 1
+        ! has_lost_runner || (lock && has_lost_runner && deliver KILL && rm -f "$dir/running")
         why=
         is_ours && is_running || why=$(ending)
         # During a trial, the command that rolls this host handles the exits of its process.
@@ -267,6 +275,7 @@ follow() {
         [ -z "$why" ] || break
         sleep 0.5
     done
+    ! is_ours || true >"$dir/followed"
     reply exit "$why"
 }
 
@@ -355,7 +364,8 @@ discard() {
     reply deleted "${kib:-0}" "$dir"
     ! has_output || reply output
     cd "$dir" && add_id ended &&
-        rm -rf job token settings.toml bin data numbers previous draining origin started reported resumes && remove_files
+        rm -rf job token settings.toml bin data numbers previous draining origin started reported resumes followed &&
+        remove_files
 }
 
 # hold FILE: keeps a lock until the launcher is gone. An earlier launcher's lock may take a moment to be released.

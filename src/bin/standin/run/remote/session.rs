@@ -100,9 +100,10 @@ impl Fleet {
         order: &RunOrder<'_>,
         mut delivery: Option<&mut Delivery>,
     ) -> Result<RunEnd, String> {
-        if order.discards && program.has_savepoints() {
-            let wanted = program.wanted(order.intent);
-            for host in self.survey(false).await.iter().flatten() {
+        if order.discards {
+            let (wanted, surveys) = (program.wanted(order.intent), self.survey(false).await);
+            self.expect_all("nothing was started or deleted, because a new job needs every host", &surveys)?;
+            for host in surveys.iter().flatten().filter(|_| program.has_savepoints()) {
                 plan::check_discard(&host.origin, &wanted)
                     .map_err(|why| format!("nothing was started: {why}"))?;
             }
