@@ -1,7 +1,9 @@
 """Pickles the script's functions for its workers, where cloudpickle alone would change their behavior."""
 
 import contextlib
+import dis
 import functools
+import itertools
 import pickle
 import types
 from collections.abc import Callable, Iterator
@@ -25,6 +27,17 @@ def _restore_file_name(data: bytes, file_name: str) -> object:
 
 def _cached(function: Callable[..., object], parameters: dict[str, Any]) -> object:
     return functools.lru_cache(**parameters)(function)
+
+
+def tests_identity(code: object) -> bool:
+    """Whether this is code that uses `id`, or `is` with anything but a constant."""
+    if not isinstance(code, types.CodeType):
+        return False
+    return any(map(tests_identity, code.co_consts)) or any(
+        (step.opname == "IS_OP" and before.opname != "LOAD_CONST")
+        or (step.opname == "LOAD_GLOBAL" and step.argval == "id")
+        for before, step in itertools.pairwise(dis.get_instructions(code))
+    )
 
 
 @contextlib.contextmanager

@@ -12,9 +12,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
 
 from . import _frames, _process, _task, _values
+from ._bindings import Bindings
 from ._definitions import namesakes
 from ._errors import JobError, TaskFailed
-from ._keys import KeyMaker, lambda_outline, parameters
+from ._keys import KeyMaker, lambda_outline
 from ._peer import Peer, ResponseStream
 from ._stage_file import StageWriter, TaskEnvironment, anonymous_file
 
@@ -44,6 +45,8 @@ class StageOptions(TypedDict, total=False):
     gpus: int | None
     #: Returns what stands for an input when the processes check that they have the same ones. By default, the input.
     key: Callable[[Any], object] | None
+    #: Whether results must come from a lambda or `partial` with the same numbers, strings and paths. By default true.
+    check_bindings: bool
 
 
 def _count(name: str, value: int | None, lowest: int, highest: int) -> int | None:
@@ -91,13 +94,10 @@ def _stage_call(function: object, options: StageOptions, retry_failed: int) -> d
     }
 
 
-def _keys(function: object, inputs: list[Any], key: Callable[[Any], object] | None, maker: KeyMaker) -> list[str]:
+def _keys(inputs: list[Any], key: Callable[[Any], object] | None, maker: KeyMaker) -> list[str]:
     values = list(map(key, inputs)) if key else inputs
     try:
-        keys = [maker.key(value) for value in values]
-        if keys and not key and (bound := parameters(function)):
-            keys[0] += f" with {maker.key(bound)}"
-        return keys
+        return [maker.key(value) for value in values]
     except (TypeError, ValueError, RecursionError) as error:
         advice = "pass `key=`, with a function that returns a simple value that identifies an input"
         raise TypeError(f"the inputs cannot be compared between processes ({error}); {advice}") from None
@@ -119,10 +119,13 @@ class Results(Generic[R]):
     Closing it, or dropping the last reference to it, cancels the remaining tasks.
     """
 
-    def __init__(self, responses: ResponseStream, inputs: list[Any], classes: _values.Classes) -> None:
+    def __init__(
+        self, responses: ResponseStream, inputs: list[Any], classes: _values.Classes, bindings: Bindings
+    ) -> None:
         self._responses = responses
         self._inputs = inputs
         self._classes = classes
+        self._bindings = bindings
 
     def __iter__(self) -> Iterator[tuple[int, R | TaskFailed]]:
         return self
@@ -131,7 +134,10 @@ class Results(Generic[R]):
         kind, index, body = next(self._responses)
         if kind == _frames.FAILURE:
             return index, TaskFailed(index, self._inputs[index], body.decode().replace(_frames.LINE_SEPARATOR, "\n"))
-        return index, _decode(f"the result of task {index}", body, self._classes)
+        what = f"the result of task {index}"
+        if conflict := self._bindings.conflict(what, body):
+            raise JobError(conflict)
+        return index, _decode(what, body, self._classes)
 
     def close(self) -> None:
         self._responses.close()
@@ -157,23 +163,24 @@ class Job:
     def __reduce__(self) -> NoReturn:
         raise TypeError("a task cannot use the job; start all stages from the script")
 
-    def _environment(self) -> TaskEnvironment:
+    def _environment(self, bindings: Bindings) -> TaskEnvironment:
         names = self._variables.keys() | os.environ.keys()
         changed = {name: os.environ.get(name) for name in names if os.environ.get(name) != self._variables.get(name)}
         path = [os.path.abspath(entry) for entry in sys.path]
-        return TaskEnvironment(path, list(sys.argv), os.getcwd(), sys.getrecursionlimit(), changed)
+        return TaskEnvironment(path, list(sys.argv), os.getcwd(), sys.getrecursionlimit(), changed, bindings)
 
     def _start_stage(
         self, function: Callable[[T], R], inputs: Iterable[T], options: StageOptions, retry_failed: int = 0
     ) -> Results[R]:
         self._peer.check()
         call, items = _stage_call(function, options, retry_failed), list(inputs)
+        bindings = Bindings(function if options.get("check_bindings", True) else None)
         with anonymous_file() as file:
             writer = StageWriter(file)
-            classes = writer.write(function, items, self._environment())
+            classes = writer.write(function, items, self._environment(bindings))
             self._classes |= classes
-            call["keys"] = _keys(function, items, options.get("key"), KeyMaker(namesakes(writer.used_classes.values())))
-            return Results(self._peer.request({"stage": call}, file), items, classes)
+            call["keys"] = _keys(items, options.get("key"), KeyMaker(namesakes(writer.used_classes.values())))
+            return Results(self._peer.request({"stage": call}, file), items, classes, bindings)
 
     def results(self, function: Callable[[T], R], inputs: Iterable[T], **options: "Unpack[StageOptions]") -> Results[R]:
         """Like `map`, but yields the outcomes as the tasks finish, and continues after a failure."""

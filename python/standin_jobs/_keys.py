@@ -4,8 +4,6 @@ Pickles cannot serve: their bytes depend on the order of sets and on which equal
 of the keys, so later releases must compute the same ones.
 """
 
-import dis
-import functools
 import hashlib
 import pickle
 import sys
@@ -42,38 +40,12 @@ def lambda_outline(function: object) -> object:
     return code.co_names, code.co_freevars, [constant for constant in code.co_consts if isinstance(constant, str)]
 
 
-def _cell_contents(function: types.FunctionType) -> Iterator[object]:
+def cell_contents(function: types.FunctionType) -> Iterator[object]:
     for cell in function.__closure__ or ():
         try:
             yield cell.cell_contents
         except ValueError:
             yield None
-
-
-def _is_simple(value: object) -> bool:
-    members = value.values() if type(value) is dict else value if type(value) is tuple else [value]
-    scalars = (*_PLAIN, int, str, bytes, getattr(sys.modules.get("numpy"), "number", int))
-    return all(isinstance(member, scalars) for member in members)
-
-
-def parameters(function: object) -> list[object]:
-    """The simple values that a `partial` or a lambda binds. They tell apart the stages that one loop starts."""
-    values: list[object] = []
-    if isinstance(function, functools.partial):
-        values = [*parameters(function.func), *function.args, *dict(sorted(function.keywords.items())).values()]
-    elif isinstance(function, types.FunctionType) and function.__name__ == "<lambda>":
-        names = sorted(set(_global_names(function.__code__)) & function.__globals__.keys())
-        values = [*_cell_contents(function), *(function.__defaults__ or ()), *map(function.__globals__.get, names)]
-    simple = filter(_is_simple, values)
-    # A dictionary may have been filled in the order in which results arrived.
-    return [frozenset(value.items()) if isinstance(value, dict) else value for value in simple]
-
-
-def _global_names(code: types.CodeType) -> Iterator[str]:
-    yield from (step.argval for step in dis.get_instructions(code) if step.opname == "LOAD_GLOBAL")
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from _global_names(constant)
 
 
 def _stable_sklearn_state(state: dict[str, Any]) -> dict[str, Any]:
@@ -158,7 +130,7 @@ class KeyMaker:
         if kind is types.FunctionType:
             # A fix changes the code, so it counts only if there is no name.
             code = value.__code__ if value.__name__ == "<lambda>" else None
-            parts = [*_cell_contents(value), value.__defaults__, value.__kwdefaults__, code]
+            parts = [*cell_contents(value), value.__defaults__, value.__kwdefaults__, code]
             return f"{_name(value)}({self._join(parts)})"
         if kind is types.CodeType:
             return self._join([value.co_code, value.co_names, value.co_consts])
@@ -188,7 +160,7 @@ class KeyMaker:
             if isinstance(function, types.FunctionType):
                 # What a decorator such as `dataclass` generates depends on the version of Python.
                 if name != "__repr__" and function.__code__.co_filename != "<string>":
-                    parts += _cell_contents(function)
+                    parts += cell_contents(function)
             elif type(member) in (*_PLAIN, int, str, bytes, tuple) and not name.startswith("_"):
                 parts.append(member)
         return f"{_name(kind)}({self._join(parts)})" if parts else _name(kind)

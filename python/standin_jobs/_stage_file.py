@@ -6,7 +6,8 @@ pickle. Workers map the file, so they share those buffers.
 A large member of several tuples has a record of its own. Those tuples refer to the objects in it by their numbers in
 its memo, so the task of `(graph, node)` gets a node of its own copy of the graph.
 
-If the function can reach an input through its global or captured variables, the input refers to the function's object.
+If the function can reach an input through its global or captured variables, and a copy could be told from the original,
+the input refers to the function's object. The next task then loads the function again, to get an unchanged input.
 """
 
 import array
@@ -21,11 +22,12 @@ import tempfile
 import types
 import weakref
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
-from ._code import CodePickler, untracked_classes
+from ._bindings import Bindings
+from ._code import CodePickler, tests_identity, untracked_classes
 from ._definitions import CACHED_FUNCTION, is_importable
 from ._values import PLAIN_TYPES, name_classes
 
@@ -54,6 +56,7 @@ class TaskEnvironment:
     recursion_limit: int
     #: The variables that the script has changed since it started the job. `None` removes one.
     variables: dict[str, str | None]
+    bindings: Bindings
 
 
 @dataclass
@@ -93,13 +96,8 @@ def _has_identity(value: object) -> bool:
     return not isinstance(value, constants)
 
 
-def _ids_of_inputs_and_members(inputs: Sequence[object]) -> Iterator[int]:
-    for value in inputs:
-        yield id(value)
-        if isinstance(value, (tuple, list)):
-            yield from map(id, value)
-        elif isinstance(value, dict):
-            yield from map(id, value.values())
+def _is_immutable(value: object) -> bool:
+    return type(value) in (object, *PLAIN_TYPES) or (type(value) is tuple and all(map(_is_immutable, value)))
 
 
 def _definition(number: int) -> object:
@@ -159,7 +157,9 @@ class _LinkingUnpickler(pickle.Unpickler):
 
     def persistent_load(self, link: int | tuple[int, int]) -> object:
         if isinstance(link, int):
-            return self._reader.definitions[link]
+            shared = self._reader.definitions[link]
+            self._reader.has_lent_object |= not _is_immutable(shared)
+            return shared
         position, number = link
         if position not in self._memos:
             member = _LinkingUnpickler(self._reader, position)
@@ -173,6 +173,8 @@ class StageWriter:
         self._file = file
         #: The objects that inputs share with the function, by their ids.
         self.code_objects = code_objects or {}
+        # An id may have been reused, which only costs a second pass.
+        self._input_ids: set[int] = set()
         self._end = file.write(bytes(_NUMBER.size))
         # Each entry keeps its object alive, so that no other one gets its address.
         self._buffers: dict[tuple[int, int], tuple[object, bytes]] = {}
@@ -227,6 +229,7 @@ class StageWriter:
                 continue
             if len(data := pickler.output.getvalue()) >= _MIN_REPEATED_BYTES:
                 memo = pickler.memo.copy()
+                self._input_ids.update(memo)
                 objects = {at: entry for at, entry in memo.items() if entry[1] is member or _has_identity(entry[1])}
                 self._common[id(member)] = _CommonMember(self._write_record(data, pickler.spans), len(data), objects)
                 # Each node of a graph would otherwise get a record with the whole graph.
@@ -248,17 +251,23 @@ class StageWriter:
             for member in sorted(common, key=lambda member: -member.size)[:_MAX_LINKED_MEMBERS]:
                 if all(self._are_separate(member, larger) for larger in linked):
                     linked.append(member)
-        return self._write_value(value, self._input_pickler(linked))
+        pickler = self._input_pickler(linked)
+        position = self._write_value(value, pickler)
+        self._input_ids.update(pickler.memo.copy())
+        return position
 
-    def _objects_to_share(self, code: _RecordPickler, inputs: Sequence[object]) -> dict[int, object]:
-        """All objects of the code that have an identity, if an input or one of its members is among them."""
+    def _objects_to_share(self, code: _RecordPickler) -> dict[int, object]:
+        """All objects of the code that have an identity, if that may matter for one that is also in an input."""
 
         def counts(value: object) -> bool:
             return type(value) is tuple or (type(value) not in PLAIN_TYPES and _has_identity(value))
 
-        compound = [value for value in inputs if type(value) not in PLAIN_TYPES]
-        memo = code.memo.copy() if compound and not self.code_objects else {}
-        if not any(counts(memo[address][1]) for address in memo.keys() & _ids_of_inputs_and_members(compound)):
+        memo = code.memo.copy() if self._input_ids and not self.code_objects else {}
+        common = [memo[address][1] for address in memo.keys() & self._input_ids if counts(memo[address][1])]
+        # A module's own objects, such as NumPy's functions, are pickled by name.
+        comparisons: list[object] = [type(value).__eq__ for value in common if not callable(value)]
+        has_no_equality = object.__eq__ in comparisons
+        if not has_no_equality and not (common and any(tests_identity(value) for _, value in memo.values())):
             return {}
         return {address: value for address, (_, value) in memo.items() if counts(value)}
 
@@ -271,7 +280,7 @@ class StageWriter:
         pickler = _RecordPickler(self, is_input=False)
         code = self._write_value((function, definitions, self), pickler)
         # Only now is it known which functions the inputs contain, and what those can reach.
-        if shared := self._objects_to_share(pickler, inputs):
+        if shared := self._objects_to_share(pickler):
             self._file.truncate(self._file.seek(0))
             return StageWriter(self._file, shared).write(function, inputs, environment)
         table = _Table(environment, code, self._append(positions.tobytes()), bool(self._common or self.code_objects))
@@ -290,7 +299,9 @@ class StageReader:
         self._table: _Table = pickle.loads(self._memory[_NUMBER.unpack_from(self._memory)[0] :])
         self.environment = self._table.environment
         self.definitions: list[object] = []
-        self._installed: list[str] = []
+        #: Whether an input has contained a mutable object of the code, since that was loaded.
+        self.has_lent_object = False
+        self._installed: set[str] = set()
 
     def record(self, position: int) -> tuple[memoryview, list[bytearray | memoryview]]:
         """Returns the pickle and its buffers."""
@@ -311,12 +322,13 @@ class StageReader:
 
     def load_code(self) -> tuple[Callable[[Any], object], dict[str, type]]:
         """Also puts the script's classes into `__main__`, where `pickle` and `torch.save` look for them."""
+        self.has_lent_object = False
         with untracked_classes():
             function, self.definitions, classes = self.load(self._table.code)
         for name, kind in classes.items():
             if name == f"__main__:{kind.__name__}":
                 setattr(sys.modules["__main__"], kind.__name__, kind)
-                self._installed.append(kind.__name__)
+                self._installed.add(kind.__name__)
         return function, classes
 
     def load_input(self, index: int) -> Any:

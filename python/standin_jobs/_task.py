@@ -1,5 +1,6 @@
 """What a task can call: `save`, `restore` and `report_progress`."""
 
+import contextlib
 import os
 import resource
 import struct
@@ -7,7 +8,8 @@ import threading
 import time
 from typing import BinaryIO, TypeVar
 
-from . import _frames, _values
+from . import _frames, _process, _values
+from ._bindings import Bindings
 from ._errors import Cancelled, Permanent
 
 T = TypeVar("T")
@@ -16,14 +18,17 @@ T = TypeVar("T")
 MIN_INTERVAL = 0.1
 #: The pause after a save, as a multiple of its duration. This keeps saving within 2% of a task's time.
 PAUSE_FACTOR = 50
+#: The seconds that a subprocess may need between closing its output and being visible as ended.
+EXIT_DELAY = 0.05
 
 
 class Attempt:
     """One run of a task in a worker."""
 
-    def __init__(self, output: BinaryIO, classes: _values.Classes, progress: bytes) -> None:
+    def __init__(self, output: BinaryIO, classes: _values.Classes, bindings: Bindings, progress: bytes) -> None:
         self.output = output
         self.classes = classes
+        self.bindings = bindings
         self.progress = progress
         self.is_cancelled = False
         self.next_save = 0.0
@@ -31,13 +36,14 @@ class Attempt:
         #: The resource usage of the subprocesses that had ended at the last save.
         self.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
 
-    def has_used_subprocess(self) -> bool:
-        """Whether a subprocess has existed since the last save."""
-        try:
-            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-        except ChildProcessError:
-            return resource.getrusage(resource.RUSAGE_CHILDREN) != self.ended_children
-        return True
+    def has_subprocess_ended(self) -> bool:
+        """Whether a subprocess has ended since the last save."""
+        with contextlib.suppress(ChildProcessError):
+            for delay in (0, EXIT_DELAY):
+                time.sleep(delay)
+                if os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+                    return True
+        return resource.getrusage(resource.RUSAGE_CHILDREN) != self.ended_children
 
 
 #: The attempt that this process is running.
@@ -74,11 +80,12 @@ def save(progress: object, *, force: bool = False) -> None:
     if attempt is None:
         return
     started, must_stop = time.monotonic(), attempt.is_cancelled
-    if must_stop and attempt.has_used_subprocess():
+    if must_stop and attempt.has_subprocess_ended():
+        _process.report("standin: a task's last progress is not saved, because the stop may have ended its subprocess")
         raise Cancelled
     if force or must_stop or started >= attempt.next_save:
         attempt.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
-        attempt.progress = encode(progress, attempt.classes, is_progress=True)
+        attempt.progress = attempt.bindings.tag(encode(progress, attempt.classes, is_progress=True))
         _frames.write(attempt.output, _frames.PROGRESS, attempt.progress)
         attempt.next_save = started + max(MIN_INTERVAL, PAUSE_FACTOR * (time.monotonic() - started))
     if must_stop:
@@ -90,6 +97,8 @@ def restore(default: T) -> T:
     attempt = _own_attempt()
     if attempt is None or not attempt.progress:
         return default
+    if conflict := attempt.bindings.conflict("the saved progress", attempt.progress):
+        raise Permanent(conflict)
     try:
         progress: T = _values.loads(attempt.progress, attempt.classes)
     except Exception as error:

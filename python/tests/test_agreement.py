@@ -254,13 +254,13 @@ def test_a_client_cannot_send_anything_that_is_unpickled(site: Site) -> None:
     assert not (site.root / "unpickled").exists()
 
 
-@pytest.mark.parametrize("function", ["functools.partial(pow, rate)", "lambda n: rate**n"])
+@pytest.mark.parametrize("function", ["functools.partial(pow, rate)", "lambda n, *, c={1: [rate]}: c[1][0]**n"])
 def test_a_stage_does_not_get_the_stored_results_of_another_parameter(site: Site, function: str) -> None:
     site.write(f"""
         import functools
         with standin.start() as job:
             for rate in [2, 5] if os.path.exists("edited") else [2, 3, 5]:
-                print(job.map({function}, [1, 2]))
+                print(job.map({function}, [1, 2], check_bindings=not os.path.exists("harmless")))
             job.fail("a bug")
     """)
     cluster = Cluster(site, 1)
@@ -268,4 +268,7 @@ def test_a_stage_does_not_get_the_stored_results_of_another_parameter(site: Site
     cluster.exits(70)
     site.touch("edited")
     cluster.start()
-    assert cluster.exits(1, "different inputs", "lambda or `partial`") == "[2, 4]\n"
+    assert cluster.exits(1, "lambda or `partial`", "check_bindings=False") == "[2, 4]\n"
+    site.touch("harmless")
+    cluster.start()
+    assert cluster.exits(70) == "[2, 4]\n[3, 9]\n"

@@ -88,7 +88,10 @@ def test_a_timeout_ends_stuck_native_code_and_its_subprocess(site: Site) -> None
 
 def test_a_task_continues_from_its_last_save_after_each_timeout(site: Site) -> None:
     job = site.run("""
+        import multiprocessing
         def count(last):
+            # This starts a helper process, which ignores the signal.
+            multiprocessing.get_context("spawn").Lock()
             log("starts")
             if len(open("starts").readlines()) == 3:
                 return standin.restore(0)
@@ -394,8 +397,10 @@ def test_an_input_is_the_same_object_as_in_the_functions_globals(site: Site) -> 
             calls = [(nearest, p, table) for p in points]
             print(job.map(nearest, points), job.map(lambda call: call[0](call[1]), calls))
             print(job.map(lambda options: options["mode"] is AUTO, [{"mode": AUTO}, {"mode": object()}]))
+            print(job.map(lambda chunk: nearest(chunk[0][0]), [[[p]] for p in points]))
+            print(job.map(lambda p: p.append(0) or (len(p), p is points[1]), [points[1]] * 2, concurrency=1))
     """)
-    assert job.exits(0) == "[3, 3, 7] [3, 3, 7]\n[True, False]\n"
+    assert job.exits(0) == "[3, 3, 7] [3, 3, 7]\n[True, False]\n[3, 3, 7]\n[(2, True), (2, True)]\n"
 
 
 def test_each_task_starts_in_the_directory_of_the_script(site: Site) -> None:

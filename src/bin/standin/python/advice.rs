@@ -2,11 +2,7 @@
 
 use standin::job::JobError;
 
-const TERMS: [(&str, &str); 4] = [
-    (
-        "different inputs",
-        "different inputs (without `key=`, they include the values that a lambda or `partial` binds)",
-    ),
+const TERMS: [(&str, &str); 3] = [
     (
         "a `HashSet` has no fixed order: use a `BTreeSet`",
         "sort a set before you iterate over it, and get a random seed from `job.once`",
