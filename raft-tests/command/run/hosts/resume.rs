@@ -198,6 +198,7 @@ fn soak_needs_sshd_refused_logins_and_new_host_names_cost_no_work() {
     set_login("");
     run.expect("the job has data under the host name old-name", 3);
     drop(run);
+    lab.start(&[]).exits(1, &["nothing was started", "old-name"]);
     dirs.iter().for_each(|dir| fs::rename(dir.with_file_name("old-name"), dir).unwrap());
     lab.desk.write("go", "");
     lab.start(&["--resume"]).exits(0, &["sum 285"]);

@@ -8,7 +8,7 @@
 #   started          the job's id, a hash of the process's variables, and its contacts
 #   reported         exists if a launcher has delivered the output of the finished job, and has kept the job; contains
 #                    the job's id and that launcher's exit status
-#   resumes          the job's id, and how often it had been resumed when this host last took part
+#   resumes          the job's id, and the number of the last resume in which this host has taken part
 #   numbers          the number of each program file that the job has had
 #   previous         the earlier content of `job`, while a roll has not accepted the new program
 #   draining         exists if a roll drains the process, which must be restarted afterwards
@@ -84,11 +84,11 @@ neighbours() {
     done
 }
 
-# Replies with the id and the host name of each idle job with data that is stored beside this host's directory.
+# Replies with the host name, id and fingerprint of each idle job with data that is stored beside this host's directory.
 siblings() {
     for dir in "$base"/*; do
         [ ! -f "$dir/job" ] || [ ! -d "$dir/data" ] || is_running ||
-            reply sibling "$(content job | cut -d ' ' -f 1)" "${dir##*/}"
+            reply sibling "${dir##*/}" "$(content job | cut -d ' ' -f 1,2)"
     done
 }
 

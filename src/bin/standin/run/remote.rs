@@ -28,7 +28,7 @@ use super::roll_plan::ProgramNumbers;
 use super::ssh::{SshClient, SshError, SshSession, shell_line};
 use super::supervisor::{ProcessExit, RunEvent};
 use super::survey::{
-    HostSurvey, InstalledJob, ResumeCount, fingerprint_parts, has_unlisted_host, parse_exit,
+    HostSurvey, InstalledJob, ResumeNumbers, fingerprint_parts, has_unlisted_host, parse_exit,
 };
 use crate::screen::size;
 
@@ -156,7 +156,7 @@ struct HostLauncher {
     has_ended: bool,
     /// Whether each host gets this command's program and settings when it is first reached.
     updates_hosts: bool,
-    resumes: ResumeCount,
+    resumes: ResumeNumbers,
     slots: RefCell<Vec<HostSlot>>,
     /// The ids of all disks on which the job may have written output files.
     disks: RefCell<BTreeSet<String>>,
@@ -283,7 +283,7 @@ impl HostLauncher {
 
     /// Fails if an installation would start the job from scratch, although its data exists under another host name.
     async fn check_not_renamed(&self, survey: &HostSurvey) -> Result<(), SshError> {
-        let Some(advice) = survey.renaming_advice(Some(&self.job.id)) else { return Ok(()) };
+        let Some(advice) = survey.renaming_advice(|job| job.id == self.job.id) else { return Ok(()) };
         let hosts = join_all((0..self.fleet.hosts.len()).map(|slot| self.fleet.inspect(slot))).await;
         if !self.program.has_savepoints() && hosts.iter().flatten().all(|host| !host.has_data) {
             // The run waits, because the other hosts may return with their names.

@@ -54,25 +54,27 @@ pub struct HostSurvey {
     pub reported: Option<u8>,
     /// The names and the client addresses of the host's other running jobs.
     pub neighbours: Vec<(String, SocketAddr)>,
-    /// How often the job had been resumed when this host last took part.
+    /// The number of the last resume in which this host has taken part.
     pub resumes: u64,
-    /// If the host has no job: the ids and the host names of idle jobs with data beside its directory.
-    siblings: Vec<(String, String)>,
+    /// If the host has no job: the idle jobs with data beside its directory, by their host names.
+    siblings: Vec<(String, InstalledJob)>,
 }
 
 /// Identifies the hosts that were unreachable during a resume, and still have the earlier program or its failure.
 #[derive(Clone, Copy, Default)]
-pub struct ResumeCount {
-    /// The highest count on any host before this run.
+pub struct ResumeNumbers {
+    /// The highest number on any host before this run.
     before: u64,
     /// What this run records on the hosts.
     pub current: u64,
 }
 
-impl ResumeCount {
-    pub fn of<'a>(hosts: impl Iterator<Item = &'a HostSurvey>, resumes_now: bool) -> Self {
+impl ResumeNumbers {
+    /// `resumed_at` is the Unix time, if this run resumes the job. It orders two resumes that have reached no common
+    /// host.
+    pub fn of<'a>(hosts: impl Iterator<Item = &'a HostSurvey>, resumed_at: Option<u64>) -> Self {
         let before = hosts.map(|host| host.resumes).max().unwrap_or(0);
-        Self { before, current: before.saturating_add(resumes_now.into()) }
+        Self { before, current: resumed_at.map_or(before, |time| time.max(before.saturating_add(1))) }
     }
 
     pub fn is_missed_by(self, host: &HostSurvey) -> bool {
@@ -118,7 +120,10 @@ impl HostSurvey {
                     this.neighbours.extend(words.next().zip(words.next().and_then(|it| it.parse().ok())))
                 }
                 "resumes" => this.resumes = value.parse().unwrap_or(0),
-                "sibling" => this.siblings.extend(words.next().zip(words.next())),
+                "sibling" => {
+                    let [name, id, fingerprint] = [(); 3].map(|()| words.next().unwrap_or_default());
+                    this.siblings.push((name, InstalledJob { id, fingerprint, token: String::new() }));
+                }
                 "data" => this.has_data = true,
                 "reported" => this.reported = Some(value.parse().unwrap_or(1)),
                 _ => {}
@@ -131,13 +136,15 @@ impl HostSurvey {
         self.exit.as_ref()?.outcome()
     }
 
-    /// What to do if the host's name has changed since it ran a job, or the job with this id. That cannot be told
+    /// What to do if the host's name has changed since it ran a job that is meant. That cannot be told
     /// from another host with the same home directory, so the data is never adopted automatically.
-    pub fn renaming_advice(&self, job: Option<&str>) -> Option<String> {
-        let (_, name) = self.siblings.iter().find(|(id, _)| job.is_none_or(|job| job == id))?;
+    pub fn renaming_advice(&self, is_meant: impl Fn(&InstalledJob) -> bool) -> Option<String> {
+        let (name, _) =
+            self.siblings.iter().find(|(_, job)| is_meant(job) && !self.ended.contains(&job.id))?;
         let (_boot_id, dir) = self.machine.split_once(' ')?;
         Some(format!(
-            "the job has data under the host name {name}. If the host was renamed, move {} to {dir}, and use --resume",
+            "the job has data under the host name {name}. If the host was renamed, move the contents of {} into \
+             {dir}, and use --resume",
             Path::new(dir).with_file_name(name).display()
         ))
     }

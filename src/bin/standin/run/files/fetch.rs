@@ -81,14 +81,21 @@ fn is_replicated(files: &[OutputFile]) -> bool {
 }
 
 /// Chooses the local path of each distinct version of a file. The newest version keeps its name, because an older one
-/// may be left from an interrupted attempt. The exception is a shorter version from a process that has not completed.
+/// may be left from an interrupted attempt. But if its process has not completed, it yields to a longer version, or to
+/// one on which two completed processes agree.
 fn local_names(files: &[OutputFile]) -> BTreeMap<PathBuf, &OutputFile> {
     let mut newest_first = Vec::from_iter(files);
     newest_first.sort_by(|a, b| b.modified.cmp(&a.modified));
-    let completed = newest_first.iter().rev().filter(|file| file.has_completed);
-    let sizes = BTreeMap::from_iter(completed.map(|file| (&file.path, file.bytes)));
-    newest_first.sort_by_key(|file| {
-        !file.has_completed && sizes.get(&file.path).is_some_and(|size| file.bytes < *size)
+    let mut completed: BTreeMap<&Path, Vec<&OutputFile>> = BTreeMap::new();
+    for file in newest_first.iter().filter(|file| file.has_completed) {
+        completed.entry(&file.path).or_default().push(file);
+    }
+    newest_first.sort_by_cached_key(|file| match completed.get(&*file.path).map(Vec::as_slice) {
+        Some([newest, others @ ..]) if !file.has_completed => {
+            file.bytes < newest.bytes
+                || (newest.bytes > 0 && others.iter().any(|other| other.hash == newest.hash))
+        }
+        _ => false,
     });
     let directories: BTreeSet<&Path> = files.iter().flat_map(|file| file.path.ancestors().skip(1)).collect();
     let originals: BTreeSet<&Path> = files.iter().map(|file| &*file.path).collect();
@@ -389,6 +396,8 @@ mod tests {
             let files = [file("1", 1000, true), file("2", bytes, has_completed)];
             assert_eq!(local_names(&files)[Path::new("result")].host, chosen);
         }
+        let files = [file("1", 1000, true), file("1", 1000, true), file("2", 1000, false)];
+        assert_eq!(local_names(&files)[Path::new("result")].host, "1");
     }
 
     #[test]

@@ -24,7 +24,7 @@ use crate::run::roll_plan::{
     check_working, member_at, next_hosts,
 };
 use crate::run::ssh::{SshError, SshSession, shell_line};
-use crate::run::survey::{HostSurvey, ResumeCount};
+use crate::run::survey::{HostSurvey, ResumeNumbers};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// After this time without an answer, the command connects to the cluster again.
@@ -74,7 +74,7 @@ impl Fleet {
             ended: vec![],
             has_ended: false,
             updates_hosts: false,
-            resumes: ResumeCount::default(),
+            resumes: ResumeNumbers::default(),
             disks: RefCell::default(),
             slots: RefCell::new(hosts.iter().map(|(_, host)| HostSlot::new(Some(host))).collect()),
             number,

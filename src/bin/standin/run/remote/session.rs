@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
+use std::time::UNIX_EPOCH;
 
 use futures_util::future::join_all;
 use standin::identity::Token;
@@ -16,10 +17,14 @@ use crate::run::hosts::HostEntry;
 use crate::run::plan::{self, HostPlan, ListedHost, RunIntent, RunRemedy};
 use crate::run::program::JobProgram;
 use crate::run::roll_plan::ProgramNumbers;
+use crate::run::ssh::SshError;
 use crate::run::supervisor::{JobSupervisor, RunEnd};
-use crate::run::survey::{InstalledJob, ResumeCount, check_addresses, has_unknown_host};
+use crate::run::survey::{InstalledJob, ResumeNumbers, check_addresses, has_unknown_host};
 use crate::run::{RunOrder, job_token, new_token};
 use crate::screen::count;
+
+const MISSED_OUTPUT: &str =
+    "the job has finished, but no host has sent all of its output; run the command again";
 
 impl Fleet {
     pub(super) fn plan(
@@ -71,6 +76,16 @@ impl Fleet {
         Ok(())
     }
 
+    /// Fails if the hosts seem to be empty only because their names have changed.
+    fn check_names(&self, surveys: &Surveys, is_meant: impl Fn(&InstalledJob) -> bool) -> Result<(), String> {
+        if surveys.iter().flatten().any(|survey| survey.job.is_some()) {
+            return Ok(());
+        }
+        let advice = surveys.iter().map(|survey| survey.as_ref().ok()?.renaming_advice(&is_meant));
+        let results = Vec::from_iter(advice.map(|advice| advice.map(SshError::Failed).map_or(Ok(()), Err)));
+        self.expect_all("nothing was started; to start a new job anyway, add --discard", &results)
+    }
+
     /// Renames the job on every host. All hosts are marked first, so the next run completes an interrupted renaming.
     async fn set_aside(&self, surveys: &Surveys) -> Result<(), String> {
         let Some(job) = surveys.iter().flatten().find_map(|host| host.job.as_ref()) else { return Ok(()) };
@@ -109,12 +124,10 @@ impl Fleet {
             }
         }
         let (fingerprint, mut surveys) = (program.fingerprint(port)?, self.survey(order.discards).await);
-        for (host, survey) in self.hosts.iter().zip(&surveys) {
-            if let Some(advice) = survey.as_ref().ok().and_then(|survey| survey.renaming_advice(None))
-                && surveys.iter().flatten().all(|survey| survey.job.is_none())
-            {
-                self.console.notify(&format!("[{}] {advice}", host.label()));
-            }
+        if !order.discards && !program.has_savepoints() {
+            self.check_names(&surveys, |job| {
+                job.fingerprint == fingerprint || order.intent == RunIntent::Resume
+            })?;
         }
         let intent = match order.intent {
             RunIntent::Run if order.continues => plan::continuing(surveys.iter().flatten()),
@@ -148,9 +161,10 @@ impl Fleet {
             ended: ended_jobs(&surveys),
             has_ended: outcome.is_some(),
             updates_hosts: intent == RunIntent::Resume && outcome.is_none(),
-            resumes: ResumeCount::of(
+            resumes: ResumeNumbers::of(
                 surveys.iter().flatten(),
-                matches!(plan, HostPlan::Resume | HostPlan::Restart),
+                matches!(plan, HostPlan::Resume | HostPlan::Restart)
+                    .then(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()),
             ),
             disks: RefCell::default(),
             slots: RefCell::new(surveys.iter().map(|survey| HostSlot::new(survey.as_ref().ok())).collect()),
@@ -172,9 +186,8 @@ impl Fleet {
             Some(delivery) => {
                 launcher.collect_records(delivery, &end, entry.as_ref().map(LocalEntry::dir)).await
             }
-None if supervisor.has_missed_output() => Err("the job has finished, but its output is incomplete, because no host has sent all of it; run the \
-                 command again".to_owned()),
-None => Ok(()),
+            None if supervisor.has_missed_output() => Err(MISSED_OUTPUT.to_owned()),
+            None => Ok(()),
         };
         let (printed, fetched) = (console.flush().await, launcher.fetch_output(&end, &supervisor).await);
         let delivered = collected.and(printed).and_then(|is_printed| Ok(fetched? && is_printed));
