@@ -115,6 +115,13 @@ impl Shared {
         }
         if consensus.applied().read(|s| kept_disk(s, &join).is_some()) {
             self.note_restart(&join);
+        } else if join.disk.is_some()
+            && let Some(member) = consensus.applied().read(|s| s.members.get(&join.node).cloned())
+            && !member.is_unclaimed_seat()
+            && self.is_arriving(&join.node, &member)
+        {
+            // Otherwise a retired machine and its slow successor would keep taking the id from each other.
+            return Some(JoinAnswer::Wait { retry_after_ms: millis(self.own.timing.heartbeat) });
         }
         let LeaseVerdict { admission, was_heard, silent } = self.leader.leadership.admit(&join.node)?;
         let silent_ms = known.map_or(0, |down_ms| down_ms.max(millis(silent)));

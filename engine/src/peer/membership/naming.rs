@@ -101,7 +101,7 @@ impl Shared {
 
     /// Whether a member has just been given its name, and has not shown yet that it works. Before its first heartbeat
     /// it must start a peer, write to its disk and receive the log, which can take longer than a lease.
-    fn is_arriving(&self, node: &NodeId, member: &Member) -> bool {
+    pub(super) fn is_arriving(&self, node: &NodeId, member: &Member) -> bool {
         let is_recent =
             |age: Option<Duration>| age.is_some_and(|age| age < self.own.timing.lease * ARRIVAL_LEASES);
         if member.is_unclaimed_seat() {

@@ -324,3 +324,37 @@ fn a_replacement_does_not_retire_a_voter_that_the_majority_needs() {
         on_simulated_ground(replace_a_voter_that_the_majority_needs(seed));
     }
 }
+
+#[test]
+fn a_retired_machine_does_not_take_its_name_back_from_a_successor_that_is_still_starting() {
+    on_simulated_ground(async {
+        let world = World::new(7);
+        let mut machines = machines(&world, 3, |peer| peer.bootstrap_expect(3));
+        for machine in 0..3 {
+            machines.start(machine, None).await.unwrap();
+        }
+        for machine in 0..3 {
+            all_vote(&joined(&machines, machine).await, 3).await;
+        }
+        let first = (0..3).find(|n| machines.peer(*n).is_some_and(|peer| peer.status().leads)).unwrap();
+        let (leader, retired) = (joined(&machines, first).await, (first + 1) % 3);
+        let name = joined(&machines, retired).await.node_id().clone();
+        let disk = |status: &Status| status.members[&name].raft_id;
+        let old_disk = disk(&leader.status());
+        machines.kill(retired);
+        machines.start(3, Some(name.clone())).await.unwrap();
+        leader.wait_until(|status| disk(status) != old_disk, PATIENCE).await.unwrap();
+        let new_disk = disk(&leader.status());
+        for other in (0..3).map(World::host) {
+            world.network().cut(other, World::host(3));
+            world.network().cut(World::host(3), other);
+        }
+        sleep(Duration::from_secs(3)).await;
+        machines.start(retired, None).await.unwrap();
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(disk(&leader.status()), new_disk);
+        world.network().heal_all();
+        assert_eq!(*joined(&machines, 3).await.node_id(), name);
+        assert_eq!(joined(&machines, retired).await.node_id().as_str(), "node-4");
+    });
+}
