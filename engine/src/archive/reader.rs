@@ -53,6 +53,7 @@ impl LocatedPart {
         // Unlike an absent file, descriptions have the permissions and the rate limit of the packs.
         for address in std::iter::once(&own).chain(sample) {
             match archive.read::<SharedPart>(&address.description_path()).await {
+                Err(e) if e.kind() == PermissionDenied && !others.is_empty() => {}
                 Err(e) if matches!(e.kind(), PermissionDenied | WouldBlock) => return false,
                 Err(e) if !is_damage(&e) => {}
                 _ => return true,

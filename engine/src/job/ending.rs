@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use crate::actor::{
     Actor, ActorRef, Context, Copies, FailoverPolicy, Handler, Kind, KindOf, Message, Policy, SendError,
 };
+use crate::clock::moment;
 use crate::error::{CallError, Reason};
 use crate::id::{Incarnation, NodeId};
 use crate::job::arguments::{DeclareArguments, JobArguments};
@@ -43,7 +44,7 @@ pub(super) const KEY: &str = "job";
 const MAX_MISSED_OUTCOMES: usize = 5;
 /// A result travels in one message, together with a few other fields.
 const MAX_RESULT_BYTES: usize = MAX_MESSAGE_BYTES - 1024;
-/// How long the processes of a failed job wait for a savepoint with its finished work.
+/// How long the processes of a failed job wait for a savepoint with its finished work, unless `leave-within` is longer.
 const FAILURE_SAVEPOINT_WAIT: Duration = Duration::from_secs(30);
 
 /// A process that reaches the job's end this much later than this one is no longer just slower.
@@ -392,7 +393,8 @@ impl Job {
         self.record_end(failure.as_deref()).boxed().await;
         if failure.is_some() {
             // The retry may run on other machines.
-            self.host().savepoint_before_leaving(Instant::now() + FAILURE_SAVEPOINT_WAIT).boxed().await;
+            let end = moment(FAILURE_SAVEPOINT_WAIT.max(self.leave_deadline()));
+            self.host().savepoint_before_leaving(end).boxed().await;
         }
         let departure = self.until_all_know(failure).await;
         self.inner.is_ending.store(true, Ordering::Release);

@@ -103,7 +103,8 @@ impl Location {
     /// # Errors
     /// Fails if the location cannot be read.
     pub async fn list(&self) -> Result<Vec<Savepoint>, SavepointError> {
-        const WITHDRAWN_PART: &str = "a reader has found a bad pack in it; run `standin savepoint verify`";
+        const WITHDRAWN_PART: &str =
+            "a reader has failed on one of its packs; it is usable only if `standin savepoint verify` passes";
         let (records, catalog) = self.survey().await?;
         let mut all = vec![];
         for name in catalog.entries.iter().filter(|entry| entry.has_head()).map(|entry| entry.name) {

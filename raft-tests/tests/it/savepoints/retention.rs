@@ -157,7 +157,9 @@ fn a_kept_or_restored_savepoint_survives_the_late_deletion_of_its_head_by_a_dead
 
 #[test]
 fn an_unreadable_folder_of_packs_is_listed_as_a_problem_and_replaced() {
-    for has_other_folder in [false, true] {
+    for (has_other_folder, kind) in
+        [(false, ErrorKind::Other), (true, ErrorKind::Other), (true, ErrorKind::PermissionDenied)]
+    {
         on_simulated_ground(async {
             let site = Site::sharing(20, 3).await;
             create_bulks(&site.peer(0), 0..6, LENGTH).await;
@@ -165,7 +167,7 @@ fn an_unreadable_folder_of_packs_is_listed_as_a_problem_and_replaced() {
             replace_savepoints(&site, 10..10 + u64::from(has_other_folder)).await;
             let reader = site.store.with_faults(move |path, writes| {
                 let mut fate = RequestFate::default();
-                fate.error = (!writes && path.starts_with(&folder)).then_some(ErrorKind::Other);
+                fate.error = (!writes && path.starts_with(&folder)).then_some(kind);
                 fate
             });
             reader.verify(&site.savepoints().await[0]).await.unwrap_err();
@@ -437,6 +439,7 @@ fn a_kept_savepoint_without_a_head_can_be_deleted() {
     on_simulated_ground(async {
         let (site, name) = saved(17).await;
         site.store.location().keep(&name).await.unwrap();
+        site.peer(0).savepoint(PATIENCE).await.unwrap();
         site.store.set(&format!("savepoints/{name}/head"), None);
         site.store.location().delete(&name).await.unwrap();
         assert_eq!(site.stored_bytes(&format!("savepoints/{name}/")), 0);

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
+use crate::operations::logs::Log;
 use crate::savepoints::site::{Faults, RECOVER_AFTER, Site, add_to_all};
 use crate::support::bulk::noise;
 use crate::support::{Add, Counter, PATIENCE, on_simulated_ground, until};
@@ -249,9 +250,12 @@ fn a_failed_poll_does_not_cancel_the_savepoint_of_a_departure() {
         let site = Site::running(21, 1, Some(Duration::from_secs(60))).await;
         site.set_faults(0..1, Faults { reads: Some(ErrorKind::WouldBlock), ..Faults::default() });
         until("a poll has failed", || site.peer(0).report().savepoints.unwrap().problem.is_some()).await;
-        site.set_faults(0..1, Faults::default());
+        site.set_faults(0..1, Faults { upload: Duration::from_secs(20), ..Faults::default() });
         let before = site.savepoints().await;
-        site.peer(0).leave(PATIENCE).await.unwrap();
+        site.peer(0).create("new", Counter { n: 1 }, Placement::Here).await.unwrap();
+        let (log, _guard) = Log::begin_at("warn");
+        site.peer(0).leave(10 * PATIENCE).await.unwrap();
+        assert_eq!(log.take().iter().find(|line| line.contains("without a new savepoint")), None);
         assert_ne!(site.savepoints().await[0], before[0]);
     });
 }
