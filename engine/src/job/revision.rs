@@ -2,11 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
+use tokio::runtime::Handle;
 use tokio::task;
 
 use crate::job::verdict::{ProcessStance, RunVerdict};
 use crate::job::{Job, JobError};
 use crate::lock::lock;
+use crate::task::SpawnMark;
 
 /// The version of the program that a process runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,27 +18,24 @@ pub(super) struct ProgramVersion {
     pub(super) revisions: u64,
 }
 
-/// Detects a spawned branch that starts stages both before and after a call of [`Job::revise`]. The keys of all later
-/// stages then depend on timing, because the stored format derives them from the number of earlier stages.
+/// Detects a branch that was spawned before a call of [`Job::revise`], and starts a stage after it. The keys of all
+/// later stages then depend on timing, because the stored format derives them from the number of earlier stages.
 #[derive(Default)]
 pub(super) struct RevisionRace {
-    newest_starter: Option<task::Id>,
-    /// That task at the time of the last call, until the warning is logged.
-    newest_before: Option<task::Id>,
+    /// The time of the last call, until the warning is logged.
+    mark: Option<SpawnMark>,
     reviser: Option<task::Id>,
 }
 
 impl RevisionRace {
     pub(super) fn note_revision(&mut self) {
-        self.newest_before = self.newest_starter;
+        self.mark = Handle::try_current().is_ok().then(SpawnMark::now);
         self.reviser = task::try_id();
     }
 
     pub(super) fn note_start(&mut self, stage: &str) {
-        let caller = task::try_id();
-        self.newest_starter = self.newest_starter.max(caller);
-        if caller.is_some() && caller != self.reviser && caller <= self.newest_before {
-            self.newest_before = None;
+        let is_branch = task::try_id().is_some_and(|caller| Some(caller) != self.reviser);
+        if self.mark.take_if(|mark| is_branch && !mark.precedes_caller()).is_some() {
             crate::warn!(
                 stage,
                 "a branch was still running when the job was revised; a new process may repeat all later stages"
@@ -52,7 +51,7 @@ impl Job {
     ///
     /// Add a call before the first stage whose stored results a change has made invalid, and raise the number after
     /// each further change. Keep the call in later versions. The number 0 has no effect. Call this method from the
-    /// program's main flow, while no other branch is running.
+    /// program's main flow, after awaiting all other branches.
     ///
     /// To roll the change out while the job runs, also raise the [program number](crate::Builder::program). Older
     /// processes then cannot finish the job while a newer one is up. Their results are kept for a rollback.

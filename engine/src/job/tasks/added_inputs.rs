@@ -1,6 +1,7 @@
 //! The inputs that a task adds with `Task::spawn`.
 //!
 //! A task that resumes from saved progress does not repeat its earlier calls, so the progress includes their inputs.
+//! The exception is the calls before `Task::restore`, which every attempt makes, possibly with other inputs.
 
 use bytes::Bytes;
 use serde_bytes::ByteBuf;
@@ -17,8 +18,15 @@ const LENGTH_BYTES: usize = size_of::<u32>();
 
 #[derive(Default)]
 pub(in crate::job) struct AddedInputs {
+    has_read_progress: bool,
+    /// The inputs that this attempt has added before it read its progress, and their total size.
+    repeated: Vec<ByteBuf>,
+    repeated_bytes: usize,
+    /// All other inputs, and their total size.
     inputs: Vec<ByteBuf>,
     bytes: usize,
+    /// The position of the first of those with a handle to a value that ends with this attempt.
+    first_with_handle: Option<usize>,
     /// The number and total size of the inputs that precede the newest progress.
     saved: usize,
     saved_bytes: usize,
@@ -31,19 +39,33 @@ fn stored_size(inputs: usize, bytes: usize) -> usize {
 }
 
 impl AddedInputs {
-    pub(in crate::job) fn add(&mut self, input: Vec<u8>) {
-        if self.restored.is_empty() || !self.restored.contains(blake3::hash(&input).as_bytes()) {
+    pub(in crate::job) fn note_progress_read(&mut self) {
+        self.has_read_progress = true;
+    }
+
+    pub(in crate::job) fn add(&mut self, input: Vec<u8>, has_own_handle: bool) {
+        if !self.has_read_progress {
+            self.repeated_bytes += input.len();
+            self.repeated.push(input.into());
+        } else if self.restored.is_empty() || !self.restored.contains(blake3::hash(&input).as_bytes()) {
+            self.first_with_handle = self.first_with_handle.or(has_own_handle.then_some(self.inputs.len()));
             self.bytes += input.len();
             self.inputs.push(input.into());
         }
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.repeated_bytes + self.bytes
     }
 
-    pub(in crate::job) fn into_inputs(self) -> Vec<ByteBuf> {
-        self.inputs
+    pub(super) fn into_inputs(self) -> Vec<ByteBuf> {
+        // An attempt that has ignored the progress has started from the beginning.
+        self.repeated.into_iter().chain(self.inputs.into_iter().filter(|_| self.has_read_progress)).collect()
+    }
+
+    /// Whether a later attempt could use the inputs that precede the newest progress.
+    pub(super) fn are_restorable(&self) -> bool {
+        self.first_with_handle.is_none_or(|position| position >= self.saved)
     }
 
     /// Makes all inputs so far part of the progress, and returns whether any of them is new.
@@ -89,7 +111,8 @@ impl AddedInputs {
                 added.mark_saved();
                 return Ok((added, stored.slice_ref(part)));
             }
-            added.add(part.to_vec());
+            added.bytes += part.len();
+            added.inputs.push(part.to_vec().into());
             rest = tail;
         }
         Err(JobError::Codec("the saved progress is truncated".into()))
@@ -103,18 +126,20 @@ mod tests {
     #[test]
     fn progress_includes_the_inputs_before_it_and_repeated_inputs_do_not_accumulate() {
         let (mut added, progress) = (AddedInputs::default(), Bytes::from_static(&[7, 8]));
-        added.add(vec![1]);
+        added.note_progress_read();
+        added.add(vec![1], false);
         assert_eq!(added.attach_to(progress.clone()), progress);
         assert!(added.mark_saved());
-        added.add(vec![2]);
+        added.add(vec![2], false);
         let stored = added.attach_to(progress.clone());
         assert_eq!(stored.len(), progress.len() + added.attached_bytes());
         assert!(AddedInputs::detach_from(stored.slice(..stored.len() - 1)).is_err());
 
         let (mut added, restored) = AddedInputs::detach_from(stored).unwrap();
-        added.add(vec![1]);
+        added.note_progress_read();
+        added.add(vec![1], false);
         assert!(!added.mark_saved());
-        added.add(vec![3]);
+        added.add(vec![3], false);
         assert_eq!((added.into_inputs(), restored), (vec![vec![1].into(), vec![3].into()], progress));
     }
 }

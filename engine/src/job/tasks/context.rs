@@ -208,7 +208,11 @@ impl<T> Task<T> {
     /// # Errors
     /// Fails if the saved progress cannot be decoded as an `S`, for example because the program has changed.
     pub fn restore<S: DeserializeOwned>(&self) -> Result<Option<S>, ContextError> {
-        let progress = lock(&self.attempt.data).progress.clone();
+        let progress = {
+            let mut data = lock(&self.attempt.data);
+            data.spawned.note_progress_read();
+            data.progress.clone()
+        };
         let unreadable = |error| {
             ContextError::permanent(format!(
                 "the saved progress cannot be read: {error}; if its type has changed, call `Job::revise` before \
@@ -291,11 +295,18 @@ impl<T> Task<T> {
                 format!("a task's progress and added inputs are limited to {MAX_CHECKPOINT_BYTES} bytes");
             return Err(ContextError::permanent(why));
         }
+        let was_restorable = data.spawned.are_restorable();
         if data.spawned.mark_saved() || data.progress.as_deref() != Some(&bytes[..]) {
             (data.progress, data.unsent) = (Some(bytes.into()), Some(begun));
         }
         data.encoding += attempt.now().since(begun);
         data.has_skipped = false;
+        if was_restorable && !data.spawned.are_restorable() {
+            crate::warn!(
+                task = attempt.task(),
+                "a task has passed a new stored value to spawn, so its later progress is not kept"
+            );
+        }
         Ok(())
     }
 
@@ -340,14 +351,19 @@ impl<T> Task<T> {
 
 impl<T: Serialize + DeserializeOwned> Task<T> {
     /// Adds a task to this stage, unless the stage already has one with an equal input. This takes effect together
-    /// with this task's result, so a task that fails adds nothing. [Saved progress](Task::save) includes the inputs
-    /// that were added before it, so a resumed attempt need not add them again.
+    /// with this task's result, so a task that fails adds nothing.
+    ///
+    /// [Saved progress](Task::save) includes the inputs that were added since [`Task::restore`], so a resumed attempt
+    /// must skip those calls or pass equal inputs. Once such an input has a handle from [`Task::store`], later progress
+    /// does not survive the attempt, because that value does not.
     ///
     /// # Errors
     /// Fails if the input cannot be encoded, or if the inputs that this task adds exceed 256 MiB in total.
     pub fn spawn(&self, input: T) -> Result<(), ContextError> {
         // Inputs are compared in this form, so it is the one to check.
-        let bytes = codec::encode_unchecked(&input).map_err(ContextError::permanent)?;
+        let (bytes, handles) = collect_handles(|| codec::encode_unchecked(&input));
+        let bytes = bytes.map_err(ContextError::permanent)?;
+        let has_own_handle = handles.iter().any(|handle| handle.key == self.attempt.key("stored"));
         codec::decode::<T>(&bytes).map_err(ContextError::permanent)?;
         let mut data = lock(&self.attempt.data);
         if data.spawned.bytes() + bytes.len() > MAX_SPAWNED_BYTES {
@@ -355,7 +371,7 @@ impl<T: Serialize + DeserializeOwned> Task<T> {
                 format!("the inputs that one task adds are limited to {MAX_SPAWNED_BYTES} bytes in total");
             return Err(ContextError::permanent(why));
         }
-        data.spawned.add(bytes);
+        data.spawned.add(bytes, has_own_handle);
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! What a process repeats when it runs the program again.
 
 use futures_util::future::try_join;
-use standin::job::{JobError, TaskError};
+use standin::job::{JobError, Stored, Task, TaskError};
 use standin::testing::Process;
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ fn stages_of_other_branches_do_not_make_a_failure_final_while_it_leaves_its_scop
         let mut crew = Crew::start(3, move |job, _| {
             let is_fixed = shared.load(Ordering::Relaxed);
             async move {
-                let (job, has_ended) = (&job, &AtomicBool::new(false));
+                let (job, has_ended) = (&job, &AtomicBool::new(is_fixed));
                 let scope = job.scope("scope", || async {
                     let task = move |(), _| async move {
                         if is_fixed { Ok(7) } else { Err(TaskError::permanent("a bug")) }
@@ -75,10 +75,11 @@ fn stages_of_other_branches_do_not_make_a_failure_final_while_it_leaves_its_scop
 fn a_revision_beside_a_running_branch_causes_a_warning() {
     on_simulated_ground(async {
         let (log, _guard) = Log::begin_at("warn");
-        for (pause, warnings) in [(5000, 0), (1000, 1)] {
+        for (pause, warnings) in [(5000, 0), (1000, 1), (0, 1)] {
             let mut crew = Crew::start(1, move |job, _| async move {
                 let in_branch = job.clone();
                 let branch = Process::current().unwrap().spawn(async move {
+                    sleep(100 * TICK).await;
                     in_branch.once("first", || Ok(())).await?;
                     sleep(2000 * TICK).await;
                     in_branch.once("second", || Ok(())).await
@@ -109,4 +110,32 @@ fn a_result_that_other_processes_cannot_receive_is_refused_everywhere() {
         .await;
         assert_eq!(crew.result().await, 7);
     });
+}
+
+#[test]
+fn a_task_that_adds_new_inputs_in_each_attempt_adds_only_those_of_the_last() {
+    for has_handle in [false, true] {
+        on_simulated_ground(async {
+            let mut crew = Crew::start(1, move |job, _| async move {
+                type Input = (u32, Option<Stored<u32>>);
+                let split = move |(number, value): Input, task: Task<Input>| async move {
+                    if number > 0 {
+                        return Ok(value.map_or(Ok(number), |value| task.read(&value))?);
+                    }
+                    if has_handle {
+                        task.restore::<u8>()?;
+                        task.spawn((1, Some(task.store(&task.attempt())?)))?;
+                    } else {
+                        task.spawn((task.attempt(), None))?;
+                        task.restore::<u8>()?;
+                    }
+                    task.save(&1_u8)?;
+                    if task.attempt() == 1 { Err("try again".into()) } else { Ok(0) }
+                };
+                job.run_async("split", [(0, None)], split).await
+            })
+            .await;
+            assert_eq!(crew.result().await, [0, 2], "with a handle: {has_handle}");
+        });
+    }
 }
