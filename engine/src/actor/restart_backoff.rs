@@ -19,6 +19,8 @@ pub(crate) struct RestartBackoff {
     in_a_row: u32,
     last: Mono,
     last_text: String,
+    /// Consecutive panics of `on_restored`, however long each call has taken.
+    failed_restores: u32,
     /// Reliable messages that come again after a panic, by sender. Senders take turns, so all of them must be
     /// remembered until their messages become dead letters.
     suspects: BTreeMap<MessageSource, VecDeque<MessageSuspect>>,
@@ -116,7 +118,12 @@ impl RestartBackoff {
 
     /// The text of the last panic, if the actor is in a restart loop.
     pub(super) fn repeating_panic(&self, now: impl FnOnce() -> Mono) -> Option<&str> {
-        (self.in_a_row >= LOOP_PANICS && now() < self.recent_until()).then_some(&self.last_text)
+        (self.failed_restores > 1 || (self.in_a_row >= LOOP_PANICS && now() < self.recent_until()))
+            .then_some(&self.last_text)
+    }
+
+    pub(super) fn note_restore(&mut self, has_panicked: bool) {
+        self.failed_restores = if has_panicked { self.failed_restores.saturating_add(1) } else { 0 };
     }
 
     pub(super) fn note_text(&mut self, text: &str) {

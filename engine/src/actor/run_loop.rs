@@ -208,7 +208,9 @@ impl<A: Actor> RunningActor<A> {
             Some(First::Restored(_)) if self.draining.is_some() && self.ctx.reliable().is_drained() => {}
             Some(First::Restored(restored)) => {
                 let resends = self.ctx.reliable().unsettled();
-                self.play(&mut Restored { resends, ..restored }, false, false).await?;
+                let played = self.play(&mut Restored { resends, ..restored }, false, false).await;
+                self.activation.restarts().note_restore(matches!(played, Err(End::Panicked(_))));
+                played?;
             }
             // On the heap: this is done once, and takes more room than all that follows.
             Some(First::Created(creation)) => Box::pin(self.come_into_being(creation)).await?,

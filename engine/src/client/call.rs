@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -24,6 +24,10 @@ pub(super) struct ClientCore {
     under_way: AtomicUsize,
     /// Sessions leave room for calls: their messages may wait for receivers that are away.
     pub(super) deliveries: Semaphore,
+    /// For deliveries with an extended timeout, which would keep those permits for too long.
+    pub(super) long_deliveries: Semaphore,
+    /// Set once a peer has refused a long poll. Earlier releases count those as calls, so this client does too.
+    counts_long_polls: AtomicBool,
 }
 
 /// What is sent to a peer, perhaps more than once.
@@ -35,6 +39,8 @@ pub(super) struct Outgoing<'a> {
     pub(super) is_repeatable: bool,
     /// Whether the reply may come after the handler has returned.
     pub(super) is_deferred: bool,
+    /// See [`Question::long_poll`].
+    pub(super) is_long_poll: bool,
     /// The session that must still be open before each retry.
     pub(super) session: Option<&'a SessionCheck>,
 }
@@ -51,6 +57,7 @@ impl<'a> Outgoing<'a> {
             frame: append_message(head, message)?,
             is_repeatable,
             is_deferred: late.is_some(),
+            is_long_poll: false,
             session: None,
         })
     }
@@ -74,7 +81,13 @@ impl Drop for CallUnderWay<'_> {
 
 impl ClientCore {
     pub(super) fn new(peers: Arc<Peers>) -> Self {
-        Self { peers, under_way: AtomicUsize::new(0), deliveries: Semaphore::new(CLIENT_REQUESTS / 2) }
+        Self {
+            peers,
+            under_way: AtomicUsize::new(0),
+            deliveries: Semaphore::new(CLIENT_REQUESTS / 2),
+            long_deliveries: Semaphore::new(CLIENT_REQUESTS / 4),
+            counts_long_polls: AtomicBool::new(false),
+        }
     }
 
     /// Asks a question, which may be asked twice: any peer, or the one that runs an actor.
@@ -88,7 +101,8 @@ impl ClientCore {
             actor,
             frame: question(asked),
             is_repeatable: true,
-            is_deferred: asked.long_poll().is_some(),
+            is_deferred: false,
+            is_long_poll: asked.long_poll().is_some(),
             session: None,
         };
         let answer = self.ask(what, end).await?;
@@ -143,6 +157,9 @@ impl ClientCore {
             let is_referral = outcome.as_ref().is_err_and(|why| why.reason == Reason::NotHere);
             self.peers.runs_at(actor, host.addr, is_referral);
         }
+        if what.is_long_poll && matches!(outcome, Err(CallError { reason: Reason::Busy(_), .. })) {
+            self.counts_long_polls.store(true, Ordering::Relaxed);
+        }
         let is_unfit = |why: &CallError| why.is_retry_safe() && is_gone(&why.reason);
         if outcome.as_ref().is_err_and(is_unfit) {
             // It has no lease, or comes to its end: others may do better.
@@ -159,7 +176,9 @@ impl ClientCore {
     ) -> Result<Bytes, CallError> {
         let is_alone = self.under_way.fetch_add(1, Ordering::Relaxed) == 0;
         let _under_way = CallUnderWay(&self.under_way);
-        let guard = what.is_deferred.then(|| Box::new(()) as RequestGuard);
+        let needs_no_slot =
+            what.is_deferred || (what.is_long_poll && !self.counts_long_polls.load(Ordering::Relaxed));
+        let guard = needs_no_slot.then(|| Box::new(()) as RequestGuard);
         let request = (Lane::of_message(what.frame.len()), what.frame.clone(), guard);
         let queue = || self.peers.transport.queue_call(&port.way, request, end);
         // Nothing else could go along: so it leaves from here, and no other thread is woken for it.

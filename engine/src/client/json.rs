@@ -102,8 +102,14 @@ impl Client {
         if frame.len() > MAX_MESSAGE_BYTES {
             return Err(unusable(format!("the message is longer than {MAX_MESSAGE_BYTES} bytes")));
         }
-        let call =
-            Outgoing { actor: Some(actor), frame, is_repeatable: false, is_deferred: true, session: None };
+        let call = Outgoing {
+            actor: Some(actor),
+            frame,
+            is_repeatable: false,
+            is_deferred: true,
+            is_long_poll: false,
+            session: None,
+        };
         let reply = self.caller.ask(call, end).await?;
         let Json(reply) =
             from_slice(&reply).map_err(|e| CallError::executed(Reason::Codec(e.to_string())))?;

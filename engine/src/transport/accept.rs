@@ -15,7 +15,6 @@ use crate::lock::lock;
 use crate::task::join_all;
 use crate::transport::accepted_connection::{self, Lanes};
 use crate::transport::counters::bump;
-use crate::transport::credentials::until_expired;
 use crate::transport::distrust;
 use crate::transport::endpoint::EndpointState;
 use crate::transport::frame::{Batch, FrameReader};
@@ -174,7 +173,7 @@ async fn welcome(shared: Arc<EndpointState>, incoming: Incoming, permit: OwnedSe
             biased;
             () = &mut serving => {}
             // Members keep their connections, so that a missed renewal does not stop a running job.
-            () = until_expired(&connection), if shared.port == Port::Clients => {
+            () = shared.credentials.until_expired(&connection), if shared.port == Port::Clients => {
                 shared.dismiss(&connection);
                 serving.await;
             }

@@ -1,5 +1,6 @@
 //! What a transport proves itself with, and by which it judges others. It may be changed while connections stand.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -20,20 +21,6 @@ use crate::transport::tls;
 
 /// The wall clock may jump, so a wait for a date checks it this often.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Completes when a certificate of the connection's other end has expired. The holder of a cluster token is exempt,
-/// because it can issue itself a new certificate.
-pub(super) async fn until_expired(connection: &quinn::Connection) {
-    let chain = tls::peer_chain(connection).unwrap_or_default();
-    let end = chain.iter().filter_map(|certificate| Validity::of_certificate(certificate)?.end()).min();
-    let Some(end) = end.filter(|_| !chain.first().is_some_and(is_renewed_automatically)) else {
-        return std::future::pending().await;
-    };
-    drop(chain);
-    while let Some(left) = end.checked_sub(UnixTime::now().as_secs()) {
-        tokio::time::sleep(Duration::from_secs(left.max(1)).min(EXPIRY_CHECK_INTERVAL)).await;
-    }
-}
 
 pub(super) struct Credentials {
     port: Port,
@@ -114,6 +101,24 @@ impl Credentials {
         chain
             .split_first()
             .is_some_and(|(first, rest)| judge.verify_client_cert(first, rest, UnixTime::now()).is_ok())
+    }
+
+    /// Completes when the connection's other end is no longer accepted, because a certificate has expired. The holder
+    /// of a cluster token is exempt, because it can issue itself a new certificate.
+    pub(super) async fn until_expired(&self, connection: &quinn::Connection) {
+        let chain =
+            tls::peer_chain(connection).filter(|chain| !chain.first().is_some_and(is_renewed_automatically));
+        let ends = chain.into_iter().flatten().filter_map(|it| Validity::of_certificate(&it)?.end());
+        // The chain may have certificates that its verification does not need.
+        for end in BTreeSet::from_iter(ends) {
+            while let Some(left) = end.checked_sub(UnixTime::now().as_secs()) {
+                tokio::time::sleep(Duration::from_secs(left.max(1)).min(EXPIRY_CHECK_INTERVAL)).await;
+            }
+            if !self.accept_still(connection) {
+                return;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Remembers until when a node's certificate is valid.

@@ -5,18 +5,19 @@
 //! that, the activation that acknowledged the barrier is the one that received the calls.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, mpsc};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::actor::Mode;
 use crate::backoff::backoff;
 use crate::blob::Blob;
 use crate::error::CallError;
 use crate::id::{ActorId, Epoch, Incarnation};
-use crate::limits::{DEFAULT_CALL_DEADLINE, DEFAULT_CHECKPOINT_INTERVAL};
+use crate::limits::{DEFAULT_CALL_DEADLINE, DEFAULT_CHECKPOINT_INTERVAL, DELIVERY_DEADLINE};
 use crate::lock::lock;
 use crate::peer::calls::Calls;
 use crate::peer::calls::escalation::EscalationCause;
@@ -294,8 +295,11 @@ impl Calls {
             let exchange = async {
                 let turn = self.confirmations.barriers.acquire().await;
                 let started = Instant::now();
-                let receipt = self.deliver(barrier(&group.actor, life, timed_out_ms), false).await;
+                let mut delivery = pin!(self.deliver(barrier(&group.actor, life, timed_out_ms), false));
+                // An extended timeout must not delay the barriers of other actors.
+                let early = timeout(DELIVERY_DEADLINE, &mut delivery).await;
                 drop(turn);
+                let receipt = if let Ok(receipt) = early { receipt } else { delivery.await };
                 if let Receipt::Durable(replies) = &receipt
                     && let Some(Err(why)) = replies.get(&0)
                 {

@@ -18,7 +18,7 @@ use crate::report::BlockerKind;
 /// After this time without a retry, no sender is assumed to wait.
 const RETRY_LIFETIME: Duration = Duration::from_secs(60);
 
-/// The last stalled receiver that a sender has tried to reach, and when.
+/// The last stalled receiver that a sender has tried to reach, and when that attempt ends at the latest.
 #[derive(Default)]
 pub(crate) struct StalledReceiver(Mutex<Option<(ActorId, Mono)>>);
 
@@ -33,19 +33,19 @@ impl Calls {
     pub(super) fn note_stalled_receiver(&self, batch: &ReliableBatch) {
         // The barrier of plain calls has the number 0, and does not wait for a defective actor.
         if batch.items.last().is_some_and(|last| last.seq > 0) && self.host.defect_of(&batch.to).is_some() {
-            self.remember_receiver(&batch.to);
+            self.remember_receiver(&batch.to, batch.timeout());
         }
     }
 
     /// Called after an attempt to create a receiver on demand.
-    pub(super) fn note_uncreated_receiver(&self, actor: &ActorId) {
+    pub(crate) fn note_uncreated_receiver(&self, actor: &ActorId) {
         if self.awaits_creator(actor) {
-            self.remember_receiver(actor);
+            self.remember_receiver(actor, Duration::ZERO);
         }
     }
 
-    fn remember_receiver(&self, actor: &ActorId) {
-        *lock(&self.stalled_receiver.0) = Some((actor.clone(), self.own.now()));
+    fn remember_receiver(&self, actor: &ActorId, timeout: Duration) {
+        *lock(&self.stalled_receiver.0) = Some((actor.clone(), self.own.now() + timeout));
     }
 
     fn awaits_creator(&self, actor: &ActorId) -> bool {

@@ -3,10 +3,10 @@
 use standin::actor::{ActorRef, Kind};
 use standin::identity::Role;
 use standin::limits::CLIENT_CONNECTIONS;
+use standin::report::Blocker;
 use standin::testing::Cluster;
 use standin::{Builder, Client};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use tokio::time::sleep;
 
 use crate::support::*;
 
@@ -31,7 +31,8 @@ fn a_session_keeps_its_message_while_no_live_peer_registers_the_kind() {
         let (actor, session) = (ActorRef::<Counter>::new("a").unwrap(), client.session().await.unwrap());
         lose(&mut cluster, 2, 0).await;
         let returns = async {
-            sleep(PAST_LEASES).await;
+            let names_actor = |blocker: &Blocker| blocker.awaited.contains("can create the actor");
+            until("the wait is reported", || cluster.peer(0).report().blockers.iter().any(names_actor)).await;
             cluster.replace(2).await.unwrap();
         };
         let (sum, ()) = tokio::join!(session.ask(&actor, Add(1)), returns);

@@ -182,3 +182,20 @@ fn waiting_watchers_leave_room_for_calls() {
         }
     });
 }
+
+#[test]
+fn deliveries_to_many_busy_actors_do_not_delay_others_more_and_more() {
+    on_simulated_ground(async {
+        let cluster = start(1, open).await;
+        let (session, mut actors) = (shop(&cluster).await.session().await.unwrap(), vec![]);
+        for key in 0..=CLIENT_REQUESTS / 2 {
+            actors.push(
+                cluster.peer(0).create(key.to_string(), Counter { n: 0 }, Placement::Here).await.unwrap(),
+            );
+        }
+        let idle = actors.pop().unwrap();
+        join_all(actors.iter().map(|actor| session.send(actor, AddSlowly(1, 3_600_000)))).await;
+        tokio::time::sleep(Duration::from_secs(200)).await;
+        assert_eq!(session.ask_within(&idle, Add(1), 2 * PATIENCE).await, Ok(1));
+    });
+}

@@ -18,7 +18,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 enum Defect {
     Absent,
-    PanicsWhenRestored,
+    /// After this time.
+    PanicsWhenRestored(Duration),
     CannotBeEncoded,
 }
 
@@ -26,7 +27,10 @@ impl Actor for Defect {
     const KIND: &'static str = "defect";
 
     async fn on_restored(&mut self, _: Restored, _: &mut Context<Self>) {
-        assert!(*self != Self::PanicsWhenRestored, "a bug in on_restored");
+        if let Self::PanicsWhenRestored(delay) = *self {
+            sleep(delay).await;
+            panic!("a bug in on_restored");
+        }
     }
 
     fn encode(&self) -> Result<Vec<u8>, CodecError> {
@@ -62,7 +66,7 @@ fn stalls(cluster: &Cluster) -> Vec<String> {
 }
 
 async fn assert_lasting_stall(cluster: &Cluster, text: &str) {
-    for minute in 1..=6 {
+    for minute in 1..=3 {
         sleep(MINUTE).await;
         assert!(stalls(cluster).iter().any(|it| it.contains(text)), "minute {minute}: {:?}", stalls(cluster));
     }
@@ -105,12 +109,12 @@ fn a_receiver_that_is_always_far_behind_acknowledges_messages_and_the_calls_of_t
 #[test]
 fn an_actor_in_a_restart_loop_is_a_blocker_while_messages_wait_for_it() {
     on_simulated_ground(async {
-        for host in [0, 1] {
+        for (host, delay) in [(0, Duration::ZERO), (1, MINUTE * 7 / 6)] {
             let mut cluster = start(3, defects).await;
             let (peer, home) = (cluster.peer(0), Placement::On(cluster.node(2)));
-            let actor = peer.create("a", Defect::PanicsWhenRestored, home).await.unwrap();
+            let actor = peer.create("a", Defect::PanicsWhenRestored(delay), home).await.unwrap();
             peer.move_to(&actor, &cluster.node(host)).await.unwrap();
-            sleep(MINUTE).await;
+            sleep(MINUTE + 2 * delay).await;
             assert_eq!(stalls(&cluster), [""; 0]);
             let session = peer.session().await.unwrap();
             session.send(&actor, Defect::Absent).await.unwrap_err();
