@@ -23,7 +23,9 @@ _MAX_DEPTH = 3
 
 
 def _simple_part(value: object, depth: int = 0) -> object:
-    """Replaces everything but numbers, strings and paths by `None`."""
+    """Keeps numbers, strings and paths, and the name of `None`. Replaces everything else by `None`."""
+    if value is None:
+        return b"None"
     if isinstance(value, (int, float, str, getattr(sys.modules.get("numpy"), "number", int))):
         return value
     if isinstance(value, pathlib.PurePath):
@@ -45,10 +47,11 @@ def _global_names(code: types.CodeType) -> Iterator[str]:
 
 def _bound_values(function: object) -> list[object]:
     if isinstance(function, functools.partial):
-        return [*_bound_values(function.func), *function.args, function.keywords or None]
+        return [*_bound_values(function.func), *function.args, *filter(None, [function.keywords])]
     if isinstance(function, types.FunctionType) and function.__name__ == "<lambda>":
-        variables = map(function.__globals__.get, sorted(set(_global_names(function.__code__))))
-        return [*cell_contents(function), function.__defaults__, function.__kwdefaults__, *variables]
+        names = sorted(function.__globals__.keys() & _global_names(function.__code__))
+        defaults = filter(None, [function.__defaults__, function.__kwdefaults__])
+        return [*cell_contents(function), *defaults, *map(function.__globals__.get, names)]
     return []
 
 

@@ -6,8 +6,8 @@ pickle. Workers map the file, so they share those buffers.
 A large member of several tuples has a record of its own. Those tuples refer to the objects in it by their numbers in
 its memo, so the task of `(graph, node)` gets a node of its own copy of the graph.
 
-If the function can reach an input through its global or captured variables, and a copy could be told from the original,
-the input refers to the function's object. The next task then loads the function again, to get an unchanged input.
+If the function can reach an input through its global or captured variables, the input refers to the function's object.
+If a task changes that object, the next task loads the function again, to get an unchanged input.
 """
 
 import array
@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from typing import Any, BinaryIO
 
 from ._bindings import Bindings
-from ._code import CodePickler, tests_identity, untracked_classes
+from ._code import CodePickler, state_digest, untracked_classes
 from ._definitions import CACHED_FUNCTION, is_importable
 from ._values import PLAIN_TYPES, name_classes
 
@@ -96,10 +96,6 @@ def _has_identity(value: object) -> bool:
     return not isinstance(value, constants)
 
 
-def _is_immutable(value: object) -> bool:
-    return type(value) in (object, *PLAIN_TYPES) or (type(value) is tuple and all(map(_is_immutable, value)))
-
-
 def _definition(number: int) -> object:
     return _loading[-1].definitions[number]
 
@@ -158,7 +154,7 @@ class _LinkingUnpickler(pickle.Unpickler):
     def persistent_load(self, link: int | tuple[int, int]) -> object:
         if isinstance(link, int):
             shared = self._reader.definitions[link]
-            self._reader.has_lent_object |= not _is_immutable(shared)
+            self._reader.lent_objects.append(shared)
             return shared
         position, number = link
         if position not in self._memos:
@@ -257,17 +253,13 @@ class StageWriter:
         return position
 
     def _objects_to_share(self, code: _RecordPickler) -> dict[int, object]:
-        """All objects of the code that have an identity, if that may matter for one that is also in an input."""
+        """All objects of the code that have an identity, if one of them is also in an input."""
 
         def counts(value: object) -> bool:
             return type(value) is tuple or (type(value) not in PLAIN_TYPES and _has_identity(value))
 
         memo = code.memo.copy() if self._input_ids and not self.code_objects else {}
-        common = [memo[address][1] for address in memo.keys() & self._input_ids if counts(memo[address][1])]
-        # A module's own objects, such as NumPy's functions, are pickled by name.
-        comparisons: list[object] = [type(value).__eq__ for value in common if not callable(value)]
-        has_no_equality = object.__eq__ in comparisons
-        if not has_no_equality and not (common and any(tests_identity(value) for _, value in memo.values())):
+        if not any(counts(memo[address][1]) for address in memo.keys() & self._input_ids):
             return {}
         return {address: value for address, (_, value) in memo.items() if counts(value)}
 
@@ -299,8 +291,9 @@ class StageReader:
         self._table: _Table = pickle.loads(self._memory[_NUMBER.unpack_from(self._memory)[0] :])
         self.environment = self._table.environment
         self.definitions: list[object] = []
-        #: Whether an input has contained a mutable object of the code, since that was loaded.
-        self.has_lent_object = False
+        #: The objects of the code that the last input has contained.
+        self.lent_objects: list[object] = []
+        self._lent_digest: object = None
         self._installed: set[str] = set()
 
     def record(self, position: int) -> tuple[memoryview, list[bytearray | memoryview]]:
@@ -322,7 +315,7 @@ class StageReader:
 
     def load_code(self) -> tuple[Callable[[Any], object], dict[str, type]]:
         """Also puts the script's classes into `__main__`, where `pickle` and `torch.save` look for them."""
-        self.has_lent_object = False
+        self.lent_objects = []
         with untracked_classes():
             function, self.definitions, classes = self.load(self._table.code)
         for name, kind in classes.items():
@@ -331,9 +324,16 @@ class StageReader:
                 self._installed.add(kind.__name__)
         return function, classes
 
+    def has_lent_object_changed(self) -> bool:
+        return bool(self.lent_objects) and state_digest(self.lent_objects) != self._lent_digest
+
     def load_input(self, index: int) -> Any:
+        self.lent_objects = []
         position: int = struct.unpack_from("Q", self._memory, self._table.inputs + 8 * index)[0]
-        return self.load(position)
+        value = self.load(position)
+        if self.lent_objects:
+            self._lent_digest = state_digest(self.lent_objects)
+        return value
 
     def close(self) -> Callable[[], object]:
         """Returns a weak reference to the mapping, which the stage's arrays keep alive."""

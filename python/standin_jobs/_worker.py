@@ -50,7 +50,7 @@ class _Stage:
         self._classes: dict[str, type] = {}
         os.close(descriptor)
 
-    def _load(self) -> Callable[[Any], object]:
+    def _apply_environment(self) -> None:
         environment = self.reader.environment
         sys.path[:], sys.argv[:] = environment.path, environment.argv
         sys.setrecursionlimit(environment.recursion_limit)
@@ -66,6 +66,8 @@ class _Stage:
         for name in os.environ.keys() - wanted.keys():
             del os.environ[name]
         os.environ.update(wanted)
+
+    def _load(self) -> Callable[[Any], object]:
         function, classes = self.reader.load_code()
         self._classes.update(classes)
         return function
@@ -75,8 +77,13 @@ class _Stage:
         _task.current = attempt = _task.Attempt(output, self._classes, self.reader.environment.bindings, progress)
         try:
             os.chdir(self.reader.environment.directory)
-            if self._function is None or self.reader.has_lent_object:
+            if self._function is None:
+                self._apply_environment()
                 self._function = self._load()
+            elif self.reader.has_lent_object_changed():
+                self._function = self._load()
+                # The previous function and its variables form a cycle.
+                gc.collect()
             result = self._function(self.reader.load_input(index))
             answer = _frames.RESULT, attempt.bindings.tag(_task.encode(result, self._classes, is_progress=False))
         except BaseException as error:

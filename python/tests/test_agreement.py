@@ -272,3 +272,18 @@ def test_a_stage_does_not_get_the_stored_results_of_another_parameter(site: Site
     site.touch("harmless")
     cluster.start()
     assert cluster.exits(70) == "[2, 4]\n[3, 9]\n"
+
+
+def test_none_is_a_parameter_too(site: Site) -> None:
+    site.write("""
+        depth = None if os.path.exists("edited") else 3
+        with standin.start() as job:
+            job.map(lambda _: depth, [1])
+            job.fail("a bug")
+    """)
+    cluster = Cluster(site, 1)
+    cluster.start()
+    cluster.exits(70)
+    site.touch("edited")
+    cluster.start()
+    cluster.exits(1, "check_bindings=False")

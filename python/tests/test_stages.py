@@ -409,3 +409,18 @@ def test_each_task_starts_in_the_directory_of_the_script(site: Site) -> None:
             print(job.map(lambda _: (os.getcwd(), os.chdir("/")), range(3), concurrency=1).count((os.getcwd(), None)))
     """)
     assert job.exits(0) == "3\n"
+
+
+def test_an_unchanged_input_among_the_globals_keeps_its_identity_and_does_not_reset_them(site: Site) -> None:
+    job = site.run("""
+        class Model:
+            def __call__(self):
+                return 1
+        models, seen = [Model(), Model(), Model()], []
+        def others(model):
+            seen.append(model)
+            return sum(other() for other in models if other != model), len(seen)
+        with standin.start() as job:
+            print(sorted(job.map(others, models, concurrency=1)))
+    """)
+    assert job.exits(0) == "[(2, 1), (2, 2), (2, 3)]\n"
