@@ -171,6 +171,8 @@ resume() {
     for log in $logs; do
         [ ! -e "$dir/$log" ] || mv "$dir/$log" "$dir/$log.old"
     done
+    [ ! -s "$dir/stdout" ] ||
+        echo "standin: the standard output starts with lines from before this resume" >"$dir/stderr"
 }
 
 # note_resumes COUNT: another launcher may have recorded a higher one.

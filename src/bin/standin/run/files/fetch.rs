@@ -82,7 +82,7 @@ fn is_replicated(files: &[OutputFile]) -> bool {
 
 /// Chooses the local path of each distinct version of a file. The newest version keeps its name, because an older one
 /// may be left from an interrupted attempt. But if its process has not completed, it yields to a longer version, or to
-/// one on which two completed processes agree.
+/// an equally long one on which two completed processes agree.
 fn local_names(files: &[OutputFile]) -> BTreeMap<PathBuf, &OutputFile> {
     let mut newest_first = Vec::from_iter(files);
     newest_first.sort_by(|a, b| b.modified.cmp(&a.modified));
@@ -93,7 +93,7 @@ fn local_names(files: &[OutputFile]) -> BTreeMap<PathBuf, &OutputFile> {
     newest_first.sort_by_cached_key(|file| match completed.get(&*file.path).map(Vec::as_slice) {
         Some([newest, others @ ..]) if !file.has_completed => {
             file.bytes < newest.bytes
-                || (newest.bytes > 0 && others.iter().any(|other| other.hash == newest.hash))
+                || (file.bytes == newest.bytes && others.iter().any(|other| other.hash == newest.hash))
         }
         _ => false,
     });
@@ -396,8 +396,10 @@ mod tests {
             let files = [file("1", 1000, true), file("2", bytes, has_completed)];
             assert_eq!(local_names(&files)[Path::new("result")].host, chosen);
         }
-        let files = [file("1", 1000, true), file("1", 1000, true), file("2", 1000, false)];
-        assert_eq!(local_names(&files)[Path::new("result")].host, "1");
+        for (bytes, chosen) in [(1000, "1"), (2000, "2")] {
+            let files = [file("1", 1000, true), file("1", 1000, true), file("2", bytes, false)];
+            assert_eq!(local_names(&files)[Path::new("result")].host, chosen);
+        }
     }
 
     #[test]
