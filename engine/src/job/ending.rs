@@ -393,7 +393,7 @@ impl Job {
         self.record_end(failure.as_deref()).boxed().await;
         if failure.is_some() {
             // The retry may run on other machines.
-            let end = moment(FAILURE_SAVEPOINT_WAIT.max(self.leave_deadline()));
+            let end = moment(FAILURE_SAVEPOINT_WAIT.max(self.inner.leave_within.unwrap_or_default()));
             self.host().savepoint_before_leaving(end).boxed().await;
         }
         let departure = self.until_all_know(failure).await;

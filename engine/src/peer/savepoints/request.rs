@@ -27,8 +27,6 @@ use crate::wire::{Answer, Request};
 const SLOW_ATTEMPT: Duration = Duration::from_secs(20);
 /// How many failed attempts a departing peer waits for. The departure of another peer can make one fail.
 const ATTEMPTS_BEFORE_LEAVING: usize = 2;
-/// How long it waits for a store that has been failing to answer again.
-const FAILING_STORE_WAIT: Duration = Duration::from_secs(10);
 
 /// After a recovery, a checkpoint that is not downloaded for this long counts as a failure of the savepoints.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
@@ -131,22 +129,12 @@ impl Shared {
         }
     }
 
-    /// Waits for a fresh savepoint, because a machine that gets notice is rarely the only one.
+    /// Waits for a fresh savepoint, because a machine that gets notice is rarely the only one. It also waits if
+    /// its own requests to the store are failing: the outage may be brief, or may not affect the leader.
     pub(crate) async fn savepoint_before_leaving(&self, end: Instant) {
         let Some(savepoints) = self.savepoints.as_ref().filter(|_| self.own.admission().is_some()) else {
             return;
         };
-        // The last poll may have met an isolated error.
-        if lock(&savepoints.contact).problem.is_some()
-            && !timeout_at(
-                end.min(Instant::now() + FAILING_STORE_WAIT),
-                savepoints.archive.retrying(|| savepoints.generations.refresh()),
-            )
-            .await
-            .is_ok_and(|probed| probed.is_ok())
-        {
-            return self.warn_of_missed_savepoint("the savepoint location is failing");
-        }
         let (index, mut why) = (self.applied_index() + 1, "there was not enough time".to_owned());
         for _ in 0..ATTEMPTS_BEFORE_LEAVING {
             match timeout_at(end, self.savepoint_from(savepoints, index, true)).await {
@@ -155,10 +143,6 @@ impl Shared {
                 Err(_) => break,
             }
         }
-        self.warn_of_missed_savepoint(&why);
-    }
-
-    fn warn_of_missed_savepoint(&self, why: &str) {
         crate::warn!(node = %self.own.node, why, "leaving without a new savepoint");
     }
 

@@ -282,3 +282,18 @@ fn the_retry_of_a_failed_job_on_an_empty_machine_has_its_finished_work() {
         }
     });
 }
+
+#[test]
+fn a_departing_peer_that_cannot_reach_the_store_gets_its_savepoint_from_the_others() {
+    on_simulated_ground(async {
+        let mut site = Site::running(23, 3, Some(Duration::from_secs(120))).await;
+        site.start(3..4).await;
+        until("the peer has started", || site.machines.peer(3).is_some()).await;
+        site.peer(3).joined(PATIENCE).await.unwrap();
+        let (log, _guard) = Log::begin_at("warn");
+        site.set_faults(3..4, Faults { reads: Some(ErrorKind::PermissionDenied), ..Faults::default() });
+        until("a poll has failed", || site.peer(3).report().savepoints.unwrap().problem.is_some()).await;
+        site.peer(3).leave(PATIENCE).await.unwrap();
+        assert_eq!(log.take().iter().find(|line| line.contains("without a new savepoint")), None);
+    });
+}
