@@ -25,8 +25,9 @@ pub(in crate::job) struct AddedInputs {
     /// All other inputs, and their total size.
     inputs: Vec<ByteBuf>,
     bytes: usize,
-    /// The position of the first of those with a handle to a value that ends with this attempt.
-    first_with_handle: Option<usize>,
+    /// Whether an input in `repeated`, or in `inputs`, has a handle to a value that ends with this attempt.
+    repeated_have_handle: bool,
+    inputs_have_handle: bool,
     /// The number and total size of the inputs that precede the newest progress.
     saved: usize,
     saved_bytes: usize,
@@ -45,10 +46,11 @@ impl AddedInputs {
 
     pub(in crate::job) fn add(&mut self, input: Vec<u8>, has_own_handle: bool) {
         if !self.has_read_progress {
+            self.repeated_have_handle |= has_own_handle;
             self.repeated_bytes += input.len();
             self.repeated.push(input.into());
         } else if self.restored.is_empty() || !self.restored.contains(blake3::hash(&input).as_bytes()) {
-            self.first_with_handle = self.first_with_handle.or(has_own_handle.then_some(self.inputs.len()));
+            self.inputs_have_handle |= has_own_handle;
             self.bytes += input.len();
             self.inputs.push(input.into());
         }
@@ -63,9 +65,23 @@ impl AddedInputs {
         self.repeated.into_iter().chain(self.inputs.into_iter().filter(|_| self.has_read_progress)).collect()
     }
 
-    /// Whether a later attempt could use the inputs that precede the newest progress.
+    /// An attempt that saves without having read its progress has started from the beginning. A later attempt may
+    /// read it, and then skips this one's calls.
+    pub(super) fn prepare_save(&mut self) {
+        if !self.has_read_progress {
+            *self = Self {
+                has_read_progress: true,
+                inputs: std::mem::take(&mut self.repeated),
+                bytes: self.repeated_bytes,
+                inputs_have_handle: self.repeated_have_handle,
+                ..Self::default()
+            };
+        }
+    }
+
+    /// Whether a later attempt could use all inputs of progress that is saved now.
     pub(super) fn are_restorable(&self) -> bool {
-        self.first_with_handle.is_none_or(|position| position >= self.saved)
+        !self.inputs_have_handle
     }
 
     /// Makes all inputs so far part of the progress, and returns whether any of them is new.

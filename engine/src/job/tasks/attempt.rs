@@ -82,6 +82,8 @@ pub(super) struct AttemptData {
     /// The handles within those values.
     pub(super) references: ReferenceList,
     pub(super) spawned: AddedInputs,
+    /// Progress that is newer than `progress`, and that only this attempt can restore.
+    pub(super) local_progress: Option<Bytes>,
 }
 
 impl TaskAttempt {

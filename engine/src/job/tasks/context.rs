@@ -211,7 +211,7 @@ impl<T> Task<T> {
         let progress = {
             let mut data = lock(&self.attempt.data);
             data.spawned.note_progress_read();
-            data.progress.clone()
+            data.local_progress.as_ref().or(data.progress.as_ref()).cloned()
         };
         let unreadable = |error| {
             ContextError::permanent(format!(
@@ -290,23 +290,24 @@ impl<T> Task<T> {
         }
         let bytes = bytes.map_err(ContextError::permanent)?;
         let mut data = lock(&attempt.data);
+        data.spawned.prepare_save();
         if bytes.len() > data.spawned.room_for_progress() {
             let why =
                 format!("a task's progress and added inputs are limited to {MAX_CHECKPOINT_BYTES} bytes");
             return Err(ContextError::permanent(why));
         }
-        let was_restorable = data.spawned.are_restorable();
-        if data.spawned.mark_saved() || data.progress.as_deref() != Some(&bytes[..]) {
+        if !data.spawned.are_restorable() {
+            if data.local_progress.replace(bytes.into()).is_none() {
+                crate::warn!(
+                    task = attempt.task(),
+                    "a task has passed a new stored value to spawn, so its later progress is not kept"
+                );
+            }
+        } else if data.spawned.mark_saved() || data.progress.as_deref() != Some(&bytes[..]) {
             (data.progress, data.unsent) = (Some(bytes.into()), Some(begun));
         }
         data.encoding += attempt.now().since(begun);
         data.has_skipped = false;
-        if was_restorable && !data.spawned.are_restorable() {
-            crate::warn!(
-                task = attempt.task(),
-                "a task has passed a new stored value to spawn, so its later progress is not kept"
-            );
-        }
         Ok(())
     }
 
@@ -355,7 +356,7 @@ impl<T: Serialize + DeserializeOwned> Task<T> {
     ///
     /// [Saved progress](Task::save) includes the inputs that were added since [`Task::restore`], so a resumed attempt
     /// must skip those calls or pass equal inputs. Once such an input has a handle from [`Task::store`], later progress
-    /// does not survive the attempt, because that value does not.
+    /// does not survive the attempt, because that value does not. Add such inputs before `restore` or at the end.
     ///
     /// # Errors
     /// Fails if the input cannot be encoded, or if the inputs that this task adds exceed 256 MiB in total.

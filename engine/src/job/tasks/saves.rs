@@ -96,7 +96,7 @@ fn is_inline(data: &AttemptData, limit: usize) -> bool {
 fn take(attempt: &TaskAttempt, data: &mut AttemptData, inline_limit: usize) -> Option<TakenProgress> {
     // An earlier release cannot restore added inputs, so a later attempt must resume from before them.
     let is_too_new = data.spawned.attached_bytes() > 0 && !attempt.peer.job_host().keeps_values_on_disk();
-    if is_too_new || !data.spawned.are_restorable() {
+    if is_too_new {
         return None;
     }
     let (progress, saved_at) = (data.progress.clone()?, data.unsent.take()?);

@@ -139,3 +139,25 @@ fn a_task_that_adds_new_inputs_in_each_attempt_adds_only_those_of_the_last() {
         });
     }
 }
+
+#[test]
+fn a_retry_resumes_from_before_a_stored_input_although_the_first_attempt_did_not_restore() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(1, |job, _| async move {
+            type Input = (u32, Option<Stored<u32>>);
+            let split = |(number, _): Input, task: Task<Input>| async move {
+                if number > 0 || task.attempt() > 1 {
+                    return Ok(task.restore()?.unwrap_or(number));
+                }
+                task.spawn((1, None))?;
+                task.force_save(&10_u32)?;
+                task.spawn((2, Some(task.store(&0)?)))?;
+                task.force_save(&20_u32)?;
+                Err("try again".into())
+            };
+            job.run_async("split", [(0, None)], split).await
+        })
+        .await;
+        assert_eq!(crew.result().await, [10, 1]);
+    });
+}
