@@ -24,10 +24,8 @@ pub(super) struct ClientCore {
     under_way: AtomicUsize,
     /// Sessions leave room for calls: their messages may wait for receivers that are away.
     pub(super) deliveries: Semaphore,
-    /// For deliveries with an extended timeout, which would keep those permits for too long.
-    pub(super) long_deliveries: Semaphore,
-    /// Set once a peer has refused a long poll. Earlier releases count those as calls, so this client does too.
-    counts_long_polls: AtomicBool,
+    /// Set once a peer has counted a long poll as a call, as earlier releases do. This client then does the same.
+    pub(super) counts_long_polls: AtomicBool,
 }
 
 /// What is sent to a peer, perhaps more than once.
@@ -85,7 +83,6 @@ impl ClientCore {
             peers,
             under_way: AtomicUsize::new(0),
             deliveries: Semaphore::new(CLIENT_REQUESTS / 2),
-            long_deliveries: Semaphore::new(CLIENT_REQUESTS / 4),
             counts_long_polls: AtomicBool::new(false),
         }
     }
@@ -157,7 +154,10 @@ impl ClientCore {
             let is_referral = outcome.as_ref().is_err_and(|why| why.reason == Reason::NotHere);
             self.peers.runs_at(actor, host.addr, is_referral);
         }
-        if what.is_long_poll && matches!(outcome, Err(CallError { reason: Reason::Busy(_), .. })) {
+        if what.is_long_poll
+            && let Err(CallError { reason: Reason::Busy(limit), .. }) = &outcome
+            && limit.contains(&format!("more than {CLIENT_REQUESTS} calls"))
+        {
             self.counts_long_polls.store(true, Ordering::Relaxed);
         }
         let is_unfit = |why: &CallError| why.is_retry_safe() && is_gone(&why.reason);

@@ -23,6 +23,7 @@ use crate::call_head::{CallHead, HEAD_BYTES};
 use crate::collections::CollectMap;
 use crate::error::{CallError, Malformed, Outcome, Reason};
 use crate::id::{ActorId, ActorName, Incarnation, NodeId};
+use crate::limits::DELIVERY_DEADLINE;
 use crate::protocol::actor_watch::ObservedActor;
 use crate::protocol::reliable::{Receipt, ReliableBatch, Replied};
 use crate::report::PastEvent;
@@ -150,6 +151,7 @@ impl Question {
     pub(crate) fn long_poll(&self) -> Option<Duration> {
         match self {
             Question::Watch { wait_ms, .. } if *wait_ms > 0 => Some(Duration::from_millis(*wait_ms)),
+            Question::Deliver { batch } if batch.timeout() > DELIVERY_DEADLINE => Some(batch.timeout()),
             _ => None,
         }
     }

@@ -357,23 +357,17 @@ impl ReliableLink for ClientDelivery {
 
     fn watch(&self, _: &ActorId, _: mpsc::Sender<()>) {}
 
-    fn deliver(&self, mut batch: ReliableBatch) -> BoxFuture<'static, Receipt> {
+    fn deliver(&self, batch: ReliableBatch) -> BoxFuture<'static, Receipt> {
         let (caller, check) = (self.caller.clone(), self.check.clone());
         async move {
             let to = batch.to.clone();
             let numbers: Vec<u64> = batch.items.iter().map(|message| message.seq).collect();
             let last = numbers.last().copied().unwrap_or(0);
             let bytes = batch.items.iter().map(|message| message.payload.len() as u64).sum();
-            let long_turn =
-                caller.long_deliveries.try_acquire().ok().filter(|_| batch.timeout() > DELIVERY_DEADLINE);
-            let _turn = if long_turn.is_some() {
-                long_turn
-            } else {
-                batch.extension.timed_out_ms = 0;
-                caller.deliveries.acquire().await.ok()
-            };
             let timeout = batch.timeout() + transfer_time(bytes);
             let asked = Question::Deliver { batch };
+            let needs_turn = asked.long_poll().is_none() || caller.counts_long_polls.load(Ordering::Relaxed);
+            let _turn = if needs_turn { caller.deliveries.acquire().await.ok() } else { None };
             let end = Instant::now() + timeout;
             match caller.look::<Delivered>(Some(&to), &asked, end).await {
                 Ok(delivered) => delivered.heard(last),

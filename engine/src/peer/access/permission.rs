@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::client::protocol::PeerPort;
 use crate::clock::moment;
-use crate::error::{CallError, Reason, unavailable};
+use crate::error::{CallError, Reason};
 use crate::id::{ActorId, ActorName, NodeId};
 use crate::identity::Role;
 use crate::limits::DEFAULT_CALL_DEADLINE;
@@ -69,7 +69,7 @@ impl Shared {
             Some(process) => (why, self.port_of(process)),
             None if self.own.state(may_get_host) == Some(true) => {
                 actor.inspect(|actor| self.calls.note_uncreated_receiver(actor));
-                (unavailable(format!("no peer that registers the kind {} is up", to.kind)), None)
+                (why, None)
             }
             None => (unknown_kind(to.kind), None),
         }

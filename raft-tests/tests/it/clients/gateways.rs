@@ -35,8 +35,9 @@ fn a_session_keeps_its_message_while_no_live_peer_registers_the_kind() {
             until("the wait is reported", || cluster.peer(0).report().blockers.iter().any(names_actor)).await;
             cluster.replace(2).await.unwrap();
         };
-        let (sum, ()) = tokio::join!(session.ask(&actor, Add(1)), returns);
-        assert_eq!(sum, Ok(1));
+        let other = ActorRef::<Counter>::new("b").unwrap();
+        let sums = tokio::join!(session.ask(&actor, Add(1)), client.ask(&other, Add(2)), returns);
+        assert_eq!(sums, (Ok(1), Ok(2), ()));
     });
 }
 

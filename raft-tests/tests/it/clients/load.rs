@@ -197,5 +197,14 @@ fn deliveries_to_many_busy_actors_do_not_delay_others_more_and_more() {
         join_all(actors.iter().map(|actor| session.send(actor, AddSlowly(1, 3_600_000)))).await;
         tokio::time::sleep(Duration::from_secs(200)).await;
         assert_eq!(session.ask_within(&idle, Add(1), 2 * PATIENCE).await, Ok(1));
+        // An actor that is always 50 seconds behind needs an extended timeout too.
+        let load = (0..10).map(|_| async {
+            while cluster.peer(0).ask_within(&idle, AddSlowly(0, 5000), 10 * PATIENCE).await.is_ok() {}
+        });
+        tokio::select! {
+            biased;
+            _ = join_all(load) => panic!("the load has ended"),
+            sum = session.ask_within(&idle, Add(1), 10 * PATIENCE) => assert_eq!(sum, Ok(2)),
+        }
     });
 }
