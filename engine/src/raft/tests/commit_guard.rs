@@ -99,10 +99,8 @@ async fn applied_after(request: Append, delivery: Delivery) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_ignores_a_commit_index_from_a_later_term() {
-    for delivery in [Delivery::Call, Delivery::Stream] {
+    for delivery in [Delivery::Call, Delivery::Stream, Delivery::Unguarded] {
         assert_eq!(applied_after(append(TERM), delivery).await, 3, "{delivery:?}");
         assert_eq!(applied_after(append(TERM + 2), delivery).await, 0, "{delivery:?}");
     }
-    let unguarded = applied_after(append(TERM + 2), Delivery::Unguarded).await;
-    assert_eq!(unguarded, 3, "openraft no longer has the fault: remove the guard");
 }

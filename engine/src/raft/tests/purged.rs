@@ -57,10 +57,10 @@ async fn who_lacks_what_is_purged_is_sent_nothing() {
         leader_commit: None,
     };
     let mut heartbeats = networks.new_heartbeat_client(follower.0, &EmptyNode::new()).await;
-    heartbeats.append_entries(append(Some(id(3))), patience()).await.unwrap().unwrap();
+    heartbeats.append_entries(append(Some(id(3))), patience()).await.unwrap().expect_err("the log is empty");
     let mut network = networks.new_client(follower.0, &EmptyNode::new()).await;
     network.append_entries(append(Some(id(3))), patience()).await.unwrap_err();
-    network.append_entries(append(Some(id(4))), patience()).await.unwrap().unwrap();
+    network.append_entries(append(Some(id(4))), patience()).await.unwrap().expect_err("the log is empty");
     for (prev, is_sent) in [(None, false), (Some(id(3)), false), (Some(id(4)), true)] {
         let replies = network.stream_append(stream::iter([append(prev)]), patience()).await.unwrap();
         let replies: Vec<_> = replies.collect().await;
