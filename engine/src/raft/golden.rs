@@ -14,7 +14,7 @@ use crate::protocol::command::Command;
 use crate::protocol::golden::{extension, state};
 use crate::protocol::state::State;
 use crate::raft::codec::encode_state;
-use crate::raft::messages::{AppendReply, Candidacy};
+use crate::raft::messages::{AppendReply, VoteMessage};
 use crate::raft::network::{Rpc, StreamKind};
 use crate::raft::types::{LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 
@@ -106,9 +106,9 @@ fn requests(to: &mut Samples) {
     let requests = [
         Rpc::Append(heartbeat),
         Rpc::Append(append),
-        Rpc::Vote(Candidacy::of(&election)),
-        Rpc::Vote(Candidacy::of(&transfer)),
-        Rpc::PreVote(Candidacy::of(&election)),
+        Rpc::Vote(VoteMessage::of(&election)),
+        Rpc::Vote(VoteMessage::of(&transfer)),
+        Rpc::PreVote(VoteMessage::of(&election)),
         Rpc::TransferLeader(TransferLeaderRequest::new(vote(true), 7, None)),
         Rpc::TransferLeader(TransferLeaderRequest::new(vote(true), 7, Some(id(300)))),
     ];

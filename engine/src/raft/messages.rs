@@ -45,7 +45,7 @@ impl AppendReply {
 
 /// A request for a vote or a pre-vote.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Candidacy {
+pub(super) struct VoteMessage {
     vote: Vote,
     last_log_id: Option<LogId>,
     /// Whether the leader of the previous term has asked the candidate to take over.
@@ -53,7 +53,7 @@ pub(super) struct Candidacy {
     leadership_transfer: bool,
 }
 
-impl Candidacy {
+impl VoteMessage {
     pub(super) fn of(request: &VoteRequest<TypeConfig>) -> Self {
         let VoteRequest { vote, last_log_id, leadership_transfer_from } = *request;
         Self { vote, last_log_id, leadership_transfer: leadership_transfer_from.is_some() }
@@ -77,8 +77,8 @@ mod tests {
         let leader = |term| Some(Vote::new_committed(term, 1));
         let election = VoteRequest::new(Vote::new(5, 2), None);
         let transfer = VoteRequest { leadership_transfer_from: leader(4), ..election };
-        assert_eq!(Candidacy::of(&transfer).into_request(leader(4)), transfer);
-        assert_eq!(Candidacy::of(&transfer).into_request(leader(5)), election);
-        assert_eq!(Candidacy::of(&election).into_request(leader(4)), election);
+        assert_eq!(VoteMessage::of(&transfer).into_request(leader(4)), transfer);
+        assert_eq!(VoteMessage::of(&transfer).into_request(leader(5)), election);
+        assert_eq!(VoteMessage::of(&election).into_request(leader(4)), election);
     }
 }

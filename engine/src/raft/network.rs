@@ -25,7 +25,7 @@ use crate::raft::compression::compress;
 use crate::raft::link::{FrameSink, FrameSource, LinkError, RaftLink};
 use crate::raft::log::{Floor, index_after};
 use crate::raft::log_filter::quietly;
-use crate::raft::messages::{AppendReply, Candidacy};
+use crate::raft::messages::{AppendReply, VoteMessage};
 use crate::raft::snapshot::EncodedState;
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::types::{RaftSnapshot, SnapshotMeta, TypeConfig, Vote};
@@ -46,8 +46,8 @@ type AppendsInFlight = Mutex<VecDeque<usize>>;
 #[serde(bound = "")]
 pub(super) enum Rpc {
     Append(AppendEntriesRequest<TypeConfig>),
-    Vote(Candidacy),
-    PreVote(Candidacy),
+    Vote(VoteMessage),
+    PreVote(VoteMessage),
     TransferLeader(TransferLeaderRequest<TypeConfig>),
 }
 
@@ -207,7 +207,7 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.call(&Rpc::Vote(Candidacy::of(&rpc)), &option).await
+        self.call(&Rpc::Vote(VoteMessage::of(&rpc)), &option).await
     }
 
     async fn pre_vote(
@@ -215,7 +215,7 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.call(&Rpc::PreVote(Candidacy::of(&rpc)), &option).await
+        self.call(&Rpc::PreVote(VoteMessage::of(&rpc)), &option).await
     }
 
     async fn full_snapshot(
