@@ -314,7 +314,7 @@ fn a_spawned_stage_that_starts_after_its_step_fails_in_a_replacement_too() {
         let mut crew = Crew::start(3, |job, _| async move {
             let (job, last) = (&job, &std::sync::Mutex::new(None));
             let step = |round, ()| async move {
-                work(job, "step", 1000).await?;
+                work(job, "step", if round < 9 { 1000 } else { 30_000 }).await?;
                 let job = job.clone();
                 let sum = Process::current().unwrap().spawn(async move { scale(&job, round).await });
                 *last.lock().unwrap() = Some(sum);
@@ -325,8 +325,11 @@ fn a_spawned_stage_that_starts_after_its_step_fails_in_a_replacement_too() {
             sum.await.unwrap()
         })
         .await;
-        assert_eq!(crew.result().await, 54);
+        // The replacement arrives during the last round, because it would run no step of a finished loop.
+        sleep(Duration::from_secs(25)).await;
         crew.replace(1).await.unwrap();
-        assert!(crew.error().await.contains("in the step's own future"));
+        let mut outcomes = crew.outcomes().await;
+        assert!(outcomes.remove(1).unwrap_err().to_string().contains("in the step's own future"));
+        assert_eq!(Vec::from_iter(outcomes.into_iter().map(Result::unwrap)), [54, 54]);
     });
 }
