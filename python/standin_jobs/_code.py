@@ -1,8 +1,9 @@
 """Pickles the script's functions for its workers, where cloudpickle alone would change their behavior."""
 
 import contextlib
+import dis
 import functools
-import hashlib
+import itertools
 import pickle
 import types
 from collections.abc import Callable, Iterator
@@ -28,23 +29,16 @@ def _cached(function: Callable[..., object], parameters: dict[str, Any]) -> obje
     return functools.lru_cache(**parameters)(function)
 
 
-class _StatePickler(cloudpickle.Pickler):  # type: ignore[misc]
-    def reducer_override(self, value: object) -> object:
-        # The state of a function would include its global variables.
-        if value is not int and isinstance(value, (type, types.FunctionType)):
-            return int, (id(value),)
-        return NotImplemented
-
-
-def state_digest(value: object) -> object:
-    """Differs from an earlier digest in this process if the value has changed, or if that cannot be determined."""
-    digest = hashlib.sha256()
-    output = types.SimpleNamespace(write=digest.update)
-    try:
-        _StatePickler(output, 5, lambda buffer: not memoryview(buffer).readonly).dump(value)
-    except Exception:
-        return object()
-    return digest.digest()
+def tests_identity(code: object) -> bool:
+    """Whether this is code that uses `id`, or `is` with anything but a constant."""
+    # The generated methods of a dataclass use both.
+    if not isinstance(code, types.CodeType) or code.co_filename.endswith(("<string>", "dataclasses.py", "reprlib.py")):
+        return False
+    return any(map(tests_identity, code.co_consts)) or any(
+        (step.opname == "IS_OP" and before.opname != "LOAD_CONST")
+        or (step.opname == "LOAD_GLOBAL" and step.argval == "id")
+        for before, step in itertools.pairwise(dis.get_instructions(code))
+    )
 
 
 @contextlib.contextmanager

@@ -7,6 +7,7 @@ import inspect
 import math
 import os
 import sys
+import warnings
 from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
@@ -179,6 +180,13 @@ class Job:
             writer = StageWriter(file)
             classes = writer.write(function, items, self._environment(bindings))
             self._classes |= classes
+            for kind in sorted(writer.duplicated_types):
+                warnings.warn(
+                    f"a `{kind}` is both in a stage's inputs and in its function's variables. A task gets two copies, "
+                    "which differ for `is`, and for `==` without `__eq__`. If the task compares them, pass an index",
+                    RuntimeWarning,
+                    stacklevel=3,
+                )
             call["keys"] = _keys(items, options.get("key"), KeyMaker(namesakes(writer.used_classes.values())))
             return Results(self._peer.request({"stage": call}, file), items, classes, bindings)
 

@@ -5,9 +5,6 @@ pickle. Workers map the file, so they share those buffers.
 
 A large member of several tuples has a record of its own. Those tuples refer to the objects in it by their numbers in
 its memo, so the task of `(graph, node)` gets a node of its own copy of the graph.
-
-If the function can reach an input through its global or captured variables, the input refers to the function's object.
-If a task changes that object, the next task loads the function again, to get an unchanged input.
 """
 
 import array
@@ -22,12 +19,12 @@ import tempfile
 import types
 import weakref
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
 from ._bindings import Bindings
-from ._code import CodePickler, state_digest, untracked_classes
+from ._code import CodePickler, tests_identity, untracked_classes
 from ._definitions import CACHED_FUNCTION, is_importable
 from ._values import PLAIN_TYPES, name_classes
 
@@ -37,6 +34,8 @@ MIN_SHARED_BYTES = 1 << 20
 _MIN_REPEATED_BYTES = 4 << 10
 #: Each pair of them is compared.
 _MAX_LINKED_MEMBERS = 16
+#: Further inputs are not searched for objects that the function can reach too.
+_MAX_NOTED_OBJECTS = 1000
 _ALIGNMENT = 64
 _NUMBER = struct.Struct("<Q")
 #: The number of buffers, and the length of the pickle.
@@ -96,6 +95,13 @@ def _has_identity(value: object) -> bool:
     return not isinstance(value, constants)
 
 
+def _is_copied(value: object) -> bool:
+    """Whether each pickle has its own copy. Functions and the like have names, and are pickled as those."""
+    if type(value) in PLAIN_TYPES or isinstance(value, bytearray) or hasattr(type(value), "__get__"):
+        return False
+    return type(value) is tuple or (_has_identity(value) and "__name__" not in vars(type(value)))
+
+
 def _definition(number: int) -> object:
     return _loading[-1].definitions[number]
 
@@ -136,8 +142,6 @@ class _LinkingPickler(_RecordPickler):
         self._members = members
 
     def persistent_id(self, value: object) -> object:
-        if id(value) in self._writer.code_objects:
-            return self._writer.number_of(value)
         for member in self._members:
             if found := member.objects.get(id(value)):
                 return member.position, found[0]
@@ -151,11 +155,7 @@ class _LinkingUnpickler(pickle.Unpickler):
         self._reader = reader
         self._memos: dict[int, Any] = {}
 
-    def persistent_load(self, link: int | tuple[int, int]) -> object:
-        if isinstance(link, int):
-            shared = self._reader.definitions[link]
-            self._reader.lent_objects.append(shared)
-            return shared
+    def persistent_load(self, link: tuple[int, int]) -> object:
         position, number = link
         if position not in self._memos:
             member = _LinkingUnpickler(self._reader, position)
@@ -165,12 +165,12 @@ class _LinkingUnpickler(pickle.Unpickler):
 
 
 class StageWriter:
-    def __init__(self, file: BinaryIO, code_objects: Mapping[int, object] | None = None) -> None:
+    def __init__(self, file: BinaryIO) -> None:
         self._file = file
-        #: The objects that inputs share with the function, by their ids.
-        self.code_objects = code_objects or {}
-        # An id may have been reused, which only costs a second pass.
-        self._input_ids: set[int] = set()
+        #: The objects that the inputs contain, by their ids.
+        self._input_objects: dict[int, Any] = {}
+        #: The types of the objects of which a task gets two copies that it could tell apart.
+        self.duplicated_types: set[str] = set()
         self._end = file.write(bytes(_NUMBER.size))
         # Each entry keeps its object alive, so that no other one gets its address.
         self._buffers: dict[tuple[int, int], tuple[object, bytes]] = {}
@@ -208,16 +208,13 @@ class StageWriter:
         pickler.dump(value)
         return self._write_record(pickler.output.getvalue(), pickler.spans)
 
-    def _input_pickler(self, linked: list[_CommonMember]) -> _RecordPickler:
-        return _LinkingPickler(self, linked) if linked or self.code_objects else _RecordPickler(self, is_input=True)
-
     def _write_common_members(self, inputs: Sequence[object]) -> None:
         members = [member for value in inputs if type(value) is tuple for member in value if not _is_tiny(member)]
         uses = Counter(map(id, members))
         for member in members:
             if uses.pop(id(member), 0) < 2:
                 continue
-            pickler = self._input_pickler([])
+            pickler = _RecordPickler(self, is_input=True)
             try:
                 pickler.dump(member)
             except (RecursionError, pickle.PicklingError):
@@ -225,7 +222,7 @@ class StageWriter:
                 continue
             if len(data := pickler.output.getvalue()) >= _MIN_REPEATED_BYTES:
                 memo = pickler.memo.copy()
-                self._input_ids.update(memo)
+                self._note_input_objects(memo)
                 objects = {at: entry for at, entry in memo.items() if entry[1] is member or _has_identity(entry[1])}
                 self._common[id(member)] = _CommonMember(self._write_record(data, pickler.spans), len(data), objects)
                 # Each node of a graph would otherwise get a record with the whole graph.
@@ -247,21 +244,23 @@ class StageWriter:
             for member in sorted(common, key=lambda member: -member.size)[:_MAX_LINKED_MEMBERS]:
                 if all(self._are_separate(member, larger) for larger in linked):
                     linked.append(member)
-        pickler = self._input_pickler(linked)
+        pickler = _LinkingPickler(self, linked) if linked else _RecordPickler(self, is_input=True)
         position = self._write_value(value, pickler)
-        self._input_ids.update(pickler.memo.copy())
+        self._note_input_objects(pickler.memo.copy())
         return position
 
-    def _objects_to_share(self, code: _RecordPickler) -> dict[int, object]:
-        """All objects of the code that have an identity, if one of them is also in an input."""
+    def _note_input_objects(self, memo: dict[int, tuple[int, object]]) -> None:
+        """Keeps the objects alive, so that their ids stay unique."""
+        if len(self._input_objects) < _MAX_NOTED_OBJECTS:
+            self._input_objects |= {at: value for at, (_, value) in memo.items() if _is_copied(value)}
 
-        def counts(value: object) -> bool:
-            return type(value) is tuple or (type(value) not in PLAIN_TYPES and _has_identity(value))
-
-        memo = code.memo.copy() if self._input_ids and not self.code_objects else {}
-        if not any(counts(memo[address][1]) for address in memo.keys() & self._input_ids):
-            return {}
-        return {address: value for address, (_, value) in memo.items() if counts(value)}
+    def _find_duplicates(self, code: _RecordPickler) -> None:
+        memo = code.memo.copy() if self._input_objects else {}
+        common = {type(memo[address][1]) for address in memo.keys() & self._input_objects.keys()}
+        if common and not any(tests_identity(value) for _, value in memo.values()):
+            common = {kind for kind in common if not any("__eq__" in vars(base) for base in kind.__mro__[:-1])}
+        self.duplicated_types = {kind.__name__ for kind in common}
+        self._input_objects = {}
 
     def write(self, function: object, inputs: Sequence[object], environment: TaskEnvironment) -> dict[str, type]:
         """Returns the classes that results can refer to by name. The file is then positioned at its end."""
@@ -271,11 +270,8 @@ class StageWriter:
         # The last item is pickled as the classes that the others have used.
         pickler = _RecordPickler(self, is_input=False)
         code = self._write_value((function, definitions, self), pickler)
-        # Only now is it known which functions the inputs contain, and what those can reach.
-        if shared := self._objects_to_share(pickler):
-            self._file.truncate(self._file.seek(0))
-            return StageWriter(self._file, shared).write(function, inputs, environment)
-        table = _Table(environment, code, self._append(positions.tobytes()), bool(self._common or self.code_objects))
+        self._find_duplicates(pickler)
+        table = _Table(environment, code, self._append(positions.tobytes()), bool(self._common))
         table_position = self._append(pickle.dumps(table))
         self._file.seek(0)
         self._file.write(_NUMBER.pack(table_position))
@@ -291,10 +287,7 @@ class StageReader:
         self._table: _Table = pickle.loads(self._memory[_NUMBER.unpack_from(self._memory)[0] :])
         self.environment = self._table.environment
         self.definitions: list[object] = []
-        #: The objects of the code that the last input has contained.
-        self.lent_objects: list[object] = []
-        self._lent_digest: object = None
-        self._installed: set[str] = set()
+        self._installed: list[str] = []
 
     def record(self, position: int) -> tuple[memoryview, list[bytearray | memoryview]]:
         """Returns the pickle and its buffers."""
@@ -315,25 +308,17 @@ class StageReader:
 
     def load_code(self) -> tuple[Callable[[Any], object], dict[str, type]]:
         """Also puts the script's classes into `__main__`, where `pickle` and `torch.save` look for them."""
-        self.lent_objects = []
         with untracked_classes():
             function, self.definitions, classes = self.load(self._table.code)
         for name, kind in classes.items():
             if name == f"__main__:{kind.__name__}":
                 setattr(sys.modules["__main__"], kind.__name__, kind)
-                self._installed.add(kind.__name__)
+                self._installed.append(kind.__name__)
         return function, classes
 
-    def has_lent_object_changed(self) -> bool:
-        return bool(self.lent_objects) and state_digest(self.lent_objects) != self._lent_digest
-
     def load_input(self, index: int) -> Any:
-        self.lent_objects = []
         position: int = struct.unpack_from("Q", self._memory, self._table.inputs + 8 * index)[0]
-        value = self.load(position)
-        if self.lent_objects:
-            self._lent_digest = state_digest(self.lent_objects)
-        return value
+        return self.load(position)
 
     def close(self) -> Callable[[], object]:
         """Returns a weak reference to the mapping, which the stage's arrays keep alive."""

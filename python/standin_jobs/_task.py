@@ -1,9 +1,9 @@
 """What a task can call: `save`, `restore` and `report_progress`."""
 
-import contextlib
-import os
+import gc
 import resource
 import struct
+import subprocess
 import threading
 import time
 from typing import BinaryIO, TypeVar
@@ -18,8 +18,6 @@ T = TypeVar("T")
 MIN_INTERVAL = 0.1
 #: The pause after a save, as a multiple of its duration. This keeps saving within 2% of a task's time.
 PAUSE_FACTOR = 50
-#: The seconds that a subprocess may need between closing its output and being visible as ended.
-EXIT_DELAY = 0.05
 
 
 class Attempt:
@@ -36,14 +34,11 @@ class Attempt:
         #: The resource usage of the subprocesses that had ended at the last save.
         self.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
 
-    def has_subprocess_ended(self) -> bool:
-        """Whether a subprocess has ended since the last save."""
-        with contextlib.suppress(ChildProcessError):
-            for delay in (0, EXIT_DELAY):
-                time.sleep(delay)
-                if os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
-                    return True
-        return resource.getrusage(resource.RUSAGE_CHILDREN) != self.ended_children
+    def may_have_used_subprocess(self) -> bool:
+        """Whether the task has waited for a subprocess since the last save, or has one with a pipe for its output."""
+        processes = (vars(value) for value in gc.get_objects() if issubclass(type(value), subprocess.Popen))
+        has_pipe = any(it.get("returncode") is None and (it.get("stdout") or it.get("stderr")) for it in processes)
+        return has_pipe or resource.getrusage(resource.RUSAGE_CHILDREN) != self.ended_children
 
 
 #: The attempt that this process is running.
@@ -80,7 +75,7 @@ def save(progress: object, *, force: bool = False) -> None:
     if attempt is None:
         return
     started, must_stop = time.monotonic(), attempt.is_cancelled
-    if must_stop and attempt.has_subprocess_ended():
+    if must_stop and attempt.may_have_used_subprocess():
         _process.report("standin: a task's last progress is not saved, because the stop may have ended its subprocess")
         raise Cancelled
     if force or must_stop or started >= attempt.next_save:

@@ -80,10 +80,6 @@ class _Stage:
             if self._function is None:
                 self._apply_environment()
                 self._function = self._load()
-            elif self.reader.has_lent_object_changed():
-                self._function = self._load()
-                # The previous function and its variables form a cycle.
-                gc.collect()
             result = self._function(self.reader.load_input(index))
             answer = _frames.RESULT, attempt.bindings.tag(_task.encode(result, self._classes, is_progress=False))
         except BaseException as error:

@@ -12,8 +12,7 @@ COUNTING = """
     def count(n):
         step = standin.restore(0)
         log("starts", n, step, os.environ["MACHINE"])
-        # If the stop ended this process, the last progress could contain its incomplete output, and would be dropped.
-        subprocess.Popen(["setsid", "sh", "-c", "trap '' TERM; exec sleep 600"])
+        subprocess.Popen(["setsid", "sleep", "600"])
         while not os.path.exists("go"):
             time.sleep(0.02)
             step += 1

@@ -371,13 +371,16 @@ def test_an_invalid_setting_is_named(site: Site) -> None:
     site.run("standin.start()", STANDIN_PEERS="many").exits(1, "STANDIN_PEERS")
 
 
-def test_the_output_of_an_interrupted_subprocess_does_not_become_progress(site: Site) -> None:
-    job = site.run("""
-        import subprocess
+@pytest.mark.parametrize(
+    "run", ["subprocess.getoutput(command)", "os.popen(f'trap : TERM; ({command}); exec sleep 9 >&-').read()"]
+)
+def test_the_output_of_an_interrupted_subprocess_does_not_become_progress(site: Site, run: str) -> None:
+    job = site.run(f"""
         def collect(_):
             lines = standin.restore([])
-            for pause in ["true", "test -e paused || { touch paused; sleep 600; }"][len(lines):]:
-                lines.append(subprocess.getoutput(f"printf a; {pause}; printf b"))
+            for pause in ["true", "test -e paused || {{ touch paused; sleep 600; }}"][len(lines):]:
+                command = f"printf a; {{pause}}; printf b"
+                lines.append({run})
                 standin.save(lines)
             return lines
         with standin.start() as job:
@@ -386,21 +389,29 @@ def test_the_output_of_an_interrupted_subprocess_does_not_become_progress(site: 
     assert job.exits(0) == "['ab', 'ab']\n"
 
 
-def test_an_input_is_the_same_object_as_in_the_functions_globals(site: Site) -> None:
+def test_an_input_that_a_task_could_tell_from_its_global_copy_causes_a_warning(site: Site) -> None:
     job = site.run("""
-        class Point(list):
-            pass
-        points, AUTO, table = [Point([0]), [3], (10,)], object(), list(range(5000))
-        def nearest(p):
-            return min(abs(p[0] - q[0]) for q in points if q is not p)
+        import dataclasses, numpy, warnings
+        class Model:
+            def __call__(self):
+                return 1
+        @dataclasses.dataclass
+        class Settings:
+            rate: int = 1
+        points, models, settings, row = [[0], [3]], [Model(), Model()], Settings(), numpy.ones(3)
         with standin.start() as job:
-            calls = [(nearest, p, table) for p in points]
-            print(job.map(nearest, points), job.map(lambda call: call[0](call[1]), calls))
-            print(job.map(lambda options: options["mode"] is AUTO, [{"mode": AUTO}, {"mode": object()}]))
-            print(job.map(lambda chunk: nearest(chunk[0][0]), [[[p]] for p in points]))
-            print(job.map(lambda p: p.append(0) or (len(p), p is points[1]), [points[1]] * 2, concurrency=1))
+            for function, inputs in [
+                (lambda chunk: [q is chunk[0] for q in points], [[p] for p in points]),
+                (lambda model: model in models, models),
+                (lambda p: p in points, points),
+                (lambda pair: pair[0].rate * settings.rate, [(settings, 1)]),
+                (lambda pair, f=numpy.sqrt: f(pair[0](row * pair[1])), [(numpy.sqrt, numpy.ones(3))]),
+            ]:
+                with warnings.catch_warnings(record=True) as caught:
+                    job.map(function, inputs)
+                print([str(warning.message).split("`")[1] for warning in caught], end="")
     """)
-    assert job.exits(0) == "[3, 3, 7] [3, 3, 7]\n[True, False]\n[3, 3, 7]\n[(2, True), (2, True)]\n"
+    assert job.exits(0) == "['list']['Model'][][][]"
 
 
 def test_each_task_starts_in_the_directory_of_the_script(site: Site) -> None:
@@ -409,18 +420,3 @@ def test_each_task_starts_in_the_directory_of_the_script(site: Site) -> None:
             print(job.map(lambda _: (os.getcwd(), os.chdir("/")), range(3), concurrency=1).count((os.getcwd(), None)))
     """)
     assert job.exits(0) == "3\n"
-
-
-def test_an_unchanged_input_among_the_globals_keeps_its_identity_and_does_not_reset_them(site: Site) -> None:
-    job = site.run("""
-        class Model:
-            def __call__(self):
-                return 1
-        models, seen = [Model(), Model(), Model()], []
-        def others(model):
-            seen.append(model)
-            return sum(other() for other in models if other != model), len(seen)
-        with standin.start() as job:
-            print(sorted(job.map(others, models, concurrency=1)))
-    """)
-    assert job.exits(0) == "[(2, 1), (2, 2), (2, 3)]\n"
