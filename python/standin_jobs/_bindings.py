@@ -1,7 +1,8 @@
 """The simple values that a stage's lambda or `partial` binds. They tell apart the stages that one loop starts.
 
 They are not part of the stage's inputs, because a script must be able to declare a difference harmless and keep its
-results. Instead, their digest follows the pickle of each result and each progress, so it is a stored format.
+results. Instead, the processes agree on their digest in a stage of its own, so the digest and the name of that stage
+are a stored format.
 """
 
 import dis
@@ -11,15 +12,26 @@ import pathlib
 import reprlib
 import sys
 import types
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Any
 
 from ._keys import KeyMaker, cell_contents
 
-#: No pickle ends like this.
-_TAG_END = b"#"
+#: At four bytes each, this many characters fit into the name of a stage together with a digest.
+_MAX_NAME_LENGTH = 24
 #: Larger or deeper containers are data, not parameters.
 _MAX_MEMBERS = 64
 _MAX_DEPTH = 3
+
+
+class WithoutInput:
+    """The task of `Job.once`. A lambda in its place would hide the values that the function binds."""
+
+    def __init__(self, function: Callable[[], Any]) -> None:
+        self.function = function
+
+    def __call__(self, _input: None) -> Any:
+        return self.function()
 
 
 def _simple_part(value: object, depth: int = 0) -> object:
@@ -46,6 +58,8 @@ def _global_names(code: types.CodeType) -> Iterator[str]:
 
 
 def _bound_values(function: object) -> list[object]:
+    if isinstance(function, WithoutInput):
+        return _bound_values(function.function)
     if isinstance(function, functools.partial):
         return [*_bound_values(function.func), *function.args, *filter(None, [function.keywords])]
     if isinstance(function, types.FunctionType) and function.__name__ == "<lambda>":
@@ -55,24 +69,21 @@ def _bound_values(function: object) -> list[object]:
     return []
 
 
-class Bindings:
-    """Without bound values, it adds no digest and accepts any."""
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()[:16]
 
-    def __init__(self, function: object) -> None:
-        values = [part for part in map(_simple_part, _bound_values(function)) if part is not None]
-        digest = hashlib.sha256(KeyMaker().key(values).encode(errors="surrogatepass")).digest()
-        self._tag = digest[:8] + _TAG_END if values else b""
-        self._text = reprlib.repr(values)
 
-    def tag(self, pickle: bytes) -> bytes:
-        return pickle + self._tag
-
-    def conflict(self, what: str, pickle: bytes) -> str | None:
-        """Returns the text of an error if the pickle was tagged with other values."""
-        if not pickle.endswith(_TAG_END) or pickle.endswith(self._tag):
-            return None
-        return (
-            f"{what} comes from a run or a process in which the stage's lambda or `partial` had other values than "
-            f"{self._text}. If that does not affect the results, pass `check_bindings=False`. Otherwise give the stage "
-            "a `name=` that includes those values, and start the stages in a fixed order"
-        )
+def bindings_check(stage: str, function: object) -> dict[str, str | None]:
+    """What the peer checks before it starts the stage. Without bound values there is no digest, and no check."""
+    values = [part for part in map(_simple_part, _bound_values(function)) if part is not None]
+    short_name = stage if len(stage) <= _MAX_NAME_LENGTH else f"{stage[:_MAX_NAME_LENGTH]}#{_digest(stage)}"
+    return {
+        "name": f"bindings of {short_name}",
+        "digest": _digest(KeyMaker().key(values)) if values else None,
+        "conflict": (
+            f"the lambda or `partial` of stage {stage!r} had other values than {reprlib.repr(values)} in an earlier "
+            "run or in another process, so this process has run none of its tasks. Restore those values, or pass "
+            "`check_bindings=False` if the stored results are still valid. To compute new results, call `job.revise` "
+            "before the stage, or give it a `name=` that includes the values"
+        ),
+    }

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
 
 from . import _frames, _process, _task, _values
-from ._bindings import Bindings
+from ._bindings import WithoutInput, bindings_check
 from ._definitions import namesakes
 from ._errors import JobError, TaskFailed
 from ._keys import KeyMaker, lambda_outline
@@ -46,7 +46,7 @@ class StageOptions(TypedDict, total=False):
     gpus: int | None
     #: Returns what stands for an input when the processes check that they have the same ones. By default, the input.
     key: Callable[[Any], object] | None
-    #: Whether results must come from a lambda or `partial` with the same numbers, strings and paths. By default true.
+    #: Whether a lambda or `partial` must bind the same numbers, strings and paths in every run. By default true.
     check_bindings: bool
 
 
@@ -84,8 +84,10 @@ def _stage_call(function: object, options: StageOptions, retry_failed: int) -> d
     if unknown := options.keys() - StageOptions.__annotations__.keys():
         raise TypeError(f"unknown option {min(unknown)!r}; the options are {', '.join(StageOptions.__annotations__)}")
     _check_function(function)
+    name = options.get("name") or _name_of(function)
     return {
-        "name": options.get("name") or _name_of(function),
+        "name": name,
+        "bindings": bindings_check(str(name), function if options.get("check_bindings", True) else None),
         "concurrency": _count("concurrency", options.get("concurrency"), 0, 65535),
         "attempts": _count("attempts", options.get("attempts"), 1, 1_000_000),
         "timeout_ms": _milliseconds("timeout", options.get("timeout")),
@@ -120,13 +122,10 @@ class Results(Generic[R]):
     Closing it, or dropping the last reference to it, cancels the remaining tasks.
     """
 
-    def __init__(
-        self, responses: ResponseStream, inputs: list[Any], classes: _values.Classes, bindings: Bindings
-    ) -> None:
+    def __init__(self, responses: ResponseStream, inputs: list[Any], classes: _values.Classes) -> None:
         self._responses = responses
         self._inputs = inputs
         self._classes = classes
-        self._bindings = bindings
 
     def __iter__(self) -> Iterator[tuple[int, R | TaskFailed]]:
         return self
@@ -135,10 +134,7 @@ class Results(Generic[R]):
         kind, index, body = next(self._responses)
         if kind == _frames.FAILURE:
             return index, TaskFailed(index, self._inputs[index], body.decode().replace(_frames.LINE_SEPARATOR, "\n"))
-        what = f"the result of task {index}"
-        if conflict := self._bindings.conflict(what, body):
-            raise JobError(conflict)
-        return index, _decode(what, body, self._classes)
+        return index, _decode(f"the result of task {index}", body, self._classes)
 
     def close(self) -> None:
         self._responses.close()
@@ -164,21 +160,20 @@ class Job:
     def __reduce__(self) -> NoReturn:
         raise TypeError("a task cannot use the job; start all stages from the script")
 
-    def _environment(self, bindings: Bindings) -> TaskEnvironment:
+    def _environment(self) -> TaskEnvironment:
         names = self._variables.keys() | os.environ.keys()
         changed = {name: os.environ.get(name) for name in names if os.environ.get(name) != self._variables.get(name)}
         path = [os.path.abspath(entry) for entry in sys.path]
-        return TaskEnvironment(path, list(sys.argv), os.getcwd(), sys.getrecursionlimit(), changed, bindings)
+        return TaskEnvironment(path, list(sys.argv), os.getcwd(), sys.getrecursionlimit(), changed)
 
     def _start_stage(
         self, function: Callable[[T], R], inputs: Iterable[T], options: StageOptions, retry_failed: int = 0
     ) -> Results[R]:
         self._peer.check()
         call, items = _stage_call(function, options, retry_failed), list(inputs)
-        bindings = Bindings(function if options.get("check_bindings", True) else None)
         with anonymous_file() as file:
             writer = StageWriter(file)
-            classes = writer.write(function, items, self._environment(bindings))
+            classes = writer.write(function, items, self._environment())
             self._classes |= classes
             for kind in sorted(writer.duplicated_types):
                 warnings.warn(
@@ -188,7 +183,7 @@ class Job:
                     stacklevel=3,
                 )
             call["keys"] = _keys(items, options.get("key"), KeyMaker(namesakes(writer.used_classes.values())))
-            return Results(self._peer.request({"stage": call}, file), items, classes, bindings)
+            return Results(self._peer.request({"stage": call}, file), items, classes)
 
     def results(self, function: Callable[[T], R], inputs: Iterable[T], **options: "Unpack[StageOptions]") -> Results[R]:
         """Like `map`, but yields the outcomes as the tasks finish, and continues after a failure."""
@@ -223,7 +218,7 @@ class Job:
         options.setdefault("concurrency", 1)
         # All lambdas have the same name, so after an edit one could get the stored result of another.
         options.setdefault("key", lambda _: None if is_named else lambda_outline(function))
-        return self.map(lambda _: function(), [None], **options)[0]
+        return self.map(WithoutInput(function), [None], **options)[0]
 
     def revise(self, revision: int) -> None:
         """Makes all later stages start from scratch. Keep the call, and raise its number after each further change."""

@@ -23,7 +23,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
-from ._bindings import Bindings
 from ._code import CodePickler, tests_identity, untracked_classes
 from ._definitions import CACHED_FUNCTION, is_importable
 from ._values import PLAIN_TYPES, name_classes
@@ -55,7 +54,6 @@ class TaskEnvironment:
     recursion_limit: int
     #: The variables that the script has changed since it started the job. `None` removes one.
     variables: dict[str, str | None]
-    bindings: Bindings
 
 
 @dataclass

@@ -9,7 +9,6 @@ import time
 from typing import BinaryIO, TypeVar
 
 from . import _frames, _process, _values
-from ._bindings import Bindings
 from ._errors import Cancelled, Permanent
 
 T = TypeVar("T")
@@ -23,10 +22,9 @@ PAUSE_FACTOR = 50
 class Attempt:
     """One run of a task in a worker."""
 
-    def __init__(self, output: BinaryIO, classes: _values.Classes, bindings: Bindings, progress: bytes) -> None:
+    def __init__(self, output: BinaryIO, classes: _values.Classes, progress: bytes) -> None:
         self.output = output
         self.classes = classes
-        self.bindings = bindings
         self.progress = progress
         self.is_cancelled = False
         self.next_save = 0.0
@@ -80,7 +78,7 @@ def save(progress: object, *, force: bool = False) -> None:
         raise Cancelled
     if force or must_stop or started >= attempt.next_save:
         attempt.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
-        attempt.progress = attempt.bindings.tag(encode(progress, attempt.classes, is_progress=True))
+        attempt.progress = encode(progress, attempt.classes, is_progress=True)
         _frames.write(attempt.output, _frames.PROGRESS, attempt.progress)
         attempt.next_save = started + max(MIN_INTERVAL, PAUSE_FACTOR * (time.monotonic() - started))
     if must_stop:
@@ -92,8 +90,6 @@ def restore(default: T) -> T:
     attempt = _own_attempt()
     if attempt is None or not attempt.progress:
         return default
-    if conflict := attempt.bindings.conflict("the saved progress", attempt.progress):
-        raise Permanent(conflict)
     try:
         progress: T = _values.loads(attempt.progress, attempt.classes)
     except Exception as error:

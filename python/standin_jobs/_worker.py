@@ -74,14 +74,14 @@ class _Stage:
 
     def run(self, index: int, progress: bytes, output: BinaryIO) -> tuple[bytes, bytes]:
         """Returns the kind and the body of the answer."""
-        _task.current = attempt = _task.Attempt(output, self._classes, self.reader.environment.bindings, progress)
+        _task.current = attempt = _task.Attempt(output, self._classes, progress)
         try:
             os.chdir(self.reader.environment.directory)
             if self._function is None:
                 self._apply_environment()
                 self._function = self._load()
             result = self._function(self.reader.load_input(index))
-            answer = _frames.RESULT, attempt.bindings.tag(_task.encode(result, self._classes, is_progress=False))
+            answer = _frames.RESULT, _task.encode(result, self._classes, is_progress=False)
         except BaseException as error:
             text = _describe(error)
             if not attempt.is_cancelled and not isinstance(error, Cancelled):

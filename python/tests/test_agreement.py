@@ -7,6 +7,16 @@ import pytest
 from harness import Cluster, Site, wait_until
 
 
+def resume_after_edit(site: Site) -> Cluster:
+    """Lets the job fail, creates the file `edited`, and starts the job again."""
+    cluster = Cluster(site, 1)
+    cluster.start()
+    cluster.exits(70)
+    site.touch("edited")
+    cluster.start()
+    return cluster
+
+
 def test_results_from_other_machines_have_the_classes_of_the_script(site: Site) -> None:
     site.write("""
         import dataclasses, enum, pickle
@@ -176,11 +186,7 @@ def test_an_inserted_lambda_does_not_get_the_stored_result_of_another(site: Site
             job.once(lambda: time.time())
             job.fail("a bug")
     """)
-    cluster = Cluster(site, 1)
-    cluster.start()
-    cluster.exits(70)
-    site.touch("edited")
-    cluster.start()
+    cluster = resume_after_edit(site)
     assert cluster.exits(1, "different inputs") == ""
 
 
@@ -263,27 +269,33 @@ def test_a_stage_does_not_get_the_stored_results_of_another_parameter(site: Site
                 print(job.map({function}, [1, 2], check_bindings=not os.path.exists("harmless")))
             job.fail("a bug")
     """)
-    cluster = Cluster(site, 1)
-    cluster.start()
-    cluster.exits(70)
-    site.touch("edited")
-    cluster.start()
-    assert cluster.exits(1, "lambda or `partial`", "check_bindings=False") == "[2, 4]\n"
+    cluster = resume_after_edit(site)
+    assert cluster.exits(78, "lambda or `partial`", "check_bindings=False") == "[2, 4]\n"
     site.touch("harmless")
     cluster.start()
     assert cluster.exits(70) == "[2, 4]\n[3, 9]\n"
 
 
-def test_none_is_a_parameter_too(site: Site) -> None:
-    site.write("""
+@pytest.mark.parametrize("call", ["map(lambda _: depth, [1], name='é' * 64)", "once(lambda: depth)"])
+def test_none_is_a_parameter_too(site: Site, call: str) -> None:
+    site.write(f"""
         depth = None if os.path.exists("edited") else 3
         with standin.start() as job:
-            job.map(lambda _: depth, [1])
+            job.{call}
             job.fail("a bug")
     """)
-    cluster = Cluster(site, 1)
-    cluster.start()
-    cluster.exits(70)
-    site.touch("edited")
-    cluster.start()
-    cluster.exits(1, "check_bindings=False")
+    resume_after_edit(site).exits(78, "check_bindings=False")
+
+
+def test_a_fix_that_adds_bindings_keeps_the_results_of_later_stages(site: Site) -> None:
+    site.write("""
+        from functools import partial
+        with standin.start() as job:
+            job.map(partial(log, "runs") if os.path.exists("edited") else log, ["other"])
+            job.map(partial(log, "runs", "same"), ["name"])
+            job.revise(1)
+            job.map(partial(log, "runs"), ["revised"])
+            job.fail("a bug")
+    """)
+    resume_after_edit(site).exits(70, "a bug")
+    assert site.lines("runs") == ["same name", "revised"]

@@ -7,7 +7,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from harness import Site, wait_until
+from harness import Process, Site, wait_until
 from sshd import SSHD, Hosts
 
 SCRIPT = """
@@ -32,6 +32,27 @@ def test_a_failed_job_resumes_after_a_fix_and_is_named_after_its_script(site: Si
     site.write(SCRIPT.replace("FIX", "1"))
     assert "['--peers', 'x'] [2, 3, 6, 6]\n" in site.spawn(run("--resume")).exits(0)
     assert site.lines("runs")[before:] == ["0"]
+
+
+def test_a_resume_with_a_mistyped_parameter_runs_no_task_and_is_not_restarted(site: Site) -> None:
+    def run(factor: int, *options: str) -> Process:
+        site.write(f"""
+            def scale(n, factor):
+                log("factors", factor)
+                assert os.path.exists("fixed")
+                return n * factor
+            with standin.start() as job:
+                print(job.map(lambda n, factor={factor}: scale(n, factor), [1, 2], attempts=1))
+        """)
+        return site.spawn([site.command, "run", "-n", "3", *options, "--", "python", "job.py"])
+
+    run(2).exits(70)
+    site.touch("fixed")
+    mistyped = run(22, "--resume")
+    mistyped.exits(1, "check_bindings=False")
+    assert "restarting" not in mistyped.err
+    assert "[2, 4]\n" in run(2, "--resume").exits(0)
+    assert set(site.lines("factors")) == {"2"}
 
 
 def test_the_package_runs_the_command(site: Site) -> None:

@@ -33,12 +33,46 @@ struct StageCall {
     name: String,
     /// Stands for the inputs, which only the workers can read.
     keys: Vec<String>,
+    bindings: BindingsCall,
     concurrency: Option<usize>,
     attempts: Option<u32>,
     timeout_ms: Option<u64>,
     grace_ms: Option<u64>,
     gpus: u16,
     retry_failed: u32,
+}
+
+/// The values that a stage's function binds. All processes and runs must agree on them before they run a task.
+#[derive(Deserialize)]
+struct BindingsCall {
+    /// The name of the stage whose only result is the agreed digest.
+    name: String,
+    digest: Option<String>,
+    /// The error message for a process with another digest.
+    conflict: String,
+}
+
+struct BindingsCheck {
+    agreed: Map<String>,
+    own: String,
+    conflict: String,
+}
+
+impl BindingsCall {
+    /// Uses the name even if there is nothing to check. The keys of later stages depend on the number of earlier ones,
+    /// and must survive an edit that adds or removes a check.
+    fn start(self, job: &Job) -> Option<BindingsCheck> {
+        let proposal = self.digest.clone().unwrap_or_default();
+        let agreed = job.run(&self.name, [()], move |(), _| Ok(proposal.clone())).concurrency(1);
+        Some(BindingsCheck { agreed, own: self.digest?, conflict: self.conflict })
+    }
+}
+
+struct StartedStage {
+    check: Option<BindingsCheck>,
+    tasks: Map<ByteBuf>,
+    retry_failed: u32,
+    _open: OpenStage,
 }
 
 pub struct ScriptRequest {
@@ -50,7 +84,7 @@ pub struct ScriptRequest {
 
 /// What remains of a call once it has its place in the order of the job's stages.
 enum StartedCall {
-    Stage { stage: Box<Map<ByteBuf>>, retry_failed: u32, _open: OpenStage },
+    Stage(Box<StartedStage>),
     Finish(ByteBuf),
     Fail(String),
     Nothing,
@@ -97,7 +131,9 @@ fn start(
             stage = call.attempts.into_iter().fold(stage, Map::attempts);
             stage = call.timeout_ms.map(Duration::from_millis).into_iter().fold(stage, Map::timeout);
             stage = call.grace_ms.map(Duration::from_millis).into_iter().fold(stage, Map::grace_period);
-            StartedCall::Stage { stage: Box::new(stage), retry_failed: call.retry_failed, _open: open }
+            let check = call.bindings.start(job);
+            let started = StartedStage { check, tasks: stage, retry_failed: call.retry_failed, _open: open };
+            StartedCall::Stage(Box::new(started))
         }
         ScriptCall::Finish => {
             let frame = io::Seek::rewind(&mut file).and_then(|()| frames::read(&mut file));
@@ -122,26 +158,17 @@ impl AnswerWriter {
             Err(JobError::Task { index, why }) => {
                 self.write(frames::FAILURE, index, advice::for_python(&why).as_bytes()).await
             }
-            Err(error) => {
-                self.write(frames::ERROR, error.exit_status().into(), advice::describe(&error).as_bytes())
-                    .await
-            }
+            Err(error) => self.write_error(&error).await,
         }
+    }
+
+    async fn write_error(&mut self, error: &JobError) -> io::Result<()> {
+        self.write(frames::ERROR, error.exit_status().into(), advice::describe(error).as_bytes()).await
     }
 
     async fn answer(&mut self, job: &Job, started: Result<StartedCall, JobError>) -> io::Result<()> {
         match started {
-            Ok(StartedCall::Stage { stage, retry_failed: 0, _open }) => self.stream(*stage).await?,
-            Ok(StartedCall::Stage { stage, retry_failed, _open }) => {
-                match stage.retry_failed(retry_failed).await {
-                    Ok(all) => {
-                        for result in all.into_iter().enumerate() {
-                            self.write_outcome(Ok(result)).await?;
-                        }
-                    }
-                    Err(error) => self.write_outcome(Err(error)).await?,
-                }
-            }
+            Ok(StartedCall::Stage(stage)) => self.run_stage(*stage).await?,
             Ok(StartedCall::Finish(own)) => {
                 self.write_outcome(job.finish(own).await.map(|first| (0, first))).await?
             }
@@ -151,6 +178,32 @@ impl AnswerWriter {
         }
         self.write(frames::DONE, 0, &[]).await?;
         self.0.flush().await
+    }
+
+    async fn run_stage(&mut self, stage: StartedStage) -> io::Result<()> {
+        if let Some(check) = stage.check {
+            match check.agreed.await {
+                Ok(agreed) if agreed.contains(&check.own) => {}
+                Ok(_) => {
+                    // This status tells a supervisor that a restart would not help.
+                    let status = JobError::OtherArguments.exit_status();
+                    return self.write(frames::ERROR, status.into(), check.conflict.as_bytes()).await;
+                }
+                Err(error) => return self.write_error(&error).await,
+            }
+        }
+        if stage.retry_failed == 0 {
+            return self.stream(stage.tasks).await;
+        }
+        match stage.tasks.retry_failed(stage.retry_failed).await {
+            Ok(all) => {
+                for result in all.into_iter().enumerate() {
+                    self.write_outcome(Ok(result)).await?;
+                }
+                Ok(())
+            }
+            Err(error) => self.write_outcome(Err(error)).await,
+        }
     }
 
     async fn stream(&mut self, stage: Map<ByteBuf>) -> io::Result<()> {
