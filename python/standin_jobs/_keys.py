@@ -4,6 +4,7 @@ Pickles cannot serve: their bytes depend on the order of sets and on which equal
 of the keys, so later releases must compute the same ones.
 """
 
+import copy
 import hashlib
 import pickle
 import sys
@@ -48,14 +49,30 @@ def cell_contents(function: types.FunctionType) -> Iterator[object]:
             yield None
 
 
+def _without_generators(space: Any) -> Any:
+    """A search passes its own generator to SciPy's distributions. Theirs is an unseeded copy after `sklearn.clone`."""
+    if type(space) is list:
+        return [_without_generators(part) if type(part) is dict else part for part in space]
+    if type(space) is not dict:
+        return space
+    stable = dict(space)
+    for name, values in space.items():
+        if type(values).__module__.startswith("scipy.stats.") and hasattr(values, "random_state"):
+            stable[name] = copy.deepcopy(values)
+            stable[name].random_state = None
+    return stable
+
+
 def _stable_sklearn_state(state: dict[str, Any]) -> dict[str, Any]:
-    """Leaves out what differs between processes and affects no result: timings, an address and an unused generator."""
+    """Leaves out what differs between processes and affects no result: timings, an address and unused generators."""
     volatile = {"refit_time_", "_stop_words_id"}
     if "n_splits" in state and state.get("shuffle") is False:
         volatile.add("random_state")
     stable = {name: value for name, value in state.items() if name not in volatile}
     if isinstance(results := stable.get("cv_results_"), dict):
         stable["cv_results_"] = {name: column for name, column in results.items() if not name.endswith("_time")}
+    if "param_distributions" in stable:
+        stable["param_distributions"] = _without_generators(stable["param_distributions"])
     return stable
 
 

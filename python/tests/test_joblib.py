@@ -108,3 +108,22 @@ def test_timings_and_unused_generators_in_estimators_do_not_count_as_inputs(site
     cluster = Cluster(site, 2)
     cluster.start()
     assert cluster.exits(0) == "True\n"
+
+
+def test_a_nested_random_search_does_not_compare_the_unused_generators_of_its_distributions(site: Site) -> None:
+    job = site.run("""
+        import numpy as np
+        from scipy.stats import loguniform
+        from sklearn import clone, model_selection, svm
+        from standin_jobs._keys import KeyMaker
+        def key(space):
+            np.random.seed()
+            return KeyMaker().key(clone(model_selection.RandomizedSearchCV(svm.SVC(), space, random_state=0)))
+        narrow, wide = ({"C": loguniform(1, high), "degree": [2]} for high in (2, 3))
+        print(key(narrow) == key(narrow) != key(wide), key([narrow]) == key([narrow]))
+        # A task that gets a distribution itself can draw from its generator.
+        first, second = loguniform(1, 2), loguniform(1, 2)
+        first.random_state, second.random_state = 1, 2
+        print(KeyMaker().key(first) != KeyMaker().key(second))
+    """)
+    assert job.exits(0) == "True True\nTrue\n"
