@@ -29,12 +29,12 @@ def _cached(function: Callable[..., object], parameters: dict[str, Any]) -> obje
     return functools.lru_cache(**parameters)(function)
 
 
-def tests_identity(code: object) -> bool:
+def compares_identity(code: object) -> bool:
     """Whether this is code that uses `id`, or `is` with anything but a constant."""
     # The generated methods of a dataclass use both.
     if not isinstance(code, types.CodeType) or code.co_filename.endswith(("<string>", "dataclasses.py", "reprlib.py")):
         return False
-    return any(map(tests_identity, code.co_consts)) or any(
+    return any(map(compares_identity, code.co_consts)) or any(
         (step.opname == "IS_OP" and before.opname != "LOAD_CONST")
         or (step.opname == "LOAD_GLOBAL" and step.argval == "id")
         for before, step in itertools.pairwise(dis.get_instructions(code))

@@ -10,6 +10,7 @@ its memo, so the task of `(graph, node)` gets a node of its own copy of the grap
 import array
 import enum
 import io
+import logging
 import mmap
 import os
 import pickle
@@ -23,8 +24,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
-from ._code import CodePickler, tests_identity, untracked_classes
-from ._definitions import CACHED_FUNCTION, is_importable
+from ._code import CodePickler, compares_identity, untracked_classes
+from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable
 from ._values import PLAIN_TYPES, name_classes
 
 #: Smaller arrays are copied, and stay writable.
@@ -34,7 +35,7 @@ _MIN_REPEATED_BYTES = 4 << 10
 #: Each pair of them is compared.
 _MAX_LINKED_MEMBERS = 16
 #: Further inputs are not searched for objects that the function can reach too.
-_MAX_NOTED_OBJECTS = 1000
+_MAX_NOTED_OBJECTS = 10_000
 _ALIGNMENT = 64
 _NUMBER = struct.Struct("<Q")
 #: The number of buffers, and the length of the pickle.
@@ -96,6 +97,8 @@ def _has_identity(value: object) -> bool:
 def _is_copied(value: object) -> bool:
     """Whether each pickle has its own copy. Functions and the like have names, and are pickled as those."""
     if type(value) in PLAIN_TYPES or isinstance(value, bytearray) or hasattr(type(value), "__get__"):
+        return False
+    if value is ... or isinstance(value, logging.Logger) or global_generator_name(value):
         return False
     return type(value) is tuple or (_has_identity(value) and "__name__" not in vars(type(value)))
 
@@ -165,7 +168,7 @@ class _LinkingUnpickler(pickle.Unpickler):
 class StageWriter:
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
-        #: The objects that the inputs contain, by their ids.
+        #: The memo entries of the objects that the inputs contain, by their ids.
         self._input_objects: dict[int, Any] = {}
         #: The types of the objects of which a task gets two copies that it could tell apart.
         self.duplicated_types: set[str] = set()
@@ -220,7 +223,7 @@ class StageWriter:
                 continue
             if len(data := pickler.output.getvalue()) >= _MIN_REPEATED_BYTES:
                 memo = pickler.memo.copy()
-                self._note_input_objects(memo)
+                self._note_input_objects(pickler)
                 objects = {at: entry for at, entry in memo.items() if entry[1] is member or _has_identity(entry[1])}
                 self._common[id(member)] = _CommonMember(self._write_record(data, pickler.spans), len(data), objects)
                 # Each node of a graph would otherwise get a record with the whole graph.
@@ -244,18 +247,19 @@ class StageWriter:
                     linked.append(member)
         pickler = _LinkingPickler(self, linked) if linked else _RecordPickler(self, is_input=True)
         position = self._write_value(value, pickler)
-        self._note_input_objects(pickler.memo.copy())
+        self._note_input_objects(pickler)
         return position
 
-    def _note_input_objects(self, memo: dict[int, tuple[int, object]]) -> None:
+    def _note_input_objects(self, pickler: _RecordPickler) -> None:
         """Keeps the objects alive, so that their ids stay unique."""
         if len(self._input_objects) < _MAX_NOTED_OBJECTS:
-            self._input_objects |= {at: value for at, (_, value) in memo.items() if _is_copied(value)}
+            self._input_objects |= pickler.memo.copy()
 
     def _find_duplicates(self, code: _RecordPickler) -> None:
         memo = code.memo.copy() if self._input_objects else {}
-        common = {type(memo[address][1]) for address in memo.keys() & self._input_objects.keys()}
-        if common and not any(tests_identity(value) for _, value in memo.values()):
+        in_both = (memo[address][1] for address in memo.keys() & self._input_objects.keys())
+        common = {type(value) for value in in_both if _is_copied(value)}
+        if common and not any(compares_identity(value) for _, value in memo.values()):
             common = {kind for kind in common if not any("__eq__" in vars(base) for base in kind.__mro__[:-1])}
         self.duplicated_types = {kind.__name__ for kind in common}
         self._input_objects = {}

@@ -1,7 +1,10 @@
 """What a task can call: `save`, `restore` and `report_progress`."""
 
+import contextlib
 import gc
+import os
 import resource
+import select
 import struct
 import subprocess
 import threading
@@ -19,6 +22,22 @@ MIN_INTERVAL = 0.1
 PAUSE_FACTOR = 50
 
 
+def _has_piped_subprocess(kind: type = subprocess.Popen) -> bool:
+    # A loop over all objects could take longer than the grace period.
+    processes = (vars(value) for value in gc.get_referrers(kind) if type(value) is kind)
+    has_pipe = any(it.get("returncode") is None and (it.get("stdout") or it.get("stderr")) for it in processes)
+    return has_pipe or any(map(_has_piped_subprocess, kind.__subclasses__()))
+
+
+def _has_ended_pipe() -> bool:
+    """Whether an open pipe or terminal has lost its writer, which need not have been a `Popen`."""
+    poller = select.poll()
+    with contextlib.suppress(OSError):
+        for descriptor in map(int, os.listdir("/proc/self/fd")):
+            poller.register(descriptor, select.POLLHUP)
+    return any(descriptor > 2 and events & select.POLLHUP for descriptor, events in poller.poll(0))
+
+
 class Attempt:
     """One run of a task in a worker."""
 
@@ -34,9 +53,8 @@ class Attempt:
 
     def may_have_used_subprocess(self) -> bool:
         """Whether the task has waited for a subprocess since the last save, or has one with a pipe for its output."""
-        processes = (vars(value) for value in gc.get_objects() if issubclass(type(value), subprocess.Popen))
-        has_pipe = any(it.get("returncode") is None and (it.get("stdout") or it.get("stderr")) for it in processes)
-        return has_pipe or resource.getrusage(resource.RUSAGE_CHILDREN) != self.ended_children
+        has_waited = resource.getrusage(resource.RUSAGE_CHILDREN) != self.ended_children
+        return has_waited or _has_ended_pipe() or _has_piped_subprocess()
 
 
 #: The attempt that this process is running.

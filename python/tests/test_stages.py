@@ -389,9 +389,28 @@ def test_the_output_of_an_interrupted_subprocess_does_not_become_progress(site: 
     assert job.exits(0) == "['ab', 'ab']\n"
 
 
+def test_the_end_of_a_pipe_from_an_interrupted_fork_does_not_become_progress(site: Site) -> None:
+    job = site.run("""
+        def collect(_):
+            if text := standin.restore(""):
+                return text
+            source, sink = os.pipe()
+            if os.fork() == 0:
+                os.dup2(sink, 1)
+                os.execlp("sh", "sh", "-c", "printf a; test -e paused || { touch paused; sleep 600; }; printf b")
+            os.close(sink)
+            with open(source) as pipe:
+                standin.save(text := pipe.read())
+            return text
+        with standin.start() as job:
+            print(job.map(collect, [0], timeout=2, grace_period=30, attempts=9))
+    """)
+    assert job.exits(0) == "['ab']\n"
+
+
 def test_an_input_that_a_task_could_tell_from_its_global_copy_causes_a_warning(site: Site) -> None:
     job = site.run("""
-        import dataclasses, numpy, warnings
+        import dataclasses, logging, numpy, random, warnings
         class Model:
             def __call__(self):
                 return 1
@@ -399,6 +418,7 @@ def test_an_input_that_a_task_could_tell_from_its_global_copy_causes_a_warning(s
         class Settings:
             rate: int = 1
         points, models, settings, row = [[0], [3]], [Model(), Model()], Settings(), numpy.ones(3)
+        singletons = [logging.getLogger("job"), random.choice, numpy.random.normal, ...]
         with standin.start() as job:
             for function, inputs in [
                 (lambda chunk: [q is chunk[0] for q in points], [[p] for p in points]),
@@ -406,12 +426,13 @@ def test_an_input_that_a_task_could_tell_from_its_global_copy_causes_a_warning(s
                 (lambda p: p in points, points),
                 (lambda pair: pair[0].rate * settings.rate, [(settings, 1)]),
                 (lambda pair, f=numpy.sqrt: f(pair[0](row * pair[1])), [(numpy.sqrt, numpy.ones(3))]),
+                (lambda _: len(singletons), singletons),
             ]:
                 with warnings.catch_warnings(record=True) as caught:
                     job.map(function, inputs)
                 print([str(warning.message).split("`")[1] for warning in caught], end="")
     """)
-    assert job.exits(0) == "['list']['Model'][][][]"
+    assert job.exits(0) == "['list']['Model'][][][][]"
 
 
 def test_each_task_starts_in_the_directory_of_the_script(site: Site) -> None:
