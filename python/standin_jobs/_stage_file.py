@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from typing import Any, BinaryIO
 
 from ._code import CodePickler, compares_identity, untracked_classes
-from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable
+from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable, look_up
 from ._values import PLAIN_TYPES, name_classes
 
 #: Smaller arrays are copied, and stay writable.
@@ -60,7 +60,7 @@ class TaskEnvironment:
 @dataclass
 class _Table:
     environment: TaskEnvironment
-    #: The position of the function, of the definitions that inputs refer to, and of the classes by name.
+    #: The position of the function, of the definitions that inputs refer to, and of the classes and functions by name.
     code: int
     #: The position of an array with the position of each input.
     inputs: int
@@ -125,13 +125,15 @@ class _RecordPickler(CodePickler):
 
     def reducer_override(self, value: Any) -> Any:
         if value is self._writer:
-            return dict, (self._writer.classes(),)
+            return tuple, ([self._writer.classes(), dict(self._writer.script_functions)],)
         if isinstance(value, (type, types.FunctionType, CACHED_FUNCTION)) and not is_importable(value):
             # Each pickle of a class or function has global variables of its own, so there must be only one.
             if self._is_input:
                 return _definition, (self._writer.number_of(value),)
             if isinstance(value, type):
                 self._writer.used_classes[id(value)] = value
+            elif look_up("__main__", name := getattr(value, "__name__", "")) is value:
+                self._writer.script_functions[name] = value
         return super().reducer_override(value)
 
 
@@ -179,6 +181,8 @@ class StageWriter:
         self._separate: dict[tuple[_CommonMember, _CommonMember], bool] = {}
         #: The classes that cannot be imported, by their ids.
         self.used_classes: dict[int, type] = {}
+        #: The top-level functions of the script that the stage uses, by their names.
+        self.script_functions: dict[str, object] = {}
         self._definitions: dict[int, tuple[object, int]] = {}
 
     def _append(self, data: bytes | memoryview) -> int:
@@ -269,7 +273,7 @@ class StageWriter:
         self._write_common_members(inputs)
         positions = array.array("Q", map(self._write_input, inputs))
         definitions = [definition for definition, _ in self._definitions.values()]
-        # The last item is pickled as the classes that the others have used.
+        # The last item is pickled as the classes and functions that the others have used.
         pickler = _RecordPickler(self, is_input=False)
         code = self._write_value((function, definitions, self), pickler)
         self._find_duplicates(pickler)
@@ -289,7 +293,8 @@ class StageReader:
         self._table: _Table = pickle.loads(self._memory[_NUMBER.unpack_from(self._memory)[0] :])
         self.environment = self._table.environment
         self.definitions: list[object] = []
-        self._installed: list[str] = []
+        #: The names that `load_code` has added to `__main__`.
+        self.installed: list[str] = []
 
     def record(self, position: int) -> tuple[memoryview, list[bytearray | memoryview]]:
         """Returns the pickle and its buffers."""
@@ -309,13 +314,12 @@ class StageReader:
             _loading.pop()
 
     def load_code(self) -> tuple[Callable[[Any], object], dict[str, type]]:
-        """Also puts the script's classes into `__main__`, where `pickle` and `torch.save` look for them."""
+        """Also puts the script's definitions into `__main__`, where `pickle` and `torch.save` look for them."""
         with untracked_classes():
-            function, self.definitions, classes = self.load(self._table.code)
-        for name, kind in classes.items():
-            if name == f"__main__:{kind.__name__}":
-                setattr(sys.modules["__main__"], kind.__name__, kind)
-                self._installed.append(kind.__name__)
+            function, self.definitions, (classes, named) = self.load(self._table.code)
+        named |= {kind.__name__: kind for name, kind in classes.items() if name == f"__main__:{kind.__name__}"}
+        vars(sys.modules["__main__"]).update(named)
+        self.installed = list(named)
         return function, classes
 
     def load_input(self, index: int) -> Any:
@@ -324,6 +328,6 @@ class StageReader:
 
     def close(self) -> Callable[[], object]:
         """Returns a weak reference to the mapping, which the stage's arrays keep alive."""
-        for name in self._installed:
+        for name in self.installed:
             vars(sys.modules["__main__"]).pop(name, None)
         return weakref.ref(self._memory.obj)

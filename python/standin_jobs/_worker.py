@@ -13,6 +13,7 @@ from typing import Any, BinaryIO
 
 from . import _frames, _process, _task
 from ._errors import Cancelled, Permanent
+from ._spawn import InheritedDefinitions
 from ._stage_file import StageReader
 
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -48,7 +49,12 @@ class _Stage:
         self._variables = variables
         self._function: Callable[[Any], object] | None = None
         self._classes: dict[str, type] = {}
-        os.close(descriptor)
+        self._inherited = InheritedDefinitions(descriptor, self.reader)
+
+    def close(self) -> Callable[[], object]:
+        """Returns a weak reference to the mapping of the stage's file."""
+        self._inherited.close()
+        return self.reader.close()
 
     def _apply_environment(self) -> None:
         environment = self.reader.environment
@@ -112,7 +118,7 @@ def _serve(link: socket.socket) -> None:
     while True:
         frame, files = _receive(link)
         if frame.kind in (_frames.STAGE, _frames.RELEASE):
-            mapping = stage.reader.close() if stage else None
+            mapping = stage.close() if stage else None
             stage = _Stage(files[0], variables) if frame.kind == _frames.STAGE else None
             # A class is part of a cycle. A full collection takes longer than a short stage, so it is the last resort.
             gc.collect(1)

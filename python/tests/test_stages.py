@@ -193,7 +193,8 @@ def test_what_many_inputs_contain_is_stored_once_and_keeps_its_references(site: 
         import numpy as np
         def stage_files():
             links = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
-            return [os.stat(link).st_size for link in links if os.path.exists(link) and "memfd" in os.readlink(link)]
+            files = [os.stat(link) for link in links if os.path.exists(link) and "memfd" in os.readlink(link)]
+            return list({file.st_ino: file.st_size for file in files}.values())
         def change(input):
             numbers, words, n = input
             numbers += n
@@ -441,3 +442,23 @@ def test_each_task_starts_in_the_directory_of_the_script(site: Site) -> None:
             print(job.map(lambda _: (os.getcwd(), os.chdir("/")), range(3), concurrency=1).count((os.getcwd(), None)))
     """)
     assert job.exits(0) == "3\n"
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+def test_a_task_can_pass_the_functions_of_the_script_to_multiprocessing(site: Site, method: str) -> None:
+    job = site.run(f"""
+        import collections, functools, multiprocessing
+        Box = collections.namedtuple("Box", "n")
+        def prepare(value):
+            global factor
+            factor = value
+        @functools.cache
+        def scale(box):
+            return Box(box.n * factor)
+        def main(n):
+            with multiprocessing.get_context("{method}").Pool(1, prepare, [n]) as pool:
+                return pool.map(scale, [Box(3)])[0].n
+        with standin.start() as job:
+            print([job.map(main, [n], attempts=1) for n in (1, 2)])
+    """)
+    assert job.exits(0) == "[[3], [6]]\n"
