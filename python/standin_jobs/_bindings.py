@@ -13,9 +13,11 @@ import reprlib
 import sys
 import types
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Generic, TypeVar
 
 from ._keys import KeyMaker, cell_contents
+
+R = TypeVar("R")
 
 #: At four bytes each, this many characters fit into the name of a stage together with a digest.
 _MAX_NAME_LENGTH = 24
@@ -24,13 +26,13 @@ _MAX_MEMBERS = 64
 _MAX_DEPTH = 3
 
 
-class WithoutInput:
+class WithoutInput(Generic[R]):
     """The task of `Job.once`. A lambda in its place would hide the values that the function binds."""
 
-    def __init__(self, function: Callable[[], Any]) -> None:
+    def __init__(self, function: Callable[[], R]) -> None:
         self.function = function
 
-    def __call__(self, _input: None) -> Any:
+    def __call__(self, _input: None) -> R:
         return self.function()
 
 
