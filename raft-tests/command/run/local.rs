@@ -123,8 +123,14 @@ fn a_kept_job_is_neither_mixed_with_a_new_one_nor_deleted_unread() {
     let listed = desk.standin("jobs --dir .local/state/standin").exits(0, &[]);
     let (_, line) = listed.split_once("To continue ").unwrap().1.split_once(": ").unwrap();
     let mut shell = desk.0.command("sh");
-    shell.args(["-c", &format!("{} | true", line.trim())]).current_dir(desk.path("other"));
-    Launcher::start(&mut shell).exits(0, &["its output was not delivered"]);
+    shell
+        .args(["-c", &format!("({}; echo status $? >&2) | true", line.trim())])
+        .current_dir(desk.path("other"));
+    Launcher::start(&mut shell).exits(0, &["its output was not delivered", "status 1\n"]);
+    for unwritable in [fs::File::open(desk.path("go")), fs::File::create("/dev/full")] {
+        let output = command(&["--resume"]).stdout(unwritable.unwrap()).output().unwrap();
+        assert_eq!((output.status.code(), &desk.kept_jobs()), (Some(1), &kept), "{output:?}");
+    }
     Launcher::start(&mut command(&["--resume"])).exits(0, &["[1] sum 285\n"]);
     assert!(desk.kept_jobs().is_empty());
 }

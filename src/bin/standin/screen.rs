@@ -112,13 +112,8 @@ fn is_obeyed(c: char) -> bool {
 
 /// Writes to standard output. Whoever reads it may have seen enough: false then, and that is no fault.
 pub fn write(text: &str) -> Result<bool, String> {
-    write_bytes(text.as_bytes())
-}
-
-/// Like [`write`], for output that need not be text.
-pub fn write_bytes(bytes: &[u8]) -> Result<bool, String> {
     let mut out = io::stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => Ok(true),
         Err(e) if e.kind() == ErrorKind::BrokenPipe => Ok(false),
         Err(e) => Err(format!("cannot write: {e}")),

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
-use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -192,11 +191,6 @@ impl Delivery {
             }
             files.sync()?;
         }
-        let stdout = io::stdout().as_fd().try_clone_to_owned().map(File::from).ok();
-        let regular = stdout.filter(|file| file.metadata().is_ok_and(|found| found.is_file()));
-        regular
-            .map_or(Ok(()), |file| file.sync_data())
-            .map_err(|e| format!("cannot write the output: {e}"))?;
         self.list_failures().await
     }
 

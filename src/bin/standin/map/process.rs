@@ -269,6 +269,6 @@ pub fn run_on_host(plan: Arc<CommandPlan>, console: &Console) -> Result<u8, Stri
     };
     runtime()?.block_on(async {
         let status = work.await.map_or_else(|error| error.report(console), |()| 0);
-        console.flush().await.map(|_| status)
+        console.flush().await.map(|()| status)
     })
 }

@@ -1,7 +1,9 @@
 //! Everything that a run prints. One thread does the writing, so that a blocked output does not stop the supervision.
 
+use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::mem;
+use std::os::fd::AsFd;
 use std::pin::pin;
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
@@ -11,7 +13,7 @@ use standin::identity::Token;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use crate::screen::{self, plain, plain_lines};
+use crate::screen::{plain, plain_lines};
 
 /// A longer line of a process continues on the next line.
 const MAX_LINE_BYTES: usize = 64 * 1024;
@@ -42,7 +44,7 @@ enum PrintRequest {
     /// Bytes for standard output, which are written unchanged.
     Output(Vec<u8>, OwnedSemaphorePermit),
     Progress(Option<StageProgress>),
-    Flush(oneshot::Sender<Result<bool, String>>),
+    Flush(oneshot::Sender<()>),
 }
 
 #[derive(Clone)]
@@ -50,7 +52,7 @@ pub struct Console {
     queue: mpsc::Sender<PrintRequest>,
     writes: Arc<Semaphore>,
     blocked_notice: Arc<Once>,
-    /// Why bytes of an [`OutputPermit`] were not written.
+    /// Why the standard output is incomplete.
     output_loss: Arc<OnceLock<String>>,
 }
 
@@ -68,7 +70,8 @@ impl Console {
     pub fn start() -> io::Result<Self> {
         let (queue, requests) = mpsc::channel(QUEUE_CAPACITY);
         let output_loss = Arc::<OnceLock<String>>::default();
-        let printer = Printer { output_loss: output_loss.clone(), ..Printer::default() };
+        let printer =
+            Printer { stdout: stdout_file()?, bar: None, printed: None, output_loss: output_loss.clone() };
         std::thread::Builder::new().name("console".into()).spawn(|| printer.serve(requests))?;
         Ok(Self {
             queue,
@@ -90,12 +93,11 @@ impl Console {
         }
     }
 
-    /// Waits until everything has been written. Fails if standard output has lost some of it, and returns false if
-    /// its reader has stopped reading.
-    pub async fn flush(&self) -> Result<bool, String> {
+    /// Waits until the printer has handled everything. Only [`Self::flush_output`] reports a loss.
+    pub async fn flush(&self) -> Result<(), String> {
         let (done, result) = oneshot::channel();
         drop(self.wait_for_printer(self.queue.send(PrintRequest::Flush(done))).await);
-        self.wait_for_printer(result).await.map_err(|_| "cannot write the output".to_owned())?
+        self.wait_for_printer(result).await.map_err(|_| "cannot write the output".to_owned())
     }
 
     /// Like [`Self::flush`], but gives up on an output that is blocked.
@@ -114,9 +116,12 @@ impl Console {
             .ok_or_else(|| "cannot write the output".into())
     }
 
-    /// Waits until the bytes of every [`OutputPermit`] have been written.
+    /// Waits until the whole standard output has been written, and makes it durable, because the job is deleted next.
     pub async fn flush_output(&self) -> Result<(), String> {
-        self.flush().await.and_then(|_| self.check_output())
+        self.flush().await?;
+        self.check_output()?;
+        let regular = stdout_file().ok().filter(|file| file.metadata().is_ok_and(|found| found.is_file()));
+        regular.map_or(Ok(()), |file| file.sync_data()).map_err(|e| describe_loss(&e))
     }
 
     fn check_output(&self) -> Result<(), String> {
@@ -140,6 +145,18 @@ impl Console {
     /// A writer for one output stream of the process with this label.
     pub fn output(&self, label: &str, stream: StdStream) -> PrefixedOutput {
         PrefixedOutput { console: self.clone(), lines: LineSplitter::new(label, stream) }
+    }
+}
+
+/// Unlike [`io::Stdout`], a file reports that its descriptor is not open for writing.
+fn stdout_file() -> io::Result<File> {
+    io::stdout().as_fd().try_clone_to_owned().map(File::from)
+}
+
+fn describe_loss(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::BrokenPipe => "the program that reads the output has exited".into(),
+        _ => format!("cannot write the output: {error}"),
     }
 }
 
@@ -261,13 +278,11 @@ fn without_control_sequences(text: &str) -> String {
     first.into_iter().chain(rest).collect()
 }
 
-#[derive(Default)]
 struct Printer {
+    stdout: File,
     bar: Option<ProgressBar>,
     /// The last progress that was printed as a line, and when.
     printed: Option<(String, Instant)>,
-    error: Option<String>,
-    is_output_closed: bool,
     output_loss: Arc<OnceLock<String>>,
 }
 
@@ -286,7 +301,10 @@ impl Printer {
                         self.erase();
                         is_within_line = !bytes.ends_with(b"\n");
                     }
-                    self.write_output(&bytes);
+                    // Nothing follows a loss, so that the output has no gap.
+                    if self.output_loss.get().is_none() {
+                        self.write_output(&bytes);
+                    }
                 }
                 PrintRequest::Progress(Some(_)) if is_within_line => {}
                 PrintRequest::Progress(Some(stage)) if is_terminal => self.draw(stage),
@@ -294,7 +312,7 @@ impl Printer {
                 PrintRequest::Progress(None) => self.erase(),
                 PrintRequest::Flush(done) => {
                     self.erase();
-                    drop(done.send(self.error.take().map_or(Ok(!self.is_output_closed), Err)));
+                    let _ = done.send(());
                 }
             }
         }
@@ -302,22 +320,15 @@ impl Printer {
 
     fn write(&mut self, stream: StdStream, text: &str) {
         match stream {
-            StdStream::Out => match screen::write(text) {
-                Ok(is_read) => self.is_output_closed |= !is_read,
-                Err(why) => self.error = Some(why),
-            },
+            // Later lines are still written after a loss, because they may be a log that the user follows.
+            StdStream::Out => self.write_output(text.as_bytes()),
             StdStream::Err => drop(io::stderr().write_all(text.as_bytes())),
         }
     }
 
-    /// Writes nothing after a loss, so that the output has no gap.
-    fn write_output(&self, bytes: &[u8]) {
-        let closed = || "the program that reads the output has exited".to_owned();
-        if self.output_loss.get().is_none()
-            && let Err(why) =
-                screen::write_bytes(bytes).and_then(|is_read| is_read.then_some(()).ok_or_else(closed))
-        {
-            drop(self.output_loss.set(why));
+    fn write_output(&mut self, bytes: &[u8]) {
+        if let Err(error) = self.stdout.write_all(bytes) {
+            self.output_loss.get_or_init(|| describe_loss(&error));
         }
     }
 

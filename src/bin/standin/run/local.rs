@@ -159,15 +159,15 @@ pub async fn run(
     let launcher = Rc::new(launcher);
     let mut end = supervise(&mut supervisor, &launcher, &token, console, async || signals.next().await).await;
     // Only a finished job waits for its output here, because a blocked output must not delay the reaction to a signal.
-    let mut delivered = Ok(true);
+    let mut delivered = Ok(());
     if end == RunEnd::Finished {
         tokio::select! {
             biased;
             signal = signals.next() => end = RunEnd::Interrupted(signal),
-            flushed = console.flush() => delivered = flushed,
+            flushed = console.flush_output() => delivered = flushed,
         }
     }
-    match supervisor.reason_to_keep(end == RunEnd::Finished && delivered == Ok(true)) {
+    match supervisor.reason_to_keep(end == RunEnd::Finished && delivered.is_ok()) {
         None => job.delete().unwrap_or_else(|why| console.notify(&why)),
         Some(_) if job.is_unused() => {}
         // It has no results, and would make `--resume` ambiguous.
@@ -187,7 +187,7 @@ pub async fn run(
             console.notify(&format!("the job's data is kept, because {why}. To continue, run:\n  {resume}"));
         }
     }
-    delivered.map(|_| end)
+    delivered.map(|()| end)
 }
 
 fn label(slot: usize) -> String {

@@ -241,7 +241,7 @@ impl RunArguments {
             }
             let limit = if matches!(end, Ok(RunEnd::Interrupted(_))) { FLUSH_TIMEOUT } else { Duration::MAX };
             tokio::select! {
-                flushed = timeout(limit, console.flush()) => flushed.unwrap_or(Ok(true))?,
+                flushed = timeout(limit, console.flush()) => flushed.unwrap_or(Ok(()))?,
                 signal = signals.next() => return Ok(RunEnd::Interrupted(signal).exit_status()),
             };
             Ok(end.map_or(1, |end| end.exit_status()))

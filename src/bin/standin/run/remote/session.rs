@@ -189,8 +189,11 @@ impl Fleet {
             None if supervisor.has_missed_output() => Err(MISSED_OUTPUT.to_owned()),
             None => Ok(()),
         };
-        let (printed, fetched) = (console.flush().await, launcher.fetch_output(&end, &supervisor).await);
-        let delivered = collected.and(printed).and_then(|is_printed| Ok(fetched? && is_printed));
+        let printed = match end {
+            RunEnd::Finished | RunEnd::FailedAfterFinish => console.flush_output().await,
+            _ => console.flush().await,
+        };
+        let delivered = collected.and(printed).and(launcher.fetch_output(&end, &supervisor).await);
         match supervisor.reason_to_keep(delivered == Ok(true)) {
             Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => {
                 match end {
