@@ -146,3 +146,20 @@ fn soak_needs_sshd_map_recovers_from_a_savepoint_after_the_loss_of_all_hosts() {
     assert!(lab.desk.starts("slow")[1].0 >= 5, "{:?}", lab.desk.starts("slow"));
     lab.desk.assert_tidy();
 }
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_output_files_arrive_in_a_subdirectory_on_another_file_system() {
+    let (lab, elsewhere) = (Lab::new(), tempfile::tempdir_in("/dev/shm").unwrap());
+    let desk = &lab.desk;
+    std::os::unix::fs::symlink(elsewhere.path(), desk.0.create_dir("out").join("far")).unwrap();
+    let script = r#"mkdir "$TASK_OUT/far"; echo "$1" >"$TASK_OUT/far/$1""#;
+    let map = Launcher::start(desk.map_command("--each n=1,2 --output out").args(["--shell", script]));
+    desk.write("hosts", "a");
+    desk.write("go", "");
+    desk.prepend_to_program("mkdir -p out/far; echo 3 >out/far/3");
+    lab.start(&["--output", "out"]).exits_with(0);
+    map.exits_with(0);
+    (1..=3).for_each(|n| assert_eq!(desk.read(&format!("out/far/{n}")), format!("{n}\n")));
+    assert_eq!(fs::read_dir(elsewhere.path()).unwrap().count(), 3);
+}

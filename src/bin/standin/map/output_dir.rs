@@ -2,14 +2,14 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component, Path, PathBuf};
 
 use super::attempt::TaskFile;
-use crate::run::ScratchDir;
+use crate::run::{ScratchDir, move_into_place};
 
 /// Receives the files whose names other tasks have used, in a directory for each task.
 pub const DUPLICATES: &str = "standin-duplicates";
@@ -61,9 +61,7 @@ impl OutputDirectory {
 
     pub fn publish(&self, staged: &Path, name: &Path) -> Result<(), String> {
         let target = self.path.join(name);
-        let moved =
-            target.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::rename(staged, &target));
-        moved.map_err(|e| format!("cannot write {}: {e}", target.display()))
+        move_into_place(staged, &target).map_err(|e| format!("cannot write {}: {e}", target.display()))
     }
 
     /// Stores a file of the task `index`. Returns its name if that was taken, so that the file is in [`DUPLICATES`].
@@ -121,7 +119,7 @@ mod tests {
         for name in ["", "../a", "/a", "d/../../a"] {
             assert!(store(9, name).is_err(), "{name}");
         }
-        let read = |name: &str| fs::read(dir.path().join(name)).unwrap();
+        let read = |name: &str| std::fs::read(dir.path().join(name)).unwrap();
         assert_eq!(
             [read("d/a"), read("standin-duplicates/2/d/a"), read("standin-duplicates/3/d")],
             [[0], [2], [3]]

@@ -50,7 +50,7 @@ pub use kept::{create_private, is_locked, write_atomically};
 pub use next_command::quoted;
 pub use program::{find_program, hash_of};
 pub use progress::progress_of;
-pub use scratch::{ScratchDir, remove_tree};
+pub use scratch::{ScratchDir, move_into_place, remove_tree};
 
 use files::FileArguments;
 use interpreter::InterpretedCommand;

@@ -1,6 +1,6 @@
-//! A temporary directory that is removed even if this process is killed.
+//! A temporary directory that is removed even if this process is killed, and the move of files out of one.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -35,6 +35,24 @@ impl Drop for ScratchDir {
     fn drop(&mut self) {
         remove_tree(&self.path);
     }
+}
+
+/// Moves a file so that it appears only when it is complete. A link or a mount point may put `target` on another file
+/// system. The file is then copied and synced, because the caller knows only the first file system.
+pub fn move_into_place(source: &Path, target: &Path) -> io::Result<()> {
+    let parent = target.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    fs::create_dir_all(parent)?;
+    match fs::rename(source, target) {
+        Err(e) if e.kind() == io::ErrorKind::CrossesDevices => {}
+        renamed => return renamed,
+    }
+    let copy = tempfile::NamedTempFile::with_prefix_in(SCRATCH_PREFIX, parent)?;
+    fs::copy(source, &copy)?;
+    copy.as_file().sync_all()?;
+    copy.persist(target)?;
+    // Some file systems cannot sync a directory.
+    drop(File::open(parent).and_then(|parent| parent.sync_all()));
+    fs::remove_file(source)
 }
 
 /// Removes a directory as far as possible. Some programs create read-only directories.

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::{PackedFiles, output_path};
 use crate::run::program::JobProgram;
 use crate::run::remote::Fleet;
+use crate::run::scratch::move_into_place;
 use crate::run::ssh::{SshError, SshSession, shell_line};
 use crate::screen::count;
 
@@ -131,8 +132,7 @@ fn store(names: &BTreeMap<PathBuf, &OutputFile>, dir: &Path) -> Result<(), Strin
             }
             fs::set_permissions(&file.download, Permissions::from_mode((file.mode & 0o755) | 0o600))?;
             File::open(&file.download)?.sync_all()?;
-            target.parent().map_or(Ok(()), fs::create_dir_all)?;
-            fs::rename(&file.download, &target)?;
+            move_into_place(&file.download, &target)?;
             inode(&target).map(|inode| stored.extend([inode]))
         };
         store_file().map_err(|e| format!("cannot write {}: {e}", target.display()))?;
