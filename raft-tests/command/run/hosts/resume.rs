@@ -6,6 +6,12 @@ use super::{HOSTS, Lab, disconnect, pids};
 use crate::job_process::{Signal, wait_until};
 use crate::run::{Launcher, PROGRAM, is_alive};
 
+/// Lets the last task end, and expects the job's result.
+fn finish(lab: &Lab, run: Launcher) {
+    lab.desk.write("go", "");
+    run.exits(0, &["[a] sum 285\n"]);
+}
+
 /// Run it with `--nocapture` for a transcript.
 #[test]
 #[ignore = "make test: needs sshd"]
@@ -82,7 +88,7 @@ fn needs_sshd_a_job_of_the_released_launcher_keeps_its_arguments() {
 #[ignore = "make test-long"]
 fn soak_needs_sshd_a_result_survives_a_rebuild_and_a_failure_to_write_it() {
     let lab = Lab::new();
-    lab.desk.write_program(&format!("export TEST_RESULT_FILE=out/sum\n{}", lab.desk.read(PROGRAM)));
+    lab.desk.prepend_to_program("export TEST_RESULT_FILE=out/sum");
     let create_dir = |at| fs::create_dir(lab.home(at).join("out")).unwrap();
     (1..3).for_each(create_dir);
     pids(&lab.start(&[]));
@@ -104,7 +110,7 @@ fn soak_needs_sshd_a_result_survives_a_rebuild_and_a_failure_to_write_it() {
 #[ignore = "make test-long"]
 fn soak_needs_sshd_resuming_gives_new_credentials_to_a_running_job() {
     let lab = Lab::new();
-    lab.desk.write_program(&format!("echo \"the key is $KEY\"\n{}", lab.desk.read(PROGRAM)));
+    lab.desk.prepend_to_program("echo \"the key is $KEY\"");
     let start = |key: &str, options: &[&str]| {
         let port = lab.port.to_string();
         let mut command = lab.desk.command(&["--hosts", "hosts", "-F", "ssh-config", "--port", &port]);
@@ -118,8 +124,7 @@ fn soak_needs_sshd_resuming_gives_new_credentials_to_a_running_job() {
     resumed.expect("] the key is new\n", HOSTS.len());
     assert!(!before.into_iter().any(is_alive));
     pids(&resumed);
-    lab.desk.write("go", "");
-    resumed.exits(0, &["[a] sum 285\n"]);
+    finish(&lab, resumed);
 }
 
 #[test]
@@ -127,7 +132,7 @@ fn soak_needs_sshd_resuming_gives_new_credentials_to_a_running_job() {
 fn soak_needs_sshd_a_host_that_is_lost_before_the_cluster_forms_can_be_replaced() {
     let lab = Lab::new();
     let hang = "while [ \"$STANDIN_ZONE\" = lost ]; do [ -d \"$TEST_GATES\" ] || exit 1; sleep 0.2; done";
-    lab.desk.write_program(&format!("{hang}\n{}", lab.desk.read(PROGRAM)));
+    lab.desk.prepend_to_program(hang);
     lab.desk.write("hosts", "a\nb zone=lost");
     let first = lab.start(&[]);
     first.expect("[a] token 600", 1);
@@ -163,7 +168,7 @@ fn soak_needs_sshd_a_host_that_has_missed_a_resume_gets_the_fixed_program() {
     lab.start(&["--stop"]).exits_with(0);
     lab.servers[2] = None;
     lab.start(&["--discard"]).exits(1, &["a new job needs every host"]);
-    lab.desk.write_program(&format!("echo fixed\n{}", lab.desk.read(PROGRAM)));
+    lab.desk.prepend_to_program("echo fixed");
     let resumed = lab.start(&["--resume"]);
     resumed.expect("] fixed", 2);
     // No launcher has followed the stopped process to its end, so its output is still there.
@@ -172,8 +177,7 @@ fn soak_needs_sshd_a_host_that_has_missed_a_resume_gets_the_fixed_program() {
     lab.boot(2);
     let attached = lab.start(&[]);
     attached.expect("[c] fixed", 1);
-    lab.desk.write("go", "");
-    attached.exits(0, &["sum 285"]);
+    finish(&lab, attached);
 }
 
 #[test]
@@ -209,12 +213,11 @@ fn soak_needs_sshd_refused_logins_and_new_host_names_cost_no_work() {
 #[ignore = "make test-long"]
 fn soak_needs_sshd_a_process_that_is_killed_with_its_runner_is_restarted_despite_a_surviving_child() {
     let lab = Lab::new();
-    lab.desk.write_program(&format!("sleep 300 &\n{}", lab.desk.read(PROGRAM)));
+    lab.desk.prepend_to_program("sleep 300 &");
     let run = lab.start(&[]);
     let [process, ..] = pids(&run);
     let runner = fs::read_to_string(lab.job_dir(0).join("pid")).unwrap();
     [runner.trim().parse().unwrap(), process].into_iter().for_each(|pid| Signal::KILL.send_to(pid));
     assert_ne!(run.pid("a", 2), process);
-    lab.desk.write("go", "");
-    run.exits(0, &["[a] sum 285"]);
+    finish(&lab, run);
 }
