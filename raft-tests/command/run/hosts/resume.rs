@@ -221,3 +221,19 @@ fn soak_needs_sshd_a_process_that_is_killed_with_its_runner_is_restarted_despite
     assert_ne!(run.pid("a", 2), process);
     finish(&lab, run);
 }
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_resume_drains_the_old_program_on_a_host_that_ssh_cannot_reach() {
+    let mut lab = Lab::new();
+    let [.., outdated] = pids(&lab.start(&[]));
+    lab.servers[2] = None;
+    lab.desk.prepend_to_program("echo fixed");
+    let resumed = lab.start(&["--resume"]);
+    wait_until("the old program has exited", || !is_alive(outdated));
+    resumed.expect("still runs the previous program", 1);
+    lab.boot(2);
+    resumed.expect("[c] fixed", 1);
+    assert_ne!(resumed.pid("c", 2), outdated);
+    finish(&lab, resumed);
+}

@@ -41,6 +41,10 @@ impl ProgramNumbers {
         *self.0.entry(fingerprint_parts(fingerprint).0.to_owned()).or_insert(next)
     }
 
+    pub fn contains(&self, number: u64) -> bool {
+        self.0.values().any(|known| *known == number)
+    }
+
     /// The input of [`Self::parse`], without the oldest programs.
     pub fn to_text(&self) -> String {
         let mut entries: Vec<_> = self.0.iter().collect();

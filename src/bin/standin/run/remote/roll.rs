@@ -4,6 +4,7 @@
 //! so the next command can continue it or undo it.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use futures_util::future::join_all;
 use standin::Client;
 use standin::id::NodeId;
 use standin::identity::{Identity, Role, Token};
-use standin::report::Report;
+use standin::report::{MemberReport, MemberState, Report};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::session::job_for;
@@ -125,6 +126,41 @@ impl ClusterLink {
             }
         }
         Ok((node, ClusterHealth::of(&report)))
+    }
+}
+
+impl HostLauncher {
+    /// Drains the members that a resume could not stop through ssh, because they would run tasks with the old program.
+    pub(super) async fn drain_outdated<Never>(&self, mut cluster: ClusterLink) -> Never {
+        let mut announced = BTreeSet::new();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let Some(report) = cluster.report().await else { continue };
+            for (node, member) in report.members.iter().filter(|(_, member)| self.has_missed_update(member)) {
+                if announced.insert(node.clone()) {
+                    self.fleet.console.notify(&format!(
+                        "{node} at {} still runs the previous program, and its host is unreachable or not listed; \
+                         draining it",
+                        member.addr.ip()
+                    ));
+                }
+                if let Some(client) = &cluster.client {
+                    // A drain continues after its timeout, and one that has not started is repeated.
+                    drop(client.drain(node, ANSWER_TIMEOUT).await);
+                }
+            }
+        }
+    }
+
+    fn has_missed_update(&self, member: &MemberReport) -> bool {
+        // An unknown number comes from a later command.
+        let is_replaced = |program| program != self.number && self.numbers.contains(program);
+        let is_reached = |host: &HostSlot| {
+            host.address == Some(member.addr.ip()) && (host.is_reachable || host.offsets.is_some())
+        };
+        member.state == MemberState::Up
+            && member.software.as_ref().is_some_and(|software| is_replaced(software.program))
+            && !self.slots.borrow().iter().any(is_reached)
     }
 }
 

@@ -178,9 +178,11 @@ impl Fleet {
             let Some(delivery) = &mut delivery else { return std::future::pending().await };
             launcher.follow_records(delivery).await
         };
+        let cluster = ClusterLink::new(&token, launcher.client_addresses())?;
         let end = tokio::select! {
             end = supervise(&mut supervisor, &launcher, &token, console, std::future::pending) => end,
             why = follow => RunEnd::Aborted(why),
+            never = launcher.drain_outdated(cluster), if launcher.updates_hosts => never,
         };
         let collected = match delivery {
             Some(delivery) => {
