@@ -151,14 +151,15 @@ fn a_task_ends_with_all_its_descendants_while_the_job_continues() {
     );
     desk.write("wait", "until [ -e go ]; do sleep 0.05; done; echo second");
     desk.wait_for_files(&["again-deaf", "again-wrapped", "again-session", "again-polite", "warned"]);
+    desk.wait_for_files(&["again-background", "again-daemon"]);
     let is_left = |pid: &u32| {
         crate::text(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).contains("600\0")
     };
     assert_eq!(Vec::from_iter(desk.task_processes().into_iter().filter(is_left)), [0; 0]);
     desk.write("go", "");
     run.0.exits(0, "it timed out after 4s");
-    assert_eq!(run.stdout(), format!("{}background\ndaemon\n", "second\n".repeat(4)));
-    assert!(run.stderr().contains("has left a background process"));
+    assert_eq!(run.stdout(), "second\n".repeat(6));
+    assert!(run.stderr().contains("a background process still ran (sleep)"));
     desk.assert_tidy();
 }
 
@@ -170,10 +171,14 @@ fn the_output_of_a_background_process_is_whole_or_the_attempt_fails() {
         slow) timeout 600 sh -c 'echo a; sleep 600' >"$TASK_OUT/$1" 2>&1 & ;;
         printing) while sleep 0.1; do echo more; done & ;;
         silent) (sleep 600; echo late) & ;;
+        appending) while sleep 0.1; do echo more >>"$TASK_OUT/$1"; done >/dev/null 2>&1 & ;;
+        elsewhere) (echo a; sleep 600; echo b) >shared 2>&1 & ;;
         esac"#;
-    let run =
-        desk.map_shell("--each x=brief,slow,printing,silent -j 4 --attempts 1 --output results", script);
-    run.exits(70, &["3 of 4 tasks failed", "a background process still wrote", "still had its output open"]);
+    let run = desk.map_shell(
+        "--each x=brief,slow,printing,silent,appending,elsewhere -j 6 --attempts 1 --output results",
+        script,
+    );
+    run.exits(70, &["5 of 6 tasks failed", "a background process still ran", "still had its output open"]);
     assert_eq!((desk.read("results/brief").as_str(), desk.path("results/slow").exists()), ("a\nb\n", false));
     desk.assert_tidy();
 }
@@ -184,7 +189,7 @@ fn a_daemon_that_clears_its_environment_in_the_first_moment_still_belongs_to_its
     let script = r#"env -i setsid sh -c 'echo a; sleep 0.5; echo b' >"$TASK_OUT/$1" 2>&1 &"#;
     desk.map_shell("--each n=1..100 -j 20 --output results", script).exits_with(0);
     (1..=100).for_each(|n| assert_eq!(desk.read(&format!("results/{n}")), "a\nb\n", "{n}"));
-    let mut command = desk.map_command("--each n=1..100 -j 50");
+    let mut command = desk.map_command("--each n=1..100 -j 50 --attempts 1 --keep-going");
     command.args([
         "env",
         "-i",
@@ -193,7 +198,8 @@ fn a_daemon_that_clears_its_environment_in_the_first_moment_still_belongs_to_its
         "setsid",
         "-f",
     ]);
-    Launcher::start(command.args(["sh", "-c", "exec sleep 600 >/dev/null 2>&1"])).exits_with(0);
+    Launcher::start(command.args(["sh", "-c", "exec sleep 600 >/dev/null 2>&1"]))
+        .exits(70, &["100 of 100 tasks failed"]);
     desk.assert_tidy();
 }
 
@@ -206,7 +212,7 @@ fn needs_unshare_a_background_process_is_noticed_although_proc_shows_another_nam
     command.args(["--map-root-user", "--pid", "--fork", "--kill-child"]);
     command.args([env!("CARGO_BIN_EXE_standin"), "map", "--shell", script]);
     command.args("--each seconds=0.5,600 --attempts 1 --output results".split(' '));
-    Launcher::start(&mut command).exits(70, &["1 of 2 tasks failed", "a background process still wrote"]);
+    Launcher::start(&mut command).exits(70, &["1 of 2 tasks failed", "a background process still ran"]);
     assert_eq!(desk.read("results/0.5"), "a\nb\n");
 }
 
@@ -258,7 +264,8 @@ fn a_stop_does_not_wait_for_the_grace_time_and_a_nested_job_ends_with_its_task()
 fn after_kill_9_nothing_remains_and_the_tasks_resume_from_their_checkpoints() {
     let desk = Desk::new();
     let script = format!(
-        "setsid env -i GATES=\"$GATES\" TASK_INDEX=0 sleep 600 >/dev/null 2>&1 &\necho early\n{COUNTING}"
+        "[ -e go ] || setsid env -i GATES=\"$GATES\" TASK_INDEX=0 sleep 600 >/dev/null 2>&1 &\n\
+         echo early\n{COUNTING}"
     );
     let first = desk.map_shell("--each x=a,b -j 2", &script);
     desk.wait_for_files(&["waits-a", "waits-b"]);

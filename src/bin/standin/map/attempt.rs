@@ -177,12 +177,7 @@ impl AttemptRunner {
             }
             // A full disk costs the log, not the task.
             CommandEvent::Stderr(bytes) => log.append(bytes).or(Ok(())),
-            CommandEvent::Background(processes)
-                if processes.iter().any(|pid| uses_file_in(*pid, paths.out)) =>
-            {
-                Err("the command has exited while a background process still wrote to {out}; make it wait"
-                    .into())
-            }
+            CommandEvent::Background([pid, ..]) => Err(left_running(*pid)),
             _ => saver.save(task, task.check().is_err()),
         });
         if let Err(error) = status {
@@ -277,14 +272,15 @@ impl CheckpointSaver<'_> {
     }
 }
 
-fn uses_file_in(pid: u32, dir: &Path) -> bool {
-    // An unknown process may use any file.
-    if pid == 0 {
-        return fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
-    }
-    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    let mut paths = files.filter_map(|file| fs::read_link(file.path()).ok());
-    dir.canonicalize().is_ok_and(|dir| paths.any(|path| path.starts_with(&dir)))
+/// Nothing shows whether the result needs a background process: it may open its file later, or on shared storage.
+fn left_running(pid: u32) -> TaskError {
+    let name = fs::read_to_string(format!("/proc/{pid}/comm")).map(|name| format!(" ({})", name.trim()));
+    format!(
+        "the command has exited while a background process still ran{}, so its output may be incomplete; wait for \
+         that process, kill it, or start it in --setup",
+        name.unwrap_or_default()
+    )
+    .into()
 }
 
 /// Returns `None` if the file is longer than `limit`.
