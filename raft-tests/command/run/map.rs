@@ -365,3 +365,15 @@ fn each_task_sees_only_its_own_gpus() {
     start(1).exits_with(0);
     desk.assert_tidy();
 }
+
+#[test]
+fn the_user_is_told_that_an_edited_list_repeats_all_tasks() {
+    let desk = Desk::new();
+    let start = |values: &str| desk.map_shell(&format!("--each x={values} --attempts 1"), "[ $1 != typo ]");
+    start("a,typo").exits(70, &["run its correction alone"]);
+    let notice = "list only the new or corrected inputs";
+    start("a,b").exits(0, &[notice, desk.kept_jobs()[0].to_str().unwrap()]);
+    assert!(!start("a,typo").exits(70, &["continuing an earlier run"]).contains(notice));
+    assert!(!desk.map_shell("--each x=a,b", "true").exits_with(0).contains(notice));
+    desk.assert_tidy();
+}

@@ -112,6 +112,11 @@ impl Delivery {
         Ok(())
     }
 
+    /// Lets a later run with other inputs find the job in this directory.
+    pub fn record_command(&self, job_dir: &Path) {
+        super::related::record(&self.plan, job_dir);
+    }
+
     pub fn received(&self) -> &TaskBitmap {
         &self.received
     }
@@ -220,6 +225,10 @@ impl Delivery {
             let dir = quoted(job_dir.as_ref());
             self.console
                 .notify(&format!("to see a task's standard error: standin tasks {first} --job {dir}"));
+            self.console.notify(
+                "if an input is wrong, run its correction alone and keep this output: an edited list is a new job, \
+                 which repeats all tasks",
+            );
         }
     }
 

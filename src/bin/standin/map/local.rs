@@ -10,10 +10,10 @@ use std::time::Duration;
 use standin::identity::Token;
 use standin::job::{JobError, Settings};
 
-use super::WORK_DIR;
 use super::delivery::Delivery;
 use super::plan::CommandPlan;
 use super::process::{MapError, MapProcess, OutcomeSink};
+use super::{WORK_DIR, related};
 use crate::jobs::directory::is_store;
 use crate::machine::{self, gpu_count};
 use crate::run::{Console, LaunchArguments, ScratchDir, create_private, find_program, hash_of};
@@ -66,6 +66,7 @@ impl OwnJob {
         }
         let job = Self::open(dir.clone())?;
         if !is_store(&dir) {
+            related::notice(plan, &parent).inspect(|notice| console.notify(notice));
             return Ok(job);
         } else if !launch.discard {
             console
@@ -162,6 +163,7 @@ pub fn run(
         }
         let mut delivery =
             Delivery::to_stdout(plan.clone(), output, &process.data_dir().join(WORK_DIR), console)?;
+        delivery.record_command(process.data_dir());
         if is_shared {
             delivery.redirect_stdout()?;
         }

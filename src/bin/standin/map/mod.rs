@@ -6,6 +6,7 @@
 //! - `delivery` prints the results in order, and puts their files into the `output_dir`.
 //! - `local` provides the settings of a job on this machine. On hosts, `run` launches the processes, and reads their
 //!   results as `records`.
+//! - `related` finds a kept job that has the same command and other inputs.
 
 mod attempt;
 mod checkpoint;
@@ -17,6 +18,7 @@ mod output_dir;
 mod plan;
 mod process;
 pub mod records;
+mod related;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -155,6 +157,9 @@ impl MapArguments {
             return local::run(&plan, &self.launch, output, &console);
         }
         let name = self.launch.name_or(local::job_name(&plan)?);
+        if !self.launch.stops() && !self.launch.resume {
+            related::notice(&plan, &self.launch.parent_dir()).inspect(|notice| console.notify(notice));
+        }
         if self.reads_stdin() {
             console.notify(&format!(
                 "to reattach or resume, give the same inputs on standard input. To stop the job without them, use \

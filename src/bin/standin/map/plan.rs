@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::inputs::{INPUT, TaskParameter};
-use crate::run::quoted;
+use crate::run::{hash_of, quoted};
 
 /// The limit of a stage.
 const MAX_TASKS: usize = 100_000_000;
@@ -96,6 +96,13 @@ impl CommandPlan {
         let digest = format!("{:.32}", hasher.finalize().to_hex());
         let plan = Self { template, parameters, has_output, digest, limits };
         plan.check().map(|()| plan)
+    }
+
+    /// Identifies the command and the working directory, whatever the inputs are.
+    pub fn command_hash(&self) -> String {
+        let template = rmp_serde::to_vec(&self.template).unwrap_or_default();
+        let dir = std::env::current_dir().unwrap_or_default();
+        format!("{:.32}", hash_of([&template[..], dir.as_os_str().as_bytes()].into_iter()))
     }
 
     fn check(&self) -> Result<(), String> {

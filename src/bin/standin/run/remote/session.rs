@@ -172,6 +172,9 @@ impl Fleet {
         launcher.begin(&plan, &surveys, &token).await?;
         launcher.share_disks().await;
         let entry = launcher.create_entry(&token, &order.next);
+        if let (Some(delivery), Some(entry)) = (&delivery, &entry) {
+            delivery.record_command(entry.dir());
+        }
         let mut supervisor = JobSupervisor::new(labels, plan != HostPlan::StartNew, outcome);
         let console = &launcher.fleet.console;
         let follow = async {
