@@ -6,6 +6,7 @@ use std::time::Duration;
 use standin::Client;
 use standin::id::NodeId;
 use standin::identity::{Role, Token};
+use standin::limits::ACTORS_TOLD;
 use standin::report::{BlockerKind, JobReport, Report};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -35,6 +36,7 @@ pub async fn watch(
 ) {
     let Ok(name) = NodeId::new("standin-run") else { return };
     let (mut notices, started) = (ReportNotices::default(), Instant::now());
+    let mut done = 0;
     loop {
         sleep(POLL_INTERVAL).await;
         let Ok(identity) = token.issue(Role::Looker, &name) else { continue };
@@ -45,12 +47,33 @@ pub async fn watch(
             } else if !report.blockers.is_empty() {
                 drop(events.send(RunEvent::SilenceExplained).await);
             }
+            if report.holds_lease && !report.job_is_stale {
+                let is_working = report.job.as_ref().is_some_and(|job| has_task_activity(job, &mut done))
+                    || may_have_actors(&client).await;
+                drop(events.send(RunEvent::JobObserved { is_working }).await);
+            }
             notices.update(&report, started.elapsed()).iter().for_each(|notice| console.notify(notice));
             console.show_progress(progress_of(&report));
             sleep(POLL_INTERVAL).await;
         }
         console.show_progress(None);
     }
+}
+
+/// Whether tasks have finished since there were `done`, or may be saving progress. The scheduler reports a stage as
+/// blocked if its task keeps losing processes without saving.
+fn has_task_activity(job: &JobReport, done: &mut u64) -> bool {
+    std::mem::replace(done, job.done_tasks()) != *done
+        || job.stages.iter().any(|stage| stage.running > 0 && stage.blocked.is_none())
+}
+
+/// No report shows the progress of the program's own actors, so a job that has any counts as working.
+async fn may_have_actors(client: &Client) -> bool {
+    let Ok(Ok(actors)) = timeout(REPORT_TIMEOUT, client.actor_reports("*", None, ACTORS_TOLD)).await else {
+        // A process that is crashing does not answer, which is no sign of work.
+        return false;
+    };
+    actors.len() == ACTORS_TOLD || actors.iter().any(|actor| !actor.id.kind().starts_with("standin."))
 }
 
 /// Decides what to tell the user about each report.

@@ -8,7 +8,7 @@ use standin::limits::MAX_TASK_LOSSES;
 
 /// The delay before the first restart, and the limit up to which it doubles.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
-/// A process that has run this long is not in a crash loop.
+/// A process that has run this long is not in a crash loop, unless the job was idle all the time.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// A slot is abandoned after this many consecutive crashes. The scheduler fails a fatal task before that.
 const MAX_CRASHES: u32 = MAX_TASK_LOSSES + 2;
@@ -161,6 +161,10 @@ pub enum RunEvent {
     },
     /// A peer with a lease has reported this number of members.
     ClusterAnswered(usize),
+    /// A current report shows whether the job may be advancing.
+    JobObserved {
+        is_working: bool,
+    },
     /// A peer without a lease has reported why it waits, so the user needs no guess.
     SilenceExplained,
     Signal(u8),
@@ -180,6 +184,8 @@ pub enum RunAction {
 #[derive(Debug, Default)]
 struct LiveProcess {
     started: Duration,
+    /// Whether any report since the start has shown the job working. `None` without a report.
+    has_seen_work: Option<bool>,
     /// Since when the host has been unreachable, and the latest reason.
     outage: Option<(Duration, String)>,
     signalled: Option<Duration>,
@@ -317,6 +323,13 @@ impl JobSupervisor {
                 (self.answered, self.has_noted_silence) = (Some(now), false);
                 self.has_begun |= members >= self.slots.len();
             }
+            RunEvent::JobObserved { is_working } => {
+                for slot in &mut self.slots {
+                    if let SlotPhase::Running(process) = &mut slot.phase {
+                        *process.has_seen_work.get_or_insert(false) |= is_working;
+                    }
+                }
+            }
             RunEvent::SilenceExplained => self.has_noted_silence = true,
             RunEvent::Signal(signal) => self.interrupt(signal),
         }
@@ -398,7 +411,10 @@ impl JobSupervisor {
 
     fn exited(&mut self, slot: usize, exit: &ProcessExit, now: Duration) {
         let Some(process) = self.process(slot) else { return };
-        let (is_stable, was_signalled) = (now >= process.started + STABLE_AFTER, process.signalled.is_some());
+        // The loss of a host says nothing about the program.
+        let was_futile = process.has_seen_work == Some(false) && *exit != ProcessExit::Vanished;
+        let is_stable = now >= process.started + STABLE_AFTER && !was_futile;
+        let was_signalled = process.signalled.is_some();
         self.slots[slot].phase = SlotPhase::Done;
         self.slots[slot].last_exit = Some(exit.clone());
         self.slots[slot].has_failed_after_finish &= !exit.is_success();

@@ -341,3 +341,26 @@ fn the_output_of_an_earlier_run_is_missed_unless_a_process_was_followed_to_its_e
         assert_eq!((run.status(), run.supervisor.has_missed_output()), (Some(0), !is_followed));
     }
 }
+
+#[test]
+fn slow_crashes_end_the_run_only_if_the_job_is_known_to_be_idle() {
+    let crash = ProcessExit::Status { code: 101, had_peer: true };
+    for (reports, exit, status) in [
+        (&[false][..], &crash, Some(1)),
+        (&[false, true, false], &crash, None),
+        (&[], &crash, None),
+        (&[false], &ProcessExit::Vanished, None),
+    ] {
+        let mut run = Scenario::begun(1);
+        for _ in 0..MAX_CRASHES {
+            assert_eq!(run.status(), None);
+            for &is_working in reports {
+                run.send(RunEvent::JobObserved { is_working });
+            }
+            run.wait(70_000);
+            run.send(RunEvent::Exited(0, exit.clone()));
+            run.wait(5000);
+        }
+        assert_eq!(run.status(), status, "{reports:?} {exit}");
+    }
+}
