@@ -14,6 +14,8 @@ use crate::limits::MAX_CHECKPOINT_BYTES;
 /// Starts progress that includes inputs, from log level 7 on. No encoded value starts like this. The inputs and then
 /// the task's own progress follow, each after its length as a big-endian `u32`.
 const HEADER: [u8; 2] = [MARK, 0x80];
+/// Replaces [`HEADER`] if the inputs may include repeated ones.
+const UNSORTED_HEADER: [u8; 2] = [MARK, 0x81];
 const LENGTH_BYTES: usize = size_of::<u32>();
 
 #[derive(Default)]
@@ -28,6 +30,8 @@ pub(in crate::job) struct AddedInputs {
     /// Whether an input in `repeated`, or in `inputs`, has a handle to a value that ends with this attempt.
     repeated_have_handle: bool,
     inputs_have_handle: bool,
+    /// Whether `inputs` may include repeated ones, because an attempt has saved without having read its progress.
+    is_unsorted: bool,
     /// The number and total size of the inputs that precede the newest progress.
     saved: usize,
     saved_bytes: usize,
@@ -40,8 +44,20 @@ fn stored_size(inputs: usize, bytes: usize) -> usize {
 }
 
 impl AddedInputs {
-    pub(in crate::job) fn note_progress_read(&mut self) {
+    /// Returns whether this attempt may resume. It must start from the beginning if it has added inputs that may be
+    /// meant to replace some of those in the progress.
+    pub(in crate::job) fn note_progress_read(&mut self) -> bool {
+        let is_new = |input: &ByteBuf| !self.restored.contains(blake3::hash(input).as_bytes());
+        let is_ambiguous = !self.has_read_progress && self.is_unsorted && self.repeated.iter().any(is_new);
+        if is_ambiguous {
+            *self = Self {
+                repeated: std::mem::take(&mut self.repeated),
+                repeated_bytes: self.repeated_bytes,
+                ..Self::default()
+            };
+        }
         self.has_read_progress = true;
+        !is_ambiguous
     }
 
     pub(in crate::job) fn add(&mut self, input: Vec<u8>, has_own_handle: bool) {
@@ -71,6 +87,7 @@ impl AddedInputs {
         if !self.has_read_progress {
             *self = Self {
                 has_read_progress: true,
+                is_unsorted: !self.repeated.is_empty(),
                 inputs: std::mem::take(&mut self.repeated),
                 bytes: self.repeated_bytes,
                 inputs_have_handle: self.repeated_have_handle,
@@ -106,7 +123,7 @@ impl AddedInputs {
             return progress;
         }
         let mut stored = Vec::with_capacity(progress.len() + self.attached_bytes());
-        stored.extend(HEADER);
+        stored.extend(if self.is_unsorted { UNSORTED_HEADER } else { HEADER });
         for part in self.inputs.iter().take(self.saved).map(|input| &input[..]).chain([&progress[..]]) {
             // The codec limits a value to 2 GiB.
             stored.extend((part.len() as u32).to_be_bytes());
@@ -117,8 +134,11 @@ impl AddedInputs {
 
     /// The inverse of [`AddedInputs::attach_to`].
     pub(in crate::job) fn detach_from(stored: Bytes) -> Result<(Self, Bytes), JobError> {
-        let mut added = Self::default();
-        let Some(mut rest) = stored.strip_prefix(&HEADER) else { return Ok((added, stored)) };
+        let unsorted = stored.strip_prefix(&UNSORTED_HEADER);
+        let mut added = Self { is_unsorted: unsorted.is_some(), ..Self::default() };
+        let Some(mut rest) = unsorted.or_else(|| stored.strip_prefix(&HEADER)) else {
+            return Ok((added, stored));
+        };
         while let Some((length, tail)) = rest.split_first_chunk()
             && let Some((part, tail)) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)
         {

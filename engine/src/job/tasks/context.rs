@@ -210,7 +210,13 @@ impl<T> Task<T> {
     pub fn restore<S: DeserializeOwned>(&self) -> Result<Option<S>, ContextError> {
         let progress = {
             let mut data = lock(&self.attempt.data);
-            data.spawned.note_progress_read();
+            if !data.spawned.note_progress_read() {
+                data.progress = None;
+                crate::warn!(
+                    task = self.attempt.task(),
+                    "a task has added other inputs than its earlier attempt, so it starts from the beginning"
+                );
+            }
             data.local_progress.as_ref().or(data.progress.as_ref()).cloned()
         };
         let unreadable = |error| {

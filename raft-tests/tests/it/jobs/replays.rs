@@ -161,3 +161,27 @@ fn a_retry_resumes_from_before_a_stored_input_although_the_first_attempt_did_not
         assert_eq!(crew.result().await, [10, 1]);
     });
 }
+
+#[test]
+fn a_task_that_restores_only_in_retries_keeps_no_replaced_input() {
+    for (varies, expected) in [(true, [0, 2]), (false, [10, 1])] {
+        on_simulated_ground(async {
+            let mut crew = Crew::start(1, move |job, _| async move {
+                let split = move |number: u32, task: Task<u32>| async move {
+                    if number > 0 {
+                        return Ok(number);
+                    }
+                    task.spawn(if varies { task.attempt() } else { 1 })?;
+                    if task.attempt() > 1 {
+                        return Ok(task.restore()?.unwrap_or(0));
+                    }
+                    task.force_save(&10_u32)?;
+                    Err("try again".into())
+                };
+                job.run_async("split", [0], split).await
+            })
+            .await;
+            assert_eq!(crew.result().await, expected);
+        });
+    }
+}
