@@ -55,7 +55,7 @@ use std::time::Duration;
 use std::{fmt, io};
 use tokio::time::Instant;
 
-use retry::FailureBudget;
+use retry::{FailureBudget, hedged};
 
 /// The timeouts of small requests and of those that move much data. A bucket usually gives up earlier by itself.
 const SMALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -100,7 +100,7 @@ impl Archive {
 
     /// Reads and checks a record. Returns `None` if it does not exist.
     pub(crate) async fn read<T: DeserializeOwned>(&self, path: &str) -> io::Result<Option<T>> {
-        let bytes = within(SMALL_TIMEOUT, self.bucket.get(path, 0..record::MAX_BYTES)).await?;
+        let bytes = within(SMALL_TIMEOUT, hedged(|| self.bucket.get(path, 0..record::MAX_BYTES))).await?;
         bytes.map(|bytes| record::decode(path, &bytes)).transpose()
     }
 

@@ -16,6 +16,8 @@ const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::
 const BRIEF_ATTEMPTS: u32 = 4;
 /// No further attempt starts after this long.
 const RETRY_PERIOD: Duration = Duration::from_secs(300);
+/// A small read that has no answer after this long is sent a second time.
+const HEDGE_DELAY: Duration = Duration::from_secs(3);
 
 impl Archive {
     /// The error of a request that is being repeated, unless another such request has succeeded since.
@@ -61,6 +63,22 @@ where
         }
     }
     request().await
+}
+
+/// Repeats a slow read without cancelling it, so that one dead connection does not cost a whole timeout.
+pub(super) async fn hedged<T, F>(read: impl Fn() -> F) -> io::Result<T>
+where
+    F: Future<Output = io::Result<T>>,
+{
+    let second = async {
+        sleep(HEDGE_DELAY).await;
+        read().await
+    };
+    tokio::select! {
+        biased;
+        outcome = read() => outcome,
+        Ok(answer) = second => Ok(answer),
+    }
 }
 
 /// The failures of steps that do not depend on each other.

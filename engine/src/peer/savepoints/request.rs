@@ -25,7 +25,8 @@ use crate::wire::{Answer, Request};
 
 /// A job's result has a blocker if one attempt to save it takes longer than this.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(20);
-/// How many failed attempts a departing peer waits for. The departure of another peer can make one fail.
+/// How many failed attempts a departing peer waits for. The departure of another peer can make one fail. Errors of the
+/// store do not count, because attempts fail quickly during an outage.
 const ATTEMPTS_BEFORE_LEAVING: usize = 2;
 
 /// After a recovery, a checkpoint that is not downloaded for this long counts as a failure of the savepoints.
@@ -136,12 +137,14 @@ impl Shared {
             return;
         };
         let (index, mut why) = (self.applied_index() + 1, "there was not enough time".to_owned());
-        for _ in 0..ATTEMPTS_BEFORE_LEAVING {
+        let mut failures = 0;
+        while failures < ATTEMPTS_BEFORE_LEAVING {
             match timeout_at(end, self.savepoint_from(savepoints, index, true)).await {
                 Ok(Ok(_) | Err(NoSavepoint::Impossible(_))) => return,
                 Ok(Err(NoSavepoint::AttemptFailed(error))) => why = error,
                 Err(_) => break,
             }
+            failures += usize::from(!why.contains(LOCATION_PROBLEM));
         }
         crate::warn!(node = %self.own.node, why, "leaving without a new savepoint");
     }

@@ -297,3 +297,23 @@ fn a_departing_peer_that_cannot_reach_the_store_gets_its_savepoint_from_the_othe
         assert_eq!(log.take().iter().find(|line| line.contains("without a new savepoint")), None);
     });
 }
+
+#[test]
+fn a_departure_gets_its_savepoint_after_a_short_outage_of_the_store() {
+    let error = Some(ErrorKind::WouldBlock);
+    let failing = Faults { reads: error, writes: error, ..Faults::default() };
+    let hanging = Faults { latency: Duration::from_secs(600), ..Faults::default() };
+    for (faults, seconds) in [(failing, 15), (hanging, 1)] {
+        on_simulated_ground(async {
+            let site = Site::running(24, 1, None).await;
+            let (peer, before) = (site.peer(0), site.savepoints().await);
+            site.set_faults(0..1, faults);
+            let repair = async {
+                sleep(Duration::from_secs(seconds)).await;
+                site.set_faults(0..1, Faults::default());
+            };
+            tokio::join!(peer.leave(Duration::from_secs(60)), repair).0.unwrap();
+            assert_ne!(site.savepoints().await[0], before[0], "{faults:?}");
+        });
+    }
+}
