@@ -25,7 +25,7 @@ use crate::actor::reliable::flush::DetachedOutbox;
 use crate::actor::reliable::link::ReliableLink;
 use crate::actor::reliable::state::{ReliableState, SavedMessages};
 use crate::actor::reply::dropping;
-use crate::actor::restored::Restored;
+use crate::actor::restored::{Cause, Restored};
 use crate::actor::run_loop::{Created, Creation, First};
 use crate::actor::saver::Saver;
 use crate::actor::supervise::{ActivationStart, Inherited, Launched, LoopEnded};
@@ -103,6 +103,8 @@ pub(super) struct ActivationSlot {
     activation: Arc<ActivationState>,
     /// Which life of the actor this activation belongs to.
     life: u64,
+    /// When the actor started on this host, not counting restarts after panics.
+    hosted_since: Mono,
     pub(super) door: Arc<dyn Door>,
     task: AbortHandle,
     ended: LoopEnded,
@@ -229,6 +231,12 @@ impl Host {
         if !wanted() {
             return Err(ActivationError::Unwanted(epoch));
         }
+        let now = self.environment.gate.now();
+        let restart = start.restored.filter(|restored| restored.cause == Cause::Panicked);
+        let hosted_since = restart.and_then(|_| shard.get(&id)).map_or(now, |old| old.hosted_since);
+        // Time on this host stays elapsed. Frequent panics would otherwise postpone a timer forever.
+        let elapsed = restart.and_then(|restored| restored.age).unwrap_or_default();
+        let timers_start = hosted_since + now.since(hosted_since).saturating_sub(elapsed);
         let (restarts, inherited) = match shard.remove(&id) {
             None => (Arc::new(Mutex::default()), Inherited::default()),
             Some(old) => {
@@ -246,7 +254,7 @@ impl Host {
         let activation =
             ActivationState::new((id.clone(), epoch, kind.clone()), gate, observer, restarts, inline);
         let activation = Arc::new(activation);
-        let timers = Timers::restored(std::mem::take(&mut saved.timers), activation.gate.now());
+        let timers = Timers::restored(std::mem::take(&mut saved.timers), timers_start);
         let watches =
             WatchList::restored(Arc::clone(&self.environment.post), std::mem::take(&mut saved.watched));
         let me = MessageSource::Actor { id: id.clone(), life: start.life };
@@ -255,7 +263,7 @@ impl Host {
         let begin = ActivationStart { seq: start.seq, reliable, timers, watches, callers, first };
         let launched = revived.launch(&self.environment, Arc::clone(&activation), begin, inherited);
         let Launched { door, task, ended } = launched;
-        shard.insert(id, ActivationSlot { activation, life: start.life, door, task, ended });
+        shard.insert(id, ActivationSlot { activation, life: start.life, hosted_since, door, task, ended });
         Ok(())
     }
 

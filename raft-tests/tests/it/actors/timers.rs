@@ -47,8 +47,22 @@ impl Handler<Wake> for Sleeper {
     }
 }
 
+#[derive(Serialize, Deserialize)]
+struct Disturb;
+
+impl Message for Disturb {
+    const NAME: &'static str = "disturb";
+    type Reply = ();
+}
+
+impl Handler<Disturb> for Sleeper {
+    async fn handle(&mut self, Disturb: Disturb, _: &mut Context<Self>) {
+        panic!("a bad message");
+    }
+}
+
 fn sleepers(builder: Builder) -> Builder {
-    counters(builder).kind(Kind::of::<Sleeper>().handles::<Sleep>().handles::<Wake>())
+    counters(builder).kind(Kind::of::<Sleeper>().handles::<Sleep>().handles::<Wake>().handles::<Disturb>())
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -125,5 +139,22 @@ fn an_idle_actor_writes_for_its_timers_only() {
         let saved = seq(&armed).await - before.1;
         assert!((1..=4).contains(&saved), "{saved}");
         cluster.shutdown().await;
+    });
+}
+
+#[test]
+fn frequent_panics_do_not_postpone_a_durable_timer() {
+    on_simulated_ground(async {
+        let cluster = start(3, sleepers).await;
+        let (peer, woken) = (cluster.peer(0), counter(&cluster, 0, "woken", 0).await);
+        let sleeper = peer.create("disturbed", Sleeper, Placement::Here).await.unwrap();
+        let (began, delay) = (tokio::time::Instant::now(), Duration::from_secs(200));
+        peer.ask_durable(&sleeper, Sleep(delay), PATIENCE).await.unwrap();
+        while add(&cluster, 0, &woken, 0).await == 0 {
+            assert!(began.elapsed() < delay * 5 / 4, "the timer is late");
+            peer.ask(&sleeper, Disturb).await.unwrap_err();
+            tokio::time::sleep(delay / 20).await;
+        }
+        assert!(began.elapsed() >= delay);
     });
 }
