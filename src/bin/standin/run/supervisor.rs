@@ -441,7 +441,8 @@ impl JobSupervisor {
                     self.notify(slot, "gave up because it was blocked, and is not restarted");
                 }
                 ProcessExit::Status { code: OTHER_ARGUMENTS, had_peer: true } => {
-                    let why = "the stored job was started with other arguments or --env values";
+                    let why =
+                        "the stored job was started with other arguments or --env values, or Python bindings";
                     self.end = Some(RunEnd::Aborted(why.into()));
                 }
                 _ => self.crashed(slot, exit, is_stable, now),
