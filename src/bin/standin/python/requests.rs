@@ -216,8 +216,11 @@ impl AnswerWriter {
                     results.next().await
                 }
             };
-            let Some(outcome) = next else { return Ok(()) };
-            self.write_outcome(outcome).await?;
+            match next {
+                Some(outcome @ (Ok(_) | Err(JobError::Task { .. }))) => self.write_outcome(outcome).await?,
+                Some(Err(error)) => return self.write_error(&error).await,
+                None => return Ok(()),
+            }
         }
     }
 }
