@@ -2,9 +2,11 @@
 
 import contextlib
 import dis
+import enum
 import functools
 import itertools
 import pickle
+import sys
 import types
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -12,6 +14,8 @@ from typing import Any
 import cloudpickle
 
 from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable, module_attribute
+
+_DISPATCHER_CODE = functools.singledispatch(id).__code__  # type: ignore[attr-defined]
 
 
 def _rename(constant: object, file_name: str) -> object:
@@ -27,6 +31,40 @@ def _restore_file_name(data: bytes, file_name: str) -> object:
 
 def _cached(function: Callable[..., object], parameters: dict[str, Any]) -> object:
     return functools.lru_cache(**parameters)(function)
+
+
+def _register(dispatcher: Any, registry: dict[type, object]) -> None:
+    for kind, function in registry.items():
+        dispatcher.register(kind, function)
+
+
+def _plain_attributes(member: enum.Enum) -> dict[str, object]:
+    """Leaves out those of `enum` itself, such as `_value_`."""
+    return {name: value for name, value in vars(member).items() if not name[0] == name[-1] == "_"}
+
+
+def _set_enum_state(kind: type[enum.Enum], saved: tuple[Callable[..., None], object, dict[str, Any]]) -> None:
+    set_state, state, members = saved
+    set_state(kind, state)
+    for name, attributes in members.items():
+        vars(kind[name]).update(attributes)
+
+
+def _writes_to_file(value: Any) -> bool:
+    numpy = sys.modules.get("numpy")
+    while type(value) in (getattr(numpy, "ndarray", None), getattr(numpy, "memmap", None)):
+        if getattr(value, "mode", None) in ("r+", "w+"):
+            return True
+        value = value.base
+    return False
+
+
+def _read_only_array(make: Callable[..., Any], arguments: tuple[object, ...], state: object = None) -> object:
+    array = make(*arguments)
+    if state is not None:
+        array.__setstate__(state)
+    array.flags.writeable = False
+    return array
 
 
 def compares_identity(code: object) -> bool:
@@ -45,8 +83,7 @@ def compares_identity(code: object) -> bool:
 def untracked_classes() -> Iterator[None]:
     """Makes cloudpickle forget the classes that it loads in this block.
 
-    It would reuse one in the next stage, with the attributes that tasks have added. And if a result contained one by
-    value, it would overwrite the attributes of the script's original.
+    It would reuse one in the next stage, with the attributes that tasks have added.
     """
     by_id = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {})
     by_class = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_CLASS", {})
@@ -68,4 +105,21 @@ class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return _cached, (value.__wrapped__, value.cache_parameters())
         if generator := global_generator_name(value):
             return module_attribute, generator
-        return super().reducer_override(value)
+        if _writes_to_file(value):
+            # A write to the task's copy would be lost without an error.
+            return _read_only_array, value.__reduce_ex__(5)
+        if type(value) is functools.cached_property:
+            # It has a lock before Python 3.12.
+            return functools.cached_property, (value.func,), {"attrname": value.attrname}
+        if type(value) is types.FunctionType and value.__code__ is _DISPATCHER_CODE and not is_importable(value):
+            # Its cache has weak references.
+            registry = dict(vars(value)["registry"])
+            return functools.singledispatch, (registry[object],), registry, None, None, _register
+        reduced = super().reducer_override(value)
+        if isinstance(value, enum.EnumMeta) and reduced is not NotImplemented:
+            # cloudpickle drops the attributes that `__init__` has given to the members.
+            make, arguments, state, _, _, set_state = reduced
+            members: list[enum.Enum] = list(value)
+            attributes = {member.name: _plain_attributes(member) for member in members}
+            return make, arguments, (set_state, state, attributes), None, None, _set_enum_state
+        return reduced

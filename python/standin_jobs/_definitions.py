@@ -3,6 +3,8 @@
 import functools
 import importlib
 import sys
+import traceback
+import types
 from collections import Counter
 from collections.abc import Collection
 from typing import Any
@@ -10,6 +12,7 @@ from typing import Any
 import cloudpickle
 
 CACHED_FUNCTION = type(functools.cache(id))
+DEFINITION_TYPES = (type, types.FunctionType, CACHED_FUNCTION)
 #: What `random.seed` and `numpy.random.seed` change. With a copy, all workers would draw the same numbers.
 _GLOBAL_GENERATORS = (("random", "_inst"), ("numpy.random.mtrand", "_rand"))
 
@@ -29,14 +32,31 @@ def is_importable(definition: Any) -> bool:
     return module == "builtins" or look_up(module, getattr(definition, "__qualname__", "")) is definition
 
 
-def class_name(kind: type) -> str:
-    return f"{kind.__module__}:{kind.__qualname__}"
+def full_name(definition: Any) -> str:
+    return f"{definition.__module__}:{getattr(definition, '__qualname__', '')}"
+
+
+def is_top_level(definition: Any) -> bool:
+    """Whether its name leads to it, as for a method of a top-level class too."""
+    return look_up(*full_name(definition).split(":", 1)) is definition
+
+
+def running_scopes() -> set[tuple[str, str]]:
+    """The module and the name of each function that this thread is in."""
+    frames = traceback.walk_stack(sys._getframe(1))
+    return {(frame.f_globals.get("__name__", ""), frame.f_code.co_name) for frame, _ in frames}
+
+
+def scope_of(definition: Any) -> tuple[str, str]:
+    """The module and the name of the function that has made the definition."""
+    module, _, path = full_name(definition).partition(":")
+    return module, path.rpartition(".<locals>.")[0].rpartition(".")[2]
 
 
 def namesakes(kinds: Collection[type]) -> set[int]:
     """The ids of the classes that share their name with another one, as those from one factory function do."""
-    counts = Counter(map(class_name, kinds))
-    return {id(kind) for kind in kinds if counts[class_name(kind)] > 1}
+    counts = Counter(map(full_name, kinds))
+    return {id(kind) for kind in kinds if counts[full_name(kind)] > 1}
 
 
 def module_attribute(module: str, name: str) -> object:

@@ -106,9 +106,9 @@ def _keys(inputs: list[Any], key: Callable[[Any], object] | None, maker: KeyMake
         raise TypeError(f"the inputs cannot be compared between processes ({error}); {advice}") from None
 
 
-def _decode(what: str, data: bytes, classes: _values.Classes) -> Any:
+def _decode(what: str, data: bytes, definitions: _values.Definitions) -> Any:
     try:
-        return _values.loads(data, classes)
+        return _values.loads(data, definitions)
     except Exception as error:
         raise JobError(
             f"{what} cannot be read: {type(error).__name__}: {error}. Install the same packages on all machines; "
@@ -122,10 +122,10 @@ class Results(Generic[R]):
     Closing it, or dropping the last reference to it, cancels the remaining tasks.
     """
 
-    def __init__(self, responses: ResponseStream, inputs: list[Any], classes: _values.Classes) -> None:
+    def __init__(self, responses: ResponseStream, inputs: list[Any], definitions: _values.Definitions) -> None:
         self._responses = responses
         self._inputs = inputs
-        self._classes = classes
+        self._definitions = definitions
 
     def __iter__(self) -> Iterator[tuple[int, R | TaskFailed]]:
         return self
@@ -134,7 +134,7 @@ class Results(Generic[R]):
         kind, index, body = next(self._responses)
         if kind == _frames.FAILURE:
             return index, TaskFailed(index, self._inputs[index], body.decode().replace(_frames.LINE_SEPARATOR, "\n"))
-        return index, _decode(f"the result of task {index}", body, self._classes)
+        return index, _decode(f"the result of task {index}", body, self._definitions)
 
     def close(self) -> None:
         self._responses.close()
@@ -173,8 +173,9 @@ class Job:
         call, items = _stage_call(function, options, retry_failed), list(inputs)
         with anonymous_file() as file:
             writer = StageWriter(file)
-            classes = writer.write(function, items, self._environment())
-            self._classes |= classes
+            definitions = writer.write(function, items, self._environment())
+            # A function would keep the data in its closure alive.
+            self._classes |= _values.only_classes(definitions)
             for kind in sorted(writer.duplicated_types):
                 warnings.warn(
                     f"a `{kind}` is both in a stage's inputs and in its function's variables. A task gets two copies, "
@@ -183,7 +184,7 @@ class Job:
                     stacklevel=3,
                 )
             call["keys"] = _keys(items, options.get("key"), KeyMaker(namesakes(writer.used_classes.values())))
-            return Results(self._peer.request({"stage": call}, file), items, classes)
+            return Results(self._peer.request({"stage": call}, file), items, definitions)
 
     def results(self, function: Callable[[T], R], inputs: Iterable[T], **options: "Unpack[StageOptions]") -> Results[R]:
         """Like `map`, but yields the outcomes as the tasks finish, and continues after a failure."""

@@ -25,8 +25,8 @@ from dataclasses import dataclass
 from typing import Any, BinaryIO
 
 from ._code import CodePickler, compares_identity, untracked_classes
-from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable, look_up
-from ._values import PLAIN_TYPES, name_classes
+from ._definitions import DEFINITION_TYPES, global_generator_name, is_importable, look_up
+from ._values import PLAIN_TYPES, Definitions, name_classes, name_functions, only_classes
 
 #: Smaller arrays are copied, and stay writable.
 MIN_SHARED_BYTES = 1 << 20
@@ -125,15 +125,15 @@ class _RecordPickler(CodePickler):
 
     def reducer_override(self, value: Any) -> Any:
         if value is self._writer:
-            return tuple, ([self._writer.classes(), dict(self._writer.script_functions)],)
-        if isinstance(value, (type, types.FunctionType, CACHED_FUNCTION)) and not is_importable(value):
+            return tuple, ([self._writer.name_definitions(), self._writer.script_functions()],)
+        if isinstance(value, DEFINITION_TYPES) and not is_importable(value):
             # Each pickle of a class or function has global variables of its own, so there must be only one.
             if self._is_input:
                 return _definition, (self._writer.number_of(value),)
             if isinstance(value, type):
                 self._writer.used_classes[id(value)] = value
-            elif look_up("__main__", name := getattr(value, "__name__", "")) is value:
-                self._writer.script_functions[name] = value
+            else:
+                self._writer.used_functions[id(value)] = value
         return super().reducer_override(value)
 
 
@@ -179,10 +179,10 @@ class StageWriter:
         self._buffers: dict[tuple[int, int], tuple[object, bytes]] = {}
         self._common: dict[int, _CommonMember] = {}
         self._separate: dict[tuple[_CommonMember, _CommonMember], bool] = {}
-        #: The classes that cannot be imported, by their ids.
+        #: The classes and functions that cannot be imported, by their ids.
         self.used_classes: dict[int, type] = {}
-        #: The top-level functions of the script that the stage uses, by their names.
-        self.script_functions: dict[str, object] = {}
+        self.used_functions: dict[int, object] = {}
+        self._named: Definitions = {}
         self._definitions: dict[int, tuple[object, int]] = {}
 
     def _append(self, data: bytes | memoryview) -> int:
@@ -190,8 +190,14 @@ class StageWriter:
         self._end += self._file.write(data)
         return position
 
-    def classes(self) -> dict[str, type]:
-        return name_classes(self.used_classes.values())
+    def name_definitions(self) -> Definitions:
+        self._named = name_functions(self.used_functions.values()) | name_classes(self.used_classes.values())
+        return self._named
+
+    def script_functions(self) -> dict[str, object]:
+        """The top-level functions of the script that the stage uses, by their names."""
+        named = ((getattr(function, "__name__", ""), function) for function in self.used_functions.values())
+        return {name: function for name, function in named if look_up("__main__", name) is function}
 
     def number_of(self, definition: object) -> int:
         return self._definitions.setdefault(id(definition), (definition, len(self._definitions)))[1]
@@ -268,8 +274,8 @@ class StageWriter:
         self.duplicated_types = {kind.__name__ for kind in common}
         self._input_objects = {}
 
-    def write(self, function: object, inputs: Sequence[object], environment: TaskEnvironment) -> dict[str, type]:
-        """Returns the classes that results can refer to by name. The file is then positioned at its end."""
+    def write(self, function: object, inputs: Sequence[object], environment: TaskEnvironment) -> Definitions:
+        """Returns the definitions that results can refer to by name. The file is then positioned at its end."""
         self._write_common_members(inputs)
         positions = array.array("Q", map(self._write_input, inputs))
         definitions = [definition for definition, _ in self._definitions.values()]
@@ -282,7 +288,7 @@ class StageWriter:
         self._file.seek(0)
         self._file.write(_NUMBER.pack(table_position))
         self._file.seek(self._end)
-        return self.classes()
+        return self._named
 
 
 class StageReader:
@@ -313,14 +319,15 @@ class StageReader:
         finally:
             _loading.pop()
 
-    def load_code(self) -> tuple[Callable[[Any], object], dict[str, type]]:
+    def load_code(self) -> tuple[Callable[[Any], object], Definitions]:
         """Also puts the script's definitions into `__main__`, where `pickle` and `torch.save` look for them."""
         with untracked_classes():
-            function, self.definitions, (classes, named) = self.load(self._table.code)
+            function, self.definitions, (by_name, named) = self.load(self._table.code)
+        classes = only_classes(by_name)
         named |= {kind.__name__: kind for name, kind in classes.items() if name == f"__main__:{kind.__name__}"}
         vars(sys.modules["__main__"]).update(named)
         self.installed = list(named)
-        return function, classes
+        return function, by_name
 
     def load_input(self, index: int) -> Any:
         position: int = struct.unpack_from("Q", self._memory, self._table.inputs + 8 * index)[0]

@@ -41,9 +41,9 @@ def _has_ended_pipe() -> bool:
 class Attempt:
     """One run of a task in a worker."""
 
-    def __init__(self, output: BinaryIO, classes: _values.Classes, progress: bytes) -> None:
+    def __init__(self, output: BinaryIO, definitions: _values.Definitions, progress: bytes) -> None:
         self.output = output
-        self.classes = classes
+        self.definitions = definitions
         self.progress = progress
         self.is_cancelled = False
         self.next_save = 0.0
@@ -69,9 +69,9 @@ def _own_attempt() -> Attempt | None:
     return current
 
 
-def encode(value: object, classes: _values.Classes, is_progress: bool) -> bytes:
+def encode(value: object, definitions: _values.Definitions, is_progress: bool) -> bytes:
     try:
-        return _values.dumps(value, classes, is_progress)
+        return _values.dumps(value, definitions, is_progress)
     except MemoryError:
         raise
     except Exception as error:
@@ -96,7 +96,7 @@ def save(progress: object, *, force: bool = False) -> None:
         raise Cancelled
     if force or must_stop or started >= attempt.next_save:
         attempt.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
-        attempt.progress = encode(progress, attempt.classes, is_progress=True)
+        attempt.progress = encode(progress, attempt.definitions, is_progress=True)
         _frames.write(attempt.output, _frames.PROGRESS, attempt.progress)
         attempt.next_save = started + max(MIN_INTERVAL, PAUSE_FACTOR * (time.monotonic() - started))
     if must_stop:
@@ -109,7 +109,7 @@ def restore(default: T) -> T:
     if attempt is None or not attempt.progress:
         return default
     try:
-        progress: T = _values.loads(attempt.progress, attempt.classes)
+        progress: T = _values.loads(attempt.progress, attempt.definitions)
     except Exception as error:
         advice = "if its type has changed, call `job.revise` before the stage"
         raise RuntimeError(f"the saved progress cannot be read: {error}; {advice}") from error

@@ -1,31 +1,53 @@
 """Pickles results and saved progress, which other machines read.
 
-A class of the script is pickled by its name. If it went by value, a process would get a second class of the same name,
-whose instances are unequal to its own.
+A class or function of the script is pickled by its name. A copy would be unequal to the original, would have global
+variables of its own, and would ignore a fix. What a task has defined has no such name, so it is copied.
 """
 
 import contextlib
+import functools
 import hashlib
+import importlib
 import io
 import pickle
 import sys
+import types
 import weakref
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 import cloudpickle
 
-from ._definitions import class_name, global_generator_name, is_importable, look_up, module_attribute, namesakes
+from . import _process
+from ._definitions import (
+    DEFINITION_TYPES,
+    full_name,
+    global_generator_name,
+    is_importable,
+    is_top_level,
+    look_up,
+    module_attribute,
+    namesakes,
+    running_scopes,
+    scope_of,
+)
 from ._frames import MAX_BODY_BYTES
 from ._keys import KeyMaker
 
-#: The classes that a stage's function and inputs use, and that cannot be imported.
-Classes = Mapping[str, type]
+#: The classes and functions that a stage's function and inputs use, and that cannot be imported.
+Definitions = Mapping[str, Any]
 
 #: Their pickles refer to no class and have no buffer.
 PLAIN_TYPES = (int, float, bool, str, bytes, type(None))
 _MAX_COPY_BYTES = 64 << 10
-_copies: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictionary()
+_copies: weakref.WeakKeyDictionary[Any, bytes] = weakref.WeakKeyDictionary()
+#: The name of a function whose only purpose is to lead to a worker's copy of the script's global variables.
+_SCRIPT_GLOBALS = "<globals>"
+_report_once = functools.cache(_process.report)
+
+
+def _suffix(key: str) -> str:
+    return "#" + hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()[:32]
 
 
 def name_classes(kinds: Collection[type]) -> dict[str, type]:
@@ -34,49 +56,114 @@ def name_classes(kinds: Collection[type]) -> dict[str, type]:
     groups: dict[str, list[type]] = {}
     for kind in kinds:
         with contextlib.suppress(TypeError, ValueError, RecursionError):
-            key = KeyMaker(ambiguous).key(kind).encode(errors="surrogatepass") if id(kind) in ambiguous else None
-            name = class_name(kind) + (f"#{hashlib.sha256(key).hexdigest()[:32]}" if key else "")
+            name = full_name(kind) + (_suffix(KeyMaker(ambiguous).key(kind)) if id(kind) in ambiguous else "")
             groups.setdefault(name, []).append(kind)
     return {name: group[0] for name, group in groups.items() if len(group) == 1}
 
 
-def _find_in_script(name: str) -> Any:
-    module, _, path = name.partition(":")
-    return look_up(module, path) if module == "__main__" else None
+def only_classes(definitions: Definitions) -> dict[str, type]:
+    return {name: kind for name, kind in definitions.items() if isinstance(kind, type)}
 
 
-def script_class(name: str, copy: bytes = b"") -> type:
+def name_functions(functions: Collection[Any]) -> dict[str, Any]:
+    """Leaves out those that share a name, and the closures of finished calls, whose variables are their own state."""
+    running = running_scopes()
+    # A decorator's wrapper has taken over their names.
+    wrapped = {id(getattr(function, "__wrapped__", None)) for function in functions}
+    groups: dict[str, list[object]] = {}
+    for function in (function for function in functions if id(function) not in wrapped):
+        code = getattr(function, "__code__", None)
+        if scope_of(function) in running or (code and code.co_freevars in ((), ("__class__",))):
+            suffix = _suffix(KeyMaker().key(code)) if code and code.co_name == "<lambda>" else ""
+            groups.setdefault(full_name(function) + suffix, []).append(function)
+    named = {name: group[0] for name, group in groups.items() if len(group) == 1}
+    named[_SCRIPT_GLOBALS] = types.FunctionType((lambda: None).__code__, vars(sys.modules["__main__"]))
+    return named | {full_name(function): function for function in functions if is_top_level(function)}
+
+
+def script_definition(name: str, copy: bytes = b"") -> object:
     """Stored pickles refer to this function by its name."""
-    found = pickle.loads(copy) if copy else _find_in_script(name)
-    if not isinstance(found, type):
-        raise pickle.UnpicklingError(f"the script has no class {name.partition(':')[2]}")
-    return found
+    module, _, path = name.partition(":")
+    found = look_up(module, path) if module == "__main__" else None
+    if isinstance(found, DEFINITION_TYPES) and (not copy or full_name(found) == name):
+        return found
+    if not copy:
+        raise pickle.UnpicklingError(f"the script has no class or function {path}")
+    return loads(copy, {})
 
 
-def _copy_of(kind: type) -> bytes:
-    """Empty if the class is large or cannot be pickled, because of the global variables that its methods use."""
-    if kind not in _copies:
-        _copies[kind] = b""
+def module_globals(name: str) -> dict[str, Any]:
+    """Stored pickles refer to this function by its name."""
+    try:
+        return vars(importlib.import_module(name))
+    except ImportError:
+        return {"__name__": name}
+
+
+def set_function_state(function: types.FunctionType, saved: tuple[Callable[..., None], Any]) -> None:
+    """Restores only the global variables that the task lacks. Stored pickles refer to this function by its name."""
+    set_state, (attributes, slots) = saved
+    missing = {name: value for name, value in slots["__globals__"].items() if name not in function.__globals__}
+    set_state(function, (attributes, slots | {"__globals__": missing}))
+
+
+class _LiveGlobals:
+    """Is read as the global variables of a module, or else of the stage's copy of the script."""
+
+    def __init__(self, owner: object) -> None:
+        self._owner = owner
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        if isinstance(self._owner, str):
+            return module_globals, (self._owner,)
+        return getattr, (self._owner, "__globals__")
+
+
+def _copy_of(definition: object) -> bytes:
+    """Empty if the definition is large or cannot be pickled, because of the global variables that it uses."""
+    if definition not in _copies:
+        _copies[definition] = b""
         with contextlib.suppress(Exception):
-            data = cloudpickle.dumps(kind)
-            _copies[kind] = data if len(data) <= _MAX_COPY_BYTES else b""
-    return _copies[kind]
+            data = cloudpickle.dumps(definition)
+            _copies[definition] = data if len(data) <= _MAX_COPY_BYTES else b""
+    return _copies[definition]
 
 
 class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
-    def __init__(self, file: io.BytesIO, classes: Classes, is_progress: bool) -> None:
+    def __init__(self, file: io.BytesIO, definitions: Definitions, is_progress: bool) -> None:
         super().__init__(file, protocol=5)
         self._is_progress = is_progress
-        # A class that has been pickled by value has lost its qualified name.
-        self._names = {id(kind): name for name, kind in classes.items()}
+        self._definitions = definitions
+        #: The classes and functions of which the progress has a copy.
+        self.copied: list[Any] = []
+
+    @functools.cached_property
+    def _names(self) -> dict[int, str]:
+        """A class that has been pickled by value has lost its qualified name."""
+        return {id(definition): name for name, definition in self._definitions.items()}
+
+    def _reduce_with_live_globals(self, function: types.FunctionType) -> Any:
+        reduced, owner = super().reducer_override(function), function.__globals__.get("__name__", "")
+        if function.__globals__ is getattr(self._definitions.get(_SCRIPT_GLOBALS), "__globals__", None):
+            owner = self._definitions[_SCRIPT_GLOBALS]
+        elif function.__globals__ is not getattr(sys.modules.get(owner), "__dict__", None):
+            return reduced
+        if reduced is NotImplemented:
+            return reduced
+        make, (code, _, *rest), state, _, _, set_state = reduced
+        return make, (code, _LiveGlobals(owner), *rest), (set_state, state), None, None, set_function_state
 
     def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, type):
-            if name := self._names.get(id(value)):
-                # A digest can differ in another process, or after a fix.
-                return script_class, ((name, _copy_of(value)) if "#" in name else (name,))
-            if _find_in_script(class_name(value)) is value:
-                return script_class, (class_name(value),)
+        if isinstance(value, DEFINITION_TYPES):
+            is_in_script = value.__module__ == "__main__" and is_top_level(value)
+            if name := self._names.get(id(value), full_name(value) if is_in_script else None):
+                # A digest can differ in another process, and a fix can change it or remove a function.
+                needs_copy = "#" in name or not isinstance(value, type)
+                return script_definition, ((name, _copy_of(value)) if needs_copy else (name,))
+            if self._is_progress and not is_importable(value):
+                self.copied.append(value)
+                if isinstance(value, types.FunctionType):
+                    return self._reduce_with_live_globals(value)
         elif type(value) is getattr(sys.modules.get("numpy"), "ndarray", None) and not value.flags.writeable:
             # A part of a shared array would stay read-only.
             return value.copy().__reduce_ex__(5)
@@ -93,7 +180,7 @@ class _ClassFinder(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, value: object) -> Any:
         if isinstance(value, type) and not is_importable(value):
             self.found.append(value)
-            return script_class, (class_name(value),)
+            return script_definition, (full_name(value),)
         return super().reducer_override(value)
 
 
@@ -104,30 +191,45 @@ def classes_in(value: object) -> dict[str, type]:
 
 
 class _ValueUnpickler(pickle.Unpickler):
-    def __init__(self, data: bytes, classes: Classes) -> None:
+    def __init__(self, data: bytes, definitions: Definitions) -> None:
         super().__init__(io.BytesIO(data))
-        self._classes = classes
+        self._definitions = definitions
 
     def find_class(self, module: str, name: str) -> Any:
-        found, classes = super().find_class(module, name), self._classes
-        if found is script_class:
-            return lambda name, *copy: classes[name] if name in classes else script_class(name, *copy)
+        found, known = super().find_class(module, name), self._definitions
+        if found is script_definition:
+            return lambda name, *copy: known[name] if name in known else script_definition(name, *copy)
+        if module.startswith("cloudpickle") and name in ("_make_skeleton_class", "_make_skeleton_enum"):
+            # With its tracking id, cloudpickle would find the original class, and replace its methods by copies.
+            return lambda *arguments: found(*arguments[:-2], None, arguments[-1])
         return found
 
 
-def loads(data: bytes, classes: Classes) -> Any:
-    return _ValueUnpickler(data, classes).load() if classes else pickle.loads(data)
+def loads(data: bytes, definitions: Definitions) -> Any:
+    return _ValueUnpickler(data, definitions).load()
 
 
-def dumps(value: object, classes: Classes, is_progress: bool = False) -> bytes:
+def _warn_of_local_definitions(copied: list[Any]) -> None:
+    """A resumed task defines them again, and nothing shows whether it needs the saved variables or the new ones."""
+    running = running_scopes() if copied else ()
+    if local := next((full_name(it).partition(":")[2] for it in copied if scope_of(it) in running), None):
+        _report_once(
+            f"standin: the progress contains `{local}`, which the running task has defined. A resumed task gets a "
+            "copy, which is unequal to it and does not see changes to local variables. Define it at the top level"
+        )
+
+
+def dumps(value: object, definitions: Definitions, is_progress: bool = False) -> bytes:
     """Also checks that the value can be read again, because it may be the only copy of hours of work."""
     if type(value) in PLAIN_TYPES:
         data = pickle.dumps(value, protocol=5)
     else:
         file = io.BytesIO()
-        _ValuePickler(file, classes, is_progress).dump(value)
+        pickler = _ValuePickler(file, definitions, is_progress)
+        pickler.dump(value)
+        _warn_of_local_definitions(pickler.copied)
         data = file.getvalue()
-        loads(data, classes)
+        loads(data, definitions)
     if len(data) > MAX_BODY_BYTES:
         raise pickle.PicklingError(f"its {len(data):,} bytes exceed 2 GiB; write large data to shared storage")
     return data

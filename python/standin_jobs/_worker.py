@@ -48,7 +48,7 @@ class _Stage:
         self.reader = StageReader(descriptor)
         self._variables = variables
         self._function: Callable[[Any], object] | None = None
-        self._classes: dict[str, type] = {}
+        self._definitions: dict[str, object] = {}
         self._inherited = InheritedDefinitions(descriptor, self.reader)
 
     def close(self) -> Callable[[], object]:
@@ -74,20 +74,20 @@ class _Stage:
         os.environ.update(wanted)
 
     def _load(self) -> Callable[[Any], object]:
-        function, classes = self.reader.load_code()
-        self._classes.update(classes)
+        function, definitions = self.reader.load_code()
+        self._definitions.update(definitions)
         return function
 
     def run(self, index: int, progress: bytes, output: BinaryIO) -> tuple[bytes, bytes]:
         """Returns the kind and the body of the answer."""
-        _task.current = attempt = _task.Attempt(output, self._classes, progress)
+        _task.current = attempt = _task.Attempt(output, self._definitions, progress)
         try:
             os.chdir(self.reader.environment.directory)
             if self._function is None:
                 self._apply_environment()
                 self._function = self._load()
             result = self._function(self.reader.load_input(index))
-            answer = _frames.RESULT, _task.encode(result, self._classes, is_progress=False)
+            answer = _frames.RESULT, _task.encode(result, self._definitions, is_progress=False)
         except BaseException as error:
             text = _describe(error)
             if not attempt.is_cancelled and not isinstance(error, Cancelled):

@@ -1,0 +1,130 @@
+"""The script's functions and classes behave in tasks, progress and results as they do in a direct call."""
+
+import pytest
+from harness import Cluster, Site
+
+
+def test_saving_and_restoring_leave_a_class_of_the_task_unchanged(site: Site) -> None:
+    job = site.run("""
+        def train():
+            class Model:
+                weight = 0
+                def step(self):
+                    self.weight += rate
+            model = Model()
+            for rate in (1, 10, 100):
+                model.step()
+                standin.save(model, force=True)
+                standin.restore(None)
+            return model.weight
+        with standin.start() as job:
+            print(job.once(train))
+    """)
+    assert job.exits(0) == "111\n"
+    assert job.err.count("the progress contains `train.<locals>.Model`") == 1
+
+
+@pytest.mark.parametrize("scope", ["if True:{}", "def main():{}\nmain()"])
+def test_functions_keep_their_identity_in_progress_and_results(site: Site, scope: str) -> None:
+    script = """
+        import functools
+        size = 1
+        def plain():
+            return size
+        @functools.cache
+        def cached():
+            pass
+        class Model:
+            def step(self):
+                return super()
+        functions = [plain, cached, Model.step, lambda: size, lambda: 2]
+        def compare():
+            if saved := standin.restore(None):
+                return saved == functions
+            standin.save(functions, force=True)
+            os._exit(1)
+        with standin.start() as job:
+            print(job.once(compare), job.map(lambda it: it, functions) == functions, job.finish(log) is log)
+    """
+    assert site.run(scope.format(script)).exits(0) == "True True True\n"
+
+
+@pytest.mark.parametrize("module", ["__main__", "library"])
+def test_restored_code_has_its_saved_closure_and_the_globals_of_the_task(site: Site, module: str) -> None:
+    code = """
+        RATE = 0
+        def counter(total=0):
+            def add():
+                nonlocal total
+                total += RATE
+                return total
+            return add
+        def model():
+            class Model:
+                def rate(self):
+                    return RATE
+            return Model()
+        def train(given):
+            global RATE
+            RATE = 10
+            if saved := standin.restore(None):
+                return [function() for function in saved]
+            RATE, made = 1, counter()
+            made(), given()
+            standin.save([made, model().rate, given], force=True)
+            os._exit(1)
+    """
+    site.write(code, "library.py")
+    job = site.run(f"""{code}
+        from {module} import train
+        def sequence(numbers):
+            return lambda: next(numbers)
+        with standin.start() as job:
+            print(job.map(train, [sequence(iter(range(9)))]))
+    """)
+    assert job.exits(0) == "[[11, 10, 1]]\n"
+    assert "the progress contains" not in job.err
+
+
+def test_a_fix_applies_to_a_saved_function_and_a_renamed_one_stays_readable(site: Site) -> None:
+    script = """
+        def objective():
+            return 6 // DIVISOR
+        def helper_DIVISOR():
+            return DIVISOR
+        def search():
+            saved = standin.restore([objective, helper_DIVISOR])
+            standin.save(saved, force=True)
+            return [function() for function in saved]
+        with standin.start() as job:
+            print(job.once(lambda: helper_DIVISOR, name="first")(), job.once(search, attempts=1))
+    """
+    cluster = Cluster(site, 1)
+    for divisor, status, output in [("0", 70, ""), ("2", 0, "0 [3, 0]\n")]:
+        site.write(script.replace("DIVISOR", divisor))
+        cluster.start()
+        assert cluster.exits(status) == output
+
+
+@pytest.mark.parametrize("call", ["Model().size", "size([1, 'a'])", "Planet.EARTH.mass"])
+def test_tasks_can_use_definitions_that_cloudpickle_does_not_support(site: Site, call: str) -> None:
+    job = site.run(f"""
+        import enum, functools
+        class Model:
+            @functools.cached_property
+            def size(self):
+                return Model.SIZE
+            SIZE = 3
+        @functools.singledispatch
+        def size(items):
+            return sum(map(size, items))
+        size.register(int, lambda n: n)
+        size.register(str, lambda _: size(2))
+        class Planet(enum.Enum):
+            EARTH = (3, 4)
+            def __init__(self, mass, radius):
+                self.mass = mass
+        with standin.start() as job:
+            print(job.once(lambda: {call}, attempts=1))
+    """)
+    assert job.exits(0) == "3\n"
