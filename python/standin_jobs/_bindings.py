@@ -5,7 +5,9 @@ results. Instead, the processes agree on their digest in a stage of its own, so 
 are a stored format.
 """
 
+import decimal
 import dis
+import fractions
 import functools
 import hashlib
 import pathlib
@@ -40,16 +42,19 @@ def _simple_part(value: object, depth: int = 0) -> object:
     """Keeps numbers, strings and paths, and the name of `None`. Replaces everything else by `None`."""
     if value is None:
         return b"None"
-    if isinstance(value, (int, float, str, getattr(sys.modules.get("numpy"), "number", int))):
+    if isinstance(value, (int, float, complex, range, str, getattr(sys.modules.get("numpy"), "number", int))):
         return value
-    if isinstance(value, pathlib.PurePath):
+    if isinstance(value, (pathlib.PurePath, decimal.Decimal, fractions.Fraction)):
         return str(value)
-    if not isinstance(value, (tuple, list, dict)) or len(value) > _MAX_MEMBERS or depth == _MAX_DEPTH:
+    if isinstance(value, functools.partial):
+        value = _bound_values(value)
+    if not isinstance(value, (tuple, list, dict, set, frozenset)) or len(value) > _MAX_MEMBERS or depth == _MAX_DEPTH:
         return None
     if isinstance(value, dict):
         # It may have been filled in the order in which results arrived.
         return frozenset((_simple_part(key, depth + 1), _simple_part(item, depth + 1)) for key, item in value.items())
-    return tuple(_simple_part(member, depth + 1) for member in value)
+    members = (_simple_part(member, depth + 1) for member in value)
+    return frozenset(members) if isinstance(value, (set, frozenset)) else tuple(members)
 
 
 def _global_names(code: types.CodeType) -> Iterator[str]:

@@ -299,3 +299,17 @@ def test_a_fix_that_adds_bindings_keeps_the_results_of_later_stages(site: Site) 
     """)
     resume_after_edit(site).exits(70, "a bug")
     assert site.lines("runs") == ["same name", "revised"]
+
+
+def test_bindings_cover_all_kinds_of_numbers_and_small_containers(site: Site) -> None:
+    job = site.run("""
+        import decimal, fractions
+        from functools import partial
+        from standin_jobs._bindings import bindings_check
+        def digests(n):
+            values = [{"a", n}, frozenset([n]), range(n), decimal.Decimal(n), fractions.Fraction(n), n * 1j]
+            values += [partial(max, n), partial(max, default=n)]
+            return [bindings_check("stage", partial(print, option=value))["digest"] for value in values]
+        print(digests(1) == digests(1), set(digests(1)) & set(digests(2)))
+    """)
+    assert job.exits(0) == "True set()\n"
