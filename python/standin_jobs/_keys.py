@@ -26,7 +26,7 @@ def _digest(kind: type, data: bytes | bytearray | memoryview) -> str:
     return f"{kind.__name__}#{hashlib.sha256(data).hexdigest()[:32]}"
 
 
-def _name(value: Any, name: str | None = None) -> str:
+def public_name(value: Any, name: str | None = None) -> str:
     """Libraries rename their private modules between versions, so those are left out."""
     name = name or value.__qualname__
     package, *modules = pickle.whichmodule(value, name).split(".")  # type: ignore[attr-defined]
@@ -148,11 +148,11 @@ class KeyMaker:
             # A fix changes the code, so it counts only if there is no name.
             code = value.__code__ if value.__name__ == "<lambda>" else None
             parts = [*cell_contents(value), value.__defaults__, value.__kwdefaults__, code]
-            return f"{_name(value)}({self._join(parts)})"
+            return f"{public_name(value)}({self._join(parts)})"
         if kind is types.CodeType:
             return self._join([value.co_code, value.co_names, value.co_consts])
         if kind is types.BuiltinFunctionType and isinstance(value.__self__, types.ModuleType):
-            return _name(value)
+            return public_name(value)
         if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
             return self._describe_array(value)
         return self._describe_object(value)
@@ -170,7 +170,7 @@ class KeyMaker:
     def _describe_class(self, kind: type) -> str:
         """A fix can change a class's constants and closures, so they count only if its name is ambiguous."""
         if is_importable(kind):
-            return _name(kind)
+            return public_name(kind)
         parts: list[object] = list(getattr(kind, "_fields", ()) if issubclass(kind, tuple) else ())
         for name, member in vars(kind).items() if id(kind) in self._namesakes else ():
             function = getattr(member, "__func__", member)
@@ -180,7 +180,7 @@ class KeyMaker:
                     parts += cell_contents(function)
             elif type(member) in (*_PLAIN, int, str, bytes, tuple) and not name.startswith("_"):
                 parts.append(member)
-        return f"{_name(kind)}({self._join(parts)})" if parts else _name(kind)
+        return f"{public_name(kind)}({self._join(parts)})" if parts else public_name(kind)
 
     def _describe_array(self, array: Any) -> str:
         """Leaves out the layout in memory, and the padding between fields."""
@@ -199,10 +199,10 @@ class KeyMaker:
         reducer = cloudpickle.Pickler.dispatch_table.get(kind)
         parts = reducer(value) if reducer else value.__reduce_ex__(5)
         if isinstance(parts, str):
-            return _name(value, parts)
+            return public_name(value, parts)
         constructor, *rest = parts
         if str(kind.__module__).startswith("sklearn."):
             rest = [_stable_sklearn_state(part) if type(part) is dict else part for part in rest]
         # The constructor belongs to the library, so its defaults and closure are left out.
-        maker = _name(constructor) if isinstance(constructor, types.FunctionType) else self.key(constructor)
+        maker = public_name(constructor) if isinstance(constructor, types.FunctionType) else self.key(constructor)
         return f"{maker}({self._join(list(part) if isinstance(part, Iterator) else part for part in rest)})"

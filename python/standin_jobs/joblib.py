@@ -6,6 +6,7 @@ with standin.start() as job, joblib.parallel_config(backend=Backend(job)):
 
 import copy
 import threading
+import types
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -13,8 +14,9 @@ from typing import TYPE_CHECKING, Any
 import joblib
 from joblib.parallel import ParallelBackendBase, SequentialBackend
 
-from ._definitions import global_generator_name
+from ._definitions import global_generator_name, is_top_level
 from ._job import Job, StageOptions
+from ._keys import cell_contents, public_name
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -59,6 +61,9 @@ def _key(flat: tuple[Any, ...]) -> object:
         function = getattr(function, "function", function)
     is_sklearn = (getattr(function, "__module__", None) or "").startswith("sklearn.")
     relevant = {name: value for name, value in keywords.items() if not (is_sklearn and name in _SKLEARN_INTERNALS)}
+    if isinstance(function, types.FunctionType) and is_top_level(function):
+        # As for the function of any other stage, its defaults are code, which a fix may change.
+        return (public_name(function), *cell_contents(function)), arguments, relevant
     return function, arguments, relevant
 
 

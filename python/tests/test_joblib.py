@@ -127,3 +127,37 @@ def test_a_nested_random_search_does_not_compare_the_unused_generators_of_its_di
         print(KeyMaker().key(first) != KeyMaker().key(second))
     """)
     assert job.exits(0) == "True True\nTrue\n"
+
+
+def test_a_write_to_a_mapped_file_fails_instead_of_being_lost(site: Site) -> None:
+    job = site.run("""
+        import joblib, numpy as np
+        from standin_jobs.joblib import Backend
+        def write(array):
+            try:
+                array[0] = 1
+            except ValueError:
+                pass
+            return int(array[0])
+        mapped = np.memmap("file", int, "w+", shape=4)
+        mapped[:] = 7
+        arrays = [mapped, mapped[::2], np.asarray(mapped), mapped.copy(), np.memmap("file", int, "c")]
+        with standin.start() as job, joblib.parallel_config(backend=Backend(job)):
+            print(joblib.Parallel(2)(map(joblib.delayed(write), arrays)))
+    """)
+    assert job.exits(0) == "[7, 7, 7, 1, 1]\n"
+
+
+def test_a_fix_can_change_a_default_of_the_called_function(site: Site) -> None:
+    cluster = Cluster(site, 1)
+    for default, status, output in [(0, 70, ""), (2, 0, "[6, 3]\n")]:
+        site.write(f"""
+            import joblib
+            from standin_jobs.joblib import Backend
+            def divide(n, least={default}):
+                return 6 // (n or least)
+            with standin.start() as job, joblib.parallel_config(backend=Backend(job, attempts=1)):
+                print(joblib.Parallel(2)(map(joblib.delayed(divide), [1, 0])))
+        """)
+        cluster.start()
+        assert cluster.exits(status) == output
