@@ -377,3 +377,25 @@ fn the_user_is_told_that_an_edited_list_repeats_all_tasks() {
     assert!(!desk.map_shell("--each x=a,b", "true").exits_with(0).contains(notice));
     desk.assert_tidy();
 }
+
+#[test]
+fn a_checkpoint_that_is_a_directory_or_has_another_name_causes_a_warning() {
+    let desk = Desk::new();
+    for script in [r#"mkdir "$TASK_CHECKPOINT""#, r#"echo 1 >"$TASK_CHECKPOINT.npy""#] {
+        desk.map_shell("--each x=1", script).0.exits(0, "which is not saved");
+    }
+    desk.assert_tidy();
+}
+
+#[test]
+fn each_task_has_its_own_nested_job_which_its_next_attempt_continues() {
+    let desk = Desk::new();
+    let inner = "echo $TASK_A$1 | tee -a runs; [ $TASK_A$1 != 12 ]";
+    let script =
+        format!("'{}' map --attempts 1 --each b=1,2 --shell '{inner}'", env!("CARGO_BIN_EXE_standin"));
+    let outer = desk.map_shell("--each a=1,2 -j 1 --attempts 2", &script);
+    outer.0.exits(70, "1 of 2 tasks failed");
+    assert_eq!(outer.stdout(), "21\n22\n");
+    assert_eq!(fs::read_to_string(desk.path("runs")).unwrap().matches("11").count(), 1);
+    desk.assert_tidy();
+}

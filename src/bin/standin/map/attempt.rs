@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Once};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -28,6 +29,8 @@ const FILE_OVERHEAD_BYTES: u64 = 16;
 const MAX_CHECKPOINT_BYTES: u64 = 1 << 30;
 /// Saving checkpoints takes at most the inverse of this share of an attempt's time.
 const SAVE_PAUSE_FACTOR: u32 = 4;
+/// The time that a task has to rename its first checkpoint into place, before it causes a warning.
+const RENAME_WITHIN: Duration = Duration::from_secs(60);
 
 /// The result of a task. Jobs store it, so later releases must read it.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +72,7 @@ struct RunnerWarnings {
     in_place: Once,
     lost_output: Once,
     no_watch: Once,
+    not_renamed: Once,
 }
 
 fn too_much_output() -> TaskError {
@@ -89,8 +93,12 @@ impl AttemptRunner {
         let parent = data_dir.join(WORK_DIR).join("scratch");
         remove_tree(&parent);
         let (scratch, (watcher, started, empty_dirs)) = (ScratchDir::create(&parent)?, Default::default());
-        let warnings =
-            RunnerWarnings { in_place: Once::new(), lost_output: Once::new(), no_watch: Once::new() };
+        let warnings = RunnerWarnings {
+            in_place: Once::new(),
+            lost_output: Once::new(),
+            no_watch: Once::new(),
+            not_renamed: Once::new(),
+        };
         Ok(Self {
             plan,
             variables,
@@ -164,6 +172,8 @@ impl AttemptRunner {
             watch: self.watch(dir),
             paths: &paths,
             is_due: false,
+            has_file: paths.checkpoint.exists(),
+            stray_since: None,
             next_save: Instant::now(),
         };
         let mut stdout = vec![];
@@ -180,6 +190,7 @@ impl AttemptRunner {
             CommandEvent::Background([pid, ..]) => Err(left_running(*pid)),
             _ => saver.save(task, task.check().is_err()),
         });
+        saver.warn_of_stray_file(Duration::ZERO);
         if let Err(error) = status {
             saver.save(task, true)?;
             return Err(error);
@@ -227,6 +238,10 @@ struct CheckpointSaver<'a> {
     paths: &'a AttemptPaths<'a>,
     /// Whether the file is complete, and has not been saved.
     is_due: bool,
+    /// Whether the file has been restored, replaced or written.
+    has_file: bool,
+    /// When something else with a similar name was first seen, such as a directory or `checkpoint.npy`.
+    stray_since: Option<Instant>,
     next_save: Instant,
 }
 
@@ -234,6 +249,7 @@ impl CheckpointSaver<'_> {
     /// Returns false if the file was written in place.
     fn note_changes(&mut self) -> bool {
         let Some(change) = self.watch.as_ref().and_then(CheckpointWatch::take_change) else { return true };
+        self.has_file = true;
         self.is_due = change == CheckpointChange::Replaced;
         if !self.is_due {
             self.runner.warnings.in_place.call_once(|| {
@@ -246,7 +262,22 @@ impl CheckpointSaver<'_> {
         self.is_due
     }
 
+    fn warn_of_stray_file(&mut self, after: Duration) {
+        let dir = self.paths.checkpoint.parent().filter(|_| !self.has_file && self.watch.is_some());
+        let Some(suffix) = dir.and_then(checkpoint::find_suffix) else { return };
+        self.note_changes();
+        if !self.has_file && self.stray_since.get_or_insert_with(Instant::now).elapsed() >= after {
+            self.runner.warnings.not_renamed.call_once(|| {
+                self.runner.console.notify(&format!(
+                    "a task has created {{checkpoint}}{suffix}, which is not saved. Only a file that is renamed to \
+                     {{checkpoint}} is saved; archive a directory with tar"
+                ));
+            });
+        }
+    }
+
     fn save(&mut self, task: &Task<u32>, is_urgent: bool) -> Result<(), TaskError> {
+        self.warn_of_stray_file(RENAME_WITHIN);
         self.note_changes();
         let started = Instant::now();
         if !self.is_due || (started < self.next_save && !is_urgent) {

@@ -11,6 +11,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub const FILE_NAME: &str = "checkpoint";
 
+/// Finds an entry of `dir` whose name starts like that of the checkpoint, and returns the rest of that name.
+pub fn find_suffix(dir: &Path) -> Option<String> {
+    let mut entries = std::fs::read_dir(dir).ok()?.flatten();
+    entries.find_map(|entry| Some(entry.file_name().to_str()?.strip_prefix(FILE_NAME)?.into()))
+}
+
 /// The last change of a checkpoint file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckpointChange {

@@ -1,5 +1,7 @@
 //! Runs `standin map` without a launcher: as a job of its own on this machine, or with the user's job settings.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -20,11 +22,28 @@ use crate::run::{Console, LaunchArguments, ScratchDir, create_private, find_prog
 
 /// The default deadline of a shutdown, which gives a task 45% of it.
 const LEAVE_WITHIN: Duration = Duration::from_secs(15);
+/// These differ between the attempts of one task.
+const ATTEMPT_VARIABLES: [&str; 3] = ["TASK_ATTEMPT", "TASK_CHECKPOINT", "TASK_OUT"];
 
 /// The name of a job that this command manages. Relative paths mean other files in another working directory.
 pub fn job_name(plan: &CommandPlan) -> Result<String, String> {
     let dir = std::env::current_dir().map_err(|e| format!("cannot use the working directory: {e}"))?;
-    Ok(format!("map-{:.16}", hash_of([plan.digest.as_bytes(), dir.as_os_str().as_bytes()].into_iter())))
+    let outer = outer_task_values();
+    let values = outer.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
+    let parts = [plan.digest.as_bytes(), dir.as_os_str().as_bytes()].into_iter().chain(values);
+    Ok(format!("map-{:.16}", hash_of(parts)))
+}
+
+/// The values of the task that runs this command, if any. The tasks of this job inherit them, so they are inputs.
+fn outer_task_values() -> BTreeMap<OsString, OsString> {
+    let is_nested = std::env::var_os("TASK_CHECKPOINT").is_some();
+    let is_value = |name: &OsString| {
+        let name = name.to_str().unwrap_or_default();
+        // The engine finds an attempt's processes by this variable.
+        let is_mark = name.strip_prefix("TASK_MARK_").is_some_and(|owner| owner.parse::<u64>().is_ok());
+        name.starts_with("TASK_") && !is_mark && !ATTEMPT_VARIABLES.contains(&name)
+    };
+    std::env::vars_os().filter(|(name, _)| is_nested && is_value(name)).collect()
 }
 
 /// Whether the settings describe a job. A token alone does not: the other commands use it too.

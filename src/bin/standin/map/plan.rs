@@ -128,10 +128,13 @@ impl CommandPlan {
             CommandTemplate::Shell(script) if script.windows(2).any(|pair| pair == b"{}") => {
                 return vec!["--shell does not replace {}; for the input, write \"$TASK_INPUT\"".into()];
             }
+            CommandTemplate::Shell(script) if !self.has_output && has_word(script, b"TASK_OUT") => {
+                return vec!["the script uses TASK_OUT, which is set only with --output DIR".into()];
+            }
             CommandTemplate::Shell(_) => return vec![],
             CommandTemplate::Direct(words) => words,
         };
-        let foreign = FOREIGN_NAMES.iter().filter(|name| self.mentions(name));
+        let foreign = FOREIGN_NAMES.iter().chain(&[INPUT]).filter(|name| self.mentions(name));
         let mut warnings =
             Vec::from_iter(foreign.map(|name| format!("{{{name}}} is not replaced; see --help")));
         let has_operator =
@@ -281,6 +284,10 @@ impl CommandPlan {
         file.read_exact_at(&mut bytes, start)?;
         rmp_serde::from_slice(&bytes).map_err(io::Error::other)
     }
+}
+
+fn has_word(script: &[u8], word: &[u8]) -> bool {
+    script.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').any(|other| other == word)
 }
 
 fn variable(name: &str) -> String {

@@ -61,3 +61,15 @@ fn the_digest_is_stable_and_covers_the_command_and_the_inputs() {
         assert_ne!(other, digest("x {}", "a\nb"));
     }
 }
+
+#[test]
+fn a_name_without_a_value_causes_a_warning() {
+    assert_eq!(plan("x {input} {n}", Some("a"), &["n=1"]).unwrap().warnings().len(), 1);
+    for (script, has_output, count) in
+        [("cd $TASK_OUT/a", false, 1), ("cd $TASK_OUT/a", true, 0), ("cd $TASK_OUTER", false, 0)]
+    {
+        let template = CommandTemplate::shell(script.as_ref());
+        let plan = CommandPlan::new(template, vec![], has_output, None, TaskLimits::default());
+        assert_eq!(plan.unwrap().warnings().len(), count, "{script}");
+    }
+}
