@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 use tokio::sync::{Semaphore, TryAcquireError};
@@ -27,9 +27,10 @@ pub(crate) fn channel<T, B>(capacity: usize, beside: B) -> (Sender<T, B>, Receiv
         receiver: None,
         is_closed: false,
         is_over: false,
+        overdraft: Overdraft::default(),
     });
     let (places, senders) = (Semaphore::new(capacity), AtomicUsize::new(1));
-    let shared = Arc::new(ChannelState { places, senders, inner, beside });
+    let shared = Arc::new(ChannelState { places, senders, is_contended: false.into(), inner, beside });
     let receiver = Receiver {
         shared: Arc::clone(&shared),
         taken: VecDeque::new(),
@@ -50,6 +51,8 @@ fn returned_at_once(capacity: usize) -> usize {
 struct ChannelState<T, B> {
     places: Semaphore,
     senders: AtomicUsize,
+    /// Whether the receiver must settle the overdraft. It changes only under the lock.
+    is_contended: AtomicBool,
     inner: Mutex<ChannelQueue<T>>,
     beside: B,
 }
@@ -66,11 +69,41 @@ struct ChannelQueue<T> {
     is_closed: bool,
     /// The receiver was dropped.
     is_over: bool,
+    overdraft: Overdraft,
+}
+
+/// The senders that retry instead of waiting for a place. They do so at different rates, so each has its own share.
+#[derive(Clone, Copy)]
+pub(crate) enum RetryingSender {
+    Call,
+    Batch,
+}
+
+/// Places beyond the capacity for [`RetryingSender`]s, because waiting senders take every place that becomes free.
+#[derive(Default)]
+struct Overdraft {
+    allowed: [u16; 2],
+    debt: u16,
 }
 
 impl<T, B> ChannelState<T, B> {
     fn lock(&self) -> MutexGuard<'_, ChannelQueue<T>> {
         lock(&self.inner)
+    }
+
+    /// Repays the overdraft first, and renews it whenever waiting senders have had a turn. The two thus alternate.
+    #[cold]
+    fn return_contended(&self, places: usize) {
+        let places = u16::try_from(places).unwrap_or(u16::MAX);
+        let mut inner = self.lock();
+        let free = places.saturating_sub(inner.overdraft.debt);
+        inner.overdraft.debt -= places - free;
+        if free > 0 {
+            inner.overdraft.allowed = [places; 2];
+            self.is_contended.store(false, Ordering::Relaxed);
+        }
+        drop(inner);
+        self.places.add_permits(free.into());
     }
 
     fn close(&self) {
@@ -117,6 +150,25 @@ impl<T, B> Sender<T, B> {
             Err(TryAcquireError::NoPermits) => Err(NoPlace::Full),
             Err(TryAcquireError::Closed) => Err(NoPlace::Closed),
         }
+    }
+
+    /// Like [`Sender::try_place`], but retries succeed as long as the receiver makes progress.
+    #[inline]
+    pub(crate) fn try_place_as(&self, sender: RetryingSender) -> Result<Permit<'_, T, B>, NoPlace> {
+        self.try_place().or_else(|_| self.overdraw(sender))
+    }
+
+    #[cold]
+    fn overdraw(&self, sender: RetryingSender) -> Result<Permit<'_, T, B>, NoPlace> {
+        let mut inner = self.shared.lock();
+        if self.shared.places.is_closed() {
+            return Err(NoPlace::Closed);
+        }
+        self.shared.is_contended.store(true, Ordering::Relaxed);
+        let allowed = &mut inner.overdraft.allowed[sender as usize];
+        *allowed = allowed.checked_sub(1).ok_or(NoPlace::Full)?;
+        inner.overdraft.debt += 1;
+        Ok(Permit { shared: &self.shared, is_free: true })
     }
 
     /// A place for one item, behind all who wait for one already. None if the channel is closed.
@@ -301,7 +353,12 @@ impl<T, B> Receiver<T, B> {
         if next.is_some() {
             self.owed += 1;
             if self.owed >= self.returned_at_once {
-                self.shared.places.add_permits(std::mem::take(&mut self.owed));
+                let places = std::mem::take(&mut self.owed);
+                if self.shared.is_contended.load(Ordering::Relaxed) {
+                    self.shared.return_contended(places);
+                } else {
+                    self.shared.places.add_permits(places);
+                }
             }
         }
         Poll::Ready(next)
@@ -327,7 +384,8 @@ impl<T, B> Receiver<T, B> {
             self.awaited_in = if is_awaited { poll } else { NO_POLL };
             return Poll::Ready(());
         }
-        if inner.is_closed && self.shared.places.available_permits() + self.owed == self.capacity {
+        let issued = self.capacity + usize::from(inner.overdraft.debt);
+        if inner.is_closed && self.shared.places.available_permits() + self.owed == issued {
             return Poll::Ready(());
         }
         // Dropped below, unlocked.

@@ -21,7 +21,7 @@ use crate::actor::msgpack::is_json_form;
 use crate::actor::read::read;
 use crate::actor::reliable::batch::{Ack, InboundBatch, Opened, ReplySlot};
 use crate::actor::reply::{CallerReply, WireReply, Withheld};
-use crate::channel::{NoPlace, Permit, Receiver, Sender, channel};
+use crate::channel::{NoPlace, Permit, Receiver, RetryingSender, Sender, channel};
 use crate::error::{CallError, Reason};
 use crate::limits::{MAX_MAILBOX, MAX_SPARE_LETTER_BYTES};
 use crate::protocol::reliable::{BatchExtension, ReliableBatch, ReliableMessage};
@@ -48,6 +48,14 @@ pub enum Refused {
     Full,
     /// This peer registered another Rust type under the actor's kind, or one without this message.
     OtherType,
+}
+
+#[inline]
+fn refusal(why: NoPlace) -> Refused {
+    match why {
+        NoPlace::Full => Refused::Full,
+        NoPlace::Closed => Refused::NotHere,
+    }
 }
 
 /// How a message left the actor.
@@ -300,10 +308,7 @@ impl<A: Actor> Mailbox<A> {
     }
 
     pub(super) fn place(&self) -> Result<MailboxPlace<'_, A>, Refused> {
-        self.items.try_place().map_err(|none| match none {
-            NoPlace::Full => Refused::Full,
-            NoPlace::Closed => Refused::NotHere,
-        })
+        self.items.try_place().map_err(refusal)
     }
 
     pub(super) fn wake(&self) {
@@ -327,7 +332,7 @@ impl<A: Actor> Mailbox<A> {
             return Ok(());
         };
         // Room first: a message that finds none is not worth decoding.
-        match self.place() {
+        match self.items.try_place_as(RetryingSender::Call).map_err(refusal) {
             Ok(place) => {
                 read(readers, place, reply);
                 Ok(())
@@ -367,7 +372,7 @@ impl<A: Actor> Door for Mailbox<A> {
     }
 
     fn deliver_batch(&self, batch: ReliableBatch, ack: Ack) -> Result<(), (Refused, Ack)> {
-        let place = match self.place() {
+        let place = match self.items.try_place_as(RetryingSender::Batch).map_err(refusal) {
             Ok(place) => place,
             Err(refused) => return Err((refused, ack)),
         };

@@ -20,8 +20,8 @@ use crate::clock::Mono;
 use crate::error::{CallError, Reason};
 use crate::id::ActorId;
 use crate::limits::{
-    IDLE_SWEEP, MAX_DEAD_LETTER_BYTES, MAX_DEAD_LETTERS, MAX_SESSIONS_BYTES, REPLIES_BEFORE_SWEEP,
-    SESSION_EXPIRY, SESSIONS_BEFORE_SWEEP, STALL_PATIENCE,
+    IDLE_SWEEP, MAX_DEAD_LETTER_BYTES, MAX_DEAD_LETTERS, MAX_OUTBOX_BYTES, MAX_SESSIONS_BYTES,
+    REPLIES_BEFORE_SWEEP, SESSION_EXPIRY, SESSIONS_BEFORE_SWEEP, STALL_PATIENCE,
 };
 use crate::protocol::actor_watch::Watching;
 use crate::protocol::event::Event;
@@ -98,10 +98,16 @@ pub(crate) struct ReliableState {
     heavy: Option<Heavy>,
 }
 
-/// An outbox that is half full or more: since when it has not become longer, and how long it is.
+/// Backpressure is logged after this many pauses, and whenever their number has doubled.
+const PAUSES_BEFORE_WARNING: u32 = 64;
+
+/// An outbox that is at least half full.
 struct Heavy {
+    /// When the last pause began.
     since: Mono,
-    length: usize,
+    /// The weight above which the next pause begins.
+    limit: usize,
+    pauses: u32,
 }
 
 impl ReliableState {
@@ -285,14 +291,17 @@ impl ReliableState {
             self.heavy = None;
             return None;
         }
-        let (now, length) = (now(), self.sender.outbox.len());
-        let heavy = self.heavy.get_or_insert(Heavy { since: now, length });
-        // Two that wait for each other must go on: what makes it no longer is taken in at once, what makes it longer
-        // now and then.
-        if length > heavy.length {
-            heavy.since = now;
+        let (now, weight) = (now(), self.sender.outbox.weight());
+        // Actors that send to each other get receipts only after whole batches, so they need room to forward one.
+        let limit = weight + MAX_OUTBOX_BYTES.saturating_sub(weight) / 8;
+        let heavy = self.heavy.get_or_insert(Heavy { since: now, limit, pauses: 1 });
+        if weight > heavy.limit {
+            *heavy = Heavy { since: now, limit: weight, pauses: heavy.pauses.saturating_add(1) };
+            if heavy.pauses >= PAUSES_BEFORE_WARNING && heavy.pauses.is_power_of_two() {
+                crate::warn!(actor = %self.sender.me, messages = self.sender.outbox.len(),
+                    "an actor is slowed down because its outbox keeps growing");
+            }
         }
-        heavy.length = length;
         let until = heavy.since + STALL_PATIENCE;
         (now < until).then_some(until)
     }

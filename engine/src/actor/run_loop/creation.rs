@@ -85,7 +85,10 @@ impl<A: Actor> RunningActor<A> {
     async fn begin_life(&mut self, state: Option<Bytes>) -> Result<Option<Reason>, End> {
         self.checkpoints.begin_life();
         self.ctx.begin(self.checkpoints.next_number(), false, false);
-        match before_life(&self.activation, Begin.open(&mut self.actor, &mut self.ctx)).await {
+        self.activation.note_handling(Some(self.activation.gate.now()));
+        let after = before_life(&self.activation, Begin.open(&mut self.actor, &mut self.ctx)).await;
+        self.activation.note_handling(None);
+        match after {
             After::Panicked(text) => return Ok(Some(Reason::Panicked(text))),
             After::Retired => return Err(End::Retired),
             _ => {}

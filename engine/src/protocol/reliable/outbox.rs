@@ -334,7 +334,12 @@ impl ReliableOutbox {
 
     /// Whether so much waits that the sender should take in nothing more for now.
     pub fn is_heavy(&self) -> bool {
-        self.messages >= MAX_OUTBOX_MESSAGES / 2 || self.bytes >= MAX_OUTBOX_BYTES / 2
+        self.weight() >= MAX_OUTBOX_BYTES / 2
+    }
+
+    /// How close it is to either of its limits, on a scale from 0 to [`MAX_OUTBOX_BYTES`].
+    pub(crate) fn weight(&self) -> usize {
+        self.bytes.max(self.messages.saturating_mul(MAX_OUTBOX_BYTES / MAX_OUTBOX_MESSAGES))
     }
 
     /// What its messages say, in the order in which it is written.

@@ -1,5 +1,6 @@
 //! Reliable messages and sessions: exactly-once delivery under faults.
 
+mod backpressure;
 mod cost;
 mod crash_points;
 mod fan_out;
