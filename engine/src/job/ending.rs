@@ -294,9 +294,11 @@ impl Job {
     /// - [`JobError::Signal`], [`JobError::Drained`] or [`JobError::Call`] if this process stopped taking part before
     ///   the job had a result, or before that savepoint.
     /// - [`JobError::Stage`] if a restart of the job has retried a task whose failure this process has received.
+    /// - The error of [`Results::next`](super::Results::next) that the program has skipped.
     /// - [`JobError::Codec`] if the final result has a different type, or if `result` does not fit into a message
     ///   (almost 16 MiB) and the job has several processes.
     pub async fn finish<R: Serialize + DeserializeOwned>(&self, result: R) -> Result<R, JobError> {
+        self.check_no_error_skipped()?;
         let result = ByteBuf::from(encode(&result)?);
         // The host of the ending would accept it, and no other process could ever receive it.
         if result.len() > MAX_RESULT_BYTES && self.host().member_count() > 1 {

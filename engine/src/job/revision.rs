@@ -71,7 +71,7 @@ impl Job {
     /// Returns [`JobError::Stage`] if this method is called in a task, or in a step of [`Job::iterate`]. A loop's state
     /// depends on all its rounds, so revise the whole loop.
     pub fn revise(&self, revision: u64) -> Result<(), JobError> {
-        self.inner.scope.revise(revision)
+        self.inner.scope.revise(revision).inspect_err(|error| self.note_failure(error))
     }
 
     pub(super) fn version(&self) -> ProgramVersion {

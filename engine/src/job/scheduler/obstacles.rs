@@ -203,7 +203,10 @@ impl Stage {
     pub(super) fn note_progress(&mut self, step_ms: u64) {
         self.extension.failing = None;
         self.quiet_before_fraction_ms = 0;
-        let step_ms = step_ms.max(std::mem::take(&mut self.extension.quiet_ms));
+        // An earlier attempt that hung says nothing about the length of a step.
+        let oldest_ms = self.holders.values().flat_map(|holder| holder.running.values()).max();
+        let quiet_ms = std::mem::take(&mut self.extension.quiet_ms);
+        let step_ms = step_ms.max(quiet_ms.min(oldest_ms.copied().unwrap_or(quiet_ms)));
         self.extension.longest_step_ms = self.extension.longest_step_ms.max(Some(step_ms));
     }
 }

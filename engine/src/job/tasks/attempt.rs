@@ -60,8 +60,12 @@ pub(super) struct AttemptData {
     pub(super) value: ProgressValue,
     /// Whether that has yet to be sent, and when it was saved.
     pub(super) unsent: Option<Mono>,
+    /// Replaces `unsent` if the progress may only be the restored one in another order.
+    pub(super) reordered: Option<Mono>,
     /// When the newest progress that was sent had been saved.
     pub(super) sent: Option<Mono>,
+    /// When the task first read its progress.
+    pub(super) restored_at: Option<Mono>,
     /// The total time spent encoding progress.
     pub(super) encoding: Duration,
     /// The number of saves that are being encoded.
@@ -84,6 +88,12 @@ pub(super) struct AttemptData {
     pub(super) spawned: AddedInputs,
     /// Progress that is newer than `progress`, and that only this attempt can restore.
     pub(super) local_progress: Option<Bytes>,
+}
+
+impl AttemptData {
+    pub(super) fn has_unsent_progress(&self) -> bool {
+        self.unsent.or(self.reordered).is_some()
+    }
 }
 
 impl TaskAttempt {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::fraction::FractionTrend;
+use crate::job::tasks::saves;
 use crate::job::tasks::stored::{Stored, collect_handles};
 use crate::job::{JobError, codec};
 use crate::limits::MAX_CHECKPOINT_BYTES;
@@ -210,6 +211,7 @@ impl<T> Task<T> {
     pub fn restore<S: DeserializeOwned>(&self) -> Result<Option<S>, ContextError> {
         let progress = {
             let mut data = lock(&self.attempt.data);
+            data.restored_at.get_or_insert_with(|| self.attempt.now());
             if !data.spawned.note_progress_read() {
                 data.progress = None;
                 crate::warn!(
@@ -309,8 +311,8 @@ impl<T> Task<T> {
                     "a task has passed a new stored value to spawn, so its later progress is not kept"
                 );
             }
-        } else if data.spawned.mark_saved() || data.progress.as_deref() != Some(&bytes[..]) {
-            (data.progress, data.unsent) = (Some(bytes.into()), Some(begun));
+        } else {
+            saves::record(&mut data, bytes.into(), begun);
         }
         data.encoding += attempt.now().since(begun);
         data.has_skipped = false;

@@ -55,8 +55,8 @@ impl Job {
     ///
     /// Every process runs the loop, and all continue with the same state: the first one that any of them produces. A
     /// replacement joins at the current round, and a process that falls two rounds behind skips ahead, which drops the
-    /// future of its current step. Do not assume that a process runs `step` for every round. The first `initial` is stored
-    /// too, so it may be random. To start again from another one, call [`Job::revise`] before the loop.
+    /// future of its current step. Do not assume that a process runs `step` for every round. The first `initial` is
+    /// stored too, so it may be random. To start again from another one, call [`Job::revise`] before the loop.
     ///
     /// Stages that `step` starts belong to the round. Their results and stored values are deleted after the following
     /// round, so disk use does not grow. A stored value is kept for as long as the state or the loop's result has its

@@ -255,7 +255,7 @@ impl TaskLanes {
             _ => AttemptEnd::Stopped,
         };
         let mut data = lock(&attempt.data);
-        let has_advanced = data.sent.or(data.unsent).is_some();
+        let has_advanced = data.sent.is_some() || data.has_unsent_progress();
         match &end {
             AttemptEnd::Done(_) => lane.resources.note_success(),
             AttemptEnd::Failed(error) if !error.is_permanent && !has_advanced => {

@@ -41,7 +41,7 @@ pub(super) fn depends_on_calls(EndedAttempt { attempt, end, .. }: &EndedAttempt)
     !attempt.calls.is_empty()
         && (!matches!(end, AttemptEnd::Stopped)
             || attempt.cancellation() == Some(Cancellation::CallsLost)
-            || lock(&attempt.data).unsent.is_some())
+            || lock(&attempt.data).has_unsent_progress())
 }
 
 /// Waits until the effects of an attempt's calls are durable. If they may be lost, the task must run again.

@@ -34,6 +34,8 @@ const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(15);
 const MAX_INTERVAL: Duration = Duration::from_millis(1500);
 /// The interval is at least this multiple of the time that a save typically takes.
 const INTERVAL_FACTOR: u32 = 4;
+/// A save this soon after a restore may only repeat the restored progress.
+const REPETITION_WINDOW: Duration = Duration::from_secs(5);
 
 /// Progress that has been taken from an attempt in order to store it.
 pub(super) struct TakenProgress {
@@ -82,6 +84,28 @@ impl SizeClass {
     }
 }
 
+/// Records a save. It is stored only if it shows that its task has advanced, because that excuses earlier crashes.
+///
+/// A restored hash table encodes in another order, so a first save that only reorders the bytes waits for the end of
+/// its attempt. If it was progress after all, a crash repeats at most the [`REPETITION_WINDOW`].
+pub(super) fn record(data: &mut AttemptData, bytes: Bytes, now: Mono) {
+    let has_new_inputs = data.spawned.mark_saved();
+    let is_first = data.unsent.or(data.sent).is_none()
+        && data.restored_at.is_some_and(|at| now.since(at) < REPETITION_WINDOW);
+    match data.progress.as_ref().filter(|old| !has_new_inputs && old.len() == bytes.len()) {
+        Some(old) if *old == bytes => return,
+        Some(old) if is_first && byte_counts(old) == byte_counts(&bytes) => data.reordered = Some(now),
+        _ => (data.unsent, data.reordered) = (Some(now), None),
+    }
+    data.progress = Some(bytes);
+}
+
+fn byte_counts(bytes: &[u8]) -> [u32; 256] {
+    let mut counts = [0; 256];
+    bytes.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
+    counts
+}
+
 /// The size of the newest progress in its stored form.
 fn stored_bytes(data: &AttemptData) -> usize {
     data.progress.as_ref().map_or(0, Bytes::len) + data.spawned.attached_bytes()
@@ -108,6 +132,7 @@ fn take(attempt: &TaskAttempt, data: &mut AttemptData, inline_limit: usize) -> O
 /// Takes what an attempt that has ended without a result must still store.
 pub(super) fn take_last(attempt: &TaskAttempt, has_failed: bool) -> Option<TakenProgress> {
     let mut data = lock(&attempt.data);
+    data.unsent = data.reordered.take().or(data.unsent);
     let moves_out = has_failed
         && attempt.peer.job_host().keeps_values_on_disk()
         && is_inline(&data, INLINE_BYTES)

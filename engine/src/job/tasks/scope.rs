@@ -248,7 +248,7 @@ impl StageScope {
         if !self.current().is_ok_and(|scope| scope.is_root()) {
             return Err(JobError::Stage(
                 "`Job::revise` cannot be called in a task or in a loop's step, or in a scope; call it before the stage \
-                 or loop, or rename the affected stages within it, which keeps the results of the others".into(),
+                 or before the outermost loop or scope".into(),
             ));
         }
         let mut names = lock(&self.names);

@@ -3,6 +3,7 @@
 use futures_util::future::try_join;
 use standin::job::{JobError, Stored, Task, TaskError};
 use standin::testing::Process;
+use std::collections::HashSet;
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -184,4 +185,77 @@ fn a_task_that_restores_only_in_retries_keeps_no_replaced_input() {
             assert_eq!(crew.result().await, expected);
         });
     }
+}
+
+#[test]
+fn a_program_that_skips_the_error_of_a_stream_cannot_finish_the_job() {
+    on_simulated_ground(async {
+        let is_changed = Arc::new(AtomicBool::new(false));
+        let mut crew = Crew::start(1, move |job, _| {
+            let is_changed = is_changed.swap(true, Ordering::Relaxed);
+            async move {
+                let stage = job.run_async("count", 0..3 + u8::from(is_changed), async |_, _| Ok(()));
+                let (mut results, mut count) = (stage.results(), 0);
+                while let Some(item) = results.next().await {
+                    count += u8::from(item.is_ok());
+                }
+                if !is_changed {
+                    return Ok(count);
+                }
+                job.once("report", move || Ok(count)).await.unwrap_err();
+                job.finish(count).await
+            }
+        })
+        .await;
+        assert_eq!(crew.result().await, 3);
+        crew.restart_all(1).await;
+        let error = crew.error().await;
+        assert!(error.contains("inputs"), "{error}");
+    });
+}
+
+#[test]
+fn saving_a_restored_hash_table_does_not_excuse_a_crash() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(5, |job, _| async move {
+            let crash = async |(), task: Task<()>| {
+                task.save(&task.restore()?.unwrap_or_else(|| (0..50).collect::<HashSet<u8>>()))?;
+                sleep(Duration::from_secs(3)).await;
+                Process::current().unwrap().kill();
+                std::future::pending::<Result<(), TaskError>>().await
+            };
+            job.run_async("crash", [()], crash).await
+        })
+        .await;
+        let mut crashes = 0;
+        while !crew.is_done() {
+            if let Some(at) = (0..5).find(|at| crew.has_crashed(*at)) {
+                crashes += 1;
+                assert!(crashes <= 8, "the task is retried without a limit");
+                crew.restart(at).await.unwrap();
+            }
+            sleep(TICK * 100).await;
+        }
+        assert!(crew.error().await.contains("processes died"));
+    });
+}
+
+#[test]
+fn a_task_that_hangs_again_after_a_restart_is_reported_as_soon() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(1, |job, _| async move {
+            let hang = async |(), task: Task<()>| {
+                sleep(Duration::from_secs(3)).await;
+                task.save(&(task.restore()?.unwrap_or(0_u8) + 1))?;
+                std::future::pending::<Result<(), TaskError>>().await
+            };
+            job.run_async("hang", [()], hang).await
+        })
+        .await;
+        for hang in 1..=2 {
+            sleep(Duration::from_secs(660)).await;
+            assert!(!crew.cluster.peer(0).report().blockers.is_empty(), "hang {hang}");
+            crew.restart(0).await.unwrap();
+        }
+    });
 }
