@@ -83,6 +83,12 @@ impl History {
         Some(Duration::from_millis(millis(now).saturating_sub(*at).try_into().unwrap_or(0)))
     }
 
+    /// The age of the oldest known entry.
+    pub(crate) fn span(&self, now: Mono) -> Duration {
+        let span = self.moments.front().map_or(0, |(_, at)| millis(now).saturating_sub(*at));
+        Duration::from_millis(span.try_into().unwrap_or(0))
+    }
+
     /// For a process that becomes a member now.
     pub fn tell(&self, now: Mono) -> ApplyAges {
         let ago =

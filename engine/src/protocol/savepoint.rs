@@ -15,6 +15,7 @@ use crate::protocol::command::{CommandRefused, Response};
 use crate::protocol::level::Level;
 use crate::protocol::packed_entry::PackedEntry;
 use crate::protocol::state::{Standing, State};
+use crate::protocol::values::VALUE_KIND;
 
 /// The reserved label in which a process declares a digest of its location and its `recover-after`.
 pub(crate) const SETTINGS_LABEL: &str = "standin.savepoints";
@@ -86,7 +87,8 @@ impl SavepointCut {
         living.clone().find(|process| Some(*process) == line.host).or_else(|| living.max())
     }
 
-    /// All processes that have something to upload. Fails if the savepoint would lack an actor that keeps copies.
+    /// All processes that have something to upload. Fails if the savepoint would lack an actor that keeps copies,
+    /// apart from [`SavepointCut::omitted_values`].
     pub(crate) fn uploaders(&self) -> Result<BTreeSet<Incarnation>, String> {
         let mut all = BTreeSet::new();
         for line in self.state.actors.iter().filter(|line| !line.is_unborn() && !line.stopping()) {
@@ -96,7 +98,7 @@ impl SavepointCut {
                 None if holders.any(|disk| disk == STORE) => {
                     return Err(format!("{} {NOT_DOWNLOADED}", line.id()));
                 }
-                None if copies == 0 => {}
+                None if copies == 0 || self.omits(&line) => {}
                 None if line.lost() => {
                     return Err(format!("{} {ACTOR_LOST}", line.id()));
                 }
@@ -104,6 +106,19 @@ impl SavepointCut {
             }
         }
         Ok(all)
+    }
+
+    /// The number of lost values that the savepoint lacks. A job can compute them again, but nobody can stop them, so
+    /// they prevent new savepoints only while a complete one exists.
+    pub(crate) fn omitted_values(&self) -> u64 {
+        self.state.actors.iter().filter(|line| self.omits(line)).count() as u64
+    }
+
+    fn omits(&self, line: &PackedEntry<'_>) -> bool {
+        line.lost()
+            && line.name.kind == VALUE_KIND
+            && line.copies().0 > 0
+            && self.state.extension.savepoints.newest.as_ref().is_none_or(|newest| !newest.is_complete)
     }
 }
 
@@ -142,6 +157,12 @@ impl State {
         (self.extension.level < Level::SAVEPOINTS).then(|| {
             "the upgrade to this release is not finalized: run `standin upgrade finalize`".to_owned()
         })
+    }
+
+    /// The obstacle to savepoints, or else why the last attempt failed.
+    pub(crate) fn savepoint_problem(&self, settings: &str) -> Option<String> {
+        let failure = self.extension.savepoints.failure.as_ref();
+        self.savepoint_obstacle(settings).or_else(|| failure.map(|(_, why)| why.clone()))
     }
 
     /// Whether savepoints are incremental, and a new leader completes the one that its predecessor has begun.

@@ -65,6 +65,11 @@ impl Downtime {
         lock(&self.history).age(index, now)
     }
 
+    /// See [`History::span`].
+    pub(crate) fn span(&self, now: Mono) -> Duration {
+        lock(&self.history).span(now)
+    }
+
     /// What another process is told that is let in. See [`Downtime::begin`].
     pub(crate) fn tell(&self, now: Mono) -> (ApplyAges, BTreeMap<Incarnation, u64>) {
         let gone = |(process, since): (&Incarnation, &Since)| (*process, millis(since.elapsed(now)));

@@ -117,7 +117,11 @@ impl Shared {
         let SavepointAttempt { cut, name, is_continued, .. } = &attempt;
         let age = self.downtime.age(cut.index, self.own.now()).filter(|_| *is_continued).unwrap_or_default();
         let (taken_at_ms, checked) = (wall_clock_ms().saturating_sub(millis(age)), cut.clone());
-        let uploaders = run_blocking(move || checked.uploaders()).await.map_err(|e| e.to_string())??;
+        let check = move || checked.uploaders().map(|uploaders| (uploaders, checked.omitted_values()));
+        let (uploaders, lost_actors) = run_blocking(check).await.map_err(|e| e.to_string())??;
+        if lost_actors > 0 {
+            keep_if_more_complete(savepoints, cut, lost_actors).await.map_err(store)?;
+        }
         let upload = async {
             if cut.state.continues_savepoints() {
                 return self.upload_incrementally(savepoints, &attempt).await;
@@ -141,7 +145,7 @@ impl Shared {
             oldest_program: cut.state.oldest_program(),
             taken_at_ms,
             actors: cut.state.actors.len() as u64,
-            lost_actors: 0,
+            lost_actors,
             state,
             shared: archive.write_shared_list(*name, list, &parts.shared).await.map_err(store)?,
             parts: parts.own,
@@ -154,7 +158,14 @@ impl Shared {
         }
         let SavepointHead { index, taken_at_ms, .. } = head;
         let (name, settings) = (head.name().to_string(), savepoints.settings.clone());
-        Ok(TakenSavepoint { name, index, settings, taken_at_ms, bytes: head.bytes(), is_complete: true })
+        Ok(TakenSavepoint {
+            name,
+            index,
+            settings,
+            taken_at_ms,
+            bytes: head.bytes(),
+            is_complete: lost_actors == 0,
+        })
     }
 
     /// Commits the entry whose state the savepoint has, unless an earlier leader has left a savepoint unfinished.
@@ -246,6 +257,17 @@ impl Shared {
             }
         }
         Ok(head)
+    }
+}
+
+/// Exempts the previous savepoint from retention if it may have values that have been lost since.
+async fn keep_if_more_complete(savepoints: &PeerSavepoints, cut: &SavepointCut, lost: u64) -> io::Result<()> {
+    let previous = cut.state.newest_savepoint(&savepoints.settings);
+    let Some(name) = previous.and_then(|it| SavepointName::parse(&it.name)) else { return Ok(()) };
+    match savepoints.archive.retrying(|| savepoints.archive.head(name)).await {
+        Ok(Some(head)) if head.lost_actors < lost => savepoints.archive.keep(name).await.map(drop),
+        Err(e) if !is_damage(&e) => Err(e),
+        _ => Ok(()),
     }
 }
 

@@ -165,9 +165,8 @@ impl Shared {
         let (newest, failure) = self
             .own
             .state(|s| {
-                let failure = s.extension.savepoints.failure.as_ref().map(|(_, why)| why.clone());
                 let newest = s.newest_savepoint(&savepoints.settings).cloned();
-                (newest, s.savepoint_obstacle(&savepoints.settings).or(failure))
+                (newest, s.savepoint_problem(&savepoints.settings))
             })
             .unwrap_or_default();
         let generation =

@@ -3,10 +3,12 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::archive::{Catalog, Generation, GenerationKind, is_damage};
 use crate::clock::Mono;
 use crate::id::{NodeId, RaftId};
+use crate::lock::lock;
 use crate::peer::own_process::waits::TrackedWait;
 use crate::peer::rpc::client::in_turn;
 use crate::peer::savepoints::PeerSavepoints;
@@ -26,6 +28,9 @@ const SETTLED_LEASES: u32 = 3;
 /// A founder that has been alone for this many lease durations continues alone.
 const ALONE_LEASES: u32 = 10;
 
+/// A leader that has been unable to write to the store for this long lets another voter try.
+const WRITE_FAILURE_LIMIT: Duration = Duration::from_secs(120);
+
 /// What the leader of one term remembers.
 #[derive(Default)]
 struct RecoveryWatch {
@@ -34,6 +39,7 @@ struct RecoveryWatch {
     complete_at: Option<u64>,
     lost_since: Option<Mono>,
     fenced_since: Option<Mono>,
+    unwritable_since: Option<Mono>,
     /// Set while the store keeps this generation from being closed.
     store_wait: Option<TrackedWait>,
     /// The number of members that are up, and since when.
@@ -52,8 +58,12 @@ impl Shared {
                 watch = RecoveryWatch { term, ..RecoveryWatch::default() };
             }
             self.forget_leftovers(&savepoints, &consensus, &mut watch).await;
+            let (now, is_unwritable) = (self.own.now(), lock(&savepoints.contact).sign_problem.is_some());
+            watch.unwritable_since = is_unwritable.then(|| watch.unwritable_since.unwrap_or(now));
+            if watch.unwritable_since.take_if(|since| now.since(*since) >= WRITE_FAILURE_LIMIT).is_some() {
+                hand_over(&consensus, term).await;
+            }
             let Some(recover_after) = savepoints.recover_after else { continue };
-            let now = self.own.now();
             watch.fenced_since = self.fence_problem().map(|_| watch.fenced_since.unwrap_or(now));
             if watch
                 .fenced_since

@@ -140,7 +140,11 @@ impl Shared {
         let mut failures = 0;
         while failures < ATTEMPTS_BEFORE_LEAVING {
             match timeout_at(end, self.savepoint_from(savepoints, index, true)).await {
-                Ok(Ok(_) | Err(NoSavepoint::Impossible(_))) => return,
+                Ok(Ok(_)) => return,
+                Ok(Err(NoSavepoint::Impossible(obstacle))) => {
+                    why = obstacle;
+                    break;
+                }
                 Ok(Err(NoSavepoint::AttemptFailed(error))) => why = error,
                 Err(_) => break,
             }

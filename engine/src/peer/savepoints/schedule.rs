@@ -86,10 +86,10 @@ impl Shared {
         newest: Option<u64>,
     ) -> SavepointSchedule {
         let now = self.own.now();
-        // A restored cluster first has to download its checkpoints.
+        // A restored cluster first has to download its checkpoints, so its interval starts with the generation.
         let is_restored = self.own.state(|s| s.extension.savepoints.origin.is_some()) == Some(true);
-        let age =
-            newest.and_then(|index| self.downtime.age(index, now).or(is_restored.then_some(Duration::ZERO)));
+        let age = newest
+            .and_then(|index| self.downtime.age(index, now).or(is_restored.then(|| self.downtime.span(now))));
         let wait = age.map_or(Duration::ZERO, |age| savepoints.every.saturating_sub(age));
         SavepointSchedule { term, periodic_at: now + wait, requested_at: now, failures: 0 }
     }

@@ -12,4 +12,5 @@ mod sessions;
 mod site;
 mod stores;
 mod taking;
+mod unattended;
 mod waits;

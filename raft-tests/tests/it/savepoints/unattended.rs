@@ -1,0 +1,92 @@
+//! Savepoints continue without an operator, or the log says why they do not.
+
+use standin::actor::Copies;
+use standin::job::{self, Job};
+use standin::savepoint::OutdatedDisks;
+use standin::testing::{Cluster, MemoryLocation, World};
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+use crate::operations::logs::Log;
+use crate::savepoints::site::{Faults, RECOVER_AFTER, Site};
+use crate::support::bulk::noise;
+use crate::support::{PATIENCE, on_simulated_ground};
+
+fn leader_of(site: &Site) -> usize {
+    let leader = site.peer(0).status().leader.unwrap();
+    (0..3).find(|machine| *site.peer(*machine).node_id() == leader).unwrap()
+}
+
+#[test]
+fn a_member_without_the_setting_is_named_in_the_log() {
+    on_simulated_ground(async {
+        let mut site = Site::running(1, 1, None).await;
+        let (log, _guard) = Log::begin_at("warn");
+        site.configure(|template| template.store = None);
+        site.start(1..2).await;
+        sleep(Duration::from_secs(70)).await;
+        site.peer(0).leave(PATIENCE).await.unwrap();
+        let lines = log.take();
+        for warning in ["is taking no savepoints", "leaving without a new savepoint"] {
+            let is_it = |line: &&String| line.contains(warning) && line.contains("it has no `savepoints`");
+            assert_eq!(lines.iter().filter(is_it).count(), 1, "{lines:?}");
+        }
+    });
+}
+
+#[test]
+fn a_leader_that_cannot_write_to_the_store_lets_another_voter_lead() {
+    on_simulated_ground(async {
+        let site = Site::running(2, 3, Some(RECOVER_AFTER)).await;
+        let leader = leader_of(&site);
+        let faults = Faults { writes: Some(ErrorKind::ReadOnlyFilesystem), ..Faults::default() };
+        site.set_faults(leader..leader + 1, faults);
+        sleep(Duration::from_secs(130)).await;
+        site.peer(0).savepoint(PATIENCE).await.unwrap();
+    });
+}
+
+#[test]
+fn new_leaders_do_not_postpone_the_first_savepoint_after_a_recovery() {
+    on_simulated_ground(async {
+        let mut site = Site::running(3, 3, Some(RECOVER_AFTER)).await;
+        site.destroy(0..3);
+        site.configure(|template| template.every = Duration::from_secs(40));
+        site.start(0..3).await;
+        let restored = site.savepoints().await.remove(0);
+        for _ in 0..4 {
+            site.formed(0..3).await;
+            sleep(Duration::from_secs(15)).await;
+            let leader = leader_of(&site);
+            site.destroy(leader..leader + 1);
+            site.start(leader..leader + 1).await;
+        }
+        assert_ne!(site.savepoints().await[0], restored);
+    });
+}
+
+#[test]
+fn a_job_that_was_rescued_without_some_values_takes_savepoints() {
+    on_simulated_ground(async {
+        let (world, location) = (World::new(4), MemoryLocation::new("job").location());
+        let setup = |peer| job::kinds(peer).value_copies(Copies::Count(1));
+        let mut old = Cluster::simulated(world.clone(), 3, setup).await.unwrap();
+        let job = Job::on(old.peer(0).clone()).await.unwrap();
+        job.run_async("store", 0..12, async |n, task| Ok(task.store(&noise(n, 1000))?)).await.unwrap();
+        old.everything_lives_again().await.unwrap();
+        (0..3).for_each(|at| old.kill(at));
+        location.export_store(Arc::new(world.disk(old.dir(2)))).await.unwrap();
+        let rescued = location.plan_rescue(OutdatedDisks::Refuse).await.unwrap().finish().await.unwrap();
+        assert!(rescued.lost_actors > 0);
+
+        let shared = location.clone();
+        let setup = move |peer| setup(peer).savepoints(shared.clone());
+        let new = Cluster::simulated(World::new(5), 3, setup).await.unwrap();
+        sleep(PATIENCE).await;
+        let name = new.peer(0).savepoint(PATIENCE).await.unwrap();
+        location.verify(&name).await.unwrap();
+        assert_eq!(location.list().await.unwrap()[0].lost_actors, rescued.lost_actors);
+    });
+}
