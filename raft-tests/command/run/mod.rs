@@ -73,6 +73,10 @@ async fn job(settings: Settings, gates: PathBuf) -> Result<(), JobError> {
     let job =
         Job::start_with(settings, |peer| if has_gpu { peer.task_resource("gpu", 1) } else { peer }).await?;
     println!("\nbegun {pid}");
+    if std::env::var_os("TEST_RETURNS_EARLY").is_some() {
+        pass(gates.join("return")).await;
+        return Ok(());
+    }
     let task_gates = gates.clone();
     let squares = job.run_async("squares", 0..10u64, move |n, _| square(n, task_gates.clone()));
     let sum: u64 = squares.await?.iter().sum();
@@ -81,6 +85,9 @@ async fn job(settings: Settings, gates: PathBuf) -> Result<(), JobError> {
     }
     if gates.join("fail").exists() {
         return Err(job.fail("as requested").await);
+    }
+    if gates.join("no-finish").exists() {
+        return Ok(());
     }
     println!("sum {}", job.finish(sum).await?);
     if let Some(path) = std::env::var_os("TEST_RESULT_FILE") {

@@ -361,7 +361,8 @@ discard() {
     stop KILL
     is_ours || return 0
     [ -z "${1-}" ] || add_id vacated || exit 1
-    is_final "$(exit_status)" || rm -f "$dir/status"
+    # Another launcher takes a remaining status 0 for the end of the job.
+    { is_final "$(exit_status)" && [ "$(exit_status)" != "0 true returned" ]; } || rm -f "$dir/status"
     kib=$(du -sk "$dir/data" 2>/dev/null | cut -f 1)
     reply deleted "${kib:-0}" "$dir"
     ! has_output || reply output

@@ -231,6 +231,9 @@ impl RunArguments {
                 Ok(RunEnd::FailedAfterFinish) => {
                     console.notify("the job has finished, but a process failed afterwards")
                 }
+                Ok(RunEnd::PartlyReturned) => console.notify(
+                    "the result may be incomplete: only some processes have returned, and none has called job.finish",
+                ),
                 Ok(RunEnd::Drained) => {
                     console.notify("every process was drained before the job had finished")
                 }

@@ -158,10 +158,14 @@ impl JobHolders<'_> {
     }
 
     /// A failure no longer counts once a launcher has stopped or resumed the job.
-    fn outcome(&self) -> Option<RunEnd> {
+    fn outcome(&self, listed: &[ListedHost<'_>]) -> Option<RunEnd> {
+        if ProcessExit::have_all_returned(listed.iter().map(|host| host.survey?.exit.as_ref())) {
+            return Some(RunEnd::Finished);
+        }
         let is_current = |host: &HostSurvey| !host.is_stopped && !self.has_missed_resume(host);
-        let outcome =
-            |host: &HostSurvey| host.outcome().filter(|end| *end == RunEnd::Finished || is_current(host));
+        let outcome = |host: &HostSurvey| {
+            host.exit.as_ref()?.outcome().filter(|end| *end == RunEnd::Finished || is_current(host))
+        };
         self.0.iter().filter_map(|(host, _)| outcome(host)).max_by_key(RunEnd::exit_status)
     }
 }
@@ -257,7 +261,7 @@ fn run(
     let mut current = holders.0.iter().filter(|(host, _)| !holders.has_missed_resume(host));
     let is_same = current.any(|(_, job)| fingerprint_parts(&job.fingerprint) == parts);
     let has_other_files = !is_same && holders.any(|host| host.origin.has_other_files(&wanted.origin));
-    if let Some(outcome) = holders.outcome().filter(|end| *end != RunEnd::Finished || !has_other_files) {
+    if let Some(outcome) = holders.outcome(hosts).filter(|end| *end != RunEnd::Finished || !has_other_files) {
         return Ok(HostPlan::Collect(outcome));
     }
     let is_running = holders.any(|host| host.is_running);
@@ -289,7 +293,7 @@ fn resume(hosts: &[ListedHost<'_>], holders: &JobHolders<'_>, parts: (&str, &str
     };
     // A process that is still running after the job has finished may be saving the result.
     let is_saving = is_running && !holders.any(|host| host.reported.is_some());
-    match holders.outcome() {
+    match holders.outcome(hosts) {
         Some(RunEnd::Finished) if is_saving || (is_unchanged && hosts.iter().all(has_succeeded)) => {
             HostPlan::Collect(RunEnd::Finished)
         }

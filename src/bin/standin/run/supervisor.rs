@@ -39,7 +39,9 @@ pub enum ProcessExit {
     Status { code: i32, had_peer: bool },
     /// It exited with status 0 in the middle of the job, as when a task calls `exit(0)`.
     Premature,
-    /// It exited with status 0, and no record shows that the job has finished. Earlier releases write none.
+    /// Its `main` returned without `job.finish`. It has left the cluster, and the others may still be working.
+    Returned,
+    /// It exited with status 0 and left no record, as the programs of earlier releases do.
     Unconfirmed,
     /// It received the job's result, and then exited with this status, which is not 0.
     AfterFinish(i32),
@@ -62,6 +64,7 @@ impl ProcessExit {
             (_, "refused") => Self::Refused,
             (_, "failed" | "cancelled") => Self::Status { code: FAILED, had_peer: true },
             (0, "running") if had_peer => Self::Premature,
+            (0, "returned") if had_peer => Self::Returned,
             (0, _) if had_peer => Self::Unconfirmed,
             _ => Self::Status { code, had_peer },
         }
@@ -70,6 +73,17 @@ impl ProcessExit {
     /// Whether the process has done all that it should: it has finished the job, or was drained.
     pub fn is_success(&self) -> bool {
         matches!(self, Self::Status { code: 0 | DRAINED, had_peer: true })
+    }
+
+    /// Whether the process has left the cluster in an orderly way, without the job's result.
+    fn has_left(&self) -> bool {
+        matches!(self, Self::Returned | Self::Status { code: DRAINED, had_peer: true })
+    }
+
+    /// A job that never calls `job.finish` has finished once every process that was not drained has returned.
+    pub fn have_all_returned<'a>(mut exits: impl Iterator<Item = Option<&'a Self>> + Clone) -> bool {
+        exits.clone().any(|exit| exit == Some(&Self::Returned))
+            && exits.all(|exit| exit.is_some_and(Self::has_left))
     }
 
     /// The outcome of the job, if this exit reports one. A process that was killed gets another chance to use the
@@ -97,9 +111,10 @@ impl fmt::Display for ProcessExit {
             Self::Premature => {
                 f.write_str("exited with status 0 before the job had finished (does a task call exit?)")
             }
-            Self::Unconfirmed => f.write_str(
-                "exited without recording a result (it never calls job.finish, or uses an earlier release)",
-            ),
+            Self::Returned => f.write_str("returned without calling job.finish"),
+            Self::Unconfirmed => {
+                f.write_str("exited without recording a result (it may use an earlier release)")
+            }
             Self::AfterFinish(code) => {
                 write!(f, "{} after the job had finished", Self::Status { code: *code, had_peer: true })
             }
@@ -118,6 +133,8 @@ pub enum RunEnd {
     Failed,
     /// The job has finished, but a process failed afterwards, so its result may not have been saved.
     FailedAfterFinish,
+    /// Some processes have returned without `job.finish`, and the others are lost, so work may remain.
+    PartlyReturned,
     /// Every process was drained.
     Drained,
     /// Processes were blocked for too long, and no other has finished the job.
@@ -138,8 +155,13 @@ impl RunEnd {
             Self::Failed => 70,
             Self::Drained => 75,
             Self::Interrupted(signal) => 128 + signal,
-            Self::FailedAfterFinish | Self::Stopped | Self::Aborted(_) => 1,
+            Self::FailedAfterFinish | Self::PartlyReturned | Self::Stopped | Self::Aborted(_) => 1,
         }
+    }
+
+    /// Whether the processes may have written the result, which must then be delivered.
+    pub fn has_output(&self) -> bool {
+        matches!(self, Self::Finished | Self::FailedAfterFinish | Self::PartlyReturned)
     }
 
     fn stops_processes(&self) -> bool {
@@ -231,6 +253,8 @@ pub struct JobSupervisor {
     has_begun: bool,
     answered: Option<Duration>,
     has_noted_silence: bool,
+    /// Whether a peer has reported that it has no cluster, and none with a cluster has answered since.
+    is_cluster_down: bool,
     /// When a host was last reachable, or the user was last notified that none is.
     outage_noted: Duration,
     actions: Vec<RunAction>,
@@ -254,6 +278,7 @@ impl JobSupervisor {
             has_begun,
             answered: None,
             has_noted_silence: false,
+            is_cluster_down: false,
             outage_noted: Duration::ZERO,
             actions,
         }
@@ -279,6 +304,11 @@ impl JobSupervisor {
     pub fn has_completed(&self, slot: usize) -> bool {
         let exit = self.slots.get(slot).and_then(|slot| slot.last_exit.as_ref());
         matches!(exit, Some(ProcessExit::Status { code: 0, had_peer: true } | ProcessExit::Unconfirmed))
+            || (exit == Some(&ProcessExit::Returned) && self.have_all_returned())
+    }
+
+    fn have_all_returned(&self) -> bool {
+        ProcessExit::have_all_returned(self.slots.iter().map(|slot| slot.last_exit.as_ref()))
     }
 
     /// Whether the job has finished, but no process that has its result was followed to its exit.
@@ -321,6 +351,7 @@ impl JobSupervisor {
             RunEvent::Probed { slot, has_peer } => self.probed(slot, has_peer, now),
             RunEvent::ClusterAnswered(members) => {
                 (self.answered, self.has_noted_silence) = (Some(now), false);
+                self.is_cluster_down = false;
                 self.has_begun |= members >= self.slots.len();
             }
             RunEvent::JobObserved { is_working } => {
@@ -330,10 +361,14 @@ impl JobSupervisor {
                     }
                 }
             }
-            RunEvent::SilenceExplained => self.has_noted_silence = true,
+            RunEvent::SilenceExplained => {
+                self.has_noted_silence = true;
+                self.is_cluster_down = true;
+            }
             RunEvent::Signal(signal) => self.interrupt(signal),
         }
         self.check_given_up(now);
+        self.check_returned(now);
         self.note_outage(now);
         (0..self.slots.len()).for_each(|slot| self.advance(slot, now));
         std::mem::take(&mut self.actions)
@@ -419,10 +454,14 @@ impl JobSupervisor {
         self.slots[slot].last_exit = Some(exit.clone());
         self.slots[slot].has_failed_after_finish &= !exit.is_success();
         self.slots[slot].has_failed_after_finish |= matches!(exit, ProcessExit::AfterFinish(_));
-        match (exit.outcome(), &self.end) {
-            (Some(outcome), None | Some(RunEnd::Stopped)) => self.end = Some(outcome),
+        let outcome = exit.outcome().or_else(|| self.have_all_returned().then_some(RunEnd::Finished));
+        match (outcome, &self.end) {
+            (Some(outcome), None | Some(RunEnd::Stopped | RunEnd::PartlyReturned)) => {
+                self.end = Some(outcome)
+            }
             // A failure that any process reports must not be hidden by another's success.
             (Some(outcome), Some(RunEnd::Finished)) => self.end = Some(outcome),
+            (None, _) if *exit == ProcessExit::Returned => self.has_begun = true,
             (None, Some(RunEnd::Finished | RunEnd::Failed)) if !was_signalled => {
                 self.notify(slot, &format!("{exit}, and is not restarted because the job has ended"));
             }
@@ -482,6 +521,17 @@ impl JobSupervisor {
     fn check_given_up(&mut self, now: Duration) {
         if !self.has_active_slot(now) && self.has_given_up() {
             self.end.get_or_insert(RunEnd::GaveUp);
+        }
+    }
+
+    /// Once most processes have returned, the run waits neither for unreachable hosts nor for peers without a cluster.
+    fn check_returned(&mut self, now: Duration) {
+        let returned = self.slots.iter().filter(|slot| slot.last_exit == Some(ProcessExit::Returned)).count();
+        let remaining = self.count(|phase| matches!(phase, SlotPhase::StartsAt(_) | SlotPhase::Running(_)));
+        let is_stranded =
+            self.is_cluster_down && now >= self.answered.unwrap_or_default() + STRAGGLER_TIMEOUT;
+        if returned > remaining && (is_stranded || !self.has_active_slot(now)) {
+            self.end.get_or_insert(RunEnd::PartlyReturned);
         }
     }
 

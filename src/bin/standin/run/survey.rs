@@ -132,8 +132,12 @@ impl HostSurvey {
         this
     }
 
+    /// How the job has ended for this host. After a mere return, it may continue on the others.
     pub fn outcome(&self) -> Option<RunEnd> {
-        self.exit.as_ref()?.outcome()
+        match self.exit.as_ref()? {
+            ProcessExit::Returned => Some(RunEnd::Finished),
+            exit => exit.outcome(),
+        }
     }
 
     /// What to do if the host's name has changed since it ran a job that is meant. That cannot be told

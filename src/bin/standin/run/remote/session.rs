@@ -194,10 +194,7 @@ impl Fleet {
             None if supervisor.has_missed_output() => Err(MISSED_OUTPUT.to_owned()),
             None => Ok(()),
         };
-        let printed = match end {
-            RunEnd::Finished | RunEnd::FailedAfterFinish => console.flush_output().await,
-            _ => console.flush().await,
-        };
+        let printed = if end.has_output() { console.flush_output().await } else { console.flush().await };
         let delivered = collected.and(printed).and(launcher.fetch_output(&end, &supervisor).await);
         match supervisor.reason_to_keep(delivered == Ok(true)) {
             Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => {
@@ -308,7 +305,7 @@ impl HostLauncher {
 
     /// Returns whether every host has delivered its files.
     async fn fetch_output(&self, end: &RunEnd, supervisor: &JobSupervisor) -> Result<bool, String> {
-        if !matches!(end, RunEnd::Finished | RunEnd::FailedAfterFinish) {
+        if !end.has_output() {
             return Ok(false);
         }
         let is_reachable = |slot: usize| self.slots.borrow()[slot].is_reachable;

@@ -364,3 +364,25 @@ fn slow_crashes_end_the_run_only_if_the_job_is_known_to_be_idle() {
         assert_eq!(run.status(), status, "{reports:?} {exit}");
     }
 }
+
+#[test]
+fn a_job_without_a_recorded_result_succeeds_only_if_every_process_returns() {
+    let returned = |slot| RunEvent::Exited(slot, ProcessExit::new(0, true, "returned"));
+    let exited = |code| RunEvent::Exited(2, ProcessExit::Status { code, had_peer: true });
+    for (last, end) in [
+        (returned(2), Some(RunEnd::Finished)),
+        (exited(75), Some(RunEnd::Finished)),
+        (exited(69), Some(RunEnd::GaveUp)),
+        (exited(137), None),
+        (RunEvent::Unreachable(2, "no route".into()), Some(RunEnd::PartlyReturned)),
+        (RunEvent::SilenceExplained, Some(RunEnd::PartlyReturned)),
+    ] {
+        let mut run = Scenario::begun(3);
+        for event in [returned(0), returned(1), last.clone()] {
+            run.send(event);
+        }
+        run.wait(60_000);
+        assert_eq!(run.supervisor.end, end, "{last:?}");
+        assert!(!run.supervisor.has_missed_output() && run.supervisor.reason_to_keep(true).is_some());
+    }
+}
