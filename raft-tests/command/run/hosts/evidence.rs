@@ -39,3 +39,58 @@ fn needs_sshd_a_job_has_finished_when_every_process_has_returned() {
     lab.desk.start(&["-n", "3"]).exits_with(0);
     assert!(fs::exists(lab.job_dir(0).join("data")).unwrap());
 }
+
+/// The program imitates a process that has recorded this outcome, and then runs `script`. `$host` is its host.
+fn imitate(lab: &Lab, outcome: &str, script: &str) {
+    lab.desk.write_program(&format!(
+        "host=${{HOME##* }} data=$STANDIN_DATA_DIR\nmkdir -p \"$data/db\"; : >\"$data/lock\"\n\
+         echo {outcome} >\"$data/standin-outcome\"\n{script}"
+    ));
+}
+
+fn single_host() -> Lab {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a");
+    lab
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_reboot_of_the_only_writer_is_no_success() {
+    // A reboot can also lose the record of the outcome.
+    for (script, options, why) in [
+        (":", &[][..], "a process failed afterwards"),
+        ("echo half >out/model; rm \"$data/standin-outcome\"", &["--output", "out"], "may be incomplete"),
+    ] {
+        let lab = Lab::new();
+        lab.desk.write("hosts", "a\nb");
+        imitate(&lab, "finished", &format!("[ $host = a ] || exit 0\n{script}; kill -s KILL 0"));
+        lab.start(options).exits(1, &[why]);
+        lab.start(options).exits_with(1);
+    }
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_versions_of_a_file_need_the_user_unless_one_is_clearly_complete() {
+    let lab = Lab::new();
+    for (cases, status) in [
+        ("a) seq 3 >f;; b) seq 9 >f; touch -d -1min f", 1),
+        ("a) seq 9 >f;; b) seq 3 >f; touch -d -1min f", 0),
+        ("*) echo $host >f", 0),
+    ] {
+        imitate(&lab, "finished", &format!("cd out; case $host in {cases};; esac"));
+        lab.start(&["--output", "out", "--discard"]).exits(status, &["f differs between hosts"]);
+        assert_eq!(lab.holds_job(0), status == 1);
+    }
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_mistyped_output_directory_can_be_corrected() {
+    let lab = single_host();
+    imitate(&lab, "finished", "mkdir results; echo 1 >results/r");
+    lab.start(&["--output", "other"]).exits(1, &["none in the output directory"]);
+    lab.start(&["--output", "results"]).exits(0, &["fetched 1 file"]);
+    assert_eq!(lab.desk.read("results/r"), "1\n");
+}

@@ -136,8 +136,14 @@ enter_work() {
     fi
     for other in "$work"/set-*; do [ "$other" = "$work/$new" ] || delete_copies "$other"; done
     [ -z "$output" ] || mkdir -p "./$output" || exit 1
-    [ "${output:-$old_output}" = "$old_output" ] ||
-        { printf '%s' "$output" >"$work/output.new" && mv "$work/output.new" "$work/output"; } || exit 1
+    select_output "$output"
+}
+
+# select_output PATH: sets the directory that is fetched, and then deleted with the job. An empty path changes nothing.
+select_output() {
+    work=$dir/work/$id
+    [ -z "$1" ] || [ "$1" = "$(content "work/$id/output")" ] ||
+        { mkdir -p "$work" && printf '%s' "$1" >"$work/output.new" && mv "$work/output.new" "$work/output"; } || exit 1
 }
 
 # Sends each argument as a reply, its name and its content. It omits contents whose hash is in $0.
@@ -195,11 +201,12 @@ report_other_files() {
         displaced) what="output files that a later --setup or --send has replaced" ;;
         *) continue ;;
         esac
+        reply elsewhere
         reply notice "$what, such as $name, are not fetched; they outlast the job in $dir/kept"
     done
 }
 
-# send_output KNOWN_HASHES
+# send_output KNOWN_HASHES [OUTPUT]: OUTPUT replaces the directory with which the job has run.
 send_output() {
     if ! lock || ! is_ours; then
         ! has_ended || reply removed
@@ -210,11 +217,15 @@ send_output() {
     if [ ! -L "$dir/work/$id/current" ] || is_whole_set "$dir/work/$id/current"; then
         reply disk "$(content "work/$id/disk")"
     fi
+    select_output "${2-}"
     report_other_files
-    from=$(output_dir) && [ -e "$from" ] || return 0
+    from=$(output_dir) || return 0
     early=$HOME/$output
-    [ ! -e "$dir/work/$id/ran-at-home" ] || [ -z "$(ls -A "$early" 2>/dev/null)" ] ||
+    if { [ -e "$work/ran-at-home" ] || [ ! -L "$work/current" ]; } && [ -n "$(ls -A "$early" 2>/dev/null)" ]; then
+        reply elsewhere
         reply notice "the job first ran without --output; the files that it wrote to $early stay there"
+    fi
+    [ -e "$from" ] || return 0
     cd "$from" || exit 1
     broken=$(find -L . -type l 2>/dev/null | head -n 1)
     [ -z "$broken" ] || reply notice "links that lead nowhere, such as $broken, are not fetched"

@@ -238,9 +238,9 @@ ending() {
     elif ! is_ours; then
         echo vanished
     elif [ -e "$dir/stopped" ] && ! is_final "$status"; then
-        echo stopped
+        echo "stopped $(content data/standin-outcome)"
     else
-        echo "${status:-vanished}"
+        echo "${status:-vanished $(content data/standin-outcome)}"
     fi
 }
 

@@ -45,6 +45,8 @@ pub enum ProcessExit {
     Unconfirmed,
     /// It received the job's result, and then exited with this status, which is not 0.
     AfterFinish(i32),
+    /// It received the job's result, and then disappeared or was stopped, possibly while it saved that result.
+    InterruptedAfterFinish { was_stopped: bool },
     /// The savepoint location has refused it.
     Refused,
     /// It disappeared without a status, as when its host is rebooted or replaced.
@@ -117,6 +119,10 @@ impl fmt::Display for ProcessExit {
             }
             Self::AfterFinish(code) => {
                 write!(f, "{} after the job had finished", Self::Status { code: *code, had_peer: true })
+            }
+            Self::InterruptedAfterFinish { was_stopped } => {
+                let exit = if *was_stopped { Self::Stopped } else { Self::Vanished };
+                write!(f, "{exit} after the job had finished")
             }
             Self::Refused => f.write_str("was refused by the savepoint location"),
             Self::Vanished => f.write_str("disappeared without an exit status"),
@@ -307,6 +313,11 @@ impl JobSupervisor {
             || (exit == Some(&ProcessExit::Returned) && self.have_all_returned())
     }
 
+    /// Whether nothing shows that the slot's process has written all that it would.
+    pub fn was_interrupted(&self, slot: usize) -> bool {
+        !self.has_completed(slot) && !self.slots[slot].last_exit.as_ref().is_some_and(ProcessExit::has_left)
+    }
+
     fn have_all_returned(&self) -> bool {
         ProcessExit::have_all_returned(self.slots.iter().map(|slot| slot.last_exit.as_ref()))
     }
@@ -453,7 +464,8 @@ impl JobSupervisor {
         self.slots[slot].phase = SlotPhase::Done;
         self.slots[slot].last_exit = Some(exit.clone());
         self.slots[slot].has_failed_after_finish &= !exit.is_success();
-        self.slots[slot].has_failed_after_finish |= matches!(exit, ProcessExit::AfterFinish(_));
+        self.slots[slot].has_failed_after_finish |=
+            matches!(exit, ProcessExit::AfterFinish(_) | ProcessExit::InterruptedAfterFinish { .. });
         let outcome = exit.outcome().or_else(|| self.have_all_returned().then_some(RunEnd::Finished));
         match (outcome, &self.end) {
             (Some(outcome), None | Some(RunEnd::Stopped | RunEnd::PartlyReturned)) => {
@@ -467,7 +479,9 @@ impl JobSupervisor {
             }
             (_, Some(_)) => {}
             (None, None) => match exit {
-                ProcessExit::Stopped => self.end = Some(RunEnd::Stopped),
+                ProcessExit::Stopped | ProcessExit::InterruptedAfterFinish { was_stopped: true } => {
+                    self.end = Some(RunEnd::Stopped)
+                }
                 ProcessExit::Status { code: DRAINED, had_peer: true } => {
                     self.slots[slot].phase = SlotPhase::Drained;
                     self.notify(slot, "was drained, and is not restarted");

@@ -174,7 +174,11 @@ pub fn parse_exit(text: &str) -> ProcessExit {
         let (had_peer, record) = rest.split_once(' ').unwrap_or((rest, ""));
         Some(ProcessExit::new(code.parse().ok()?, had_peer.parse().ok()?, record))
     };
-    let otherwise = if text == "stopped" { ProcessExit::Stopped } else { ProcessExit::Vanished };
+    let otherwise = match text.split_once(' ').unwrap_or((text, "")) {
+        (how, "finished") => ProcessExit::InterruptedAfterFinish { was_stopped: how == "stopped" },
+        ("stopped", _) => ProcessExit::Stopped,
+        _ => ProcessExit::Vanished,
+    };
     text.split_once(' ').and_then(status).unwrap_or(otherwise)
 }
 

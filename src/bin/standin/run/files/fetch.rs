@@ -20,6 +20,7 @@ use crate::run::program::JobProgram;
 use crate::run::remote::Fleet;
 use crate::run::scratch::move_into_place;
 use crate::run::ssh::{SshError, SshSession, shell_line};
+use crate::run::supervisor::JobSupervisor;
 use crate::screen::count;
 
 const MAX_FILES_PER_HOST: usize = 1_000_000;
@@ -44,6 +45,8 @@ struct OutputFile {
     download: PathBuf,
     /// Whether the host's process has run to its end, so that it was not interrupted while writing the result.
     has_completed: bool,
+    /// Whether the host's process has neither completed nor left the job, so that the file may be truncated.
+    was_interrupted: bool,
 }
 
 impl OutputFile {
@@ -69,16 +72,50 @@ struct HostOutput {
     disk: String,
     /// The disks that the job has used, as far as this host knows.
     known_disks: Vec<String>,
+    /// Whether the job has written files that are not fetched.
+    has_other_files: bool,
 }
 
 /// Whether there are files, and several hosts have each of them. That is so if every process writes the whole result,
-/// but not if tasks write the files.
+/// but not if tasks write the files. The copy of an interrupted process does not count.
 fn is_replicated(files: &[OutputFile]) -> bool {
     let mut copies = BTreeMap::new();
-    for file in files {
+    for file in files.iter().filter(|file| !file.was_interrupted) {
         *copies.entry((&file.path, &file.hash)).or_insert(0_usize) += 1;
     }
-    copies.into_values().min().is_some_and(|fewest| fewest > 1)
+    let paths = BTreeSet::from_iter(copies.keys().map(|(path, _)| *path));
+    files.iter().all(|file| paths.contains(&file.path))
+        && copies.into_values().min().is_some_and(|fewest| fewest > 1)
+}
+
+/// Fails unless each version that has kept its name is both the newest and the longest, or is one of those that all
+/// `completed` processes have written. Neither time nor length suffices: a superseded attempt can write last, and a
+/// revised stage can write less.
+fn check_versions(
+    files: &[OutputFile],
+    names: &BTreeMap<PathBuf, &OutputFile>,
+    completed: usize,
+) -> Result<(), String> {
+    let mut hashes: BTreeMap<&Path, Vec<&str>> = BTreeMap::new();
+    for file in files.iter().filter(|file| file.has_completed) {
+        hashes.entry(&file.path).or_default().push(&file.hash);
+    }
+    let prevails = |chosen: &OutputFile, other: &OutputFile| {
+        (chosen.modified >= other.modified && chosen.bytes > other.bytes)
+            || hashes
+                .get(&*chosen.path)
+                .is_some_and(|all| all.len() == completed && all.contains(&&*chosen.hash))
+    };
+    let mut renamed = names.iter().filter(|(name, file)| **name != file.path);
+    match renamed.find(|(_, other)| !names.get(&other.path).is_some_and(|chosen| prevails(chosen, other))) {
+        Some((name, file)) => Err(format!(
+            "cannot tell whether {} or {} is the complete version. Compare each NAME.from-HOST with its NAME, keep \
+             the right one, and delete the job with --stop --discard",
+            file.path.display(),
+            name.display()
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Chooses the local path of each distinct version of a file. The newest version keeps its name, because an older one
@@ -166,6 +203,8 @@ pub async fn receive(
 struct OutputFetch<'a> {
     fleet: &'a Fleet,
     id: &'a str,
+    /// The directory to fetch. If it is empty, the hosts send the one with which the job has last run.
+    selected: &'a Path,
     /// `None` without `--output`. The hosts are asked anyway, because an earlier run may have had that option.
     downloads: Option<TempDir>,
     /// The downloads that hosts need not send again, by hash.
@@ -177,7 +216,8 @@ impl OutputFetch<'_> {
     async fn download(&self, slot: usize) -> Result<HostOutput, SshError> {
         let host = &self.fleet.hosts[slot];
         let known = Vec::from_iter(self.known.keys().map(String::as_str)).join(" ");
-        let mut session = self.fleet.ssh.open(host, self.id, &shell_line(["send_output", &known])?).await?;
+        let call = shell_line([b"send_output", known.as_bytes(), self.selected.as_os_str().as_bytes()])?;
+        let mut session = self.fleet.ssh.open(host, self.id, &call).await?;
         let failed = |why: &str| SshError::Failed(why.into());
         let (mut output, mut reported) = (HostOutput::default(), Instant::now());
         while let Some(reply) = session.next_reply().await? {
@@ -188,6 +228,7 @@ impl OutputFetch<'_> {
             }
             match (reply.split_once(' ').unwrap_or((&reply, "")), &self.downloads) {
                 (("notice", text), _) => self.fleet.console.notify(&format!("[{}] {text}", host.label())),
+                (("elsewhere", _), _) => output.has_other_files = true,
                 (("disk", id), _) => output.disk = id.into(),
                 (("disks", ids), _) => output.known_disks = ids.split_whitespace().map(Into::into).collect(),
                 (("removed", _), Some(_)) => {
@@ -250,13 +291,15 @@ impl OutputFetch<'_> {
 impl Fleet {
     /// Fetches what the hosts can deliver. After an error, files may be missing, so the job must not be deleted.
     /// `disks` are those that the job has used. Returns false if a host was unreachable, which also forbids that.
+    /// `had_ended` says that this command has started no process, so the hosts do not know its `--output`.
     pub async fn fetch_output(
         &self,
         id: &str,
         program: &JobProgram,
         mut disks: BTreeSet<String>,
         is_reachable: impl Fn(usize) -> bool,
-        has_completed: impl Fn(usize) -> bool,
+        supervisor: &JobSupervisor,
+        had_ended: bool,
     ) -> Result<bool, String> {
         let dir = program.files.as_ref().and_then(PackedFiles::output);
         let downloads = dir.map(|dir| {
@@ -264,21 +307,36 @@ impl Fleet {
             let downloads = fs::create_dir_all(dir).and_then(|()| TempDir::with_prefix_in(".standin-", dir));
             downloads.map_err(|e| format!("cannot write to {}: {e}", dir.display()))
         });
-        let mut fetch =
-            OutputFetch { fleet: self, id, downloads: downloads.transpose()?, known: BTreeMap::new() };
+        let selected = dir.filter(|_| had_ended).unwrap_or(Path::new(""));
+        let mut fetch = OutputFetch {
+            fleet: self,
+            id,
+            selected,
+            downloads: downloads.transpose()?,
+            known: BTreeMap::new(),
+        };
         let slots = Vec::from_iter((0..self.hosts.len()).filter(|slot| dir.is_some() || is_reachable(*slot)));
         let mut files = vec![];
         let mut failures = vec![];
         let mut delivered = BTreeSet::new();
         let mut unreachable = 0;
+        let mut completed = 0;
+        let mut has_other_files = false;
         for (slot, result) in slots.iter().zip(fetch.download_all(&slots).await) {
             let label = self.hosts[*slot].label();
             match result {
                 Ok(output) => {
-                    let has_completed = has_completed(*slot);
-                    files.extend(output.files.into_iter().map(|file| OutputFile { has_completed, ..file }));
+                    let has_completed = supervisor.has_completed(*slot);
+                    let was_interrupted = supervisor.was_interrupted(*slot);
+                    completed += usize::from(has_completed);
+                    has_other_files |= output.has_other_files;
+                    files.extend(output.files.into_iter().map(|file| OutputFile {
+                        has_completed,
+                        was_interrupted,
+                        ..file
+                    }));
                     disks.extend(output.known_disks);
-                    delivered.insert(output.disk);
+                    delivered.extend((!was_interrupted).then_some(output.disk));
                 }
                 Err(SshError::Failed(why)) => failures.push(format!("{label}: {why}")),
                 Err(SshError::Unreachable(why)) => {
@@ -287,8 +345,8 @@ impl Fleet {
                 }
             }
         }
+        let names = local_names(&files);
         if let Some(dir) = dir {
-            let names = local_names(&files);
             store(&names, dir)?;
             self.report_fetched(&names, dir);
         }
@@ -301,10 +359,14 @@ impl Fleet {
         if dir.is_some() || !disks.is_empty() {
             self.check_complete(&files, disks.difference(&delivered).count().max(unreachable), program)?;
         }
-        Ok(unreachable == 0)
+        if dir.is_some() && files.is_empty() && has_other_files {
+            return Err("the job has written files, but none in the output directory. Run the command again with the \
+                        correct --output, or delete the job with --stop --discard".into());
+        }
+        check_versions(&files, &names, completed).map(|()| unreachable == 0)
     }
 
-    /// `missing` is the number of the job's disks that have delivered nothing.
+    /// `missing` is the number of the job's disks that have delivered nothing, or whose process was interrupted.
     fn check_complete(
         &self,
         files: &[OutputFile],
@@ -312,8 +374,9 @@ impl Fleet {
         program: &JobProgram,
     ) -> Result<(), String> {
         let hosts = count(missing as u64, "host", "hosts");
-        let cause =
-            format!("the files of {hosts} are missing (unreachable, replaced, deleted, or no longer listed)");
+        let cause = format!(
+            "the files of {hosts} are missing (interrupted, unreachable, replaced, deleted, or no longer listed)"
+        );
         match (missing, is_replicated(files)) {
             (0, false) if program.has_savepoints() => self.console.notify(
                 "savepoints contain no output files. If this job continues an earlier run from a savepoint, the files \
@@ -327,6 +390,7 @@ impl Fleet {
             (_, false) => {
                 return Err(format!(
                     "the output may be incomplete, because {cause}\n  \
+                     - if a process was interrupted, use --resume\n  \
                      - if the files still exist, list their host, and run the command again when it is reachable\n  \
                      - if you have all that you need, delete the job with --stop --discard\n  \
                      - to compute everything again, use --discard. Files that are written after job.finish survive \
@@ -426,6 +490,18 @@ mod tests {
             OutputFile { path: path.into(), download, ..OutputFile::default() }
         });
         assert!(store(&local_names(&files), dir.path()).unwrap_err().contains("another output file"));
+    }
+
+    #[test]
+    fn the_files_of_an_interrupted_process_prove_nothing() {
+        let file = |(path, was_interrupted): (&str, bool)| OutputFile {
+            path: path.into(),
+            hash: was_interrupted.to_string(),
+            was_interrupted,
+            ..OutputFile::default()
+        };
+        assert!(is_replicated(&[("a", false), ("a", false), ("a", true)].map(file)));
+        assert!(!is_replicated(&[("a", false), ("a", false), ("b", true), ("b", true)].map(file)));
     }
 
     #[test]

@@ -310,9 +310,14 @@ impl HostLauncher {
         }
         let is_reachable = |slot: usize| self.slots.borrow()[slot].is_reachable;
         self.fleet
-            .fetch_output(&self.job.id, &self.program, self.disks.take(), is_reachable, |slot| {
-                supervisor.has_completed(slot)
-            })
+            .fetch_output(
+                &self.job.id,
+                &self.program,
+                self.disks.take(),
+                is_reachable,
+                supervisor,
+                self.has_ended,
+            )
             .await
     }
 
