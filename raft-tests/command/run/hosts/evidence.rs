@@ -94,3 +94,20 @@ fn needs_sshd_a_mistyped_output_directory_can_be_corrected() {
     lab.start(&["--output", "results"]).exits(0, &["fetched 1 file"]);
     assert_eq!(lab.desk.read("results/r"), "1\n");
 }
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_setup_runs_again_after_any_other_has_started() {
+    let lab = single_host();
+    imitate(&lab, "failed", "cat ~/lib >>used; echo \"<$(cat used)>\"");
+    let run = |version: &str, option: &str| {
+        lab.desk.write("lib", version);
+        lab.start(&["--send", "lib", "--setup", "mkdir env; cp lib ~/lib; grep -v bad lib", option])
+    };
+    run("1", "--discard").exits(70, &["<1>"]);
+    run("2", "--resume").exits(70, &["<12>"]);
+    run("1", "--resume").exits(70, &["<121>"]);
+    run("bad", "--resume").exits(1, &["the setup command exited"]);
+    run("1", "--resume").exits(70, &["<1211>"]);
+    assert!(!run("1", "--resume").exits(70, &["<12111>"]).contains("running the setup"));
+}

@@ -108,11 +108,12 @@ save() {
         { mkdir -p "$kept-2/${1%/*}" && mv "$new/$1" "$kept-2/$1"; }
 }
 is_from_setup() { [ ! "$new/$1" -ot "$to/started" ] && [ ! "$new/$1" -nt "$to/ready" ]; }
+was_carried() { digest=${to##*/set-} && grep -q -s -z -x -F -e "$1" "$to/carried" "${to%/*}/carried-${digest%%+*}"; }
 # Whether a file replaces the one that has its name. Behind a link, that may be from another host or an earlier run.
 replaces() {
     case $pass in
     output) [ ! "$new/$1" -nt "$1" ] || is_from_setup "$1" || ! is_behind_link "$1" ;;
-    other) [ "$1" -nt "$new/$1" ] && is_behind_link "$1" && grep -q -s -z -x -F -e "$1" "$to/carried" ;;
+    other) [ "$1" -nt "$new/$1" ] && is_behind_link "$1" && was_carried "$1" ;;
     *) return 1 ;;
     esac
 }

@@ -2,6 +2,8 @@
 # The part of `--send`, `--setup` and `--output` that runs on a host. It adds these files to those of host.sh:
 #   work/ID/set-DIGEST/files/   a working directory, for one version of the sent files and the setup command
 #   work/ID/set-DIGEST/ready    written after the setup
+#   work/ID/last-setup          a link to the set whose setup was started last; a repeated set gets a + after its name
+#   work/ID/carried-DIGEST      the lists `carried` of the earlier sets with that digest
 #   work/ID/program-HASH        a link to the set of the program whose fingerprint starts with HASH
 #   work/ID/program-HASH.output the relative path of that program's output directory, if any
 #   work/ID/current             a link to the set that holds the files that the job has written (see carry.sh)
@@ -64,20 +66,40 @@ remove_files() {
     rm -rf "$dir/work"
 }
 
+# set_name DIGEST COMMAND: a setup may install things outside its set, so only the one that was started last is valid.
+# Any other runs again in a new set, because it may not be repeatable in its old one.
+set_name() {
+    name=set-$1 last=$(readlink "$work/last-setup")
+    if [ -n "$2" ] && [ -n "$last" ]; then
+        while [ -e "$work/$name" ]; do name=$name+; done
+        [ "${last%%+*}" != "set-$1" ] || name=$last
+    fi
+    echo "$name"
+}
+
+# has_later_setup PROGRAM_LINK
+has_later_setup() { last=$(readlink "${1%/*}/last-setup") && [ "$last" != "$(readlink "$1")" ]; }
+
 # receive_files HASH DIGEST OUTPUT EXPORTS COMMAND: after the reply `send`, the input is a tar archive.
 receive_files() {
     ! has_ended || return 0
     check_tools
     work=$dir/work/$id
-    new=$work/set-$2 setup_group=
+    setup_group=
     (umask 077 && mkdir -p "$work") && check_owner && chmod 700 "$dir" || exit 1
     exec 5>>"$work/lock"
     flock -n 5 || reply notice "waiting for another command that is sending files"
     until flock -n 5; do reply busy && sleep 1 || exit 1; done
     [ ! -L "$work/current" ] || is_whole_set "$work/current" || abandon_sets "$work/$(readlink "$work/current")"
+    new=$work/$(set_name "$2" "$5")
+    # A repeated setup creates the same links, behind which the job's files may still be.
+    for list in "$work/set-$2"*/carried; do
+        [ -f "$new/ready" ] || [ ! -f "$list" ] || cat "$list" >>"$work/carried-$2" || exit 1
+    done
     used=$(for link in "$work/current" "$(program_link job)" "$(program_link previous)"; do readlink "$link"; done)
     for old in "$work"/set-*; do
-        case "$used set-$2" in *"${old##*/}"*) ;; *) (remove_set "$old") || reply notice "cannot remove $old" ;; esac
+        [ "$old" = "$new" ] || echo "$used" | grep -q -x -F -e "${old##*/}" || (remove_set "$old") ||
+            reply notice "cannot remove $old"
     done
     if [ ! -f "$new/ready" ]; then
         trap 'exit 1' HUP PIPE TERM
@@ -95,7 +117,7 @@ receive_files() {
         mv ../complete ../ready || exit 1
         trap - EXIT
     fi
-    printf '%s' "$3" >"$work/program-$1.output" && ln -sfn "set-$2" "$work/program-$1"
+    printf '%s' "$3" >"$work/program-$1.output" && ln -sfn "${new##*/}" "$work/program-$1"
 }
 
 # await PID: like `wait`, but shows the launcher that the host is alive, and exits if the launcher is gone.
@@ -106,6 +128,7 @@ await() {
 
 # run_setup EXPORTS COMMAND
 run_setup() {
+    ln -sfn "${new##*/}" "$work/last-setup" || exit 1
     reply notice "running the setup command; its output goes to $dir/setup.log"
     (eval "$1" && exec setsid sh -e -c "$2") </dev/null >"$dir/setup.log" 2>&1 5>&- &
     setup_group=$!

@@ -104,7 +104,9 @@ inspect() {
     reply numbers "$(content numbers)"
     [ ! -e "$dir/previous" ] || reply trial
     { has_program "$(program)" && [ -s "$dir/token" ] && [ -e "$dir/settings.toml" ]; } || reply incomplete
-    ! is_whole_set "$(program_link job "$(content job | cut -d ' ' -f 1)")" || reply work
+    link=$(program_link job "$(content job | cut -d ' ' -f 1)")
+    ! is_whole_set "$link" || reply work
+    ! has_later_setup "$link" || reply later-setup
     ! is_locked rolling || reply rolling
     for file in origin started reported resumes; do describe "$file"; done
     # `vacate` removes the lock file, but not the directories of the store.

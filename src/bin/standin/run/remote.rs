@@ -232,14 +232,15 @@ impl HostLauncher {
         self.fleet.inspect(slot).await
     }
 
-    /// Sends what has been deleted from the job's directory on a host, if the host has this launcher's program.
+    /// Restores deleted files and an outdated setup on a host, if the host has this launcher's program.
     async fn repair(&self, slot: usize, survey: &HostSurvey) -> Result<(), SshError> {
         let program_of =
             |job: &InstalledJob| (job.id.clone(), fingerprint_parts(&job.fingerprint).0.to_owned());
         let has_this_program = survey.job.as_ref().map(program_of) == Some(program_of(&self.job));
         let is_idle = !survey.is_running && !survey.is_on_trial;
         let lacks_work = self.program.files.is_some() && !survey.has_working_directory;
-        if self.has_ended || !has_this_program || !is_idle || !(survey.is_incomplete || lacks_work) {
+        let has_lost_files = survey.is_incomplete || lacks_work;
+        if self.has_ended || !has_this_program || !is_idle || !(has_lost_files || survey.has_later_setup) {
             return Ok(());
         }
         // A roll marks only one host, and may have staged files on this one that the upload would remove.
@@ -251,6 +252,9 @@ impl HostLauncher {
             .any(|it| it.is_rolling)
         {
             return Ok(());
+        }
+        if !has_lost_files {
+            return self.fleet.send_files(slot, &self.job, &self.program).await;
         }
         let (label, console) = (self.fleet.hosts[slot].label(), &self.fleet.console);
         console.notify(&format!("[{label}] has lost some of the job's files; sending them again"));

@@ -40,6 +40,8 @@ pub struct HostSurvey {
     pub is_incomplete: bool,
     /// Whether the host has a working directory for its program.
     pub has_working_directory: bool,
+    /// Whether the setup of another program may have replaced what this one's has installed.
+    pub has_later_setup: bool,
     /// Whether a command is rolling the job.
     pub is_rolling: bool,
     /// Earlier releases have recorded neither this field nor the next two.
@@ -110,6 +112,7 @@ impl HostSurvey {
                 "trial" => this.is_on_trial = true,
                 "incomplete" => this.is_incomplete = true,
                 "work" => this.has_working_directory = true,
+                "later-setup" => this.has_later_setup = true,
                 "rolling" => this.is_rolling = true,
                 "origin" => this.origin = JobOrigin::parse(value),
                 "started" => {

@@ -14,7 +14,7 @@ name() { echo "$1" | sha256sum | cut -c 1-16; }
 install() {
     (receive_files "$(name "$1|$2")" "$(name "$2")" "$1" : "$2") <archive >/dev/null || exit
     echo "$id $(name "$1|$2").x 0" >host/job
-    until touch now && [ -n "$(find now -newer "host/work/$id/set-$(name "$2")/ready")" ]; do :; done
+    until touch now && [ -n "$(find now -newer "$(program_link job)/ready")" ]; do :; done
 }
 step() { install "$1" "$2" && (enter_work && eval "$3") || exit; }
 bare() { echo "$id none.x 0" >host/job && (enter_work && eval "$1") || exit; }
