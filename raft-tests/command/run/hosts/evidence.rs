@@ -1,8 +1,9 @@
 //! A run exits with status 0, or deletes something, only with evidence of a complete result.
 
 use std::fs;
+use std::process::Command;
 
-use super::{Lab, pids};
+use super::{Lab, disconnect, pids};
 use crate::job_process::{Signal, wait_until};
 
 fn wait_for_exit(lab: &Lab, at: usize) {
@@ -110,4 +111,24 @@ fn needs_sshd_a_setup_runs_again_after_any_other_has_started() {
     run("bad", "--resume").exits(1, &["the setup command exited"]);
     run("1", "--resume").exits(70, &["<1211>"]);
     assert!(!run("1", "--resume").exits(70, &["<12111>"]).contains("running the setup"));
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_launcher_that_has_missed_a_resume_starts_no_process() {
+    let lab = single_host();
+    let old = lab.start(&["--env", "RUST_LOG=warn"]);
+    old.pid("a", 1);
+    let send = |signal: &str| {
+        let line = format!("kill -s {signal} {}", old.id());
+        assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());
+    };
+    send("STOP");
+    disconnect(&old);
+    let resumed = lab.start(&["--env", "RUST_LOG=error", "--resume"]).pid("a", 2);
+    Signal::KILL.send_to(resumed);
+    wait_for_exit(&lab, 0);
+    lab.desk.write("go", "");
+    send("CONT");
+    old.exits(1, &["another command has resumed the job"]);
 }

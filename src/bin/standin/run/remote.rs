@@ -296,9 +296,25 @@ impl HostLauncher {
         Ok(())
     }
 
+    /// Whether a later command has resumed the job with other arguments or variables than this one would pass.
+    async fn is_superseded(&self, slot: usize, survey: &HostSurvey) -> bool {
+        let shows_it = |slot: usize, host: &HostSurvey| {
+            let Some(job) = host.job.as_ref().filter(|job| job.id == self.job.id) else { return false };
+            let environment = self.program.environment(&self.fleet.hosts[slot].variables);
+            let is_same = host.environment.as_ref().is_none_or(|held| *held == environment)
+                && fingerprint_parts(&job.fingerprint).1 == fingerprint_parts(&self.job.fingerprint).1;
+            host.resumes > self.resumes.current && !is_same
+        };
+        if survey.job.is_some() {
+            return shows_it(slot, survey);
+        }
+        let reachable = (0..self.fleet.hosts.len()).filter(|slot| self.slots.borrow()[*slot].is_reachable);
+        let ask = async |slot| self.fleet.inspect(slot).await.is_ok_and(|host| shows_it(slot, &host));
+        join_all(reachable.map(ask)).await.contains(&true)
+    }
+
     /// Makes sure that the host has this job, and returns the calls that start its process.
-    async fn prepare(&self, slot: usize) -> Result<Vec<u8>, SshError> {
-        let mut survey = self.fleet.inspect(slot).await?;
+    async fn prepare(&self, slot: usize, mut survey: HostSurvey) -> Result<Vec<u8>, SshError> {
         self.repair(slot, &survey).await?;
         let is_first = self.slots.borrow()[slot].offsets.is_none();
         if self.has_ended && self.resumes.has_retried_failure_of(&survey) {
@@ -387,10 +403,20 @@ impl HostLauncher {
         outputs: &mut [PrefixedOutput; 2],
         events: &mpsc::Sender<RunEvent>,
     ) -> Result<ProcessExit, SshError> {
-        let calls = match start {
-            Some(calls) => calls,
-            None => start.insert(self.prepare(slot).await?),
-        };
+        if start.as_ref().is_none_or(|calls| !calls.is_empty()) {
+            let survey = self.fleet.inspect(slot).await?;
+            if !self.has_ended && self.is_superseded(slot, &survey).await {
+                self.fleet.console.notify(
+                        "another command has resumed the job with other arguments or variables, so this one restarts \
+                     no process. Detach with Ctrl-C, and run that command again",
+                    );
+                return Ok(ProcessExit::Stopped);
+            }
+            if start.is_none() {
+                *start = Some(self.prepare(slot, survey).await?);
+            }
+        }
+        let calls = start.get_or_insert_default();
         let [out, err] = self.slots.borrow()[slot].offsets.unwrap_or_default();
         let script = [&calls[..], format!("follow {out} {err}\n").as_bytes()].concat();
         let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.job.id, &script).await?;
