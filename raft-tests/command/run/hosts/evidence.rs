@@ -132,3 +132,18 @@ fn needs_sshd_a_launcher_that_has_missed_a_resume_starts_no_process() {
     send("CONT");
     old.exits(1, &["another command has resumed the job"]);
 }
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_resume_repeats_only_the_output_that_was_not_written() {
+    let lab = single_host();
+    imitate(&lab, "failed", "printf x >>runs; echo \"<$(cat runs)>\"");
+    let run = |path: &str| {
+        let mut command =
+            lab.desk.command(&["--hosts", "hosts", "-F", "ssh-config", "--port", &lab.port.to_string()]);
+        command.arg(crate::run::PROGRAM).stdout(fs::File::create(lab.desk.path(path)).unwrap());
+        assert_eq!(command.output().unwrap().status.code(), Some(70));
+    };
+    ["/dev/full", "second", "third"].into_iter().for_each(run);
+    assert_eq!(["second", "third"].map(|name| lab.desk.read(name)), ["[a] <x>\n[a] <xx>\n", "[a] <xxx>\n"]);
+}

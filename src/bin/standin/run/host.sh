@@ -16,7 +16,7 @@
 #   pid              the process group of the program
 #   running          locked while the program runs
 #   status           the program's exit status, and whether it has ever started a peer
-#   followed         exists if a launcher has followed the last process to its exit, and so has its output
+#   followed         exists if a launcher has written the whole standard output of the last process
 #   stopped          exists if the program must not be restarted until a new launcher resumes the job
 #   ended            the ids of recent jobs that have been removed
 #   vacated          those among them that hosts which were not listed may still hold
@@ -211,7 +211,7 @@ done 9>&- 2>/dev/null &
 )
 code=$?
 if [ -e "$dir/data/lock" ]; then had_peer=true; else had_peer=false; fi
-echo "$code $had_peer" >"$dir/status.new" && mv "$dir/status.new" "$dir/status"
+echo "$code $had_peer" 1<>"$dir/status.new" && mv "$dir/status.new" "$dir/status"
 kill -s KILL 0'
 
 # start SETUP STARTED ARGUMENT...: does nothing if the program is running, or must not be restarted. SETUP is shell code
@@ -223,6 +223,8 @@ start() {
     rm -f "$dir/running" "$dir/status" "$dir/draining" "$dir/followed" "$dir/data/standin-outcome" || exit 1
     exec 9>"$dir/running"
     flock 9 && : >>"$dir/stdout" && : >>"$dir/stderr" || exit 1
+    # The runner overwrites this block, which works even if the program has filled the disk.
+    echo >"$dir/status.new"
     setup=$1
     echo "$id $2" >"$dir/started"
     shift 2
@@ -279,9 +281,15 @@ follow() {
         [ -z "$why" ] || break
         sleep 0.5
     done
-    ! is_ours || true >"$dir/followed"
+    ! is_disk_full || reply notice "the disk of $dir is full; free some space there"
     reply exit "$why"
 }
+
+# Less than 1 MiB is left. Some file systems report no size at all.
+is_disk_full() { df -Pk "$dir" 2>/dev/null | grep -q -E ' [1-9][0-9]* +[0-9]+ +[0-9]{1,3} +[0-9]+% '; }
+
+# note_followed BYTES: a launcher has written this much of the standard output.
+note_followed() { ! lock || ! is_ours || is_running || [ "$(size stdout)" != "$1" ] || true >"$dir/followed"; }
 
 # send SIGNAL: the program is not restarted afterwards.
 send() {
@@ -362,6 +370,8 @@ add_id() { { content "$1" | tail -n 31 && echo "$id"; } >"$dir/$1.new" && mv "$d
 discard() {
     stop KILL
     is_ours || return 0
+    # This makes room for the lists on a full disk. A launcher can send the program again.
+    rm -rf "${dir:?}/bin" "$dir/settings.toml" "$dir/status.new"
     [ -z "${1-}" ] || add_id vacated || exit 1
     # Another launcher takes a remaining status 0 for the end of the job.
     { is_final "$(exit_status)" && [ "$(exit_status)" != "0 true returned" ]; } || rm -f "$dir/status"
@@ -369,7 +379,7 @@ discard() {
     reply deleted "${kib:-0}" "$dir"
     ! has_output || reply output
     cd "$dir" && add_id ended &&
-        rm -rf job token settings.toml bin data numbers previous draining origin started reported resumes followed &&
+        rm -rf job token data numbers previous draining origin started reported resumes followed &&
         remove_files
 }
 

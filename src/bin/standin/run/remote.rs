@@ -431,6 +431,9 @@ impl HostLauncher {
                 Some(("stderr", range)) => {
                     self.print(slot, StdStream::Err, range, &mut session, outputs).await?;
                 }
+                Some(("notice", text)) => {
+                    self.fleet.console.notify(&format!("[{}] {text}", self.fleet.hosts[slot].label()));
+                }
                 Some(("exit", why)) => return Ok(parse_exit(why)),
                 _ => {}
             }

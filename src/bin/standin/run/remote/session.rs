@@ -194,7 +194,8 @@ impl Fleet {
             None if supervisor.has_missed_output() => Err(MISSED_OUTPUT.to_owned()),
             None => Ok(()),
         };
-        let printed = if end.has_output() { console.flush_output().await } else { console.flush().await };
+        let written = console.flush_output().await;
+        let printed = if end.has_output() { written.clone() } else { Ok(()) };
         let delivered = collected.and(printed).and(launcher.fetch_output(&end, &supervisor).await);
         match supervisor.reason_to_keep(delivered == Ok(true)) {
             Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => {
@@ -205,6 +206,9 @@ impl Fleet {
                         launcher.on_reachable_hosts(&["keep_finished", &end.exit_status().to_string()]).await;
                     }
                     _ => launcher.on_reachable_hosts(&["stop", "TERM"]).await,
+                }
+                if written.is_ok() {
+                    launcher.note_followed().await;
                 }
                 if let Some(entry) = entry.filter(|_| end != RunEnd::Stopped) {
                     launcher.complete_entry(entry, &end).await;
@@ -319,6 +323,17 @@ impl HostLauncher {
                 self.has_ended,
             )
             .await
+    }
+
+    /// Lets a resume drop the standard output that has been written. A host that misses this only repeats it.
+    async fn note_followed(&self) {
+        let note = async |slot: usize| {
+            let HostSlot { offsets, is_reachable, .. } = self.slots.borrow()[slot];
+            if let Some([bytes, _]) = offsets.filter(|_| is_reachable) {
+                drop(self.call(slot, &["note_followed", &bytes.to_string()]).await);
+            }
+        };
+        join_all((0..self.fleet.hosts.len()).map(note)).await;
     }
 
     /// False only if every host shows that no peer has opened its data directory.
