@@ -237,3 +237,13 @@ fn the_setup_runs_once_and_only_one_process_gets_the_resources() {
     assert!(output.contains("[2] standin: this process leaves the machine's resources"), "{output}");
     assert_eq!(desk.read("out/log"), "once\n");
 }
+
+#[test]
+fn the_setup_can_build_the_program_and_does_not_run_for_a_refused_command() {
+    let desk = Desk::new();
+    desk.start(&["-n", "1", "--resume", "--setup", "touch ran"]).exits(1, &["nothing was started"]);
+    assert!(!desk.path("ran").exists());
+    desk.write("go", "");
+    fs::rename(desk.path(PROGRAM), desk.path("source")).unwrap();
+    desk.start(&["-n", "1", "--setup", &format!("cp source \"{PROGRAM}\"")]).exits(0, &["sum 285"]);
+}

@@ -23,7 +23,7 @@ use super::console::{Console, PrefixedOutput, StdStream};
 use super::driver::{ProcessLauncher, supervise};
 use super::kept::{self, KeptRunRecord, LockedRunDir, data_dir};
 use super::next_command::quoted;
-use super::plan;
+use super::plan::{self, KeptRun};
 use super::program::{DeathWatch, JobProgram, OWNED_VARIABLES, SETTINGS_FILE, cluster_variables};
 use super::supervisor::{JobSupervisor, ProcessExit, RunEnd, RunEvent};
 use super::{DEFAULT_PORT, LauncherSignals, RunOrder, job_token, local_resources, read_bounded};
@@ -68,6 +68,31 @@ impl ChildSlot {
     }
 }
 
+/// What a command does with the kept jobs.
+pub struct ChosenJobs {
+    discarded: Vec<KeptRun>,
+    resumed: Option<KeptRun>,
+    /// The number of jobs that the command could resume.
+    earlier: usize,
+}
+
+/// Changes nothing, and fails if the command is refused.
+pub fn choose_jobs(
+    program: &JobProgram,
+    order: &RunOrder<'_>,
+    dir: &Path,
+    processes: u16,
+) -> Result<ChosenJobs, String> {
+    let wanted = program.wanted(order.intent);
+    let refused = |why| format!("nothing was started: {why}");
+    let mut found = kept::find(dir, &KeptRunRecord::of(program));
+    let discarded = Vec::from_iter(found.extract_if(.., |run| order.discards && run.is_meant(&wanted)));
+    discarded.iter().try_for_each(|run| plan::check_discard(&run.origin, &wanted)).map_err(refused)?;
+    let resumed = plan::locally(&found, &wanted, processes).map_err(refused)?.cloned();
+    let earlier = found.iter().filter(|run| run.is_meant(&wanted) && !run.is_in_use).count();
+    Ok(ChosenJobs { discarded, resumed, earlier })
+}
+
 /// Opens the job to resume, or creates a new one. `dir` contains jobs, or is one.
 async fn open_job(
     program: &JobProgram,
@@ -76,17 +101,12 @@ async fn open_job(
     processes: u16,
     console: &Console,
 ) -> Result<(LockedRunDir, Token), String> {
-    let (wanted, parent) = (program.wanted(order.intent), kept::parent_for(dir));
-    let record = KeptRunRecord::of(program);
-    let refused = |why| format!("nothing was started: {why}");
-    let mut found = kept::find(dir, &record);
-    let discarded = Vec::from_iter(found.extract_if(.., |run| order.discards && run.is_meant(&wanted)));
-    discarded.iter().try_for_each(|run| plan::check_discard(&run.origin, &wanted)).map_err(refused)?;
+    let ChosenJobs { discarded, resumed, earlier } = choose_jobs(program, order, dir, processes)?;
+    let (parent, record) = (kept::parent_for(dir), KeptRunRecord::of(program));
     for run in discarded {
         LockedRunDir::open(&run.dir).await?.delete()?;
         console.notify(&format!("deleted the job in {}, with all its results", run.dir.display()));
     }
-    let resumed = plan::locally(&found, &wanted, processes).map_err(refused)?;
     let (job, token) = if let Some(run) = resumed {
         let job = LockedRunDir::open(&run.dir).await?;
         let token = Token::load(run.dir.join("token")).map_err(|e| format!("cannot resume the job: {e}"))?;
@@ -95,7 +115,6 @@ async fn open_job(
         console.notify(&format!("resuming the job in {}, with its stored results", run.dir.display()));
         (job, token)
     } else {
-        let earlier = found.iter().filter(|run| run.is_meant(&wanted) && !run.is_in_use).count();
         if earlier > 0 {
             console.notify(&format!(
                 "this is a new job. The results of {} stay unused; --resume continues from them, and --discard \

@@ -272,22 +272,17 @@ impl RunArguments {
         };
         let Some(file) = &self.hosts else {
             let program = prepare(&self.dir.as_deref().map_or_else(std::env::temp_dir, kept::parent_for))?;
+            let dir = self.dir.clone().unwrap_or_else(kept::default_parent);
+            let processes = self.processes.unwrap_or(1);
+            // The setup of a refused command could change the files of a running job.
+            local::choose_jobs(&program, &order, &dir, processes)?;
             let _setup = tokio::select! {
                 biased;
                 signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),
                 setup = self.files.set_up_locally(&program.variables, console) => setup?,
             };
-            let dir = self.dir.clone().unwrap_or_else(kept::default_parent);
-            return local::run(
-                program,
-                &order,
-                &dir,
-                self.processes.unwrap_or(1),
-                self.port,
-                console,
-                signals,
-            )
-            .await;
+            program.copy(&self.command)?;
+            return local::run(program, &order, &dir, processes, self.port, console, signals).await;
         };
         let fleet = Fleet {
             hosts: hosts::read(file)?,
@@ -297,6 +292,7 @@ impl RunArguments {
         let HostArguments { stop, roll, roll_within, .. } = self.remote;
         let mut program = (!stop).then(|| prepare(&std::env::temp_dir())).transpose()?;
         if let Some(program) = &mut program {
+            program.copy(&self.command)?;
             map.as_ref().map_or(Ok(()), |map| program.append(&map.trailer))?;
             program.can_roll = map.is_none();
             let output = map.as_ref().and_then(|map| map.output.as_deref());

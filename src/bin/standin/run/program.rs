@@ -203,17 +203,15 @@ pub struct JobProgram {
 }
 
 impl JobProgram {
-    /// Copies the program into a new private directory under `parent`, which lasts as long as the run.
+    /// Creates a private directory under `parent` for [`Self::copy`], which lasts as long as the run.
     pub fn prepare(
         command: &[OsString],
         variables: &[ProgramVariable],
         parent: &Path,
     ) -> Result<Self, String> {
         let (program, arguments) = command.split_first().ok_or("no program is given")?;
-        let (source, wrapper) = match InterpretedCommand::recognize(command) {
-            Some(command) => (command.name.into(), Some(command.wrapper()?)),
-            None => (find_program(program.as_ref())?, None),
-        };
+        let source =
+            Path::new(InterpretedCommand::recognize(command).map_or(&**program, |command| command.name));
         let failed =
             |e: io::Error| format!("cannot copy {} into {}: {e}", source.display(), parent.display());
         fs::create_dir_all(parent).map_err(failed)?;
@@ -225,12 +223,6 @@ impl JobProgram {
         let bin = dir.path().join("bin");
         let path = bin.join(source.file_name().unwrap_or("program".as_ref()));
         fs::create_dir(&bin).map_err(failed)?;
-        match wrapper {
-            Some(text) => fs::write(&path, text)
-                .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o700))),
-            None => fs::copy(&source, &path).map(drop),
-        }
-        .map_err(failed)?;
         let mut all: BTreeMap<_, _> = inherited_settings().collect();
         // Color codes would be shown as escapes.
         all.insert("NO_COLOR".into(), "1".into());
@@ -249,6 +241,17 @@ impl JobProgram {
             dir,
             _cleanup: cleanup,
         })
+    }
+
+    /// Copies the program. This is a separate step, because a local setup command may build it.
+    pub fn copy(&self, command: &[OsString]) -> Result<(), String> {
+        let program = Path::new(command.first().ok_or("no program is given")?);
+        match InterpretedCommand::recognize(command) {
+            Some(command) => fs::write(&self.path, command.wrapper()?)
+                .and_then(|()| fs::set_permissions(&self.path, Permissions::from_mode(0o700))),
+            None => fs::copy(find_program(program)?, &self.path).map(drop),
+        }
+        .map_err(|e| format!("cannot copy {} into {}: {e}", program.display(), self.dir().display()))
     }
 
     /// Appends bytes to the copy of the program, which may be read-only.
@@ -419,7 +422,9 @@ mod tests {
                 &variables,
                 dir.path(),
             );
-            program.unwrap().fingerprint(port).unwrap()
+            let program = program.unwrap();
+            program.copy(&[path.into()]).unwrap();
+            program.fingerprint(port).unwrap()
         };
         let first = fingerprint("1", &["a", "b"], "x", 1);
         assert_eq!(first, fingerprint("1", &["a", "b"], "x", 1));
