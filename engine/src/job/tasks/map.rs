@@ -441,7 +441,7 @@ impl<R: DeserializeOwned> Map<R> {
     /// # Ok(()) }
     /// ```
     pub fn results(self) -> Results<R> {
-        Results::new(self.job.inner.stages.clone(), self.into_stream(true))
+        Results::new(&self.job.clone(), self.into_stream(true))
     }
 
     /// Runs the whole stage, and then its failed tasks in up to `rounds` further stages. Returns all results in input
@@ -463,10 +463,8 @@ impl<R: DeserializeOwned> Map<R> {
         let first = plan.clone();
         let mut all = vec![];
         for round in 1..=rounds {
-            let mut results = Results::<R>::new(
-                job.inner.stages.clone(),
-                Ok(OutcomeStream::new(job.clone(), name, plan, true).with_retry()),
-            );
+            let mut results =
+                Results::<R>::new(&job, Ok(OutcomeStream::new(job.clone(), name, plan, true).with_retry()));
             let mut failed = TaskSet::default();
             while let Some(result) = results.next().await {
                 match result {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use crate::job::Worker;
 use crate::job::scheduler::messages::{Payload, RetryPolicy, SpecExtension, StageSpec};
 use crate::job::scheduler::{ProgramSet, TaskSet};
 use crate::job::stored_outcome::StoredOutcome;
@@ -17,7 +18,6 @@ use crate::job::tasks::inputs::AnyInputs;
 use crate::job::tasks::resources::{ResourceNeeds, ResourcePool};
 use crate::job::tasks::scope::StageName;
 use crate::job::tasks::turns::TurnTable;
-use crate::job::{JobError, Worker};
 use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::job_host::CallScope;
@@ -96,9 +96,6 @@ pub(crate) struct StageMemory {
     pub(in crate::job) failed: Mutex<BTreeSet<String>>,
     /// Whether this process was refused because one of those failures has been retried.
     pub(in crate::job) is_outdated: AtomicBool,
-    /// An error of a stream that the program has skipped like a task's failure. It then lacks results that the other
-    /// processes have, so nothing that it computes may count.
-    pub(in crate::job) skipped_error: OnceLock<JobError>,
     /// Set if the job had finished before this process started.
     pub(in crate::job) outcome: OnceLock<StoredOutcome>,
     pub(super) turns: Arc<TurnTable>,

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use crate::canary::{Mistake, made};
 use crate::job::scheduler::{StreamItem, TaskSet};
 use crate::job::tasks::inputs::AnyInputs;
-use crate::job::tasks::plan::{ActiveStage, StageMemory, StagePlan};
+use crate::job::tasks::plan::{ActiveStage, StagePlan};
 use crate::job::tasks::reader::{self, ReadOutcome, ReaderEvent};
-use crate::job::tasks::scope::InProgress;
+use crate::job::tasks::scope::{InProgress, StageScope};
 use crate::job::tasks::turns::Turn;
 use crate::job::{Job, JobError, Worker, codec};
 use crate::lock::lock;
@@ -33,15 +33,16 @@ const FINAL_FAILURE: &str = "a restart does not retry this task, because the pro
 pub struct Results<R> {
     /// The error is present until it has been returned.
     stream: Result<OutcomeStream, Option<JobError>>,
-    memory: Arc<StageMemory>,
+    scope: Arc<StageScope>,
     /// The last item, if it was an error other than a task's failure.
     fatal: Option<JobError>,
     result: PhantomData<fn() -> R>,
 }
 
 impl<R: DeserializeOwned> Results<R> {
-    pub(super) fn new(memory: Arc<StageMemory>, stream: Result<OutcomeStream, JobError>) -> Self {
-        Self { stream: stream.map_err(Some), memory, fatal: None, result: PhantomData }
+    pub(super) fn new(job: &Job, stream: Result<OutcomeStream, JobError>) -> Self {
+        let scope = stream.as_ref().map_or(&job.inner.scope, |stream| &stream.name.0.scope).clone();
+        Self { stream: stream.map_err(Some), scope, fatal: None, result: PhantomData }
     }
 
     /// Returns the next result with the index of its input, counted from 0, or `None` after the last one. This method
@@ -49,11 +50,11 @@ impl<R: DeserializeOwned> Results<R> {
     ///
     /// # Errors
     /// [`JobError::Task`] reports the failure of one task, and more results may follow. Any other error means that
-    /// this process lacks results, so stop reading. If the program calls this method again instead, its later stages
-    /// and [`Job::finish`] fail with the same error.
+    /// this process lacks results, so propagate it. If the program calls this method again instead, its later stages
+    /// fail with the same error, as does the enclosing loop or else [`Job::finish`].
     pub async fn next(&mut self) -> Option<Result<(usize, R), JobError>> {
         if let Some(error) = self.fatal.take() {
-            drop(self.memory.skipped_error.set(error));
+            drop(self.scope.skipped_error.set(error));
         }
         let item = self.read().await?;
         self.fatal = item.as_ref().err().filter(|error| !matches!(error, JobError::Task { .. })).cloned();
@@ -76,12 +77,6 @@ impl<R: DeserializeOwned> Results<R> {
         };
         self.stream = Err(None);
         last
-    }
-}
-
-impl Job {
-    pub(in crate::job) fn check_no_error_skipped(&self) -> Result<(), JobError> {
-        self.inner.stages.skipped_error.get().cloned().map_or(Ok(()), Err)
     }
 }
 
@@ -146,7 +141,7 @@ impl OutcomeStream {
     fn start(&mut self) -> Result<(), JobError> {
         let Some((plan, is_streamed)) = self.pending.take() else { return Ok(()) };
         let (job, peer) = (&self.job, self.job.peer().clone());
-        job.check_no_error_skipped()?;
+        self.name.0.scope.check_no_error_skipped()?;
         let worker = Worker::here(&peer).ok_or(WaitError::NotMember)?;
         let (resources, inherited) = (job.inner.resources.clone(), TaskSet::default());
         let memory = job.inner.stages.clone();

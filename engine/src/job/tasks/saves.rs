@@ -35,7 +35,7 @@ const MAX_INTERVAL: Duration = Duration::from_millis(1500);
 /// The interval is at least this multiple of the time that a save typically takes.
 const INTERVAL_FACTOR: u32 = 4;
 /// A save this soon after a restore may only repeat the restored progress.
-const REPETITION_WINDOW: Duration = Duration::from_secs(5);
+const REPETITION_WINDOW: Duration = Duration::from_secs(60);
 
 /// Progress that has been taken from an attempt in order to store it.
 pub(super) struct TakenProgress {

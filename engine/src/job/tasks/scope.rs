@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -59,6 +59,9 @@ pub(crate) struct StageScope {
     /// The places in the program that have started unnamed stages in this process.
     sites: watch::WatchSender<BTreeSet<u64>>,
     pub(super) phase: watch::WatchSender<RoundPhase>,
+    /// An error of a stream that the program has skipped like a task's failure. It then lacks results that the other
+    /// processes have, so nothing that it computes in this scope may count.
+    pub(super) skipped_error: OnceLock<JobError>,
 }
 
 #[derive(Default)]
@@ -237,6 +240,11 @@ impl StageScope {
     /// What the keys of this scope's stages and values start with.
     pub(super) fn prefix(&self) -> &str {
         &self.prefix
+    }
+
+    pub(in crate::job) fn check_no_error_skipped(&self) -> Result<(), JobError> {
+        let mut scopes = std::iter::successors(Some(self), |scope| scope.parent.as_deref());
+        scopes.find_map(|scope| scope.skipped_error.get().cloned()).map_or(Ok(()), Err)
     }
 
     pub(super) fn is_root(&self) -> bool {

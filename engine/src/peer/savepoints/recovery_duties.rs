@@ -28,7 +28,8 @@ const SETTLED_LEASES: u32 = 3;
 /// A founder that has been alone for this many lease durations continues alone.
 const ALONE_LEASES: u32 = 10;
 
-/// A leader that has been unable to write to the store for this long lets another voter try.
+/// A leader that has been unable to write to the store for this long lets another voter try. It does so only
+/// once per outage, because a change of leader ends an attempt before its failure is reported.
 const WRITE_FAILURE_LIMIT: Duration = Duration::from_secs(120);
 
 /// What the leader of one term remembers.
@@ -48,7 +49,7 @@ struct RecoveryWatch {
 
 impl Shared {
     pub(super) async fn lead_recovery(self: Arc<Self>, savepoints: Arc<PeerSavepoints>) {
-        let mut watch = RecoveryWatch::default();
+        let (mut watch, mut has_handed_over) = (RecoveryWatch::default(), false);
         while self.own.pause(self.own.timing.lease).await {
             let Some((consensus, term)) = self.leading() else {
                 watch.store_wait = None;
@@ -60,7 +61,10 @@ impl Shared {
             self.forget_leftovers(&savepoints, &consensus, &mut watch).await;
             let (now, is_unwritable) = (self.own.now(), lock(&savepoints.contact).sign_problem.is_some());
             watch.unwritable_since = is_unwritable.then(|| watch.unwritable_since.unwrap_or(now));
-            if watch.unwritable_since.take_if(|since| now.since(*since) >= WRITE_FAILURE_LIMIT).is_some() {
+            has_handed_over &= is_unwritable;
+            if watch.unwritable_since.is_some_and(|since| now.since(since) >= WRITE_FAILURE_LIMIT)
+                && !std::mem::replace(&mut has_handed_over, true)
+            {
                 hand_over(&consensus, term).await;
             }
             let Some(recover_after) = savepoints.recover_after else { continue };

@@ -137,7 +137,7 @@ impl Shared {
             return;
         };
         let (index, mut why) = (self.applied_index() + 1, "there was not enough time".to_owned());
-        let mut failures = 0;
+        let (wait, mut failures) = (self.own.waits.track(), 0);
         while failures < ATTEMPTS_BEFORE_LEAVING {
             match timeout_at(end, self.savepoint_from(savepoints, index, true)).await {
                 Ok(Ok(_)) => return,
@@ -149,6 +149,9 @@ impl Shared {
                 Err(_) => break,
             }
             failures += usize::from(!why.contains(LOCATION_PROBLEM));
+            // No process gives up on this kind of blocker.
+            let advice = "Fix the savepoint location. Otherwise this process leaves without it.";
+            wait.set(WaitCause::new(BlockerKind::SlowTask, format!("a last savepoint ({why})"), advice));
         }
         crate::warn!(node = %self.own.node, why, "leaving without a new savepoint");
     }

@@ -86,7 +86,7 @@ fn a_local_caller_that_keeps_a_mailbox_full_locks_out_no_other_sender() {
 }
 
 #[test]
-fn actors_with_half_full_outboxes_forward_each_others_messages_at_full_speed() {
+fn actors_with_half_full_outboxes_keep_forwarding_each_others_messages() {
     const TOKENS: u32 = 1100;
     on_simulated_ground(async {
         let (cluster, [first, second]) = relays::<256>().await;

@@ -90,3 +90,15 @@ fn a_job_that_was_rescued_without_some_values_takes_savepoints() {
         assert_eq!(location.list().await.unwrap()[0].lost_actors, rescued.lost_actors);
     });
 }
+
+#[test]
+fn the_leadership_settles_if_no_voter_can_write_to_the_store() {
+    on_simulated_ground(async {
+        let site = Site::running(5, 3, Some(RECOVER_AFTER)).await;
+        site.set_faults(0..3, Faults { writes: Some(ErrorKind::StorageFull), ..Faults::default() });
+        sleep(Duration::from_secs(400)).await;
+        let leader = leader_of(&site);
+        sleep(Duration::from_secs(130)).await;
+        assert_eq!(leader_of(&site), leader);
+    });
+}
