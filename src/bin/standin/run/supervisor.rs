@@ -21,6 +21,8 @@ const MAX_FAILED_STARTS: u32 = 3;
 const KILL_AFTER: Duration = Duration::from_secs(30);
 /// After the job has ended, the run waits this long for a peer without a cluster, or for an unreachable host.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(10);
+/// SSH notices the loss of a host within this time. The cluster is faster, and may complete the job meanwhile.
+const LOSS_DETECTION_TIME: Duration = Duration::from_secs(30);
 /// How often the remaining processes are checked for a running peer after the job has ended.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The user is notified when the cluster has not answered for this long.
@@ -42,7 +44,7 @@ pub enum RunEnd {
     Failed,
     /// The job has finished, but a process failed afterwards, so its result may not have been saved.
     FailedAfterFinish,
-    /// Some processes have returned without `job.finish`, and the others are lost, so work may remain.
+    /// Some processes have returned without `job.finish`, and others were lost afterwards, so work may remain.
     PartlyReturned,
     /// Every process was drained.
     Drained,
@@ -139,9 +141,23 @@ enum SlotPhase {
     StartsAt(Duration),
     Running(LiveProcess),
     Drained,
-    Abandoned,
+    AbandonedAt(Duration),
     GaveUp,
     Done,
+}
+
+impl SlotPhase {
+    fn is_active(&self, now: Duration) -> bool {
+        match self {
+            Self::Running(process) => !process.is_long_unreachable(now),
+            phase => matches!(phase, Self::StartsAt(_)),
+        }
+    }
+
+    fn unreachable_since(&self) -> Option<Duration> {
+        let Self::Running(process) = self else { return None };
+        process.outage.as_ref().map(|(since, _)| *since)
+    }
 }
 
 #[derive(Debug)]
@@ -164,6 +180,10 @@ pub struct JobSupervisor {
     has_noted_silence: bool,
     /// Whether a peer has reported that it has no cluster, and none with a cluster has answered since.
     is_cluster_down: bool,
+    /// When a process has last returned without `job.finish`.
+    last_return: Duration,
+    /// Whether the job has finished without `job.finish`, although some processes were lost.
+    have_survivors_returned: bool,
     /// When a host was last reachable, or the user was last notified that none is.
     outage_noted: Duration,
     actions: Vec<RunAction>,
@@ -188,6 +208,8 @@ impl JobSupervisor {
             answered: None,
             has_noted_silence: false,
             is_cluster_down: false,
+            last_return: Duration::ZERO,
+            have_survivors_returned: false,
             outage_noted: Duration::ZERO,
             actions,
         }
@@ -213,7 +235,8 @@ impl JobSupervisor {
     pub fn has_completed(&self, slot: usize) -> bool {
         let exit = self.slots.get(slot).and_then(|slot| slot.last_exit.as_ref());
         matches!(exit, Some(ProcessExit::Status { code: 0, had_peer: true } | ProcessExit::Unconfirmed))
-            || (exit == Some(&ProcessExit::Returned) && self.have_all_returned())
+            || (exit == Some(&ProcessExit::Returned)
+                && (self.have_survivors_returned || self.have_all_returned()))
     }
 
     /// Whether nothing shows that the slot's process has written all that it would.
@@ -329,10 +352,7 @@ impl JobSupervisor {
     }
 
     fn has_active_slot(&self, now: Duration) -> bool {
-        self.slots.iter().any(|slot| match &slot.phase {
-            SlotPhase::Running(process) => !process.is_long_unreachable(now),
-            phase => matches!(phase, SlotPhase::StartsAt(_)),
-        })
+        self.slots.iter().any(|slot| slot.phase.is_active(now))
     }
 
     /// A new reason is reported too: a replaced host first does not answer, and then has an unknown host key.
@@ -376,7 +396,10 @@ impl JobSupervisor {
             }
             // A failure that any process reports must not be hidden by another's success.
             (Some(outcome), Some(RunEnd::Finished)) => self.end = Some(outcome),
-            (None, _) if *exit == ProcessExit::Returned => self.has_begun = true,
+            (None, _) if *exit == ProcessExit::Returned => {
+                self.has_begun = true;
+                self.last_return = now;
+            }
             (None, Some(RunEnd::Finished | RunEnd::Failed)) if !was_signalled => {
                 self.notify(slot, &format!("{exit}, and is not restarted because the job has ended"));
             }
@@ -424,7 +447,7 @@ impl JobSupervisor {
             self.slots[slot].phase = SlotPhase::StartsAt(now + delay);
             return self.notify(slot, &format!("{exit}; restarting it in {delay:?}"));
         }
-        self.slots[slot].phase = SlotPhase::Abandoned;
+        self.slots[slot].phase = SlotPhase::AbandonedAt(now);
         let text = if crashes > 1 { format!("{exit} (attempt {crashes})") } else { exit.to_string() };
         if self.has_begun {
             self.notify(slot, &format!("{text}, and is not restarted again"));
@@ -441,20 +464,38 @@ impl JobSupervisor {
         }
     }
 
-    /// Once most processes have returned, the run waits neither for unreachable hosts nor for peers without a cluster.
+    /// After a return, the run waits neither for unreachable hosts alone, nor for a few peers without a cluster.
     fn check_returned(&mut self, now: Duration) {
         let returned = self.slots.iter().filter(|slot| slot.last_exit == Some(ProcessExit::Returned)).count();
         let remaining = self.count(|phase| matches!(phase, SlotPhase::StartsAt(_) | SlotPhase::Running(_)));
-        let is_stranded =
-            self.is_cluster_down && now >= self.answered.unwrap_or_default() + STRAGGLER_TIMEOUT;
-        if returned > remaining && (is_stranded || !self.has_active_slot(now)) {
-            self.end.get_or_insert(RunEnd::PartlyReturned);
+        let active = self.count(|phase| phase.is_active(now));
+        // A cluster that answers is still running, even if SSH reaches none of its hosts.
+        let is_silent = now >= self.answered.unwrap_or_default() + STRAGGLER_TIMEOUT;
+        let is_over = remaining == 0 || (is_silent && (active == 0 || self.is_cluster_down));
+        // A recent outage may still end, or turn out to be a loss.
+        let is_undecided = |phase: &SlotPhase| phase.is_active(now) && phase.unreachable_since().is_some();
+        if self.end.is_none() && returned > active && is_over && self.count(is_undecided) == 0 {
+            self.have_survivors_returned = self.were_losses_survived(returned);
+            self.end =
+                Some(if self.have_survivors_returned { RunEnd::Finished } else { RunEnd::PartlyReturned });
         }
+    }
+
+    /// Whether every process that has not left was lost before the last return. One that has outlived that return may
+    /// have had work left. Losses that are noticed just after it count as earlier, if more processes have returned.
+    fn were_losses_survived(&self, returned: usize) -> bool {
+        let is_accounted_for = |slot: &SupervisedSlot| match (&slot.phase, slot.phase.unreachable_since()) {
+            (SlotPhase::AbandonedAt(at), _) => *at < self.last_return,
+            (_, Some(since)) => since <= self.last_return + LOSS_DETECTION_TIME,
+            _ => slot.last_exit.as_ref().is_some_and(ProcessExit::has_left),
+        };
+        let noticed_late = self.count(|phase| phase.unreachable_since() >= Some(self.last_return));
+        returned > noticed_late && self.slots.iter().all(is_accounted_for)
     }
 
     /// Drained members have left the cluster, but abandoned ones may still count as voters.
     fn check_majority(&mut self) {
-        let abandoned = self.count(|phase| matches!(phase, SlotPhase::Abandoned));
+        let abandoned = self.count(|phase| matches!(phase, SlotPhase::AbandonedAt(_)));
         let members = self.count(|phase| !matches!(phase, SlotPhase::Drained));
         if abandoned > 0 && abandoned * 2 >= members {
             let why = format!("{abandoned} of {members} processes keep crashing, so no majority is left");

@@ -366,7 +366,7 @@ fn slow_crashes_end_the_run_only_if_the_job_is_known_to_be_idle() {
 }
 
 #[test]
-fn a_job_without_a_recorded_result_succeeds_only_if_every_process_returns() {
+fn a_job_without_a_recorded_result_succeeds_only_if_every_survivor_returns() {
     let returned = |slot| RunEvent::Exited(slot, ProcessExit::new(0, true, "returned"));
     let exited = |code| RunEvent::Exited(2, ProcessExit::Status { code, had_peer: true });
     for (last, end) in [
@@ -374,7 +374,7 @@ fn a_job_without_a_recorded_result_succeeds_only_if_every_process_returns() {
         (exited(75), Some(RunEnd::Finished)),
         (exited(69), Some(RunEnd::GaveUp)),
         (exited(137), None),
-        (RunEvent::Unreachable(2, "no route".into()), Some(RunEnd::PartlyReturned)),
+        (RunEvent::Unreachable(2, "no route".into()), Some(RunEnd::Finished)),
         (RunEvent::SilenceExplained, Some(RunEnd::PartlyReturned)),
     ] {
         let mut run = Scenario::begun(3);
@@ -383,6 +383,46 @@ fn a_job_without_a_recorded_result_succeeds_only_if_every_process_returns() {
         }
         run.wait(60_000);
         assert_eq!(run.supervisor.end, end, "{last:?}");
+        assert!(!run.supervisor.has_missed_output() && run.supervisor.reason_to_keep(true).is_some());
+    }
+}
+
+#[test]
+fn a_job_without_a_recorded_result_survives_losses_unless_they_follow_an_early_return() {
+    for (steps, status) in [
+        ("lose return return", Some(0)),
+        ("lose lose return return", Some(0)),
+        ("lose lose return", Some(0)),
+        ("crash return return", Some(0)),
+        // SSH can notice a loss later than the cluster does.
+        ("return return lose", Some(0)),
+        ("lose return return lose", Some(0)),
+        ("return return wait lose", Some(1)),
+        ("return lose lose", Some(1)),
+        ("lose return crash", Some(1)),
+        ("return return crash", Some(1)),
+        ("lose return stop", Some(1)),
+        ("lose lose return answer", None),
+        ("lose lose lose", None),
+    ] {
+        let is_slot = |step: &&str| !["wait", "answer"].contains(step);
+        let mut run = Scenario::begun(steps.split(' ').filter(is_slot).count());
+        let mut slot = 0;
+        for step in steps.split(' ') {
+            run.wait(5000);
+            match step {
+                "lose" => run.send(RunEvent::Unreachable(slot, "no route".into())),
+                "return" => run.send(RunEvent::Exited(slot, ProcessExit::Returned)),
+                "stop" => run.send(RunEvent::Exited(slot, ProcessExit::Stopped)),
+                "crash" => run.crash_until_abandoned(slot),
+                "wait" => run.wait(600_000),
+                _ => vec![],
+            };
+            run.send(RunEvent::ClusterAnswered(2));
+            slot += usize::from(is_slot(&step));
+        }
+        run.wait(if steps.ends_with("answer") { 5000 } else { 60_000 });
+        assert_eq!(run.status(), status, "{steps}");
         assert!(!run.supervisor.has_missed_output() && run.supervisor.reason_to_keep(true).is_some());
     }
 }
