@@ -147,3 +147,17 @@ fn needs_sshd_a_resume_repeats_only_the_output_that_was_not_written() {
     ["/dev/full", "second", "third"].into_iter().for_each(run);
     assert_eq!(["second", "third"].map(|name| lab.desk.read(name)), ["[a] <x>\n[a] <xx>\n", "[a] <xxx>\n"]);
 }
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_the_file_of_an_interrupted_process_replaces_no_local_file() {
+    let lab = single_host();
+    fs::create_dir(lab.desk.path("out")).unwrap();
+    lab.desk.write("out/model", "good");
+    lab.desk.write("out/same", "half");
+    imitate(&lab, "finished", "printf half | tee out/model out/same >out/new; exit 1");
+    lab.start(&["--output", "out"]).exits(1, &["may be incomplete"]);
+    assert_eq!(lab.desk.read("out/model"), "good");
+    assert_eq!(["out/model.from-a", "out/new"].map(|name| lab.desk.read(name)), ["half"; 2]);
+    assert!(!lab.desk.path("out/same.from-a").exists());
+}

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
-use std::io::{self, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -47,6 +47,8 @@ struct OutputFile {
     has_completed: bool,
     /// Whether the host's process has neither completed nor left the job, so that the file may be truncated.
     was_interrupted: bool,
+    /// Whether a local file keeps the name, because this one may be truncated.
+    yields_to_local: bool,
 }
 
 impl OutputFile {
@@ -118,6 +120,19 @@ fn check_versions(
     }
 }
 
+/// Keeps the files in `dir` that would be replaced by what only interrupted processes have written.
+fn protect_local_files(files: &mut [OutputFile], dir: &Path) {
+    let intact =
+        BTreeSet::from_iter(files.iter().filter(|file| !file.was_interrupted).map(|file| file.path.clone()));
+    let content = |path: &Path| {
+        File::open(path).into_iter().flat_map(|file| BufReader::new(file).bytes().map_while(Result::ok))
+    };
+    for file in files.iter_mut().filter(|file| !intact.contains(&file.path)) {
+        let local = dir.join(&file.path);
+        file.yields_to_local = local.is_file() && content(&local).ne(content(&file.download));
+    }
+}
+
 /// Chooses the local path of each distinct version of a file. The newest version keeps its name, because an older one
 /// may be left from an interrupted attempt. But if its process has not completed, it yields to a longer version, or to
 /// an equally long one on which two completed processes agree.
@@ -143,6 +158,7 @@ fn local_names(files: &[OutputFile]) -> BTreeMap<PathBuf, &OutputFile> {
         let mut name = file.path.clone();
         while names.contains_key(&name)
             || directories.contains(&*name)
+            || (name == file.path && file.yields_to_local)
             || (name != file.path && originals.contains(&*name))
         {
             name.as_mut_os_string().push(format!(".from-{}", file.host));
@@ -345,6 +361,9 @@ impl Fleet {
                 }
             }
         }
+        if let Some(dir) = dir {
+            protect_local_files(&mut files, dir);
+        }
         let names = local_names(&files);
         if let Some(dir) = dir {
             store(&names, dir)?;
@@ -405,7 +424,12 @@ impl Fleet {
         let mut conflicts = names.iter().filter(|(name, file)| **name != file.path);
         for (name, file) in conflicts.by_ref().take(CONFLICTS_SHOWN) {
             let [path, name] = [&file.path, name].map(|path| path.display());
-            self.console.notify(&format!("{path} differs between hosts; another version is saved as {name}"));
+            let how = if file.yields_to_local {
+                "is kept, because its writer was interrupted"
+            } else {
+                "differs between hosts"
+            };
+            self.console.notify(&format!("{path} {how}; another version is saved as {name}"));
         }
         if let more @ 1.. = conflicts.count() {
             self.console.notify(&format!("other versions that are saved as NAME.from-HOST: {more}"));
