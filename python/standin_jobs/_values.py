@@ -1,7 +1,8 @@
 """Pickles results and saved progress, which other machines read.
 
 A class or function of the script is pickled by its name. A copy would be unequal to the original, would have global
-variables of its own, and would ignore a fix. What a task has defined has no such name, so it is copied.
+variables of its own, and would ignore a fix. What a task has defined has no such name, so it is copied. So is a
+function that needs the state in the same pickle. Where neither is certain to be right, the user gets a warning.
 """
 
 import contextlib
@@ -19,6 +20,7 @@ from typing import Any
 import cloudpickle
 
 from . import _process
+from ._captures import captures, is_data, mutable_ids, reachable
 from ._definitions import (
     DEFINITION_TYPES,
     full_name,
@@ -66,14 +68,15 @@ def only_classes(definitions: Definitions) -> dict[str, type]:
 
 
 def name_functions(functions: Collection[Any]) -> dict[str, Any]:
-    """Leaves out those that share a name, and the closures of finished calls, whose variables are their own state."""
+    """Leaves out those that share a name, and those of finished calls, whose variables are their own state."""
     running = running_scopes()
     # A decorator's wrapper has taken over their names.
     wrapped = {id(getattr(function, "__wrapped__", None)) for function in functions}
     groups: dict[str, list[object]] = {}
     for function in (function for function in functions if id(function) not in wrapped):
         code = getattr(function, "__code__", None)
-        if scope_of(function) in running or (code and code.co_freevars in ((), ("__class__",))):
+        has_no_closure = code and code.co_freevars in ((), ("__class__",))
+        if scope_of(function) in running or (has_no_closure and not mutable_ids(function, through_globals=False)):
             suffix = _suffix(KeyMaker().key(code)) if code and code.co_name == "<lambda>" else ""
             groups.setdefault(full_name(function) + suffix, []).append(function)
     named = {name: group[0] for name, group in groups.items() if len(group) == 1}
@@ -90,6 +93,14 @@ def script_definition(name: str, copy: bytes = b"") -> object:
     if not copy:
         raise pickle.UnpicklingError(f"the script has no class or function {path}")
     return loads(copy, {})
+
+
+def missing_function(name: str, /, *_arguments: object, **_keywords: object) -> None:
+    """Keeps the rest of a value readable. Stored pickles refer to this function by its name."""
+    raise LookupError(
+        f"the script no longer has the stored function `{name}`, of which no copy could be kept. Undo the change to "
+        "it, or call `job.revise` before the stage"
+    )
 
 
 def module_globals(name: str) -> dict[str, Any]:
@@ -119,28 +130,71 @@ class _LiveGlobals:
         return getattr, (self._owner, "__globals__")
 
 
+def _short_name(definition: object) -> str:
+    return full_name(definition).partition(":")[2]
+
+
 def _copy_of(definition: object) -> bytes:
-    """Empty if the definition is large or cannot be pickled, because of the global variables that it uses."""
+    """If its variables are large or cannot be pickled, this is empty for a class, and a placeholder for a function."""
     if definition not in _copies:
-        _copies[definition] = b""
+        placeholder = functools.partial(missing_function, _short_name(definition))
+        _copies[definition] = b"" if isinstance(definition, type) else pickle.dumps(placeholder, protocol=5)
         with contextlib.suppress(Exception):
-            data = cloudpickle.dumps(definition)
-            _copies[definition] = data if len(data) <= _MAX_COPY_BYTES else b""
+            if len(data := cloudpickle.dumps(definition)) <= _MAX_COPY_BYTES:
+                _copies[definition] = data
     return _copies[definition]
 
 
 class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
-    def __init__(self, file: io.BytesIO, definitions: Definitions, is_progress: bool) -> None:
+    def __init__(self, file: io.BytesIO, definitions: Definitions, is_progress: bool, to_copy: set[Any]) -> None:
         super().__init__(file, protocol=5)
         self._is_progress = is_progress
         self._definitions = definitions
-        #: The classes and functions of which the progress has a copy.
+        self._to_copy = to_copy
+        #: The functions that the pickle refers to by their names.
+        self._named: list[Any] = []
+        #: The classes and functions of which the pickle has a copy.
         self.copied: list[Any] = []
 
     @functools.cached_property
     def _names(self) -> dict[int, str]:
         """A class that has been pickled by value has lost its qualified name."""
         return {id(definition): name for name, definition in self._definitions.items()}
+
+    @functools.cached_property
+    def _stored_ids(self) -> set[int]:
+        """Valid only after `dump`."""
+        return set(self.memo.copy())
+
+    def _is_partly_stored(self, value: object, *, through_globals: bool) -> bool:
+        return any(it in self._stored_ids for it in mutable_ids(value, through_globals=through_globals))
+
+    def separated_functions(self) -> set[Any]:
+        """The functions whose names would separate them from state in this pickle, which copies of them would use."""
+        # A copy in a result takes the task's global variables along, and its helpers must see the same ones.
+        helpers = set() if self._is_progress else {id(it.value) for copy in self.copied for it in captures(copy)}
+        return {
+            function
+            for function in self._named
+            if isinstance(function, types.FunctionType)
+            if self._is_partly_stored(function, through_globals=False)
+            or (id(function) in helpers and any(map(is_data, reachable(function, through_globals=True))))
+        }
+
+    def warn_of_unstored_state(self) -> None:
+        """Nothing shows whether the reader expects a function to use the stored variables or the live ones."""
+        uses = [(function, it) for function in self._named for it in captures(function)]
+        if self._is_progress:
+            uses += [(function, it) for function in self.copied for it in captures(function) if it.is_global]
+        for function, it in uses:
+            is_own_state = not it.is_global and (it.is_assigned or mutable_ids(it.value, through_globals=False))
+            if is_own_state or self._is_partly_stored(it.value, through_globals=True):
+                _report_once(
+                    f"standin: {'the progress' if self._is_progress else 'a result'} contains "
+                    f"`{_short_name(function)}`, which uses `{it.name}`. When it is read, the function uses the "
+                    f"script's `{it.name}`, not a stored copy. If a task changes that state, results can be wrong: "
+                    "pass it to the function as an argument"
+                )
 
     def _reduce_with_live_globals(self, function: types.FunctionType) -> Any:
         reduced, owner = super().reducer_override(function), function.__globals__.get("__name__", "")
@@ -156,13 +210,16 @@ class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, DEFINITION_TYPES):
             is_in_script = value.__module__ == "__main__" and is_top_level(value)
-            if name := self._names.get(id(value), full_name(value) if is_in_script else None):
+            name = self._names.get(id(value), full_name(value) if is_in_script else None)
+            if name and (isinstance(value, type) or value not in self._to_copy):
+                if not isinstance(value, type):
+                    self._named.append(value)
                 # A digest can differ in another process, and a fix can change it or remove a function.
                 needs_copy = "#" in name or not isinstance(value, type)
                 return script_definition, ((name, _copy_of(value)) if needs_copy else (name,))
-            if self._is_progress and not is_importable(value):
+            if not is_importable(value):
                 self.copied.append(value)
-                if isinstance(value, types.FunctionType):
+                if self._is_progress and isinstance(value, types.FunctionType):
                     return self._reduce_with_live_globals(value)
         elif type(value) is getattr(sys.modules.get("numpy"), "ndarray", None) and not value.flags.writeable:
             # A part of a shared array would stay read-only.
@@ -170,6 +227,13 @@ class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         elif not self._is_progress and (generator := global_generator_name(value)):
             return module_attribute, generator
         return super().reducer_override(value)
+
+
+class _PicklerWithoutGlobals(_ValuePickler):
+    """Shows what progress itself contains. The globals of its copied functions are stored only as a fallback."""
+
+    def _reduce_with_live_globals(self, function: types.FunctionType) -> Any:
+        return object, (), [it.value for it in captures(function) if not it.is_global]
 
 
 class _ClassFinder(cloudpickle.Pickler):  # type: ignore[misc]
@@ -212,11 +276,34 @@ def loads(data: bytes, definitions: Definitions) -> Any:
 def _warn_of_local_definitions(copied: list[Any]) -> None:
     """A resumed task defines them again, and nothing shows whether it needs the saved variables or the new ones."""
     running = running_scopes() if copied else ()
-    if local := next((full_name(it).partition(":")[2] for it in copied if scope_of(it) in running), None):
+    if local := next((_short_name(it) for it in copied if scope_of(it) in running), None):
         _report_once(
             f"standin: the progress contains `{local}`, which the running task has defined. A resumed task gets a "
             "copy, which is unequal to it and does not see changes to local variables. Define it at the top level"
         )
+
+
+def _pickle(value: object, definitions: Definitions, is_progress: bool) -> bytes:
+    """Only a complete pickle shows which functions must be copied, so it may take several passes."""
+    to_copy: set[Any] = set()
+    while True:
+        file = io.BytesIO()
+        pickler = _ValuePickler(file, definitions, is_progress, to_copy)
+        pickler.dump(value)
+        if not (separated := pickler.separated_functions()):
+            break
+        to_copy |= separated
+    for name in sorted(map(_short_name, to_copy)):
+        _report_once(
+            f"standin: `{name}` is stored as a copy, together with the variables that it uses. The copy is unequal "
+            "to it, and sees neither a fix nor changes to the original variables. Pass those as arguments instead"
+        )
+    if is_progress and pickler.copied:
+        _warn_of_local_definitions(pickler.copied)
+        pickler = _PicklerWithoutGlobals(io.BytesIO(), definitions, is_progress, to_copy)
+        pickler.dump(value)
+    pickler.warn_of_unstored_state()
+    return file.getvalue()
 
 
 def dumps(value: object, definitions: Definitions, is_progress: bool = False) -> bytes:
@@ -224,11 +311,7 @@ def dumps(value: object, definitions: Definitions, is_progress: bool = False) ->
     if type(value) in PLAIN_TYPES:
         data = pickle.dumps(value, protocol=5)
     else:
-        file = io.BytesIO()
-        pickler = _ValuePickler(file, definitions, is_progress)
-        pickler.dump(value)
-        _warn_of_local_definitions(pickler.copied)
-        data = file.getvalue()
+        data = _pickle(value, definitions, is_progress)
         loads(data, definitions)
     if len(data) > MAX_BODY_BYTES:
         raise pickle.PicklingError(f"its {len(data):,} bytes exceed 2 GiB; write large data to shared storage")

@@ -128,3 +128,86 @@ def test_tasks_can_use_definitions_that_cloudpickle_does_not_support(site: Site,
             print(job.once(lambda: {call}, attempts=1))
     """)
     assert job.exits(0) == "3\n"
+
+
+@pytest.mark.parametrize("function", ["lambda: model[0]", "lambda it=model: it[0]", "lambda: read()"])
+def test_a_function_stays_connected_to_the_local_state_that_is_stored_with_it(site: Site, function: str) -> None:
+    job = site.run(f"""
+        def main(job):
+            model = [0]
+            def read():
+                return model[0]
+            state = model, {function}
+            def train():
+                if saved := standin.restore(None):
+                    saved[0][0] = 3
+                    return saved[1]()
+                standin.save(state, force=True)
+                os._exit(1)
+            def fit():
+                model[0] = 6
+                return state
+            print(job.once(train), job.once(fit)[1]())
+        with standin.start() as job:
+            main(job)
+    """)
+    assert job.exits(0) == "3 6\n"
+    assert "stored as a copy" in job.err
+
+
+def test_a_warning_names_the_state_that_a_stored_function_leaves_behind(site: Site) -> None:
+    job = site.run("""
+        MODELS, TABLE, SHAPE = {"first": [0]}, [1], (2, 3)
+        def gradient():
+            return [MODELS[name] for name in ["first"]]
+        def harmless():
+            return TABLE, SHAPE
+        def make(key):
+            return lambda: (MODELS[key], TABLE)
+        def main(job, total=0):
+            def count():
+                nonlocal total
+                total += 1
+            job.once(lambda: standin.save([MODELS["first"], SHAPE, gradient, harmless, count, make("first")]))
+        with standin.start() as job:
+            main(job)
+    """)
+    job.exits(0)
+    assert "`gradient`, which uses `MODELS`" in job.err
+    assert "count`, which uses `total`" in job.err
+    assert "<lambda>`, which uses `MODELS`" in job.err
+    assert "harmless" not in job.err and "TABLE" not in job.err
+
+
+def test_a_function_that_a_task_returns_has_the_same_globals_as_its_helpers(site: Site) -> None:
+    job = site.run("""
+        WEIGHT = 0
+        def helper():
+            return WEIGHT
+        def fit():
+            global WEIGHT
+            WEIGHT = 3
+            return lambda: (WEIGHT, helper())
+        with standin.start() as job:
+            print(job.once(fit)())
+    """)
+    assert job.exits(0) == "(3, 3)\n"
+
+
+def test_a_result_stays_readable_without_a_function_that_was_too_large_to_copy(site: Site) -> None:
+    script = """
+        DATA = list(range(50_000))
+        loss = lambda: DATA[VERSION]
+        with standin.start() as job:
+            score, function = job.once(lambda: (7, loss), name="fit")
+            try:
+                print(score, function())
+            except LookupError as error:
+                print(score, error)
+            job.once(lambda: 1 / VERSION, name="later", attempts=1)
+    """
+    cluster = Cluster(site, 1)
+    for version, status, output in [("0", 70, "7 0"), ("1", 0, "7 the script no longer has")]:
+        site.write(script.replace("VERSION", version))
+        cluster.start()
+        assert cluster.exits(status).startswith(output)

@@ -1,0 +1,86 @@
+"""Finds the state that a function uses, which a pickle leaves behind if it has only the function's name."""
+
+import contextlib
+import dis
+import enum
+import functools
+import gc
+import logging
+import types
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from ._definitions import CACHED_FUNCTION, is_importable
+
+#: Limits the search in one variable, because it is repeated for every result.
+_MAX_OBJECTS = 1000
+_STATELESS_TYPES = (type(None), enum.Enum)
+_FUNCTION_TYPES = (types.FunctionType, CACHED_FUNCTION)
+_MUTABLE_HASHES: tuple[object, ...] = (None, object.__hash__)
+
+
+class Capture(NamedTuple):
+    """A global variable, closure variable or default that a function uses."""
+
+    name: str
+    value: object
+    is_global: bool = False
+    is_assigned: bool = False
+
+
+@functools.lru_cache(maxsize=1024)
+def _operands(code: types.CodeType, operation: str) -> frozenset[str]:
+    nested = (_operands(it, operation) for it in code.co_consts if isinstance(it, types.CodeType))
+    return frozenset(it.argval for it in dis.get_instructions(code) if it.opname == operation).union(*nested)
+
+
+def captures(function: Any) -> Iterator[Capture]:
+    if isinstance(function, CACHED_FUNCTION):
+        function = function.__wrapped__
+    if not isinstance(function, types.FunctionType):
+        return
+    code = function.__code__
+    for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+        # The variable may have no value yet.
+        with contextlib.suppress(ValueError):
+            yield Capture(name, cell.cell_contents, is_assigned=name in _operands(code, "STORE_DEREF"))
+    defaults = zip(reversed(code.co_varnames[: code.co_argcount]), reversed(function.__defaults__ or ()), strict=False)
+    for name, value in [*defaults, *(function.__kwdefaults__ or {}).items()]:
+        yield Capture(name, value)
+    for name in sorted(_operands(code, "LOAD_GLOBAL") & function.__globals__.keys()):
+        yield Capture(name, function.__globals__[name], is_global=True)
+
+
+def is_data(value: object) -> bool:
+    is_code = isinstance(value, (*_FUNCTION_TYPES, types.BuiltinFunctionType)) or type(value).__name__ == "ufunc"
+    return not is_code and not isinstance(value, (type, types.ModuleType, logging.Logger))
+
+
+def reachable(root: object, *, through_globals: bool) -> list[Any]:
+    """The nearest objects that `root` refers to, also through the variables of the script's functions."""
+    found: list[Any] = [root]
+    seen = {id(root)}
+    for value in found:
+        if len(found) >= _MAX_OBJECTS:
+            break
+        if isinstance(value, _FUNCTION_TYPES) and not is_importable(value):
+            parts = [it.value for it in captures(value) if through_globals or not it.is_global]
+        elif is_data(value) and not isinstance(value, _STATELESS_TYPES):
+            is_large = isinstance(value, (list, tuple, dict, set, frozenset)) and len(value) > _MAX_OBJECTS
+            parts = [] if is_large else gc.get_referents(value)
+        else:
+            continue
+        new = {id(part): part for part in parts if id(part) not in seen}
+        seen.update(new)
+        found.extend(new.values())
+    return found
+
+
+def mutable_ids(root: object, *, through_globals: bool) -> set[int]:
+    """By Python's convention, only an immutable type defines a hash. The tensors of some libraries define one too."""
+    return {
+        id(value)
+        for value in reachable(root, through_globals=through_globals)
+        if type(value).__hash__ in _MUTABLE_HASHES or hasattr(type(value), "__setitem__")
+        if is_data(value) and not isinstance(value, _STATELESS_TYPES)
+    }
