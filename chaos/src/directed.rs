@@ -12,6 +12,7 @@ use crate::work::names::{self, Name, WhoMadeYou};
 pub const SCENARIO: Scenario = Scenario { command: "directed", play: |seed, _| Box::pin(play(seed)) };
 
 const ONE_LIFE: &str = "a_stop_ends_one_life";
+const SURVIVES: &str = "a_created_actor_is_not_cancelled";
 const JOINS: &str = "dead_contacts_do_not_delay_a_join";
 
 /// Disks are slow, so that a fault fits between a proposal and its commit.
@@ -22,6 +23,7 @@ pub fn detector_of(mistake: Mistake) -> Option<&'static str> {
     match mistake {
         Mistake::StopHitsSuccessor => Some(ONE_LIFE),
         Mistake::ContactsAskedInTurn => Some(JOINS),
+        Mistake::CreatedActorCancelled => Some(SURVIVES),
         _ => None,
     }
 }
@@ -31,9 +33,10 @@ async fn play(seed: u64) -> Checked {
     let mut cluster =
         Cluster::simulated(world, 3, |peer| peer.kind(Kind::of::<Name>().handles::<WhoMadeYou>())).await?;
     cluster.everything_lives_again().await?;
-    match seed % 2 {
+    match seed % 3 {
         0 => lose_reply_to_stop(&cluster).await?,
-        _ => join_past_dead_contacts(&mut cluster).await?,
+        1 => join_past_dead_contacts(&mut cluster).await?,
+        _ => lose_reply_to_creation(&cluster).await?,
     }
     Ok(cluster.nothing_was_violated()?)
 }
@@ -61,6 +64,24 @@ async fn lose_reply_to_stop(cluster: &Cluster) -> Checked {
     stop.await?;
     let answer = cluster.peer(leader).ask_durable(&second, WhoMadeYou, PATIENCE).await;
     answer.map(drop).map_err(|error| format!("{ONE_LIFE}: {error}").into())
+}
+
+/// A creation completes while its caller is cut off. The caller gives up, and tries to cancel it when it returns.
+async fn lose_reply_to_creation(cluster: &Cluster) -> Checked {
+    let leader = cluster.leader().await?;
+    let caller = (leader + 1) % 3;
+    let (peer, home) = (cluster.peer(caller).clone(), cluster.node(leader));
+    let creation = cluster.process(caller).spawn(async move { names::create(&peer, "name", home).await });
+    // By now the caller sees the reserved name, but not yet the first checkpoint.
+    sleep(SYNC * 3).await;
+    cluster.isolate(caller);
+    creation.await?;
+    let name = ActorRef::<Name>::new("name")?;
+    let ask = || cluster.peer(leader).ask_durable(&name, WhoMadeYou, PATIENCE);
+    ask().await?;
+    cluster.heal_all();
+    sleep(Duration::from_secs(10)).await;
+    ask().await.map(drop).map_err(|error| format!("{SURVIVES}: {error}").into())
 }
 
 /// Only the last of a new machine's contacts still exists.

@@ -177,7 +177,6 @@ fn injected_bugs_in_jobs_are_detected() {
         ("SecondResultLogged", "0"),
         ("ConcurrentStagesUnordered", "10"),
         ("LostAssignmentKept", "0"),
-        ("CreatedActorCancelled", "190"),
     ];
     for (mistake, seed) in cheap.into_iter().chain(costly.into_iter().filter(|_| is_thorough())) {
         let run = with_short_faults(&[
@@ -189,8 +188,8 @@ fn injected_bugs_in_jobs_are_detected() {
 
 #[test]
 fn directed_faults_pass_and_detect_their_injected_bugs() {
-    assert_covers(&["directed", "--seeds", "0..2"], &["seeds passed"]);
-    for mistake in ["StopHitsSuccessor", "ContactsAskedInTurn"] {
+    assert_covers(&["directed", "--seeds", "0..3"], &["seeds passed"]);
+    for mistake in ["StopHitsSuccessor", "ContactsAskedInTurn", "CreatedActorCancelled"] {
         assert_detected(mistake, "10");
     }
 }

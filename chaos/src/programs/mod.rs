@@ -30,7 +30,7 @@ pub fn detector_of(mistake: Mistake) -> Option<(Scenario, &'static str)> {
     let invariant = match mistake {
         Mistake::BlockerNeverReported => return Some((STALLS, "stalls_have_blockers")),
         Mistake::BlockerNeverCleared => return Some((STALLS, "blockers_are_true")),
-        Mistake::CreatedActorCancelled | Mistake::SecondResultLogged => "programs_do_not_fail",
+        Mistake::SecondResultLogged => "programs_do_not_fail",
         Mistake::LostAssignmentKept => "jobs_make_progress",
         Mistake::StaleErrorCounted => "superseded_attempts_are_fenced",
         Mistake::ReleaseCountsAsError => "task_failures_have_causes",
