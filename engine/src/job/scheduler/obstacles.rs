@@ -203,10 +203,10 @@ impl Stage {
     pub(super) fn note_progress(&mut self, step_ms: u64) {
         self.extension.failing = None;
         self.quiet_before_fraction_ms = 0;
-        // An earlier attempt that hung says nothing about the length of a step.
+        // An earlier attempt that hung says nothing about the length of a step. Ages lag by one report.
         let oldest_ms = self.holders.values().flat_map(|holder| holder.running.values()).max();
         let quiet_ms = std::mem::take(&mut self.extension.quiet_ms);
-        let step_ms = step_ms.max(quiet_ms.min(oldest_ms.copied().unwrap_or(quiet_ms)));
+        let step_ms = step_ms.max(quiet_ms.min(oldest_ms.map_or(quiet_ms, |ms| well_past_ms(*ms))));
         self.extension.longest_step_ms = self.extension.longest_step_ms.max(Some(step_ms));
     }
 }
