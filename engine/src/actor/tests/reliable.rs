@@ -464,7 +464,8 @@ async fn a_full_sender_takes_in_one_message_a_while_that_makes_it_fuller_and_oth
     let rig = rig_by_hand();
     rig.start(10, 0, &Held::default()).unwrap();
     let heavy = MAX_OUTBOX_MESSAGES as u64 / 2;
-    let numbers: Vec<u64> = (100..100 + heavy + 3).collect();
+    let allowed = heavy + heavy / 8;
+    let numbers: Vec<u64> = (100..100 + allowed + 3).collect();
     let mut from = 1;
     for some in numbers.chunks(MAX_PARCELS) {
         drop(rig.bring(from, some));
@@ -486,11 +487,11 @@ async fn a_full_sender_takes_in_one_message_a_while_that_makes_it_fuller_and_oth
     let _asked = (rig.ask_relay::<Held, _>(Look), rig.ask_relay::<Held, _>(Look));
     for more in 1..=3 {
         rig.clock.advance(STALL_PATIENCE);
-        until_handled(heavy + more).await;
+        until_handled(allowed + more).await;
     }
     // These make it no fuller: once one of them is let in, so is the other.
     rig.clock.advance(STALL_PATIENCE);
-    until_handled(heavy + 5).await;
+    until_handled(allowed + 5).await;
 }
 
 #[tokio::test]
