@@ -211,3 +211,37 @@ def test_a_result_stays_readable_without_a_function_that_was_too_large_to_copy(s
         site.write(script.replace("VERSION", version))
         cluster.start()
         assert cluster.exits(status).startswith(output)
+
+
+@pytest.mark.parametrize("function", ["scale", "lambda: rate[0] * options['n']"])
+def test_progress_is_refused_if_neither_a_name_nor_a_copy_of_its_function_is_safe(site: Site, function: str) -> None:
+    job = site.run(f"""
+        OPTIONS = dict(n=6)
+        def scale(options=OPTIONS):
+            return options["n"]
+        def main(job, options, rate):
+            progress = options, {function}
+            job.once(lambda: standin.save(progress))
+        with standin.start() as job:
+            main(job, OPTIONS, [0])
+    """)
+    job.exits(70)
+    assert "that function's `options`" in job.err
+
+
+def test_a_result_can_call_a_helper_whose_variables_cannot_be_stored(site: Site) -> None:
+    job = site.run("""
+        import sqlite3
+        DATABASE = None
+        def query():
+            global DATABASE
+            DATABASE = DATABASE or sqlite3.connect(":memory:")
+            return DATABASE.execute("select 2").fetchone()[0]
+        def fit():
+            weight = query()
+            return lambda: weight + query()
+        with standin.start() as job:
+            print(job.once(fit)())
+    """)
+    assert job.exits(0) == "4\n"
+    assert "`query`, whose variables cannot be stored" in job.err
