@@ -23,6 +23,8 @@ const KILL_AFTER: Duration = Duration::from_secs(30);
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(10);
 /// SSH notices the loss of a host within this time. The cluster is faster, and may complete the job meanwhile.
 const LOSS_DETECTION_TIME: Duration = Duration::from_secs(30);
+/// A cluster may still answer for this long after it has lost its majority.
+const STALE_ANSWER_TIME: Duration = Duration::from_secs(5);
 /// How often the remaining processes are checked for a running peer after the job has ended.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The user is notified when the cluster has not answered for this long.
@@ -490,7 +492,12 @@ impl JobSupervisor {
             _ => slot.last_exit.as_ref().is_some_and(ProcessExit::has_left),
         };
         let noticed_late = self.count(|phase| phase.unreachable_since() >= Some(self.last_return));
-        returned > noticed_late && self.slots.iter().all(is_accounted_for)
+        // A minority may have returned early from a cluster that the losses have stopped.
+        let losses = self.slots.iter().filter_map(|slot| slot.phase.unreachable_since());
+        let last_loss = losses.filter(|since| *since < self.last_return).max();
+        let has_continued =
+            returned * 2 > self.slots.len() || self.answered >= last_loss.map(|at| at + STALE_ANSWER_TIME);
+        has_continued && returned > noticed_late && self.slots.iter().all(is_accounted_for)
     }
 
     /// Drained members have left the cluster, but abandoned ones may still count as voters.

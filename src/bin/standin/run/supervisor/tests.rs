@@ -426,3 +426,15 @@ fn a_job_without_a_recorded_result_survives_losses_unless_they_follow_an_early_r
         assert!(!run.supervisor.has_missed_output() && run.supervisor.reason_to_keep(true).is_some());
     }
 }
+
+#[test]
+fn a_return_from_a_cluster_that_has_lost_its_majority_is_no_success() {
+    let mut run = Scenario::begun(3);
+    for slot in 0..2 {
+        run.send(RunEvent::Unreachable(slot, "no route".into()));
+    }
+    run.wait(4000);
+    run.send(RunEvent::Exited(2, ProcessExit::Returned));
+    run.wait(60_000);
+    assert_eq!(run.supervisor.end, Some(RunEnd::PartlyReturned));
+}
