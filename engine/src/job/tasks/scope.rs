@@ -226,7 +226,7 @@ pub(super) struct StageName {
 
 impl StageScope {
     /// The round that the calling task is in, or else `self`.
-    pub(super) fn current(self: &Arc<Self>) -> Result<Arc<Self>, JobError> {
+    pub(in crate::job) fn current(self: &Arc<Self>) -> Result<Arc<Self>, JobError> {
         if IN_TASK.try_with(|()| ()).is_ok() {
             return Err(JobError::Stage(
                 "a task cannot start a stage, because every process must start the same stages; use `Task::spawn`, \

@@ -28,9 +28,10 @@ const SETTLED_LEASES: u32 = 3;
 /// A founder that has been alone for this many lease durations continues alone.
 const ALONE_LEASES: u32 = 10;
 
-/// A leader that has been unable to write to the store for this long lets another voter try. It does so only
-/// once per outage, because a change of leader ends an attempt before its failure is reported.
+/// A leader that has been unable to write to the store for this long lets another voter try.
 const WRITE_FAILURE_LIMIT: Duration = Duration::from_secs(120);
+/// The limit in its later terms of the same outage. An attempt that hangs needs this time to report its failure.
+const REPEATED_WRITE_FAILURE_LIMIT: Duration = Duration::from_secs(1200);
 
 /// What the leader of one term remembers.
 #[derive(Default)]
@@ -62,9 +63,9 @@ impl Shared {
             let (now, is_unwritable) = (self.own.now(), lock(&savepoints.contact).sign_problem.is_some());
             watch.unwritable_since = is_unwritable.then(|| watch.unwritable_since.unwrap_or(now));
             has_handed_over &= is_unwritable;
-            if watch.unwritable_since.is_some_and(|since| now.since(since) >= WRITE_FAILURE_LIMIT)
-                && !std::mem::replace(&mut has_handed_over, true)
-            {
+            let limit = if has_handed_over { REPEATED_WRITE_FAILURE_LIMIT } else { WRITE_FAILURE_LIMIT };
+            if watch.unwritable_since.take_if(|since| now.since(*since) >= limit).is_some() {
+                has_handed_over = true;
                 hand_over(&consensus, term).await;
             }
             let Some(recover_after) = savepoints.recover_after else { continue };

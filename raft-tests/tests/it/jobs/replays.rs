@@ -6,7 +6,7 @@ use standin::testing::Process;
 use std::collections::HashSet;
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -285,5 +285,28 @@ fn an_error_that_was_skipped_in_a_discarded_round_does_not_end_the_loop() {
         })
         .await;
         assert_eq!(crew.result().await, 10);
+    });
+}
+
+#[test]
+fn a_scope_that_skips_the_error_of_a_stream_cannot_finish_the_job() {
+    on_simulated_ground(async {
+        let count = Arc::new(AtomicU8::new(3));
+        let mut crew = Crew::start(1, move |job, _| {
+            let count = count.fetch_add(1, Ordering::Relaxed);
+            async move {
+                let body = || async {
+                    let mut results = job.run_async("count", 0..count, async |_, _| Ok(())).results();
+                    while results.next().await.is_some() {}
+                    if count == 3 { Err(JobError::Stage("a bug".into())) } else { job.finish(()).await }
+                };
+                job.scope("all", body).await
+            }
+        })
+        .await;
+        assert_eq!(crew.error().await, "a bug");
+        crew.restart_all(1).await;
+        assert!(crew.error().await.contains("inputs"));
+        assert!(crew.cluster.peer(0).report().holds_lease, "the process has left a finished job");
     });
 }
