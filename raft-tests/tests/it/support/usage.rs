@@ -16,3 +16,9 @@ pub fn peak_memory(pid: u32) -> usize {
     let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
     kib.unwrap().parse::<usize>().unwrap() * 1024
 }
+
+/// The number of bytes that it has passed to `write` and its variants. Packets are sent with other system calls.
+pub fn bytes_written(pid: u32) -> usize {
+    let io = read_to_string(format!("/proc/{pid}/io")).unwrap();
+    io.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+}

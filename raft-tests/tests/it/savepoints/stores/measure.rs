@@ -6,10 +6,10 @@
 
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
-use standin::Placement;
 use standin::actor::ActorRef;
 use standin::identity::DevAuthority;
 use standin::savepoint::{Location, OldCluster};
+use standin::{Peer, Placement};
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::path::Path;
@@ -17,9 +17,10 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::Peers;
 use super::ballast::{Ballast, Length};
 use super::server::Server;
+use super::{Peers, size_from};
+use crate::support::usage::peak_memory;
 use crate::support::{Add, Counter};
 
 const PEERS: usize = 3;
@@ -54,7 +55,7 @@ async fn throughput(
 
 /// Fills a cluster, and takes a savepoint under load. Returns its name and the large actors.
 async fn save_under_load(authority: &DevAuthority, location: &Location) -> (String, Vec<ActorRef<Ballast>>) {
-    let megabytes = std::env::var("STANDIN_MEASURE_MB").map_or(10_000, |size| size.parse::<u64>().unwrap());
+    let megabytes = size_from("STANDIN_MEASURE_MB", 10_000);
     let is_durable = std::env::var_os("STANDIN_MEASURE_DURABLE").is_some();
     let peers = Peers::start(PEERS, authority, location).await.joined().await.unwrap();
     let (mut actors, mut counters) = (vec![], vec![]);
@@ -156,4 +157,41 @@ async fn measure_needs_seaweedfs_a_large_savepoint_in_an_object_store() {
     keys.extend(server.keys("large/packs").await);
     let took = download(keys, async |key: &str| server.read(key).await).await;
     restore(&authority, &location, &name, &actors, took).await;
+}
+
+/// The variable `ACTORS` sets their number.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make measure"]
+async fn measure_the_restore_of_small_actors() {
+    const CALLS_IN_FLIGHT: usize = 1000;
+    let (count, dir) = (size_from("ACTORS", 10_000), tempfile::tempdir().unwrap());
+    let location = Location::open(dir.path().to_str().unwrap()).unwrap();
+    let authority = DevAuthority::create("test").unwrap();
+    let peers = Peers::start(5, &authority, &location).await.joined().await.unwrap();
+    let create = async |(peer, n): (&Peer, u64)| {
+        let actor = peer.create(&n.to_string(), Counter { n: 0 }, Placement::Here).await.unwrap();
+        peer.ask_durable(&actor, Add(n), TIMEOUT).await.unwrap();
+        actor
+    };
+    let homes = stream::iter(peers.all.iter().cycle().zip(0..count));
+    let actors: Vec<_> = homes.map(create).buffered(CALLS_IN_FLIGHT).collect().await;
+    let name = peers.all[0].savepoint(TIMEOUT).await.unwrap();
+    peers.destroy().await;
+
+    location.restore(&name, OldCluster::IsStopped).await.unwrap();
+    let begun = Instant::now();
+    let peers = Peers::start(5, &authority, &location).await.joined().await.unwrap();
+    println!("the new cluster had formed after {:.2?}", begun.elapsed());
+    let check =
+        async |(actor, n)| assert_eq!(peers.all[0].ask_within(actor, Add(0), TIMEOUT).await.unwrap(), n);
+    let check_all = || stream::iter(actors.iter().zip(0..)).for_each_concurrent(CALLS_IN_FLIGHT, &check);
+    check_all().await;
+    let took = begun.elapsed();
+    check_all().await;
+    println!(
+        "{count} actors answered after {took:.2?}; calling them again took {:.2?}",
+        begun.elapsed() - took
+    );
+    println!("peak memory of all peers together: {} MB", peak_memory(std::process::id()) / 1_000_000);
+    peers.destroy().await;
 }

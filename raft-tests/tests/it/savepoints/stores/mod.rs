@@ -6,7 +6,9 @@
 mod ballast;
 mod credentials;
 mod faults;
+mod fleet;
 mod jobs;
+mod large_jobs;
 mod measure;
 mod open;
 mod proxy;
@@ -24,6 +26,11 @@ use crate::support::{PATIENCE, counters, logs};
 
 /// A recovery includes several timeouts, and the server takes seconds for each of several competing writes.
 const DEADLINE: Duration = PATIENCE.saturating_mul(4);
+
+/// The size of a measurement, which an environment variable can override.
+fn size_from(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |size| size.parse().unwrap())
+}
 
 /// Real peers in this process, on empty disks. They take a savepoint when they start, and then only on request.
 struct Peers {
