@@ -40,13 +40,15 @@ impl CatalogEntry {
 impl Archive {
     /// Protects a savepoint until [`Archive::release`], if that is possible.
     pub(crate) async fn hold(&self, name: SavepointName) -> ReadHold {
-        let mark = async {
-            let id = crate::random::u64().map_err(|e| io::Error::other(e.to_string()))?;
-            let Some(head) = self.retrying(|| self.head(name)).await? else { return Ok(None) };
-            let file = format!("{READING}{id:016x}");
-            self.retrying(|| self.write_head_as(&file, &head)).await.map(|()| Some(name.path(&file)))
-        };
-        ReadHold(within(MARKER_TIMEOUT, mark).await.ok().flatten())
+        within(MARKER_TIMEOUT, self.write_marker(name)).await.unwrap_or(ReadHold(None))
+    }
+
+    async fn write_marker(&self, name: SavepointName) -> io::Result<ReadHold> {
+        let id = crate::random::u64().map_err(|e| io::Error::other(e.to_string()))?;
+        let Some(head) = self.retrying(|| self.head(name)).await? else { return Ok(ReadHold(None)) };
+        let file = format!("{READING}{id:016x}");
+        self.retrying(|| self.write_head_as(&file, &head)).await?;
+        Ok(ReadHold(Some(name.path(&file))))
     }
 
     pub(crate) async fn release(&self, hold: ReadHold) {
@@ -57,17 +59,24 @@ impl Archive {
     }
 
     /// Protects a savepoint until it is deleted by name. Returns `false` if it does not exist.
+    ///
+    /// A reader's marker comes first, so that `kept` is written only when the savepoint is safe, and never taken back.
     pub(crate) async fn keep(&self, name: SavepointName) -> io::Result<bool> {
-        let original = || self.retrying(|| self.head_among(name, &[SavepointHead::FILE, RESTORED]));
-        let Some(head) = original().await? else {
-            return Ok(self.retrying(|| self.head(name)).await?.is_some());
-        };
-        self.retrying(|| self.write_head_as(KEPT, &head)).await?;
-        let exists = original().await?.is_some();
-        if !exists {
-            self.delete(&name.path(KEPT)).await?;
+        if let Ok(Some(_)) = self.head_among(name, &[KEPT]).await {
+            return Ok(true);
         }
-        Ok(exists)
+        let hold @ ReadHold(Some(_)) = self.write_marker(name).await? else { return Ok(false) };
+        let head = self.retrying(|| self.head(name)).await;
+        let Ok(Some(head)) = head else {
+            self.release(hold).await;
+            return head.map(|_| false);
+        };
+        let written = self.retrying(|| self.write_head_as(KEPT, &head)).await;
+        // If the head is gone, retention may have listed the marker but not `kept`. The marker must then expire.
+        if let Ok(Some(_)) = self.retrying(|| self.head_among(name, &[SavepointHead::FILE, RESTORED])).await {
+            self.release(hold).await;
+        }
+        written.map(|()| true)
     }
 
     /// Protects a savepoint that is about to be restored from a deletion of its head that is already in flight.

@@ -3,6 +3,7 @@
 //! A deposed leader may send a deletion at any later time. It is harmless, because only parts that no later attempt
 //! can reuse are deleted: see `reuse`.
 
+use futures_util::future::join;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Mutex;
@@ -111,7 +112,7 @@ impl Catalog {
     ) -> io::Result<()> {
         let mut live =
             Vec::from_iter(self.entries.iter().filter(|entry| entry.has_head()).map(|entry| entry.name));
-        let mut errors = FailureBudget::default();
+        let (mut unused, mut errors) = (vec![], FailureBudget::default());
         for entry in self.expirable(records, own, sweep.before).filter(|entry| !entry.has_head()) {
             let is_unchecked = errors.is_spent && entry.readers().next().is_some();
             if records.was_restored_last(entry.name)
@@ -119,11 +120,13 @@ impl Catalog {
                 || errors.note(self.reinstate(entry).await).unwrap_or(true)
             {
                 live.push(entry.name);
-            } else if !errors.is_spent {
-                errors.note(self.archive.delete_savepoint(entry).await);
+            } else {
+                unused.extend(entry.files.keys().map(|file| entry.name.path(file)));
             }
         }
-        self.sweep_packs(&live, own, sweep).await.and(errors.into_result())
+        // Concurrently, so that a backlog of either kind cannot use up the time for the other.
+        let (files, packs) = join(self.archive.delete_all(unused), self.sweep_packs(&live, own, sweep)).await;
+        packs.and(files).and(errors.into_result())
     }
 
     /// Puts a head back if a marker has appeared while it was being deleted.

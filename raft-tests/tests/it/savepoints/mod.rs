@@ -11,6 +11,7 @@ mod retention;
 mod sessions;
 mod site;
 mod stores;
+mod slow_deletions;
 mod taking;
 mod unattended;
 mod waits;

@@ -1,0 +1,85 @@
+//! Retention in a store whose deletions take long enough to overlap other requests.
+
+use standin::savepoint::Location;
+use standin::testing::{Cluster, MemoryLocation, RequestFate, World};
+use std::io::ErrorKind;
+use std::time::Duration;
+use tokio::time::sleep;
+
+use crate::savepoints::site::{bulk_named, create_bulks};
+use crate::support::bulk::{self, Fill, noise};
+use crate::support::{PATIENCE, on_simulated_ground};
+
+const LENGTH: usize = 30_000;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// One peer, whose deletions and reads of markers take `delay`.
+async fn start(store: &MemoryLocation, delay: Duration) -> Cluster {
+    let contents = store.clone();
+    let location = store.with_faults(move |path, writes| {
+        let mut fate = RequestFate::default();
+        let is_data = path.starts_with("packs/") || path.starts_with("savepoints/");
+        if (writes || path.contains("/reading-")) && is_data && contents.get(path).is_some() {
+            fate.request_delay = delay;
+        }
+        fate
+    });
+    let setup = move |peer| bulk::kinds(peer).cut_from(2000).savepoints(location.clone());
+    let cluster = Cluster::simulated(World::new(1), 1, setup).await.unwrap();
+    create_bulks(cluster.peer(0), 0..1, LENGTH).await;
+    cluster
+}
+
+/// Takes a savepoint that shares no pack with earlier ones, after a pause.
+async fn save_later(cluster: &Cluster, seed: u64) -> String {
+    sleep(SECOND * 10).await;
+    cluster.peer(0).ask_durable(&bulk_named(0), Fill(noise(seed, LENGTH)), PATIENCE).await.unwrap();
+    cluster.peer(0).savepoint(PATIENCE).await.unwrap()
+}
+
+fn slow_operator(store: &MemoryLocation, write_ms: u64, may_delete: bool) -> Location {
+    let contents = store.clone();
+    store.with_faults(move |path, writes| {
+        let mut fate = RequestFate::default();
+        fate.request_delay = Duration::from_millis(if writes { write_ms } else { 0 });
+        fate.error =
+            (writes && !may_delete && contents.get(path).is_some()).then_some(ErrorKind::PermissionDenied);
+        fate
+    })
+}
+
+#[test]
+fn a_savepoint_stays_whole_if_any_call_of_keep_has_succeeded_during_its_deletion() {
+    for (first_ms, second_ms, may_delete) in [(0, 1000, true), (500, 0, true), (4000, 0, false)] {
+        on_simulated_ground(async {
+            let store = MemoryLocation::new("job");
+            let cluster = start(&store, SECOND).await;
+            let name = save_later(&cluster, 1).await;
+            for seed in 2..5 {
+                save_later(&cluster, seed).await;
+            }
+            sleep(SECOND / 5).await;
+            let first = slow_operator(&store, first_ms, may_delete).keep(&name).await;
+            let second = slow_operator(&store, second_ms, true).keep(&name).await;
+            for seed in 5..7 {
+                save_later(&cluster, seed).await;
+            }
+            let (is_whole, is_in_time) = (store.location().verify(&name).await.is_ok(), first_ms < 800);
+            assert_eq!([first.is_ok(), second.is_ok(), is_whole], [is_in_time; 3], "after {first_ms} ms");
+        });
+    }
+}
+
+#[test]
+fn packs_are_freed_although_a_deletion_takes_longer_than_the_interval_between_savepoints() {
+    on_simulated_ground(async {
+        let store = MemoryLocation::new("job");
+        let cluster = start(&store, SECOND * 12).await;
+        for seed in 1..60 {
+            save_later(&cluster, seed).await;
+            let packs = store.paths().into_iter().filter(|path| path.starts_with("packs/"));
+            let bytes: usize = packs.map(|path| store.get(&path).unwrap().len()).sum();
+            assert!(bytes < 12 * LENGTH, "{bytes} bytes are stored after {seed} savepoints");
+        }
+    });
+}
