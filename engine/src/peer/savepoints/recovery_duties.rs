@@ -10,7 +10,6 @@ use crate::clock::Mono;
 use crate::id::{NodeId, RaftId};
 use crate::lock::lock;
 use crate::peer::own_process::waits::TrackedWait;
-use crate::peer::rpc::client::in_turn;
 use crate::peer::savepoints::PeerSavepoints;
 use crate::peer::savepoints::attempt::own_records;
 use crate::peer::savepoints::blocker::store_wait;
@@ -66,7 +65,7 @@ impl Shared {
             let limit = if has_handed_over { REPEATED_WRITE_FAILURE_LIMIT } else { WRITE_FAILURE_LIMIT };
             if watch.unwritable_since.take_if(|since| now.since(*since) >= limit).is_some() {
                 has_handed_over = true;
-                hand_over(&consensus, term).await;
+                hand_over(&consensus).await;
             }
             let Some(recover_after) = savepoints.recover_after else { continue };
             watch.fenced_since = self.fence_problem().map(|_| watch.fenced_since.unwrap_or(now));
@@ -76,7 +75,7 @@ impl Shared {
                 .is_some()
             {
                 // Another voter may reach the store.
-                hand_over(&consensus, term).await;
+                hand_over(&consensus).await;
             }
             let thinned = Some(consensus.applied().thinned());
             if watch.complete_at != thinned {
@@ -179,12 +178,12 @@ impl Shared {
     }
 }
 
-async fn hand_over(consensus: &Consensus, term: u64) {
+/// Chooses the next voter in a ring, so that successive hand-overs reach every voter.
+async fn hand_over(consensus: &Consensus) {
     let view = consensus.view();
     let living: Vec<RaftId> = consensus.applied().read(|s| s.living().map(|(_, m)| m.raft_id).collect());
-    let others =
-        Vec::from_iter(living.into_iter().filter(|disk| *disk != view.me && view.configuration.votes(*disk)));
-    if let Some(to) = in_turn(&others, term) {
-        consensus.hand_over(*to).await;
+    let others = living.into_iter().filter(|disk| *disk != view.me && view.configuration.votes(*disk));
+    if let Some(to) = others.min_by_key(|disk| (*disk < view.me, *disk)) {
+        consensus.hand_over(to).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use standin::actor::Copies;
 use standin::job::{self, Job};
-use standin::savepoint::OutdatedDisks;
+use standin::savepoint::{OldCluster, OutdatedDisks};
 use standin::testing::{Cluster, MemoryLocation, World};
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -49,6 +49,21 @@ fn a_leader_that_cannot_write_to_the_store_lets_another_voter_lead() {
 }
 
 #[test]
+fn the_leadership_reaches_whichever_voter_alone_can_use_the_store() {
+    for healthy in 0..3 {
+        on_simulated_ground(async move {
+            let site = Site::running(5, 3, Some(RECOVER_AFTER)).await;
+            let error = Some(ErrorKind::ConnectionRefused);
+            site.set_faults(0..3, Faults { reads: error, writes: error, ..Faults::default() });
+            sleep(RECOVER_AFTER * 3).await;
+            site.set_faults(healthy..healthy + 1, Faults::default());
+            sleep(RECOVER_AFTER * 6).await;
+            assert_eq!(leader_of(&site), healthy);
+        });
+    }
+}
+
+#[test]
 fn new_leaders_do_not_postpone_the_first_savepoint_after_a_recovery() {
     on_simulated_ground(async {
         let mut site = Site::running(3, 3, Some(RECOVER_AFTER)).await;
@@ -68,7 +83,7 @@ fn new_leaders_do_not_postpone_the_first_savepoint_after_a_recovery() {
 }
 
 #[test]
-fn a_job_that_was_rescued_without_some_values_takes_savepoints() {
+fn a_job_that_was_rescued_without_some_values_takes_savepoints_that_undo_a_second_loss() {
     on_simulated_ground(async {
         let (world, location) = (World::new(4), MemoryLocation::new("job").location());
         let setup = |peer| job::kinds(peer).value_copies(Copies::Count(1));
@@ -82,17 +97,46 @@ fn a_job_that_was_rescued_without_some_values_takes_savepoints() {
         assert!(rescued.lost_actors > 0);
 
         let shared = location.clone();
-        let setup = move |peer| setup(peer).savepoints(shared.clone());
-        let new = Cluster::simulated(World::new(5), 3, setup).await.unwrap();
+        let setup = move |peer| setup(peer).savepoints(shared.clone()).savepoint_every(PATIENCE / 4);
+        let mut new = Cluster::simulated(World::new(5), 5, setup).await.unwrap();
         sleep(PATIENCE).await;
         let name = new.peer(0).savepoint(PATIENCE).await.unwrap();
         location.verify(&name).await.unwrap();
         assert_eq!(location.list().await.unwrap()[0].lost_actors, rescued.lost_actors);
+
+        let job = Job::on(new.peer(0).clone()).await.unwrap();
+        let more =
+            job.run_async("more", 0..40, async |n, task| Ok(task.store(&noise(n, 1000))?)).await.unwrap();
+        sleep(PATIENCE).await;
+        let disk = new.peer(0).status().raft_id.unwrap();
+        let mut pairs = new.peer(0).actors().into_iter().map(|line| line.holders);
+        let pair = pairs.find(|holders| holders.len() == 2 && !holders.contains(&disk)).unwrap();
+        let victims =
+            Vec::from_iter((1..5).filter(|at| pair.contains(&new.peer(*at).status().raft_id.unwrap())));
+        victims.iter().for_each(|at| new.kill(*at));
+        for at in victims {
+            new.replace(at).await.unwrap();
+        }
+        sleep(PATIENCE * 3).await;
+        (0..5).for_each(|at| new.kill(at));
+        let all = location.list().await.unwrap();
+        assert!(all[0].lost_actors > rescued.lost_actors);
+        let kept = all.iter().find(|it| it.lost_actors == rescued.lost_actors).unwrap();
+        assert!(kept.is_kept && kept.name != name);
+        location.restore(&kept.name, OldCluster::IsStopped).await.unwrap();
+        for at in 0..5 {
+            new.replace_unjoined(at).await.unwrap();
+        }
+        new.peer(0).joined(PATIENCE).await.unwrap();
+        let job = Job::on(new.peer(0).clone()).await.unwrap();
+        for (handle, n) in more.iter().zip(0..) {
+            assert_eq!(job.fetch(handle).await.unwrap(), noise(n, 1000));
+        }
     });
 }
 
 #[test]
-fn the_leadership_settles_if_no_voter_can_write_to_the_store() {
+fn the_leadership_settles_while_no_voter_can_write_to_the_store_and_moves_once_others_can() {
     on_simulated_ground(async {
         let site = Site::running(5, 3, Some(RECOVER_AFTER)).await;
         site.set_faults(0..3, Faults { writes: Some(ErrorKind::StorageFull), ..Faults::default() });
@@ -100,5 +144,9 @@ fn the_leadership_settles_if_no_voter_can_write_to_the_store() {
         let leader = leader_of(&site);
         sleep(Duration::from_secs(130)).await;
         assert_eq!(leader_of(&site), leader);
+        site.set_faults(0..leader, Faults::default());
+        site.set_faults(leader + 1..3, Faults::default());
+        sleep(Duration::from_secs(1200)).await;
+        site.peer(0).savepoint(PATIENCE).await.unwrap();
     });
 }
