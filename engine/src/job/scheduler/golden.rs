@@ -235,14 +235,20 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
 fn large_data(to: &mut Samples, log: LogSlice) {
     to.since(crate::golden::LEVEL_7);
     to.named("versioned progress", [Payload::Versioned { key: "map0/7".into(), version: 300 }]);
-    let mut added = AddedInputs::default();
-    added.note_progress_read();
-    added.add(vec![9; 3], false);
-    added.mark_saved();
-    to.bytes("progress with added inputs", added.attach_to(vec![7].into()).into(), |bytes| {
-        AddedInputs::detach_from(bytes.to_vec().into())
-            .is_ok_and(|(added, progress)| progress == [7][..] && added.attach_to(progress) == bytes)
-    });
+    for (name, has_read) in [("progress with added inputs", true), ("progress with ambiguous inputs", false)]
+    {
+        let mut added = AddedInputs::default();
+        if has_read {
+            added.note_progress_read();
+        }
+        added.add(vec![9; 3], false);
+        added.prepare_save();
+        added.mark_saved();
+        to.bytes(name, added.attach_to(vec![7].into()).into(), |bytes| {
+            AddedInputs::detach_from(bytes.to_vec().into())
+                .is_ok_and(|(added, progress)| progress == [7][..] && added.attach_to(progress) == bytes)
+        });
+    }
     let parked = || ParkedStage { key: "map0".into(), generation: 7, state: vec![9; 3].into() };
     to.named("news of a parked stage", [StageNews::Parked(7)]);
     to.named("stage is resumed", [ResumeStage(parked())]);

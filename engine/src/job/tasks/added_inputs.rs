@@ -15,7 +15,7 @@ use crate::limits::MAX_CHECKPOINT_BYTES;
 /// the task's own progress follow, each after its length as a big-endian `u32`.
 const HEADER: [u8; 2] = [MARK, 0x80];
 /// Replaces [`HEADER`] if the inputs may include repeated ones.
-const UNSORTED_HEADER: [u8; 2] = [MARK, 0x81];
+const AMBIGUOUS_HEADER: [u8; 2] = [MARK, 0x81];
 const LENGTH_BYTES: usize = size_of::<u32>();
 
 #[derive(Default)]
@@ -31,7 +31,7 @@ pub(in crate::job) struct AddedInputs {
     repeated_have_handle: bool,
     inputs_have_handle: bool,
     /// Whether `inputs` may include repeated ones, because an attempt has saved without having read its progress.
-    is_unsorted: bool,
+    is_ambiguous: bool,
     /// The number and total size of the inputs that precede the newest progress.
     saved: usize,
     saved_bytes: usize,
@@ -48,8 +48,8 @@ impl AddedInputs {
     /// meant to replace some of those in the progress.
     pub(in crate::job) fn note_progress_read(&mut self) -> bool {
         let is_new = |input: &ByteBuf| !self.restored.contains(blake3::hash(input).as_bytes());
-        let is_ambiguous = !self.has_read_progress && self.is_unsorted && self.repeated.iter().any(is_new);
-        if is_ambiguous {
+        let must_restart = !self.has_read_progress && self.is_ambiguous && self.repeated.iter().any(is_new);
+        if must_restart {
             *self = Self {
                 repeated: std::mem::take(&mut self.repeated),
                 repeated_bytes: self.repeated_bytes,
@@ -57,7 +57,7 @@ impl AddedInputs {
             };
         }
         self.has_read_progress = true;
-        !is_ambiguous
+        !must_restart
     }
 
     pub(in crate::job) fn add(&mut self, input: Vec<u8>, has_own_handle: bool) {
@@ -83,11 +83,11 @@ impl AddedInputs {
 
     /// An attempt that saves without having read its progress has started from the beginning. A later attempt may
     /// read it, and then skips this one's calls.
-    pub(super) fn prepare_save(&mut self) {
+    pub(in crate::job) fn prepare_save(&mut self) {
         if !self.has_read_progress {
             *self = Self {
                 has_read_progress: true,
-                is_unsorted: !self.repeated.is_empty(),
+                is_ambiguous: !self.repeated.is_empty(),
                 inputs: std::mem::take(&mut self.repeated),
                 bytes: self.repeated_bytes,
                 inputs_have_handle: self.repeated_have_handle,
@@ -123,7 +123,7 @@ impl AddedInputs {
             return progress;
         }
         let mut stored = Vec::with_capacity(progress.len() + self.attached_bytes());
-        stored.extend(if self.is_unsorted { UNSORTED_HEADER } else { HEADER });
+        stored.extend(if self.is_ambiguous { AMBIGUOUS_HEADER } else { HEADER });
         for part in self.inputs.iter().take(self.saved).map(|input| &input[..]).chain([&progress[..]]) {
             // The codec limits a value to 2 GiB.
             stored.extend((part.len() as u32).to_be_bytes());
@@ -134,9 +134,9 @@ impl AddedInputs {
 
     /// The inverse of [`AddedInputs::attach_to`].
     pub(in crate::job) fn detach_from(stored: Bytes) -> Result<(Self, Bytes), JobError> {
-        let unsorted = stored.strip_prefix(&UNSORTED_HEADER);
-        let mut added = Self { is_unsorted: unsorted.is_some(), ..Self::default() };
-        let Some(mut rest) = unsorted.or_else(|| stored.strip_prefix(&HEADER)) else {
+        let ambiguous = stored.strip_prefix(&AMBIGUOUS_HEADER);
+        let mut added = Self { is_ambiguous: ambiguous.is_some(), ..Self::default() };
+        let Some(mut rest) = ambiguous.or_else(|| stored.strip_prefix(&HEADER)) else {
             return Ok((added, stored));
         };
         while let Some((length, tail)) = rest.split_first_chunk()
