@@ -54,7 +54,7 @@ impl<R: DeserializeOwned> Results<R> {
     /// fail with the same error, as does the enclosing loop or else [`Job::finish`].
     pub async fn next(&mut self) -> Option<Result<(usize, R), JobError>> {
         if let Some(error) = self.fatal.take() {
-            drop(self.scope.skipped_error.set(error));
+            self.scope.note_skipped_error(error);
         }
         let item = self.read().await?;
         self.fatal = item.as_ref().err().filter(|error| !matches!(error, JobError::Task { .. })).cloned();

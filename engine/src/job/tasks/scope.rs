@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -61,7 +61,9 @@ pub(crate) struct StageScope {
     pub(super) phase: watch::WatchSender<RoundPhase>,
     /// An error of a stream that the program has skipped like a task's failure. It then lacks results that the other
     /// processes have, so nothing that it computes in this scope may count.
-    pub(super) skipped_error: OnceLock<JobError>,
+    skipped_error: OnceLock<JobError>,
+    /// In the root, the scopes that have such an error.
+    with_skipped_error: Mutex<Vec<Weak<StageScope>>>,
 }
 
 #[derive(Default)]
@@ -226,7 +228,7 @@ pub(super) struct StageName {
 
 impl StageScope {
     /// The round that the calling task is in, or else `self`.
-    pub(in crate::job) fn current(self: &Arc<Self>) -> Result<Arc<Self>, JobError> {
+    pub(super) fn current(self: &Arc<Self>) -> Result<Arc<Self>, JobError> {
         if IN_TASK.try_with(|()| ()).is_ok() {
             return Err(JobError::Stage(
                 "a task cannot start a stage, because every process must start the same stages; use `Task::spawn`, \
@@ -242,9 +244,29 @@ impl StageScope {
         &self.prefix
     }
 
-    pub(in crate::job) fn check_no_error_skipped(&self) -> Result<(), JobError> {
-        let mut scopes = std::iter::successors(Some(self), |scope| scope.parent.as_deref());
-        scopes.find_map(|scope| scope.skipped_error.get().cloned()).map_or(Ok(()), Err)
+    /// This scope, and then the enclosing ones.
+    fn ancestors(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |scope| scope.parent.as_deref())
+    }
+
+    pub(super) fn note_skipped_error(self: &Arc<Self>, error: JobError) {
+        if self.skipped_error.set(error).is_ok() {
+            let mut scopes = lock(&self.ancestors().last().unwrap_or(self).with_skipped_error);
+            scopes.retain(|scope| scope.strong_count() > 0);
+            scopes.push(Arc::downgrade(self));
+        }
+    }
+
+    /// Checks the caller's scope and all running rounds, because a spawned task may have got its data from any of them.
+    pub(in crate::job) fn check_no_error_skipped_anywhere(self: &Arc<Self>) -> Result<(), JobError> {
+        self.current().as_ref().unwrap_or(self).check_no_error_skipped()?;
+        let scopes = Vec::from_iter(lock(&self.with_skipped_error).iter().filter_map(Weak::upgrade));
+        let mut running = scopes.iter().filter(|scope| *scope.phase.borrow() == RoundPhase::Running);
+        running.try_for_each(|scope| scope.check_no_error_skipped())
+    }
+
+    pub(super) fn check_no_error_skipped(&self) -> Result<(), JobError> {
+        self.ancestors().find_map(|scope| scope.skipped_error.get().cloned()).map_or(Ok(()), Err)
     }
 
     pub(super) fn is_root(&self) -> bool {
@@ -420,8 +442,7 @@ impl StageScope {
 
     /// Tells the loop at `depth` that its round is gone, and waits until it has dropped the round's step.
     pub(super) async fn abandon(&self, depth: u32) {
-        let mut scopes = std::iter::successors(Some(self), |scope| scope.parent.as_deref());
-        let Some(scope) = scopes.find(|scope| scope.depth == depth) else { return };
+        let Some(scope) = self.ancestors().find(|scope| scope.depth == depth) else { return };
         scope.phase.send_if_modified(|phase| {
             let is_running = *phase == RoundPhase::Running;
             if is_running {

@@ -298,7 +298,12 @@ fn a_scope_that_skips_the_error_of_a_stream_cannot_finish_the_job() {
                 let body = || async {
                     let mut results = job.run_async("count", 0..count, async |_, _| Ok(())).results();
                     while results.next().await.is_some() {}
-                    if count == 3 { Err(JobError::Stage("a bug".into())) } else { job.finish(()).await }
+                    if count == 3 {
+                        return Err(JobError::Stage("a bug".into()));
+                    }
+                    job.finish(()).await.unwrap_err();
+                    let job = job.clone();
+                    Process::current().unwrap().spawn(async move { job.finish(()).await }).await.unwrap()
                 };
                 job.scope("all", body).await
             }
