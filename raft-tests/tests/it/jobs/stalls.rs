@@ -1,12 +1,12 @@
 //! The blockers for actors, links and calls name their cause, and end with it.
 
 use serde::{Deserialize, Serialize};
-use standin::actor::{Actor, Context, Handler, Kind, Policy};
+use standin::actor::{Actor, ActorRef, Context, Handler, Kind, Policy};
 use standin::job::{self, Job};
 use standin::report::BlockerKind;
 use standin::testing::{Cluster, World};
 use standin::{CallError, Peer, Placement, Reason};
-use std::future::ready;
+use std::future::{pending, ready};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -276,6 +276,33 @@ fn a_handler_that_does_not_return_is_reported_as_a_slow_task() {
         expect_blocker(peer, Some((BlockerKind::SlowTask, "a handler of the actor counter/c"))).await;
         returned.await;
         expect_blocker(peer, None).await;
+    });
+}
+
+#[derive(Serialize, Deserialize)]
+struct HangsWhenCreated;
+
+impl Actor for HangsWhenCreated {
+    const KIND: &'static str = "hangs";
+    async fn on_created(&mut self, _: &mut Context<Self>) {
+        pending().await
+    }
+}
+
+impl Handler<Add> for HangsWhenCreated {
+    async fn handle(&mut self, Add(n): Add, _: &mut Context<Self>) -> u64 {
+        n
+    }
+}
+
+#[test]
+fn a_creation_on_demand_that_does_not_return_is_reported_as_a_slow_task() {
+    on_simulated_ground(async {
+        let kind = || Kind::of::<HangsWhenCreated>().handles::<Add>().created_on_call(|_| HangsWhenCreated);
+        let cluster = start(1, move |peer| peer.kind(kind())).await;
+        let (peer, name) = (cluster.peer(0), ActorRef::<HangsWhenCreated>::new("h").unwrap());
+        peer.ask_within(&name, Add(1), Duration::from_secs(590)).await.unwrap_err();
+        expect_blocker(peer, Some((BlockerKind::SlowTask, "a handler of the actor hangs/h"))).await;
     });
 }
 
