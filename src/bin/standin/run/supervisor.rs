@@ -496,14 +496,18 @@ impl JobSupervisor {
         let losses = self.slots.iter().filter_map(|slot| slot.phase.unreachable_since());
         let last_loss = losses.filter(|since| *since < self.last_return).max();
         let has_continued =
-            returned * 2 > self.slots.len() || self.answered >= last_loss.map(|at| at + STALE_ANSWER_TIME);
+            returned * 2 > self.members() || self.answered >= last_loss.map(|at| at + STALE_ANSWER_TIME);
         has_continued && returned > noticed_late && self.slots.iter().all(is_accounted_for)
     }
 
     /// Drained members have left the cluster, but abandoned ones may still count as voters.
+    fn members(&self) -> usize {
+        self.count(|phase| !matches!(phase, SlotPhase::Drained))
+    }
+
     fn check_majority(&mut self) {
         let abandoned = self.count(|phase| matches!(phase, SlotPhase::AbandonedAt(_)));
-        let members = self.count(|phase| !matches!(phase, SlotPhase::Drained));
+        let members = self.members();
         if abandoned > 0 && abandoned * 2 >= members {
             let why = format!("{abandoned} of {members} processes keep crashing, so no majority is left");
             self.end = Some(RunEnd::Aborted(why));

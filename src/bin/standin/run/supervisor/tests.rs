@@ -438,3 +438,16 @@ fn a_return_from_a_cluster_that_has_lost_its_majority_is_no_success() {
     run.wait(60_000);
     assert_eq!(run.supervisor.end, Some(RunEnd::PartlyReturned));
 }
+
+#[test]
+fn drained_processes_do_not_count_against_the_majority_that_returns() {
+    let mut run = Scenario::begun(4);
+    run.exit(0, 75);
+    run.send(RunEvent::Unreachable(1, "no route".into()));
+    run.wait(3000);
+    for slot in 2..4 {
+        run.send(RunEvent::Exited(slot, ProcessExit::Returned));
+    }
+    run.wait(60_000);
+    assert_eq!(run.supervisor.end, Some(RunEnd::Finished));
+}
