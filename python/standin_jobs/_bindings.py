@@ -6,7 +6,6 @@ are a stored format.
 """
 
 import decimal
-import dis
 import fractions
 import functools
 import hashlib
@@ -14,9 +13,10 @@ import pathlib
 import reprlib
 import sys
 import types
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Generic, TypeVar
 
+from ._captures import global_names
 from ._keys import KeyMaker, cell_contents
 
 R = TypeVar("R")
@@ -57,22 +57,14 @@ def _simple_part(value: object, depth: int = 0) -> object:
     return frozenset(members) if isinstance(value, (set, frozenset)) else tuple(members)
 
 
-def _global_names(code: types.CodeType) -> Iterator[str]:
-    yield from (step.argval for step in dis.get_instructions(code) if step.opname == "LOAD_GLOBAL")
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from _global_names(constant)
-
-
 def _bound_values(function: object) -> list[object]:
     if isinstance(function, WithoutInput):
         return _bound_values(function.function)
     if isinstance(function, functools.partial):
         return [*_bound_values(function.func), *function.args, *filter(None, [function.keywords])]
     if isinstance(function, types.FunctionType) and function.__name__ == "<lambda>":
-        names = sorted(function.__globals__.keys() & _global_names(function.__code__))
         defaults = filter(None, [function.__defaults__, function.__kwdefaults__])
-        return [*cell_contents(function), *defaults, *map(function.__globals__.get, names)]
+        return [*cell_contents(function), *defaults, *map(function.__globals__.get, global_names(function))]
     return []
 
 

@@ -34,6 +34,11 @@ def _operands(code: types.CodeType, operation: str) -> frozenset[str]:
     return frozenset(it.argval for it in dis.get_instructions(code) if it.opname == operation).union(*nested)
 
 
+def global_names(function: types.FunctionType) -> list[str]:
+    """The global variables that a function reads, without the builtins."""
+    return sorted(_operands(function.__code__, "LOAD_GLOBAL") & function.__globals__.keys())
+
+
 def captures(function: Any) -> Iterator[Capture]:
     if isinstance(function, CACHED_FUNCTION):
         function = function.__wrapped__
@@ -47,7 +52,7 @@ def captures(function: Any) -> Iterator[Capture]:
     defaults = zip(reversed(code.co_varnames[: code.co_argcount]), reversed(function.__defaults__ or ()), strict=False)
     for name, value in [*defaults, *(function.__kwdefaults__ or {}).items()]:
         yield Capture(name, value)
-    for name in sorted(_operands(code, "LOAD_GLOBAL") & function.__globals__.keys()):
+    for name in global_names(function):
         yield Capture(name, function.__globals__[name], is_global=True)
 
 

@@ -145,20 +145,6 @@ def _copy_of(definition: object) -> bytes:
     return _copies[definition]
 
 
-def _needs_copy_as_helper(function: Any) -> bool:
-    if not any(map(is_data, reachable(function, through_globals=True))):
-        return False
-    try:
-        cloudpickle.dumps(function)
-    except Exception as error:
-        _report_once(
-            f"standin: a result calls `{_short_name(function)}`, whose variables cannot be stored ({error}). "
-            "When it is read, that function uses the script's variables, without the task's changes"
-        )
-        return False
-    return True
-
-
 class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     def __init__(self, file: io.BytesIO, definitions: Definitions, is_progress: bool, to_copy: set[Any]) -> None:
         super().__init__(file, protocol=5)
@@ -192,18 +178,17 @@ class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             for function in self._named
             if isinstance(function, types.FunctionType)
             if self._is_partly_stored(function, through_globals=False)
-            or (id(function) in helpers and _needs_copy_as_helper(function))
+            or (id(function) in helpers and any(map(is_data, reachable(function, through_globals=True))))
         }
 
-    def check_copyable(self, function: Any) -> None:
-        """Refuses progress with which a resumed task could differ, whether the function is named or copied."""
-        state = [it for it in captures(function) if not it.is_global and mutable_ids(it.value, through_globals=False)]
-        stored = [it.name for it in state if self._is_partly_stored(it.value, through_globals=False)]
-        if stored and (is_top_level(function) or len(stored) < len(state)):
-            raise pickle.PicklingError(
-                f"it contains both `{_short_name(function)}` and that function's `{stored[0]}`, which a restore would "
-                "separate. Pass that value as an argument, or leave one of the two out of the progress"
-            )
+    def separation_error(self, function: Any) -> pickle.PicklingError:
+        """A name would miss the restored state, and a copy would miss changes to the function's other variables."""
+        own = (it for it in captures(function) if not it.is_global)
+        name = next((it.name for it in own if self._is_partly_stored(it.value, through_globals=False)), "variables")
+        return pickle.PicklingError(
+            f"it contains both `{_short_name(function)}` and that function's `{name}`, which a restore would separate. "
+            "Pass that value to the function as an argument. If it never changes, save a `copy.deepcopy` of it"
+        )
 
     def warn_of_unstored_state(self) -> None:
         """Nothing shows whether the reader expects a function to use the stored variables or the live ones."""
@@ -317,8 +302,7 @@ def _pickle(value: object, definitions: Definitions, is_progress: bool) -> bytes
         if not (separated := pickler.separated_functions()):
             break
         if is_progress:
-            for function in separated:
-                pickler.check_copyable(function)
+            raise pickler.separation_error(min(separated, key=_short_name))
         to_copy |= separated
     for name in sorted(map(_short_name, to_copy)):
         _report_once(

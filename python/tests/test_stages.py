@@ -193,8 +193,7 @@ def test_what_many_inputs_contain_is_stored_once_and_keeps_its_references(site: 
         import numpy as np
         def stage_files():
             links = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
-            files = [os.stat(link) for link in links if os.path.exists(link) and "memfd" in os.readlink(link)]
-            return list({file.st_ino: file.st_size for file in files}.values())
+            return [os.stat(link).st_size for link in links if os.path.exists(link) and "memfd" in os.readlink(link)]
         def change(input):
             numbers, words, n = input
             numbers += n
@@ -228,7 +227,8 @@ def test_what_many_inputs_contain_is_stored_once_and_keeps_its_references(site: 
             job.map(Holder(), [0])
             print(len(job.once(stage_files)))
     """)
-    assert job.exits(0) == "True\n[0, 1, 2]\n[0, 1, 2]\n10\n1199.0\n[True, True]\n1\n"
+    # The current stage's file has one descriptor for its mapping, and one for subprocesses.
+    assert job.exits(0) == "True\n[0, 1, 2]\n[0, 1, 2]\n10\n1199.0\n[True, True]\n2\n"
 
 
 def test_inputs_share_the_definitions_of_the_function(site: Site) -> None:
