@@ -16,6 +16,8 @@ const RESTORED: &str = "restored";
 /// A savepoint is complete if it has any of these files.
 pub(super) const HEAD_FILES: [&str; 3] = [SavepointHead::FILE, RESTORED, KEPT];
 const READING: &str = "reading-";
+/// Starts the reader's marker that [`Archive::keep`] writes.
+const KEEPING: &str = "reading-keep-";
 /// A reader continues without protection after this long.
 const MARKER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -32,6 +34,11 @@ impl CatalogEntry {
         self.files.keys().map(String::as_str).filter(|file| file.starts_with(READING))
     }
 
+    /// Whether a file is a marker that [`Archive::keep`] has left after it succeeded.
+    pub(crate) fn is_leftover(&self, file: &str) -> bool {
+        self.is_kept() && file.starts_with(KEEPING)
+    }
+
     pub(super) fn head_files(&self) -> Vec<&'static str> {
         HEAD_FILES.into_iter().rev().filter(|file| self.files.contains_key(*file)).collect()
     }
@@ -40,15 +47,20 @@ impl CatalogEntry {
 impl Archive {
     /// Protects a savepoint until [`Archive::release`], if that is possible.
     pub(crate) async fn hold(&self, name: SavepointName) -> ReadHold {
-        within(MARKER_TIMEOUT, self.write_marker(name)).await.unwrap_or(ReadHold(None))
+        within(MARKER_TIMEOUT, self.write_marker(name, READING)).await.unwrap_or(ReadHold(None))
     }
 
-    async fn write_marker(&self, name: SavepointName) -> io::Result<ReadHold> {
+    async fn write_marker(&self, name: SavepointName, prefix: &str) -> io::Result<ReadHold> {
         let id = crate::random::u64().map_err(|e| io::Error::other(e.to_string()))?;
         let Some(head) = self.retrying(|| self.head(name)).await? else { return Ok(ReadHold(None)) };
-        let file = format!("{READING}{id:016x}");
-        self.retrying(|| self.write_head_as(&file, &head)).await?;
-        Ok(ReadHold(Some(name.path(&file))))
+        let file = format!("{prefix}{id:016x}");
+        let hold = ReadHold(Some(name.path(&file)));
+        if let Err(e) = self.retrying(|| self.write_head_as(&file, &head)).await {
+            // Only the reply may have been lost.
+            self.release(hold).await;
+            return Err(e);
+        }
+        Ok(hold)
     }
 
     pub(crate) async fn release(&self, hold: ReadHold) {
@@ -65,7 +77,7 @@ impl Archive {
         if let Ok(Some(_)) = self.head_among(name, &[KEPT]).await {
             return Ok(true);
         }
-        let hold @ ReadHold(Some(_)) = self.write_marker(name).await? else { return Ok(false) };
+        let hold @ ReadHold(Some(_)) = self.write_marker(name, KEEPING).await? else { return Ok(false) };
         let head = self.retrying(|| self.head(name)).await;
         let Ok(Some(head)) = head else {
             self.release(hold).await;
@@ -86,7 +98,8 @@ impl Archive {
 
     /// Deletes a head, and the copies that could replace it.
     pub(crate) async fn delete_head(&self, entry: &CatalogEntry) -> io::Result<()> {
-        for file in entry.head_files() {
+        let leftovers = Vec::from_iter(entry.readers().filter(|file| entry.is_leftover(file)));
+        for file in [leftovers, entry.head_files()].concat() {
             self.delete_all(vec![entry.name.path(file)]).await?;
         }
         Ok(())

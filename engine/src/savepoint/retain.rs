@@ -47,7 +47,7 @@ impl Location {
         Err(SavepointError::Refused(format!("savepoint {name} in {self} was not deleted, because {refusal}")))
     }
 
-    /// Deletes the head, and puts it back if a reader or a restore has appeared since the listing of `entry`.
+    /// Deletes the head, and puts it back if a reader, a restore or a `keep` has appeared since the listing of `entry`.
     async fn delete_unless_used(&self, entry: &CatalogEntry) -> Result<Option<String>, SavepointError> {
         let store = |e: io::Error| {
             SavepointError::Store(format!("{self}: {e}; savepoint {} may have been deleted", entry.name))
@@ -59,7 +59,8 @@ impl Location {
             // In this order: a restore writes its record before it removes its marker.
             let catalog = Catalog::read(&self.archive).await.map_err(store)?;
             let records = self.records().await.map_err(store)?;
-            Ok(catalog.find(entry.name).and_then(|entry| use_of(entry, &records)))
+            let Some(now) = catalog.find(entry.name) else { return Ok(None) };
+            Ok(use_of(now, &records).or_else(|| now.is_kept().then(|| "it has just been kept".to_owned())))
         };
         let refusal = check.await;
         match (&refusal, head) {
@@ -83,6 +84,6 @@ fn use_of(entry: &CatalogEntry, records: &GenerationRecords) -> Option<String> {
     if records.was_restored_last(entry.name) {
         return Some("it is the one that was restored last".to_owned());
     }
-    let marker = entry.name.path(entry.readers().next()?);
+    let marker = entry.name.path(entry.readers().find(|file| !entry.is_leftover(file))?);
     Some(format!("it is being read; if that reader has been killed, remove {marker}"))
 }

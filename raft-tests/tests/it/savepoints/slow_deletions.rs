@@ -66,8 +66,25 @@ fn a_savepoint_stays_whole_if_any_call_of_keep_has_succeeded_during_its_deletion
             }
             let (is_whole, is_in_time) = (store.location().verify(&name).await.is_ok(), first_ms < 800);
             assert_eq!([first.is_ok(), second.is_ok(), is_whole], [is_in_time; 3], "after {first_ms} ms");
+            assert_eq!(store.location().delete(&name).await.is_ok(), is_in_time);
         });
     }
+}
+
+#[test]
+fn a_deletion_yields_to_a_keep_that_starts_after_its_checks() {
+    on_simulated_ground(async {
+        let store = MemoryLocation::new("job");
+        let cluster = start(&store, SECOND).await;
+        let (name, operator) = (save_later(&cluster, 1).await, slow_operator(&store, 1000, true));
+        save_later(&cluster, 2).await;
+        let (deleted, ()) = tokio::join!(operator.delete(&name), async {
+            sleep(SECOND / 5).await;
+            store.location().keep(&name).await.unwrap();
+        });
+        assert!(deleted.unwrap_err().to_string().contains("it has just been kept"));
+        assert!(store.location().verify(&name).await.unwrap().is_kept);
+    });
 }
 
 #[test]
