@@ -298,7 +298,7 @@ impl Job {
     /// - [`JobError::Codec`] if the final result has a different type, or if `result` does not fit into a message
     ///   (almost 16 MiB) and the job has several processes.
     pub async fn finish<R: Serialize + DeserializeOwned>(&self, result: R) -> Result<R, JobError> {
-        self.inner.scope.check_no_error_skipped_anywhere()?;
+        self.inner.scope.check_no_error_unresolved()?;
         let result = ByteBuf::from(encode(&result)?);
         // The host of the ending would accept it, and no other process could ever receive it.
         if result.len() > MAX_RESULT_BYTES && self.host().member_count() > 1 {

@@ -335,6 +335,7 @@ impl Job {
         };
         let stage =
             self.single(Ok(name.0.outcome(round.0.clone())), Box::new(propose)).concurrency(concurrency);
-        round.run(stage.into_only_result()).await.transpose()
+        let outcome = round.run(stage.into_only_result()).await.transpose()?;
+        Ok(outcome.inspect(|_| name.0.scope.resolve_skipped_errors(&name.0.key)))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -62,8 +62,8 @@ pub(crate) struct StageScope {
     /// An error of a stream that the program has skipped like a task's failure. It then lacks results that the other
     /// processes have, so nothing that it computes in this scope may count.
     skipped_error: OnceLock<JobError>,
-    /// In the root, the scopes that have such an error.
-    with_skipped_error: Mutex<Vec<Weak<StageScope>>>,
+    /// In the root, those errors by the prefixes of their scopes, until their loops continue from an agreed outcome.
+    unresolved_errors: Mutex<BTreeMap<String, JobError>>,
 }
 
 #[derive(Default)]
@@ -249,20 +249,26 @@ impl StageScope {
         std::iter::successors(Some(self), |scope| scope.parent.as_deref())
     }
 
-    pub(super) fn note_skipped_error(self: &Arc<Self>, error: JobError) {
-        if self.skipped_error.set(error).is_ok() {
-            let mut scopes = lock(&self.ancestors().last().unwrap_or(self).with_skipped_error);
-            scopes.retain(|scope| scope.strong_count() > 0);
-            scopes.push(Arc::downgrade(self));
+    fn root(&self) -> &Self {
+        self.ancestors().last().unwrap_or(self)
+    }
+
+    pub(super) fn note_skipped_error(&self, error: JobError) {
+        let mut unresolved = lock(&self.root().unresolved_errors);
+        if self.skipped_error.set(error.clone()).is_ok() && *self.phase.borrow() != RoundPhase::Closed {
+            unresolved.insert(self.prefix.clone(), error);
         }
     }
 
-    /// Checks the caller's scope and all running rounds, because a spawned task may have got its data from any of them.
-    pub(in crate::job) fn check_no_error_skipped_anywhere(self: &Arc<Self>) -> Result<(), JobError> {
-        self.current().as_ref().unwrap_or(self).check_no_error_skipped()?;
-        let scopes = Vec::from_iter(lock(&self.with_skipped_error).iter().filter_map(Weak::upgrade));
-        let mut running = scopes.iter().filter(|scope| *scope.phase.borrow() == RoundPhase::Running);
-        running.try_for_each(|scope| scope.check_no_error_skipped())
+    /// The loop with this key has an agreed outcome, which does not depend on the errors that its rounds have skipped.
+    pub(super) fn resolve_skipped_errors(&self, key: &str) {
+        let is_inside = |prefix: &str| prefix.strip_prefix(key).is_some_and(|rest| rest.starts_with('@'));
+        lock(&self.root().unresolved_errors).retain(|prefix, _| !is_inside(prefix));
+    }
+
+    /// Checks all scopes, because a spawned task may have got its data from any of them.
+    pub(in crate::job) fn check_no_error_unresolved(&self) -> Result<(), JobError> {
+        lock(&self.root().unresolved_errors).values().next().cloned().map_or(Ok(()), Err)
     }
 
     pub(super) fn check_no_error_skipped(&self) -> Result<(), JobError> {

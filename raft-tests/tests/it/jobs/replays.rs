@@ -280,7 +280,7 @@ fn an_error_that_was_skipped_in_a_discarded_round_does_not_end_the_loop() {
                     sleep(TICK * 1000).await;
                     Ok(reader.await.unwrap())
                 };
-                job.iterate("sum", 0_u8, step).await
+                job.finish(job.iterate("sum", 0_u8, step).await?).await
             }
         })
         .await;
@@ -305,7 +305,8 @@ fn a_scope_that_skips_the_error_of_a_stream_cannot_finish_the_job() {
                     let job = job.clone();
                     Process::current().unwrap().spawn(async move { job.finish(()).await }).await.unwrap()
                 };
-                job.scope("all", body).await
+                let outcome = job.scope("all", body).await;
+                if count == 3 { outcome } else { job.finish(()).await }
             }
         })
         .await;
