@@ -186,8 +186,9 @@ class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         own = (it for it in captures(function) if not it.is_global)
         name = next((it.name for it in own if self._is_partly_stored(it.value, through_globals=False)), "variables")
         return pickle.PicklingError(
-            f"it contains both `{_short_name(function)}` and that function's `{name}`, which a restore would separate. "
-            "Pass that value to the function as an argument. If it never changes, save a `copy.deepcopy` of it"
+            f"it contains both `{_short_name(function)}` and all or part of that function's `{name}`, which a restore "
+            "would separate. Make that value a parameter without a default. If it never changes, you can instead give "
+            "the function a `copy.deepcopy` of it"
         )
 
     def warn_of_unstored_state(self) -> None:
@@ -292,27 +293,36 @@ def _warn_of_local_definitions(copied: list[Any]) -> None:
         )
 
 
-def _pickle(value: object, definitions: Definitions, is_progress: bool) -> bytes:
+def _pickle_progress(value: object, definitions: Definitions) -> bytes:
+    file = io.BytesIO()
+    pickler = _ValuePickler(file, definitions, is_progress=True, to_copy=set())
+    pickler.dump(value)
+    if pickler.copied:
+        _warn_of_local_definitions(pickler.copied)
+        pickler = _PicklerWithoutGlobals(io.BytesIO(), definitions, is_progress=True, to_copy=set())
+        pickler.dump(value)
+    if separated := pickler.separated_functions():
+        raise pickler.separation_error(min(separated, key=_short_name))
+    pickler.warn_of_unstored_state()
+    return file.getvalue()
+
+
+def _pickle_result(value: object, definitions: Definitions) -> bytes:
     """Only a complete pickle shows which functions must be copied, so it may take several passes."""
     to_copy: set[Any] = set()
     while True:
         file = io.BytesIO()
-        pickler = _ValuePickler(file, definitions, is_progress, to_copy)
+        pickler = _ValuePickler(file, definitions, is_progress=False, to_copy=to_copy)
         pickler.dump(value)
         if not (separated := pickler.separated_functions()):
             break
-        if is_progress:
-            raise pickler.separation_error(min(separated, key=_short_name))
+        # Before the next pass, whose error would not name the function.
+        for name in sorted(map(_short_name, separated)):
+            _report_once(
+                f"standin: `{name}` is stored as a copy, together with the variables that it uses. The copy is unequal "
+                "to it, and sees neither a fix nor changes to the original variables. Pass those as arguments instead"
+            )
         to_copy |= separated
-    for name in sorted(map(_short_name, to_copy)):
-        _report_once(
-            f"standin: `{name}` is stored as a copy, together with the variables that it uses. The copy is unequal "
-            "to it, and sees neither a fix nor changes to the original variables. Pass those as arguments instead"
-        )
-    if is_progress and pickler.copied:
-        _warn_of_local_definitions(pickler.copied)
-        pickler = _PicklerWithoutGlobals(io.BytesIO(), definitions, is_progress, to_copy)
-        pickler.dump(value)
     pickler.warn_of_unstored_state()
     return file.getvalue()
 
@@ -322,7 +332,7 @@ def dumps(value: object, definitions: Definitions, is_progress: bool = False) ->
     if type(value) in PLAIN_TYPES:
         data = pickle.dumps(value, protocol=5)
     else:
-        data = _pickle(value, definitions, is_progress)
+        data = (_pickle_progress if is_progress else _pickle_result)(value, definitions)
         loads(data, definitions)
     if len(data) > MAX_BODY_BYTES:
         raise pickle.PicklingError(f"its {len(data):,} bytes exceed 2 GiB; write large data to shared storage")

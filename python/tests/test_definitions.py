@@ -223,6 +223,20 @@ def test_progress_is_refused_if_neither_a_name_nor_a_copy_of_its_function_is_saf
     assert "that function's `options`" in job.err
 
 
+def test_the_globals_of_a_copied_function_do_not_count_as_progress(site: Site) -> None:
+    job = site.run("""
+        OPTIONS = dict(n=6)
+        def scale(options=OPTIONS):
+            return options["n"]
+        def train():
+            standin.save([scale, lambda: OPTIONS["n"]], force=True)
+            return [function() for function in standin.restore(None)]
+        with standin.start() as job:
+            print(job.once(train))
+    """)
+    assert job.exits(0) == "[6, 6]\n"
+
+
 def test_a_result_is_refused_if_it_calls_a_helper_whose_variables_cannot_be_stored(site: Site) -> None:
     job = site.run("""
         import sqlite3
@@ -239,3 +253,4 @@ def test_a_result_is_refused_if_it_calls_a_helper_whose_variables_cannot_be_stor
     """)
     job.exits(70)
     assert "cannot pickle 'sqlite3.Connection'" in job.err
+    assert "`query` is stored as a copy" in job.err
