@@ -241,6 +241,7 @@ fn lost_clusters_continue_from_their_savepoints() {
         "waves with notice",
         "waves during an upload",
         "large uploads",
+        "kept savepoints",
         "shared packs",
     ];
     assert_covers(&["savepoints", "--seeds", if is_thorough() { "0..100" } else { "0..10" }], &situations);

@@ -96,6 +96,8 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
     let mut director =
         Director { fleet: Fleet::new(seed, MACHINES, record)?, actions: vec![], long: LongFault::of(seed) };
     director.begin(story).await?;
+    // In every other run of each story.
+    let kept = if seed / 10 % 2 != seed % 2 { keep_oldest(&director.fleet).await? } else { None };
     match story {
         Story::Wave | Story::LargeUpload => {
             director.interrupt();
@@ -120,7 +122,24 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
     if fleet.generation == 1 {
         fleet.record.covers("runs without a recovery");
     }
+    if let Some(name) = kept {
+        fleet
+            .store
+            .objects
+            .location()
+            .verify(&name)
+            .await
+            .map_err(|e| format!("kept_savepoints_stay: {e}"))?;
+        fleet.record.covers("kept savepoints");
+    }
     fleet.record.check()
+}
+
+/// Keeps the savepoint that retention would delete next. Returns its name, unless that has just happened.
+async fn keep_oldest(fleet: &Fleet) -> Checked<Option<String>> {
+    let location = fleet.store.objects.location();
+    let Some(oldest) = location.list().await?.pop() else { return Ok(None) };
+    Ok(location.keep(&oldest.name).await.ok().map(|()| oldest.name))
 }
 
 fn random_bytes(fleet: &mut Fleet, length: usize) -> ByteBuf {
