@@ -207,7 +207,10 @@ impl Fleet {
         let begun = Instant::now();
         self.launch(program);
         self.assert_result(expected);
-        self.print_usage("finishing after the loss of all machines", begun);
+        self.print_usage(
+            "finishing after the loss of all machines, with the waits for `recover-after`,",
+            begun,
+        );
         numbers_after("executed ", &self.logs())
     }
 }
@@ -306,7 +309,7 @@ async fn measure_needs_seaweedfs_the_uploads_for_growing_results() {
     let (savepoints, uploaded) = (fleet.savepoints(), traffic.uploaded_bytes.load(Relaxed));
     let ratio = uploaded as f64 / total as f64;
     println!("{savepoints} savepoints uploaded {uploaded} bytes: {ratio:.3} times the results");
-    assert!(savepoints as u64 >= SAVEPOINTS);
+    assert!(savepoints as u64 >= SAVEPOINTS && uploaded >= total);
     assert_eq!(fleet.recover(Program::Grow { length }, expected), [0; 0], "saved tasks ran again");
 }
 
@@ -342,6 +345,7 @@ async fn soak_needs_seaweedfs_savepoints_complete_despite_failing_requests_and_d
 
     let executed = fleet.recover(Program::Produce { length, task_time: Duration::ZERO }, expected);
     println!("{} of {} requests failed", traffic.failed.load(Relaxed), traffic.requests.load(Relaxed));
+    assert!(traffic.failed.load(Relaxed) > 0);
     let (earlier, later) = (numbers_after("executed ", &fleet.past_logs).len(), executed.len());
     println!(
         "{TASKS} tasks: {earlier} executions before the loss, at least {} saved, {later} after it",

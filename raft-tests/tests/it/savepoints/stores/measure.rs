@@ -192,6 +192,9 @@ async fn measure_the_restore_of_small_actors() {
         "{count} actors answered after {took:.2?}; calling them again took {:.2?}",
         begun.elapsed() - took
     );
-    println!("peak memory of all peers together: {} MB", peak_memory(std::process::id()) / 1_000_000);
+    println!(
+        "peak memory of all old and new peers together: {} MB",
+        peak_memory(std::process::id()) / 1_000_000
+    );
     peers.destroy().await;
 }
