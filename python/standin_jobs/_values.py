@@ -240,10 +240,11 @@ class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
 
 
 class _PicklerWithoutGlobals(_ValuePickler):
-    """Shows what progress itself contains. The globals of its copied functions are stored only as a fallback."""
+    """Shows what progress itself contains. The global data of its copied functions is stored only as a fallback."""
 
     def _reduce_with_live_globals(self, function: types.FunctionType) -> Any:
-        return object, (), [it.value for it in captures(function) if not it.is_global]
+        used = (it.value for it in captures(function) if not it.is_global or isinstance(it.value, types.FunctionType))
+        return object, (), [vars(function), *used]
 
 
 class _ClassFinder(cloudpickle.Pickler):  # type: ignore[misc]

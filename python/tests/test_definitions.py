@@ -207,12 +207,14 @@ def test_a_result_stays_readable_without_a_function_that_was_too_large_to_copy(s
         assert cluster.exits(status).startswith(output)
 
 
-@pytest.mark.parametrize("function", ["scale", "lambda: (rate, options)", "lambda: (step, options)"])
+@pytest.mark.parametrize("function", ["scale", "calling()", "lambda: (rate, options)", "lambda: (step, options)"])
 def test_progress_is_refused_if_neither_a_name_nor_a_copy_of_its_function_is_safe(site: Site, function: str) -> None:
     job = site.run(f"""
         OPTIONS = dict(n=6)
         def scale(options=OPTIONS):
             return options["n"]
+        def calling(factor=2):
+            return lambda: factor * scale()
         def main(job, options, rate, step=0):
             progress = options, {function}
             job.once(lambda: standin.save(progress))
