@@ -16,8 +16,8 @@ const RESTORED: &str = "restored";
 /// A savepoint is complete if it has any of these files.
 pub(super) const HEAD_FILES: [&str; 3] = [SavepointHead::FILE, RESTORED, KEPT];
 const READING: &str = "reading-";
-/// Starts the reader's marker that [`Archive::keep`] writes.
-const KEEPING: &str = "reading-keep-";
+/// Ends the name of a second marker, which says that [`Archive::keep`] has finished and had to leave the first.
+const DONE: &str = "-done";
 /// A reader continues without protection after this long.
 const MARKER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -34,9 +34,9 @@ impl CatalogEntry {
         self.files.keys().map(String::as_str).filter(|file| file.starts_with(READING))
     }
 
-    /// Whether a file is a marker that [`Archive::keep`] has left after it succeeded.
+    /// Whether a file is a marker that [`Archive::keep`] has left after it finished.
     pub(crate) fn is_leftover(&self, file: &str) -> bool {
-        self.is_kept() && file.starts_with(KEEPING)
+        file.ends_with(DONE) || self.files.contains_key(&format!("{file}{DONE}"))
     }
 
     pub(super) fn head_files(&self) -> Vec<&'static str> {
@@ -47,13 +47,13 @@ impl CatalogEntry {
 impl Archive {
     /// Protects a savepoint until [`Archive::release`], if that is possible.
     pub(crate) async fn hold(&self, name: SavepointName) -> ReadHold {
-        within(MARKER_TIMEOUT, self.write_marker(name, READING)).await.unwrap_or(ReadHold(None))
+        within(MARKER_TIMEOUT, self.write_marker(name)).await.unwrap_or(ReadHold(None))
     }
 
-    async fn write_marker(&self, name: SavepointName, prefix: &str) -> io::Result<ReadHold> {
+    async fn write_marker(&self, name: SavepointName) -> io::Result<ReadHold> {
         let id = crate::random::u64().map_err(|e| io::Error::other(e.to_string()))?;
         let Some(head) = self.retrying(|| self.head(name)).await? else { return Ok(ReadHold(None)) };
-        let file = format!("{prefix}{id:016x}");
+        let file = format!("{READING}{id:016x}");
         let hold = ReadHold(Some(name.path(&file)));
         if let Err(e) = self.retrying(|| self.write_head_as(&file, &head)).await {
             // Only the reply may have been lost.
@@ -77,7 +77,7 @@ impl Archive {
         if let Ok(Some(_)) = self.head_among(name, &[KEPT]).await {
             return Ok(true);
         }
-        let hold @ ReadHold(Some(_)) = self.write_marker(name, KEEPING).await? else { return Ok(false) };
+        let hold @ ReadHold(Some(_)) = self.write_marker(name).await? else { return Ok(false) };
         let head = self.retrying(|| self.head(name)).await;
         let Ok(Some(head)) = head else {
             self.release(hold).await;
@@ -87,6 +87,9 @@ impl Archive {
         // If the head is gone, retention may have listed the marker but not `kept`. The marker must then expire.
         if let Ok(Some(_)) = self.retrying(|| self.head_among(name, &[SavepointHead::FILE, RESTORED])).await {
             self.release(hold).await;
+        } else if let Some((_, marker)) = hold.0.as_ref().and_then(|path| path.rsplit_once('/')) {
+            let done = format!("{marker}{DONE}");
+            drop(self.retrying(|| self.write_head_as(&done, &head)).await);
         }
         written.map(|()| true)
     }

@@ -88,6 +88,23 @@ fn a_deletion_yields_to_a_keep_that_starts_after_its_checks() {
 }
 
 #[test]
+fn a_deletion_yields_to_a_keep_that_is_still_writing() {
+    on_simulated_ground(async {
+        let store = MemoryLocation::new("job");
+        let cluster = start(&store, SECOND).await;
+        let (name, operator) = (save_later(&cluster, 1).await, slow_operator(&store, 1000, true));
+        save_later(&cluster, 2).await;
+        let (kept, deleted) = tokio::join!(operator.keep(&name), async {
+            sleep(SECOND * 3 / 2).await;
+            store.location().keep(&name).await.unwrap();
+            store.location().delete(&name).await
+        });
+        assert!(kept.is_ok() && deleted.is_err());
+        store.location().verify(&name).await.unwrap();
+    });
+}
+
+#[test]
 fn packs_are_freed_although_a_deletion_takes_longer_than_the_interval_between_savepoints() {
     on_simulated_ground(async {
         let store = MemoryLocation::new("job");
