@@ -143,6 +143,12 @@ fn a_sync_that_outlasts_its_fault_explains_a_blocker() {
 }
 
 #[test]
+fn the_ends_of_a_slow_loop_and_its_scope_count_as_progress() {
+    let run = unlimited(&["stalls", "--seeds", "860181..860182"]);
+    assert!(run.status.success(), "{}", text(&run));
+}
+
+#[test]
 fn scripted_faults_have_their_effects_and_blockers() {
     let effects = [
         "failures handled",

@@ -285,8 +285,14 @@ impl Execution {
             self.record().inner_stages.insert((place, round));
             Ok(if round + 1 < CHAIN_LINKS { Continue(newest) } else { Break(newest) })
         };
-        let build = || job.iterate(&name, None, step);
+        // The outcomes of the loop and of the scope are stages too.
+        let note_end = |number: u64| {
+            tracing::debug!(process = self.process, id, number, "a loop or its scope ends");
+            self.record().inner_stages.insert((place, 2 * CHAIN_LINKS + number));
+        };
+        let build = || job.iterate(&name, None, step).inspect(|_| note_end(1));
         let mut next = if is_scoped { job.scope(&name, build).await? } else { build().await? };
+        note_end(2);
         let mut results = vec![];
         while let Some(handle) = next.take() {
             let read = job.run(&name, [handle], |handle, task| Ok(task.read(handle)?));
