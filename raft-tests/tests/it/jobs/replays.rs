@@ -280,7 +280,8 @@ fn an_error_that_was_skipped_in_a_discarded_round_does_not_end_the_loop() {
                     sleep(TICK * 1000).await;
                     Ok(reader.await.unwrap())
                 };
-                job.finish(job.iterate("sum", 0_u8, step).await?).await
+                let total = job.iterate("sum", 0_u8, step).await?;
+                job.finish(()).await.map(|()| total)
             }
         })
         .await;
