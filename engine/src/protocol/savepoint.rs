@@ -108,8 +108,8 @@ impl SavepointCut {
         Ok(all)
     }
 
-    /// The number of lost values that the savepoint lacks. A job can compute them again, but nobody can stop them, so
-    /// they prevent new savepoints only while a complete one exists.
+    /// The number of lost values that the savepoint lacks. A job can compute them again, but an operator cannot stop
+    /// them, so they prevent new savepoints only while a complete one exists.
     pub(crate) fn omitted_values(&self) -> u64 {
         self.state.actors.iter().filter(|line| self.omits(line)).count() as u64
     }

@@ -44,7 +44,7 @@ pub struct Savepoint {
     /// The number of actors, including those that jobs use internally.
     pub actors: u64,
     /// The number of actors whose state is missing from the savepoint, not counting actors that are configured without
-    /// copies. It is zero unless the savepoint comes from a rescue, or its job has lost values for good.
+    /// copies. It is zero unless the savepoint comes from a rescue, or its job has permanently lost values.
     pub lost_actors: u64,
     /// The savepoint's size in the store, in bytes. This includes the data that it shares with other savepoints.
     pub bytes: u64,

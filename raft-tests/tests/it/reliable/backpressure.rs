@@ -1,4 +1,4 @@
-//! Full mailboxes and long outboxes slow senders down, but lock nobody out.
+//! Full mailboxes and long outboxes slow senders down, but lock no sender out.
 
 use serde::{Deserialize, Serialize};
 use standin::Placement;
