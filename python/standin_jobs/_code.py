@@ -96,7 +96,24 @@ def untracked_classes() -> Iterator[None]:
                 by_class.pop(kind, None)
 
 
-class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
+class ClosurePickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Closures that share a variable still share it when they are read. cloudpickle gives each one its own."""
+
+    @functools.cached_property
+    def _cells(self) -> dict[int, tuple[types.CellType, types.CellType]]:
+        """Each original cell, which must keep its id, and the empty one that replaces it."""
+        return {}
+
+    def reducer_override(self, value: Any) -> Any:
+        reduced = super().reducer_override(value)
+        if reduced is NotImplemented or not isinstance(value, types.FunctionType) or not value.__closure__:
+            return reduced
+        make, (*arguments, _), *rest = reduced
+        closure = tuple(self._cells.setdefault(id(it), (it, types.CellType()))[1] for it in value.__closure__)
+        return make, (*arguments, closure), *rest
+
+
+class CodePickler(ClosurePickler):
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, types.CodeType):
             # cloudpickle drops the file name, which tracebacks need.

@@ -21,6 +21,7 @@ import cloudpickle
 
 from . import _process
 from ._captures import captures, is_data, mutable_ids, reachable
+from ._code import ClosurePickler
 from ._definitions import (
     DEFINITION_TYPES,
     full_name,
@@ -145,7 +146,7 @@ def _copy_of(definition: object) -> bytes:
     return _copies[definition]
 
 
-class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
+class _ValuePickler(ClosurePickler):
     def __init__(self, file: io.BytesIO, definitions: Definitions, is_progress: bool, to_copy: set[Any]) -> None:
         super().__init__(file, protocol=5)
         self._is_progress = is_progress
@@ -217,10 +218,13 @@ class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         make, (code, _, *rest), state, _, _, set_state = reduced
         return make, (code, _LiveGlobals(owner), *rest), (set_state, state), None, None, set_function_state
 
+    def _name_of(self, definition: Any) -> str | None:
+        is_in_script = definition.__module__ == "__main__" and is_top_level(definition)
+        return self._names.get(id(definition), full_name(definition) if is_in_script else None)
+
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, DEFINITION_TYPES):
-            is_in_script = value.__module__ == "__main__" and is_top_level(value)
-            name = self._names.get(id(value), full_name(value) if is_in_script else None)
+            name = self._name_of(value)
             if name and (isinstance(value, type) or value not in self._to_copy):
                 if not isinstance(value, type):
                     self._named.append(value)
@@ -243,8 +247,17 @@ class _PicklerWithoutGlobals(_ValuePickler):
     """Shows what progress itself contains. The global data of its copied functions is stored only as a fallback."""
 
     def _reduce_with_live_globals(self, function: types.FunctionType) -> Any:
-        used = (it.value for it in captures(function) if not it.is_global or isinstance(it.value, types.FunctionType))
-        return object, (), [vars(function), *used]
+        own = (it.value for it in captures(function) if not it.is_global)
+        return object, (), [vars(function), *own, *self._named_helpers(function)]
+
+    def _named_helpers(self, function: types.FunctionType) -> list[Any]:
+        """The functions with a name that this one calls, also through others that have none."""
+        found = [function]
+        for caller in found:
+            if not self._name_of(caller) and not is_importable(caller):
+                used = (it.value for it in captures(caller))
+                found.extend({it for it in used if isinstance(it, types.FunctionType)}.difference(found))
+        return list(filter(self._name_of, found))
 
 
 class _ClassFinder(cloudpickle.Pickler):  # type: ignore[misc]

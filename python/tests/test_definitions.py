@@ -256,3 +256,43 @@ def test_a_result_is_refused_if_it_calls_a_helper_whose_variables_cannot_be_stor
     job.exits(70)
     assert "cannot pickle 'sqlite3.Connection'" in job.err
     assert "`query` is stored as a copy" in job.err
+
+
+def test_closures_share_their_variable_in_a_task_in_progress_and_in_a_result(site: Site) -> None:
+    job = site.run("""
+        def meter():
+            total = 0
+            def add(amount):
+                nonlocal total
+                total += amount
+            return add, lambda: total
+        def use(add, get):
+            add(5)
+            return get()
+        def train(pair=meter()):
+            standin.save(meter(), force=True)
+            return use(*pair), use(*standin.restore(None)), meter()
+        with standin.start() as job:
+            captured, restored, returned = job.once(train)
+            print(captured, restored, use(*returned))
+    """)
+    assert job.exits(0) == "5 5 5\n"
+
+
+def test_the_variables_of_a_global_closure_do_not_count_as_progress(site: Site) -> None:
+    job = site.run("""
+        OPTIONS = dict(n=6)
+        def reading(options):
+            return lambda: options["n"]
+        read = reading(OPTIONS)
+        def scale(options=OPTIONS):
+            return options["n"]
+        def calling(factor):
+            return lambda: factor * read() * scale()
+        def train():
+            standin.save(calling(2), force=True)
+            return standin.restore(None)()
+        with standin.start() as job:
+            print(job.once(train))
+    """)
+    assert job.exits(0) == "72\n"
