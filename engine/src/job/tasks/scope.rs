@@ -253,10 +253,14 @@ impl StageScope {
         self.ancestors().last().unwrap_or(self)
     }
 
-    pub(super) fn note_skipped_error(&self, error: JobError) {
+    /// A tokio task that a closed round has left behind affects no result. If the one that ran the step is the reader,
+    /// the stream has outlived its round, and the whole program lacks its results.
+    pub(super) fn note_skipped_error(&self, error: JobError, is_read_by_starter: bool) {
         let mut unresolved = lock(&self.root().unresolved_errors);
-        if self.skipped_error.set(error.clone()).is_ok() && *self.phase.borrow() != RoundPhase::Closed {
-            unresolved.insert(self.prefix.clone(), error);
+        let is_closed = *self.phase.borrow() == RoundPhase::Closed;
+        let scope = if is_closed && is_read_by_starter { self.root() } else { self };
+        if scope.skipped_error.set(error.clone()).is_ok() && (!is_closed || is_read_by_starter) {
+            unresolved.insert(scope.prefix.clone(), error);
         }
     }
 

@@ -5,8 +5,8 @@ use standin::job::{JobError, Stored, Task, TaskError};
 use standin::testing::Process;
 use std::collections::HashSet;
 use std::ops::ControlFlow::{Break, Continue};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -315,5 +315,33 @@ fn a_scope_that_skips_the_error_of_a_stream_cannot_finish_the_job() {
         crew.restart_all(1).await;
         assert!(crew.error().await.contains("inputs"));
         assert!(crew.cluster.peer(0).report().holds_lease, "the process has left a finished job");
+    });
+}
+
+#[test]
+fn a_program_that_skips_the_error_of_a_stream_after_its_scope_cannot_finish_the_job() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(1, |job, _| async move {
+            let escaped = Mutex::new(None);
+            let body = || async {
+                let wait = async |seconds, _| {
+                    sleep(Duration::from_secs(seconds)).await;
+                    Ok(())
+                };
+                let mut results = job.run_async("wait", [1, 100], wait).concurrency(2).results();
+                results.next().await.transpose()?;
+                *escaped.lock().unwrap() = Some(results);
+                Ok(())
+            };
+            job.scope("all", body).await?;
+            let (mut results, mut count) = (escaped.into_inner().unwrap().unwrap(), 1);
+            while let Some(item) = results.next().await {
+                count += u8::from(item.is_ok());
+            }
+            job.finish(count).await
+        })
+        .await;
+        let error = crew.error().await;
+        assert!(error.contains("already finished"), "{error}");
     });
 }
