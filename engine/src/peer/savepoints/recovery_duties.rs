@@ -10,9 +10,9 @@ use crate::clock::Mono;
 use crate::id::{NodeId, RaftId};
 use crate::lock::lock;
 use crate::peer::own_process::waits::TrackedWait;
-use crate::peer::savepoints::PeerSavepoints;
 use crate::peer::savepoints::attempt::own_records;
 use crate::peer::savepoints::blocker::store_wait;
+use crate::peer::savepoints::{LOCATION_PROBLEM, PeerSavepoints};
 use crate::peer::shared::Shared;
 use crate::protocol::command::Command;
 use crate::protocol::fence::fence_lease;
@@ -36,6 +36,8 @@ const REPEATED_WRITE_FAILURE_LIMIT: Duration = Duration::from_secs(1200);
 #[derive(Default)]
 struct RecoveryWatch {
     term: u64,
+    /// The log index of the failed savepoint that this leader has inherited, if any.
+    inherited_failure: Option<u64>,
     /// The entry at which no actor was found to be lost, or else since when one has been.
     complete_at: Option<u64>,
     lost_since: Option<Mono>,
@@ -55,13 +57,16 @@ impl Shared {
                 watch.store_wait = None;
                 continue;
             };
+            let failure = consensus.applied().read(store_failure);
             if watch.term != term {
-                watch = RecoveryWatch { term, ..RecoveryWatch::default() };
+                watch = RecoveryWatch { term, inherited_failure: failure, ..RecoveryWatch::default() };
             }
             self.forget_leftovers(&savepoints, &consensus, &mut watch).await;
-            let (now, is_unwritable) = (self.own.now(), lock(&savepoints.contact).sign_problem.is_some());
+            // Signs of life are small, and start only after the first savepoint, so failed attempts count too.
+            let (now, sign_fails) = (self.own.now(), lock(&savepoints.contact).sign_problem.is_some());
+            let is_unwritable = sign_fails || failure > watch.inherited_failure;
             watch.unwritable_since = is_unwritable.then(|| watch.unwritable_since.unwrap_or(now));
-            has_handed_over &= is_unwritable;
+            has_handed_over &= sign_fails || failure.is_some();
             let limit = if has_handed_over { REPEATED_WRITE_FAILURE_LIMIT } else { WRITE_FAILURE_LIMIT };
             if watch.unwritable_since.take_if(|since| now.since(*since) >= limit).is_some() {
                 has_handed_over = true;
@@ -176,6 +181,12 @@ impl Shared {
             }
         }
     }
+}
+
+/// The log index at which the last attempt to take a savepoint has failed, if the store was the cause.
+fn store_failure(state: &State) -> Option<u64> {
+    let (index, why) = state.extension.savepoints.failure.as_ref()?;
+    why.contains(LOCATION_PROBLEM).then_some(*index)
 }
 
 /// Chooses the next voter in a ring, so that successive hand-overs reach every voter.

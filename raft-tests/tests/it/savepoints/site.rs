@@ -33,6 +33,8 @@ impl Actor for Cache {
 pub struct Faults {
     pub reads: Option<ErrorKind>,
     pub writes: Option<ErrorKind>,
+    /// The error of the uploads of packs, which takes precedence over `writes`.
+    pub packs: Option<ErrorKind>,
     /// How long it takes to upload a pack.
     pub upload: Duration,
     /// How long every reply takes.
@@ -90,6 +92,7 @@ fn location(
         fate.request_delay = if writes && path.contains('.') { faults.upload } else { Duration::ZERO };
         fate.reply_delay = faults.latency;
         if writes && path.contains('.') {
+            fate.error = faults.packs.or(fate.error);
             let mut uploads = uploads.lock().unwrap();
             uploads.requests += 1;
             if uploads.fails_every.is_some_and(|every| uploads.requests.is_multiple_of(every)) {

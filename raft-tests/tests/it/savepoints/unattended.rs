@@ -49,6 +49,36 @@ fn a_leader_that_cannot_write_to_the_store_lets_another_voter_lead() {
 }
 
 #[test]
+fn the_first_savepoint_is_taken_whichever_machine_cannot_write_to_the_store() {
+    for read_only in 0..3 {
+        on_simulated_ground(async move {
+            let mut site = Site::new(1, MemoryLocation::new("job"), 3, Some(RECOVER_AFTER));
+            let faults = Faults { writes: Some(ErrorKind::ReadOnlyFilesystem), ..Faults::default() };
+            site.set_faults(read_only..read_only + 1, faults);
+            site.start(0..3).await;
+            sleep(Duration::from_secs(200)).await;
+            assert!(!site.savepoints().await.is_empty(), "machine {read_only} is read-only");
+        });
+    }
+}
+
+#[test]
+fn a_leader_that_can_write_only_small_files_lets_another_voter_lead() {
+    on_simulated_ground(async {
+        let site = Site::running(2, 3, Some(RECOVER_AFTER)).await;
+        let leader = leader_of(&site);
+        site.set_faults(
+            leader..leader + 1,
+            Faults { packs: Some(ErrorKind::ConnectionReset), ..Faults::default() },
+        );
+        let peer = site.peer(0);
+        peer.savepoint(Duration::from_secs(600)).await.unwrap_err();
+        sleep(Duration::from_secs(130)).await;
+        peer.savepoint(PATIENCE).await.unwrap();
+    });
+}
+
+#[test]
 fn the_leadership_reaches_whichever_voter_alone_can_use_the_store() {
     for healthy in 0..3 {
         on_simulated_ground(async move {
@@ -131,6 +161,28 @@ fn a_job_that_was_rescued_without_some_values_takes_savepoints_that_undo_a_secon
         let job = Job::on(new.peer(0).clone()).await.unwrap();
         for (handle, n) in more.iter().zip(0..) {
             assert_eq!(job.fetch(handle).await.unwrap(), noise(n, 1000));
+        }
+    });
+}
+
+#[test]
+fn a_lone_machine_loads_no_value_after_a_recovery() {
+    on_simulated_ground(async {
+        let location = MemoryLocation::new("job").location();
+        let setup = move |peer| job::kinds(peer).savepoints(location.clone()).recover_after(RECOVER_AFTER);
+        let mut cluster = Cluster::simulated(World::new(6), 3, setup).await.unwrap();
+        let job = Job::on(cluster.peer(0).clone()).await.unwrap();
+        let handles =
+            job.run_async("store", 0..30, async |n, task| Ok(task.store(&noise(n, 200_000))?)).await.unwrap();
+        job.peer().savepoint(PATIENCE).await.unwrap();
+        (0..3).for_each(|at| cluster.kill(at));
+        cluster.replace_unjoined(0).await.unwrap();
+        sleep(Duration::from_secs(90)).await;
+        let running = cluster.peer(0).status().actors_here;
+        assert!(running <= 2, "{running} actors run, and only the job's own two should");
+        let job = Job::on(cluster.peer(0).clone()).await.unwrap();
+        for (handle, n) in handles.iter().zip(0..) {
+            assert!(job.fetch(handle).await.unwrap() == noise(n, 200_000), "value {n} differs");
         }
     });
 }
