@@ -38,6 +38,11 @@ impl CatalogEntry {
     }
 }
 
+/// The description of this damage.
+pub(crate) fn missing_head(name: SavepointName) -> String {
+    format!("{} is missing", name.path(SavepointHead::FILE))
+}
+
 /// A listing of the savepoints of a location, newest first. Files with other names are ignored.
 pub(crate) struct Catalog {
     pub(super) archive: Archive,
@@ -62,6 +67,11 @@ impl Catalog {
 
     pub(crate) fn find(&self, name: SavepointName) -> Option<&CatalogEntry> {
         self.entries.iter().find(|entry| entry.name == name)
+    }
+
+    /// Whether a later savepoint is complete.
+    pub(crate) fn has_newer_than(&self, name: SavepointName) -> bool {
+        self.entries.iter().any(|entry| entry.name > name && entry.has_head())
     }
 
     /// The shared parts. They are listed after the savepoints, so they include those of every listed head.
@@ -93,7 +103,7 @@ impl Catalog {
 
     /// Returns the head of a savepoint whose files are all present. The packs are not read.
     pub(crate) async fn complete_head(&self, name: SavepointName) -> io::Result<SavepointHead> {
-        let missing = || damaged(format!("{} is missing", name.path(SavepointHead::FILE)));
+        let missing = || damaged(missing_head(name));
         self.find(name).filter(|entry| entry.has_head()).ok_or_else(missing)?;
         let head = self.archive.head(name).await?.ok_or_else(missing)?;
         self.check_packs(&head).await?;

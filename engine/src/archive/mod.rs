@@ -32,7 +32,7 @@ mod reuse;
 mod shared;
 
 pub(crate) use bucket::Bucket;
-pub(crate) use catalog::{Catalog, CatalogEntry};
+pub(crate) use catalog::{Catalog, CatalogEntry, missing_head};
 pub(crate) use generations::{
     Generation, GenerationKind, GenerationLog, GenerationRecords, LocationOwner, SignOfLife,
 };

@@ -34,12 +34,12 @@ impl Location {
     pub async fn restore(&self, name: &str, old: OldCluster) -> Result<Savepoint, SavepointError> {
         let log = GenerationLog::new(self.archive.clone());
         self.check_stopped(&log, old).await?;
-        self.holding(name, self.restore_held(log, name, old)).await
+        self.holding(name, || self.restore_held(&log, name, old)).await
     }
 
     async fn restore_held(
         &self,
-        log: GenerationLog,
+        log: &GenerationLog,
         name: &str,
         old: OldCluster,
     ) -> Result<Savepoint, SavepointError> {
@@ -55,7 +55,7 @@ impl Location {
             .map_or(head.index, |entry| entry.name.index);
         for _ in 0..APPEND_ATTEMPTS {
             let records = log.refresh().await.map_err(|e| self.error(&e))?;
-            self.check_stopped(&log, old).await?;
+            self.check_stopped(log, old).await?;
             if log
                 .append(&records, &closing(records.next_base(newest), head.name()))
                 .await
@@ -103,7 +103,7 @@ impl Location {
     /// # Errors
     /// Fails as [`Location::verify`] does. Returns [`SavepointError::Refused`] if a cluster has used `to`.
     pub async fn copy_to(&self, name: &str, to: &Self) -> Result<Savepoint, SavepointError> {
-        self.holding(name, self.copy_held(name, to)).await
+        self.holding(name, || self.copy_held(name, to)).await
     }
 
     async fn copy_held(&self, name: &str, to: &Self) -> Result<Savepoint, SavepointError> {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::archive::{Catalog, CatalogEntry, GenerationRecords, SavepointName};
+use crate::archive::{Catalog, CatalogEntry, GenerationRecords, SavepointName, is_damage};
 use crate::savepoint::{Location, SavepointError};
 
 impl Location {
@@ -28,7 +28,7 @@ impl Location {
         let entry = entry.ok_or_else(|| self.unknown_name(name))?;
         let best = match catalog.best(&records).await {
             Ok((head, _)) => Some(head.name()),
-            Err(e) if crate::archive::is_damage(&e) => None,
+            Err(e) if is_damage(&e) => None,
             Err(e) => return Err(self.error(&e)),
         };
         let refusal = if best == Some(entry.name) {
@@ -65,7 +65,14 @@ impl Location {
         let refusal = check.await;
         match (&refusal, head) {
             (Ok(None), _) => self.archive.delete_savepoint(entry).await.map_err(store)?,
-            (_, Some(head)) => self.archive.put_head_back(entry, &head).await.map_err(store)?,
+            (_, Some(head)) => {
+                self.archive.put_head_back(entry, &head).await.map_err(store)?;
+                // The leader may have deleted the other files while the head was missing.
+                let check = async { Catalog::read(&self.archive).await?.check_packs(&head).await };
+                if check.await.is_err_and(|e| is_damage(&e)) {
+                    return self.archive.delete_savepoint(entry).await.map(|()| None).map_err(store);
+                }
+            }
             (Ok(Some(used)), None) => {
                 let why = format!(
                     "savepoint {} is deleted although {used}; its head was unreadable, so use another savepoint",

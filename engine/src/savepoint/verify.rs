@@ -6,7 +6,8 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::archive::{
-    Archive, SavepointHead, SavepointName, SavepointReader, damaged, is_damage, with_suffix,
+    Archive, Catalog, SavepointHead, SavepointName, SavepointReader, damaged, is_damage, missing_head,
+    with_suffix,
 };
 use crate::checkpoint::verify_copy;
 use crate::protocol::state::State;
@@ -22,22 +23,35 @@ impl Location {
     /// Returns [`SavepointError::Damaged`] if a part is missing or corrupt, and [`SavepointError::Refused`] if there is
     /// no savepoint with this name.
     pub async fn verify(&self, name: &str) -> Result<Savepoint, SavepointError> {
-        self.holding(name, self.verified(name)).await.map(|(_, savepoint)| savepoint)
+        self.holding(name, || self.verified(name)).await.map(|(_, savepoint)| savepoint)
     }
 
     /// Protects a savepoint from retention while `read` runs. `read` must start by checking that it exists.
-    pub(super) async fn holding<T>(
+    pub(super) async fn holding<T, F: Future<Output = Result<T, SavepointError>>>(
         &self,
         name: &str,
+        read: impl Fn() -> F,
+    ) -> Result<T, SavepointError> {
+        let name = SavepointName::parse(name).ok_or_else(|| self.unknown_name(name))?;
+        match self.hold_once(name, read()).await {
+            // A deletion that notices a marker puts the head back.
+            Err(SavepointError::Damaged(why)) if why.contains(&missing_head(name)) => {}
+            outcome => return outcome,
+        }
+        self.hold_once(name, read()).await
+    }
+
+    async fn hold_once<T>(
+        &self,
+        name: SavepointName,
         read: impl Future<Output = Result<T, SavepointError>>,
     ) -> Result<T, SavepointError> {
-        let parsed = SavepointName::parse(name).ok_or_else(|| self.unknown_name(name))?;
-        let existed = matches!(self.archive.head(parsed).await, Ok(Some(_)));
-        let hold = self.archive.hold(parsed).await;
+        let existed = matches!(self.archive.head(name).await, Ok(Some(_)));
+        let hold = self.archive.hold(name).await;
         let mut outcome = read.await;
-        if existed
-            && matches!(outcome, Err(SavepointError::Damaged(_)))
-            && matches!(self.archive.head(parsed).await, Ok(None))
+        if matches!(outcome, Err(SavepointError::Damaged(_)))
+            && matches!(self.archive.head(name).await, Ok(None))
+            && (existed || Catalog::read(&self.archive).await.is_ok_and(|now| now.has_newer_than(name)))
         {
             outcome = Err(SavepointError::Refused(format!(
                 "savepoint {name} in {self} was replaced by newer ones while it was being read: choose the newest \
@@ -77,7 +91,7 @@ impl Location {
 
 /// Reads what is left of a savepoint that cannot be loaded, so that the next one shares none of its damage.
 async fn withdraw_further_damage(archive: &Archive, name: SavepointName) -> io::Result<SavepointReader> {
-    let head = archive.head(name).await?.ok_or_else(|| damaged("its head is missing"))?;
+    let head = archive.head(name).await?.ok_or_else(|| damaged(missing_head(name)))?;
     let (reader, _) = SavepointReader::open_readable_parts(archive, &head).await?;
     find_damage(&reader, reader.digests(|_| true)).await?;
     Ok(reader)

@@ -1,6 +1,6 @@
 //! Retention in a store whose deletions take long enough to overlap other requests.
 
-use standin::savepoint::Location;
+use standin::savepoint::{Location, SavepointError};
 use standin::testing::{Cluster, MemoryLocation, RequestFate, World};
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -116,4 +116,73 @@ fn packs_are_freed_although_a_deletion_takes_longer_than_the_interval_between_sa
             assert!(bytes < 12 * LENGTH, "{bytes} bytes are stored after {seed} savepoints");
         }
     });
+}
+
+/// Each request and each reply takes this many milliseconds.
+fn distant(store: &MemoryLocation, delay_ms: u64) -> Location {
+    store.with_faults(move |_, _| {
+        let mut fate = RequestFate::default();
+        fate.request_delay = Duration::from_millis(delay_ms);
+        fate.reply_delay = fate.request_delay;
+        fate
+    })
+}
+
+/// One peer with a distant store, and the name of the savepoint that its next one replaces.
+async fn before_retention(store: &MemoryLocation) -> (Cluster, String) {
+    let location = distant(store, 50);
+    let setup = move |peer| bulk::kinds(peer).savepoints(location.clone());
+    let cluster = Cluster::simulated(World::new(1), 1, setup).await.unwrap();
+    let mut names = vec![];
+    for _ in 0..3 {
+        names.push(cluster.peer(0).savepoint(PATIENCE).await.unwrap());
+        sleep(SECOND * 4).await;
+    }
+    (cluster, names.remove(0))
+}
+
+async fn after<T>(delay_ms: u64, call: impl Future<Output = T>) -> T {
+    sleep(Duration::from_millis(delay_ms)).await;
+    call.await
+}
+
+#[test]
+fn a_reader_that_meets_retention_finds_its_savepoint_intact_or_replaced() {
+    let mut are_intact = vec![];
+    for delay_ms in (0..3000).step_by(100) {
+        on_simulated_ground(async {
+            let store = MemoryLocation::new("job");
+            let ((cluster, name), reader) = (before_retention(&store).await, distant(&store, 50));
+            let (taken, verified) =
+                tokio::join!(cluster.peer(0).savepoint(PATIENCE), after(delay_ms, reader.verify(&name)));
+            taken.unwrap();
+            assert!(
+                matches!(verified, Ok(_) | Err(SavepointError::Refused(_))),
+                "{delay_ms} ms: {verified:?}"
+            );
+            are_intact.push(verified.is_ok());
+        });
+    }
+    assert!(are_intact.contains(&true) && are_intact.contains(&false), "the reader has missed the deletion");
+}
+
+#[test]
+fn a_deletion_that_yields_to_a_reader_brings_back_no_savepoint_that_the_leader_has_emptied() {
+    for (leader_ms, reader_ms) in (0..5).flat_map(|n| (4..11).map(move |m| (n * 300, m * 300))) {
+        on_simulated_ground(async move {
+            let store = MemoryLocation::new("job");
+            let ((cluster, name), operator) = (before_retention(&store).await, distant(&store, 150));
+            store.location().keep(&name).await.unwrap();
+            let (_, deleted, _) = tokio::join!(
+                after(leader_ms, cluster.peer(0).savepoint(PATIENCE)),
+                operator.delete(&name),
+                after(reader_ms, operator.verify(&name))
+            );
+            sleep(SECOND * 5).await;
+            let verified = store.location().verify(&name).await;
+            let context = format!("{leader_ms} and {reader_ms} ms: {deleted:?}, {verified:?}");
+            assert!(!matches!(verified, Err(SavepointError::Damaged(_))), "{context}");
+            assert!(deleted.is_ok() || verified.is_ok(), "{context}");
+        });
+    }
 }
