@@ -248,6 +248,7 @@ fn lost_clusters_continue_from_their_savepoints() {
         "waves during an upload",
         "large uploads",
         "kept savepoints",
+        "deleted savepoints",
         "shared packs",
     ];
     assert_covers(&["savepoints", "--seeds", if is_thorough() { "0..100" } else { "0..10" }], &situations);

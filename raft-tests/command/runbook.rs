@@ -162,6 +162,17 @@ fn the_commands_of_the_savepoints_page_do_what_it_says() {
     site.follow("status", None, "Newest savepoint: ");
     site.follow("savepoint list", None, "GENERATION");
     site.follow("savepoint verify", None, "is intact");
+    let (first, second) = (site.take(), site.take());
+    let listed = |site: &Site, name: &str| {
+        let list: Value =
+            serde_json::from_str(&site.until(&["savepoint", "list", "--json"], |_| true)).unwrap();
+        list["savepoints"].as_array().unwrap().iter().find(|it| it["name"] == name).cloned()
+    };
+    assert_eq!(listed(&site, &first).unwrap()["is_kept"], true);
+    site.expect(&format!("savepoint keep {second}"), 0, &second);
+    site.expect(&format!("savepoint delete {second}"), 1, "a recovery would start from it");
+    site.expect(&format!("savepoint delete {first}"), 0, &first);
+    assert_eq!(listed(&site, &first), None);
     site.follow("savepoint restore", Some("--to"), "The original cluster is not affected");
     site.expect("savepoint restore latest", 1, "--old-cluster-is-stopped");
     site.add(10);

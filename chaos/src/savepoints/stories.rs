@@ -98,6 +98,9 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
     director.begin(story).await?;
     // In every other run of each story.
     let kept = if seed / 10 % 2 != seed % 2 { keep_oldest(&director.fleet).await? } else { None };
+    if seed % 3 == 1 {
+        delete_all_except(&director.fleet, kept.as_ref()).await?;
+    }
     match story {
         Story::Wave | Story::LargeUpload => {
             director.interrupt();
@@ -140,6 +143,19 @@ async fn keep_oldest(fleet: &Fleet) -> Checked<Option<String>> {
     let location = fleet.store.objects.location();
     let Some(oldest) = location.list().await?.pop() else { return Ok(None) };
     Ok(location.keep(&oldest.name).await.ok().map(|()| oldest.name))
+}
+
+/// Asks for the deletion of all other savepoints. The one that a recovery needs must stay, with all its packs.
+async fn delete_all_except(fleet: &Fleet, kept: Option<&String>) -> Checked {
+    let location = fleet.store.objects.location();
+    for savepoint in location.list().await?.iter().filter(|it| Some(&it.name) != kept) {
+        if location.delete(&savepoint.name).await.is_ok() {
+            fleet.record.covers("deleted savepoints");
+        }
+    }
+    let newest = location.list().await?.into_iter().next().ok_or("a_savepoint_stays: all were deleted")?;
+    location.verify(&newest.name).await.map_err(|e| format!("a_savepoint_stays: {e}"))?;
+    Ok(())
 }
 
 fn random_bytes(fleet: &mut Fleet, length: usize) -> ByteBuf {

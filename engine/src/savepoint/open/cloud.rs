@@ -228,3 +228,16 @@ impl Bucket for CloudBucket {
         self.request(path, is_transient, delete)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::savepoint::Location;
+
+    #[test]
+    fn an_object_in_google_cloud_storage_is_rewritten_less_than_once_a_second() {
+        let options = [("GOOGLE_BASE_URL", "http://127.0.0.1:1"), ("GOOGLE_BEARER_TOKEN", "unused")];
+        let location = Location::open_with("gs://bucket/job", options).unwrap();
+        assert!(location.archive.rewrite_interval() > Duration::from_secs(1));
+    }
+}

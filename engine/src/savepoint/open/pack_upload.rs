@@ -114,3 +114,23 @@ impl HttpService for PackSender {
         self.send(request, upload).map(move |outcome| outcome.map_err(failure)).boxed()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::pending;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_upload_fails_after_a_limit_that_doubles_until_one_is_answered_quickly() {
+        let (stalls, upload) = (StallHistory::default(), || PackUpload::new(Bytes::new(), None));
+        let seconds_until_stall = async || {
+            let started = Instant::now();
+            let error = upload().unless_stalled(&stalls, pending::<()>()).await.unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+            started.elapsed().as_secs()
+        };
+        assert_eq!([seconds_until_stall().await, seconds_until_stall().await], [15, 30]);
+        upload().unless_stalled(&stalls, async {}).await.unwrap();
+        assert_eq!(seconds_until_stall().await, 15);
+    }
+}

@@ -226,6 +226,7 @@ async fn measure_the_memory_of_a_shuffle() {
     let begun = fleet.run(Program::Shuffle { tasks, length }).await;
     fleet.assert_result(expected);
     fleet.print_usage(&format!("a shuffle of {} MB", tasks * 100), begun);
+    assert!(fleet.usage(peak_memory).iter().all(|bytes| *bytes < 500 * MB));
 }
 
 /// Each process holds one copy. The figures include all its writes, such as those of the Raft log.
@@ -256,6 +257,7 @@ async fn measure_the_writes_for_a_small_change_of_progress() {
     for bytes in written_since(&before).iter().map(|total| total / CHANGES as usize) {
         let percent = 100.0 * bytes as f64 / length as f64;
         println!("a process wrote {bytes} bytes per change: {percent:.2}% of {} MB", length / MB);
+        assert!(percent < 5.0);
     }
 
     // The task's machine is destroyed, so the result comes from a copy.
