@@ -66,13 +66,14 @@ pub fn members(report: &Report, screen: &Screen) -> String {
         let unsaved = UnsavedWork::of(report, std::slice::from_ref(node));
         [
             node.to_string(),
+            member.addr.to_string(),
             if is_unknown { format!("unknown, was {}", state(member)) } else { state(member) + leads },
             if member.votes { "yes" } else { "no" }.to_owned(),
             member.actors.to_string(),
             if report.holds_lease { if_it_dies(member, unsaved) } else { "unknown".to_owned() },
         ]
     });
-    screen.table(["NODE", "STATE", "VOTES", "ACTORS", "IF IT DIES NOW"], &[3], rows.collect())
+    screen.table(["NODE", "ADDRESS", "STATE", "VOTES", "ACTORS", "IF IT DIES NOW"], &[4], rows.collect())
 }
 
 pub fn state(member: &MemberReport) -> String {
@@ -171,11 +172,11 @@ mod tests {
         let (first, rest) = text.split_once("\n\n").unwrap();
         assert!(first.starts_with("worker-2 must not die now"), "{first}");
         let expected = "\
-NODE      STATE           VOTES  ACTORS  IF IT DIES NOW
-worker-1  up, leader      yes         4  4 actors fail over
-worker-2  up              yes         9  3 actors are LOST, 1 actor waits, 5 actors fail over
-worker-3  up              yes         0  nothing is lost or waits
-worker-4  down for 2m 5s  no          0
+NODE      ADDRESS     STATE           VOTES  ACTORS  IF IT DIES NOW
+worker-1  10.0.0.7:1  up, leader      yes         4  4 actors fail over
+worker-2  10.0.0.7:2  up              yes         9  3 actors are LOST, 1 actor waits, 5 actors fail over
+worker-3  10.0.0.7:3  up              yes         0  nothing is lost or waits
+worker-4  10.0.0.7:4  down for 2m 5s  no          0
 
 Cluster demo, as seen by worker-1 (release 0.1.0). 13 actors: 13 running, 3 with fewer copies than required.
 ";
@@ -206,11 +207,11 @@ Cluster demo, as seen by worker-1 (release 0.1.0). 13 actors: 13 running, 3 with
         stale.holds_lease = false;
         assert_eq!(verdict(&stale), Finding::SomethingWaits);
         let text = as_text(&stale, &FILE);
-        assert!(text.contains("worker-3  unknown, was up"), "{text}");
+        assert!(text.contains("worker-3  10.0.0.7:3  unknown, was up"), "{text}");
         assert!(["may die", NOTHING, "running"].iter().all(|claim| !text.contains(claim)), "{text}");
         impaired.members.values_mut().next().unwrap().problem = Some("is slow".into());
         assert_eq!(verdict(&impaired), Finding::SomethingWaits);
-        assert!(as_text(&impaired, &FILE).contains("worker-1  up, impaired"));
+        assert!(as_text(&impaired, &FILE).contains("worker-1  10.0.0.7:1  up, impaired"));
     }
 
     #[test]
