@@ -221,3 +221,26 @@ fn ctrl_c_does_not_wait_for_the_snapshot_of_the_sent_files() {
     assert!(!run.exits(130, &[]).contains("detached"));
     assert_eq!(fs::read_dir(desk.path("tmp")).unwrap().count(), 0);
 }
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_ctrl_c_during_the_setup_does_not_claim_that_the_job_continues() {
+    let lab = Lab::new();
+    let started = lab.desk.path("started");
+    let run = lab.start(&["--setup", &format!("touch '{}'; sleep 60", started.display())]);
+    wait_until("the setup runs", || started.exists());
+    run.signal(Signal::INT);
+    assert!(!run.exits(130, &["run it again"]).contains("detached"));
+}
+
+#[test]
+fn a_mistyped_variable_that_hosts_would_not_get_is_named() {
+    let desk = Desk::new();
+    desk.write("hosts", "a");
+    // The path has no ssh, so no host is contacted.
+    let mut command = desk.command(&["--hosts", "hosts", "--env", "STANDIN_OWN"]);
+    command.env("PATH", desk.0.root()).env("STANDIN_SAVEPOINT", "/saved");
+    command.env("STANDIN_OWN", "1").env("STANDIN_COPIES", "2");
+    let output = Launcher::start(command.arg(PROGRAM)).exits(1, &["unknown variable STANDIN_SAVEPOINT;"]);
+    assert!(!output.contains("STANDIN_OWN") && !output.contains("STANDIN_COPIES"), "{output}");
+}

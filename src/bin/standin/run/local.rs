@@ -158,7 +158,8 @@ pub async fn run(
         (0..processes).map(|at| port.map_or_else(ChildSlot::anywhere, |port| ChildSlot::at(port + 2 * at)));
     let slots = slots.collect::<io::Result<Vec<_>>>().map_err(|e| format!("{e}. Choose another --port"))?;
     let (mut job, token) = open_job(&program, order, dir, processes, console).await?;
-    let (token_file, hint) = program.save_token(&token, slots.first().map(|slot| &slot.addresses[1]))?;
+    let (token_file, hint) =
+        program.save_token(&token, &Vec::from_iter(slots.iter().map(|slot| slot.addresses[1])))?;
     let settings_file = program.dir().join("settings.toml");
     fs::write(&settings_file, SETTINGS_FILE)
         .map_err(|e| format!("cannot write {}: {e}", settings_file.display()))?;

@@ -32,10 +32,13 @@ mod ssh;
 mod supervisor;
 mod survey;
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, value_parser};
@@ -53,6 +56,7 @@ pub use progress::progress_of;
 pub use scratch::{ScratchDir, move_into_place, remove_tree};
 
 use files::FileArguments;
+use hosts::HostEntry;
 use interpreter::InterpretedCommand;
 use next_command::NextCommand;
 use plan::RunIntent;
@@ -195,6 +199,25 @@ fn job_token(file: Option<&Path>, existing: Option<Token>) -> Result<Token, Stri
     Ok(token)
 }
 
+/// Says what a signal leaves behind on the hosts.
+fn detach_notice(unstarted: &BTreeSet<String>, host_count: usize, next: &NextCommand) -> String {
+    if unstarted.len() == host_count {
+        return "interrupted before this command had started or found any process of the job; run it again to continue"
+            .into();
+    }
+    let missing = match Vec::from_iter(unstarted.iter().map(String::as_str)).join(", ") {
+        labels if labels.is_empty() => labels,
+        labels => {
+            format!(" This command has started none on {labels}, and the job may wait for those hosts.")
+        }
+    };
+    format!(
+        "detached; the job's processes continue, but are not restarted if they crash.{missing} To stop them, use \
+         --stop. To reattach, run:\n  {}",
+        next.reattach()
+    )
+}
+
 /// SIGINT and SIGTERM. Any other signal ends the launcher as SIGKILL does, which is safe.
 struct LauncherSignals([Signal; 2]);
 
@@ -284,14 +307,19 @@ impl RunArguments {
             program.copy(&self.command)?;
             return local::run(program, &order, &dir, processes, self.port, console, signals).await;
         };
+        let hosts = hosts::read(file)?;
+        let labels = BTreeSet::from_iter(hosts.iter().map(HostEntry::label));
+        let (host_count, unstarted) = (labels.len(), Rc::new(RefCell::new(labels)));
         let fleet = Fleet {
-            hosts: hosts::read(file)?,
+            hosts,
+            unstarted: unstarted.clone(),
             ssh: self.ssh_client(interpreted.as_ref().map_or(&**path, |command| command.name).as_ref())?,
             console: console.clone(),
         };
         let HostArguments { stop, roll, roll_within, .. } = self.remote;
         let mut program = (!stop).then(|| prepare(&std::env::temp_dir())).transpose()?;
         if let Some(program) = &mut program {
+            program.unknown_variables().iter().for_each(|notice| console.notify(notice));
             program.copy(&self.command)?;
             map.as_ref().map_or(Ok(()), |map| program.append(&map.trailer))?;
             program.can_roll = map.is_none();
@@ -321,11 +349,7 @@ impl RunArguments {
             biased;
             signal = signals.next() => {
                 console.show_progress(None);
-                let detached = format!(
-                    "detached; the job's processes continue, but are not restarted if they crash. To stop them, use \
-                     --stop. To reattach, run:\n  {}",
-                    order.next.reattach()
-                );
+                let detached = detach_notice(&unstarted.borrow(), host_count, &order.next);
                 console.notify(if stop {
                     "interrupted; the job may still be running"
                 } else if roll {

@@ -27,6 +27,8 @@ const IGNORE_VARIABLE: &str = "STANDIN_IGNORE_ARGUMENTS";
 /// Does not identify the job either, so that a job which gave up can resume with another limit.
 const GIVE_UP_VARIABLE: &str = "STANDIN_GIVE_UP_AFTER";
 const DEFAULT_GIVE_UP_AFTER: &str = "30m";
+/// The suggested `standin status` names this many peers, so that it also works after a loss.
+const SUGGESTED_PEERS: usize = 3;
 /// The start of the name of a run's directory.
 pub const RUN_DIR_PREFIX: &str = "standin-run-";
 
@@ -272,6 +274,21 @@ impl JobProgram {
         }
     }
 
+    /// A notice for each `STANDIN_` variable that hosts do not get, although it is no setting of this command either.
+    pub fn unknown_variables(&self) -> Vec<String> {
+        let is_known = |name: &str| {
+            [&OWNED_VARIABLES[..], &FORWARDED_VARIABLES, &["STANDIN_PEER_ADDRESSES"]].concat().contains(&name)
+                || self.variables.contains_key(name)
+        };
+        let names = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
+        let notice = |name| {
+            format!(
+                "ignoring the unknown variable {name}; correct it, or if the program knows it, pass it with --env"
+            )
+        };
+        names.filter(|name| name.starts_with("STANDIN_") && !is_known(name)).map(notice).collect()
+    }
+
     pub fn has_savepoints(&self) -> bool {
         self.savepoints().is_some()
     }
@@ -319,10 +336,11 @@ impl JobProgram {
     }
 
     /// Saves the token. Returns its file, and a notice that says how to use other commands with the job.
-    pub fn save_token(&self, token: &Token, peer: Option<&SocketAddr>) -> Result<(PathBuf, String), String> {
+    pub fn save_token(&self, token: &Token, peers: &[SocketAddr]) -> Result<(PathBuf, String), String> {
         let path = self.dir().join("token");
         token.save(&path).map_err(|e| e.to_string())?;
-        let (file, peer) = (path.to_string_lossy(), peer.map(SocketAddr::to_string).unwrap_or_default());
+        let peer = Vec::from_iter(peers.iter().take(SUGGESTED_PEERS).map(SocketAddr::to_string)).join(",");
+        let file = path.to_string_lossy();
         let [file, peer] =
             [&*file, &peer].map(|word| shlex::try_quote(word).unwrap_or_default().into_owned());
         Ok((path, format!("to inspect the job: standin status --token-file {file} --peer {peer}")))

@@ -13,6 +13,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -43,6 +44,8 @@ pub struct Fleet {
     pub hosts: Vec<HostEntry>,
     pub ssh: SshClient,
     pub console: Console,
+    /// The labels of the hosts on which this command has neither started nor found the job's process.
+    pub unstarted: Rc<RefCell<BTreeSet<String>>>,
 }
 
 type Surveys = Vec<Result<HostSurvey, SshError>>;
@@ -109,7 +112,9 @@ impl Fleet {
             None => Ok(false),
         };
         let stopped = join_all(self.hosts.iter().zip(surveys).map(stop)).await;
-        self.expect_all("the job may still be running on these hosts", &stopped)?;
+        self.expect_all("the job may still be running on these hosts", &stopped).map_err(|hosts| {
+            format!("{hosts}\nRepeat this command when they are reachable, unless they are permanently gone")
+        })?;
         self.console.notify(if stopped.contains(&Ok(true)) {
             "the job is stopped; to continue it, run its command with --resume; to delete its data, add --discard"
         } else if discards {
@@ -424,6 +429,7 @@ impl HostLauncher {
         drop(events.send(RunEvent::Reached(slot)).await);
         while let Some(reply) = session.next_reply().await? {
             calls.clear();
+            self.fleet.unstarted.borrow_mut().remove(&self.fleet.hosts[slot].label());
             match reply.split_once(' ') {
                 Some(("stdout", range)) => {
                     self.print(slot, StdStream::Out, range, &mut session, outputs).await?;

@@ -261,7 +261,7 @@ impl HostLauncher {
     async fn begin(&self, plan: &HostPlan, surveys: &Surveys, token: &Token) -> Result<(), String> {
         let console = &self.fleet.console;
         let hosts = count(self.fleet.hosts.len() as u64, "host", "hosts");
-        let (_, hint) = self.program.save_token(token, self.client_addresses().first())?;
+        let (_, hint) = self.program.save_token(token, &self.client_addresses())?;
         let differs = surveys.iter().flatten().any(|host| host.job.is_some() && host.program != self.number);
         match plan {
             HostPlan::StartNew => {
