@@ -16,6 +16,7 @@ use crate::support::{PAST_LEASES, PATIENCE, on_simulated_ground, until};
 const UNREACHABLE: Faults = Faults {
     reads: Some(ErrorKind::ConnectionRefused),
     writes: Some(ErrorKind::ConnectionRefused),
+    packs: None,
     upload: Duration::ZERO,
     latency: Duration::ZERO,
     listing: None,
