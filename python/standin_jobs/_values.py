@@ -141,8 +141,10 @@ def _copy_of(definition: object) -> bytes:
         placeholder = functools.partial(missing_function, _short_name(definition))
         _copies[definition] = b"" if isinstance(definition, type) else pickle.dumps(placeholder, protocol=5)
         with contextlib.suppress(Exception):
-            if len(data := cloudpickle.dumps(definition)) <= _MAX_COPY_BYTES:
-                _copies[definition] = data
+            file = io.BytesIO()
+            ClosurePickler(file, protocol=5).dump(definition)
+            if file.tell() <= _MAX_COPY_BYTES:
+                _copies[definition] = file.getvalue()
     return _copies[definition]
 
 
@@ -218,13 +220,10 @@ class _ValuePickler(ClosurePickler):
         make, (code, _, *rest), state, _, _, set_state = reduced
         return make, (code, _LiveGlobals(owner), *rest), (set_state, state), None, None, set_function_state
 
-    def _name_of(self, definition: Any) -> str | None:
-        is_in_script = definition.__module__ == "__main__" and is_top_level(definition)
-        return self._names.get(id(definition), full_name(definition) if is_in_script else None)
-
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, DEFINITION_TYPES):
-            name = self._name_of(value)
+            is_in_script = value.__module__ == "__main__" and is_top_level(value)
+            name = self._names.get(id(value), full_name(value) if is_in_script else None)
             if name and (isinstance(value, type) or value not in self._to_copy):
                 if not isinstance(value, type):
                     self._named.append(value)
@@ -247,17 +246,8 @@ class _PicklerWithoutGlobals(_ValuePickler):
     """Shows what progress itself contains. The global data of its copied functions is stored only as a fallback."""
 
     def _reduce_with_live_globals(self, function: types.FunctionType) -> Any:
-        own = (it.value for it in captures(function) if not it.is_global)
-        return object, (), [vars(function), *own, *self._named_helpers(function)]
-
-    def _named_helpers(self, function: types.FunctionType) -> list[Any]:
-        """The functions with a name that this one calls, also through others that have none."""
-        found = [function]
-        for caller in found:
-            if not self._name_of(caller) and not is_importable(caller):
-                used = (it.value for it in captures(caller))
-                found.extend({it for it in used if isinstance(it, types.FunctionType)}.difference(found))
-        return list(filter(self._name_of, found))
+        used = (it.value for it in captures(function) if not it.is_global or isinstance(it.value, types.FunctionType))
+        return object, (), [vars(function), *used]
 
 
 class _ClassFinder(cloudpickle.Pickler):  # type: ignore[misc]

@@ -277,22 +277,3 @@ def test_closures_share_their_variable_in_a_task_in_progress_and_in_a_result(sit
             print(captured, restored, use(*returned))
     """)
     assert job.exits(0) == "5 5 5\n"
-
-
-def test_the_variables_of_a_global_closure_do_not_count_as_progress(site: Site) -> None:
-    job = site.run("""
-        OPTIONS = dict(n=6)
-        def reading(options):
-            return lambda: options["n"]
-        read = reading(OPTIONS)
-        def scale(options=OPTIONS):
-            return options["n"]
-        def calling(factor):
-            return lambda: factor * read() * scale()
-        def train():
-            standin.save(calling(2), force=True)
-            return standin.restore(None)()
-        with standin.start() as job:
-            print(job.once(train))
-    """)
-    assert job.exits(0) == "72\n"

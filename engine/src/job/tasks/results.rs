@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
-use tokio::task::{self, JoinHandle};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::canary::{Mistake, made};
@@ -34,8 +34,6 @@ pub struct Results<R> {
     /// The error is present until it has been returned.
     stream: Result<OutcomeStream, Option<JobError>>,
     scope: Arc<StageScope>,
-    /// The tokio task that has started the stage.
-    starter: Option<task::Id>,
     /// The last item, if it was an error other than a task's failure.
     fatal: Option<JobError>,
     result: PhantomData<fn() -> R>,
@@ -44,13 +42,7 @@ pub struct Results<R> {
 impl<R: DeserializeOwned> Results<R> {
     pub(super) fn new(job: &Job, stream: Result<OutcomeStream, JobError>) -> Self {
         let scope = stream.as_ref().map_or(&job.inner.scope, |stream| &stream.name.0.scope).clone();
-        Self {
-            stream: stream.map_err(Some),
-            scope,
-            starter: task::try_id(),
-            fatal: None,
-            result: PhantomData,
-        }
+        Self { stream: stream.map_err(Some), scope, fatal: None, result: PhantomData }
     }
 
     /// Returns the next result with the index of its input, counted from 0, or `None` after the last one. This method
@@ -62,7 +54,7 @@ impl<R: DeserializeOwned> Results<R> {
     /// fail with the same error, as do the enclosing loop and [`Job::finish`].
     pub async fn next(&mut self) -> Option<Result<(usize, R), JobError>> {
         if let Some(error) = self.fatal.take() {
-            self.scope.note_skipped_error(error, task::try_id() == self.starter);
+            self.scope.note_skipped_error(error);
         }
         let item = self.read().await?;
         self.fatal = item.as_ref().err().filter(|error| !matches!(error, JobError::Task { .. })).cloned();
