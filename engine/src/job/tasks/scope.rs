@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::task;
 use tokio::time::{Instant, timeout};
 
 use crate::canary::{Mistake, made};
@@ -50,6 +51,8 @@ pub(crate) struct StageScope {
     title: String,
     parent: Option<Arc<StageScope>>,
     depth: u32,
+    /// The tokio task that runs this round's loop.
+    loop_task: Option<task::Id>,
     /// The observers of the loops around this round.
     observers: Vec<Arc<Mutex<StepObserver>>>,
     names: Mutex<UsedNames>,
@@ -253,13 +256,15 @@ impl StageScope {
         self.ancestors().last().unwrap_or(self)
     }
 
-    /// A tokio task that a closed round has left behind affects no result. If the one that ran the step is the reader,
-    /// the stream has outlived its round, and the whole program lacks its results.
-    pub(super) fn note_skipped_error(&self, error: JobError, is_read_by_starter: bool) {
+    /// A tokio task that a closed round has left behind affects no result. If the loop's own task is the reader, the
+    /// stream has outlived its round, and the whole program lacks its results.
+    pub(super) fn note_skipped_error(&self, error: JobError) {
         let mut unresolved = lock(&self.root().unresolved_errors);
-        let is_closed = *self.phase.borrow() == RoundPhase::Closed;
-        let scope = if is_closed && is_read_by_starter { self.root() } else { self };
-        if scope.skipped_error.set(error.clone()).is_ok() && (!is_closed || is_read_by_starter) {
+        let scope = match *self.phase.borrow() {
+            RoundPhase::Closed if task::try_id() == self.loop_task => self.root(),
+            _ => self,
+        };
+        if scope.skipped_error.set(error.clone()).is_ok() && *scope.phase.borrow() != RoundPhase::Closed {
             unresolved.insert(scope.prefix.clone(), error);
         }
     }
@@ -539,6 +544,7 @@ impl StageName {
             },
             parent: Some(self.scope.clone()),
             depth: self.scope.depth + 1,
+            loop_task: task::try_id(),
             ..StageScope::default()
         }))
     }

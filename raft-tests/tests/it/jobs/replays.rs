@@ -262,31 +262,35 @@ fn a_task_that_hangs_again_after_a_restart_is_reported_as_soon() {
 
 #[test]
 fn an_error_that_was_skipped_in_a_discarded_round_does_not_end_the_loop() {
-    on_simulated_ground(async {
-        let is_next_slow = Arc::new(AtomicBool::new(true));
-        let mut crew = Crew::start(3, move |job, _| {
-            let lag = TICK * if is_next_slow.swap(false, Ordering::Relaxed) { 5000 } else { 0 };
-            async move {
-                let job = &job;
-                let step = |round, mut total| async move {
-                    let mut results = job.run_async("add", [1_u8], async |n, _| Ok(n)).results();
-                    let reader = tokio::spawn(async move {
-                        sleep(lag).await;
-                        while let Some(item) = results.next().await {
-                            total += item.map_or(0, |(_, n)| n);
-                        }
-                        if round < 9 { Continue(total) } else { Break(total) }
-                    });
-                    sleep(TICK * 1000).await;
-                    Ok(reader.await.unwrap())
-                };
-                let total = job.iterate("sum", 0_u8, step).await?;
-                job.finish(()).await.map(|()| total)
-            }
-        })
-        .await;
-        assert_eq!(crew.result().await, 10);
-    });
+    for is_started_by_reader in [false, true] {
+        on_simulated_ground(async {
+            let is_next_slow = Arc::new(AtomicBool::new(true));
+            let mut crew = Crew::start(3, move |job, _| {
+                let lag = TICK * if is_next_slow.swap(false, Ordering::Relaxed) { 5000 } else { 0 };
+                async move {
+                    let job = &job;
+                    let step = |round, mut total| async move {
+                        let stage = job.run_async("add", [1_u8], async |n, _| Ok(n));
+                        let stage = if is_started_by_reader { Err(stage) } else { Ok(stage.results()) };
+                        let reader = tokio::spawn(async move {
+                            let mut results = stage.unwrap_or_else(|stage| stage.results());
+                            sleep(lag).await;
+                            while let Some(item) = results.next().await {
+                                total += item.map_or(0, |(_, n)| n);
+                            }
+                            if round < 9 { Continue(total) } else { Break(total) }
+                        });
+                        sleep(TICK * 1000).await;
+                        Ok(reader.await.unwrap())
+                    };
+                    let total = job.iterate("sum", 0_u8, step).await?;
+                    job.finish(()).await.map(|()| total)
+                }
+            })
+            .await;
+            assert_eq!(crew.result().await, 10);
+        });
+    }
 }
 
 #[test]
