@@ -36,8 +36,8 @@ const REPEATED_WRITE_FAILURE_LIMIT: Duration = Duration::from_secs(1200);
 #[derive(Default)]
 struct RecoveryWatch {
     term: u64,
-    /// The log index of the failed savepoint that this leader has inherited, if any.
-    inherited_failure: Option<u64>,
+    /// The previous reading of [`store_failure`].
+    known_failure: Option<u64>,
     /// The entry at which no actor was found to be lost, or else since when one has been.
     complete_at: Option<u64>,
     lost_since: Option<Mono>,
@@ -59,16 +59,19 @@ impl Shared {
             };
             let failure = consensus.applied().read(store_failure);
             if watch.term != term {
-                watch = RecoveryWatch { term, inherited_failure: failure, ..RecoveryWatch::default() };
+                watch = RecoveryWatch { term, known_failure: failure, ..RecoveryWatch::default() };
             }
             self.forget_leftovers(&savepoints, &consensus, &mut watch).await;
             // Signs of life are small, and start only after the first savepoint, so failed attempts count too.
             let (now, sign_fails) = (self.own.now(), lock(&savepoints.contact).sign_problem.is_some());
-            let is_unwritable = sign_fails || failure > watch.inherited_failure;
-            watch.unwritable_since = is_unwritable.then(|| watch.unwritable_since.unwrap_or(now));
-            has_handed_over &= sign_fails || failure.is_some();
+            let fails_now = std::mem::replace(&mut watch.known_failure, failure) < failure || sign_fails;
+            let is_outage = sign_fails || failure.is_some();
+            watch.unwritable_since =
+                watch.unwritable_since.filter(|_| is_outage).or(fails_now.then_some(now));
+            has_handed_over &= is_outage;
             let limit = if has_handed_over { REPEATED_WRITE_FAILURE_LIMIT } else { WRITE_FAILURE_LIMIT };
-            if watch.unwritable_since.take_if(|since| now.since(*since) >= limit).is_some() {
+            // An attempt that is still running may succeed.
+            if watch.unwritable_since.take_if(|since| fails_now && now.since(*since) >= limit).is_some() {
                 has_handed_over = true;
                 hand_over(&consensus).await;
             }

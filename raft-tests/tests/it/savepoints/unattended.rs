@@ -73,8 +73,21 @@ fn a_leader_that_can_write_only_small_files_lets_another_voter_lead() {
         );
         let peer = site.peer(0);
         peer.savepoint(Duration::from_secs(600)).await.unwrap_err();
-        sleep(Duration::from_secs(130)).await;
+        sleep(Duration::from_secs(600)).await;
         peer.savepoint(PATIENCE).await.unwrap();
+    });
+}
+
+#[test]
+fn a_leader_stays_during_a_slow_retry_that_succeeds() {
+    on_simulated_ground(async {
+        let site = Site::running(2, 3, Some(RECOVER_AFTER)).await;
+        let (leader, peer) = (leader_of(&site), site.peer(0));
+        site.set_faults(0..3, Faults { packs: Some(ErrorKind::PermissionDenied), ..Faults::default() });
+        peer.savepoint(PATIENCE).await.unwrap_err();
+        site.set_faults(0..3, Faults { upload: Duration::from_secs(130), ..Faults::default() });
+        peer.savepoint(Duration::from_secs(600)).await.unwrap();
+        assert_eq!(leader_of(&site), leader);
     });
 }
 
