@@ -53,10 +53,13 @@ impl Location {
             && matches!(self.archive.head(name).await, Ok(None))
             && (existed || Catalog::read(&self.archive).await.is_ok_and(|now| now.has_newer_than(name)))
         {
-            outcome = Err(SavepointError::Refused(format!(
-                "savepoint {name} in {self} was replaced by newer ones while it was being read: choose the newest \
-                 one, and use credentials that may write, or run `standin savepoint keep` first"
-            )));
+            let why = if existed {
+                "was replaced by newer ones while it was being read: choose the newest one, and use credentials that \
+                 may write, or run `standin savepoint keep` first"
+            } else {
+                "has no head, because it is being deleted, was never completed or is damaged: choose a newer one"
+            };
+            outcome = Err(SavepointError::Refused(format!("savepoint {name} in {self} {why}")));
         }
         self.archive.release(hold).await;
         outcome

@@ -168,7 +168,7 @@ fn a_reader_that_meets_retention_finds_its_savepoint_intact_or_replaced() {
 
 #[test]
 fn a_deletion_that_yields_to_a_reader_brings_back_no_savepoint_that_the_leader_has_emptied() {
-    for (leader_ms, reader_ms) in (0..5).flat_map(|n| (4..11).map(move |m| (n * 300, m * 300))) {
+    for (leader_ms, reader_ms) in (3..8).flat_map(|n| (4..11).map(move |m| (n * 300, m * 300))) {
         on_simulated_ground(async move {
             let store = MemoryLocation::new("job");
             let ((cluster, name), operator) = (before_retention(&store).await, distant(&store, 150));

@@ -202,7 +202,8 @@ fn job_token(file: Option<&Path>, existing: Option<Token>) -> Result<Token, Stri
 /// Says what a signal leaves behind on the hosts.
 fn detach_notice(unstarted: &BTreeSet<String>, host_count: usize, next: &NextCommand) -> String {
     if unstarted.len() == host_count {
-        return "interrupted before this command had started or found any process of the job; run it again to continue"
+        return "interrupted before this command had started or found any process of the job; run it again to \
+                continue. The processes of an earlier command, if any, continue until you use --stop"
             .into();
     }
     let missing = match Vec::from_iter(unstarted.iter().map(String::as_str)).join(", ") {
