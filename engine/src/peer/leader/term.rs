@@ -19,10 +19,12 @@ impl Leader {
         let mut views = consensus.watch_view();
         let mut applied = consensus.applied().watch();
         let mut tasks = LeaderTasks::default();
-        let (mut leads, mut leader) = (false, None);
+        let (mut leads, mut leader, mut is_first) = (false, None, true);
         loop {
             let tick = tokio::select! {
                 biased;
+                // A lone voter may have been elected before this task has started, and its view then never changes.
+                () = std::future::ready(()), if std::mem::take(&mut is_first) => false,
                 _ = ticks.tick(), if leads => true,
                 alive = views.changed() => { if !alive { return Ok(()) } false }
                 alive = applied.changed() => {

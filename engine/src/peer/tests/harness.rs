@@ -112,8 +112,6 @@ impl LonePeer {
         let link = Arc::new(RaftRpc(Arc::downgrade(&parts.leader.rpc)));
         let consensus = Consensus::start(&config, store, link).await.unwrap();
         own.consensus.store(Some(Arc::new(consensus.clone())));
-        let leads = parts.leader.clone().run(consensus.clone());
-        own.spawn(async move { drop(leads.await) });
         consensus.found().await.unwrap();
         let place = Admission { incarnation: Incarnation(0), raft_id: config.id };
         let mut peer = Self { own, parts, consensus, place, clock };
@@ -122,6 +120,9 @@ impl LonePeer {
         peer.place = peer.admit("alone", Some(config.id)).await;
         peer.own.admission.store(Some(Arc::new(peer.place)));
         peer.own.phase.send_replace(Phase::Member);
+        // After the election, as on a busy machine that restarts alone.
+        let leads = peer.parts.leader.clone().run(peer.consensus.clone());
+        peer.own.spawn(async move { drop(leads.await) });
         peer
     }
 
