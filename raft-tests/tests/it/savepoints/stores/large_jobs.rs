@@ -126,7 +126,8 @@ async fn grow(job: &Job, length: usize) -> Result<u64, JobError> {
             let peer = peer.clone();
             async move { Ok(peer.savepoint(TIMEOUT).await?) }
         });
-        save.await?;
+        // After a recovery, savepoints are refused until the data has been downloaded.
+        save.attempts(10).await?;
     }
     Ok(sum)
 }
