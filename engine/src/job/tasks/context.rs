@@ -12,7 +12,7 @@ use crate::job::scheduler::messages::ValueRef;
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::fraction::FractionTrend;
 use crate::job::tasks::saves;
-use crate::job::tasks::stored::{Stored, collect_handles};
+use crate::job::tasks::stored::{Stored, append_value, collect_handles};
 use crate::job::{JobError, codec};
 use crate::limits::MAX_CHECKPOINT_BYTES;
 use crate::lock::lock;
@@ -334,11 +334,7 @@ impl<T> Task<T> {
             let why = format!("a task can store at most {MAX_CHECKPOINT_BYTES} bytes; split the task");
             return Err(ContextError::permanent(why));
         }
-        if data.stored.is_empty() {
-            data.stored = bytes;
-        } else {
-            data.stored.extend_from_slice(&bytes);
-        }
+        append_value(&mut data.stored, bytes);
         data.references.add(&key, offset, &handles);
         Ok(Stored { location: ValueRef { key, offset, len }, value: PhantomData })
     }

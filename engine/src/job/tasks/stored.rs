@@ -10,6 +10,11 @@ use crate::error::{CallError, Reason};
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::{Job, JobError, codec, values};
 
+/// A task's buffer of values grows to at least [`MAPPED_BUFFER_BYTES`] when a further value takes it past this length.
+const SMALL_BUFFER_BYTES: usize = 4 << 20;
+/// glibc maps a buffer of this size separately, and unmaps it when it is freed. Only the part in use takes memory.
+const MAPPED_BUFFER_BYTES: usize = 64 << 20;
+
 /// A handle to a value that a task has stored in the cluster with [`Task::store`](super::Task::store).
 ///
 /// A handle is small. Return it from the task and put it into the input of a later task, which reads the value with
@@ -73,6 +78,21 @@ impl<'de, T> Deserialize<'de> for Stored<T> {
     }
 }
 
+/// Adds an encoded value to those that a task has stored.
+///
+/// A buffer that doubled would pass through the sizes that glibc keeps in a thread's arena after they are freed.
+/// Successive tasks run on new threads, so each arena would come to keep up to 64 MiB, and there are eight per core.
+pub(super) fn append_value(buffer: &mut Vec<u8>, value: Vec<u8>) {
+    if buffer.is_empty() {
+        *buffer = value;
+        return;
+    }
+    if buffer.len() + value.len() > SMALL_BUFFER_BYTES {
+        buffer.reserve(MAPPED_BUFFER_BYTES.saturating_sub(buffer.len()).max(value.len()));
+    }
+    buffer.extend_from_slice(&value);
+}
+
 /// Explains an error for which [`values::is_gone`] holds.
 pub(super) fn why_gone(error: &CallError) -> &'static str {
     if error.reason == Reason::Lost {
@@ -112,9 +132,20 @@ impl Job {
 mod tests {
     use futures_util::future::join_all;
 
+    use super::{MAPPED_BUFFER_BYTES, SMALL_BUFFER_BYTES, append_value};
     use crate::actor::Copies;
     use crate::job::{Job, JobError, VOTE_LEASES, kinds};
     use crate::testing::{Cluster, World};
+
+    #[test]
+    fn the_buffer_of_values_skips_the_sizes_that_the_allocator_keeps() {
+        let (mut buffer, values) = (vec![], (0..80).map(|number| vec![number; 1_100_000]));
+        for value in values.clone() {
+            append_value(&mut buffer, value);
+            assert!(!(2 * SMALL_BUFFER_BYTES..MAPPED_BUFFER_BYTES).contains(&buffer.capacity()));
+        }
+        assert!(buffer.chunks(1_100_000).eq(values));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn programs_that_end_with_a_lost_value_fail_the_job() {
