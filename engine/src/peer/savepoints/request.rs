@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::archive::SavepointName;
+use crate::backoff::backoff;
 use crate::checkpoint::MAX_NAMED_DISKS;
 use crate::clock::moment;
 use crate::error::{CallError, Reason, unavailable};
@@ -31,6 +32,22 @@ const ATTEMPTS_BEFORE_LEAVING: usize = 2;
 
 /// After a recovery, a checkpoint that is not downloaded for this long counts as a failure of the savepoints.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
+/// The longest pause between the attempts of a request that waits for downloads, in lease durations.
+const LONGEST_RETRY_LEASES: u32 = 10;
+
+/// The reason for the last failed attempt, and since when attempts have failed for it.
+#[derive(Default)]
+struct DownloadWatch(Option<(String, Instant)>);
+
+impl DownloadWatch {
+    /// Whether an attempt has failed only because a recovery is still downloading. The reason names the awaited actor,
+    /// so it changes while the downloads make progress.
+    fn is_progressing(&mut self, why: &str) -> bool {
+        self.0.take_if(|(before, _)| before != why);
+        let (_, since) = self.0.get_or_insert_with(|| (why.to_owned(), Instant::now()));
+        why.ends_with(NOT_DOWNLOADED) && since.elapsed() < DOWNLOAD_TIMEOUT
+    }
+}
 
 /// Why a request was not satisfied.
 enum NoSavepoint {
@@ -44,23 +61,34 @@ impl Peer {
     ///
     /// The savepoint contains every checkpoint that was committed before this call. It does not contain the changes
     /// that an actor has made since its last checkpoint, which a power failure would also lose. Newer savepoints
-    /// replace it, unless you [keep](crate::savepoint::Location::keep) it.
+    /// replace it, unless you [keep](crate::savepoint::Location::keep) it. After a recovery, the call first waits
+    /// until the recovered data has been downloaded.
     ///
     /// # Errors
-    /// Returns [`Reason::Unavailable`] with the cause if the cluster has no [location](crate::Builder::savepoints) or
-    /// if the attempt fails, and [`Reason::Deadline`] if it takes longer than `deadline`. It is safe to retry.
+    /// Returns [`Reason::Unavailable`] with the cause if the cluster has no [location](crate::Builder::savepoints), if
+    /// the attempt fails or if that download is stuck, and [`Reason::Deadline`] if the savepoint takes longer than
+    /// `deadline`. It is safe to retry.
     pub async fn savepoint(&self, deadline: Duration) -> Result<String, CallError> {
         let (shared, end) = (&self.shared, moment(deadline));
         shared.own.check_usable()?;
         let unset = || unavailable("this peer has no savepoint location: set `savepoints` on all peers");
         let savepoints = shared.savepoints.as_ref().ok_or_else(unset)?;
         shared.reads.catch_up(end).await.map_err(undecided_read)?;
-        match timeout_at(end, shared.savepoint_from(savepoints, shared.applied_index() + 1, false)).await {
-            Ok(Ok(name)) => Ok(name),
-            Ok(Err(NoSavepoint::Impossible(why) | NoSavepoint::AttemptFailed(why))) => {
-                Err(unavailable(format!("no savepoint was taken: {why}")))
+        let (index, lease) = (shared.applied_index() + 1, shared.own.timing.lease);
+        let (mut download, mut retries) = (DownloadWatch::default(), 0);
+        loop {
+            let outcome = timeout_at(end, shared.savepoint_from(savepoints, index, false)).await;
+            let why = match outcome.map_err(|_| CallError::unknown(Reason::Deadline))? {
+                Ok(name) => return Ok(name),
+                Err(NoSavepoint::Impossible(why) | NoSavepoint::AttemptFailed(why)) => why,
+            };
+            let pause = backoff((lease, lease * LONGEST_RETRY_LEASES), retries);
+            let has_time = end.saturating_duration_since(Instant::now()) > pause * 2;
+            if !(has_time && download.is_progressing(&why) && shared.space_wait().is_none()) {
+                return Err(unavailable(format!("no savepoint was taken: {why}")));
             }
-            Err(_) => Err(CallError::unknown(Reason::Deadline)),
+            retries = retries.saturating_add(1);
+            sleep(pause).await;
         }
     }
 }
@@ -179,13 +207,7 @@ impl Shared {
         let index =
             self.own.state(|s| s.actors.get(actor).map(|actor| actor.saved_at)).flatten().unwrap_or(0);
         let (mut first_failure, mut shows_failure) = (None, false);
-        let mut download: Option<(String, Instant)> = None;
-        // The reason names the awaited actor, so it changes while the downloads make progress.
-        let mut is_downloading = |why: &String| {
-            download.take_if(|(before, _)| before != why);
-            let (_, since) = download.get_or_insert_with(|| (why.clone(), Instant::now()));
-            why.ends_with(NOT_DOWNLOADED) && since.elapsed() < DOWNLOAD_TIMEOUT
-        };
+        let mut download = DownloadWatch::default();
         let [wait, retry_wait, slow_wait] = std::array::from_fn(|_| self.own.waits.track());
         loop {
             let slow_at = Instant::now() + SLOW_ATTEMPT;
@@ -210,7 +232,7 @@ impl Shared {
                 }
             };
             let space_wait = self.space_wait().filter(|_| why.ends_with(NOT_DOWNLOADED));
-            shows_failure = !is_downloading(&why);
+            shows_failure = !download.is_progressing(&why);
             if !shows_failure {
                 wait.set(space_wait);
                 continue;

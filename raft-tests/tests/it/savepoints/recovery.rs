@@ -36,6 +36,31 @@ fn empty_machines_at_new_addresses_continue_from_the_savepoint_and_share_the_act
 }
 
 #[test]
+fn a_savepoint_after_a_recovery_waits_for_the_download_unless_that_is_stuck() {
+    on_simulated_ground(async {
+        let mut site = Site::running(1, 1, Some(RECOVER_AFTER)).await;
+        let pack = site.pack_of(&site.peer(0).savepoint(PATIENCE).await.unwrap());
+        site.destroy(0..1);
+        site.set_faults(0..1, Faults { latency: Duration::from_millis(300), ..Faults::default() });
+        site.start(0..1).await;
+        // The machine checks the packs before it joins, and downloads them afterwards.
+        until("the machine has joined", || site.machines.peer(0).is_some()).await;
+        site.uploads.lock().unwrap().unreadable = vec![pack];
+        site.set_faults(0..1, Faults::default());
+        let (peer, delay) = (site.peer(0), Duration::from_secs(2));
+        for deadline in [delay, Duration::MAX] {
+            let error = peer.savepoint(deadline).await.unwrap_err().to_string();
+            assert!(error.contains("not been downloaded"), "{error}");
+        }
+        let repair = async {
+            sleep(delay).await;
+            site.uploads.lock().unwrap().unreadable.clear();
+        };
+        tokio::join!(peer.savepoint(Duration::MAX), repair).0.unwrap();
+    });
+}
+
+#[test]
 fn survivors_of_a_lost_majority_fail_and_then_join_with_their_old_disks() {
     on_simulated_ground(async {
         let mut site = Site::running(2, 5, Some(RECOVER_AFTER)).await;

@@ -126,8 +126,7 @@ async fn grow(job: &Job, length: usize) -> Result<u64, JobError> {
             let peer = peer.clone();
             async move { Ok(peer.savepoint(TIMEOUT).await?) }
         });
-        // After a recovery, savepoints are refused until the data has been downloaded.
-        save.attempts(10).await?;
+        save.await?;
     }
     Ok(sum)
 }
