@@ -6,6 +6,7 @@
 //! - `fencing`: follows the generations of the location, and stops this peer when its own has ended
 //! - `claim`: how a process without a current disk starts the next generation; `entry`: what that means for joining
 //! - `recovery_duties`: what the leader does before and after a recovery
+//! - `write_outage`: when a leader that cannot write to the store hands over
 //! - `blocker`: reports a process that waits for the store
 //! - `arguments`: which runs of a job may claim its location
 
@@ -23,6 +24,7 @@ mod recovery_duties;
 mod request;
 mod schedule;
 mod upload;
+mod write_outage;
 
 pub(crate) use entry::EntryStep;
 

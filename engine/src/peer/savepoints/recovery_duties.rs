@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use crate::archive::{Catalog, Generation, GenerationKind, is_damage};
 use crate::clock::Mono;
@@ -12,6 +11,7 @@ use crate::lock::lock;
 use crate::peer::own_process::waits::TrackedWait;
 use crate::peer::savepoints::attempt::own_records;
 use crate::peer::savepoints::blocker::store_wait;
+use crate::peer::savepoints::write_outage::{StoreReading, WriteOutage};
 use crate::peer::savepoints::{LOCATION_PROBLEM, PeerSavepoints};
 use crate::peer::shared::Shared;
 use crate::protocol::command::Command;
@@ -27,22 +27,14 @@ const SETTLED_LEASES: u32 = 3;
 /// A founder that has been alone for this many lease durations continues alone.
 const ALONE_LEASES: u32 = 10;
 
-/// A leader that has been unable to write to the store for this long lets another voter try.
-const WRITE_FAILURE_LIMIT: Duration = Duration::from_secs(120);
-/// The limit in its later terms of the same outage. An attempt that hangs needs this time to report its failure.
-const REPEATED_WRITE_FAILURE_LIMIT: Duration = Duration::from_secs(1200);
-
 /// What the leader of one term remembers.
 #[derive(Default)]
 struct RecoveryWatch {
     term: u64,
-    /// The previous reading of [`store_failure`].
-    known_failure: Option<u64>,
     /// The entry at which no actor was found to be lost, or else since when one has been.
     complete_at: Option<u64>,
     lost_since: Option<Mono>,
     fenced_since: Option<Mono>,
-    unwritable_since: Option<Mono>,
     /// Set while the store keeps this generation from being closed.
     store_wait: Option<TrackedWait>,
     /// The number of members that are up, and since when.
@@ -51,28 +43,21 @@ struct RecoveryWatch {
 
 impl Shared {
     pub(super) async fn lead_recovery(self: Arc<Self>, savepoints: Arc<PeerSavepoints>) {
-        let (mut watch, mut has_handed_over) = (RecoveryWatch::default(), false);
+        let (mut watch, mut outage) = (RecoveryWatch::default(), WriteOutage::default());
         while self.own.pause(self.own.timing.lease).await {
             let Some((consensus, term)) = self.leading() else {
                 watch.store_wait = None;
                 continue;
             };
-            let failure = consensus.applied().read(store_failure);
+            let sign_fails = lock(&savepoints.contact).sign_problem.is_some();
+            let reading = consensus.applied().read(|s| read_store(s, sign_fails));
             if watch.term != term {
-                watch = RecoveryWatch { term, known_failure: failure, ..RecoveryWatch::default() };
+                watch = RecoveryWatch { term, ..RecoveryWatch::default() };
+                outage.begin_term(reading);
             }
             self.forget_leftovers(&savepoints, &consensus, &mut watch).await;
-            // Signs of life are small, and start only after the first savepoint, so failed attempts count too.
-            let (now, sign_fails) = (self.own.now(), lock(&savepoints.contact).sign_problem.is_some());
-            let fails_now = std::mem::replace(&mut watch.known_failure, failure) < failure || sign_fails;
-            let is_outage = sign_fails || failure.is_some();
-            watch.unwritable_since =
-                watch.unwritable_since.filter(|_| is_outage).or(fails_now.then_some(now));
-            has_handed_over &= is_outage;
-            let limit = if has_handed_over { REPEATED_WRITE_FAILURE_LIMIT } else { WRITE_FAILURE_LIMIT };
-            // An attempt that is still running may succeed.
-            if watch.unwritable_since.take_if(|since| fails_now && now.since(*since) >= limit).is_some() {
-                has_handed_over = true;
+            let now = self.own.now();
+            if outage.is_hand_over_due(now, reading) {
                 hand_over(&consensus).await;
             }
             let Some(recover_after) = savepoints.recover_after else { continue };
@@ -186,10 +171,14 @@ impl Shared {
     }
 }
 
-/// The log index at which the last attempt to take a savepoint has failed, if the store was the cause.
-fn store_failure(state: &State) -> Option<u64> {
-    let (index, why) = state.extension.savepoints.failure.as_ref()?;
-    why.contains(LOCATION_PROBLEM).then_some(*index)
+fn read_store(state: &State, sign_fails: bool) -> StoreReading {
+    let savepoints = &state.extension.savepoints;
+    let failure = savepoints.failure.as_ref().filter(|(_, why)| why.contains(LOCATION_PROBLEM));
+    StoreReading {
+        newest: savepoints.newest.as_ref().map(|newest| newest.index),
+        failure: failure.map(|(index, _)| *index),
+        sign_fails,
+    }
 }
 
 /// Chooses the next voter in a ring, so that successive hand-overs reach every voter.
