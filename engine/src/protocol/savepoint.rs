@@ -109,7 +109,7 @@ impl SavepointCut {
     }
 
     /// The number of lost values that the savepoint lacks. A job can compute them again, but an operator cannot stop
-    /// them, so they prevent new savepoints only while a complete one exists.
+    /// them, so they prevent new savepoints only until an automatic recovery.
     pub(crate) fn omitted_values(&self) -> u64 {
         self.state.actors.iter().filter(|line| self.omits(line)).count() as u64
     }
@@ -118,7 +118,8 @@ impl SavepointCut {
         line.lost()
             && line.name.kind == VALUE_KIND
             && line.copies().0 > 0
-            && self.state.extension.savepoints.newest.as_ref().is_none_or(|newest| !newest.is_complete)
+            && !line.stopping()
+            && !self.state.awaits_recovery(line)
     }
 }
 

@@ -10,6 +10,7 @@ use crate::protocol::level::Level;
 use crate::protocol::restoration::{NO_ADDRESS, Restoration};
 use crate::protocol::savepoint::{SETTINGS_LABEL, STORE, SavepointCut, TakenSavepoint};
 use crate::protocol::state::{ActorRecord, Member, Standing, State};
+use crate::protocol::values::VALUE_KIND;
 
 const SETTINGS: &str = "here/60000";
 const BASE: u64 = 1 << 40;
@@ -164,6 +165,20 @@ fn a_lost_actor_awaits_only_an_automatic_recovery_from_a_complete_savepoint() {
     assert!(!awaits(saved(&[]), Some(SETTINGS), Some(TakenSavepoint { is_complete: false, ..taken(40) })));
     for record in [saved(&[4]), stopping(saved(&[])), saved_with(0, STORED, &[])] {
         assert!(!awaits(record.clone(), Some(SETTINGS), Some(taken(40))), "{record:?}");
+    }
+}
+
+#[test]
+fn a_lost_value_is_either_recovered_or_counted_as_omitted() {
+    let value = ActorId::new(VALUE_KIND, "x").unwrap();
+    for required in [None, Some(SETTINGS)] {
+        let mut state = cluster(&[]);
+        state.actors.insert(&value, &saved(&[]));
+        state.extension.savepoints.required = required.map(str::to_owned);
+        state.extension.savepoints.newest = Some(taken(40));
+        assert_eq!(state.awaits_recovery(&state.actors.line(&value).unwrap()), required.is_some());
+        let cut = SavepointCut::new(50, state);
+        assert_eq!(cut.uploaders().ok().map(|_| cut.omitted_values()), required.is_none().then_some(1));
     }
 }
 

@@ -125,8 +125,9 @@ fn describe(plan: &RescuePlan, most: usize) -> String {
         listing(&plan.missing, most)
     );
     if plan.missing.iter().any(|actor| actor.kind().starts_with("standin.")) {
-        text += "The kinds `standin.*` hold a job's progress and results. A job that needs them fails, and must be run \
-                 again from the start.\n";
+        text += "The kinds `standin.*` hold a job's progress and results. Missing values do not prevent savepoints. \
+                 A job that needs one fails until it calls `revise` before the stage that has stored it. Without its \
+                 scheduler, it must be run again from the start.\n";
     }
     text
 }
