@@ -74,9 +74,20 @@ def _reset_input() -> None:
         os.dup2(socket.socket(socket.AF_UNIX).detach(), 0)
 
 
+def _refuse_input_pipes() -> None:
+    """A shell substitutes a path for `<(...)`. Its link has the permissions with which the descriptor was opened."""
+    for argument in _ARGUMENTS:
+        path = argument.rpartition("=")[2]
+        with contextlib.suppress(OSError):
+            if stat.S_ISFIFO(os.stat(path).st_mode) and not os.lstat(path).st_mode & stat.S_IWUSR:
+                why = f"its argument {path} is a pipe, which cannot be read again; pass a file instead"
+                abort(JobError(f"cannot restart the script: {why}"))
+
+
 def restart() -> NoReturn:
     """Runs the script again, because it has seen results that a recovery has rolled back. Any thread can call it."""
     flush()
+    _refuse_input_pipes()
     try:
         with contextlib.suppress(OSError):
             _reset_input()

@@ -235,3 +235,12 @@ def test_a_recovery_restarts_a_script_that_has_seen_results_which_were_rolled_ba
     site.touch("go")
     assert cluster.exits(0).split() == [site.lines("early")[0], site.lines("late")[-1]]
     assert site.lines("late")[-1] != site.lines("late")[0]
+
+
+def test_a_script_with_a_pipe_as_its_argument_is_not_restarted(site: Site) -> None:
+    site.write("""
+        from standin_jobs._process import restart
+        print(open(sys.argv[1]).read(), end="")
+        restart()
+    """)
+    assert site.spawn(["bash", "-c", "python job.py <(echo once)"]).exits(1, "is a pipe") == "once\n"

@@ -7,6 +7,7 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileTypeExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -22,7 +23,14 @@ pub(super) fn prepare() -> impl Fn() + Send + Sync + 'static {
     let path = std::env::current_exe().ok();
     let modified = |path: &PathBuf| path.metadata().and_then(|file| file.modified()).ok();
     let installed_at = path.as_ref().and_then(modified);
+    let pipe = args.iter().find_map(|argument| input_pipe(argument.to_str()?)).map(str::to_owned);
     move || {
+        if let Some(pipe) = &pipe {
+            let error =
+                format!("its argument {pipe} is a pipe, which cannot be read again; pass a file instead");
+            crate::error!(%error, "cannot restart the program");
+            return;
+        }
         // The path is preferred, because the process is named after it.
         let unchanged = path.as_ref().filter(|path| installed_at.is_some() && modified(path) == installed_at);
         let Some(program) = unchanged.or(own.as_ref()).or(path.as_ref()) else { return };
@@ -49,6 +57,14 @@ pub(super) fn prepare() -> impl Fn() + Send + Sync + 'static {
     }
 }
 
+/// The path that a shell has substituted for `<(...)`, if an argument or the value of an option is one.
+fn input_pipe(argument: &str) -> Option<&str> {
+    let path = argument.rsplit('=').next()?;
+    let is_pipe = std::fs::metadata(path).ok()?.file_type().is_fifo();
+    // The link of a descriptor has the permissions with which that was opened.
+    (is_pipe && std::fs::symlink_metadata(path).ok()?.permissions().readonly()).then_some(path)
+}
+
 /// Makes sure that the next run does not take the rest of standard input for all of it.
 ///
 /// A file is rewound. A pipe that is open and empty stays, because it may be a supervisor's. Any other pipe is replaced
@@ -70,4 +86,20 @@ fn replacement_input() -> io::Result<Option<OwnedFd>> {
         _ => {}
     }
     Ok(None)
+}
+
+#[cfg(target_os = "linux")]
+#[cfg(test)]
+mod tests {
+    use super::input_pipe;
+    use std::os::fd::AsRawFd;
+
+    #[test]
+    fn only_the_reading_end_of_a_pipe_prevents_a_restart() {
+        let ((reader, writer), file) = (std::io::pipe().unwrap(), std::fs::File::open("Cargo.toml").unwrap());
+        let paths =
+            [reader.as_raw_fd(), writer.as_raw_fd(), file.as_raw_fd()].map(|fd| format!("/dev/fd/{fd}"));
+        assert_eq!(paths.each_ref().map(|path| input_pipe(path).is_some()), [true, false, false]);
+        assert_eq!(input_pipe(&format!("--inputs={}", paths[0])), Some(&*paths[0]));
+    }
 }
