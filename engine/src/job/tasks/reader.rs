@@ -78,7 +78,7 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
     };
     if let Some(digest) = &old.digest {
         if stage.plan.inputs.old_digest().is_none_or(|own| own.as_bytes() != digest.as_slice()) {
-            return Err(differs_from_earlier_run(&stage));
+            return Err(note_mismatch(&stage, differs_from_earlier_run(&stage)));
         }
         announce_reuse(&stage);
     }
@@ -182,12 +182,26 @@ fn differs_from_earlier_run(stage: &ActiveStage) -> JobError {
     if stage.memory.outcome.get().is_some() {
         return finished_error(stage);
     }
+    let name = &stage.plan.name;
+    let remedy = if name.scope.is_root() {
+        "call `Job::revise` before the stage"
+    } else {
+        "give the stage another name"
+    };
     JobError::Stage(format!(
         "stage {:?} has different inputs than in the earlier run whose data is in the data directories; to \
-         keep its results, restore the inputs and make the task skip any bad input; otherwise call `Job::revise` \
-         before the stage, or empty the data directories (with savepoints, also use a new location)",
-        stage.plan.name.title
+         keep its results, restore the inputs and make the task skip any bad input; otherwise {remedy}, or empty the \
+         data directories (with savepoints, also use a new location)",
+        name.title
     ))
+}
+
+/// A program may handle this error like a task's failure. Its result must not become that of a job that has none yet.
+fn note_mismatch(stage: &ActiveStage, error: JobError) -> JobError {
+    if stage.memory.outcome.get().is_none() {
+        stage.plan.name.scope.note_mismatch(error.clone());
+    }
+    error
 }
 
 /// Removes one harmless difference: in the circumstances of the start, or a deliberate one in its place in the program.
@@ -196,7 +210,7 @@ async fn resolve_conflict(stage: &ActiveStage, header: &StageHeader) -> Result<(
         return stage.plan.name.claim.confirm(stage, header).await;
     }
     if header.digest != stage.plan.digest || !stage.plan.name.scope.is_foreign_site(header.site).await {
-        return Err(conflict(stage, header));
+        return Err(note_mismatch(stage, conflict(stage, header)));
     }
     stage.plan.site.store(header.site, Ordering::Relaxed);
     Ok(())

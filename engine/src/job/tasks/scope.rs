@@ -95,6 +95,8 @@ struct UsedNames {
     /// The number in the last call of `revise`, and a digest of all calls and their positions among the stages.
     revision: Option<(u64, u64)>,
     revision_race: RevisionRace,
+    /// The first error since that call of a stage whose inputs differ from the job's.
+    mismatch: Option<JobError>,
 }
 
 /// Uses of a name by spawned tasks, during rounds that this process has skipped.
@@ -269,6 +271,15 @@ impl StageScope {
         }
     }
 
+    /// A stage has other inputs in this process than in the job. In the root, the program may still [revise](Self::revise).
+    pub(super) fn note_mismatch(&self, error: JobError) {
+        if self.is_root() {
+            lock(&self.names).mismatch.get_or_insert(error);
+        } else {
+            self.note_skipped_error(error);
+        }
+    }
+
     /// The loop with this key has an agreed outcome, which does not depend on the errors that its rounds have skipped.
     pub(super) fn resolve_skipped_errors(&self, key: &str) {
         let is_inside = |prefix: &str| prefix.strip_prefix(key).is_some_and(|rest| rest.starts_with('@'));
@@ -277,7 +288,8 @@ impl StageScope {
 
     /// Checks all scopes, because a spawned task may have got its data from any of them.
     pub(in crate::job) fn check_no_error_unresolved(&self) -> Result<(), JobError> {
-        lock(&self.root().unresolved_errors).values().next().cloned().map_or(Ok(()), Err)
+        let skipped = lock(&self.root().unresolved_errors).values().next().cloned();
+        skipped.or_else(|| lock(&self.root().names).mismatch.clone()).map_or(Ok(()), Err)
     }
 
     pub(super) fn check_no_error_skipped(&self) -> Result<(), JobError> {
@@ -302,6 +314,7 @@ impl StageScope {
             let parts = [earlier.map_or(0, |(_, digest)| digest), position, number].map(u64::to_le_bytes);
             let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(parts.as_flattened()).as_bytes();
             names.revision_race.note_revision();
+            names.mismatch = None;
             names.revision = Some((number, u64::from_le_bytes([a, b, c, d, e, f, g, h])));
         }
         Ok(())

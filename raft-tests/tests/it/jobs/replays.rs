@@ -349,3 +349,19 @@ fn a_program_that_skips_the_error_of_a_stream_after_its_scope_cannot_finish_the_
         assert!(error.contains("already finished"), "{error}");
     });
 }
+
+#[test]
+fn a_process_that_skips_a_stage_with_other_inputs_cannot_finish_the_job_until_it_revises() {
+    on_simulated_ground(async {
+        let cluster = start(2, standin::job::kinds).await;
+        let job_on = async |at: usize| standin::job::Job::on(cluster.peer(at).clone()).await.unwrap();
+        let (first, second) = (job_on(0).await, job_on(1).await);
+        first.run_async("copy", [1_u8], async |n, _| Ok(n)).await.unwrap();
+        let error = second.run_async("copy", [2_u8], async |n, _| Ok(n)).await.unwrap_err().to_string();
+        assert!(error.contains("different inputs"), "{error}");
+        assert_eq!(second.finish(0_u8).await.unwrap_err().to_string(), error);
+        first.revise(1).and_then(|()| second.revise(1)).unwrap();
+        let (own, other) = tokio::join!(second.finish(2_u8), first.finish(2_u8));
+        assert_eq!((own.unwrap(), other.unwrap()), (2, 2));
+    });
+}
