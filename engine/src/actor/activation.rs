@@ -193,6 +193,11 @@ impl ActivationState {
         })
     }
 
+    /// The [defect](Self::defect), if reliable messages wait in this actor's outbox.
+    pub(super) fn sender_defect(&self) -> Option<String> {
+        if self.is_drained() { None } else { self.defect() }
+    }
+
     pub(super) fn restarts(&self) -> MutexGuard<'_, RestartBackoff> {
         lock(&self.restarts)
     }

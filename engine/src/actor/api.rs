@@ -100,16 +100,17 @@ pub trait Actor: Serialize + DeserializeOwned + Send + 'static {
     /// }
     /// ```
     fn on_created(&mut self, ctx: &mut Context<Self>) -> impl Future<Output = ()> + Send {
-        ctx.leave_as_created();
+        ctx.leave_untouched();
         std::future::ready(())
     }
 
     /// Called when the actor is restored from a checkpoint after a failure, a panic or a move, before it handles any
     /// message. It is not called for a newly created actor. If the hook panics, it runs again when the actor restarts.
     ///
-    /// Changes to the state are saved with the next checkpoint. Sending a reliable message or calling
-    /// [`Context::request_checkpoint`] triggers that checkpoint immediately.
+    /// Changes to the state are saved with the next checkpoint, at the latest for a durable call or a move. Sending a
+    /// reliable message or calling [`Context::request_checkpoint`] triggers that checkpoint immediately.
     fn on_restored(&mut self, _what: Restored, _ctx: &mut Context<Self>) -> impl Future<Output = ()> + Send {
+        _ctx.leave_untouched();
         std::future::ready(())
     }
 

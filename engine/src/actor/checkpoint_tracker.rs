@@ -31,6 +31,8 @@ pub(super) struct CheckpointTracker {
     durable_seq: u64,
     /// There is no checkpoint at all yet.
     is_new: bool,
+    /// A hook may have changed the state, and no checkpoint has been needed since.
+    may_have_changed: bool,
     in_flight: bool,
     /// When the first message came that `taken` does not reach. Kept for [`CheckpointPolicy::Every`] alone.
     changed_at: Option<Mono>,
@@ -59,6 +61,7 @@ impl CheckpointTracker {
             seq,
             durable_seq: seq,
             is_new: false,
+            may_have_changed: false,
             in_flight: false,
             changed_at: None,
             ages_at: None,
@@ -96,6 +99,18 @@ impl CheckpointTracker {
         self.handled = self.handled.saturating_add(1);
         if matches!(self.when, CheckpointPolicy::Every(_)) && self.changed_at.is_none() {
             self.changed_at = Some(now());
+        }
+    }
+
+    /// Unlike [`Self::changed`], this makes no checkpoint due, so that restoring many actors writes nothing.
+    pub(super) fn note_possible_change(&mut self) {
+        self.may_have_changed = self.when != CheckpointPolicy::Never;
+    }
+
+    /// Makes the next checkpoint necessary for a possible change, unless a message has done so. The caller requests it.
+    pub(super) fn count_possible_change(&mut self) {
+        if std::mem::take(&mut self.may_have_changed) && self.handled == 0 {
+            self.handled = 1;
         }
     }
 
@@ -149,6 +164,7 @@ impl CheckpointTracker {
 
     /// The last message's reply waits for a checkpoint, which is wanted by then.
     pub(super) fn withhold(&mut self, reply: Box<dyn Withheld>, by: Mono) {
+        self.count_possible_change();
         self.waiting.push_back((self.handled, reply));
         self.want_by(by);
     }

@@ -346,8 +346,8 @@ impl<A: Actor> Context<A> {
         &*self.outside
     }
 
-    /// The actor's kind has nothing to do when it comes into being.
-    pub(super) fn leave_as_created(&mut self) {
+    /// The actor's kind has no hook for the start of this activation.
+    pub(super) fn leave_untouched(&mut self) {
         self.is_untouched = true;
     }
 

@@ -140,6 +140,12 @@ impl HostShard {
         running.min().map(|(since, id)| (since, id.clone()))
     }
 
+    fn defective_sender(&self) -> Option<ActorId> {
+        let slots = self.read();
+        let defective = slots.iter().filter(|(_, slot)| slot.activation.sender_defect().is_some());
+        defective.map(|(id, _)| id).min().cloned()
+    }
+
     fn read(&self) -> RwLockReadGuard<'_, HashMap<ActorId, ActivationSlot>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -404,6 +410,22 @@ impl Host {
     /// See [`ActivationState::defect`].
     pub(crate) fn defect_of(&self, id: &ActorId) -> Option<String> {
         self.read(id.name()).get(id)?.activation.defect()
+    }
+
+    /// See [`ActivationState::sender_defect`].
+    pub(crate) fn sender_defect_of(&self, id: &ActorId) -> Option<String> {
+        self.read(id.name()).get(id)?.activation.sender_defect()
+    }
+
+    /// An actor with a [defect that holds back messages](Self::sender_defect_of). Examines every actor, and yields
+    /// between shards.
+    pub(crate) async fn defective_sender(&self) -> Option<ActorId> {
+        let mut found = Vec::new();
+        for shard in &self.shards {
+            found.extend(shard.defective_sender());
+            task::yield_now().await;
+        }
+        found.into_iter().min()
     }
 
     /// The actor whose current handler started first. Examines every actor, and yields between shards.

@@ -211,6 +211,9 @@ impl<A: Actor> RunningActor<A> {
                 let played = self.play(&mut Restored { resends, ..restored }, false, false).await;
                 self.activation.restarts().note_restore(matches!(played, Err(End::Panicked(_))));
                 played?;
+                if !self.ctx.is_untouched() {
+                    self.checkpoints.note_possible_change();
+                }
             }
             // On the heap: this is done once, and takes more room than all that follows.
             Some(First::Created(creation)) => Box::pin(self.come_into_being(creation)).await?,
@@ -255,7 +258,7 @@ impl<A: Actor> RunningActor<A> {
         self.release().await?;
         if self.is_due() {
             self.take(self.checkpoints.is_urgent()).await?;
-        } else if self.is_behind_policy() || self.rollback.has_exposed_reply() {
+        } else if self.is_behind_policy() || self.rollback.has_protected_change() {
             self.keep_restore_point().await?;
         }
         if self.ctx.reliable().has_pending_work() {
@@ -273,6 +276,7 @@ impl<A: Actor> RunningActor<A> {
     /// Lets nothing more in, if the actor can be given away at all: what cannot be written exists only here.
     async fn begin_end(&mut self, finished: Finished) -> Result<(), End> {
         self.note_age();
+        self.checkpoints.count_possible_change();
         if let Some(why) = self.cannot_be_written().await? {
             (self.finish, self.finish_wakes) = (Some(self.activation.stay(why)), false);
             return Ok(());
@@ -337,7 +341,7 @@ impl<A: Actor> RunningActor<A> {
         }
         let is_saved = asked.checkpoint || matches!(after, After::Withheld(_));
         if is_saved {
-            self.rollback.note_withheld_reply(begun);
+            self.rollback.protect_change(begun);
         }
         match after {
             After::Done | After::Read(None) => {}

@@ -109,13 +109,13 @@ impl Client {
 }
 
 impl Session {
-    fn begin(client: &Client, (id, generation): (u64, u64), next: u64, is_known: bool) -> Self {
+    fn begin(client: &Client, (id, generation): (u64, u64), next: u64, is_resumed: bool) -> Self {
         let (owner, generation) = watch::channel(Ok(generation));
         let (requests, requested) = mpsc::channel(CALLS_PER_CHECK);
         let check = SessionCheck { requests, generation };
         let link = ClientDelivery { caller: client.caller.clone(), check: check.clone() };
-        let (messages, task) = SessionTask::new(id, Arc::new(link), next);
-        let (is_known, runtime) = (Arc::new(AtomicBool::new(is_known)), &client.caller.peers.runtime);
+        let (messages, task) = SessionTask::new(id, Arc::new(link), next, is_resumed);
+        let (is_known, runtime) = (Arc::new(AtomicBool::new(is_resumed)), &client.caller.peers.runtime);
         runtime.spawn(keep(client.caller.clone(), id, owner, requested));
         runtime.spawn(run(client.clone(), id, task, check.ownership(), is_known.clone()));
         Self { id, is_known, client: client.clone(), messages, check }

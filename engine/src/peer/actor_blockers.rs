@@ -108,6 +108,7 @@ impl Shared {
         let example = |kind| StallExample { kind, actor: None, wait: self.own.waits.track() };
         let mut examples = [BlockerKind::LostActor, BlockerKind::StalledActor].map(example);
         self.own.spawn(self.clone().watch_slow_handlers());
+        self.own.spawn(self.clone().watch_defective_senders());
         let local_wait = self.own.waits.track();
         // The version of the directory at the start of the last search, and where that search continues.
         let (mut searched, mut cursor) = (None, None);
@@ -154,6 +155,25 @@ impl Shared {
                     "If it hangs, restart that process. Otherwise split its work into several messages.",
                 );
                 wait.set_since(cause, since);
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        }
+    }
+
+    /// The receivers of such a sender do not know that they wait for it.
+    async fn watch_defective_senders(self: Arc<Self>) {
+        let host = &self.hosting.host;
+        while self.own.pause(HANDLER_SEARCH_INTERVAL).await && self.own.over().is_none() {
+            let Some(actor) = host.defective_sender().await else { continue };
+            let wait = self.own.waits.track();
+            while let Some(defect) = host.sender_defect_of(&actor)
+                && self.gate.is_open()
+            {
+                wait.set(WaitCause::new(
+                    BlockerKind::StalledActor,
+                    format!("the actor {actor}, {defect}"),
+                    "It cannot send its reliable messages. Fix the program and restart it, or stop the actor.",
+                ));
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
         }

@@ -96,6 +96,8 @@ pub(crate) struct SessionTask {
     newest: Arc<AtomicU64>,
     /// Receivers that keep long replies, because this client might ask for them again.
     keepers: BTreeSet<ActorId>,
+    /// An earlier owner may have delivered the same messages.
+    is_resumed: bool,
 }
 
 /// Who waits for what becomes of a message.
@@ -115,7 +117,12 @@ enum SessionEvent {
 
 impl SessionTask {
     /// A session whose next message has the number `next`.
-    pub(crate) fn new(id: u64, link: Arc<dyn ReliableLink>, next: u64) -> (SessionQueue, Self) {
+    pub(crate) fn new(
+        id: u64,
+        link: Arc<dyn ReliableLink>,
+        next: u64,
+        is_resumed: bool,
+    ) -> (SessionQueue, Self) {
         let (sender, queue) = mpsc::channel(MAX_PARCELS);
         let newest = Arc::new(AtomicU64::new(next.saturating_sub(1)));
         let task = Self {
@@ -125,6 +132,7 @@ impl SessionTask {
             waiting: BTreeMap::new(),
             newest: newest.clone(),
             keepers: BTreeSet::new(),
+            is_resumed,
         };
         (SessionQueue { queue: sender, newest }, task)
     }
@@ -250,6 +258,7 @@ impl SessionTask {
             Follow::Over { to, was_known, .. } => {
                 let error = match was_known {
                     true => CallError::unknown(Reason::Stopped),
+                    false if self.is_resumed => CallError::unknown(Reason::NoSuchActor),
                     false => CallError::not_executed(Reason::NoSuchActor),
                 };
                 // Messages for a later life of the receiver stay.

@@ -70,6 +70,7 @@ impl<A: Actor> RunningActor<A> {
                 false
             }
         };
+        self.rollback.protect_change(begun);
         if !is_handled {
             // A periodic timer would fail in the same way at every tick.
             self.ctx.timers().cancel(id);

@@ -37,10 +37,10 @@ pub(super) struct Rollback {
     last_bytes: usize,
     /// Until this time, a message that has caused a panic is likely to be delivered again.
     cautious_until: Mono,
-    /// Until this time, another panic is likely, and must not fail the durable calls of other callers.
-    protects_replies_until: Mono,
-    /// Whether such a call was handled since the state was last encoded.
-    has_exposed_reply: bool,
+    /// Until this time, another panic is likely, and must not undo the durable calls of other callers, or timers.
+    protects_until: Mono,
+    /// Whether such a message was handled since the state was last encoded.
+    has_protected_change: bool,
 }
 
 impl Rollback {
@@ -50,17 +50,17 @@ impl Rollback {
             point: None,
             last_bytes: 0,
             cautious_until: restarts.cautious_until(),
-            protects_replies_until: restarts.recent_until(),
-            has_exposed_reply: false,
+            protects_until: restarts.recent_until(),
+            has_protected_change: false,
         }
     }
 
-    pub(super) fn note_withheld_reply(&mut self, now: Mono) {
-        self.has_exposed_reply |= now < self.protects_replies_until;
+    pub(super) fn protect_change(&mut self, now: Mono) {
+        self.has_protected_change |= now < self.protects_until;
     }
 
-    pub(super) fn has_exposed_reply(&self) -> bool {
-        self.has_exposed_reply
+    pub(super) fn has_protected_change(&self) -> bool {
+        self.has_protected_change
     }
 
     /// Counts a message whose effect a panic could undo.
@@ -72,7 +72,7 @@ impl Rollback {
     /// The current state was encoded to this many bytes, which supersedes the restore point.
     pub(super) fn encoded(&mut self, bytes: usize) {
         (self.exposed, self.point, self.last_bytes) = (0, None, bytes);
-        self.has_exposed_reply = false;
+        self.has_protected_change = false;
     }
 }
 
@@ -115,8 +115,7 @@ impl<A: Actor> RunningActor<A> {
         // This policy promises nothing for plain messages, and callers that requested a checkpoint have not been
         // answered yet. Waiting would only delay the restart, unless redeliveries need the checkpoint to make progress.
         let is_on_request = self.activation.policy.checkpoint == CheckpointPolicy::OnRequest;
-        let protects_replies =
-            self.checkpoints.waiting() > 0 && self.now() < self.rollback.protects_replies_until;
+        let protects_replies = self.checkpoints.waiting() > 0 && self.now() < self.rollback.protects_until;
         if is_on_request && self.rollback.cautious_until == Mono(0) && !protects_replies {
             return Ok(());
         }

@@ -154,6 +154,8 @@ impl Shared {
                 CommandRefused::NoSuchSession => Reason::NoSuchSession,
                 CommandRefused::SessionTaken => Reason::SessionTaken,
                 CommandRefused::TooManySessions => Reason::TooManySessions,
+                // This peer has left, and a client can try another one.
+                CommandRefused::NoSuchMember => Reason::Shutdown,
                 _ => Reason::Unavailable(why.to_string()),
             })),
             _ => Err(unavailable("unexpected response type")),
@@ -201,11 +203,11 @@ impl Shared {
 }
 
 impl Session {
-    fn begin(shared: &Arc<Shared>, (id, generation): (u64, u64), next: u64, is_known: bool) -> Self {
+    fn begin(shared: &Arc<Shared>, (id, generation): (u64, u64), next: u64, is_resumed: bool) -> Self {
         shared.dropped.claim(id, generation);
-        let is_known = Arc::new(AtomicBool::new(is_known));
+        let is_known = Arc::new(AtomicBool::new(is_resumed));
         let (messages, task) =
-            SessionTask::new(id, Arc::new(ReliableDelivery(Arc::downgrade(&shared.calls))), next);
+            SessionTask::new(id, Arc::new(ReliableDelivery(Arc::downgrade(&shared.calls))), next, is_resumed);
         let (looker, may_return) = (shared.clone(), is_known.clone());
         shared.own.spawn(async move { looker.run_session((id, generation), task, &may_return).await });
         Self { id, generation, is_known, shared: shared.clone(), messages }

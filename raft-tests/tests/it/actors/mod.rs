@@ -12,6 +12,7 @@ mod macros;
 mod on_call;
 mod on_call_failures;
 mod panics;
+mod restores;
 mod timer_fairness;
 mod timers;
 mod watches;

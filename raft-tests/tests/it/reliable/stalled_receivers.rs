@@ -56,8 +56,29 @@ impl Handler<Defect> for Defect {
     }
 }
 
+/// Sends a reliable message, which then cannot leave.
+#[derive(Serialize, Deserialize)]
+struct SendAndBreak;
+
+impl Message for SendAndBreak {
+    const NAME: &'static str = "send-and-break";
+    type Reply = ();
+}
+
+impl Handler<SendAndBreak> for Defect {
+    async fn handle(&mut self, _: SendAndBreak, ctx: &mut Context<Self>) {
+        ctx.send(&ActorRef::<Defect>::new("receiver").unwrap(), Defect::Absent).unwrap();
+        *self = Self::CannotBeEncoded;
+    }
+}
+
 fn defects(peer: Builder) -> Builder {
-    peer.kind(Kind::of::<Defect>().handles::<Defect>().created_on_call(|_| Defect::Absent))
+    peer.kind(
+        Kind::of::<Defect>()
+            .handles::<Defect>()
+            .handles::<SendAndBreak>()
+            .created_on_call(|_| Defect::Absent),
+    )
 }
 
 fn stalls(cluster: &Cluster) -> Vec<String> {
@@ -134,6 +155,20 @@ fn a_state_that_cannot_be_encoded_is_a_blocker_while_messages_wait_for_it() {
         let actor = peer.create("a", Defect::Absent, Placement::On(cluster.node(1))).await.unwrap();
         let session = peer.session().await.unwrap();
         session.send(&actor, Defect::CannotBeEncoded).await.unwrap_err();
+        assert_lasting_stall(&cluster, "a bug in encode").await;
+        peer.ask(&actor, Defect::Absent).await.unwrap();
+        until("the blocker ends", || stalls(&cluster).is_empty()).await;
+    });
+}
+
+#[test]
+fn a_state_that_cannot_be_encoded_is_a_blocker_while_it_holds_back_its_own_messages() {
+    on_simulated_ground(async {
+        let cluster = start(3, defects).await;
+        let peer = cluster.peer(0);
+        let actor = peer.create("a", Defect::Absent, Placement::On(cluster.node(1))).await.unwrap();
+        peer.tell(&actor, SendAndBreak).await.unwrap();
+        sleep(MINUTE).await;
         assert_lasting_stall(&cluster, "a bug in encode").await;
         peer.ask(&actor, Defect::Absent).await.unwrap();
         until("the blocker ends", || stalls(&cluster).is_empty()).await;
