@@ -237,3 +237,50 @@ fn soak_needs_sshd_a_resume_drains_the_old_program_on_a_host_that_ssh_cannot_rea
     assert_ne!(resumed.pid("c", 2), outdated);
     finish(&lab, resumed);
 }
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_stopped_job_does_not_depend_on_the_host_with_the_slowest_login() {
+    let lab = Lab::new();
+    let first = lab.start(&[]);
+    pids(&first);
+    first.expect("squares: 9/10 done", 1);
+    drop(first);
+    let login_script = lab.home(2).join(".bashrc");
+    fs::write(&login_script, "sleep 3").unwrap();
+    lab.start(&["--stop"]).exits(0, &["the job is stopped"]);
+    fs::remove_file(login_script).unwrap();
+    fs::remove_dir_all(lab.home(2).join(".standin")).unwrap();
+    lab.desk.take_started_tasks();
+    finish(&lab, lab.start(&["--resume"]));
+    assert_eq!(lab.desk.take_started_tasks(), [9]);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_the_launcher_waits_for_a_home_directory_that_is_mounted_late() {
+    let lab = Lab::new();
+    let (run, unmounted) = (lab.start(&[]), lab.desk.path("unmounted"));
+    let before = pids(&run);
+    fs::rename(lab.home(2), &unmounted).unwrap();
+    disconnect(&run);
+    Signal::KILL.send_to(before[2]);
+    let attempts = || lab.servers[2].as_ref().unwrap().stderr().matches("Accepted publickey").count();
+    let earlier = attempts();
+    wait_until("the launcher has tried four times", || attempts() >= earlier + 4);
+    fs::rename(&unmounted, lab.home(2)).unwrap();
+    assert_ne!(run.pid("c", 2), before[2]);
+    finish(&lab, run);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_job_is_discarded_although_a_subprocess_has_left_its_group() {
+    let lab = Lab::new();
+    let daemon = format!("while [ -d '{}' ]; do sleep 1; done", lab.home(0).display());
+    lab.desk.write_program(&format!("setsid sh -c \"{daemon}\" &\n{}", lab.desk.read(PROGRAM)));
+    let first = lab.start(&[]);
+    pids(&first);
+    drop(first);
+    lab.start(&["--stop", "--discard"]).exits(0, &["the hosts no longer hold a job"]);
+}

@@ -32,12 +32,13 @@ fail() {
 
 # enter BASE ID
 enter() {
+    unset CDPATH
+    # A host that is still booting may lack the home directory. Before this reply, a failure counts as a refused login.
+    cd || exit 1
     reply connected
     for tool in flock setsid; do
         command -v "$tool" >/dev/null || fail "$tool is not installed; it is part of util-linux"
     done
-    unset CDPATH
-    cd || exit 1
     case $1 in
     /*) base=$1 ;;
     *) base=$PWD/$1 ;;
@@ -173,6 +174,9 @@ resume() {
     for log in $logs; do
         [ ! -e "$dir/$log" ] || mv "$dir/$log" "$dir/$log.old"
     done
+    [ "$logs" = stderr ] || [ -e "$dir/followed" ] || [ ! -s "$dir/stdout.old" ] ||
+        echo "standin: the standard output from before this resume, which you may have missed, is in $dir/stdout.old" \
+            >"$dir/stderr"
     [ ! -s "$dir/stdout" ] ||
         echo "standin: the standard output starts with lines from before this resume" >"$dir/stderr"
 }
@@ -335,7 +339,11 @@ halt() {
     polls=0
     while is_running; do
         polls=$((polls + 1))
-        [ "$polls" -lt 150 ] || deliver KILL
+        if [ "$1" = KILL ] || [ "$polls" -ge 150 ]; then
+            deliver KILL
+            # A subprocess in another process group may have inherited the lock.
+            ! has_lost_runner || kill -s 0 -- "-$(content pid)" 2>/dev/null || rm -f "$dir/running"
+        fi
         [ "$polls" -lt 200 ] || fail "the process does not exit after SIGKILL"
         sleep 0.2
     done

@@ -294,7 +294,7 @@ fn resume(hosts: &[ListedHost<'_>], holders: &JobHolders<'_>, parts: (&str, &str
     // A process that is still running after the job has finished may be saving the result.
     let is_saving = is_running && !holders.any(|host| host.reported.is_some());
     match holders.outcome(hosts) {
-        Some(RunEnd::Finished) if is_saving || (is_unchanged && hosts.iter().all(has_succeeded)) => {
+        Some(RunEnd::Finished) if is_unchanged && (is_saving || hosts.iter().all(has_succeeded)) => {
             HostPlan::Collect(RunEnd::Finished)
         }
         _ if !is_running => HostPlan::Resume,

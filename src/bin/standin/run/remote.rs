@@ -107,7 +107,7 @@ impl Fleet {
         let stop = async |(host, survey): (&HostEntry, Result<HostSurvey, SshError>)| match survey?.job {
             Some(job) => {
                 LocalEntry::note_stop(&job.id);
-                self.ssh.call(host, &job.id, &["stop", "TERM"]).await.map(|_| true)
+                self.ssh.call_simultaneously(host, &job.id, &["stop", "TERM"]).await.map(|_| true)
             }
             None => Ok(false),
         };
@@ -173,6 +173,10 @@ struct HostLauncher {
 impl HostLauncher {
     async fn call(&self, slot: usize, words: &[&str]) -> Result<Vec<String>, SshError> {
         self.fleet.ssh.call(&self.fleet.hosts[slot], &self.job.id, words).await
+    }
+
+    async fn call_simultaneously(&self, slot: usize, words: &[&str]) -> Result<Vec<String>, SshError> {
+        self.fleet.ssh.call_simultaneously(&self.fleet.hosts[slot], &self.job.id, words).await
     }
 
     /// Installs a new job. Of two concurrent launchers, only one succeeds on the host with the lowest address.
@@ -473,7 +477,7 @@ impl HostLauncher {
     async fn on_reachable_hosts(&self, words: &[&str]) {
         let call = async |slot: usize| {
             let is_reachable = self.slots.borrow()[slot].is_reachable;
-            if is_reachable { self.call(slot, words).await } else { Ok(vec![]) }
+            if is_reachable { self.call_simultaneously(slot, words).await } else { Ok(vec![]) }
         };
         let results = join_all((0..self.fleet.hosts.len()).map(call)).await;
         if let Err(text) = self.fleet.expect_all("cannot clean up these hosts", &results) {
@@ -510,7 +514,7 @@ impl ProcessLauncher for HostLauncher {
 
     async fn stop(&self, slot: usize, is_forced: bool) {
         // The supervisor repeats the signal if the process does not exit.
-        drop(self.call(slot, &["signal", if is_forced { "KILL" } else { "TERM" }]).await);
+        drop(self.call_simultaneously(slot, &["signal", if is_forced { "KILL" } else { "TERM" }]).await);
     }
 
     async fn has_peer(&self, slot: usize) -> bool {

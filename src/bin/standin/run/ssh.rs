@@ -39,6 +39,8 @@ const MAX_REPLIES: usize = 64;
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 /// A host can keep its connection alive and still hang, for example on a network file system.
 const HOST_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a [simultaneous call](SshClient::call_simultaneously) waits for the logins of the others.
+const SIMULTANEOUS_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SshError {
@@ -68,16 +70,41 @@ pub struct SshClient {
     /// The directory of the job on the hosts.
     base: Vec<u8>,
     logins: Semaphore,
+    /// Each simultaneous call has a receiver while it logs in.
+    simultaneous_logins: watch::Sender<()>,
 }
 
 impl SshClient {
     pub fn new(arguments: Vec<OsString>, base: Vec<u8>) -> Self {
-        Self { arguments, base, logins: Semaphore::new(CONCURRENT_LOGINS) }
+        Self {
+            arguments,
+            base,
+            logins: Semaphore::new(CONCURRENT_LOGINS),
+            simultaneous_logins: watch::Sender::new(()),
+        }
     }
 
     /// Runs one function for the job with this id, and returns its replies.
     pub async fn call(&self, host: &HostEntry, id: &str, words: &[&str]) -> Result<Vec<String>, SshError> {
         self.open(host, id, &shell_line(words)?).await?.finish().await
+    }
+
+    /// Like [`Self::call`], but concurrent calls of this method run their functions only when all have logged in.
+    ///
+    /// Peers that are stopped one after another scale their cluster down, and a restart then needs the last one's disk.
+    pub async fn call_simultaneously(
+        &self,
+        host: &HostEntry,
+        id: &str,
+        words: &[&str],
+    ) -> Result<Vec<String>, SshError> {
+        // The script continues when its input is closed.
+        let (calls, login) =
+            ([b"read -r _\n", &shell_line(words)?[..]].concat(), self.simultaneous_logins.subscribe());
+        let session = self.open(host, id, &calls).await?;
+        drop(login);
+        drop(timeout(SIMULTANEOUS_TIMEOUT, self.simultaneous_logins.closed()).await);
+        session.finish().await
     }
 
     /// Logs in, and starts to run `calls` for the job with this id.

@@ -93,7 +93,7 @@ const HOST_TABLE: &str = "\
     kept-failure  empty         RR----- RRRRR-R -------
     finished      finished      CCCC--- CCRRR-R -------
     finished      drained       CCCC--- CCRRR-R -------
-    finished      running       CCCC--- CCCCC-C -------
+    finished      running       CCCC--- CCSSS-S -------
     finished      unsaved       CCCC--- RRRRR-R -------
     undelivered   undelivered   CCCC--- CCRRR-R -------
     kept-result   unsaved       ------- RRRRR-R -------
