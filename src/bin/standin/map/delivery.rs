@@ -226,8 +226,8 @@ impl Delivery {
             self.console
                 .notify(&format!("to see a task's standard error: standin tasks {first} --job {dir}"));
             self.console.notify(
-                "if an input is wrong, run its correction alone and keep this output: an edited list is a new job, \
-                 which repeats all tasks",
+                "if an input is wrong, run its correction alone, with its output in another place: an edited list is \
+                 a new job, which repeats all tasks",
             );
         }
     }

@@ -80,7 +80,7 @@ pub struct MapArguments {
     /// Number of concurrent tasks on each machine; by default one per core, or as many as there are GPUs for
     #[arg(long, short = 'j', value_name = "N", value_parser = value_parser!(u16).range(1..))]
     jobs: Option<u16>,
-    /// Number of attempts without a new checkpoint after which a task has failed
+    /// Number of failures since its last new checkpoint after which a task has failed
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     attempts: u32,
     /// Time limit for each attempt, such as 90s or 2h

@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -113,6 +113,8 @@ impl CommandPlan {
         }
         if self.combinations() > MAX_TASKS {
             Err(format!("there are more than {MAX_TASKS} tasks; give each task several inputs"))
+        } else if let Some(word) = self.process_substitution() {
+            Err(format!("{word} is a pipe, which only one task could read; use a file in place of <(...)"))
         } else if self.mentions("out") && !self.has_output {
             Err("the command uses {out}; add --output DIR to receive its files".into())
         } else if self.input_position().is_none() && ["", "stem"].iter().any(|name| self.mentions(name)) {
@@ -120,6 +122,17 @@ impl CommandPlan {
         } else {
             Ok(())
         }
+    }
+
+    /// An argument that a shell has substituted for `<(...)`, alone or as the value of an option.
+    fn process_substitution(&self) -> Option<&str> {
+        let CommandTemplate::Direct(words) = &self.template else { return None };
+        let mut values = words.iter().filter_map(|word| str::from_utf8(word).ok()?.rsplit('=').next());
+        // The link of a descriptor has the permissions with which that was opened.
+        values.find(|path| {
+            std::fs::metadata(path).is_ok_and(|file| file.file_type().is_fifo())
+                && std::fs::symlink_metadata(path).is_ok_and(|link| link.permissions().readonly())
+        })
     }
 
     /// Describes what is probably a mistake.

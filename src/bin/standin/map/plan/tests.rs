@@ -42,9 +42,12 @@ fn habits_from_gnu_parallel_cause_a_warning() {
 
 #[test]
 fn a_command_that_cannot_work_is_refused() {
+    let (pipe, _writer) = io::pipe().unwrap();
+    let with_pipe = format!("x --patterns=/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&pipe));
     for (command, each, advice) in [
         ("x {out}", &["a=1"][..], "add --output"),
         ("x {}", &["a=1", "b=1"], "a single --each"),
+        (&with_pipe, &["a=1..2"], "is a pipe"),
         ("x", &["a=1", "A=2"], "given twice"),
         ("x", &["a=1..1000", "b=1..1000", "c=1..1000"], "more than 100000000 tasks"),
     ] {
