@@ -7,6 +7,7 @@ import resource
 import select
 import struct
 import subprocess
+import sys
 import threading
 import time
 from typing import BinaryIO, TypeVar
@@ -22,11 +23,12 @@ MIN_INTERVAL = 0.1
 PAUSE_FACTOR = 50
 
 
-def _has_piped_subprocess(kind: type = subprocess.Popen) -> bool:
+def _has_open_subprocess(kind: type = subprocess.Popen) -> bool:
+    """Whether nobody has waited for a `Popen` yet."""
     # A loop over all objects could take longer than the grace period.
     processes = (vars(value) for value in gc.get_referrers(kind) if type(value) is kind)
-    has_pipe = any(it.get("returncode") is None and (it.get("stdout") or it.get("stderr")) for it in processes)
-    return has_pipe or any(map(_has_piped_subprocess, kind.__subclasses__()))
+    is_open = any(it.get("pid") and it.get("returncode") is None for it in processes)
+    return is_open or any(map(_has_open_subprocess, kind.__subclasses__()))
 
 
 def _has_ended_pipe() -> bool:
@@ -46,15 +48,20 @@ class Attempt:
         self.definitions = definitions
         self.progress = progress
         self.is_cancelled = False
+        self.has_restored = False
+        self.has_saved_since_restore = False
         self.next_save = 0.0
         self.next_report = 0.0
         #: The resource usage of the subprocesses that had ended at the last save.
         self.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
 
     def may_have_used_subprocess(self) -> bool:
-        """Whether the task has waited for a subprocess since the last save, or has one with a pipe for its output."""
+        """Whether the task has a subprocess, or has waited for one since the last save."""
+        # `active_children` would hide a process that has just ended.
+        if getattr(sys.modules.get("multiprocessing.process"), "_children", None):
+            return True
         has_waited = resource.getrusage(resource.RUSAGE_CHILDREN) != self.ended_children
-        return has_waited or _has_ended_pipe() or _has_piped_subprocess()
+        return has_waited or _has_ended_pipe() or _has_open_subprocess()
 
 
 #: The attempt that this process is running.
@@ -90,6 +97,7 @@ def save(progress: object, *, force: bool = False) -> None:
     attempt = _own_attempt()
     if attempt is None:
         return
+    attempt.has_saved_since_restore = attempt.has_restored
     started, must_stop = time.monotonic(), attempt.is_cancelled
     if must_stop and attempt.may_have_used_subprocess():
         _process.report("standin: a task's last progress is not saved, because the stop may have ended its subprocess")
@@ -104,9 +112,21 @@ def save(progress: object, *, force: bool = False) -> None:
 
 
 def restore(default: T) -> T:
-    """Returns the progress that this task has saved last, on any machine, or else `default`."""
+    """Returns the progress that this task has saved last, on any machine, or else `default`.
+
+    A task has one progress value, so it fails if it restores, saves and restores again.
+    """
     attempt = _own_attempt()
-    if attempt is None or not attempt.progress:
+    if attempt is None:
+        return default
+    if attempt.has_saved_since_restore:
+        raise Permanent(
+            "a task has one progress value, so a second `restore` would continue from the progress of its first part; "
+            "run each part as a task of its own, or restore once and include the number of the part in the progress. "
+            "To roll back within a task, keep a copy in memory"
+        )
+    attempt.has_restored = True
+    if not attempt.progress:
         return default
     try:
         progress: T = _values.loads(attempt.progress, attempt.definitions)

@@ -117,5 +117,8 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
             # Each callback makes joblib submit more calls, until the list has all of them.
             for callback in call.callbacks:
                 callback()
+            if getattr(getattr(call.callbacks[0], "parallel", None), "_aborting", False):
+                # The generator of the calls has failed, so the list is incomplete. joblib raises its error next.
+                return []
             call.results = self._job.map(_run, _flatten(call.calls), **self._options)
         return call.results[batch]

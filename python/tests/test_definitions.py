@@ -15,7 +15,8 @@ def test_saving_and_restoring_leave_a_class_of_the_task_unchanged(site: Site) ->
             for rate in (1, 10, 100):
                 model.step()
                 standin.save(model, force=True)
-                standin.restore(None)
+                if rate == 10:
+                    standin.restore(None)
             return model.weight
         with standin.start() as job:
             print(job.once(train))

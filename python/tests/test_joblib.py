@@ -1,6 +1,6 @@
 """scikit-learn through the joblib backend."""
 
-from harness import Cluster, Site, wait_until
+from harness import TIMEOUT, Cluster, Site, wait_until
 
 SEARCH = """
     import joblib, numpy as np
@@ -57,7 +57,10 @@ def test_a_random_search_needs_a_seed_that_all_processes_share(site: Site) -> No
     )
     cluster = Cluster(site, 2)
     cluster.start()
-    assert "'C'" in cluster.exits(0)
+    # The process with the other seed must not finish the job.
+    assert sorted(machine.child.wait(TIMEOUT) for machine in cluster.machines.values()) == [0, 1]
+    (output,) = {machine.out for machine in cluster.machines.values()}
+    assert "'C'" in output
     (error,) = site.lines("errors")
     assert "different inputs" in error
 
@@ -161,3 +164,17 @@ def test_a_fix_can_change_a_default_of_the_called_function(site: Site) -> None:
         """)
         cluster.start()
         assert cluster.exits(status) == output
+
+
+def test_no_stage_starts_if_the_generator_of_the_calls_fails(site: Site) -> None:
+    job = site.run("""
+        import joblib
+        from standin_jobs.joblib import Backend
+        with standin.start() as job, joblib.parallel_config(backend=Backend(job)):
+            try:
+                joblib.Parallel(2)(joblib.delayed(log)("ran", 1 / (30 - n)) for n in range(40))
+            except ZeroDivisionError:
+                print(joblib.Parallel(2)(map(joblib.delayed(abs), [-1])))
+    """)
+    assert job.exits(0) == "[1]\n"
+    assert site.lines("ran") == []

@@ -390,6 +390,58 @@ def test_the_output_of_an_interrupted_subprocess_does_not_become_progress(site: 
     assert job.exits(0) == "['ab', 'ab']\n"
 
 
+@pytest.mark.parametrize(
+    "start",
+    [
+        "subprocess.Popen([sys.executable, 'server.py'])",
+        *(f"multiprocessing.get_context('{how}').Process(target=serve).start()" for how in ["fork", "forkserver"]),
+    ],
+)
+def test_a_failure_of_an_interrupted_server_does_not_become_progress(site: Site, start: str) -> None:
+    server = """
+        import fcntl
+        def serve():
+            fcntl.flock(file := open("lock", "w"), fcntl.LOCK_EX)
+            log("ready")
+            time.sleep(600)
+    """
+    site.write(server + "    serve()", "server.py")
+    job = site.run(f"""{server}
+        import multiprocessing
+        def ask(_):
+            if os.path.exists("ready"):
+                return standin.restore("nothing")
+            server = {start}
+            wait_for("ready")
+            fcntl.flock(open("lock"), fcntl.LOCK_EX)
+            time.sleep(0.3)
+            standin.save("the server has failed")
+        with standin.start() as job:
+            print(job.map(ask, [0], timeout=5, grace_period=30, attempts=9))
+    """)
+    assert job.exits(0) == "['nothing']\n"
+
+
+def test_a_second_part_of_a_task_cannot_restore_the_progress_of_the_first(site: Site) -> None:
+    job = site.run("""
+        def add(n):
+            standin.save(total := standin.restore(0) + n)
+            return total
+        with standin.start() as job:
+            job.map(lambda n: (add(n), add(n)), [1])
+    """)
+    job.exits(70, "a task has one progress value")
+
+
+def test_all_tasks_agree_on_the_hash_of_a_string(site: Site) -> None:
+    site.write("""
+        with standin.start() as job:
+            print(job.once(lambda: hash("word")))
+    """)
+    first, second, seeded = (site.python(**it).exits(0) for it in [{}, {}, {"PYTHONHASHSEED": "1"}])
+    assert first == second != seeded
+
+
 def test_the_end_of_a_pipe_from_an_interrupted_fork_does_not_become_progress(site: Site) -> None:
     job = site.run("""
         def collect(_):

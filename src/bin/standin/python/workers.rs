@@ -23,6 +23,7 @@ const SETTLING_POLLS: usize = 10;
 /// There is one worker per core, so their libraries must not start one thread per core too.
 const THREAD_VARIABLES: [&str; 4] =
     ["OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "VECLIB_MAXIMUM_THREADS"];
+const HASH_SEED: &str = "PYTHONHASHSEED";
 
 pub struct WorkerPool {
     command: Vec<OsString>,
@@ -69,6 +70,10 @@ impl WorkerPool {
         command.args(arguments).stdin(OwnedFd::from(theirs));
         let unset = THREAD_VARIABLES.into_iter().filter(|name| std::env::var_os(name).is_none());
         command.envs(unset.map(|name| (name, "1")));
+        // Tasks may partition by `hash`, and progress may depend on the order of a set.
+        if std::env::var_os(HASH_SEED).is_none_or(|seed| seed.is_empty()) {
+            command.env(HASH_SEED, "0");
+        }
         command.envs(task.visible_gpus()?.map(|gpus| ("CUDA_VISIBLE_DEVICES", gpus)));
         let group =
             ChildGroup::spawn(&mut command).map_err(|e| format!("cannot run {}: {e}", program.display()))?;
