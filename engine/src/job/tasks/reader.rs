@@ -78,7 +78,7 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
     };
     if let Some(digest) = &old.digest {
         if stage.plan.inputs.old_digest().is_none_or(|own| own.as_bytes() != digest.as_slice()) {
-            return Err(note_mismatch(&stage, differs_from_earlier_run(&stage)));
+            return Err(differs_from_earlier_run(&stage));
         }
         announce_reuse(&stage);
     }
@@ -196,12 +196,14 @@ fn differs_from_earlier_run(stage: &ActiveStage) -> JobError {
     ))
 }
 
-/// A program may handle this error like a task's failure. Its result must not become that of a job that has none yet.
-fn note_mismatch(stage: &ActiveStage, error: JobError) -> JobError {
-    if stage.memory.outcome.get().is_none() {
-        stage.plan.name.scope.note_mismatch(error.clone());
-    }
-    error
+/// Whether this process disagrees with running ones that have the same program. If it handled the error like a task's
+/// failure, its result would become theirs. Another run, or another version of the program, may differ on purpose.
+fn has_diverged(stage: &ActiveStage, header: &StageHeader) -> bool {
+    let host = stage.peer.job_host();
+    let workers = host.members(Some(SchedulerActor::KIND)).members;
+    stage.memory.outcome.get().is_none()
+        && !is_from_earlier_run(&stage.peer, header)
+        && workers.iter().all(|other| other.standing != Standing::Up || other.program == host.program())
 }
 
 /// Removes one harmless difference: in the circumstances of the start, or a deliberate one in its place in the program.
@@ -210,7 +212,11 @@ async fn resolve_conflict(stage: &ActiveStage, header: &StageHeader) -> Result<(
         return stage.plan.name.claim.confirm(stage, header).await;
     }
     if header.digest != stage.plan.digest || !stage.plan.name.scope.is_foreign_site(header.site).await {
-        return Err(note_mismatch(stage, conflict(stage, header)));
+        let error = conflict(stage, header);
+        if has_diverged(stage, header) {
+            stage.plan.name.scope.note_mismatch(error.clone());
+        }
+        return Err(error);
     }
     stage.plan.site.store(header.site, Ordering::Relaxed);
     Ok(())

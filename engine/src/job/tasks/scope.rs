@@ -1,5 +1,7 @@
 //! How stages get the same keys in all processes. A scope is the whole program, or one round of a loop.
 
+mod skipped_errors;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -256,44 +258,6 @@ impl StageScope {
 
     fn root(&self) -> &Self {
         self.ancestors().last().unwrap_or(self)
-    }
-
-    /// A tokio task that a closed round has left behind affects no result. If the loop's own task is the reader, the
-    /// stream has outlived its round, and the whole program lacks its results.
-    pub(super) fn note_skipped_error(&self, error: JobError) {
-        let mut unresolved = lock(&self.root().unresolved_errors);
-        let scope = match *self.phase.borrow() {
-            RoundPhase::Closed if task::try_id() == self.loop_task => self.root(),
-            _ => self,
-        };
-        if scope.skipped_error.set(error.clone()).is_ok() && *scope.phase.borrow() != RoundPhase::Closed {
-            unresolved.insert(scope.prefix.clone(), error);
-        }
-    }
-
-    /// A stage has other inputs in this process than in the job. In the root, the program may still [revise](Self::revise).
-    pub(super) fn note_mismatch(&self, error: JobError) {
-        if self.is_root() {
-            lock(&self.names).mismatch.get_or_insert(error);
-        } else {
-            self.note_skipped_error(error);
-        }
-    }
-
-    /// The loop with this key has an agreed outcome, which does not depend on the errors that its rounds have skipped.
-    pub(super) fn resolve_skipped_errors(&self, key: &str) {
-        let is_inside = |prefix: &str| prefix.strip_prefix(key).is_some_and(|rest| rest.starts_with('@'));
-        lock(&self.root().unresolved_errors).retain(|prefix, _| !is_inside(prefix));
-    }
-
-    /// Checks all scopes, because a spawned task may have got its data from any of them.
-    pub(in crate::job) fn check_no_error_unresolved(&self) -> Result<(), JobError> {
-        let skipped = lock(&self.root().unresolved_errors).values().next().cloned();
-        skipped.or_else(|| lock(&self.root().names).mismatch.clone()).map_or(Ok(()), Err)
-    }
-
-    pub(super) fn check_no_error_skipped(&self) -> Result<(), JobError> {
-        self.ancestors().find_map(|scope| scope.skipped_error.get().cloned()).map_or(Ok(()), Err)
     }
 
     pub(super) fn is_root(&self) -> bool {
