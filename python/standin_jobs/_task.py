@@ -23,12 +23,18 @@ MIN_INTERVAL = 0.1
 PAUSE_FACTOR = 50
 
 
+def _is_in_use(process: object) -> bool:
+    """Whether a `Popen` has not been waited for, and the task still refers to it or may be reading its output."""
+    fields = vars(process)
+    is_abandoned = process in (getattr(subprocess, "_active", None) or ())
+    is_running = bool(fields.get("pid")) and fields.get("returncode") is None
+    return is_running and bool(not is_abandoned or fields.get("stdout") or fields.get("stderr"))
+
+
 def _has_open_subprocess(kind: type = subprocess.Popen) -> bool:
-    """Whether nobody has waited for a `Popen` yet."""
     # A loop over all objects could take longer than the grace period.
-    processes = (vars(value) for value in gc.get_referrers(kind) if type(value) is kind)
-    is_open = any(it.get("pid") and it.get("returncode") is None for it in processes)
-    return is_open or any(map(_has_open_subprocess, kind.__subclasses__()))
+    processes = (value for value in gc.get_referrers(kind) if type(value) is kind)
+    return any(map(_is_in_use, processes)) or any(map(_has_open_subprocess, kind.__subclasses__()))
 
 
 def _has_ended_pipe() -> bool:

@@ -4,7 +4,7 @@ import json
 import re
 
 import pytest
-from harness import Cluster, Site, wait_until
+from harness import TIMEOUT, Cluster, Site, wait_until
 
 
 def resume_after_edit(site: Site) -> Cluster:
@@ -170,9 +170,9 @@ def test_inputs_in_the_order_of_a_set_are_refused_with_advice_for_python(site: S
             wait_for("errors")
     """)
     jobs = [site.python(STANDIN_PEERS="2", PYTHONHASHSEED=seed) for seed in "12"]
-    for job in jobs:
-        job.exits(0)
-        assert "BTreeSet" not in job.err
+    # The process with the other order must not finish the job.
+    assert sorted(job.child.wait(TIMEOUT) for job in jobs) == [0, 1]
+    assert not any("BTreeSet" in job.err for job in jobs)
     assert site.lines("agreed") == ["[20, 20]"] * 2
     (error,) = site.lines("errors")
     assert "sort a set" in error and "`job.revise`" in error and "::" not in error
