@@ -103,7 +103,8 @@ fn disconnect(run: &Launcher) {
         if let [pid, "(ssh)", _state, parent, ..] = stat.split(' ').collect::<Vec<_>>()[..]
             && parent == launcher
         {
-            Signal::KILL.send_to(pid.parse().unwrap());
+            // The process may have exited since it was listed, so the status does not matter.
+            Command::new("sh").args(["-c", &format!("kill -s KILL {pid}")]).output().unwrap();
         }
     }
 }
