@@ -98,6 +98,41 @@ fn a_data_directory_does_not_give_its_results_to_another_working_directory() {
 }
 
 #[test]
+fn a_restore_does_not_make_a_single_process_print_a_result_twice() {
+    for (first_output, has_printed) in [("a\n", true), ("", false)] {
+        let mut desk = Desk::new();
+        let location = desk.0.create_dir("saved");
+        desk.0.set([
+            ("STANDIN_TOKEN", Token::generate().unwrap().expose()),
+            ("STANDIN_LISTEN", unique_host().to_string()),
+            ("STANDIN_RECOVER_AFTER", "5s".into()),
+            ("STANDIN_SAVEPOINT_EVERY", "1s".into()),
+        ]);
+        desk.0.set([("STANDIN_DATA_DIR", desk.path("data")), ("STANDIN_SAVEPOINTS", location)]);
+        desk.write("a", first_output);
+        desk.write("b", "b\n");
+        let script = r#"[ "$1" = a ] || until [ -e go ]; do touch waits; sleep 0.05; done; cat "$1""#;
+        let start = || desk.map_shell("--each x=a,b -j 1", script);
+        let mut process = start();
+        desk.wait_for_files(&["waits"]);
+        wait_until("the first result is printed", || process.stdout() == first_output);
+        wait_until("a savepoint is restored", || {
+            desk.standin("savepoint restore latest").wait_for_exit().success()
+        });
+        process.expect("restored from a savepoint; restarting", 1);
+        desk.write("go", "");
+        if has_printed {
+            assert!(process.exits_with(1).contains("run the same command again"));
+            assert_eq!(process.stdout(), first_output);
+            process = start();
+        }
+        process.exits_with(0);
+        assert_eq!(process.stdout(), format!("{first_output}b\n"));
+        desk.assert_tidy();
+    }
+}
+
+#[test]
 #[ignore = "make test-long"]
 fn soak_a_recovery_from_a_savepoint_ends_the_commands_of_a_survivor() {
     let mut machines = MapMachines::new();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::attempt::CommandOutput;
 use super::output_dir::{DUPLICATES, OutputDirectory};
 use super::plan::CommandPlan;
+use super::print_mark::PrintMark;
 use crate::run::{Console, create_private, quoted};
 use crate::screen::count;
 
@@ -76,6 +77,7 @@ pub struct Delivery {
     files: Option<OutputDirectory>,
     /// Receives the standard output of the tasks in place of the console.
     stdout_file: Option<File>,
+    print_mark: Option<PrintMark>,
     duplicates: u64,
 }
 
@@ -99,6 +101,7 @@ impl Delivery {
             spool: OutputSpool { file, end: 0, held: BTreeMap::new() },
             files: output.map(OutputDirectory::create).transpose()?,
             stdout_file: None,
+            print_mark: None,
             duplicates: 0,
         })
     }
@@ -110,6 +113,11 @@ impl Delivery {
         let file = File::create(files.staged(STDOUT_FILE));
         self.stdout_file = Some(file.map_err(|e| format!("cannot write to {}: {e}", files.path.display()))?);
         Ok(())
+    }
+
+    /// For a process that a restore can restart. Fails if it has printed output before that.
+    pub fn refuse_repeated_output(&mut self, work_dir: &Path) -> Result<(), String> {
+        PrintMark::open(work_dir).map(|mark| self.print_mark = Some(mark))
     }
 
     /// Lets a later run with other inputs find the job in this directory.
@@ -179,6 +187,7 @@ impl Delivery {
                 let bytes = self.spool.take_first().map_err(unreadable)?;
                 file.write_all(&bytes).map_err(|e| format!("cannot write to the output directory: {e}"))?;
             } else {
+                self.print_mark.as_mut().map_or(Ok(()), PrintMark::set)?;
                 let permit = self.console.reserve_output().await?;
                 permit.write(self.spool.take_first().map_err(unreadable)?);
             }

@@ -180,11 +180,13 @@ pub fn run(
         if !is_own {
             process.check_agreement(resolved.ignore_arguments == Some(true)).await?;
         }
-        let mut delivery =
-            Delivery::to_stdout(plan.clone(), output, &process.data_dir().join(WORK_DIR), console)?;
+        let work_dir = process.data_dir().join(WORK_DIR);
+        let mut delivery = Delivery::to_stdout(plan.clone(), output, &work_dir, console)?;
         delivery.record_command(process.data_dir());
         if is_shared {
             delivery.redirect_stdout()?;
+        } else if resolved.savepoints.is_some() {
+            delivery.refuse_repeated_output(&work_dir)?;
         }
         let outcome = process.run(OutcomeSink::User(&mut delivery)).await;
         if matches!(outcome, Err(MapError::Job(JobError::Failed(_)))) {

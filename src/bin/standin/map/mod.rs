@@ -3,7 +3,8 @@
 //! - `inputs` reads the lists of values, and `plan` turns them and the command into the command lines of the tasks.
 //! - `process` is an ordinary job program. It runs each `attempt`, whose `checkpoint` it saves, and whose
 //!   `error_log` it keeps.
-//! - `delivery` prints the results in order, and puts their files into the `output_dir`.
+//! - `delivery` prints the results in order, and puts their files into the `output_dir`. A `print_mark`
+//!   keeps it from printing them again after a restore.
 //! - `local` provides the settings of a job on this machine. On hosts, `run` launches the processes, and reads their
 //!   results as `records`.
 //! - `related` finds a kept job that has the same command and other inputs.
@@ -16,6 +17,7 @@ mod inputs;
 mod local;
 mod output_dir;
 mod plan;
+mod print_mark;
 mod process;
 pub mod records;
 mod related;
