@@ -196,14 +196,15 @@ fn differs_from_earlier_run(stage: &ActiveStage) -> JobError {
     ))
 }
 
-/// Whether this process disagrees with running ones that have the same program. If it handled the error like a task's
-/// failure, its result would become theirs. Another run, or another version of the program, may differ on purpose.
+/// Whether this process may disagree with others that have the same program. If it handled the error like a task's
+/// failure, its result would become theirs. A lone process, or one in a rolling upgrade, may differ on purpose.
 fn has_diverged(stage: &ActiveStage, header: &StageHeader) -> bool {
     let host = stage.peer.job_host();
     let workers = host.members(Some(SchedulerActor::KIND)).members;
+    let is_upgrade = workers.iter().any(|it| it.standing == Standing::Up && it.program != host.program());
+    let is_alone = workers.iter().filter(|it| it.standing != Standing::Left).count() <= 1;
     stage.memory.outcome.get().is_none()
-        && !is_from_earlier_run(&stage.peer, header)
-        && workers.iter().all(|other| other.standing != Standing::Up || other.program == host.program())
+        && (host.runs_same_program(header.site_of) || !(is_upgrade || is_alone))
 }
 
 /// Removes one harmless difference: in the circumstances of the start, or a deliberate one in its place in the program.

@@ -20,6 +20,7 @@ pub(super) struct StoreReading {
     pub(super) sign_fails: bool,
 }
 
+/// How long the writes of this peer have failed while it was the leader.
 #[derive(Default)]
 pub(super) struct WriteOutage {
     known_failure: Option<u64>,

@@ -365,3 +365,34 @@ fn a_process_that_skips_a_stage_with_other_inputs_cannot_finish_the_job_until_it
         assert_eq!((own.unwrap(), other.unwrap()), (2, 2));
     });
 }
+
+#[test]
+fn after_a_restart_only_a_lone_process_can_skip_a_stage_with_other_inputs_and_finish_the_job() {
+    for (machines, expected) in [(3, 6), (1, 0)] {
+        on_simulated_ground(async {
+            let is_restarted = Arc::new(AtomicBool::new(false));
+            let flag = is_restarted.clone();
+            let mut crew = Crew::start(machines, move |job, diary| {
+                let is_restarted = flag.load(Ordering::Relaxed);
+                async move {
+                    let has_lost_input = is_restarted && diary.machine == 0;
+                    let inputs = 1..=3 - u64::from(has_lost_input);
+                    let numbers = job.run_async("copy", inputs, async |n, _| Ok(n)).await.unwrap_or_default();
+                    if !is_restarted {
+                        return Ok(u64::MAX);
+                    } else if !has_lost_input {
+                        sleep(Duration::from_secs(10)).await;
+                    }
+                    job.finish(numbers.iter().sum::<u64>()).await
+                }
+            })
+            .await;
+            assert_eq!(crew.result().await, u64::MAX);
+            is_restarted.store(true, Ordering::Relaxed);
+            crew.restart_all(machines).await;
+            let outcomes = crew.outcomes().await;
+            assert_eq!(outcomes[0].is_err(), machines > 1, "{outcomes:?}");
+            assert_eq!(outcomes[machines - 1].as_ref().unwrap(), &expected);
+        });
+    }
+}
