@@ -23,18 +23,12 @@ MIN_INTERVAL = 0.1
 PAUSE_FACTOR = 50
 
 
-def _is_in_use(process: object) -> bool:
-    """Whether a `Popen` has not been waited for, and the task still refers to it or may be reading its output."""
-    fields = vars(process)
-    is_abandoned = process in (getattr(subprocess, "_active", None) or ())
-    is_running = bool(fields.get("pid")) and fields.get("returncode") is None
-    return is_running and bool(not is_abandoned or fields.get("stdout") or fields.get("stderr"))
-
-
 def _has_open_subprocess(kind: type = subprocess.Popen) -> bool:
+    """Whether nobody has waited for a `Popen` yet. One that the task has dropped may still be its server."""
     # A loop over all objects could take longer than the grace period.
-    processes = (value for value in gc.get_referrers(kind) if type(value) is kind)
-    return any(map(_is_in_use, processes)) or any(map(_has_open_subprocess, kind.__subclasses__()))
+    processes = (vars(value) for value in gc.get_referrers(kind) if type(value) is kind)
+    is_open = any(it.get("pid") and it.get("returncode") is None for it in processes)
+    return is_open or any(map(_has_open_subprocess, kind.__subclasses__()))
 
 
 def _has_ended_pipe() -> bool:
@@ -55,7 +49,6 @@ class Attempt:
         self.progress = progress
         self.is_cancelled = False
         self.has_restored = False
-        self.has_saved_since_restore = False
         self.next_save = 0.0
         self.next_report = 0.0
         #: The resource usage of the subprocesses that had ended at the last save.
@@ -103,7 +96,6 @@ def save(progress: object, *, force: bool = False) -> None:
     attempt = _own_attempt()
     if attempt is None:
         return
-    attempt.has_saved_since_restore = attempt.has_restored
     started, must_stop = time.monotonic(), attempt.is_cancelled
     if must_stop and attempt.may_have_used_subprocess():
         _process.report("standin: a task's last progress is not saved, because the stop may have ended its subprocess")
@@ -120,12 +112,12 @@ def save(progress: object, *, force: bool = False) -> None:
 def restore(default: T) -> T:
     """Returns the progress that this task has saved last, on any machine, or else `default`.
 
-    A task has one progress value, so it fails if it restores, saves and restores again.
+    A task has one progress value, so it fails if it calls this function twice.
     """
     attempt = _own_attempt()
     if attempt is None:
         return default
-    if attempt.has_saved_since_restore:
+    if attempt.has_restored:
         raise Permanent(
             "a task has one progress value, so a second `restore` would continue from the progress of its first part; "
             "run each part as a task of its own, or restore once and include the number of the part in the progress. "

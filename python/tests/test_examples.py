@@ -22,19 +22,21 @@ def test_training_that_is_killed_ends_with_the_weights_of_an_undisturbed_run(sit
         import train
         def disturbed(rate):
             import standin_jobs
-            save = standin_jobs.save
+            save, restore = standin_jobs.save, standin_jobs.restore
+            def restore_and_log(default):
+                log("starts", (progress := restore(default))[0])
+                return progress
             def save_and_die(progress):
                 save(progress, force=progress[0] == 500)
                 if progress[0] == 510 and not os.path.exists(f"killed-{{rate}}"):
                     log(f"killed-{{rate}}")
                     os.kill(os.getpid(), signal.SIGKILL)
-            standin_jobs.save = save_and_die
+            standin_jobs.save, standin_jobs.restore = save_and_die, restore_and_log
             train.EPOCHS = 1000
-            log("starts", standin.restore([0])[0])
             try:
                 return train.train(rate)
             finally:
-                standin_jobs.save = save
+                standin_jobs.save, standin_jobs.restore = save, restore
         train.EPOCHS = 1000
         with standin.start() as job:
             print((job.map(disturbed, [0.1])[0] == train.train(0.1)).all())

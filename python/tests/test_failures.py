@@ -12,7 +12,7 @@ COUNTING = """
     def count(n):
         step = standin.restore(0)
         log("starts", n, step, os.environ["MACHINE"])
-        subprocess.Popen(["setsid", "sleep", "600"])
+        os.system("setsid sleep 600 &")
         while not os.path.exists("go"):
             time.sleep(0.02)
             step += 1

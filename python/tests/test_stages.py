@@ -394,6 +394,7 @@ def test_the_output_of_an_interrupted_subprocess_does_not_become_progress(site: 
     "start",
     [
         "subprocess.Popen([sys.executable, 'server.py'])",
+        "subprocess.Popen([sys.executable, 'server.py']).pid",
         *(f"multiprocessing.get_context('{how}').Process(target=serve).start()" for how in ["fork", "forkserver"]),
     ],
 )
@@ -422,10 +423,13 @@ def test_a_failure_of_an_interrupted_server_does_not_become_progress(site: Site,
     assert job.exits(0) == "['nothing']\n"
 
 
-def test_a_second_part_of_a_task_cannot_restore_the_progress_of_the_first(site: Site) -> None:
-    job = site.run("""
+@pytest.mark.parametrize("after_save", ["pass", "raise OSError('the next attempt has nothing left to save')"])
+def test_a_second_part_of_a_task_cannot_restore_the_progress_of_the_first(site: Site, after_save: str) -> None:
+    job = site.run(f"""
         def add(n):
-            standin.save(total := standin.restore(0) + n)
+            if not (total := standin.restore(0)):
+                standin.save(total := n)
+                {after_save}
             return total
         with standin.start() as job:
             job.map(lambda n: (add(n), add(n)), [1])
