@@ -284,3 +284,16 @@ fn soak_needs_sshd_a_job_is_discarded_although_a_subprocess_has_left_its_group()
     drop(first);
     lab.start(&["--stop", "--discard"]).exits(0, &["the hosts no longer hold a job"]);
 }
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_the_data_of_a_peer_that_has_left_its_group_is_not_discarded() {
+    let lab = Lab::new();
+    // `timeout` starts a process group of its own.
+    lab.desk.prepend_to_program(r#"[ -n "${IS_WRAPPED-}" ] || IS_WRAPPED=1 exec timeout 600 "$0" "$@""#);
+    let first = lab.start(&[]);
+    let peers = pids(&first);
+    drop(first);
+    lab.start(&["--stop", "--discard"]).exits(1, &["does not exit after SIGKILL"]);
+    assert!(peers.into_iter().all(crate::run::is_alive));
+}
