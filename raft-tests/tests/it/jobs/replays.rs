@@ -383,7 +383,12 @@ fn after_a_restart_only_a_lone_process_can_skip_a_stage_with_other_inputs_and_fi
                     } else if !has_lost_input {
                         sleep(Duration::from_secs(10)).await;
                     }
-                    job.finish(numbers.iter().sum::<u64>()).await
+                    let outcome = job.finish(numbers.iter().sum::<u64>()).await;
+                    if outcome.is_err() {
+                        // A real process would exit now. This one must not keep the others waiting.
+                        job.result::<u64>().await?;
+                    }
+                    outcome
                 }
             })
             .await;
