@@ -6,12 +6,13 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::archive::{
-    Archive, Catalog, SavepointHead, SavepointName, SavepointReader, damaged, is_damage, missing_head,
-    with_suffix,
+    Archive, Catalog, GenerationRecords, IF_UNREADABLE, SavepointHead, SavepointName, SavepointReader,
+    damaged, is_damage, missing_head, with_suffix,
 };
 use crate::checkpoint::verify_copy;
 use crate::protocol::state::State;
 use crate::savepoint::{Location, Savepoint, SavepointError, describe};
+use crate::task::run_blocking;
 
 const CHECKPOINTS_IN_FLIGHT: usize = 8;
 
@@ -107,7 +108,7 @@ fn noting_refusal(error: io::Error, reader: &SavepointReader) -> io::Error {
 }
 
 async fn verify_contents(state: &State, reader: &SavepointReader) -> io::Result<()> {
-    let needed: HashSet<[u8; 32]> = kept_checkpoints(state).map(|(digest, _)| digest).collect();
+    let needed = needed_digests(state);
     let digests = reader.digests(|digest| needed.contains(digest));
     let Some(SavepointDamage { digest, error, others }) = find_damage(reader, digests).await? else {
         return Ok(());
@@ -180,7 +181,53 @@ pub(super) fn kept_checkpoints(state: &State) -> impl Iterator<Item = ([u8; 32],
     checkpoints.map(|(_, checkpoint)| (checkpoint.digest, checkpoint.copies > 0))
 }
 
+fn needed_digests(state: &State) -> HashSet<[u8; 32]> {
+    kept_checkpoints(state).map(|(digest, _)| digest).collect()
+}
+
 impl Archive {
+    /// The savepoint to which a cluster that has lost these checkpoints should roll back.
+    ///
+    /// Savepoints share parts, so the fallback for a damaged one may have the same damage. A rollback to it would
+    /// discard work and bring nothing back, so it is marked as damaged too.
+    pub(crate) async fn rollback_target(
+        &self,
+        records: &GenerationRecords,
+        lost: &[[u8; 32]],
+    ) -> io::Result<SavepointHead> {
+        let mut skipped_before = 0;
+        loop {
+            let (head, skipped) = Catalog::read(self).await?.best(records).await?;
+            if skipped.len() <= skipped_before {
+                return Ok(head);
+            }
+            skipped_before = skipped.len();
+            match self.verify_any(&head, lost).await {
+                Err(e) if is_damage(&e) => self.set_damage(head.name(), Some(e.to_string())).await?,
+                Err(e) => return Err(with_suffix(&e, format!("; {IF_UNREADABLE}"))),
+                Ok(()) => return Ok(head),
+            }
+        }
+    }
+
+    /// Fails if a savepoint needs all of these checkpoints, and has none of them intact.
+    async fn verify_any(&self, head: &SavepointHead, digests: &[[u8; 32]]) -> io::Result<()> {
+        let (state, reader) = self.load(head).await?;
+        let needed = run_blocking(move || needed_digests(&state)).await?;
+        let mut outcome = Ok(());
+        for digest in digests {
+            if !needed.contains(digest) {
+                return Ok(());
+            }
+            match find_damage(&reader, vec![*digest]).await? {
+                None => return Ok(()),
+                Some(found) if is_damage(&found.error) => outcome = Err(found.error),
+                Some(unreadable) => return Err(unreadable.error),
+            }
+        }
+        outcome
+    }
+
     /// Loads the state and the indexes of a savepoint, and checks that they agree with each other and with the head.
     pub(crate) async fn load(&self, head: &SavepointHead) -> io::Result<(State, SavepointReader)> {
         let (folder, lost_actors) = (head.name().folder(), head.lost_actors);
@@ -194,6 +241,6 @@ impl Archive {
             }
             Ok((state, reader))
         };
-        crate::task::run_blocking(check).await?
+        run_blocking(check).await?
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::archive::{Catalog, Generation, GenerationKind, is_damage};
+use crate::archive::{Generation, GenerationKind, is_damage};
 use crate::clock::Mono;
 use crate::id::{NodeId, RaftId};
 use crate::lock::lock;
@@ -116,7 +116,9 @@ impl Shared {
     ) -> io::Result<()> {
         let Some(cluster) = self.own_cluster() else { return Ok(()) };
         let records = own_records(savepoints, cluster).await?;
-        let best = Catalog::read(&savepoints.archive).await?.best(&records).await;
+        let state = consensus.applied().read(State::clone);
+        let lost = run_blocking(move || lost_checkpoints(&state)).await?;
+        let best = savepoints.archive.rollback_target(&records, &lost).await;
         if best.as_ref().is_err_and(is_damage)
             && let Some(newest) = consensus.applied().read(|s| s.extension.savepoints.newest.clone())
         {
@@ -124,7 +126,7 @@ impl Shared {
             let outcome = Ok(TakenSavepoint { is_complete: false, ..newest });
             drop(consensus.propose(Command::EndSavepoint { term, outcome }).await);
         }
-        let (head, _) = best?;
+        let head = best?;
         let record = Generation {
             base: records.next_base(head.index),
             kind: GenerationKind::Closed { savepoint: None },
@@ -169,6 +171,12 @@ impl Shared {
             }
         }
     }
+}
+
+/// The digests of the checkpoints that await a recovery.
+fn lost_checkpoints(state: &State) -> Vec<[u8; 32]> {
+    let lost = state.actors.iter().filter(|line| state.awaits_recovery(line));
+    lost.filter_map(|line| line.checkpoint()).map(|(_, checkpoint)| checkpoint.digest).collect()
 }
 
 fn read_store(state: &State, sign_fails: bool) -> StoreReading {

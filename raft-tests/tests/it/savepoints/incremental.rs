@@ -201,21 +201,6 @@ fn corrupt_packs_are_named_and_uploaded_again() {
     });
 }
 
-impl Site {
-    /// The first packs of the parts that were uploaded for a savepoint.
-    fn shared_packs_of(&self, savepoint: &str) -> Vec<String> {
-        let is_pack =
-            |path: &String| path.starts_with(&format!("packs/{savepoint}/")) && path.ends_with(".0");
-        self.store.paths().into_iter().filter(is_pack).collect()
-    }
-
-    fn flip_byte(&self, path: &str, at: usize) {
-        let mut bytes = self.store.get(path).unwrap();
-        bytes[at] ^= 1;
-        self.store.set(path, Some(bytes));
-    }
-}
-
 #[test]
 fn damage_behind_a_missing_pack_or_a_corrupt_index_is_uploaded_again() {
     for is_missing in [true, false] {

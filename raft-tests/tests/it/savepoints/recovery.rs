@@ -3,12 +3,13 @@
 use standin::actor::ActorRef;
 use standin::savepoint::{OldCluster, SavepointError};
 use standin::testing::{MemoryLocation, World};
-use standin::{Placement, Status};
+use standin::{Placement, Reason, Status};
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::time::sleep;
 
-use crate::savepoints::site::{COUNTERS, Faults, RECOVER_AFTER, Site, add_to_all};
+use crate::savepoints::site::{COUNTERS, Faults, RECOVER_AFTER, Site, add_to_all, bulk_named, create_bulks};
+use crate::support::bulk::Holds;
 use crate::support::{Add, Counter, Fragile, PATIENCE, on_simulated_ground, until};
 
 const SUPERSEDED: &str = "the cluster is being restored from a savepoint";
@@ -177,6 +178,59 @@ fn a_savepoint_with_a_missing_or_corrupt_part_is_reported_and_recovery_uses_the_
             assert!(listed.iter().all(|savepoint| savepoint.problem.is_some() == (savepoint.name == newest)));
         });
     }
+}
+
+/// Loses a cluster whose newest savepoints share a corrupt pack, and starts its recovery. The counter is 0 in the
+/// savepoint before those, and grows by one with each of them.
+async fn recover_from_a_corrupt_shared_pack(sharing_savepoints: u64) -> (Site, ActorRef<Counter>) {
+    const LENGTH: usize = 200_000;
+    let mut site = Site::sharing(13, 3).await;
+    let (peer, mut packs) = (site.peer(0), vec![]);
+    let counter = peer.create("c", Counter { n: 0 }, Placement::Here).await.unwrap();
+    peer.savepoint(PATIENCE).await.unwrap();
+    create_bulks(&peer, 0..1, LENGTH).await;
+    for _ in 0..sharing_savepoints {
+        peer.ask_durable(&counter, Add(1), PATIENCE).await.unwrap();
+        packs.extend(site.shared_packs_of(&peer.savepoint(PATIENCE).await.unwrap()));
+    }
+    let heads = || site.store.paths().iter().filter(|path| path.ends_with("/head")).count();
+    until("the old savepoints are deleted", || heads() == 3).await;
+    site.destroy(0..3);
+    assert_eq!(packs.len(), 1);
+    site.flip_byte(&packs[0], LENGTH / 2);
+    site.start(0..3).await;
+    (site, counter)
+}
+
+#[test]
+fn a_corrupt_pack_that_all_savepoints_share_rolls_back_no_other_work() {
+    on_simulated_ground(async {
+        let (mut site, counter) = recover_from_a_corrupt_shared_pack(3).await;
+        until("the machine has joined", || site.machines.peer(0).is_some()).await;
+        let peer = site.peer(0);
+        peer.joined(PATIENCE).await.unwrap();
+        let refusal = peer.ask_within(&bulk_named(0), Holds(vec![]), PATIENCE).await.unwrap_err();
+        assert_eq!((refusal.reason, site.generations()), (Reason::Lost, 2));
+        assert_eq!(peer.ask_durable(&counter, Add(1), PATIENCE).await.unwrap(), 4);
+
+        peer.stop(&bulk_named(0)).await.unwrap();
+        peer.savepoint(PATIENCE).await.unwrap();
+        site.destroy(0..3);
+        site.start(0..3).await;
+        assert_eq!(site.formed(0..3).await.ask(&counter, Add(0)).await.unwrap(), 4);
+    });
+}
+
+#[test]
+fn a_recovery_skips_the_savepoints_that_share_a_corrupt_pack() {
+    on_simulated_ground(async {
+        let (mut site, counter) = recover_from_a_corrupt_shared_pack(2).await;
+        for machine in 0..3 {
+            assert!(site.failure(machine).await.contains(SUPERSEDED));
+        }
+        site.start(0..3).await;
+        assert_eq!(site.formed(0..3).await.ask(&counter, Add(0)).await.unwrap(), 0);
+    });
 }
 
 #[test]

@@ -242,6 +242,19 @@ impl Site {
         paths.map(|path| self.store.get(&path).unwrap().len()).sum()
     }
 
+    /// The first packs of the parts that were uploaded for a savepoint.
+    pub fn shared_packs_of(&self, savepoint: &str) -> Vec<String> {
+        let is_pack =
+            |path: &String| path.starts_with(&format!("packs/{savepoint}/")) && path.ends_with(".0");
+        self.store.paths().into_iter().filter(is_pack).collect()
+    }
+
+    pub fn flip_byte(&self, path: &str, at: usize) {
+        let mut bytes = self.store.get(path).unwrap();
+        bytes[at] ^= 1;
+        self.store.set(path, Some(bytes));
+    }
+
     /// The path of a pack with checkpoints.
     pub fn pack_of(&self, savepoint: &str) -> String {
         let is_it =
