@@ -202,7 +202,8 @@ fn has_diverged(stage: &ActiveStage, header: &StageHeader) -> bool {
     let host = stage.peer.job_host();
     let workers = host.members(Some(SchedulerActor::KIND)).members;
     let is_upgrade = workers.iter().any(|it| it.standing == Standing::Up && it.program != host.program());
-    let is_alone = workers.iter().filter(|it| it.standing != Standing::Left).count() <= 1;
+    // Members that have left may be about to restart.
+    let is_alone = workers.len() <= 1;
     stage.memory.outcome.get().is_none()
         && (host.runs_same_program(header.site_of) || !(is_upgrade || is_alone))
 }

@@ -1,7 +1,7 @@
 //! What a process repeats when it runs the program again.
 
 use futures_util::future::try_join;
-use standin::job::{JobError, Stored, Task, TaskError};
+use standin::job::{Job, JobError, Stored, Task, TaskError};
 use standin::testing::Process;
 use std::collections::HashSet;
 use std::ops::ControlFlow::{Break, Continue};
@@ -354,7 +354,7 @@ fn a_program_that_skips_the_error_of_a_stream_after_its_scope_cannot_finish_the_
 fn a_process_that_skips_a_stage_with_other_inputs_cannot_finish_the_job_until_it_revises() {
     on_simulated_ground(async {
         let cluster = start(2, standin::job::kinds).await;
-        let job_on = async |at: usize| standin::job::Job::on(cluster.peer(at).clone()).await.unwrap();
+        let job_on = async |at: usize| Job::on(cluster.peer(at).clone()).await.unwrap();
         let (first, second) = (job_on(0).await, job_on(1).await);
         first.run_async("copy", [1_u8], async |n, _| Ok(n)).await.unwrap();
         let error = second.run_async("copy", [2_u8], async |n, _| Ok(n)).await.unwrap_err().to_string();
@@ -363,6 +363,42 @@ fn a_process_that_skips_a_stage_with_other_inputs_cannot_finish_the_job_until_it
         first.revise(1).and_then(|()| second.revise(1)).unwrap();
         let (own, other) = tokio::join!(second.finish(2_u8), first.finish(2_u8));
         assert_eq!((own.unwrap(), other.unwrap()), (2, 2));
+    });
+}
+
+#[test]
+fn a_process_that_skips_a_stage_with_other_inputs_contributes_nothing_to_later_ones() {
+    on_simulated_ground(async {
+        let cluster = start(2, standin::job::kinds).await;
+        let job_on = async |at: usize| Job::on(cluster.peer(at).clone()).await.unwrap();
+        let (healthy, diverged) = (job_on(0).await, job_on(1).await);
+        let later_stages = async |job: &Job, numbers: Vec<u8>| {
+            let sum: u8 = numbers.iter().sum();
+            [
+                job.run_async("again", numbers, async |n, _| Ok(n)).await.map(|all| all.iter().sum()),
+                job.once("sum", move || Ok(sum)).await,
+                job.scope("scoped sum", || async move { Ok(sum) }).await,
+            ]
+            .map(|outcome| outcome.map_err(|error| error.to_string()))
+        };
+        let numbers = healthy.run_async("copy", [1_u8, 2], async |n, _| Ok(n)).await.unwrap();
+        let error = diverged.run_async("copy", [1_u8], async |n, _| Ok(n)).await.unwrap_err().to_string();
+        let own = later_stages(&diverged, vec![]).await;
+        assert_eq!(later_stages(&healthy, numbers).await, [Ok(3), Ok(3), Ok(3)]);
+        assert_eq!(own, [Ok(0), Err(error.clone()), Err(error)]);
+    });
+}
+
+#[test]
+fn a_process_with_other_inputs_cannot_finish_the_job_while_the_others_have_left() {
+    on_simulated_ground(async {
+        let mut cluster = start(2, standin::job::kinds).await;
+        let first = Job::on(cluster.peer(0).clone()).await.unwrap();
+        let second = Job::on(cluster.peer(1).clone()).await.unwrap();
+        first.run_async("copy", [1_u8], async |n, _| Ok(n)).await.unwrap();
+        cluster.leave(0).await.unwrap();
+        let error = second.run_async("copy", [2_u8], async |n, _| Ok(n)).await.unwrap_err().to_string();
+        assert_eq!(second.finish(0_u8).await.unwrap_err().to_string(), error);
     });
 }
 

@@ -29,6 +29,11 @@ impl StageScope {
         }
     }
 
+    /// The error of such a stage in the root, unless the program has revised since.
+    pub(in crate::job::tasks) fn mismatch(&self) -> Option<JobError> {
+        lock(&self.root().names).mismatch.clone()
+    }
+
     /// The loop with this key has an agreed outcome, which does not depend on the errors that its rounds have skipped.
     pub(in crate::job::tasks) fn resolve_skipped_errors(&self, key: &str) {
         let is_inside = |prefix: &str| prefix.strip_prefix(key).is_some_and(|rest| rest.starts_with('@'));
@@ -38,7 +43,7 @@ impl StageScope {
     /// Checks all scopes, because a spawned task may have got its data from any of them.
     pub(in crate::job) fn check_no_error_unresolved(&self) -> Result<(), JobError> {
         let skipped = lock(&self.root().unresolved_errors).values().next().cloned();
-        skipped.or_else(|| lock(&self.root().names).mismatch.clone()).map_or(Ok(()), Err)
+        skipped.or_else(|| self.mismatch()).map_or(Ok(()), Err)
     }
 
     pub(in crate::job::tasks) fn check_no_error_skipped(&self) -> Result<(), JobError> {
