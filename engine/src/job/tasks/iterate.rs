@@ -148,11 +148,12 @@ impl Job {
                 })
             });
             let agreed = match proposed {
-                Some(Ok(proposed)) => self.agree(&name, &next, Some(Arc::new(proposed)), handles).await?,
+                Some(Ok(proposed)) => self.agree(&name, &next, Some(Arc::new(proposed)), handles).await,
                 // A step also fails if it fetches a value of a round that was discarded meanwhile.
-                Some(Err(error)) if !self.is_behind(&name, round + 1).await => return Err(error),
-                _ => None,
+                Some(Err(error)) if !self.is_behind(&name, round + 1).await => Err(error),
+                _ => Ok(None),
             };
+            let agreed = agreed.inspect_err(|_| name.0.scope.inherit_skipped_error(&name.0.key))?;
             drop(next);
             (round, outcome) = match agreed {
                 Some(agreed) => (round + 1, agreed),

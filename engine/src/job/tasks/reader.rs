@@ -21,6 +21,7 @@ use crate::job::tasks::delivery::{DeliveredOutcomes, DeliveryFault};
 use crate::job::tasks::finished::{finished_error, permit_tasks};
 use crate::job::tasks::plan::ActiveStage;
 use crate::job::tasks::runner;
+use crate::job::tasks::scope::skipped_errors::InputMismatch;
 use crate::job::{JobError, codec, values};
 use crate::lock::lock;
 use crate::peer::Peer;
@@ -216,7 +217,8 @@ async fn resolve_conflict(stage: &ActiveStage, header: &StageHeader) -> Result<(
     if header.digest != stage.plan.digest || !stage.plan.name.scope.is_foreign_site(header.site).await {
         let error = conflict(stage, header);
         if has_diverged(stage, header) {
-            stage.plan.name.scope.note_mismatch(error.clone());
+            let is_revisable = !stage.peer.job_host().runs_same_program(header.site_of);
+            stage.plan.name.scope.note_mismatch(InputMismatch { error: error.clone(), is_revisable });
         }
         return Err(error);
     }

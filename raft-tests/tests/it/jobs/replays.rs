@@ -351,7 +351,7 @@ fn a_program_that_skips_the_error_of_a_stream_after_its_scope_cannot_finish_the_
 }
 
 #[test]
-fn a_process_that_skips_a_stage_with_other_inputs_cannot_finish_the_job_until_it_revises() {
+fn a_process_that_skips_a_stage_with_other_inputs_cannot_finish_the_job_even_if_it_revises() {
     on_simulated_ground(async {
         let cluster = start(2, standin::job::kinds).await;
         let job_on = async |at: usize| Job::on(cluster.peer(at).clone()).await.unwrap();
@@ -361,7 +361,8 @@ fn a_process_that_skips_a_stage_with_other_inputs_cannot_finish_the_job_until_it
         assert!(error.contains("different inputs"), "{error}");
         assert_eq!(second.finish(0_u8).await.unwrap_err().to_string(), error);
         first.revise(1).and_then(|()| second.revise(1)).unwrap();
-        let (own, other) = tokio::join!(second.finish(2_u8), first.finish(2_u8));
+        assert_eq!(second.finish(0_u8).await.unwrap_err().to_string(), error);
+        let (own, other) = tokio::join!(second.result::<u8>(), first.finish(2_u8));
         assert_eq!((own.unwrap(), other.unwrap()), (2, 2));
     });
 }
@@ -399,6 +400,30 @@ fn a_process_with_other_inputs_cannot_finish_the_job_while_the_others_have_left(
         cluster.leave(0).await.unwrap();
         let error = second.run_async("copy", [2_u8], async |n, _| Ok(n)).await.unwrap_err().to_string();
         assert_eq!(second.finish(0_u8).await.unwrap_err().to_string(), error);
+        second.revise(1).unwrap();
+        assert_eq!(second.finish(2_u8).await.unwrap(), 2);
+    });
+}
+
+#[test]
+fn a_process_that_skips_a_scope_with_other_inputs_contributes_nothing_to_later_stages() {
+    on_simulated_ground(async {
+        let cluster = start(2, standin::job::kinds).await;
+        let program = async |at: usize, inputs: &[u8]| {
+            let job = Job::on(cluster.peer(at).clone()).await.unwrap();
+            sleep(Duration::from_secs(at as u64)).await;
+            let copy = |n: u8, _| async move {
+                sleep(Duration::from_secs(5)).await;
+                Ok(n)
+            };
+            let numbers =
+                job.scope("all", || job.run_async("copy", inputs.to_vec(), copy).into_future()).await;
+            let sum: u8 = numbers.unwrap_or_default().iter().sum();
+            job.once("sum", move || Ok(sum)).await
+        };
+        let (healthy, diverged) = tokio::join!(program(0, &[1, 2]), program(1, &[1]));
+        assert_eq!(healthy.unwrap(), 3);
+        assert!(diverged.unwrap_err().to_string().contains("different inputs"));
     });
 }
 

@@ -6,6 +6,17 @@ use crate::job::JobError;
 use crate::job::tasks::scope::{RoundPhase, StageScope};
 use crate::lock::lock;
 
+/// The error of a stage or loop whose results this process lacks.
+pub(in crate::job::tasks) struct InputMismatch {
+    pub(in crate::job::tasks) error: JobError,
+    /// Whether `revise` clears it, because all processes may have changed their inputs on purpose.
+    pub(in crate::job::tasks) is_revisable: bool,
+}
+
+fn is_round_of(key: &str, prefix: &str) -> bool {
+    prefix.strip_prefix(key).is_some_and(|rest| rest.starts_with('@'))
+}
+
 impl StageScope {
     /// A tokio task that a closed round has left behind affects no result. If the loop's own task is the reader, the
     /// stream has outlived its round, and the whole program lacks its results.
@@ -21,23 +32,33 @@ impl StageScope {
     }
 
     /// A stage has other inputs in this process than in the others. In the root, the program may still revise.
-    pub(in crate::job::tasks) fn note_mismatch(&self, error: JobError) {
+    pub(in crate::job::tasks) fn note_mismatch(&self, mismatch: InputMismatch) {
         if self.is_root() {
-            lock(&self.names).mismatch.get_or_insert(error);
+            lock(&self.names).mismatch.get_or_insert(mismatch);
         } else {
-            self.note_skipped_error(error);
+            self.note_skipped_error(mismatch.error);
         }
     }
 
     /// The error of such a stage in the root, unless the program has revised since.
     pub(in crate::job::tasks) fn mismatch(&self) -> Option<JobError> {
-        lock(&self.root().names).mismatch.clone()
+        lock(&self.root().names).mismatch.as_ref().map(|mismatch| mismatch.error.clone())
     }
 
     /// The loop with this key has an agreed outcome, which does not depend on the errors that its rounds have skipped.
     pub(in crate::job::tasks) fn resolve_skipped_errors(&self, key: &str) {
-        let is_inside = |prefix: &str| prefix.strip_prefix(key).is_some_and(|rest| rest.starts_with('@'));
-        lock(&self.root().unresolved_errors).retain(|prefix, _| !is_inside(prefix));
+        lock(&self.root().unresolved_errors).retain(|prefix, _| !is_round_of(key, prefix));
+    }
+
+    /// The loop with this key has failed in this scope. If the cause affects only this process, the others continue
+    /// with the loop's result.
+    pub(in crate::job::tasks) fn inherit_skipped_error(&self, key: &str) {
+        let error = lock(&self.root().unresolved_errors)
+            .iter()
+            .find_map(|(prefix, error)| is_round_of(key, prefix).then(|| error.clone()));
+        if let Some(error) = error {
+            self.note_mismatch(InputMismatch { error, is_revisable: false });
+        }
     }
 
     /// Checks all scopes, because a spawned task may have got its data from any of them.
