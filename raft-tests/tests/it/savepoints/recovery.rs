@@ -195,6 +195,7 @@ async fn recover_from_a_corrupt_shared_pack(sharing_savepoints: u64) -> (Site, A
     }
     let heads = || site.store.paths().iter().filter(|path| path.ends_with("/head")).count();
     until("the old savepoints are deleted", || heads() == 3).await;
+    drop(peer);
     site.destroy(0..3);
     assert_eq!(packs.len(), 1);
     site.flip_byte(&packs[0], LENGTH / 2);
@@ -209,12 +210,13 @@ fn a_corrupt_pack_that_all_savepoints_share_rolls_back_no_other_work() {
         until("the machine has joined", || site.machines.peer(0).is_some()).await;
         let peer = site.peer(0);
         peer.joined(PATIENCE).await.unwrap();
-        let refusal = peer.ask_within(&bulk_named(0), Holds(vec![]), PATIENCE).await.unwrap_err();
+        let refusal = peer.ask_within(&bulk_named(0), Holds(vec![].into()), PATIENCE).await.unwrap_err();
         assert_eq!((refusal.reason, site.generations()), (Reason::Lost, 2));
         assert_eq!(peer.ask_durable(&counter, Add(1), PATIENCE).await.unwrap(), 4);
 
         peer.stop(&bulk_named(0)).await.unwrap();
         peer.savepoint(PATIENCE).await.unwrap();
+        drop(peer);
         site.destroy(0..3);
         site.start(0..3).await;
         assert_eq!(site.formed(0..3).await.ask(&counter, Add(0)).await.unwrap(), 4);
