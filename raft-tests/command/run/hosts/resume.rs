@@ -294,6 +294,8 @@ fn soak_needs_sshd_the_data_of_a_peer_that_has_left_its_group_is_not_discarded()
     let first = lab.start(&[]);
     let peers = pids(&first);
     drop(first);
-    lab.start(&["--stop", "--discard"]).exits(1, &["does not exit after SIGKILL"]);
+    for options in [&["--stop", "--discard"][..], &["--stop"]] {
+        lab.start(options).exits(1, &["outside the job's process group"]);
+    }
     assert!(peers.into_iter().all(crate::run::is_alive));
 }

@@ -341,13 +341,15 @@ halt() {
         polls=$((polls + 1))
         if [ "$1" = KILL ] || [ "$polls" -ge 150 ]; then
             deliver KILL
-            # A process in another group may have inherited the lock. It counts only if it is the peer.
-            ! has_lost_runner || kill -s 0 -- "-$(content pid)" 2>/dev/null || is_locked data/lock ||
-                rm -f "$dir/running"
+            # A process in another group may have inherited the lock.
+            ! has_lost_runner || kill -s 0 -- "-$(content pid)" 2>/dev/null || rm -f "$dir/running"
         fi
         [ "$polls" -lt 200 ] || fail "the process does not exit after SIGKILL"
         sleep 0.2
     done
+    # A wrapper such as `timeout` puts the peer in another process group, which gets no signal.
+    [ ! -f "$dir/data/lock" ] || flock -w 10 -s 7 7<"$dir/data/lock" ||
+        fail "a process outside the job's process group still uses $dir/data; kill it first"
 }
 
 # Lets a job that this host has vacated be installed again.
@@ -379,9 +381,6 @@ add_id() { { content "$1" | tail -n 31 && echo "$id"; } >"$dir/$1.new" && mv "$d
 discard() {
     stop KILL
     is_ours || return 0
-    # A wrapper such as `timeout` puts the peer in another process group, which gets no signal.
-    [ ! -f "$dir/data/lock" ] || flock -w 10 -s 7 7<"$dir/data/lock" ||
-        fail "a process outside the job's process group still uses $dir/data; kill it first"
     # This makes room for the lists on a full disk. A launcher can send the program again.
     rm -rf "${dir:?}/bin" "$dir/settings.toml" "$dir/status.new"
     [ -z "${1-}" ] || add_id vacated || exit 1
