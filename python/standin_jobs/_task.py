@@ -98,7 +98,10 @@ def save(progress: object, *, force: bool = False) -> None:
         return
     started, must_stop = time.monotonic(), attempt.is_cancelled
     if must_stop and attempt.may_have_used_subprocess():
-        _process.report("standin: a task's last progress is not saved, because the stop may have ended its subprocess")
+        _process.report(
+            "standin: a task's last progress is not saved, because the stop may have ended its subprocess; "
+            "if it needs none at this point, wait for each `Popen` that it has started"
+        )
         raise Cancelled
     if force or must_stop or started >= attempt.next_save:
         attempt.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
