@@ -124,7 +124,10 @@ impl Shared {
         {
             // Callers stop waiting for a recovery, and learn of the loss.
             let outcome = Ok(TakenSavepoint { is_complete: false, ..newest });
-            drop(consensus.propose(Command::EndSavepoint { term, outcome }).await);
+            if let Ok((index, _)) = consensus.propose(Command::EndSavepoint { term, outcome }).await {
+                // No savepoint protects the remaining state.
+                self.on_savepoint_request(index, false);
+            }
         }
         let head = best?;
         let record = Generation {

@@ -214,8 +214,10 @@ fn a_corrupt_pack_that_all_savepoints_share_rolls_back_no_other_work() {
         assert_eq!((refusal.reason, site.generations()), (Reason::Lost, 2));
         assert_eq!(peer.ask_durable(&counter, Add(1), PATIENCE).await.unwrap(), 4);
 
+        let before = site.store.paths();
         peer.stop(&bulk_named(0)).await.unwrap();
-        peer.savepoint(PATIENCE).await.unwrap();
+        let is_new_head = |path: &String| path.ends_with("/head") && !before.contains(path);
+        until("a usable savepoint is taken", || site.store.paths().iter().any(is_new_head)).await;
         drop(peer);
         site.destroy(0..3);
         site.start(0..3).await;
