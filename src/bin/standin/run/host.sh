@@ -69,6 +69,12 @@ program() { content job | cut -d ' ' -f 3; }
 has_program() { [ -n "$(ls -A "$dir/bin/$1" 2>/dev/null)" ]; }
 has_ended() { content ended | grep -q -x -F -e "$id"; }
 
+# A wrapper such as `timeout` puts the peer in another process group, which gets no signal.
+require_unused_data() {
+    [ ! -f "$dir/data/lock" ] || flock -w 10 -s 7 7<"$dir/data/lock" ||
+        fail "a process outside the job's process group still uses $dir/data; kill it first"
+}
+
 # describe FILE: replies with the file if it is about the current job. An earlier release leaves the file behind.
 describe() {
     line=$(content "$1")
@@ -223,6 +229,7 @@ kill -s KILL 0'
 start() {
     lock && is_ours && [ ! -e "$dir/stopped" ] && ! is_running || return 0
     ! is_final "$(exit_status)" || return 0
+    require_unused_data
     enter_work
     rm -f "$dir/running" "$dir/status" "$dir/draining" "$dir/followed" "$dir/data/standin-outcome" || exit 1
     exec 9>"$dir/running"
@@ -347,9 +354,7 @@ halt() {
         [ "$polls" -lt 200 ] || fail "the process does not exit after SIGKILL"
         sleep 0.2
     done
-    # A wrapper such as `timeout` puts the peer in another process group, which gets no signal.
-    [ ! -f "$dir/data/lock" ] || flock -w 10 -s 7 7<"$dir/data/lock" ||
-        fail "a process outside the job's process group still uses $dir/data; kill it first"
+    require_unused_data
 }
 
 # Lets a job that this host has vacated be installed again.
