@@ -296,8 +296,8 @@ impl Job {
     /// - [`JobError::Stage`] if a restart of the job has retried a task whose failure this process has received.
     /// - The error of [`Results::next`](super::Results::next) that the program has skipped.
     /// - The error of a stage whose inputs differ from the job's. If no running process of the same program has started
-    ///   that stage, there are three exceptions: in a job's only process, during a rolling upgrade, and after a later
-    ///   call of [`Job::revise`] if the stage was outside any loop or scope.
+    ///   that stage, there are three exceptions: in a job's only process, during a rolling upgrade, and if the
+    ///   program has called [`Job::revise`] and run the stage again, outside any loop or scope.
     /// - [`JobError::Codec`] if the final result has a different type, or if `result` does not fit into a message
     ///   (almost 16 MiB) and the job has several processes.
     pub async fn finish<R: Serialize + DeserializeOwned>(&self, result: R) -> Result<R, JobError> {

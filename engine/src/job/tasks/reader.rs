@@ -21,7 +21,7 @@ use crate::job::tasks::delivery::{DeliveredOutcomes, DeliveryFault};
 use crate::job::tasks::finished::{finished_error, permit_tasks};
 use crate::job::tasks::plan::ActiveStage;
 use crate::job::tasks::runner;
-use crate::job::tasks::scope::skipped_errors::InputMismatch;
+use crate::job::tasks::scope::skipped_errors::{InputMismatch, RevisableStage};
 use crate::job::{JobError, codec, values};
 use crate::lock::lock;
 use crate::peer::Peer;
@@ -218,7 +218,13 @@ async fn resolve_conflict(stage: &ActiveStage, header: &StageHeader) -> Result<(
         let error = conflict(stage, header);
         if has_diverged(stage, header) {
             let is_revisable = !stage.peer.job_host().runs_same_program(header.site_of);
-            stage.plan.name.scope.note_mismatch(InputMismatch { error: error.clone(), is_revisable });
+            let name = &stage.plan.name;
+            let revisable = is_revisable.then(|| RevisableStage {
+                name: name.claim.name.clone(),
+                inputs_digest: stage.plan.digest.clone(),
+                revisions: name.scope.revisions(),
+            });
+            name.scope.note_mismatch(InputMismatch { error: error.clone(), revisable });
         }
         return Err(error);
     }

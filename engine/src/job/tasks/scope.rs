@@ -97,8 +97,8 @@ struct UsedNames {
     /// The number in the last call of `revise`, and a digest of all calls and their positions among the stages.
     revision: Option<(u64, u64)>,
     revision_race: RevisionRace,
-    /// The first stage whose inputs differ from the job's.
-    mismatch: Option<skipped_errors::InputMismatch>,
+    /// The stages whose inputs differ from the job's.
+    mismatches: Vec<skipped_errors::InputMismatch>,
 }
 
 /// Uses of a name by spawned tasks, during rounds that this process has skipped.
@@ -278,7 +278,6 @@ impl StageScope {
             let parts = [earlier.map_or(0, |(_, digest)| digest), position, number].map(u64::to_le_bytes);
             let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(parts.as_flattened()).as_bytes();
             names.revision_race.note_revision();
-            names.mismatch.take_if(|mismatch| mismatch.is_revisable);
             names.revision = Some((number, u64::from_le_bytes([a, b, c, d, e, f, g, h])));
         }
         Ok(())

@@ -361,7 +361,8 @@ fn a_process_that_skips_a_stage_with_other_inputs_cannot_finish_the_job_even_if_
         assert!(error.contains("different inputs"), "{error}");
         assert_eq!(second.finish(0_u8).await.unwrap_err().to_string(), error);
         first.revise(1).and_then(|()| second.revise(1)).unwrap();
-        assert_eq!(second.finish(0_u8).await.unwrap_err().to_string(), error);
+        let refused = tokio::time::timeout(PATIENCE, second.finish(0_u8)).await.unwrap();
+        assert_eq!(refused.unwrap_err().to_string(), error);
         let (own, other) = tokio::join!(second.result::<u8>(), first.finish(2_u8));
         assert_eq!((own.unwrap(), other.unwrap()), (2, 2));
     });
@@ -391,7 +392,7 @@ fn a_process_that_skips_a_stage_with_other_inputs_contributes_nothing_to_later_o
 }
 
 #[test]
-fn a_process_with_other_inputs_cannot_finish_the_job_while_the_others_have_left() {
+fn a_process_with_other_inputs_whose_peers_have_left_must_revise_and_repeat_the_stage() {
     on_simulated_ground(async {
         let mut cluster = start(2, standin::job::kinds).await;
         let first = Job::on(cluster.peer(0).clone()).await.unwrap();
@@ -401,7 +402,9 @@ fn a_process_with_other_inputs_cannot_finish_the_job_while_the_others_have_left(
         let error = second.run_async("copy", [2_u8], async |n, _| Ok(n)).await.unwrap_err().to_string();
         assert_eq!(second.finish(0_u8).await.unwrap_err().to_string(), error);
         second.revise(1).unwrap();
-        assert_eq!(second.finish(2_u8).await.unwrap(), 2);
+        assert_eq!(second.finish(0_u8).await.unwrap_err().to_string(), error);
+        let numbers = second.run_async("copy", [2_u8], async |n, _| Ok(n)).await.unwrap();
+        assert_eq!(second.finish(numbers).await.unwrap(), [2]);
     });
 }
 

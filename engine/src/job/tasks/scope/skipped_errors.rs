@@ -1,5 +1,6 @@
 //! Errors after which this process lacks results that the others have. What it then computes must not count.
 
+use serde_bytes::ByteBuf;
 use tokio::task;
 
 use crate::job::JobError;
@@ -9,8 +10,15 @@ use crate::lock::lock;
 /// The error of a stage or loop whose results this process lacks.
 pub(in crate::job::tasks) struct InputMismatch {
     pub(in crate::job::tasks) error: JobError,
-    /// Whether `revise` clears it, because all processes may have changed their inputs on purpose.
-    pub(in crate::job::tasks) is_revisable: bool,
+    /// Set if all processes may have changed the stage's inputs on purpose.
+    pub(in crate::job::tasks) revisable: Option<RevisableStage>,
+}
+
+/// A stage that the program may run again after `revise`, in order to get its results.
+pub(in crate::job::tasks) struct RevisableStage {
+    pub(in crate::job::tasks) name: String,
+    pub(in crate::job::tasks) inputs_digest: ByteBuf,
+    pub(in crate::job::tasks) revisions: u64,
 }
 
 fn is_round_of(key: &str, prefix: &str) -> bool {
@@ -34,15 +42,31 @@ impl StageScope {
     /// A stage has other inputs in this process than in the others. In the root, the program may still revise.
     pub(in crate::job::tasks) fn note_mismatch(&self, mismatch: InputMismatch) {
         if self.is_root() {
-            lock(&self.names).mismatch.get_or_insert(mismatch);
+            lock(&self.names).mismatches.push(mismatch);
         } else {
             self.note_skipped_error(mismatch.error);
         }
     }
 
-    /// The error of such a stage in the root, unless the program has revised since.
-    pub(in crate::job::tasks) fn mismatch(&self) -> Option<JobError> {
-        lock(&self.root().names).mismatch.as_ref().map(|mismatch| mismatch.error.clone())
+    /// Fails after a mismatch, unless this stage repeats the mismatched one after `revise`, and so resolves it.
+    pub(in crate::job::tasks) fn admit_stage(
+        &self,
+        name: &str,
+        inputs_digest: &ByteBuf,
+    ) -> Result<(), JobError> {
+        let revisions = self.root().revisions();
+        let is_repeated = |stage: &RevisableStage| {
+            stage.name == name && stage.inputs_digest == *inputs_digest && stage.revisions != revisions
+        };
+        let resolved = lock(&self.root().names)
+            .mismatches
+            .extract_if(.., |mismatch| mismatch.revisable.as_ref().is_some_and(is_repeated))
+            .count();
+        self.mismatch().filter(|_| resolved == 0).map_or(Ok(()), Err)
+    }
+
+    fn mismatch(&self) -> Option<JobError> {
+        lock(&self.root().names).mismatches.first().map(|mismatch| mismatch.error.clone())
     }
 
     /// The loop with this key has an agreed outcome, which does not depend on the errors that its rounds have skipped.
@@ -57,7 +81,7 @@ impl StageScope {
             .iter()
             .find_map(|(prefix, error)| is_round_of(key, prefix).then(|| error.clone()));
         if let Some(error) = error {
-            self.note_mismatch(InputMismatch { error, is_revisable: false });
+            self.note_mismatch(InputMismatch { error, revisable: None });
         }
     }
 
