@@ -465,3 +465,23 @@ fn after_a_restart_only_a_lone_process_can_skip_a_stage_with_other_inputs_and_fi
         });
     }
 }
+
+#[test]
+fn a_program_can_revise_after_other_inputs_and_repeat_all_its_stages() {
+    on_simulated_ground(async {
+        let mut cluster = start(2, standin::job::kinds).await;
+        let first = Job::on(cluster.peer(0).clone()).await.unwrap();
+        let second = Job::on(cluster.peer(1).clone()).await.unwrap();
+        let pipeline = async |job: &Job, input: u8| {
+            let base = job.scope("prepare", || job.once("base", || Ok(10_u8))).await?;
+            job.run_async("copy", [base + input], async |n, _| Ok(n)).await
+        };
+        pipeline(&first, 1).await.unwrap();
+        cluster.leave(0).await.unwrap();
+        let error = pipeline(&second, 2).await.unwrap_err().to_string();
+        second.revise(1).unwrap();
+        assert_eq!(second.once("new", || Ok(0_u8)).await.unwrap_err().to_string(), error);
+        let numbers = pipeline(&second, 2).await.unwrap();
+        assert_eq!(second.finish(numbers).await.unwrap(), [12]);
+    });
+}

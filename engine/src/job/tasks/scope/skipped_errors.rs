@@ -48,21 +48,25 @@ impl StageScope {
         }
     }
 
-    /// Fails after a mismatch, unless this stage repeats the mismatched one after `revise`, and so resolves it.
+    /// After a mismatch, the program may only revise and repeat its stages. Repeating the mismatched one resolves it.
     pub(in crate::job::tasks) fn admit_stage(
         &self,
         name: &str,
         inputs_digest: &ByteBuf,
     ) -> Result<(), JobError> {
         let revisions = self.root().revisions();
-        let is_repeated = |stage: &RevisableStage| {
-            stage.name == name && stage.inputs_digest == *inputs_digest && stage.revisions != revisions
-        };
-        let resolved = lock(&self.root().names)
-            .mismatches
-            .extract_if(.., |mismatch| mismatch.revisable.as_ref().is_some_and(is_repeated))
-            .count();
-        self.mismatch().filter(|_| resolved == 0).map_or(Ok(()), Err)
+        let mut names = lock(&self.root().names);
+        let Some(first) = names.mismatches.first() else { return Ok(()) };
+        let is_revised =
+            |it: &InputMismatch| it.revisable.as_ref().is_some_and(|it| it.revisions != revisions);
+        // A stage in a round belongs to a loop that has passed this check.
+        let is_repetition = !self.is_root() || names.uses.get(name).is_some_and(|uses| *uses > 1);
+        if !is_repetition || !names.mismatches.iter().all(is_revised) {
+            return Err(first.error.clone());
+        }
+        let is_this = |stage: &RevisableStage| stage.name == name && stage.inputs_digest == *inputs_digest;
+        names.mismatches.retain(|mismatch| !mismatch.revisable.as_ref().is_some_and(is_this));
+        Ok(())
     }
 
     fn mismatch(&self) -> Option<JobError> {
