@@ -139,7 +139,9 @@ fn soak_a_recovery_from_a_savepoint_ends_the_commands_of_a_survivor() {
     let location = machines.desk.0.create_dir("saved");
     machines.desk.0.set([("STANDIN_SAVEPOINTS", location)]);
     machines.desk.0.set([("STANDIN_RECOVER_AFTER", "5s"), ("STANDIN_SAVEPOINT_EVERY", "1s")]);
-    let (desk, script) = (&machines.desk, format!("setsid sleep 600 >/dev/null 2>&1 &\n{COUNTING}"));
+    let desk = &machines.desk;
+    // An attempt that completes must stop its daemon. The interrupted attempts never reach that line.
+    let script = format!("setsid sleep 600 >/dev/null 2>&1 &\n{COUNTING}\nkill $!");
     let start = |at| machines.start(at, "--each x=a,b,c -j 1", &script);
     let mut processes = [0, 1, 2].map(start);
     desk.wait_for_files(&["waits-a", "waits-b", "waits-c"]);
