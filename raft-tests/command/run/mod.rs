@@ -150,7 +150,11 @@ impl Desk {
 
     /// Gives a shell the command that an earlier run has printed.
     fn continue_after(&self, output: &str) -> Launcher {
-        let line = output.split_once("To continue, run:\n").unwrap().1.lines().next().unwrap();
+        self.run_line_after("To continue, run:\n", output)
+    }
+
+    fn run_line_after(&self, heading: &str, output: &str) -> Launcher {
+        let line = output.split_once(heading).unwrap().1.lines().next().unwrap();
         Launcher::start(self.0.command("sh").args(["-c", &format!("exec env {line}")]))
     }
 

@@ -161,3 +161,15 @@ fn needs_sshd_the_file_of_an_interrupted_process_replaces_no_local_file() {
     assert_eq!(["out/model.from-a", "out/new"].map(|name| lab.desk.read(name)), ["half"; 2]);
     assert!(!lab.desk.path("out/same.from-a").exists());
 }
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_successful_run_prints_one_command_that_deletes_its_kept_job() {
+    let lab = single_host();
+    imitate(&lab, "returned", "");
+    lab.start(&[]).exits_with(0);
+    let output = lab.start(&["--resume"]).exits_with(0);
+    assert_eq!(output.matches("--discard").count(), 1, "{output}");
+    lab.desk.run_line_after("To delete that data, run:\n", &output).exits_with(0);
+    assert!(!lab.holds_job(0));
+}

@@ -1,4 +1,4 @@
-//! The command line that continues a job.
+//! The command line that continues or deletes a job.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -64,6 +64,11 @@ impl NextCommand {
     /// Unlike `--resume`, this command does not install a program that has been rebuilt in the meantime.
     pub fn reattach(&self) -> String {
         self.line(self.launcher.clone())
+    }
+
+    /// The command that deletes a job on hosts, and starts no new one.
+    pub fn delete(&self) -> String {
+        self.line([&self.launcher[..], &["--stop".into(), "--discard".into()]].concat())
     }
 
     fn line(&self, mut options: Vec<OsString>) -> String {

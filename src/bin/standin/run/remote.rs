@@ -116,7 +116,8 @@ impl Fleet {
             format!("{hosts}\nRepeat this command when they are reachable, unless they are permanently gone")
         })?;
         self.console.notify(if stopped.contains(&Ok(true)) {
-            "the job is stopped; to continue it, run its command with --resume; to delete its data, add --discard"
+            "the job is stopped; to continue it, run its command with --resume; to delete its data, use \
+             --stop --discard"
         } else if discards {
             "the hosts no longer hold a job with this name"
         } else {

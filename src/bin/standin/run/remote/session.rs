@@ -214,13 +214,11 @@ impl Fleet {
                     launcher.complete_entry(entry, &end).await;
                 }
                 let next = if end == RunEnd::Finished && delivered == Ok(true) {
-                    "The run has succeeded. To delete that data, use --stop --discard.".into()
+                    format!("The run has succeeded. To delete that data, run:\n  {}", order.next.delete())
                 } else {
                     format!("To continue, run:\n  {}", order.next.resume(None))
                 };
-                console.notify(&format!(
-                    "the job's data stays on the hosts until you use --discard, because {why}. {next}"
-                ));
+                console.notify(&format!("the job's data stays on the hosts, because {why}. {next}"));
             }
             _ => {
                 launcher.on_reachable_hosts(&["discard"]).await;
