@@ -173,3 +173,25 @@ fn needs_sshd_a_successful_run_prints_one_command_that_deletes_its_kept_job() {
     lab.desk.run_line_after("To delete that data, run:\n", &output).exits_with(0);
     assert!(!lab.holds_job(0));
 }
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_the_advice_after_a_deletion_with_a_dead_host_works_and_spares_the_next_job() {
+    let mut lab = Lab::new();
+    imitate(&lab, "failed", "");
+    lab.start(&[]).exits_with(70);
+    lab.servers[2] = None;
+    let output = lab.start(&["--stop", "--discard"]).exits_with(1);
+    assert_eq!([0, 1, 2].map(|at| lab.holds_job(at)), [false, false, true]);
+
+    assert!(output.contains("remove it from the hosts file"), "{output}");
+    lab.desk.write("hosts", "a\nb");
+    lab.start(&["--stop", "--discard"]).exits_with(0);
+    lab.start(&[]).exits(70, &["starting a new job"]);
+
+    assert!(output.contains("a hosts file that lists only that host"), "{output}");
+    lab.boot(2);
+    lab.desk.write("hosts", "c");
+    lab.start(&["--stop", "--discard"]).exits_with(0);
+    assert_eq!([0, 1, 2].map(|at| lab.holds_job(at)), [true, true, false]);
+}

@@ -112,9 +112,8 @@ impl Fleet {
             None => Ok(false),
         };
         let stopped = join_all(self.hosts.iter().zip(surveys).map(stop)).await;
-        self.expect_all("the job may still be running on these hosts", &stopped).map_err(|hosts| {
-            format!("{hosts}\nRepeat this command when they are reachable, unless they are permanently gone")
-        })?;
+        self.expect_all("the job may still be running on these hosts", &stopped)
+            .map_err(|hosts| format!("{hosts}\n{}", advice_after_partial_stop(&stopped, discards)))?;
         self.console.notify(if stopped.contains(&Ok(true)) {
             "the job is stopped; to continue it, run its command with --resume; to delete its data, use \
              --stop --discard"
@@ -124,6 +123,22 @@ impl Fleet {
             "the hosts hold no job with this name"
         });
         Ok(())
+    }
+}
+
+/// What to do after `--stop` has failed on some hosts.
+fn advice_after_partial_stop(results: &[Result<bool, SshError>], discards: bool) -> &'static str {
+    if results.iter().any(|result| matches!(result, Err(SshError::Failed(_)))) {
+        "Correct the errors, and repeat this command"
+    } else if discards && results.iter().any(Result::is_ok) {
+        // With the whole list, a later command would also delete any new job that has this name.
+        "The other hosts no longer hold the job. Its directories stay there, with the logs and a record of the \
+         deletion.\n  \
+         - if a host is permanently gone, the deletion is complete; remove it from the hosts file before the next \
+         run\n  \
+         - if a host returns, repeat this command with a hosts file that lists only that host"
+    } else {
+        "Repeat this command when they are reachable. If they are permanently gone, nothing is left to stop"
     }
 }
 
