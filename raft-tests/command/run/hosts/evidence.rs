@@ -195,3 +195,22 @@ fn soak_needs_sshd_the_advice_after_a_deletion_with_a_dead_host_works_and_spares
     lab.start(&["--stop", "--discard"]).exits_with(0);
     assert_eq!([0, 1, 2].map(|at| lab.holds_job(at)), [true, true, false]);
 }
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_repeated_output_follows_its_notice() {
+    let lab = single_host();
+    imitate(&lab, "failed", "echo result; echo warning >&2");
+    for path in ["/dev/full", "log"] {
+        let log = fs::File::create(lab.desk.path(path)).unwrap();
+        let mut command =
+            lab.desk.command(&["--hosts", "hosts", "-F", "ssh-config", "--port", &lab.port.to_string()]);
+        command.arg(crate::run::PROGRAM).stdout(log.try_clone().unwrap()).stderr(log);
+        assert_eq!(command.status().unwrap().code(), Some(70));
+    }
+    let log = lab.desk.read("log");
+    let (_, rest) = log.split_once("before this resume\n").unwrap();
+    let counts =
+        ["[a] result\n", "[a] warning\n", "before this resume"].map(|text| rest.matches(text).count());
+    assert_eq!(counts, [2, 1, 0], "{log}");
+}

@@ -171,6 +171,8 @@ install() {
         { sync job.new token numbers settings.toml "bin/$2/$5" 2>/dev/null || :; } && mv job.new job
 }
 
+replay_notice='standin: the standard output starts with lines from before this resume'
+
 # Allows a stopped job to start again.
 resume() {
     lock && is_ours && [ -e "$dir/stopped" ] || return 0
@@ -186,8 +188,7 @@ resume() {
     [ "$logs" = stderr ] || [ -e "$dir/followed" ] || [ ! -s "$dir/stdout.old" ] ||
         echo "standin: the standard output from before this resume, which you may have missed, is in $dir/stdout.old" \
             >"$dir/stderr"
-    [ ! -s "$dir/stdout" ] ||
-        echo "standin: the standard output starts with lines from before this resume" >"$dir/stderr"
+    [ ! -s "$dir/stdout" ] || echo "$replay_notice" >"$dir/stderr"
 }
 
 # note_resumes COUNT: another launcher may have recorded a higher one.
@@ -280,6 +281,11 @@ has_lost_runner() { is_ours && ! kill -0 "$(content pid)" 2>/dev/null && is_runn
 # follow STDOUT_OFFSET STDERR_OFFSET: sends the logs until the program exits.
 follow() {
     out=$1 err=$2
+    # This line of the standard error must precede the output that it explains.
+    if [ "$err" = 0 ] && is_ours && [ "$(content stderr | head -n 1)" = "$replay_notice" ]; then
+        err=$((${#replay_notice} + 1))
+        reply stderr 0 "$err" && echo "$replay_notice"
+    fi
     while :; do
         # This also ends the loop when the launcher is gone.
         reply following || exit 1
