@@ -214,3 +214,17 @@ fn needs_sshd_repeated_output_follows_its_notice() {
         ["[a] result\n", "[a] warning\n", "before this resume"].map(|text| rest.matches(text).count());
     assert_eq!(counts, [2, 1, 0], "{log}");
 }
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_resume_that_the_job_refuses_is_not_advised_again() {
+    let lab = single_host();
+    imitate(&lab, "failed", "");
+    lab.start(&[]).exits_with(70);
+    lab.desk.start(&["-n", "1"]).exits_with(70);
+    imitate(&lab, "running", "exit 78");
+    for run in [lab.start(&["--resume"]), lab.desk.start(&["-n", "1", "--resume"])] {
+        let output = run.exits(1, &["original arguments", "STANDIN_IGNORE_ARGUMENTS"]);
+        assert!(!output.contains("To continue, run"), "{output}");
+    }
+}

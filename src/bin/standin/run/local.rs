@@ -199,6 +199,13 @@ pub async fn run(
                  --resume or with its --token-file, or choose a new location",
             );
         }
+        Some(_) if supervisor.has_other_arguments() => {
+            console.notify(&format!(
+                "the job's data is kept in {}. {}",
+                job.path.display(),
+                plan::other_arguments()
+            ));
+        }
         Some(why) => {
             if end == RunEnd::Failed {
                 console

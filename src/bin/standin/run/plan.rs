@@ -99,6 +99,14 @@ fn refuse<T>(why: &str, remedies: &[RunRemedy]) -> Result<T, RunRefusal> {
     Err(RunRefusal { why: why.into(), remedies: remedies.into() })
 }
 
+/// The choices after the processes have found that the stored job has other arguments.
+pub fn other_arguments() -> RunRefusal {
+    RunRefusal {
+        why: "The job would refuse the same command again:".into(),
+        remedies: vec![RunRemedy::OriginalArguments, RunRemedy::IgnoreArguments, RunRemedy::Discard],
+    }
+}
+
 /// `--discard` deletes no savepoints, so the new job would recover the results of the `held` one that it deletes.
 pub fn check_discard(held: &JobOrigin, wanted: &WantedJob) -> Result<(), RunRefusal> {
     if !held.shares_savepoints(&wanted.origin) {

@@ -261,6 +261,12 @@ impl JobSupervisor {
         !self.has_begun && self.answered.is_none() && self.slots.iter().any(is_refused)
     }
 
+    /// Whether the stored job has refused a process because of its arguments.
+    pub fn has_other_arguments(&self) -> bool {
+        let refusal = Some(ProcessExit::Status { code: OTHER_ARGUMENTS, had_peer: true });
+        self.slots.iter().any(|slot| slot.last_exit == refusal)
+    }
+
     fn has_given_up(&self) -> bool {
         self.count(|phase| matches!(phase, SlotPhase::GaveUp)) > 0
     }

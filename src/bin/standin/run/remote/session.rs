@@ -215,6 +215,8 @@ impl Fleet {
                 }
                 let next = if end == RunEnd::Finished && delivered == Ok(true) {
                     format!("The run has succeeded. To delete that data, run:\n  {}", order.next.delete())
+                } else if supervisor.has_other_arguments() {
+                    plan::other_arguments().to_string()
                 } else {
                     format!("To continue, run:\n  {}", order.next.resume(None))
                 };
