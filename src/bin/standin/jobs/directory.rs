@@ -181,6 +181,13 @@ impl JobDirectory {
         recorded.or(in_name.map(str::to_owned))
     }
 
+    /// The job's command with its arguments if a launcher has recorded them, and otherwise its program.
+    pub fn command(&self) -> Option<String> {
+        let of_map = || String::from_utf8(read(&self.path.join(map::WORK_DIR).join(map::COMMAND_LINE))?).ok();
+        let of_run = || Some(self.launch().resume?.split_once(" -- ")?.1.to_owned());
+        of_map().or_else(of_run).or_else(|| self.program())
+    }
+
     pub fn launch(&self) -> LaunchSummary {
         self.has_run_files().then(|| read_json(&self.path.join("run.json"))).flatten().unwrap_or_default()
     }

@@ -90,8 +90,11 @@ pub fn current(jobs: Vec<JobDirectory>) -> Result<Option<JobDirectory>, String> 
     let launched = Vec::from_iter(launched);
     running.retain(|job| job.layout != JobLayout::Host || !launched.contains(&job.program()));
     if running.len() > 1 {
-        let names = Vec::from_iter(running.iter().map(JobDirectory::name)).join(", ");
-        return Err(format!("several jobs are running; choose one with --job: {names}"));
+        let line = |job: &JobDirectory| {
+            format!("\n  {}  {}", job.name(), job.command().as_deref().unwrap_or("unknown"))
+        };
+        let lines = String::from_iter(running.iter().map(line));
+        return Err(format!("several jobs are running; choose one with --job:{lines}"));
     }
     Ok(running.pop().or_else(|| ended.pop()))
 }

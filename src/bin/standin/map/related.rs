@@ -3,18 +3,20 @@
 use std::fs;
 use std::path::Path;
 
-use super::WORK_DIR;
 use super::plan::CommandPlan;
+use super::{COMMAND_LINE, WORK_DIR};
 use crate::jobs::directory::subdirectories;
 use crate::run::{create_private, quoted};
 
 /// Contains the hash of the command, a space, and the digest of the plan.
 const FILE_NAME: &str = "command";
 
-/// Only a notice depends on the record, so errors are ignored.
+/// Only messages depend on the record, so errors are ignored.
 pub fn record(plan: &CommandPlan, job_dir: &Path) {
     let (dir, line) = (job_dir.join(WORK_DIR), format!("{} {}", plan.command_hash(), plan.digest));
     drop(create_private(&dir).and_then(|()| fs::write(dir.join(FILE_NAME), line)));
+    let words = Vec::from_iter(std::env::args_os().skip(1).map(|word| quoted(&word)));
+    drop(fs::write(dir.join(COMMAND_LINE), format!("standin {}", words.join(" "))));
 }
 
 /// Returns `None` if `parent` holds no job with this command, or holds the job of this plan.
