@@ -67,6 +67,10 @@ pub fn wall_clock() -> SystemTime {
 const PORT: u16 = 7401;
 const REATTACH: &str = "The job may have ended on its hosts. Repeat its `standin run` command, without --resume, to \
                         get its outcome and its task records.";
+const NO_JOB: &str = "no job was found on this machine. A job may still be starting, or may have been deleted after \
+                      it succeeded.\n  \
+                      - for a job in a directory that you have chosen, pass --job DIR\n  \
+                      - for another cluster, pass --peer, and --token-file FILE (or STANDIN_TOKEN) or --identity DIR";
 /// How long to wait for a report that only adds detail to the outcome of another request.
 const DETAIL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -94,13 +98,17 @@ impl Access {
         if let Some(name) = &self.job {
             return find::selected(name).map(Some);
         }
-        let has_option = self.identity.is_some() || self.token_file.is_some() || !self.peers.is_empty();
-        let variables = ["STANDIN_TOKEN", "STANDIN_TOKEN_FILE", "STANDIN_CONTACTS"];
-        if has_option || variables.iter().any(|name| std::env::var_os(name).is_some()) {
+        if self.has_credentials_or_addresses() {
             return Ok(None);
         }
         let job = find::current(find::all(None)?)?;
         Ok(job.inspect(|job| eprintln!("standin: using the job {}", plain(&job.name()))))
+    }
+
+    fn has_credentials_or_addresses(&self) -> bool {
+        let has_option = self.identity.is_some() || self.token_file.is_some() || !self.peers.is_empty();
+        let variables = ["STANDIN_TOKEN", "STANDIN_TOKEN_FILE", "STANDIN_CONTACTS"];
+        has_option || variables.iter().any(|name| std::env::var_os(name).is_some())
     }
 
     /// Returns an identity, and whether it was issued just now. The user's choice takes precedence over the job's own
@@ -111,6 +119,7 @@ impl Access {
         {
             Some(job) if job.layout == JobLayout::Development => return Ok((developer(job)?, true)),
             Some(job) => job.processes().next().map(|it| (it.token_file, it.identity)).unwrap_or_default(),
+            None if !self.has_credentials_or_addresses() => return Err(NO_JOB.into()),
             None => (self.token_file.clone(), self.identity.clone()),
         };
         match (token_file, identity) {
@@ -185,8 +194,7 @@ fn developer(job: &JobDirectory) -> Result<Identity, String> {
 fn operator(token: Option<Token>) -> Result<Identity, String> {
     let token = token.ok_or_else(|| {
         format!(
-            "no identity: if `standin run` or `standin map` is still starting the job, try again later. Otherwise \
-             set STANDIN_TOKEN or --token-file FILE, or specify the directory with your \
+            "no identity: set STANDIN_TOKEN or --token-file FILE, or specify the directory with your \
              certificate in --identity DIR or STANDIN_IDENTITY. {}",
             how_to_issue("NAME", Role::Operator)
         )
@@ -314,6 +322,16 @@ mod tests {
         assert_eq!(found, ["a:7401", "b:7501", "[::1]:7401", "[::1]:10"]);
         assert_eq!(addresses(&["c:9".to_owned()], "a"), ["c:9"]);
         assert_eq!(addresses(&[], " "), ["localhost:7401"]);
+    }
+
+    #[test]
+    fn a_missing_job_is_not_reported_as_a_missing_identity() {
+        let error = |peers| {
+            let access = Access { identity: None, token_file: None, peers, job: None, json: false };
+            access.credentials(None).err().unwrap()
+        };
+        assert!(error(vec![]).starts_with("no job was found"));
+        assert!(error(vec!["a".into()]).starts_with("no identity"));
     }
 
     #[test]
