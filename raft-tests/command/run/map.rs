@@ -414,3 +414,16 @@ fn several_running_jobs_are_listed_with_their_commands() {
     run.exits_with(0);
     desk.assert_tidy();
 }
+
+#[test]
+fn replacing_files_that_have_other_content_is_reported_once() {
+    let desk = Desk::new();
+    for (content, notices) in [("a", 0), ("a", 0), ("b", 1)] {
+        let mut command = desk.map_command("--each n=1,2 --output results");
+        command.args(["--", "sh", "-c", "echo $0 >$1", content, "{out}/{n}"]);
+        let output = Launcher::start(&mut command).exits_with(0);
+        assert_eq!(output.matches("standin: replaced ").count(), notices, "{output}");
+        assert_eq!(desk.read("results/2").trim(), content);
+    }
+    desk.assert_tidy();
+}

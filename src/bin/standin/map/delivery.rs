@@ -145,7 +145,16 @@ impl Delivery {
         }
         for file in &output.files {
             let Some(dir) = &mut self.files else { break };
-            let Some(name) = dir.store(index, file)? else { continue };
+            let has_warned = dir.first_replaced.is_some();
+            let taken = dir.store(index, file)?;
+            if let Some(path) = dir.first_replaced.as_ref().filter(|_| !has_warned) {
+                self.console.notify(&format!(
+                    "replaced {}, which had other content, and may replace more files. To keep the files of an \
+                     earlier run, choose another --output",
+                    path.display()
+                ));
+            }
+            let Some(name) = taken else { continue };
             self.duplicates += 1;
             if self.duplicates <= SHOWN_DUPLICATES {
                 let (task, name) = (self.plan.describe(index), name.display());

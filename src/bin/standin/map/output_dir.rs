@@ -26,6 +26,8 @@ pub struct OutputDirectory {
     staging: ScratchDir,
     /// The names that this job has used, by their hashes.
     names: HashMap<[u8; 16], NameUse>,
+    /// The first existing file that a task's file has replaced with other content.
+    pub first_replaced: Option<PathBuf>,
 }
 
 fn hash(name: &Path) -> [u8; 16] {
@@ -34,12 +36,23 @@ fn hash(name: &Path) -> [u8; 16] {
     hash
 }
 
+/// A resumed job delivers its files again, so a file with the same content is not worth a notice.
+fn has_other_content(path: &Path, content: &[u8]) -> bool {
+    let Some(found) = path.metadata().ok().filter(|found| found.is_file()) else { return false };
+    found.len() != content.len() as u64 || std::fs::read(path).is_ok_and(|old| old != content)
+}
+
 impl OutputDirectory {
     pub fn create(path: &Path) -> Result<Self, String> {
         let staging = ScratchDir::create(path);
         let staging =
             staging.map_err(|e| format!("--output {} is not a writable directory: {e}", path.display()))?;
-        Ok(Self { path: path.into(), staging, names: [(hash(DUPLICATES.as_ref()), NameUse::File)].into() })
+        Ok(Self {
+            path: path.into(),
+            staging,
+            names: [(hash(DUPLICATES.as_ref()), NameUse::File)].into(),
+            first_replaced: None,
+        })
     }
 
     /// Reserves a name for a file. Returns false if it is taken, also as that of a directory, or lies below a file.
@@ -75,6 +88,10 @@ impl OutputDirectory {
         let written = created.and_then(|mut staged| staged.write_all(&file.content));
         written.map_err(|e| format!("cannot write to {}: {e}", self.path.display()))?;
         let parent = if is_free { PathBuf::new() } else { Path::new(DUPLICATES).join(index.to_string()) };
+        let target = self.path.join(&parent).join(name);
+        if self.first_replaced.is_none() && has_other_content(&target, &file.content) {
+            self.first_replaced = Some(target);
+        }
         self.publish(&staged, &parent.join(name)).map(|()| (!is_free).then_some(name))
     }
 
