@@ -126,6 +126,10 @@ impl ReportNotices {
 
 /// The newest unfinished stage, preferring one with running tasks.
 pub fn progress_of(report: &Report) -> Option<StageProgress> {
+    // Reports are also stale during a failover and at the end of a job, where old figures would suggest lost work.
+    if report.job_is_stale && report.blockers.is_empty() {
+        return None;
+    }
     let stages = report.job.iter().flat_map(|job| &job.stages).filter(|stage| !stage.is_finished);
     let stage = stages.max_by_key(|stage| stage.running > 0)?;
     let text = if report.job_is_stale {
@@ -146,13 +150,15 @@ mod tests {
     use super::*;
     use crate::fixtures::{sample, sample_with_job};
 
+    const BLOCKER: &str =
+        r#"{"kind":"disk","node":"a","other_nodes":0,"awaited":"x","waited_ms":1,"advice":""}"#;
+
     #[test]
     fn a_blocker_is_over_only_when_the_job_advances_or_after_a_long_time() {
         let mut free = sample_with_job();
         free.job.iter_mut().flat_map(|job| &mut job.stages).for_each(|stage| stage.elapsed_ms = 5000);
         let (mut blocked, mut advanced) = (free.clone(), free.clone());
-        let blocker = r#"{"kind":"disk","node":"a","other_nodes":0,"awaited":"x","waited_ms":1,"advice":""}"#;
-        blocked.blockers.push(serde_json::from_str(blocker).unwrap());
+        blocked.blockers.push(serde_json::from_str(BLOCKER).unwrap());
         advanced.job.as_mut().unwrap().stages[0].done += 1;
         let mut notices = ReportNotices::default();
         let reports =
@@ -183,6 +189,8 @@ mod tests {
         assert_eq!((stage.ended, stage.total), (32, 100));
         assert!(stage.text.starts_with(r"fit\u{1b}[2J: 30/100 done, 2 failed"), "{}", stage.text);
         report.job_is_stale = true;
+        assert!(progress_of(&report).is_none());
+        report.blockers.push(serde_json::from_str(BLOCKER).unwrap());
         assert!(progress_of(&report).unwrap().text.ends_with("progress is unknown; it was 30/100 done"));
     }
 }
