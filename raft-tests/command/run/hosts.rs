@@ -275,7 +275,6 @@ fn soak_needs_sshd_a_port_in_use_ends_the_run() {
     let taken = UdpSocket::bind((lab.addresses[1].ip(), lab.port)).unwrap();
     let output =
         lab.start(&[]).exits(1, &["Address already in use", "the job cannot run: [b] exited with status"]);
-    assert!(output.contains("(attempt 3)"), "{output}");
     drop(taken);
     lab.desk.write("go", "");
     lab.desk.continue_after(&output).exits(0, &["[b] sum 285\n"]);

@@ -247,11 +247,3 @@ fn the_setup_can_build_the_program_and_does_not_run_for_a_refused_command() {
     fs::rename(desk.path(PROGRAM), desk.path("source")).unwrap();
     desk.start(&["-n", "1", "--setup", &format!("cp source \"{PROGRAM}\"")]).exits(0, &["sum 285"]);
 }
-
-#[test]
-fn an_http_port_in_use_is_a_failed_start() {
-    let desk = Desk::new();
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let setting = format!("STANDIN_HTTP={}", taken.local_addr().unwrap());
-    desk.start(&["-n", "1", "--env", &setting]).exits(1, &["Address already in use", "(attempt 3)"]);
-}

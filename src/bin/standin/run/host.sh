@@ -129,16 +129,13 @@ inspect() {
 exit_status() {
     [ -e "$dir/status" ] || return 0
     [ ! -e "$dir/draining" ] || [ "$(content status)" != "75 true" ] || return 0
-    record=$(content data/standin-outcome)
-    # A process describes itself as soon as its peer has started.
-    [ "$record" != running ] || [ -e "$dir/data/standin-job.json" ] || record=starting
-    echo "$(content status) $record"
+    echo "$(content status) $(content data/standin-outcome)"
 }
 
 # is_final STATUS: whether the process has ended its part in the job. A task's `exit(0)` has not.
 is_final() {
     case $1 in
-    "0 true running" | "0 true starting") return 1 ;;
+    "0 true running") return 1 ;;
     "0 true "* | "70 true "* | "75 true "* | *" failed" | *" cancelled") return 0 ;;
     *" finished") [ "${1%% *}" -le 128 ] || [ "${1%% *}" -gt 192 ] ;;
     *) return 1 ;;

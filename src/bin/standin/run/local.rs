@@ -27,7 +27,6 @@ use super::plan::{self, KeptRun};
 use super::program::{DeathWatch, JobProgram, OWNED_VARIABLES, SETTINGS_FILE, cluster_variables};
 use super::supervisor::{JobSupervisor, ProcessExit, RunEnd, RunEvent};
 use super::{DEFAULT_PORT, LauncherSignals, RunOrder, job_token, local_resources, read_bounded};
-use crate::jobs::directory::DESCRIPTION;
 use crate::screen::count;
 
 /// A daemon that a process has started may keep its pipes open. After the exit, reading therefore ends when a pipe has
@@ -291,11 +290,7 @@ impl ProcessLauncher for LocalLauncher {
             status.ok().and_then(|status| status.code().or(status.signal().map(|signal| 128 + signal)));
         let had_peer = self.data_dir(slot).join("lock").exists();
         let record = String::from_utf8(read_bounded(&record).unwrap_or_default()).unwrap_or_default();
-        let record = match record.trim() {
-            "running" if !self.data_dir(slot).join(DESCRIPTION).exists() => "starting",
-            record => record,
-        };
-        code.map_or(ProcessExit::Vanished, |code| ProcessExit::new(code, had_peer, record))
+        code.map_or(ProcessExit::Vanished, |code| ProcessExit::new(code, had_peer, record.trim()))
     }
 
     async fn stop(&self, slot: usize, is_forced: bool) {

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use super::{DRAINED, FAILED, GAVE_UP, OTHER_ARGUMENTS, RunEnd};
+use super::{DRAINED, FAILED, RunEnd};
 
 /// Why a slot no longer has a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProcessExit {
-    /// It exited, with 128 + N for signal N. `had_peer` says whether a peer has ever started in the slot.
+    /// It exited, with 128 + N for signal N. `had_peer` says whether a peer has ever opened the slot's data directory.
     Status { code: i32, had_peer: bool },
     /// It exited with status 0 in the middle of the job, as when a task calls `exit(0)`.
     Premature,
@@ -30,21 +30,17 @@ pub enum ProcessExit {
 }
 
 impl ProcessExit {
-    /// `record` is the content of the file `standin-outcome` in the process's data directory. The caller
-    /// replaces `running` with `starting` if no peer has completed its start there.
+    /// `record` is the content of the file `standin-outcome` in the process's data directory.
     pub fn new(code: i32, had_peer: bool, record: &str) -> Self {
         match (code, record) {
             (0 | FAILED | DRAINED, "finished") => Self::Status { code, had_peer: true },
             (_, "finished") => Self::AfterFinish(code),
             (_, "refused") => Self::Refused,
             (_, "failed" | "cancelled") => Self::Status { code: FAILED, had_peer: true },
-            (0, "running" | "starting") if had_peer => Self::Premature,
+            (0, "running") if had_peer => Self::Premature,
             (0, "returned") if had_peer => Self::Returned,
             (0, _) if had_peer => Self::Unconfirmed,
-            // A peer can get these statuses, or be killed, while it waits to join.
-            (GAVE_UP | FAILED | DRAINED | OTHER_ARGUMENTS | 129..=192, _) => Self::Status { code, had_peer },
-            // A peer opens its data directory before it binds its ports.
-            _ => Self::Status { code, had_peer: had_peer && record != "starting" },
+            _ => Self::Status { code, had_peer },
         }
     }
 

@@ -451,13 +451,3 @@ fn drained_processes_do_not_count_against_the_majority_that_returns() {
     run.wait(60_000);
     assert_eq!(run.supervisor.end, Some(RunEnd::Finished));
 }
-
-#[test]
-fn only_an_error_of_a_starting_peer_counts_as_a_failed_start() {
-    for code in [1, 101] {
-        assert_eq!(ProcessExit::new(code, true, "starting"), ProcessExit::Status { code, had_peer: false });
-    }
-    for code in [0, GAVE_UP, FAILED, DRAINED, OTHER_ARGUMENTS, 137] {
-        assert_eq!(ProcessExit::new(code, true, "starting"), ProcessExit::new(code, true, "running"));
-    }
-}
