@@ -149,6 +149,12 @@ fn the_ends_of_a_slow_loop_and_its_scope_count_as_progress() {
 }
 
 #[test]
+fn a_task_whose_process_is_killed_twice_waits_for_a_spare_machine() {
+    let run = unlimited(&["programs", "--seeds", "910152..910153"]);
+    assert!(run.status.success() && text(&run).contains("blockers of kind Capacity"), "{}", text(&run));
+}
+
+#[test]
 fn scripted_faults_have_their_effects_and_blockers() {
     let effects = [
         "failures handled",

@@ -78,6 +78,8 @@ pub struct Observation {
     pub restarted: BTreeSet<usize>,
     /// Whether any process has proposed the job's result.
     pub is_ending: bool,
+    /// Whether the faults may have ended two processes that ran the same unfinished task.
+    pub has_suspect_task: bool,
     /// Has an entry for each machine whose process can answer.
     pub blockers: BTreeMap<usize, Vec<BlockerKind>>,
     /// Those of the blockers that name another process as the one that waits.
@@ -212,7 +214,7 @@ impl LivenessChecker {
     fn check_stall(&mut self, now: &Observation) -> Result<(), String> {
         let before = std::mem::replace(&mut self.progress, now.progress);
         let is_stalled = before.is_some() && before == now.progress && !now.blockers.is_empty();
-        if !is_stalled || !self.tolerates(&now.faults) {
+        if !is_stalled || !self.tolerates(&now.faults) || self.awaits_spare(now) {
             self.needless_since = now.at;
         }
         if !is_stalled || now.blockers.values().any(|kinds| !kinds.is_empty()) {
@@ -227,6 +229,18 @@ impl LivenessChecker {
             return Err(format!("stalls_have_blockers: the job stalls, and no process says why: {now:?}"));
         }
         Ok(())
+    }
+
+    /// After two deaths, a task waits until a third one would leave a majority. The job must report that wait.
+    fn awaits_spare(&self, now: &Observation) -> bool {
+        let is_reported = now.blockers.values().any(|kinds| kinds.contains(&BlockerKind::Capacity));
+        now.has_suspect_task && self.lacks_spare(&now.faults) && is_reported
+    }
+
+    /// Whether these faults leave no machine that the cluster can lose.
+    fn lacks_spare(&self, faults: &Impediments) -> bool {
+        let absent = machines_with(faults, Impediment::is_outage).len();
+        absent > 0 && 2 * (absent + 1) >= self.machines
     }
 
     fn longest_silence(&self, faults: &Impediments) -> Duration {
@@ -263,7 +277,6 @@ impl LivenessChecker {
             || self.lacked_votes_at.is_some()
             || absent.contains(&machine)
             || faults.contains(&(machine, BlockedLink));
-        let lacks_spare = !absent.is_empty() && 2 * (absent.len() + 1) >= self.machines;
         // A restart retries failed tasks only after it has waited for the absent machines.
         let delays_retries = !absent.is_empty() && absent.union(&now.restarted).count() == self.machines;
         let mut of_machines = faults.clone();
@@ -279,7 +292,7 @@ impl LivenessChecker {
             BlockerKind::LostActor => absent.len() >= if any(&[NoSpace]) { 1 } else { 3 },
             BlockerKind::StalledActor | BlockerKind::Call => may_wait,
             // A task whose machine has died waits for a replacement if the cluster cannot lose another one.
-            BlockerKind::Capacity => may_wait || lacks_spare || delays_retries,
+            BlockerKind::Capacity => may_wait || self.lacks_spare(faults) || delays_retries,
             BlockerKind::SlowTask => any(&[LongTasks, TasksHang]) || self.timed_out_at.is_some(),
             // Faults that may stall the job may also keep its outcome from a process.
             BlockerKind::Program if now.is_ending => {

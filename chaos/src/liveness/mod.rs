@@ -38,6 +38,8 @@ pub struct LivenessMonitor {
     pub restarted: BTreeSet<usize>,
     /// See [`Observation::is_ending`].
     pub is_ending: bool,
+    /// See [`Observation::has_suspect_task`].
+    pub has_suspect_task: bool,
     last: Observation,
     covered: BTreeSet<String>,
 }
@@ -53,6 +55,7 @@ impl LivenessMonitor {
             started,
             restarted,
             is_ending: false,
+            has_suspect_task: false,
             last,
             covered,
         }
@@ -116,9 +119,17 @@ impl LivenessMonitor {
             copies.extend(of_others.map(|blocker| (machine, blocker.kind)));
             blockers.insert(machine, kinds);
         }
-        let (at, is_ending) = (elapsed(), self.is_ending);
-        self.last =
-            Observation { at, progress, faults, has_newcomer, restarted, is_ending, blockers, copies };
+        self.last = Observation {
+            at: elapsed(),
+            progress,
+            faults,
+            has_newcomer,
+            restarted,
+            is_ending: self.is_ending,
+            has_suspect_task: self.has_suspect_task,
+            blockers,
+            copies,
+        };
         Ok(self.checker.check(&self.last)?)
     }
 }

@@ -1,6 +1,8 @@
 //! The checker's verdicts on scripted observations of three machines.
 
-use standin::report::BlockerKind::{self, Call, Disk, Link, LostActor, Majority, Program, SlowTask};
+use standin::report::BlockerKind::{
+    self, Call, Capacity, Disk, Link, LostActor, Majority, Program, SlowTask,
+};
 use std::time::Duration;
 
 use super::check::Impediment::{
@@ -92,6 +94,21 @@ fn a_blocker_does_not_excuse_a_stall_under_a_single_fault() {
         assert_eq!(Script::stalled().run(HOUR, faults, &[kind]), "jobs_make_progress");
     }
     assert_eq!(Script::stalled().run(HOUR, &[(0, NoSpace), (1, NoSpace), (2, NoSpace)], &[Disk]), "ok");
+}
+
+#[test]
+fn a_task_may_wait_for_a_spare_machine_only_after_two_deaths_and_with_a_blocker() {
+    for (machines, has_suspect_task, blockers, verdict) in [
+        (3, true, &[Capacity][..], "ok"),
+        (3, true, &[], "jobs_make_progress"),
+        (3, false, &[Capacity], "jobs_make_progress"),
+        (5, true, &[Capacity], "blockers_are_true"),
+    ] {
+        let mut script = Script::stalled();
+        script.checker = LivenessChecker::new(machines, Failover::AllActors);
+        script.now.has_suspect_task = has_suspect_task;
+        assert_eq!(script.run(HOUR, &[(1, Down)], blockers), verdict);
+    }
 }
 
 #[test]

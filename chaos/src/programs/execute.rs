@@ -397,6 +397,7 @@ impl Execution {
         input: u64,
         task: Task<u64>,
     ) -> Result<(), TaskError> {
+        *self.record().attempts_by_task.entry((place, input)).or_default() += 1;
         // Half of the tasks add theirs before they save progress, and do not repeat that when they resume.
         let spawns = shape.behavior == TaskBehavior::Spawns && input + 2 < shape.all_tasks();
         let spawns_first = spawns && input.is_multiple_of(2);

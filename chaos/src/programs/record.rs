@@ -66,6 +66,8 @@ pub struct ProgramRecord {
     pub impairments: Vec<Impairment>,
     /// The number of attempts of all tasks so far.
     pub attempts: u64,
+    /// The number of attempts of each task that takes time, by its stage and input.
+    pub attempts_by_task: BTreeMap<(Place, u64), u32>,
     /// The attempts whose saved progress a later attempt has restored.
     pub superseded: BTreeSet<u64>,
     /// When any process first started each stage.

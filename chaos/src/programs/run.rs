@@ -325,6 +325,7 @@ impl ProgramRun {
             let restarted = self.record().restarted_with_failures(self.machines);
             let is_ending = self.record().finished_at.is_some();
             (self.liveness.restarted, self.liveness.is_ending) = (restarted, is_ending);
+            self.liveness.has_suspect_task = lock(&self.record).has_suspect_task();
             self.liveness.sample(Some(progress), samples)?;
         }
         let is_healed = self.faults.is_empty() && !self.has_result();
