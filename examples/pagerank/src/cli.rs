@@ -40,8 +40,9 @@ pub enum Role {
 #[derive(Args, Clone)]
 pub struct RunArgs {
     /// Edge list with two names per line, separated by tabs, commas, semicolons or spaces; plain or .zst
-    #[arg(long, value_name = "FILE", default_value_os_t = default_edges())]
-    pub edges: PathBuf,
+    /// [default: the dependencies of Debian's packages]
+    #[arg(long, value_name = "FILE")]
+    pub edges: Option<PathBuf>,
     /// The edge list's code page, such as windows-1252, if it is neither UTF-8 nor UTF-16
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub encoding: Option<&'static Encoding>,
@@ -229,11 +230,6 @@ impl RunArgs {
     }
 }
 
-/// The graph that comes with the example.
-pub fn default_edges() -> PathBuf {
-    concat!(env!("CARGO_MANIFEST_DIR"), "/data/debian-bookworm-depends.tsv.zst").into()
-}
-
 fn within(least: u64, most: u64) -> RangedU64ValueParser {
     RangedU64ValueParser::new().range(least..=most)
 }
@@ -289,7 +285,7 @@ mod tests {
         let run = parse("pagerank").unwrap();
         assert_eq!(
             (run.source(), run.actors_of(3, true)),
-            (Source::Edges(EdgeFile { path: default_edges(), encoding: None }), 7)
+            (Source::Edges(EdgeFile { path: None, encoding: None }), 7)
         );
     }
 

@@ -13,6 +13,9 @@ use unicode_normalization::UnicodeNormalization;
 use crate::edge_list::{EdgeList, is_number};
 use crate::rmat::Rmat;
 
+/// It is built in, so that the program does not depend on the location of its checkout.
+const DEBIAN_EDGES: &[u8] = include_bytes!("../data/debian-bookworm-depends.tsv.zst");
+
 /// Most nodes. Below 50 million no rank can overflow: `85 * N * ONE` still fits 64 bits.
 const MAX_NODES: usize = 1 << 24;
 /// Most edges, duplicates included.
@@ -74,7 +77,21 @@ impl Graph {
     /// Reads an edge list from a file in that encoding. Whether it is compressed is told by its first bytes.
     pub fn open(path: &Path, encoding: Option<&'static Encoding>) -> Result<Self, GraphError> {
         let io_error = |error| GraphError::Io(path.to_owned(), error);
-        let mut file = BufReader::new(File::open(path).map_err(io_error)?);
+        Self::read(BufReader::new(File::open(path).map_err(io_error)?), path, encoding)
+    }
+
+    /// The dependencies of Debian's packages.
+    pub fn debian() -> Result<Self, GraphError> {
+        Self::read(DEBIAN_EDGES, Path::new("the built-in graph"), None)
+    }
+
+    /// `path` is used only in errors.
+    fn read(
+        mut file: impl BufRead,
+        path: &Path,
+        encoding: Option<&'static Encoding>,
+    ) -> Result<Self, GraphError> {
+        let io_error = |error| GraphError::Io(path.to_owned(), error);
         let compressed = file.fill_buf().map_err(io_error)?.starts_with(&ZSTD_MAGIC);
         let mut list = EdgeList::new(encoding);
         if compressed {

@@ -9,7 +9,7 @@ fn open(bytes: &[u8]) -> Result<Graph, GraphError> {
 }
 
 fn compressed() -> Vec<u8> {
-    std::fs::read(crate::cli::default_edges()).unwrap()
+    DEBIAN_EDGES.to_vec()
 }
 
 fn problem(text: impl AsRef<[u8]>) -> String {

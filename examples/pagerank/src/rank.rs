@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn the_debian_graph_has_the_published_digest() {
-        let graph = Graph::open(&crate::cli::default_edges(), None).unwrap();
+        let graph = Graph::debian().unwrap();
         let mut reference = Reference::new(&graph, Jumps::Anywhere);
         (0..50).for_each(|_| reference.step());
         let digest = digest(graph.names(), reference.ranks());

@@ -45,7 +45,8 @@ pub enum Source {
 /// An edge list in a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EdgeFile {
-    pub path: PathBuf,
+    /// `None` selects the graph that is built into the program.
+    pub path: Option<PathBuf>,
     /// If the file does not say it itself.
     pub encoding: Option<&'static Encoding>,
 }
@@ -56,7 +57,7 @@ impl EdgeFile {
     /// # Errors
     /// The file cannot be read, or is no graph.
     pub fn open(&self) -> Result<Graph, GraphError> {
-        Graph::open(&self.path, self.encoding)
+        self.path.as_ref().map_or_else(Graph::debian, |path| Graph::open(path, self.encoding))
     }
 }
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::Command;
 
 fn read(path: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(path)).unwrap()
+    fs::read_to_string(Path::new("../../..").join(path)).unwrap()
 }
 
 /// Parses an API object. An unknown or missing field changes the result when it is serialized again.
