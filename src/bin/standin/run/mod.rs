@@ -156,6 +156,8 @@ struct RunOrder<'a> {
     discards: bool,
     token_file: Option<&'a Path>,
     next: NextCommand,
+    /// The job's name on hosts, unless it follows from the program.
+    name: Option<&'a str>,
 }
 
 fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
@@ -292,6 +294,7 @@ impl RunArguments {
             continues: map.is_some(),
             discards: self.discard,
             token_file: self.token_file.as_deref(),
+            name: self.remote.name.as_deref(),
             next: NextCommand::of_this_process(map.as_ref().map_or(&self.command, |map| &map.typed_command)),
         };
         let Some(file) = &self.hosts else {

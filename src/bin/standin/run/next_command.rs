@@ -66,9 +66,17 @@ impl NextCommand {
         self.line(self.launcher.clone())
     }
 
-    /// The command that deletes a job on hosts, and starts no new one.
-    pub fn delete(&self) -> String {
-        self.line([&self.launcher[..], &["--stop".into(), "--discard".into()]].concat())
+    /// The command that deletes a job on hosts, and starts no new one. Without the job's name, `standin map` would need
+    /// its standard input again.
+    pub fn delete(&self, name: Option<&str>) -> String {
+        let mut options = self.launcher.clone();
+        options.extend(["--stop".into(), "--discard".into()]);
+        if let Some(name) = name
+            && !options.iter().any(|word| word == "--name" || word.as_encoded_bytes().starts_with(b"--name="))
+        {
+            options.extend(["--name".into(), name.into()]);
+        }
+        self.line(options)
     }
 
     fn line(&self, mut options: Vec<OsString>) -> String {
@@ -91,6 +99,15 @@ mod tests {
             let line = format!("printf %s {}", plain(&quoted(OsStr::from_bytes(word))));
             assert_eq!(Command::new("bash").args(["-c", &line]).output().unwrap().stdout, word);
         }
+    }
+
+    #[test]
+    fn the_command_that_deletes_a_job_names_it_once() {
+        let delete = |line: &str| {
+            NextCommand::new(vec![], line.split(' ').map(OsString::from).collect(), 1).delete(Some("a"))
+        };
+        assert_eq!(delete("standin map --resume wc"), "standin map --stop --discard --name a -- wc");
+        assert_eq!(delete("standin map --name a wc"), "standin map --name a --stop --discard -- wc");
     }
 
     #[test]

@@ -214,7 +214,10 @@ impl Fleet {
                     launcher.complete_entry(entry, &end).await;
                 }
                 let next = if end == RunEnd::Finished && delivered == Ok(true) {
-                    format!("The run has succeeded. To delete that data, run:\n  {}", order.next.delete())
+                    format!(
+                        "The run has succeeded. To delete that data, run:\n  {}",
+                        order.next.delete(order.name)
+                    )
                 } else if supervisor.has_other_arguments() {
                     plan::other_arguments().to_string()
                 } else {
