@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::process::Command;
 
 use super::{ARGUMENTS, Desk, Launcher, PROGRAM, check_straggler, echoed_arguments, is_alive};
-use crate::job_process::{Signal, wait_until};
+use crate::job_process::{Signal, reserved_port, wait_until};
 
 #[test]
 fn a_job_survives_a_crash_a_rebuild_foreign_settings_and_a_concurrent_run() {
@@ -246,4 +246,11 @@ fn the_setup_can_build_the_program_and_does_not_run_for_a_refused_command() {
     desk.write("go", "");
     fs::rename(desk.path(PROGRAM), desk.path("source")).unwrap();
     desk.start(&["-n", "1", "--setup", &format!("cp source \"{PROGRAM}\"")]).exits(0, &["sum 285"]);
+}
+
+#[test]
+fn a_missing_job_is_not_reported_as_a_missing_identity() {
+    let desk = Desk::new();
+    desk.standin("status").exits(1, &["no job was found"]);
+    desk.standin(&format!("status --peer {}", reserved_port())).exits(1, &["no identity"]);
 }

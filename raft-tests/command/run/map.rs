@@ -403,12 +403,13 @@ fn each_task_has_its_own_nested_job_which_its_next_attempt_continues() {
 #[test]
 fn several_running_jobs_are_listed_with_their_commands() {
     let desk = Desk::new();
-    let map = desk.map_shell("--each n=1", "touch waits; until [ -e go ]; do sleep 0.1; done");
-    let run = desk.start(&["-n", "1"]);
+    let map =
+        desk.map_shell("--each n=1 --env KEY=secret", "touch waits; until [ -e go ]; do sleep 0.1; done");
+    let run = desk.start(&["-n", "1", "--setup", "true -- x", "--env", "KEY=secret"]);
     run.pid("1", 1);
     desk.wait_for_files(&["waits"]);
-    desk.standin("status")
-        .exits(1, &["\n  map-", "  standin map --each", "touch waits", "a job\" 'two words'"]);
+    let output = desk.standin("status").exits(1, &["\n  map-", "touch waits", "a job\" 'two words'"]);
+    assert!(!output.contains("secret"), "{output}");
     desk.write("go", "");
     map.exits_with(0);
     run.exits_with(0);

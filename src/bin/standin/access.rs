@@ -325,16 +325,6 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_job_is_not_reported_as_a_missing_identity() {
-        let error = |peers| {
-            let access = Access { identity: None, token_file: None, peers, job: None, json: false };
-            access.credentials(None).err().unwrap()
-        };
-        assert!(error(vec![]).starts_with("no job was found"));
-        assert!(error(vec!["a".into()]).starts_with("no identity"));
-    }
-
-    #[test]
     fn the_port_may_be_left_out() {
         let given = ["worker-1", " worker-1:7 ", "10.0.0.7", "10.0.0.7:7", "::1", "[::1]", "[::1]:7"];
         let meant = [

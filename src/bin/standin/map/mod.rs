@@ -40,7 +40,7 @@ use plan::{CommandPlan, CommandTemplate, TaskLimits};
 
 /// The directory of this command's files within a data directory.
 pub const WORK_DIR: &str = "standin-map";
-/// The file in [`WORK_DIR`] with the command line, by which the user recognizes the job.
+/// The file in [`WORK_DIR`] with the tasks' command, by which the user recognizes the job.
 pub const COMMAND_LINE: &str = "command-line";
 
 const AFTER_HELP: &str = "\

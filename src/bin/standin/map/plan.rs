@@ -105,6 +105,15 @@ impl CommandPlan {
         format!("{:.32}", hash_of([&template[..], dir.as_os_str().as_bytes()].into_iter()))
     }
 
+    /// The command or script as the user typed it. The options are omitted, because `--env` may hold a secret.
+    pub fn command_text(&self) -> String {
+        let words = match &self.template {
+            CommandTemplate::Direct(words) => words,
+            CommandTemplate::Shell(script) => std::slice::from_ref(script),
+        };
+        Vec::from_iter(words.iter().map(|word| quoted(OsStr::from_bytes(word)))).join(" ")
+    }
+
     fn check(&self) -> Result<(), String> {
         for (at, TaskParameter { name, .. }) in self.parameters.iter().enumerate() {
             if self.parameters[..at].iter().any(|other| other.name.eq_ignore_ascii_case(name)) {

@@ -15,8 +15,7 @@ const FILE_NAME: &str = "command";
 pub fn record(plan: &CommandPlan, job_dir: &Path) {
     let (dir, line) = (job_dir.join(WORK_DIR), format!("{} {}", plan.command_hash(), plan.digest));
     drop(create_private(&dir).and_then(|()| fs::write(dir.join(FILE_NAME), line)));
-    let words = Vec::from_iter(std::env::args_os().skip(1).map(|word| quoted(&word)));
-    drop(fs::write(dir.join(COMMAND_LINE), format!("standin {}", words.join(" "))));
+    drop(fs::write(dir.join(COMMAND_LINE), plan.command_text()));
 }
 
 /// Returns `None` if `parent` holds no job with this command, or holds the job of this plan.
