@@ -10,7 +10,7 @@ use super::record::{ProgramProcess, ProgramRecord, SUPERSEDED};
 use crate::scenario::Checked;
 
 /// The cluster needs up to this long to notice a fault, and to recover from one.
-const AFTERMATH: Duration = Duration::from_secs(10);
+pub const AFTERMATH: Duration = Duration::from_secs(10);
 
 impl ProgramRecord {
     /// A process that returns the job's result must have received exactly the failures on which that result is based.
@@ -68,25 +68,11 @@ impl ProgramRecord {
         if why.contains(SUPERSEDED) {
             return Err(format!("superseded_attempts_are_fenced: {why}").into());
         }
-        match self.losses_since_start(place) {
+        let since = self.started[&place].checked_sub(AFTERMATH).unwrap_or(self.started[&place]);
+        match self.impairments_since(since).filter(|impairment| impairment.looks_dead).count() {
             losses @ 0..2 => Err(format!("task_failures_have_causes: after {losses} losses: {why}").into()),
             _ => Ok(()),
         }
-    }
-
-    /// Whether two processes were lost during a stage that has not ended anywhere, and has repeated a task.
-    pub fn has_suspect_task(&self) -> bool {
-        let ended =
-            BTreeSet::from_iter(self.processes.iter().flat_map(|it| &it.stages).map(|(place, _)| place));
-        self.attempts_by_task.iter().any(|((place, _), attempts)| {
-            *attempts >= 2 && !ended.contains(place) && self.losses_since_start(*place) >= 2
-        })
-    }
-
-    /// The number of injected faults that can look like the death of a process with one of the stage's tasks.
-    fn losses_since_start(&self, place: Place) -> usize {
-        let since = self.started[&place].checked_sub(AFTERMATH).unwrap_or(self.started[&place]);
-        self.impairments_since(since).filter(|impairment| impairment.looks_dead).count()
     }
 
     /// Whether a process was unreachable after it had received a failure, while the job was started again.

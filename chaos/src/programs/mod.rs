@@ -12,6 +12,7 @@ mod generate;
 mod record;
 mod run;
 mod scripts;
+mod task_losses;
 
 use standin::canary::Mistake;
 

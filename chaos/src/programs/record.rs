@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::episodes::{FaultMix, ProlongedStages};
 use super::evaluate::{Flow, Place, ProgramEvent};
+use super::task_losses::TaskLosses;
 
 /// The error that an attempt returns once a later one has taken over its progress.
 pub const SUPERSEDED: &str = "the failure of a superseded attempt";
@@ -64,10 +65,9 @@ pub struct ProgramRecord {
     pub is_corrected: bool,
     pub last_start: Option<Instant>,
     pub impairments: Vec<Impairment>,
+    pub task_losses: TaskLosses,
     /// The number of attempts of all tasks so far.
     pub attempts: u64,
-    /// The number of attempts of each task that takes time, by its stage and input.
-    pub attempts_by_task: BTreeMap<(Place, u64), u32>,
     /// The attempts whose saved progress a later attempt has restored.
     pub superseded: BTreeSet<u64>,
     /// When any process first started each stage.
@@ -103,6 +103,20 @@ impl ProgramRecord {
         if let Some(trigger) = self.trigger.take_if(|trigger| trigger.event == event) {
             trigger.fire.send(machine).unwrap_or(());
         }
+    }
+
+    pub fn note_impairment(&mut self, impairment: Impairment) {
+        if impairment.looks_dead {
+            self.task_losses.note_loss(impairment.machine, Instant::now());
+        }
+        self.impairments.push(impairment);
+    }
+
+    /// Whether a task has lost two processes, in a stage that has not ended anywhere.
+    pub fn has_suspect_task(&self) -> bool {
+        let has_ended =
+            |place| self.processes.iter().flat_map(|it| &it.stages).any(|(other, _)| *other == place);
+        !self.task_losses.suspect_stages().all(has_ended)
     }
 
     /// A number that changes whenever the job advances. Repeating a task does not change it.

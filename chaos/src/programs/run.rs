@@ -222,11 +222,7 @@ impl ProgramRun {
         }
         let until = Instant::now() + length;
         if fault.interrupts() {
-            self.record().impairments.push(Impairment {
-                machine: at,
-                until,
-                looks_dead: departure.is_none(),
-            });
+            self.record().note_impairment(Impairment { machine: at, until, looks_dead: departure.is_none() });
         }
         self.faults.insert(at, ActiveFault { fault, until, departure, has_exited: false });
         self.cut_links();
@@ -242,7 +238,7 @@ impl ProgramRun {
         for before in (0..self.machines).filter(|_| self.machines == 3) {
             let machine = (before + 1) % self.machines;
             if let Some(until) = blocked_until(before).min(blocked_until(machine)) {
-                self.record().impairments.push(Impairment { machine, until, looks_dead: true });
+                self.record().note_impairment(Impairment { machine, until, looks_dead: true });
             }
         }
     }
@@ -347,7 +343,7 @@ impl ProgramRun {
                 MachineFault::Killed => self.supervisor.restart(at).await?,
                 MachineFault::Stopped => {
                     let until = Instant::now();
-                    self.record().impairments.push(Impairment { machine: at, until, looks_dead: false });
+                    self.record().note_impairment(Impairment { machine: at, until, looks_dead: false });
                     self.supervisor.restart(at).await?;
                 }
                 MachineFault::Replaced => {
@@ -419,7 +415,7 @@ impl ProgramRun {
             JobError::Stage(_) if has_missed_restart => self.covers("outdated processes restarted"),
             JobError::Finished { .. } if is_too_late => {
                 self.covers("programs corrected too late");
-                self.record().impairments.push(Impairment {
+                self.record().note_impairment(Impairment {
                     machine: at,
                     until: Instant::now(),
                     looks_dead: true,
@@ -429,7 +425,7 @@ impl ProgramRun {
             }
             _ => return Err(format!("programs_do_not_fail: peer-{}: {error}", at + 1).into()),
         }
-        self.record().impairments.push(Impairment { machine: at, until: Instant::now(), looks_dead: true });
+        self.record().note_impairment(Impairment { machine: at, until: Instant::now(), looks_dead: true });
         self.supervisor.restart(at).await
     }
 
