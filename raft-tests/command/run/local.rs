@@ -249,8 +249,13 @@ fn the_setup_can_build_the_program_and_does_not_run_for_a_refused_command() {
 }
 
 #[test]
-fn a_missing_job_is_not_reported_as_a_missing_identity() {
+#[ignore = "make test: needs unshare"]
+fn needs_unshare_a_missing_job_is_not_reported_as_a_missing_identity() {
     let desk = Desk::new();
-    desk.standin("status").exits(1, &["no job was found"]);
+    // The command also searches /var/tmp, where the developer may have jobs.
+    let script = r#"exec 3<"$0" && mount -t tmpfs empty /var/tmp && exec /dev/fd/3 status"#;
+    let mut command = desk.0.command("unshare");
+    command.args(["--map-root-user", "--mount", "sh", "-c", script, env!("CARGO_BIN_EXE_standin")]);
+    Launcher::start(&mut command).exits(1, &["no job was found"]);
     desk.standin(&format!("status --peer {}", reserved_port())).exits(1, &["no identity"]);
 }

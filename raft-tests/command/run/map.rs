@@ -405,7 +405,7 @@ fn several_running_jobs_are_listed_with_their_commands() {
     let desk = Desk::new();
     let map =
         desk.map_shell("--each n=1 --env KEY=secret", "touch waits; until [ -e go ]; do sleep 0.1; done");
-    let run = desk.start(&["-n", "1", "--setup", "true -- x", "--env", "KEY=secret"]);
+    let run = desk.start(&["-n", "1", "--setup", "true -- 'x'\ntrue", "--env", "KEY=secret"]);
     run.pid("1", 1);
     desk.wait_for_files(&["waits"]);
     let output = desk.standin("status").exits(1, &["\n  map-", "touch waits", "a job\" 'two words'"]);

@@ -17,7 +17,6 @@ use standin::report::JobReport;
 use walkdir::WalkDir;
 
 use crate::map;
-use crate::run::quoted;
 
 pub const DESCRIPTION: &str = "standin-job.json";
 pub const OUTCOME: &str = "standin-outcome";
@@ -103,6 +102,7 @@ pub struct EndReport {
 pub struct LaunchSummary {
     name: Option<String>,
     pub resume: Option<String>,
+    command: Option<String>,
 }
 
 pub struct DataUsage {
@@ -185,12 +185,7 @@ impl JobDirectory {
     /// The job's command with its arguments if a launcher has recorded them, and otherwise its program.
     pub fn command(&self) -> Option<String> {
         let of_map = || String::from_utf8(read(&self.path.join(map::WORK_DIR).join(map::COMMAND_LINE))?).ok();
-        let of_run = || {
-            let words = shlex::split(&self.launch().resume?)?;
-            let command = words.splitn(2, |word| word == "--").nth(1)?;
-            Some(Vec::from_iter(command.iter().map(|word| quoted(word.as_ref()))).join(" "))
-        };
-        of_map().or_else(of_run).or_else(|| self.program())
+        of_map().or_else(|| self.launch().command).or_else(|| self.program())
     }
 
     pub fn launch(&self) -> LaunchSummary {

@@ -138,7 +138,9 @@ impl MapArguments {
     /// Returns the exit status.
     pub fn run(self) -> Result<u8, String> {
         let plan = Arc::new(self.plan()?);
-        plan.warnings().iter().for_each(|warning| eprintln!("standin: {}", screen::plain(warning)));
+        if !self.launch.stops() {
+            plan.warnings().iter().for_each(|warning| eprintln!("standin: {}", screen::plain(warning)));
+        }
         if self.inputs.is_none() && !self.each.is_empty() && plan.mentions("") && is_input_piped() {
             eprintln!(
                 "standin: {{}} is the value of --each; to read inputs from the pipe too, add --inputs -"

@@ -39,6 +39,9 @@ pub struct KeptRunRecord {
     pub origin: String,
     /// The command line that continues the job.
     pub resume: String,
+    /// The program and its arguments, for messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
 }
 
 impl KeptRunRecord {
@@ -49,6 +52,7 @@ impl KeptRunRecord {
             working_dir: std::env::current_dir().unwrap_or_default().to_string_lossy().into(),
             origin: program.origin().to_line(),
             resume: String::new(),
+            command: None,
         }
     }
 }

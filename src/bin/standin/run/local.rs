@@ -127,7 +127,11 @@ async fn open_job(
         token.save(job.path.join("token")).map_err(|e| e.to_string())?;
         (job, token)
     };
-    job.record(&KeptRunRecord { resume: order.next.resume_from_anywhere(Some(&job.path)), ..record })?;
+    job.record(&KeptRunRecord {
+        resume: order.next.resume_from_anywhere(Some(&job.path)),
+        command: Some(order.next.program()),
+        ..record
+    })?;
     Ok((job, token))
 }
 

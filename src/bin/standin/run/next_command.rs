@@ -79,6 +79,11 @@ impl NextCommand {
         self.line(options)
     }
 
+    /// The program and its arguments, without the launcher's options, which may hold a secret.
+    pub fn program(&self) -> String {
+        Vec::from_iter(self.program.iter().map(|word| quoted(word))).join(" ")
+    }
+
     fn line(&self, mut options: Vec<OsString>) -> String {
         options.push("--".into());
         let words = options.iter().chain(&self.program).map(|word| quoted(word));
