@@ -398,7 +398,7 @@ impl Execution {
         task: Task<u64>,
     ) -> Result<(), TaskError> {
         let machine = self.record().processes[self.process].machine;
-        self.record().task_losses.note_start(place, input, machine);
+        self.record().task_losses.note_start(place, input, machine, Instant::now());
         // Half of the tasks add theirs before they save progress, and do not repeat that when they resume.
         let spawns = shape.behavior == TaskBehavior::Spawns && input + 2 < shape.all_tasks();
         let spawns_first = spawns && input.is_multiple_of(2);
@@ -436,7 +436,6 @@ impl Execution {
             _ => {}
         }
         self.record().stages_with_results.insert(place);
-        self.record().task_losses.note_end(place, input, machine, Instant::now());
         self.note_event(ProgramEvent::TaskEnds(place, input));
         Ok(())
     }

@@ -6,11 +6,10 @@ use tokio::time::Instant;
 use super::check::AFTERMATH;
 use super::evaluate::Place;
 
-#[derive(Default)]
 struct TaskExposure {
     /// The machine of the latest attempt, until a fault hits it.
     machine: Option<usize>,
-    ended_at: Option<Instant>,
+    started_at: Instant,
     losses: u32,
 }
 
@@ -19,23 +18,16 @@ struct TaskExposure {
 pub struct TaskLosses(BTreeMap<(Place, u64), TaskExposure>);
 
 impl TaskLosses {
-    pub fn note_start(&mut self, place: Place, input: u64, machine: usize) {
-        let task = self.0.entry((place, input)).or_default();
-        task.machine = Some(machine);
-        task.ended_at = None;
+    pub fn note_start(&mut self, place: Place, input: u64, machine: usize, now: Instant) {
+        let losses = self.0.get(&(place, input)).map_or(0, |task| task.losses);
+        self.0.insert((place, input), TaskExposure { machine: Some(machine), started_at: now, losses });
     }
 
-    pub fn note_end(&mut self, place: Place, input: u64, machine: usize, now: Instant) {
-        if let Some(task) = self.0.get_mut(&(place, input)).filter(|task| task.machine == Some(machine)) {
-            task.ended_at = Some(now);
-        }
-    }
-
-    /// An attempt that has just ended counts too, because its result may not be committed.
+    /// An older attempt has had time to commit its progress or its result, which resets the count.
     pub fn note_loss(&mut self, machine: usize, now: Instant) {
         for task in self.0.values_mut().filter(|task| task.machine == Some(machine)) {
             task.machine = None;
-            task.losses += u32::from(task.ended_at.is_none_or(|at| now - at <= AFTERMATH));
+            task.losses = if now - task.started_at <= AFTERMATH { task.losses + 1 } else { 1 };
         }
     }
 
@@ -55,15 +47,14 @@ mod tests {
         let now = Instant::now();
         for (machine, after, suspects) in [(1, AFTERMATH, 1), (1, AFTERMATH * 2, 0), (0, AFTERMATH, 0)] {
             let mut tasks = TaskLosses::default();
-            tasks.note_start(7, 0, 0);
+            tasks.note_start(7, 0, 0, now);
             tasks.note_loss(0, now);
             tasks.note_loss(0, now);
             assert_eq!(tasks.suspect_stages().count(), 0);
-            tasks.note_start(7, 0, 1);
-            tasks.note_end(7, 0, 1, now);
+            tasks.note_start(7, 0, 1, now);
             tasks.note_loss(machine, now + after);
             assert_eq!(tasks.suspect_stages().count(), suspects);
-            tasks.note_start(7, 0, 2);
+            tasks.note_start(7, 0, 2, now);
             assert_eq!(tasks.suspect_stages().count(), 0);
         }
     }
