@@ -91,7 +91,7 @@ pub fn current(jobs: Vec<JobDirectory>) -> Result<Option<JobDirectory>, String> 
     running.retain(|job| job.layout != JobLayout::Host || !launched.contains(&job.program()));
     if running.len() > 1 {
         let line = |job: &JobDirectory| {
-            format!("\n  {}  {}", job.name(), job.command().as_deref().unwrap_or("unknown"))
+            format!("\n  {}  {:.200}", job.name(), job.command().as_deref().unwrap_or("unknown"))
         };
         let lines = String::from_iter(running.iter().map(line));
         return Err(format!("several jobs are running; choose one with --job:{lines}"));

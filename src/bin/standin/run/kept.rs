@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::origin::JobOrigin;
 use super::plan::KeptRun;
 use super::program::{DeathWatch, JobProgram, RUN_DIR_PREFIX};
-use super::read_bounded;
+use crate::jobs::directory::read_json;
 
 /// Other commands hold the lock for an instant in order to test it.
 const LOCK_ATTEMPTS: usize = 10;
@@ -114,8 +114,7 @@ fn inspect(dir: &Path) -> Option<(KeptRun, Option<KeptRunRecord>)> {
         |found: &fs::Metadata| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw();
     fs::symlink_metadata(dir).ok().filter(is_owned)?;
     let processes = slots().rfind(|slot| data_dir(dir, usize::from(*slot)).exists())? + 1;
-    let record: Option<KeptRunRecord> =
-        read_bounded(&dir.join("run.json")).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    let record: Option<KeptRunRecord> = read_json(&dir.join("run.json"));
     let run = KeptRun {
         dir: dir.into(),
         is_named: false,
@@ -212,6 +211,21 @@ mod tests {
     /// Later releases must read this record.
     const GOLDEN: &str =
         r#"{"name":"job","working_dir":"/a","origin":"arguments=1f","resume":"standin run"}"#;
+
+    #[tokio::test]
+    async fn a_job_with_the_longest_usual_command_line_is_found() {
+        let parent = tempfile::tempdir().unwrap();
+        let line = "x".repeat(2 << 20);
+        let own = KeptRunRecord {
+            resume: line.clone(),
+            command: Some(line),
+            ..serde_json::from_str(GOLDEN).unwrap()
+        };
+        let dir = LockedRunDir::create(parent.path()).await.unwrap();
+        dir.record(&own).unwrap();
+        fs::create_dir(data_dir(&dir.path, 1)).unwrap();
+        assert_eq!(find(parent.path(), &own).len(), 1);
+    }
 
     #[tokio::test]
     async fn a_job_is_found_from_its_working_directory_or_by_its_path() {
