@@ -63,7 +63,8 @@ pub(super) struct ProcessEnd {
     pub(super) refusal: OnceLock<JobError>,
     /// Whether the program has reached its end, and waits for the job's outcome.
     pub(super) awaits_outcome: AtomicBool,
-    is_finished: AtomicBool,
+    /// The job's result, once this process has received it. The cluster cannot be asked again after the departure.
+    result: OnceLock<ByteBuf>,
     is_leaving: AtomicBool,
 }
 
@@ -215,7 +216,7 @@ impl Job {
 
     /// Whether this process has received the job's result.
     pub(super) fn is_finished(&self) -> bool {
-        self.inner.end.is_finished.load(Ordering::Acquire)
+        self.inner.end.result.get().is_some()
     }
 
     /// The signal, drain or failure of the job that ends this process's part, if any.
@@ -311,21 +312,41 @@ impl Job {
                 result.len()
             )));
         }
-        self.confirm_failures().await?;
-        decode(&self.end_with(Some(result)).await?)
+        decode(self.end_with(Some(result)).await?)
     }
 
     /// Waits until any process finishes the job with [`Job::finish`], or an actor finishes it with [`finish`], and
     /// returns the result. This process then leaves the cluster, as it does in [`Job::finish`].
     ///
+    /// You may drop the future, for example in `select!`. Later and concurrent calls of this method or of
+    /// [`Job::finish`] return the same result, even if this process has left meanwhile.
+    ///
     /// # Errors
     /// Fails for the same reasons as [`Job::finish`].
     pub async fn result<R: DeserializeOwned>(&self) -> Result<R, JobError> {
-        decode(&self.end_with(None).await?)
+        decode(self.end_with(None).await?)
+    }
+
+    /// Obtains the job's result, and leaves.
+    async fn end_with(&self, proposal: Option<ByteBuf>) -> Result<&ByteBuf, JobError> {
+        let known = &self.inner.end.result;
+        let result = match known.get() {
+            Some(result) => result,
+            None => match self.await_outcome(proposal).await {
+                Ok(agreed) => known.get_or_init(|| agreed),
+                // A concurrent call may have received the result, and made the peer leave.
+                Err(error) => known.get().ok_or(error)?,
+            },
+        };
+        self.leave_together(None).await;
+        Ok(result)
     }
 
     /// Proposes a result if there is one, and waits for the job's outcome.
-    async fn end_with(&self, mut result: Option<ByteBuf>) -> Result<ByteBuf, JobError> {
+    async fn await_outcome(&self, mut result: Option<ByteBuf>) -> Result<ByteBuf, JobError> {
+        if result.is_some() {
+            self.confirm_failures().await?;
+        }
         let mut idleness = self.report_idleness().boxed();
         let mut rest = JOB_POLL.0;
         self.inner.end.awaits_outcome.store(true, Ordering::Release);
@@ -349,8 +370,6 @@ impl Job {
                     drop(
                         tokio::time::timeout(self.host().timing().lease * 2, self.announce_arguments()).await,
                     );
-                    self.inner.end.is_finished.store(true, Ordering::Release);
-                    self.leave_together(None).await;
                     return Ok(agreed);
                 }
                 RunVerdict::Failed { why, .. } | RunVerdict::Superseded(why) => {

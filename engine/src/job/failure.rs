@@ -73,11 +73,11 @@ impl Job {
         let why = truncated(format!("{why} (reported by {})", self.peer().node_id()));
         match self.propose(ProcessStance::Fails(why.clone())).await.map(RunVerdict::failure) {
             Ok(Some(first)) => self.end_failed(first).await,
-            Ok(None) => {
+            Err(error) if !self.is_finished() => error,
+            Ok(None) | Err(_) => {
                 self.leave_together(None).await;
                 JobError::Failed(why)
             }
-            Err(error) => error,
         }
     }
 
