@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::replicate::CopyBatch;
 use crate::checkpoint::save::SaveOrder;
-use crate::id::RaftId;
+use crate::id::{Incarnation, RaftId};
 use crate::limits::SAVE_BATCH_BYTES;
 use crate::protocol::command::{Admission, Checkpoint, Commit};
 use crate::protocol::copy_rules::{self, MAJORITY};
@@ -27,6 +27,12 @@ fn departed_voters(state: &State, voters: &[BTreeSet<RaftId>]) -> BTreeSet<RaftI
         }
     }
     departed
+}
+
+/// Whether no member that stays can take a copy from this host. One that is leaving cannot wait for those that are down.
+fn is_last_member(state: &State, host: Incarnation) -> bool {
+    let is_leaving = state.extension.draining.contains(&host);
+    state.is_alone(host) || (is_leaving && state.living().all(|(_, m)| m.incarnation == host))
 }
 
 /// How many copies a checkpoint lacks until every majority has one, or until it has as many as its policy asks for.
@@ -53,8 +59,8 @@ impl Checkpoints {
         commits: &mut [Commit],
     ) {
         let Some(applied) = self.cluster.applied() else { return };
-        let (mut departed, voters, is_alone) = applied.read_with_voters(|state, voters| {
-            (departed_voters(state, voters), voters.clone(), state.is_alone(host.incarnation))
+        let (mut departed, voters, is_last) = applied.read_with_voters(|state, voters| {
+            (departed_voters(state, voters), voters.clone(), is_last_member(state, host.incarnation))
         });
         departed.remove(&host.raft_id);
         if departed.is_empty() {
@@ -64,7 +70,7 @@ impl Checkpoints {
         for (order, commit) in batch.iter().zip(commits) {
             // The log only counts copies, and these must not take the place of those on members that stay.
             let others = commit.checkpoint.holders.iter().filter(|disk| *disk != host.raft_id).count();
-            let is_acceptable = others >= usize::from(commit.required) && (others > 0 || is_alone);
+            let is_acceptable = others >= usize::from(commit.required) && (others > 0 || is_last);
             let can_arrive_in_time = order.encoded.new_chunk_bytes() < SAVE_BATCH_BYTES / 4;
             if is_acceptable && can_arrive_in_time && missing_copies(&commit.checkpoint, &voters) > 0 {
                 copies.push((&order.key, &order.encoded));

@@ -229,14 +229,16 @@ impl Shared {
         }
     }
 
-    /// Keeps the program's actors running while the tasks of other peers need them to make their progress durable.
+    /// Stays while the tasks of other peers need this one to make their progress durable: for the program's actors, or
+    /// for the second disk that a checkpoint requires while a member is down.
     async fn serve_remote_tasks(&self) {
         let Some(me) = self.own.incarnation() else { return };
         let workers = self.own.state(|s| {
             let has_actors = s.actors.run_by(me).any(|line| !line.name.kind.starts_with("standin."));
+            let is_needed = has_actors || s.members.values().any(|m| m.standing == Standing::Down);
             let is_worker = |m: &Member| m.incarnation != me && m.kinds.contains("standin.scheduler");
             Vec::from_iter(
-                s.living().filter(|(_, m)| has_actors && is_worker(m)).map(|(node, _)| node.clone()),
+                s.living().filter(|(_, m)| is_needed && is_worker(m)).map(|(node, _)| node.clone()),
             )
         });
         let timing = &self.own.timing;

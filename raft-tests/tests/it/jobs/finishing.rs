@@ -6,7 +6,7 @@ use standin::testing::{Cluster, World};
 use standin::{Placement, Timing};
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::operations::logs::Log;
 use crate::support::*;
@@ -114,5 +114,72 @@ fn the_last_process_finishes_although_a_member_died_before_the_others_left() {
         cluster.leave(1).await.unwrap();
         let last = run(&cluster, 2, async |job| job.finish(7).await);
         assert_eq!(outcome(last).await.unwrap(), 7);
+    });
+}
+
+#[test]
+fn finish_returns_the_result_whenever_an_earlier_wait_for_it_is_dropped() {
+    on_simulated_ground(async {
+        for wait in (0..14).map(|power| Duration::from_millis(1 << power)) {
+            let cluster = start(2, job::kinds).await;
+            let first = run(&cluster, 0, async |job| job.finish(7).await);
+            let second = run(&cluster, 1, async move |job| {
+                drop(timeout(wait, job.result::<u8>()).await);
+                job.finish(7).await
+            });
+            for main in [first, second] {
+                assert_eq!(outcome(main).await.map_err(|e| e.to_string()), Ok(7_u8), "after {wait:?}");
+            }
+        }
+    });
+}
+
+#[test]
+fn concurrent_and_later_calls_receive_the_first_result() {
+    on_simulated_ground(async {
+        let cluster = start(1, job::kinds).await;
+        let main = run(&cluster, 0, async |job| {
+            // By then, `result` polls so rarely that the peer leaves between two of its questions.
+            let finishes = async {
+                sleep(Duration::from_millis(700)).await;
+                job.finish(7_u8).await
+            };
+            let (awaited, finished) = tokio::try_join!(job.result::<u8>(), finishes)?;
+            Ok(([awaited, finished, job.finish(8).await?, job.result().await?], job.fail("late").await))
+        });
+        let (results, failure) = outcome(main).await.unwrap();
+        assert_eq!(results, [7; 4]);
+        assert!(matches!(&failure, JobError::Failed(why) if why.starts_with("late")), "{failure}");
+    });
+}
+
+#[test]
+fn the_survivors_of_a_lost_machine_end_promptly_and_without_warnings() {
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("standin_engine=warn");
+        for seed in 0..12 {
+            let (machines, lost) = (3 + seed / 6 * 2, seed % 3);
+            let mut cluster =
+                Cluster::simulated(World::new(seed as u64), machines, job::kinds).await.unwrap();
+            cluster.everything_lives_again().await.unwrap();
+            let end = Instant::now() + Duration::from_secs(45);
+            let mut mains = Vec::from_iter((0..machines).map(|at| {
+                run(&cluster, at, async move |job| {
+                    let squares = job.map(0..4_u64, |n| n * n).await?;
+                    sleep_until(end + Duration::from_millis(((at + seed / 3) % 3 * 350) as u64)).await;
+                    job.finish(squares.iter().sum::<u64>()).await
+                })
+            }));
+            sleep(PAST_LEASES).await;
+            cluster.kill(lost);
+            mains.remove(lost);
+            sleep_until(end).await;
+            log.take();
+            for main in mains {
+                assert_eq!(outcome(main).await.unwrap(), 14);
+            }
+            assert_eq!(log.take(), [""; 0], "seed {seed}");
+            assert!(end.elapsed() < Duration::from_secs(6), "seed {seed}: {:?}", end.elapsed());
+        }
     });
 }

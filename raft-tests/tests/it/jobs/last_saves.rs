@@ -148,6 +148,21 @@ fn a_grace_period_saves_the_current_step_even_if_all_processes_leave_together() 
 }
 
 #[test]
+fn the_survivors_of_a_lost_machine_save_the_current_step_when_they_leave_together() {
+    on_simulated_ground(async {
+        let mut crew = long_steps(Duration::from_secs(5)).await;
+        crew.machine_of(0).await;
+        crew.kill(2);
+        until("the third step runs", || crew.diary().iter().any(|entry| entry.step == 2)).await;
+        crew.leave_together(2).await;
+        let before = crew.diary().len();
+        crew.restart_all(2).await;
+        assert_eq!(crew.result().await, [()]);
+        assert_eq!(Vec::from_iter(crew.diary()[before..].iter().map(|entry| entry.step)), [3]);
+    });
+}
+
+#[test]
 fn a_task_is_abandoned_at_the_end_of_its_grace_period() {
     on_simulated_ground(async {
         let mut crew = long_steps(Duration::from_secs(1)).await;
