@@ -130,6 +130,10 @@ impl Shared {
             }
         }
         let head = best?;
+        // Reading the store can take minutes. The lost actors may have been stopped, or a copy may have returned.
+        if !self.is_recovery_due().await {
+            return Ok(());
+        }
         let record = Generation {
             base: records.next_base(head.index),
             kind: GenerationKind::Closed { savepoint: None },

@@ -3,7 +3,7 @@
 use standin::actor::ActorRef;
 use standin::savepoint::{OldCluster, SavepointError};
 use standin::testing::{MemoryLocation, World};
-use standin::{Placement, Reason, Status};
+use standin::{Peer, Placement, Reason, Status};
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -118,24 +118,45 @@ fn empty_machines_wait_for_the_store_instead_of_starting_the_job_again() {
     });
 }
 
+/// Destroys all copies of an actor that a savepoint has, after each counter has reached 2. Also returns a survivor.
+async fn lose_an_actor(site: &mut Site) -> (ActorRef<Fragile>, Peer) {
+    let peer = site.peer(0);
+    let fragile = peer.create("f", Fragile { n: 7 }, Placement::Here).await.unwrap();
+    peer.savepoint(PATIENCE).await.unwrap();
+    add_to_all(&peer, 1, 2).await;
+    let holders = peer.actors().into_iter().find(|actor| actor.id == *fragile.id()).unwrap().holders;
+    let (lost, left): (Vec<usize>, Vec<usize>) =
+        (0..5).partition(|machine| holders.contains(&site.peer(*machine).status().raft_id.unwrap()));
+    drop(peer);
+    lost.iter().for_each(|machine| site.machines.destroy(*machine));
+    for machine in lost {
+        site.start(machine..machine + 1).await;
+    }
+    let caller = site.peer(left[0]);
+    caller.wait_until(|status| status.actors_lost == 1, PATIENCE).await.unwrap();
+    (fragile, caller)
+}
+
+#[test]
+fn nothing_is_rolled_back_for_a_lost_actor_that_is_stopped_while_the_leader_reads_the_store() {
+    on_simulated_ground(async {
+        let mut site = Site::running(6, 5, Some(RECOVER_AFTER)).await;
+        let (fragile, caller) = lose_an_actor(&mut site).await;
+        let listing = Some((RECOVER_AFTER * 2, Duration::ZERO));
+        site.set_faults(0..5, Faults { listing, ..Faults::default() });
+        sleep(RECOVER_AFTER * 2).await;
+        caller.stop(&fragile).await.unwrap();
+        sleep(RECOVER_AFTER * 6).await;
+        assert_eq!(site.generations(), 1);
+        add_to_all(&caller, 0, 2).await;
+    });
+}
+
 #[test]
 fn the_loss_of_all_copies_of_one_actor_rolls_all_back_and_no_caller_sees_it() {
     on_simulated_ground(async {
         let mut site = Site::running(6, 5, Some(RECOVER_AFTER)).await;
-        let peer = site.peer(0);
-        let fragile = peer.create("f", Fragile { n: 7 }, Placement::Here).await.unwrap();
-        peer.savepoint(PATIENCE).await.unwrap();
-        add_to_all(&peer, 1, 2).await;
-        let holders = peer.actors().into_iter().find(|actor| actor.id == *fragile.id()).unwrap().holders;
-        let (lost, left): (Vec<usize>, Vec<usize>) =
-            (0..5).partition(|machine| holders.contains(&site.peer(*machine).status().raft_id.unwrap()));
-        drop(peer);
-        lost.iter().for_each(|machine| site.machines.destroy(*machine));
-        for machine in lost {
-            site.start(machine..machine + 1).await;
-        }
-        let caller = site.peer(left[0]);
-        caller.wait_until(|status| status.actors_lost == 1, PATIENCE).await.unwrap();
+        let (fragile, caller) = lose_an_actor(&mut site).await;
         let error = caller.ask_within(&fragile, Add(1), PATIENCE).await.unwrap_err();
         assert!(error.to_string().contains(SUPERSEDED), "{error}");
         drop(caller);
