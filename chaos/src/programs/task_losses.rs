@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use super::check::AFTERMATH;
 use super::evaluate::Place;
 
-struct TaskExposure {
+struct LatestAttempt {
     /// The machine of the latest attempt, until a fault hits it.
     machine: Option<usize>,
     started_at: Instant,
@@ -15,12 +15,12 @@ struct TaskExposure {
 
 /// A task is identified by its stage and its input.
 #[derive(Default)]
-pub struct TaskLosses(BTreeMap<(Place, u64), TaskExposure>);
+pub struct TaskLosses(BTreeMap<(Place, u64), LatestAttempt>);
 
 impl TaskLosses {
     pub fn note_start(&mut self, place: Place, input: u64, machine: usize, now: Instant) {
         let losses = self.0.get(&(place, input)).map_or(0, |task| task.losses);
-        self.0.insert((place, input), TaskExposure { machine: Some(machine), started_at: now, losses });
+        self.0.insert((place, input), LatestAttempt { machine: Some(machine), started_at: now, losses });
     }
 
     /// An older attempt has had time to commit its progress or its result, which resets the count.

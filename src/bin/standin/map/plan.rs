@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::inputs::{INPUT, TaskParameter};
-use crate::run::{hash_of, quoted};
+use crate::run::{hash_of, quoted, quoted_line};
 
 /// The limit of a stage.
 const MAX_TASKS: usize = 100_000_000;
@@ -111,7 +111,7 @@ impl CommandPlan {
             CommandTemplate::Direct(words) => words,
             CommandTemplate::Shell(script) => std::slice::from_ref(script),
         };
-        Vec::from_iter(words.iter().map(|word| quoted(OsStr::from_bytes(word)))).join(" ")
+        quoted_line(words.iter().map(|word| OsStr::from_bytes(word)))
     }
 
     fn check(&self) -> Result<(), String> {
@@ -273,7 +273,7 @@ impl CommandPlan {
     /// A task's command as a shell would read it.
     pub fn command_line(&self, index: u32) -> String {
         let paths = AttemptPaths { out: "{out}".as_ref(), checkpoint: "{checkpoint}".as_ref() };
-        Vec::from_iter(self.words(index, &paths).iter().map(|word| quoted(word))).join(" ")
+        quoted_line(self.words(index, &paths))
     }
 
     /// A task's values, for a message.

@@ -15,6 +15,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::next_command::NextCommand;
 use super::origin::JobOrigin;
 use super::plan::KeptRun;
 use super::program::{DeathWatch, JobProgram, RUN_DIR_PREFIX};
@@ -54,6 +55,11 @@ impl KeptRunRecord {
             resume: String::new(),
             command: None,
         }
+    }
+
+    /// Adds the command line. `dir` replaces the value of its `--dir`.
+    pub fn with_command(self, next: &NextCommand, dir: Option<&Path>) -> Self {
+        Self { resume: next.resume_from_anywhere(dir), command: Some(next.program()), ..self }
     }
 }
 

@@ -127,11 +127,7 @@ async fn open_job(
         token.save(job.path.join("token")).map_err(|e| e.to_string())?;
         (job, token)
     };
-    job.record(&KeptRunRecord {
-        resume: order.next.resume_from_anywhere(Some(&job.path)),
-        command: Some(order.next.program()),
-        ..record
-    })?;
+    job.record(&record.with_command(&order.next, Some(&job.path)))?;
     Ok((job, token))
 }
 
@@ -206,7 +202,7 @@ pub async fn run(
             console.notify(&format!(
                 "the job's data is kept in {}. {}",
                 job.path.display(),
-                plan::other_arguments()
+                plan::arguments_refusal()
             ));
         }
         Some(why) => {

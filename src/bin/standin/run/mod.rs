@@ -50,7 +50,7 @@ use tokio::time::timeout;
 pub use console::Console;
 pub use for_map::{LaunchArguments, MapLaunch};
 pub use kept::{create_private, is_locked, write_atomically};
-pub use next_command::quoted;
+pub use next_command::{quoted, quoted_line};
 pub use program::{find_program, hash_of};
 pub use progress::progress_of;
 pub use scratch::{ScratchDir, move_into_place, remove_tree};

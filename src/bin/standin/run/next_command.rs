@@ -15,6 +15,11 @@ pub fn quoted(word: &OsStr) -> String {
     }
 }
 
+/// Quotes the words of a command for a shell.
+pub fn quoted_line(words: impl IntoIterator<Item = impl AsRef<OsStr>>) -> String {
+    Vec::from_iter(words.into_iter().map(|word| quoted(word.as_ref()))).join(" ")
+}
+
 /// The launcher's own command line, without the options that say what to do with an existing job.
 pub struct NextCommand {
     /// Assignments of the settings from the environment, which another shell would lack.
@@ -81,7 +86,7 @@ impl NextCommand {
 
     /// The program and its arguments, without the launcher's options, which may hold a secret.
     pub fn program(&self) -> String {
-        Vec::from_iter(self.program.iter().map(|word| quoted(word))).join(" ")
+        quoted_line(&self.program)
     }
 
     fn line(&self, mut options: Vec<OsString>) -> String {

@@ -100,7 +100,7 @@ fn refuse<T>(why: &str, remedies: &[RunRemedy]) -> Result<T, RunRefusal> {
 }
 
 /// The choices after the processes have found that the stored job has other arguments.
-pub fn other_arguments() -> RunRefusal {
+pub fn arguments_refusal() -> RunRefusal {
     RunRefusal {
         why: "The job would refuse the same command again:".into(),
         remedies: vec![RunRemedy::OriginalArguments, RunRemedy::IgnoreArguments, RunRemedy::Discard],

@@ -62,11 +62,7 @@ impl HostLauncher {
             drop(fs::remove_dir_all(dir.join(crate::map::WORK_DIR)));
             let token_file = dir.join("token");
             token.save(&token_file).map_err(io::Error::other)?;
-            let record = KeptRunRecord {
-                resume: next.resume_from_anywhere(None),
-                command: Some(next.program()),
-                ..KeptRunRecord::of(&self.program)
-            };
+            let record = KeptRunRecord::of(&self.program).with_command(next, None);
             write_json(&dir, "run.json", &record)?;
             let description = json!({ "hosts": self.client_addresses(), "token_file": token_file.to_str() });
             write_json(&dir, DESCRIPTION, &description).map(|()| lock)

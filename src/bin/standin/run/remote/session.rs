@@ -219,7 +219,7 @@ impl Fleet {
                         order.next.delete(order.name)
                     )
                 } else if supervisor.has_other_arguments() {
-                    plan::other_arguments().to_string()
+                    plan::arguments_refusal().to_string()
                 } else {
                     format!("To continue, run:\n  {}", order.next.resume(None))
                 };
