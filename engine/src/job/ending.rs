@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -28,7 +28,9 @@ use crate::job::cancel::CancelRun;
 use crate::job::codec::{decode, encode, encode_unchecked};
 use crate::job::retry::{may_retry, retrying};
 use crate::job::stored_outcome::FindOutcome;
-use crate::job::verdict::{AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
+use crate::job::verdict::{
+    AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, ResultWait, RunVerdict,
+};
 use crate::job::{Job, JobError, Worker};
 use crate::limits::{JOB_LEAVE_DEADLINE, JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD, MAX_MESSAGE_BYTES};
 use crate::lock::lock;
@@ -61,8 +63,10 @@ pub(super) struct ProcessEnd {
     pub(super) cause: OnceLock<JobError>,
     /// The first [`JobError::Finished`] that the program has received. It may still ask for the stored result.
     pub(super) refusal: OnceLock<JobError>,
-    /// Whether the program has reached its end, and waits for the job's outcome.
-    pub(super) awaits_outcome: AtomicBool,
+    /// Whether the program has ever waited for the job's outcome.
+    pub(super) has_awaited_outcome: AtomicBool,
+    /// Each such wait holds a clone, until it ends or is dropped.
+    outcome_waits: Arc<()>,
     /// The job's result, once this process has received it. The cluster cannot be asked again after the departure.
     result: OnceLock<ByteBuf>,
     is_leaving: AtomicBool,
@@ -82,9 +86,9 @@ pub(super) struct JobEnding {
     /// The processes that support failing the job, and when each last said so. They repeat it after a failover.
     #[serde(skip)]
     pub(super) votes: Vec<(Worker, Instant)>,
-    /// The processes that wait for the result without proposing one, each with the digest of its revisions.
+    /// The processes that wait for the result without proposing one.
     #[serde(skip)]
-    pub(super) waiting: BTreeMap<Worker, u64>,
+    pub(super) waiting: BTreeMap<Worker, ResultWait>,
 }
 
 impl Actor for JobEnding {
@@ -219,6 +223,11 @@ impl Job {
         self.inner.end.result.get().is_some()
     }
 
+    /// Whether the program waits for the job's outcome, or has its result.
+    pub(super) fn is_at_end(&self) -> bool {
+        Arc::strong_count(&self.inner.end.outcome_waits) > 1 || self.is_finished()
+    }
+
     /// The signal, drain or failure of the job that ends this process's part, if any.
     pub(crate) fn ended_by(&self) -> Option<JobError> {
         let drained = || self.host().is_drained().then_some(JobError::Drained);
@@ -319,7 +328,8 @@ impl Job {
     /// returns the result. This process then leaves the cluster, as it does in [`Job::finish`].
     ///
     /// You may drop the future, for example in `select!`. Later and concurrent calls of this method or of
-    /// [`Job::finish`] return the same result, even if this process has left meanwhile.
+    /// [`Job::finish`] return the same result, even if this process has left meanwhile. During a rolling upgrade, an
+    /// older program may finish the job while this method waits, and for one second plus two leases after it is dropped.
     ///
     /// # Errors
     /// Fails for the same reasons as [`Job::finish`].
@@ -328,7 +338,7 @@ impl Job {
     }
 
     /// Obtains the job's result, and leaves.
-    async fn end_with(&self, proposal: Option<ByteBuf>) -> Result<&ByteBuf, JobError> {
+    pub(super) async fn end_with(&self, proposal: Option<ByteBuf>) -> Result<&ByteBuf, JobError> {
         let known = &self.inner.end.result;
         let result = match known.get() {
             Some(result) => result,
@@ -349,7 +359,8 @@ impl Job {
         }
         let mut idleness = self.report_idleness().boxed();
         let mut rest = JOB_POLL.0;
-        self.inner.end.awaits_outcome.store(true, Ordering::Release);
+        self.inner.end.has_awaited_outcome.store(true, Ordering::Release);
+        let _wait = self.inner.end.outcome_waits.clone();
         loop {
             let has_handled_failure = lock(&self.inner.end.failure).is_some();
             let has_handled_failure = has_handled_failure || self.host().called_dead_actor().is_some();
@@ -384,7 +395,7 @@ impl Job {
     }
 
     /// Waits until a savepoint has the result. Otherwise a late machine could recover the job and compute another one.
-    async fn save_result(&self) -> Result<(), JobError> {
+    pub(super) async fn save_result(&self) -> Result<(), JobError> {
         let name = self.ending()?;
         // The savepoint for which another process has waited is enough, and may be an earlier one.
         let is_known = async {

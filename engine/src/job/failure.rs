@@ -74,10 +74,7 @@ impl Job {
         match self.propose(ProcessStance::Fails(why.clone())).await.map(RunVerdict::failure) {
             Ok(Some(first)) => self.end_failed(first).await,
             Err(error) if !self.is_finished() => error,
-            Ok(None) | Err(_) => {
-                self.leave_together(None).await;
-                JobError::Failed(why)
-            }
+            Ok(None) | Err(_) => self.end_with(None).await.err().unwrap_or(JobError::Failed(why)),
         }
     }
 

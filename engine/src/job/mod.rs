@@ -263,7 +263,7 @@ impl Job {
     /// 1 once this process has asked for the job's result, and 2 once it has received it.
     #[cfg(feature = "testing")]
     pub(crate) fn end_steps(&self) -> u64 {
-        let has_asked = self.inner.end.awaits_outcome.load(std::sync::atomic::Ordering::Acquire);
+        let has_asked = self.inner.end.has_awaited_outcome.load(std::sync::atomic::Ordering::Acquire);
         u64::from(has_asked) + u64::from(self.is_finished())
     }
 

@@ -1,7 +1,6 @@
 //! Jobs whose program changes while they run: revised stages, and which version decides the outcome.
 
 use serde::{Deserialize, Serialize};
-use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
 use tokio::task;
 
@@ -100,13 +99,15 @@ impl Job {
     pub(super) async fn leave_if_superseded(&self, finished_by: ProgramVersion) {
         let (own, end) = (self.version(), &self.inner.end);
         let is_outdated = finished_by.program > own.program && finished_by.revisions != own.revisions;
-        if !is_outdated || end.awaits_outcome.load(Ordering::Acquire) {
+        if !is_outdated || self.is_at_end() {
             return;
         }
         // A read can return a result that is not durable yet.
         let verdict = self.declare(ProcessStance::Waits { has_handled_failure: true }).await;
         if matches!(verdict, Ok(RunVerdict::Finished(_, by)) if by == Some(finished_by)) {
             drop(end.cause.set(JobError::Superseded { program: finished_by.program }));
+            // The others stop waiting for a savepoint as soon as any process reports that it knows the outcome.
+            drop(self.save_result().await);
             self.leave_together(None).await;
         }
     }

@@ -1,7 +1,6 @@
 //! How a new process learns that the job has already finished.
 
 use serde::{Deserialize, Serialize};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::actor::{Context, Handler, Message};
@@ -74,8 +73,10 @@ impl Job {
 
     /// Members that have left a finished job do not return, but this program may need their actors to reach its end.
     async fn adopt_actors(self) {
-        while !self.inner.end.awaits_outcome.load(Ordering::Acquire) {
-            self.host().adopt_actors_of_departed(ADOPTION_DELAY).await;
+        while !self.is_finished() {
+            if !self.is_at_end() {
+                self.host().adopt_actors_of_departed(ADOPTION_DELAY).await;
+            }
             tokio::time::sleep(ADOPTION_DELAY / 4).await;
         }
     }

@@ -23,7 +23,7 @@ use crate::job::revision::ProgramVersion;
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
 
-/// A vote expires unless its process repeats it within this time, plus two leases.
+/// A vote or a [`ResultWait`] expires unless its process repeats it within this time, plus two leases.
 const VOTE_LIFETIME: Duration = JOB_POLL.1.saturating_mul(2);
 
 extension! {
@@ -67,6 +67,14 @@ impl JobRuns {
     fn fail_in(&mut self, up: &[Worker]) {
         self.failed.extend(up.iter().map(|worker| (worker.node.clone(), worker.incarnation)));
     }
+}
+
+/// A process's latest report that it waits for the result. Its program may have dropped that wait since.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ResultWait {
+    /// The digest of the process's revisions.
+    revisions: u64,
+    reported_at: Instant,
 }
 
 /// What a process is doing.
@@ -125,9 +133,12 @@ impl Handler<DeclareStance> for JobEnding {
         }
         let lifetime = VOTE_LIFETIME + ctx.peer().job_host().timing().lease * 2;
         self.votes.retain(|(voter, at)| voter != worker && up.contains(voter) && at.elapsed() < lifetime);
-        self.waiting.retain(|other, _| up.contains(other));
+        self.waiting.retain(|other, wait| up.contains(other) && wait.reported_at.elapsed() < lifetime);
         if matches!(stance, ProcessStance::Waits { .. }) {
-            self.waiting.insert(worker.clone(), version.revisions);
+            self.waiting.insert(
+                worker.clone(),
+                ResultWait { revisions: version.revisions, reported_at: Instant::now() },
+            );
         }
         let (begins, defers) = (*stance == ProcessStance::Begins, self.has_newer(ctx.peer(), *version));
         self.note_finish_index(ctx.peer(), matches!(stance, ProcessStance::Finishes(_)));
@@ -193,7 +204,9 @@ impl JobEnding {
             member.program > version.program
                 && (member.standing == Standing::Up || !is_long_gone(peer, &member.node))
         });
-        newer.iter().any(|worker| self.waiting.get(worker) != Some(&version.revisions))
+        newer
+            .iter()
+            .any(|worker| self.waiting.get(worker).is_none_or(|wait| wait.revisions != version.revisions))
     }
 
     /// The first outcome of a run is final. A process that `defers` cannot decide it. `up` lists the processes that are

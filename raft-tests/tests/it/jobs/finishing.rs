@@ -154,6 +154,22 @@ fn concurrent_and_later_calls_receive_the_first_result() {
 }
 
 #[test]
+fn a_process_that_fails_a_finished_job_still_has_its_result() {
+    on_simulated_ground(async {
+        let cluster = start(2, job::kinds).await;
+        let first = run(&cluster, 0, async |job| job.finish(7_u8).await);
+        let late = run(&cluster, 1, async |job| {
+            sleep(PAST_LEASES).await;
+            assert!(matches!(job.fail("late").await, JobError::Failed(_)));
+            job.result().await
+        });
+        for main in [first, late] {
+            assert_eq!(outcome(main).await.unwrap(), 7);
+        }
+    });
+}
+
+#[test]
 fn the_survivors_of_a_lost_machine_end_promptly_and_without_warnings() {
     on_simulated_ground(async {
         let (log, _guard) = Log::begin_at("standin_engine=warn");

@@ -7,7 +7,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::crew::{Crew, STEP, TaskDiary};
 use crate::operations::logs::Log;
@@ -174,8 +174,20 @@ fn a_dead_newer_process_delays_the_result_only_for_a_while() {
 
 #[test]
 fn old_processes_with_a_hanging_task_do_not_delay_the_revised_result() {
+    supersede_a_hanging_task(None);
+}
+
+#[test]
+fn a_process_that_has_stopped_waiting_for_the_result_is_superseded_too() {
+    supersede_a_hanging_task(Some(seconds(1)));
+}
+
+fn supersede_a_hanging_task(earlier_wait: Option<Duration>) {
     on_simulated_ground(async {
-        let mut rollout = Rollout::start(async |job, _, program| {
+        let mut rollout = Rollout::start(move |job, _, program| async move {
+            if let Some(wait) = earlier_wait {
+                timeout(wait, job.result::<Vec<u64>>()).await.unwrap_err();
+            }
             job.revise(program - 1)?;
             let task = move |(), _| async move { if program == 1 { pending().await } else { Ok(program) } };
             job.finish(job.run_async("hangs", [()], task).await?).await
@@ -188,6 +200,21 @@ fn old_processes_with_a_hanging_task_do_not_delay_the_revised_result() {
         for outcome in &outcomes[1..] {
             assert!(matches!(outcome, Err(JobError::Superseded { program: 2 })), "{outcome:?}");
         }
+    });
+}
+
+#[test]
+fn a_newer_program_that_has_stopped_waiting_for_the_result_decides_it() {
+    on_simulated_ground(async {
+        let mut rollout = Rollout::start(async |job, _, program| {
+            timeout(seconds(1), job.result::<u64>()).await.unwrap_err();
+            sleep(seconds(30)).await;
+            job.finish(program).await
+        })
+        .await;
+        sleep(seconds(8)).await;
+        rollout.roll(0, 2).await;
+        assert_eq!(rollout.crew.result().await, 2);
     });
 }
 

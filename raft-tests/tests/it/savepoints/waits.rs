@@ -166,8 +166,12 @@ fn a_result_is_returned_only_once_a_savepoint_contains_it() {
         job.peer().savepoint(PATIENCE).await.unwrap();
 
         is_full.store(true, Ordering::Relaxed);
+        let other = job.clone();
         let first = machines.process(0).unwrap().spawn(async move { job.finish(1_u64).await });
-        sleep(PATIENCE * 4).await;
+        sleep(PATIENCE).await;
+        // This call also learns of the result, and must not end the wait.
+        drop(machines.process(0).unwrap().spawn(async move { other.fail("late").await }));
+        sleep(PATIENCE * 3).await;
         assert!(!first.is_finished(), "a recovery could still compute another result");
         let blockers = machines.peer(0).unwrap().report().blockers;
         assert!(blockers.iter().any(|it| it.kind == BlockerKind::SavepointStore), "{blockers:?}");
