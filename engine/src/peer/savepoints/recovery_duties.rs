@@ -1,12 +1,14 @@
 //! What the leader does before a recovery, and after one.
 
+use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::archive::{Generation, GenerationKind, is_damage};
-use crate::clock::Mono;
+use crate::clock::{Mono, moment};
 use crate::id::{NodeId, RaftId};
+use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::lock::lock;
 use crate::peer::own_process::waits::TrackedWait;
 use crate::peer::savepoints::attempt::own_records;
@@ -131,7 +133,12 @@ impl Shared {
         }
         let head = best?;
         // Reading the store can take minutes. The lost actors may have been stopped, or a copy may have returned.
-        if !self.is_recovery_due().await {
+        if self.reads.catch_up(moment(DEFAULT_CALL_DEADLINE)).await.is_err() {
+            return Ok(());
+        }
+        let state = consensus.applied().read(State::clone);
+        let still_lost = run_blocking(move || HashSet::<_>::from_iter(lost_checkpoints(&state))).await?;
+        if !lost.iter().any(|digest| still_lost.contains(digest)) {
             return Ok(());
         }
         let record = Generation {
