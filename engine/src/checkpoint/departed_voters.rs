@@ -1,8 +1,11 @@
-//! Copies on members that have left but still vote.
+//! Copies on members that have left but still run.
 //!
 //! When most voters have left, their disks can restart the cluster without any member that is still up. A checkpoint
 //! that only those members store would replace one that the restarted cluster could have restored.
+//!
+//! While a member is down, the last host to leave also needs one of those disks in order to commit at all.
 
+use futures_util::future::select_ok;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use std::collections::BTreeSet;
@@ -11,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::replicate::CopyBatch;
 use crate::checkpoint::save::SaveOrder;
-use crate::id::{Incarnation, RaftId};
+use crate::id::RaftId;
 use crate::limits::SAVE_BATCH_BYTES;
 use crate::protocol::command::{Admission, Checkpoint, Commit};
 use crate::protocol::copy_rules::{self, MAJORITY};
@@ -29,12 +32,6 @@ fn departed_voters(state: &State, voters: &[BTreeSet<RaftId>]) -> BTreeSet<RaftI
     departed
 }
 
-/// Whether no member that stays can take a copy from this host. One that is leaving cannot wait for those that are down.
-fn is_last_member(state: &State, host: Incarnation) -> bool {
-    let is_leaving = state.extension.draining.contains(&host);
-    state.is_alone(host) || (is_leaving && state.living().all(|(_, m)| m.incarnation == host))
-}
-
 /// How many copies a checkpoint lacks until every majority has one, or until it has as many as its policy asks for.
 fn missing_copies(checkpoint: &Checkpoint, voters: &[BTreeSet<RaftId>]) -> usize {
     let missing_in = |set: &BTreeSet<RaftId>| {
@@ -49,6 +46,38 @@ fn missing_copies(checkpoint: &Checkpoint, voters: &[BTreeSet<RaftId>]) -> usize
 }
 
 impl Checkpoints {
+    /// If the host is a sole survivor that is leaving, stores the batch on any member that has left, and adds that to
+    /// the holders in its `commits`. The outcome equals that of a checkpoint just before that member's departure.
+    pub(super) async fn replicate_as_last_host(
+        &self,
+        host: &Admission,
+        batch: &[SaveOrder],
+        commits: &mut [Commit],
+    ) {
+        let departed = self.state(|s| {
+            let is_last = s.extension.draining.contains(&host.incarnation)
+                && s.sole_survivor() == Some(host.incarnation);
+            let left = s.members.values().filter(|m| m.standing == Standing::Left);
+            is_last.then(|| Vec::from_iter(left.map(|m| m.raft_id)))
+        });
+        let Some(departed) = departed.flatten() else { return };
+        let lacks_copy =
+            |it: &Checkpoint| it.copies > 0 && it.holders.iter().all(|disk| disk == host.raft_id);
+        let short = batch.iter().zip(commits).filter(|(_, commit)| lacks_copy(&commit.checkpoint));
+        let (copies, short): (Vec<_>, Vec<_>) =
+            short.map(|(order, commit)| ((&order.key, &order.encoded), commit)).unzip();
+        if short.is_empty() || departed.is_empty() {
+            return;
+        }
+        // The state does not say which of them have stopped.
+        let copies = &CopyBatch::new(copies);
+        let send = |disk| async move { self.send_to(disk, copies).await.map(|()| disk) }.boxed();
+        let Ok((disk, _)) = select_ok(departed.into_iter().map(send)).await else { return };
+        for commit in short {
+            commit.checkpoint.holders.insert(disk);
+        }
+    }
+
     /// Copies a batch to departed voters where necessary, and adds them to the holders in its `commits`.
     ///
     /// A failure does not prevent the commit, because this may be the host's last chance to save.
@@ -59,8 +88,8 @@ impl Checkpoints {
         commits: &mut [Commit],
     ) {
         let Some(applied) = self.cluster.applied() else { return };
-        let (mut departed, voters, is_last) = applied.read_with_voters(|state, voters| {
-            (departed_voters(state, voters), voters.clone(), is_last_member(state, host.incarnation))
+        let (mut departed, voters, is_alone) = applied.read_with_voters(|state, voters| {
+            (departed_voters(state, voters), voters.clone(), state.is_alone(host.incarnation))
         });
         departed.remove(&host.raft_id);
         if departed.is_empty() {
@@ -70,7 +99,7 @@ impl Checkpoints {
         for (order, commit) in batch.iter().zip(commits) {
             // The log only counts copies, and these must not take the place of those on members that stay.
             let others = commit.checkpoint.holders.iter().filter(|disk| *disk != host.raft_id).count();
-            let is_acceptable = others >= usize::from(commit.required) && (others > 0 || is_last);
+            let is_acceptable = others >= usize::from(commit.required) && (others > 0 || is_alone);
             let can_arrive_in_time = order.encoded.new_chunk_bytes() < SAVE_BATCH_BYTES / 4;
             if is_acceptable && can_arrive_in_time && missing_copies(&commit.checkpoint, &voters) > 0 {
                 copies.push((&order.key, &order.encoded));

@@ -279,6 +279,7 @@ impl Checkpoints {
             }
         });
         let mut items: Vec<Commit> = items.collect();
+        self.replicate_as_last_host(&place, batch, &mut items).await;
         self.replicate_to_departed(&place, batch, &mut items).await;
         let command = Command::Commit { by: place.incarnation, items };
         let outcome = |answer: Result<Epoch, CommandRefused>| match (answer, &failure) {

@@ -32,6 +32,13 @@ impl State {
         self.members.values().all(|m| m.incarnation == by || m.standing == Standing::Left)
     }
 
+    /// The only member that is up, if another one is down. Its checkpoints need a second disk, and no member that stays
+    /// can provide one.
+    pub(crate) fn sole_survivor(&self) -> Option<Incarnation> {
+        let mut living = self.living().map(|(_, member)| member.incarnation);
+        living.next().filter(|first| living.next().is_none() && !self.is_alone(*first))
+    }
+
     /// See [`Command::Drain`](super::command::Command::Drain).
     pub(super) fn drain(
         &mut self,

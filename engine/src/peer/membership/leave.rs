@@ -7,6 +7,7 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -145,7 +146,11 @@ impl Shared {
         let (tell, told) = oneshot::channel();
         let shared = self.clone();
         let leaves = async move {
-            let left = shared.leave(departure, deadline).await;
+            let left = tokio::select! {
+                biased;
+                left = shared.leave(departure, deadline) => left,
+                never = shared.announce_as_sole_survivor() => match never {},
+            };
             // Nobody in this process receives the outcome of an operator's drain.
             if let (Departure::OperatorDrain, Err(WaitError::Undecided(why))) = (departure, &left) {
                 crate::warn!(node = %shared.own.node, why, "the drain did not complete; this peer stops anyway");
@@ -229,16 +234,14 @@ impl Shared {
         }
     }
 
-    /// Stays while the tasks of other peers need this one to make their progress durable: for the program's actors, or
-    /// for the second disk that a checkpoint requires while a member is down.
+    /// Keeps the program's actors running while the tasks of other peers need them to make their progress durable.
     async fn serve_remote_tasks(&self) {
         let Some(me) = self.own.incarnation() else { return };
         let workers = self.own.state(|s| {
             let has_actors = s.actors.run_by(me).any(|line| !line.name.kind.starts_with("standin."));
-            let is_needed = has_actors || s.members.values().any(|m| m.standing == Standing::Down);
             let is_worker = |m: &Member| m.incarnation != me && m.kinds.contains("standin.scheduler");
             Vec::from_iter(
-                s.living().filter(|(_, m)| is_needed && is_worker(m)).map(|(node, _)| node.clone()),
+                s.living().filter(|(_, m)| has_actors && is_worker(m)).map(|(node, _)| node.clone()),
             )
         });
         let timing = &self.own.timing;
@@ -286,6 +289,33 @@ impl Shared {
             () = self.hosting.host.save_all() => {}
             () = announces => {}
         }
+    }
+
+    /// Announces this peer's departure once it is a sole survivor, so that the peers that have left stay for its last
+    /// checkpoints. An earlier announcement would keep their actors, such as the scheduler, from failing over to it.
+    async fn announce_as_sole_survivor(&self) -> Infallible {
+        loop {
+            let survivor = self.own.state(State::sole_survivor).flatten();
+            tokio::time::sleep(self.own.timing.heartbeat).await;
+            if survivor.is_some() && survivor == self.own.incarnation() {
+                self.take_no_more_actors().await;
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Whether a sole survivor needs the disk of a peer that has left for its last checkpoints, or has had too little
+    /// time to say so. Both waits are bounded, like those for the dismissal of a voter.
+    fn is_second_disk(&self, disk: RaftId) -> bool {
+        let now = self.own.now();
+        let is_needed = |s: &State| {
+            let is_leaving = s.extension.draining.contains(&s.sole_survivor()?);
+            let away = |node: &NodeId| self.downtime.away_for(node, now).unwrap_or_default();
+            let mut absent = s.members.iter().filter(|(_, m)| m.standing != Standing::Up);
+            let is_recent = absent.any(|(node, _)| away(node) < self.own.timing.lease);
+            Some((is_leaving || is_recent) && away(s.disk(disk)?.0) < RETURN_PATIENCE)
+        };
+        self.own.state(is_needed) == Some(Some(true))
     }
 
     /// Others that leave at the same time would bring their actors here.
@@ -487,7 +517,7 @@ impl Shared {
         let votes = view.configuration.votes(disk) || view.configuration.voters.len() > 1;
         let needs_no_vote = has_left && !is_changing && !votes && since <= view.committed;
         // Also if no member is up: one may still be admitted until the cluster is closed.
-        Answer::MayStop(needs_no_vote && !self.has_needed_copies(disk).await)
+        Answer::MayStop(needs_no_vote && !self.is_second_disk(disk) && !self.has_needed_copies(disk).await)
     }
 
     fn forget(self: Arc<Self>, node: NodeId) -> BoxFuture<'static, Result<(), CallError>> {

@@ -4,12 +4,13 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 use standin::job::{self, Job, JobError, Map, Task, TaskError};
+use standin::testing::{Cluster, World};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::jobs::crew::Crew;
+use crate::jobs::crew::{Crew, cluster_in};
 use crate::support::*;
 
 /// Longer than the grace period of a task without progress.
@@ -116,7 +117,11 @@ async fn a_forced_save_is_never_skipped() -> Result<(), JobError> {
 
 /// One task with four steps of four seconds and large progress.
 async fn long_steps(grace: Duration) -> Crew<Vec<()>> {
-    Crew::start(3, move |job, diary| async move {
+    long_steps_on(start(3, job::kinds).await, grace)
+}
+
+fn long_steps_on(cluster: Cluster, grace: Duration) -> Crew<Vec<()>> {
+    Crew::start_on(cluster, move |job, diary| async move {
         let train = move |(), task: Task<()>| {
             let diary = diary.clone();
             async move {
@@ -131,7 +136,6 @@ async fn long_steps(grace: Duration) -> Crew<Vec<()>> {
         };
         job.run_async("train", [()], train).grace_period(grace).await
     })
-    .await
 }
 
 #[test]
@@ -147,19 +151,39 @@ fn a_grace_period_saves_the_current_step_even_if_all_processes_leave_together() 
     });
 }
 
+/// Stops a job during a step, some time after the loss of an idle machine. The task's host is the last to be told.
+async fn stop_after_a_loss(machines: usize, stable: usize, since_loss: Duration) {
+    let cluster = cluster_in(&World::new(1), machines, stable::stable_starts(0..stable)).await;
+    let mut crew = long_steps_on(cluster, Duration::from_secs(5));
+    let host = crew.machine_of(0).await;
+    let lost = (0..machines).rfind(|at| *at != host).unwrap();
+    crew.kill(lost);
+    sleep(since_loss).await;
+    let survivors = Vec::from_iter((0..machines).filter(|at| *at != lost));
+    let leave = |&at: &usize| {
+        let peer = crew.cluster.peer(at).clone();
+        crew.cluster.process(at).spawn(async move {
+            sleep(Duration::from_millis(if at == host { 200 } else { 0 })).await;
+            peer.leave(Duration::from_secs(15)).await
+        })
+    };
+    let case = format!("{machines} machines, {stable} stable, {since_loss:?} after the loss");
+    for departure in Vec::from_iter(survivors.iter().map(leave)) {
+        departure.await.unwrap().expect(&case);
+    }
+    survivors.iter().for_each(|at| crew.kill(*at));
+    for at in survivors {
+        crew.restart(at).await.unwrap();
+    }
+    assert_eq!(crew.result().await, [()]);
+    assert_eq!(Vec::from_iter(crew.diary().iter().map(|entry| entry.step)), [0, 1, 2, 3], "{case}");
+}
+
 #[test]
 fn the_survivors_of_a_lost_machine_save_the_current_step_when_they_leave_together() {
-    on_simulated_ground(async {
-        let mut crew = long_steps(Duration::from_secs(5)).await;
-        crew.machine_of(0).await;
-        crew.kill(2);
-        until("the third step runs", || crew.diary().iter().any(|entry| entry.step == 2)).await;
-        crew.leave_together(2).await;
-        let before = crew.diary().len();
-        crew.restart_all(2).await;
-        assert_eq!(crew.result().await, [()]);
-        assert_eq!(Vec::from_iter(crew.diary()[before..].iter().map(|entry| entry.step)), [3]);
-    });
+    for (machines, stable, millis) in [(3, 0, 4500), (5, 0, 4500), (3, 1, 4500), (3, 0, 500), (5, 0, 300)] {
+        on_simulated_ground(stop_after_a_loss(machines, stable, Duration::from_millis(millis)));
+    }
 }
 
 #[test]
