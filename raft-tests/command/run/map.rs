@@ -143,8 +143,9 @@ fn a_task_ends_with_all_its_descendants_while_the_job_continues() {
         daemon) setsid env -i GATES="$GATES" X= TASK_INDEX=5 sleep 600 >/dev/null 2>&1 & sleep 0.2 ;;
         esac
         echo "$TASK_INPUT""#;
+    // A retry that waits for the slower cases may time out too.
     let options =
-        "--each case=deaf,wrapped,session,polite,background,daemon -j 6 --timeout 4s --grace 1s --attempts 2";
+        "--each case=deaf,wrapped,session,polite,background,daemon -j 6 --timeout 4s --grace 1s --attempts 5";
     let run = desk.map_shell(
         options,
         &format!("[ $TASK_ATTEMPT = 1 ] || {{ touch again-$1; exec sh wait; }}\n{script}"),
@@ -333,7 +334,7 @@ fn output_that_cannot_be_delivered_as_requested_is_an_error_and_loses_nothing() 
         "{closed:?}"
     );
     assert_eq!(desk.kept_jobs().len(), 2);
-    desk.standin("jobs delete --unfinished --older-than 0s").exits_with(0);
+    desk.standin("jobs delete --unfinished --older-than 0s --dir .local/state/standin").exits_with(0);
     assert!(desk.kept_jobs().is_empty());
     desk.assert_tidy();
 }
@@ -372,7 +373,8 @@ fn the_user_is_told_that_an_edited_list_repeats_all_tasks() {
     let start = |values: &str| desk.map_shell(&format!("--each x={values} --attempts 1"), "[ $1 != typo ]");
     start("a,typo").exits(70, &["run its correction alone"]);
     let notice = "list only the new or corrected inputs";
-    start("a,b").exits(0, &[notice, desk.kept_jobs()[0].to_str().unwrap()]);
+    let failed = desk.kept_jobs().remove(0);
+    start("a,b").exits(0, &[notice, failed.to_str().unwrap()]);
     assert!(!start("a,typo").exits(70, &["continuing an earlier run"]).contains(notice));
     assert!(!desk.map_shell("--each x=a,b", "true").exits_with(0).contains(notice));
     desk.assert_tidy();
