@@ -138,7 +138,7 @@ impl Shared {
         }
         let state = consensus.applied().read(State::clone);
         let still_lost = run_blocking(move || HashSet::<_>::from_iter(lost_checkpoints(&state))).await?;
-        if !lost.iter().any(|digest| still_lost.contains(digest)) {
+        if lost.is_empty() || !lost.iter().all(|digest| still_lost.contains(digest)) {
             return Ok(());
         }
         let record = Generation {
