@@ -329,7 +329,7 @@ impl Job {
     ///
     /// You may drop the future, for example in `select!`. Later and concurrent calls of this method or of
     /// [`Job::finish`] return the same result, even if this process has left meanwhile. During a rolling upgrade, an
-    /// older program may finish the job while this method waits, and for one second plus two leases after it is dropped.
+    /// older program may finish the job while this method waits, and for 1 s plus two leases after it is dropped.
     ///
     /// # Errors
     /// Fails for the same reasons as [`Job::finish`].

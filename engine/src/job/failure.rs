@@ -52,9 +52,9 @@ impl Job {
     /// gracefully, and its pending job calls return [`JobError::Failed`] with `why`. Starting the job again on its data
     /// directories clears the failure.
     ///
-    /// The first outcome of a job is final: if the job already has a result, only this process fails. To propagate a
-    /// task's failure, use `?`; you do not need this method. While a process with a higher program number takes part,
-    /// this method waits for that program to finish or fail the job.
+    /// The first outcome of a job is final: if the job already has a result, only this process fails, after waiting
+    /// like [`Job::result`]. To propagate a task's failure, use `?`; you do not need this method. While a process with
+    /// a higher program number takes part, this method waits for that program to finish or fail the job.
     ///
     /// ```
     /// # use standin_engine as standin;

@@ -219,8 +219,13 @@ impl Shared {
         }
         if tokio::time::timeout_at(end, self.until_dispensable(departure, begun)).await.is_err() {
             let why = self.why_disk_is_needed(&self.own.node).await.unwrap_or_else(|| {
-                "this peer has left, but the others could not take over its vote and copies in time"
-                    .to_owned()
+                let is_second = self.own.admission().is_some_and(|own| self.is_second_disk(own.raft_id));
+                let cause = if is_second {
+                    "the only member that is up may still need it; allow more time"
+                } else {
+                    "the others could not take over its vote and copies in time"
+                };
+                format!("this peer has left, but {cause}")
             });
             return Err(WaitError::Undecided(why));
         }
@@ -312,7 +317,7 @@ impl Shared {
             let is_leaving = s.extension.draining.contains(&s.sole_survivor()?);
             let away = |node: &NodeId| self.downtime.away_for(node, now).unwrap_or_default();
             let mut absent = s.members.iter().filter(|(_, m)| m.standing != Standing::Up);
-            let is_recent = absent.any(|(node, _)| away(node) < self.own.timing.lease);
+            let is_recent = absent.any(|(node, _)| away(node) < self.own.timing.lease / 2);
             Some((is_leaving || is_recent) && away(s.disk(disk)?.0) < RETURN_PATIENCE)
         };
         self.own.state(is_needed) == Some(Some(true))
