@@ -2,6 +2,7 @@
 
 pub(super) mod skipped_errors;
 
+use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -99,6 +100,8 @@ struct UsedNames {
     revision_race: RevisionRace,
     /// The stages whose inputs differ from the job's.
     mismatches: Vec<skipped_errors::InputMismatch>,
+    /// The digests of the inputs of the maps that started before any such mismatch.
+    map_inputs: BTreeSet<ByteBuf>,
 }
 
 /// Uses of a name by spawned tasks, during rounds that this process has skipped.

@@ -485,3 +485,20 @@ fn a_program_can_revise_after_other_inputs_and_repeat_all_its_stages() {
         assert_eq!(second.finish(numbers).await.unwrap(), [12]);
     });
 }
+
+#[test]
+fn after_other_inputs_and_a_revision_a_new_map_is_not_taken_for_a_repetition() {
+    on_simulated_ground(async {
+        let mut cluster = start(2, standin::job::kinds).await;
+        let first = Job::on(cluster.peer(0).clone()).await.unwrap();
+        let second = Job::on(cluster.peer(1).clone()).await.unwrap();
+        let copy = async |job: &Job, input: u8| job.map([input], |n| *n).await;
+        copy(&first, 1).await.unwrap();
+        cluster.leave(0).await.unwrap();
+        let error = copy(&second, 2).await.unwrap_err().to_string();
+        second.revise(1).unwrap();
+        assert_eq!(copy(&second, 3).await.unwrap_err().to_string(), error);
+        assert_eq!(copy(&second, 2).await.unwrap(), [2]);
+        assert_eq!(copy(&second, 3).await.unwrap(), [3]);
+    });
+}

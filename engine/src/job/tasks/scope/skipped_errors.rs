@@ -7,6 +7,9 @@ use crate::job::JobError;
 use crate::job::tasks::scope::{RoundPhase, StageScope};
 use crate::lock::lock;
 
+/// The number of maps whose inputs are remembered. After a mismatch, a program cannot repeat more than these.
+const REMEMBERED_MAPS: usize = 1 << 16;
+
 /// The error of a stage or loop whose results this process lacks.
 pub(in crate::job::tasks) struct InputMismatch {
     pub(in crate::job::tasks) error: JobError,
@@ -56,11 +59,22 @@ impl StageScope {
     ) -> Result<(), JobError> {
         let revisions = self.root().revisions();
         let mut names = lock(&self.root().names);
-        let Some(first) = names.mismatches.first() else { return Ok(()) };
+        let is_map = self.is_root() && name.is_empty();
+        let Some(first) = names.mismatches.first() else {
+            if is_map && names.map_inputs.len() < REMEMBERED_MAPS {
+                names.map_inputs.insert(inputs_digest.clone());
+            }
+            return Ok(());
+        };
         let is_revised =
             |it: &InputMismatch| it.revisable.as_ref().is_some_and(|it| it.revisions != revisions);
-        // A stage in a round belongs to a loop that has passed this check.
-        let is_repetition = !self.is_root() || names.uses.get(name).is_some_and(|uses| *uses > 1);
+        let is_repetition = if is_map {
+            // All maps have the same name.
+            names.map_inputs.contains(inputs_digest)
+        } else {
+            // A stage in a round belongs to a loop that has passed this check.
+            !self.is_root() || names.uses.get(name).is_some_and(|uses| *uses > 1)
+        };
         if !is_repetition || !names.mismatches.iter().all(is_revised) {
             return Err(first.error.clone());
         }
