@@ -192,9 +192,7 @@ impl TaskHistory {
     }
 
     pub(super) fn count_death(&mut self, death: &DeathEvidence, age_ms: u64, now: Mono) {
-        let is_series = now.since(self.died_at) < SERIES_GAP && !death.is_outage;
-        self.recent_deaths =
-            if is_series { self.recent_deaths.saturating_add(1) } else { (!death.is_outage).into() };
+        self.recent_deaths = if death.is_outage { 0 } else { self.deaths_in_series(now).saturating_add(1) };
         self.last = Some(death.worker.incarnation);
         self.died_at = now;
         let suspicion = self.suspicion.get_or_insert_default();
@@ -239,6 +237,11 @@ impl TaskHistory {
             }
             suspicion.deaths.is_empty()
         });
+    }
+
+    /// The number of its processes that have died in a series that may still continue.
+    pub(super) fn deaths_in_series(&self, now: Mono) -> u32 {
+        if now.since(self.died_at) < SERIES_GAP { self.recent_deaths } else { 0 }
     }
 
     /// The suspicion, if the task's last process has crashed.

@@ -44,7 +44,10 @@ impl Scheduler {
     /// The reason for each stage that does not advance, with the stage's key.
     pub(crate) fn obstacles(&self, step: &Step<'_>) -> Vec<(String, StageObstacle)> {
         let reason = |stage| {
-            self.obstacle(stage, step).or_else(|| stage.failing_attempts(step)).or_else(|| stage.slow_task())
+            self.obstacle(stage, step)
+                .or_else(|| stage.failing_attempts(step))
+                .or_else(|| stage.crash_loop(step))
+                .or_else(|| stage.slow_task())
         };
         self.stages.iter().filter_map(|(key, stage)| Some((key.clone(), reason(stage)?))).collect()
     }
@@ -157,6 +160,19 @@ impl Stage {
             stage: self.name.clone(),
             why: format!("all recent attempts have failed or timed out, and task {task} is being retried"),
             advice: "Remove the cause of the errors, which `standin tasks` shows, or raise the stage's `timeout`.",
+        })
+    }
+
+    /// Saved progress excuses a crash, but it may differ only in something like a timestamp.
+    fn crash_loop(&self, step: &Step<'_>) -> Option<StageObstacle> {
+        let mut series =
+            self.history.iter().map(|(task, history)| (task, history.deaths_in_series(step.now)));
+        let (task, deaths) = series.find(|(_, deaths)| *deaths >= MAX_TASK_LOSSES)?;
+        Some(StageObstacle {
+            kind: BlockerKind::SlowTask,
+            stage: self.name.clone(),
+            why: format!("task {task} has lost {deaths} processes in quick succession"),
+            advice: "Check whether the task aborts or runs out of memory, and whether its saved progress advances.",
         })
     }
 

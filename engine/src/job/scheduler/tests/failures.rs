@@ -333,3 +333,23 @@ fn a_task_that_alone_has_lost_all_spare_machines_waits_for_a_new_one() {
         assert_eq!(bench.take(place, 1), [0]);
     }
 }
+
+#[test]
+fn a_task_that_saves_something_new_before_each_crash_is_reported_until_the_crashes_end() {
+    let mut bench = SchedulerBench::new(3, 1);
+    let mut process = 2;
+    for timestamp in 0..10 {
+        assert_eq!(bench.take(process, 1), [0]);
+        bench.sync(process, 0, saved(0, timestamp));
+        assert_eq!(bench.reason(), None);
+        process = bench.restart(process);
+        bench.pass(25);
+    }
+    assert_eq!(bench.take(process, 1), [0]);
+    assert_eq!(bench.reason().unwrap(), "task 0 has lost 10 processes in quick succession");
+    for step in 10..14 {
+        bench.pass(10);
+        bench.sync(process, 0, saved(0, step));
+    }
+    assert_eq!(bench.reason(), None);
+}
