@@ -7,6 +7,8 @@
 //! too: one that was killed meanwhile comes back and finds a whole cluster. A process that comes later than that is
 //! alone, and still finds the actor: those that leave hand over what only they have.
 
+mod departure;
+
 use futures_util::FutureExt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -17,40 +19,32 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+use crate::Placement;
 use crate::actor::{
     Actor, ActorRef, Context, Copies, FailoverPolicy, Handler, Kind, KindOf, Message, Policy, SendError,
 };
-use crate::clock::moment;
 use crate::error::{CallError, Reason};
 use crate::id::{Incarnation, NodeId};
 use crate::job::arguments::{DeclareArguments, JobArguments};
 use crate::job::cancel::CancelRun;
 use crate::job::codec::{decode, encode, encode_unchecked};
-use crate::job::retry::{may_retry, retrying};
+use crate::job::retry::retrying;
 use crate::job::stored_outcome::FindOutcome;
 use crate::job::verdict::{
     AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, ResultWait, RunVerdict,
 };
 use crate::job::{Job, JobError, Worker};
-use crate::limits::{JOB_LEAVE_DEADLINE, JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD, MAX_MESSAGE_BYTES};
+use crate::limits::{JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD, MAX_MESSAGE_BYTES};
 use crate::lock::lock;
-use crate::peer::job_host::{Departure, JobMember, WaitCause};
-use crate::peer::{Peer, Timing};
+use crate::peer::Peer;
+use crate::peer::job_host::{JobMember, WaitCause};
 use crate::report::BlockerKind;
-use crate::{Placement, Standing};
 
 /// There is one job in a cluster.
 pub(super) const KEY: &str = "job";
 
-/// The others stop waiting for a node after this many of its processes have missed the outcome: it may never stay up.
-const MAX_MISSED_OUTCOMES: usize = 5;
 /// A result travels in one message, together with a few other fields.
 const MAX_RESULT_BYTES: usize = MAX_MESSAGE_BYTES - 1024;
-/// How long the processes of a failed job wait for a savepoint with its finished work, unless `leave-within` is longer.
-const FAILURE_SAVEPOINT_WAIT: Duration = Duration::from_secs(30);
-
-/// A process that reaches the job's end this much later than this one is no longer just slower.
-const LATE_PROCESS: Duration = JOB_LINGER.saturating_mul(2);
 
 /// How far this process is on its way out of the job.
 #[derive(Default)]
@@ -421,133 +415,6 @@ impl Job {
     pub(super) fn ending(&self) -> Result<ActorRef<JobEnding>, JobError> {
         ActorRef::new(KEY).map_err(|e| JobError::Codec(e.to_string()))
     }
-
-    /// Reports that this process knows the outcome, stays while others need it to learn of that, and leaves.
-    pub(super) async fn leave_together(&self, failure: Option<String>) {
-        #[cfg(feature = "job")]
-        self.record_end(failure.as_deref()).boxed().await;
-        if failure.is_some() {
-            // The retry may run on other machines.
-            let end = moment(FAILURE_SAVEPOINT_WAIT.max(self.inner.leave_within.unwrap_or_default()));
-            self.host().savepoint_before_leaving(end).boxed().await;
-        }
-        let departure = self.until_all_know(failure).await;
-        self.inner.is_ending.store(true, Ordering::Release);
-        self.leave(departure).await;
-    }
-
-    /// Waits until all other processes know the outcome, and then until all are about to end.
-    async fn until_all_know(&self, failure: Option<String>) -> Departure {
-        let (peer, node) = (self.peer(), self.peer().node_id());
-        let (Some(me), Ok(name)) = (Worker::here(peer), self.ending()) else { return Departure::End };
-        let deadline = peer.job_host().timing().lease.max(JOB_POLL.1 * 2);
-        let count_left = || workers(peer, |member| member.standing == Standing::Left).len();
-        let (started, wait) = (Instant::now(), self.host().track_wait());
-        let (mut answered, mut rest) = (started, JOB_POLL.0);
-        // `left_before` is set once all processes know the outcome.
-        let (mut left_before, mut awaited) = (None, vec![]);
-        while !self.inner.end.is_leaving.load(Ordering::Acquire) {
-            if let Some(why) = failure.clone() {
-                let stance = ProcessStance::Fails(why);
-                let confirm = DeclareStance {
-                    worker: me.clone(),
-                    run: self.run_number(),
-                    stance,
-                    version: self.version(),
-                };
-                if let Ok(RunVerdict::Superseded(_)) = peer.ask_within(&name, confirm, deadline).await {
-                    return Departure::Leave;
-                }
-            }
-            let know = Know { worker: me.clone(), ends: left_before.is_some() };
-            match peer.ask_within(&name, know, deadline).await.map(|all| missing(peer, &all, &mut awaited)) {
-                Ok(missing) if missing.is_empty() && left_before.is_some() => break,
-                Ok(missing) if missing.is_empty() => {
-                    wait.set(None);
-                    self.inner.is_ending.store(true, Ordering::Release);
-                    (left_before, answered, rest) = (Some(count_left()), Instant::now(), JOB_POLL.0);
-                    continue;
-                }
-                Ok(missing) => {
-                    answered = Instant::now();
-                    let is_late = started.elapsed() >= LATE_PROCESS;
-                    wait.set(missing.first().filter(|_| is_late).map(late_process));
-                }
-                Err(e) if !may_retry(peer, &e) => break,
-                // A process that leaves has seen that all are about to end.
-                Err(_) if left_before.is_some_and(|before| count_left() > before) => break,
-                Err(e) if answered.elapsed() >= JOB_LINGER => {
-                    crate::info!(%node, %e, "cannot tell whether all processes know the job's outcome; leaving");
-                    break;
-                }
-                Err(_) => {}
-            }
-            sleep(rest).await;
-            rest = (rest * 2).min(JOB_POLL.1);
-        }
-        Departure::End
-    }
-
-    /// Leaves the cluster, or waits for the departure that is in progress.
-    pub(crate) async fn leave(&self, departure: Departure) {
-        let peer = self.peer();
-        self.start_leaving(departure);
-        // A departure waits for the handlers of this peer, so they cannot wait for it.
-        if !self.host().is_in_handler().await {
-            peer.job_host().stopped().await;
-            peer.shutdown().await;
-        }
-    }
-
-    /// Starts the graceful shutdown that a signal asks for.
-    #[cfg(any(feature = "job", feature = "testing"))]
-    pub(crate) fn interrupt(&self, signal: &'static str) {
-        if self.ended_by().is_none() {
-            drop(self.inner.end.cause.set(JobError::Signal(signal)));
-        }
-        // Tasks learn of it first, because the same signal may have killed their subprocesses.
-        self.host().announce_departure();
-        self.start_leaving(Departure::Leave);
-    }
-
-    /// Returns this process's tasks and leaves, in the background. Only the first call has an effect.
-    pub(super) fn start_leaving(&self, departure: Departure) {
-        if self.inner.end.is_leaving.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let job = Self::unowned(self.inner.clone());
-        self.host().spawn_control(async move {
-            let peer = job.peer();
-            if !job.host().is_usable() {
-                return peer.shutdown().await;
-            }
-            if let Err(why) = job.host().depart(departure, job.leave_deadline()).await {
-                crate::info!(node = %peer.node_id(), %why, "this peer could not leave gracefully");
-            }
-        });
-    }
-
-    /// [`JOB_LEAVE_DEADLINE`] suits [`Timing::lan`]. The steps of a departure take a number of heartbeats and leases.
-    /// After a signal, the setting `leave-within` takes precedence.
-    pub(super) fn leave_deadline(&self) -> Duration {
-        if let (Some(JobError::Signal(_)), Some(within)) =
-            (self.inner.end.cause.get(), self.inner.leave_within)
-        {
-            return within;
-        }
-        let (timing, lan) = (self.host().timing(), Timing::lan());
-        let slower =
-            timing.lease.div_duration_f64(lan.lease).max(timing.heartbeat.div_duration_f64(lan.heartbeat));
-        JOB_LEAVE_DEADLINE.mul_f64(slower.max(1.0))
-    }
-}
-
-fn late_process(node: &NodeId) -> WaitCause {
-    WaitCause::new(
-        BlockerKind::Program,
-        format!("{node} to receive the outcome of the job, which has ended"),
-        format!("Every process must reach the end of the job. If the program on {node} hangs, stop it."),
-    )
 }
 
 /// The newest processes of the members that take part in jobs and meet a condition.
@@ -559,24 +426,6 @@ pub(super) fn workers(peer: &Peer, which: impl Fn(&JobMember) -> bool) -> Vec<Wo
 /// Whether a member has been away for so long that the job ends without it.
 pub(super) fn is_long_gone(peer: &Peer, node: &NodeId) -> bool {
     peer.job_host().downtime(node).is_some_and(|time| time >= JOB_LINGER)
-}
-
-/// Members that may still want the outcome: all except those that have left, have been down for long, or keep crashing.
-/// `awaited` collects the processes that have been waited for.
-fn missing(peer: &Peer, known_to: &BTreeMap<NodeId, Incarnation>, awaited: &mut Vec<Worker>) -> Vec<NodeId> {
-    let mut missing = workers(peer, |member| match member.standing {
-        Standing::Up => known_to.get(&member.node) != Some(&member.incarnation),
-        Standing::Down => !is_long_gone(peer, &member.node),
-        Standing::Left => false,
-    });
-    missing.retain(|worker| {
-        let earlier = awaited.iter().filter(|other| other.node == worker.node && *other != worker).count();
-        if earlier < MAX_MISSED_OUTCOMES && !awaited.contains(worker) {
-            awaited.push(worker.clone());
-        }
-        earlier < MAX_MISSED_OUTCOMES
-    });
-    missing.into_iter().map(|worker| worker.node).collect()
 }
 
 /// Whether there is no such actor. It may have been about to come into being when the process died that created it.

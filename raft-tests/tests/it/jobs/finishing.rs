@@ -199,3 +199,18 @@ fn the_survivors_of_a_lost_machine_end_promptly_and_without_warnings() {
         }
     });
 }
+
+#[test]
+fn a_job_that_ends_soon_after_a_loss_says_what_it_waits_for() {
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("standin_engine=warn");
+        let mut cluster = start(3, job::kinds).await;
+        cluster.kill(2);
+        for main in [0, 1].map(|at| run(&cluster, at, async |job| job.finish(7_u8).await)) {
+            assert_eq!(outcome(main).await.unwrap(), 7);
+        }
+        let absent = format!("absent={}", cluster.node(2));
+        let is_notice = |line: &&String| line.contains("the job has ended") && line.contains(&absent);
+        assert_eq!(log.take().iter().filter(is_notice).count(), 2);
+    });
+}
