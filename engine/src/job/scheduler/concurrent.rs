@@ -12,6 +12,8 @@ use crate::job::scheduler::messages::StageSpec;
 
 /// The maximum number of names in a record, and of the stages in progress that a new stage lists.
 pub(crate) const MAX_CONCURRENT_NAMES: usize = 32;
+/// The maximum number of loops around a stage.
+pub(crate) const MAX_LOOP_DEPTH: u32 = 4;
 
 /// How often each name has been used. Unnamed stages count under the empty name.
 pub(crate) type NameUses = BTreeMap<String, u64>;
@@ -28,6 +30,8 @@ extension! {
         pub(crate) independent: NameUses,
         /// How the stage itself was started in the process that opened it.
         pub(crate) context: StartContext,
+        /// For a stage in a round: the `branches` beside each enclosing loop, starting with the outermost one.
+        pub(crate) outer: Vec<NameUses>,
     }
 }
 
@@ -81,12 +85,15 @@ fn least_distinct_name(uses: &NameUses) -> Option<String> {
 
 impl ConcurrentStarts {
     pub(crate) fn merge(&mut self, other: &Self) {
-        for (own, other) in [
+        let depth = other.outer.len().min(MAX_LOOP_DEPTH as usize);
+        self.outer.resize(depth.max(self.outer.len()), NameUses::new());
+        let in_own_scope = [
             (&mut self.branches, &other.branches),
             (&mut self.spawned, &other.spawned),
             (&mut self.delegated, &other.delegated),
             (&mut self.independent, &other.independent),
-        ] {
+        ];
+        for (own, other) in in_own_scope.into_iter().chain(self.outer.iter_mut().zip(&other.outer)) {
             other.iter().for_each(|(name, count)| note_use(own, name, *count));
         }
     }
@@ -97,7 +104,8 @@ impl Scheduler {
     pub(super) fn note_concurrent_starts(&mut self, spec: &StageSpec) {
         let own = (&spec.key, &spec.extension.during_loop);
         let others = spec.extension.alongside.iter().map(|key| (key, &spec.extension.own_start));
-        for (key, starts) in others.chain([own]) {
+        let in_rounds = spec.extension.in_rounds.iter().map(|key| (key, &spec.extension.outer_start));
+        for (key, starts) in others.chain(in_rounds).chain([own]) {
             if let Some(stage) = self.stages.get_mut(key).filter(|stage| stage.decided.is_none()) {
                 stage.header.concurrent.merge(starts);
             }

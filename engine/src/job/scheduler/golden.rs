@@ -165,6 +165,7 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
             item: Some(StreamItem { stage: "map1".into(), task: 3 }),
             predecessor: Some("map0".into()),
         },
+        outer: vec![],
     };
     let (own_start, during_loop, alongside) = (concurrent.clone(), concurrent.clone(), vec!["map1".into()]);
     let extension = SpecExtension {
@@ -178,6 +179,7 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
     };
     failure_records(to, &spec);
     task_records(to, &spec);
+    start_beside_loop(to, &spec);
     to.named("header with concurrent starts", [StageHeader { concurrent, ..Stage::new(&spec, 300).header }]);
     to.named("stage with concurrent starts", [StageSpec { extension, ..spec }]);
     let extension = RetryExtension { ended_run: 300 };
@@ -185,6 +187,12 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
     to.without_level("its sender handles a scheduler that does not know it");
     to.named("failures are confirmed", [ConfirmFailures { process, program: 300, handled: vec![key] }]);
     large_data(to, log);
+}
+
+fn start_beside_loop(to: &mut Samples, spec: &StageSpec) {
+    let outer_start = ConcurrentStarts { outer: vec![[("fit".into(), 2)].into()], ..Default::default() };
+    let extension = SpecExtension { outer_start, in_rounds: vec!["a@1/map0".into()], ..Default::default() };
+    to.named("stage beside a loop", [StageSpec { extension, ..spec.clone() }]);
 }
 
 fn failure_records(to: &mut Samples, spec: &StageSpec) {

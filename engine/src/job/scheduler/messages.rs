@@ -146,7 +146,7 @@ extension! {
         /// This stage's use of its name, and the keys of the stages that were in progress at that time.
         pub(crate) own_start: ConcurrentStarts,
         pub(crate) alongside: Vec<String>,
-        /// For the outcome of a round: what the program has started outside the loop since the loop began.
+        /// For a stage in a round, or its outcome: what the program has started outside the loop since the loop began.
         pub(crate) during_loop: ConcurrentStarts,
         /// Whether the process has yet to confirm that this stage does not belong to another branch.
         pub(crate) needs_check: bool,
@@ -163,6 +163,9 @@ extension! {
         pub(crate) hung: TaskSet,
         /// In a report: how far the running tasks say they are.
         pub(crate) fractions: BTreeMap<u32, TaskFraction>,
+        /// Like `own_start` and `alongside`, for the stages that were in progress in the rounds of concurrent loops.
+        pub(crate) outer_start: ConcurrentStarts,
+        pub(crate) in_rounds: Vec<String>,
     }
 }
 

@@ -33,7 +33,7 @@ use std::time::Duration;
 pub(crate) use self::chores::{ChoreReceipt, TaskChore};
 pub(crate) use self::cluster::{MemberViews, Presence, ProcessView};
 pub(crate) use self::concurrent::{
-    ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, StartContext, StreamItem, note_use,
+    ConcurrentStarts, MAX_CONCURRENT_NAMES, MAX_LOOP_DEPTH, NameUses, StartContext, StreamItem, note_use,
 };
 use self::journal::{AttemptNotes, COMPACTION_STAGES, TaskJournal, note_of};
 use self::machines::{MachineHealth, MachineThrottle};

@@ -103,6 +103,7 @@ impl StageName {
     /// This stage or loop returns to the program now.
     pub(super) fn note_return(&self) {
         let (record, now) = (self.concurrent(), Instant::now());
+        *lock(&self.scope.last_turn) = Some(self.key.clone());
         let missing = self.scope.missing(&record.branches);
         self.scope.with_starts(|starts| {
             starts.overtake(missing, now);

@@ -113,7 +113,7 @@ impl Job {
                 .map_err(|e| with_remedy(&format!("the state of loop {:?}", name.0.title), e))?
             {
                 Ok(state) => state,
-                Err(result) => return self.end_loop(&name, round).await.map(|()| result),
+                Err(result) => return self.end_loop(&name, round, None).await.map(|()| result),
             };
             let next = OpenRound(name.0.round(round + 1)?);
             let stepped = self.with_durable_calls(losses, Box::pin(async { step(round, state).await }));
@@ -150,7 +150,7 @@ impl Job {
             let agreed = match proposed {
                 Some(Ok(proposed)) => self.agree(&name, &next, Some(Arc::new(proposed)), handles).await,
                 // A step also fails if it fetches a value of a round that was discarded meanwhile.
-                Some(Err(error)) if !self.is_behind(&name, round + 1).await => Err(error),
+                Some(Err(error)) if self.end_failed_step(&name, round, &next).await => Err(error),
                 _ => Ok(None),
             };
             let agreed = agreed.inspect_err(|_| name.0.scope.inherit_skipped_error(&name.0.key))?;
@@ -254,12 +254,20 @@ impl Job {
     }
 
     /// Holds back a loop's end like that of a stage, so that concurrent branches continue alike in all processes.
-    async fn end_loop(&self, name: &InProgress, last_round: u64) -> Result<(), JobError> {
-        let turn = self.inner.stages.turns.enter(&name.0.outcome(name.0.round(last_round)?).0.key);
+    /// It ends in the turn of its last outcome, unless a `later_stage` has returned to a step that then failed.
+    async fn end_loop(
+        &self,
+        name: &InProgress,
+        last_round: u64,
+        later_stage: Option<String>,
+    ) -> Result<(), JobError> {
+        let key = later_stage.unwrap_or(name.0.outcome(name.0.round(last_round)?).0.key.clone());
+        let turn = self.inner.stages.turns.enter(&key);
         let in_turn = async {
             name.0.await_branches(self.peer(), Instant::now()).await?;
             turn.wait(self.peer(), None).await?;
             name.0.note_return();
+            *lock(&name.0.scope.last_turn) = Some(key);
             Ok::<(), JobError>(())
         };
         turn.awaiting(in_turn).await.map_err(|error| self.explain(error))
@@ -270,14 +278,19 @@ impl Job {
         turn.awaiting(ask(self.peer(), &question)).await.map_err(|error| self.explain(error.into()))
     }
 
-    /// Whether other processes have completed this round.
-    async fn is_behind(&self, name: &InProgress, round: u64) -> bool {
+    /// Ends the loop after the error of a step. Returns false instead if other processes have completed that step.
+    async fn end_failed_step(&self, name: &InProgress, last_round: u64, step: &OpenRound) -> bool {
         // The program does not have the step's error yet, so a stage of another branch must not make it final.
         let (failed, prefix) = (&self.inner.stages.failed, format!("{}@", name.0.key));
         let withheld = Vec::from_iter(lock(failed).extract_if(.., |key| key.starts_with(&prefix)));
-        let current = self.current_round(name).await;
+        let is_behind = self.current_round(name).await.map(|current| current > last_round + 1).ok();
+        if is_behind == Some(false) && self.ended_by().is_none() {
+            let later_stage = lock(&step.0.last_turn).take();
+            // This fails only if the process has left the job. The step's error is more informative.
+            drop(self.end_loop(name, last_round, later_stage).await);
+        }
         lock(failed).extend(withheld);
-        current.is_ok_and(|current| current > round)
+        is_behind != Some(true)
     }
 
     /// Whether a round has an outcome. A failure of the scheduler may still undo that.

@@ -170,6 +170,7 @@ impl ActiveStage {
                 is_overtaken: name.claim.start.overtaken.is_some(),
                 max_crashes: self.plan.max_crashes,
                 has_timeout: self.plan.timeout.is_some(),
+                during_loop: name.starts_during_loops(),
                 ..name.origin.clone()
             },
         }

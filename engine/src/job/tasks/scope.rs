@@ -1,6 +1,7 @@
 //! How stages get the same keys in all processes. A scope is the whole program, or one round of a loop.
 
 pub(super) mod skipped_errors;
+mod start_records;
 
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,9 @@ use crate::canary::{Mistake, made};
 use crate::job::JobError;
 use crate::job::revision::RevisionRace;
 use crate::job::scheduler::messages::SpecExtension;
-use crate::job::scheduler::{ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, OUTCOME_STAGE, note_use};
+use crate::job::scheduler::{
+    ConcurrentStarts, MAX_CONCURRENT_NAMES, MAX_LOOP_DEPTH, NameUses, OUTCOME_STAGE, note_use,
+};
 use crate::job::tasks::catch_up::CatchUpBudget;
 use crate::job::tasks::claim::NameClaim;
 use crate::job::tasks::delegation::{StepObserver, delegated_uses};
@@ -26,8 +29,6 @@ use crate::watch;
 
 /// The maximum length of the name of a stage or loop, in bytes.
 const MAX_NAME_BYTES: usize = 128;
-/// The maximum number of loops around a stage.
-const MAX_LOOP_DEPTH: u32 = 4;
 /// How long a process waits to see whether it also starts a map at the place where another process started this one.
 const SITE_WAIT: Duration = Duration::from_secs(30);
 
@@ -58,6 +59,12 @@ pub(crate) struct StageScope {
     loop_task: Option<task::Id>,
     /// The observers of the loops around this round.
     observers: Vec<Arc<Mutex<StepObserver>>>,
+    /// Their records of concurrent starts, beginning with the outermost loop.
+    loop_records: Vec<Arc<Mutex<ConcurrentStarts>>>,
+    /// In the root, the keys of the stages in rounds that the program has started to await.
+    running_in_rounds: Mutex<BTreeSet<String>>,
+    /// The key of the stage in whose turn this scope's code last continued.
+    pub(super) last_turn: Mutex<Option<String>>,
     names: Mutex<UsedNames>,
     /// Signals each use of a name.
     pub(super) started: Notify,
@@ -334,6 +341,7 @@ impl StageScope {
         names.revision_race.note_start(name);
         let is_alone = names.running.is_empty() && names.loops.is_empty();
         let mut origin = names.note_start(name, count);
+        self.list_stages_in_rounds(&names, name, count, &mut origin);
         if !is_alone {
             origin.own_start.context = start.context();
         }
@@ -516,6 +524,7 @@ impl StageName {
         let observer = lock(&self.scope.names).loops.get(&self.key).map(|running| running.observer.clone());
         Ok(Arc::new(StageScope {
             observers: self.scope.observers.iter().cloned().chain(observer).collect(),
+            loop_records: self.scope.loop_records.iter().chain([&self.concurrent]).cloned().collect(),
             prefix: format!("{}@{round}/", self.key),
             title: match round.checked_sub(1) {
                 Some(round) => format!("{}[{round}] ", self.title),
@@ -526,23 +535,6 @@ impl StageName {
             loop_task: task::try_id(),
             ..StageScope::default()
         }))
-    }
-
-    /// What other parts of the program have started before this stage or loop ended, as far as this process knows.
-    pub(super) fn concurrent(&self) -> ConcurrentStarts {
-        let is_ordered = !made(Mistake::ConcurrentStagesUnordered);
-        if is_ordered { lock(&self.concurrent).clone() } else { ConcurrentStarts::default() }
-    }
-
-    pub(super) fn learn_concurrent(&self, starts: &ConcurrentStarts) {
-        let mut record = lock(&self.concurrent);
-        record.merge(starts);
-        record.context.clone_from(&starts.context);
-    }
-
-    /// The program has started to await this stage.
-    pub(super) fn mark_running(&self) {
-        lock(&self.scope.names).running.insert(self.key.clone());
     }
 }
 
@@ -562,6 +554,7 @@ impl Drop for InProgress {
         let mut names = lock(&self.0.scope.names);
         names.active_maps -= usize::from(self.0.map.is_some());
         names.running.remove(&self.0.key);
+        lock(&self.0.scope.root().running_in_rounds).remove(&self.0.key);
         names.loops.remove(&self.0.key);
         if let Some(name) = &self.0.name {
             names.active.remove(name);

@@ -1,8 +1,10 @@
 //! Where a replay cannot restore the order of a name's stages, it fails. Similar programs that keep the rules work.
 
-use standin::job::{Job, JobError};
+use standin::job::{Job, JobError, TaskError};
 use standin::testing::Process;
 use std::ops::ControlFlow::{Break, Continue};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -346,4 +348,68 @@ fn a_pause_that_was_cut_short_is_not_repeated_once_a_later_stage_has_ended() {
         crew.restart_all(3).await;
         assert!(crew.result().await);
     });
+}
+
+/// One branch starts its map while the other one is in a scope, whose only task saves its progress and may then fail.
+async fn map_beside_a_scope(
+    job: &Job,
+    is_nested: bool,
+    fails: bool,
+    handles: bool,
+) -> Result<(u64, u64), JobError> {
+    let stage = || {
+        let task = move |(), task: standin::job::Task<()>| async move {
+            if task.restore::<()>()?.is_none() {
+                pause(8000).await;
+                task.force_save(&())?;
+            }
+            if fails { Err(TaskError::permanent("a bug")) } else { Ok(()) }
+        };
+        job.run_async("work", [()], task).into_future()
+    };
+    let sleepy = async {
+        pause(3000).await;
+        scale_by_map(job, 1).await
+    };
+    let scoped = async {
+        let body = || async { if is_nested { job.scope("inner", stage).await } else { stage().await } };
+        match job.scope("outer", body).await {
+            Err(JobError::Task { .. }) if handles => {}
+            outcome => drop(outcome?),
+        }
+        scale_by_map(job, 1000).await
+    };
+    tokio::try_join!(biased; sleepy, scoped)
+}
+
+#[test]
+fn a_scope_whose_error_is_handled_keeps_its_place_among_the_maps_of_another_branch() {
+    for is_nested in [false, true] {
+        on_simulated_ground(async {
+            let program = move |job, _| async move { map_beside_a_scope(&job, is_nested, true, true).await };
+            let mut crew = Crew::start(3, program).await;
+            assert_eq!(crew.result().await, (6, 6000));
+            crew.replace(1).await.unwrap();
+            assert_eq!(crew.result().await, (6, 6000));
+        });
+    }
+}
+
+#[test]
+fn a_scope_that_is_resumed_keeps_its_place_among_the_maps_of_another_branch() {
+    for is_nested in [false, true] {
+        on_simulated_ground(async {
+            let has_bug = Arc::new(AtomicBool::new(true));
+            let flag = has_bug.clone();
+            let mut crew = Crew::start(1, move |job, _| {
+                let fails = flag.load(Ordering::Relaxed);
+                async move { map_beside_a_scope(&job, is_nested, fails, false).await }
+            })
+            .await;
+            assert!(crew.error().await.contains("a bug"));
+            has_bug.store(false, Ordering::Relaxed);
+            crew.restart_all(1).await;
+            assert_eq!(crew.result().await, (6, 6000));
+        });
+    }
 }
