@@ -184,15 +184,12 @@ fn differs_from_earlier_run(stage: &ActiveStage) -> JobError {
         return finished_error(stage);
     }
     let name = &stage.plan.name;
-    let remedy = if name.scope.is_root() {
-        "call `Job::revise` before the stage"
-    } else {
-        "give the stage another name"
-    };
+    // A new name is not enough, because later stages would keep the results that they computed from the old ones.
+    let place = if name.scope.is_root() { "the stage" } else { "the outermost loop or scope" };
     JobError::Stage(format!(
         "stage {:?} has different inputs than in the earlier run whose data is in the data directories; to \
-         keep its results, restore the inputs and make the task skip any bad input; otherwise {remedy}, or empty the \
-         data directories (with savepoints, also use a new location)",
+         keep its results, restore the inputs and make the task skip any bad input; otherwise call `Job::revise` \
+         before {place}, or empty the data directories (with savepoints, also use a new location)",
         name.title
     ))
 }

@@ -502,3 +502,20 @@ fn after_other_inputs_and_a_revision_a_new_map_is_not_taken_for_a_repetition() {
         assert_eq!(copy(&second, 3).await.unwrap(), [3]);
     });
 }
+
+#[test]
+fn other_inputs_in_a_scope_call_for_a_revision_before_that_scope() {
+    on_simulated_ground(async {
+        let runs = AtomicU8::new(0);
+        let mut crew = Crew::start(1, move |job, _| {
+            let input = runs.fetch_add(1, Ordering::Relaxed);
+            let fail = async |_, _| Err::<(), _>(TaskError::permanent("a bad input"));
+            async move { job.scope("all", || job.run_async("load", [input], fail).into_future()).await }
+        })
+        .await;
+        assert!(crew.error().await.contains("a bad input"));
+        crew.restart_all(1).await;
+        let error = crew.error().await;
+        assert!(error.contains("`Job::revise` before the outermost loop or scope"), "{error}");
+    });
+}
