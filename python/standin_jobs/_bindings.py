@@ -5,7 +5,10 @@ results. Instead, the processes agree on their digest in a stage of its own, so 
 are a stored format.
 """
 
+import dataclasses
+import datetime
 import decimal
+import enum
 import fractions
 import functools
 import hashlib
@@ -14,10 +17,11 @@ import reprlib
 import sys
 import types
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from ._captures import global_names
-from ._keys import KeyMaker, cell_contents
+from ._definitions import DEFINITION_TYPES
+from ._keys import KeyMaker, cell_contents, public_name
 
 R = TypeVar("R")
 
@@ -38,16 +42,48 @@ class WithoutInput(Generic[R]):
         return self.function()
 
 
+def _numpy_types(*names: str) -> tuple[type, ...]:
+    return tuple(filter(None, (getattr(sys.modules.get("numpy"), name, None) for name in names)))
+
+
+def _definition_name(value: Any) -> str | None:
+    """A fix may change the code of a function or class, so only its name counts."""
+    if isinstance(value, DEFINITION_TYPES) and hasattr(value, "__name__"):
+        return public_name(value, value.__name__)
+    # The module of a compiled function depends on the version of its library.
+    is_compiled = isinstance(value, (types.BuiltinFunctionType, types.MethodDescriptorType))
+    if is_compiled or type(value).__name__ in ("ufunc", "_ArrayFunctionDispatcher"):
+        return str(value.__name__)
+    return None
+
+
+def _time_text(value: Any) -> str | None:
+    """Leaves out a time with a fraction of a second. It probably comes from the clock, and differs in each process."""
+    if isinstance(value, (datetime.date, datetime.time, datetime.timedelta)):
+        return None if getattr(value, "microsecond", 0) or getattr(value, "microseconds", 0) else str(value)
+    if type(value) in _numpy_types("datetime64") and (seconds := value.astype("M8[s]")) == value:
+        return str(seconds)
+    return None
+
+
 def _simple_part(value: object, depth: int = 0) -> object:
-    """Keeps numbers, strings and paths, and the name of `None`. Replaces everything else by `None`."""
+    """Keeps what is likely to be a parameter, and equal in all processes. Replaces everything else by `None`."""
     if value is None:
         return b"None"
-    if isinstance(value, (int, float, complex, range, str, getattr(sys.modules.get("numpy"), "number", int))):
+    if isinstance(value, (int, float, complex, range, str, bytes, *_numpy_types("number", "bool_"))):
         return value
     if isinstance(value, (pathlib.PurePath, decimal.Decimal, fractions.Fraction)):
         return str(value)
+    if isinstance(value, enum.Enum):
+        # A combination of flags has no name in Python 3.10.
+        return f"{type(value).__name__}.{value.value if isinstance(value, enum.Flag) else value.name}"
+    if text := _time_text(value) or _definition_name(value):
+        return text
     if isinstance(value, functools.partial):
-        value = _bound_values(value)
+        value = [value.func, *_bound_values(value)]
+    elif dataclasses.is_dataclass(kind := type(value)):
+        fields = {it.name: getattr(value, it.name, None) for it in dataclasses.fields(kind) if it.compare}
+        value = fields | {"__class__": kind.__name__}
     if not isinstance(value, (tuple, list, dict, set, frozenset)) or len(value) > _MAX_MEMBERS or depth == _MAX_DEPTH:
         return None
     if isinstance(value, dict):
@@ -57,6 +93,11 @@ def _simple_part(value: object, depth: int = 0) -> object:
     return frozenset(members) if isinstance(value, (set, frozenset)) else tuple(members)
 
 
+def _is_helper(variable: str, value: Any) -> bool:
+    """A definition that a lambda uses by its own name is part of the code, which a fix may change."""
+    return _definition_name(value) is not None and value.__name__ in (variable, "<lambda>")
+
+
 def _bound_values(function: object) -> list[object]:
     if isinstance(function, WithoutInput):
         return _bound_values(function.function)
@@ -64,7 +105,9 @@ def _bound_values(function: object) -> list[object]:
         return [*_bound_values(function.func), *function.args, *filter(None, [function.keywords])]
     if isinstance(function, types.FunctionType) and function.__name__ == "<lambda>":
         defaults = filter(None, [function.__defaults__, function.__kwdefaults__])
-        return [*cell_contents(function), *defaults, *map(function.__globals__.get, global_names(function))]
+        variables: dict[str, Any] = dict(zip(function.__code__.co_freevars, cell_contents(function), strict=True))
+        variables |= {name: function.__globals__[name] for name in global_names(function)}
+        return [*(value for name, value in variables.items() if not _is_helper(name, value)), *defaults]
     return []
 
 

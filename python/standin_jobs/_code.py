@@ -50,6 +50,14 @@ def _set_enum_state(kind: type[enum.Enum], saved: tuple[Callable[..., None], obj
         vars(kind[name]).update(attributes)
 
 
+def _with_aliases(kind: Any, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+    """cloudpickle iterates over an enum, which skips its aliases and its named combinations of flags."""
+    make, arguments, (attributes, slots), *rest = reduced
+    members = {name: member.value for name, member in kind.__members__.items()}
+    attributes = {name: value for name, value in attributes.items() if name not in members}
+    return make, (*arguments[:3], members, *arguments[4:]), (attributes, slots), *rest
+
+
 def _writes_to_file(value: Any) -> bool:
     numpy = sys.modules.get("numpy")
     while type(value) in (getattr(numpy, "ndarray", None), getattr(numpy, "memmap", None)):
@@ -79,6 +87,12 @@ def compares_identity(code: object) -> bool:
     )
 
 
+def uses_name(code: object, name: str) -> bool:
+    if not isinstance(code, types.CodeType):
+        return False
+    return name in code.co_names or any(uses_name(inner, name) for inner in code.co_consts)
+
+
 @contextlib.contextmanager
 def untracked_classes() -> Iterator[None]:
     """Makes cloudpickle forget the classes that it loads in this block.
@@ -106,6 +120,8 @@ class ClosurePickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def reducer_override(self, value: Any) -> Any:
         reduced = super().reducer_override(value)
+        if isinstance(value, enum.EnumMeta) and reduced is not NotImplemented:
+            return _with_aliases(value, reduced)
         if reduced is NotImplemented or not isinstance(value, types.FunctionType) or not value.__closure__:
             return reduced
         make, (*arguments, _), *rest = reduced
@@ -136,7 +152,7 @@ class CodePickler(ClosurePickler):
         if isinstance(value, enum.EnumMeta) and reduced is not NotImplemented:
             # cloudpickle drops the attributes that `__init__` has given to the members.
             make, arguments, state, _, _, set_state = reduced
-            members: list[enum.Enum] = list(value)
-            attributes = {member.name: _plain_attributes(member) for member in members}
+            members: dict[str, enum.Enum] = dict(value.__members__)
+            attributes = {name: _plain_attributes(member) for name, member in members.items()}
             return make, arguments, (set_state, state, attributes), None, None, _set_enum_state
         return reduced

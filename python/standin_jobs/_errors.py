@@ -3,6 +3,8 @@
 import reprlib
 
 TASK_FAILED_STATUS = 70
+#: Tells a supervisor that a restart would not help.
+REFUSED_STATUS = 78
 
 
 class JobError(Exception):

@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
 from . import _frames, _process, _task, _values
 from ._bindings import WithoutInput, bindings_check
 from ._definitions import namesakes
-from ._errors import JobError, TaskFailed
+from ._errors import REFUSED_STATUS, JobError, TaskFailed
 from ._keys import KeyMaker, lambda_outline
 from ._peer import Peer, ResponseStream
+from ._settings import job_location
 from ._stage_file import StageWriter, TaskEnvironment, anonymous_file
 
 if TYPE_CHECKING:
@@ -27,6 +28,8 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 MAX_NAME_BYTES = 128
+#: The locations of the jobs that this interpreter has started, however their blocks have ended.
+_started: set[str] = set()
 
 
 class StageOptions(TypedDict, total=False):
@@ -46,7 +49,7 @@ class StageOptions(TypedDict, total=False):
     gpus: int | None
     #: Returns what stands for an input when the processes check that they have the same ones. By default, the input.
     key: Callable[[Any], object] | None
-    #: Whether a lambda or `partial` must bind the same numbers, strings and paths in every run. By default true.
+    #: Whether a lambda or `partial` must bind the same simple values in every run. By default true.
     check_bindings: bool
 
 
@@ -176,13 +179,8 @@ class Job:
             definitions = writer.write(function, items, self._environment())
             # A function would keep the data in its closure alive.
             self._classes |= _values.only_classes(definitions)
-            for kind in sorted(writer.duplicated_types):
-                warnings.warn(
-                    f"a `{kind}` is both in a stage's inputs and in its function's variables. A task gets two copies, "
-                    "which differ for `is`, and for `==` without `__eq__`. If the task compares them, pass an index",
-                    RuntimeWarning,
-                    stacklevel=3,
-                )
+            for text in writer.warnings:
+                warnings.warn(text, RuntimeWarning, stacklevel=3)
             call["keys"] = _keys(items, options.get("key"), KeyMaker(namesakes(writer.used_classes.values())))
             return Results(self._peer.request({"stage": call}, file), items, definitions)
 
@@ -258,7 +256,7 @@ def start() -> Job:
     """Starts this process's part in a job, with the settings from the environment and from `standin.toml`.
 
     Use the job in a `with` block. Leaving the block finishes the job, and a `TaskFailed` that escapes it fails the job.
-    After any other exception, only this process leaves.
+    After any other exception, only this process leaves. An interpreter can start each job only once.
     """
     if _task.is_worker:
         raise JobError(
@@ -266,6 +264,15 @@ def start() -> Job:
         )
     _process.open_standard_streams()
     _process.set_exit_statuses()
+    if (location := job_location()) in _started:
+        raise JobError(
+            "this interpreter has already started the job, and a second `start` would give the stored results of its "
+            "stages to other ones. Use one `with standin.start() as job` block for all stages, and pass `job` to the "
+            "code that needs it. To resume the job, run the script again, or restart the notebook's kernel",
+            REFUSED_STATUS,
+        )
     peer = Peer()
+    if location is not None:
+        _started.add(location)
     atexit.register(peer.close)
     return Job(peer)

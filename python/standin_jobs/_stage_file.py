@@ -10,6 +10,7 @@ its memo, so the task of `(graph, node)` gets a node of its own copy of the grap
 import array
 import enum
 import io
+import itertools
 import logging
 import mmap
 import os
@@ -20,11 +21,12 @@ import tempfile
 import types
 import weakref
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
-from ._code import CodePickler, compares_identity, untracked_classes
+from ._arrays import PackedArray, is_array, is_plain_array, overlapping_pairs
+from ._code import CodePickler, compares_identity, untracked_classes, uses_name
 from ._definitions import DEFINITION_TYPES, global_generator_name, is_importable, look_up
 from ._values import PLAIN_TYPES, Definitions, name_classes, name_functions, only_classes
 
@@ -111,6 +113,8 @@ class _RecordPickler(CodePickler):
     def __init__(self, writer: "StageWriter", is_input: bool) -> None:
         self.output = io.BytesIO()
         self.spans: list[bytes] = []
+        self.arrays: list[Any] = []
+        self.lists_subclasses = False
         self._writer = writer
         self._is_input = is_input
         spans = self.spans
@@ -134,6 +138,12 @@ class _RecordPickler(CodePickler):
                 self._writer.used_classes[id(value)] = value
             else:
                 self._writer.used_functions[id(value)] = value
+        elif isinstance(value, types.CodeType):
+            self.lists_subclasses |= uses_name(value, "__subclasses__")
+        elif is_array(value):
+            self.arrays.append(value)
+            if is_plain_array(value) and value.nbytes >= MIN_SHARED_BYTES:
+                return self._writer.pack(value).reduce()
         return super().reducer_override(value)
 
 
@@ -172,11 +182,12 @@ class StageWriter:
         self._file = file
         #: The memo entries of the objects that the inputs contain, by their ids.
         self._input_objects: dict[int, Any] = {}
-        #: The types of the objects of which a task gets two copies that it could tell apart.
-        self.duplicated_types: set[str] = set()
+        #: The ways in which a task may behave differently from a direct call.
+        self.warnings: list[str] = []
         self._end = file.write(bytes(_NUMBER.size))
         # Each entry keeps its object alive, so that no other one gets its address.
         self._buffers: dict[tuple[int, int], tuple[object, bytes]] = {}
+        self._packed: dict[int, PackedArray] = {}
         self._common: dict[int, _CommonMember] = {}
         self._separate: dict[tuple[_CommonMember, _CommonMember], bool] = {}
         #: The classes and functions that cannot be imported, by their ids.
@@ -201,6 +212,11 @@ class StageWriter:
 
     def number_of(self, definition: object) -> int:
         return self._definitions.setdefault(id(definition), (definition, len(self._definitions)))[1]
+
+    def pack(self, value: object) -> PackedArray:
+        if id(value) not in self._packed:
+            self._packed[id(value)] = PackedArray(value)
+        return self._packed[id(value)]
 
     def write_buffer(self, buffer: pickle.PickleBuffer) -> bytes:
         raw = buffer.raw()
@@ -271,8 +287,26 @@ class StageWriter:
         common = {type(value) for value in in_both if _is_copied(value)}
         if common and not any(compares_identity(value) for _, value in memo.values()):
             common = {kind for kind in common if not any("__eq__" in vars(base) for base in kind.__mro__[:-1])}
-        self.duplicated_types = {kind.__name__ for kind in common}
+        self.warnings += [
+            f"a `{name}` is both in a stage's inputs and in its function's variables. A task gets two copies, "
+            "which differ for `is`, and for `==` without `__eq__`. If the task compares them, pass an index"
+            for name in sorted({kind.__name__ for kind in common})
+        ]
         self._input_objects = {}
+
+    def _find_lost_links(self, code: _RecordPickler) -> None:
+        if any(smaller.nbytes < MIN_SHARED_BYTES for _, smaller in overlapping_pairs(code.arrays)):
+            self.warnings.append(
+                "the variables of a stage's function have NumPy arrays that share memory, but a task gets separate "
+                "copies. If it writes to one, create the view in the task; otherwise use a `.copy()` of the view"
+            )
+        bases = self.used_classes.values() if code.lists_subclasses else ()
+        subclasses: Iterable[type] = itertools.chain.from_iterable(map(type.__subclasses__, bases))
+        if missing := [kind.__name__ for kind in subclasses if id(kind) not in self.used_classes]:
+            self.warnings.append(
+                f"`__subclasses__()` lacks `{missing[0]}` in a task, which gets only the classes that it refers to. "
+                "Call it in the script, and use that list in the task"
+            )
 
     def write(self, function: object, inputs: Sequence[object], environment: TaskEnvironment) -> Definitions:
         """Returns the definitions that results can refer to by name. The file is then positioned at its end."""
@@ -283,6 +317,7 @@ class StageWriter:
         pickler = _RecordPickler(self, is_input=False)
         code = self._write_value((function, definitions, self), pickler)
         self._find_duplicates(pickler)
+        self._find_lost_links(pickler)
         table = _Table(environment, code, self._append(positions.tobytes()), bool(self._common))
         table_position = self._append(pickle.dumps(table))
         self._file.seek(0)

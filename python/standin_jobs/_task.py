@@ -21,6 +21,8 @@ T = TypeVar("T")
 MIN_INTERVAL = 0.1
 #: The pause after a save, as a multiple of its duration. This keeps saving within 2% of a task's time.
 PAUSE_FACTOR = 50
+#: The longest pause, in seconds, unless the previous save was slow too. One slow save may only have stalled.
+MAX_PAUSE_AFTER_STALL = 60.0
 
 
 def _has_open_subprocess(kind: type = subprocess.Popen) -> bool:
@@ -50,9 +52,16 @@ class Attempt:
         self.is_cancelled = False
         self.has_restored = False
         self.next_save = 0.0
+        self._max_pause = MAX_PAUSE_AFTER_STALL
         self.next_report = 0.0
         #: The resource usage of the subprocesses that had ended at the last save.
         self.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
+
+    def schedule_next_save(self, started: float) -> None:
+        now = time.monotonic()
+        pause = max(MIN_INTERVAL, PAUSE_FACTOR * (now - started))
+        self.next_save = min(started + pause, now + self._max_pause)
+        self._max_pause = max(MAX_PAUSE_AFTER_STALL, pause)
 
     def may_have_used_subprocess(self) -> bool:
         """Whether the task has a subprocess, or has waited for one since the last save."""
@@ -107,7 +116,7 @@ def save(progress: object, *, force: bool = False) -> None:
         attempt.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
         attempt.progress = encode(progress, attempt.definitions, is_progress=True)
         _frames.write(attempt.output, _frames.PROGRESS, attempt.progress)
-        attempt.next_save = started + max(MIN_INTERVAL, PAUSE_FACTOR * (time.monotonic() - started))
+        attempt.schedule_next_save(started)
     if must_stop:
         raise Cancelled
 

@@ -20,6 +20,7 @@ from typing import Any
 import cloudpickle
 
 from . import _process
+from ._arrays import is_array, overlapping_pairs
 from ._captures import captures, is_data, mutable_ids, reachable
 from ._code import ClosurePickler
 from ._definitions import (
@@ -158,6 +159,7 @@ class _ValuePickler(ClosurePickler):
         self._named: list[Any] = []
         #: The classes and functions of which the pickle has a copy.
         self.copied: list[Any] = []
+        self.arrays: list[Any] = []
 
     @functools.cached_property
     def _names(self) -> dict[int, str]:
@@ -234,9 +236,11 @@ class _ValuePickler(ClosurePickler):
                 self.copied.append(value)
                 if self._is_progress and isinstance(value, types.FunctionType):
                     return self._reduce_with_live_globals(value)
-        elif type(value) is getattr(sys.modules.get("numpy"), "ndarray", None) and not value.flags.writeable:
-            # A part of a shared array would stay read-only.
-            return value.copy().__reduce_ex__(5)
+        elif is_array(value):
+            self.arrays.append(value)
+            if type(value) is sys.modules["numpy"].ndarray and not value.flags.writeable:
+                # A part of a shared array would stay read-only.
+                return value.copy(order="A").__reduce_ex__(5)
         elif not self._is_progress and (generator := global_generator_name(value)):
             return module_attribute, generator
         return super().reducer_override(value)
@@ -307,6 +311,12 @@ def _pickle_progress(value: object, definitions: Definitions) -> bytes:
         pickler.dump(value)
     if separated := pickler.separated_functions():
         raise pickler.separation_error(min(separated, key=_short_name))
+    # Restoring the overlap would be wrong for a library that copies on write, such as pandas.
+    if any(overlapping_pairs(pickler.arrays)):
+        _report_once(
+            "standin: the progress contains NumPy arrays that share memory, but a resumed task gets separate copies. "
+            "If it writes to one, results can be wrong: save only the base array, and create its views after `restore`"
+        )
     pickler.warn_of_unstored_state()
     return file.getvalue()
 

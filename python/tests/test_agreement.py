@@ -4,7 +4,7 @@ import json
 import re
 
 import pytest
-from harness import TIMEOUT, Cluster, Site, wait_until
+from harness import TIMEOUT, Cluster, Site, loopback_hosts, wait_until
 
 
 def resume_after_edit(site: Site) -> Cluster:
@@ -313,3 +313,55 @@ def test_bindings_cover_all_kinds_of_numbers_and_small_containers(site: Site) ->
         print(digests(1) == digests(1), set(digests(1)) & set(digests(2)))
     """)
     assert job.exits(0) == "True set()\n"
+
+
+def test_bindings_cover_other_parameters_but_neither_the_clock_nor_helpers(site: Site) -> None:
+    job = site.run("""
+        import dataclasses, enum
+        import numpy as np
+        from datetime import date, datetime, timedelta
+        from functools import partial
+        from standin_jobs._bindings import bindings_check
+        Mode, Bits = enum.Enum("Mode", "a b"), enum.Flag("Bits", "a b")
+        Options = dataclasses.make_dataclass("Options", ["n", ("host", int, dataclasses.field(compare=False))])
+        def digests(*values):
+            functions = [it for value in values for it in (partial(print, option=value), (lambda v: lambda: v)(value))]
+            return [bindings_check("stage", function)["digest"] for function in functions]
+        def parameters(n):
+            times = date(2026, 1, n), datetime(2026, 1, n), timedelta(n), np.datetime64(n, "D")
+            pairs = (log, wait_for), (min, max), (np.sin, np.cos), (np.mean, np.std), (Mode, Bits)
+            return digests(*times, Mode(n), Bits(n), bytes(n), Options(n, 0), *(pair[n - 1] for pair in pairs))
+        def others(n):
+            now = datetime(2026, 1, n, microsecond=n)
+            return digests(now, now - datetime.min, np.datetime64(now), Options(0, n), object())
+        print(parameters(1) == parameters(1), set(parameters(1)) & set(parameters(2)), others(1) == others(2))
+        print(bindings_check("stage", lambda: log(Mode))["digest"])
+    """)
+    assert job.exits(0) == "True set() True\nNone\n"
+
+
+TWO_BLOCKS = """
+    import contextlib
+    for function in [lambda n: n**2, lambda n: n**3]:
+        with contextlib.suppress(KeyError), standin.start() as job:
+            print(job.map(function, [2]))
+            {}
+"""
+
+
+@pytest.mark.parametrize("ending", ["pass", "raise KeyError"])
+def test_a_second_start_does_not_get_the_results_of_the_first(site: Site, ending: str) -> None:
+    site.write(TWO_BLOCKS.format(ending))
+    cluster = Cluster(site, 1)
+    cluster.start()
+    assert cluster.exits(78, "already started the job") == "[4]\n"
+    assert site.python().exits(0) == "[4]\n[8]\n"
+
+
+def test_a_second_start_needs_another_data_directory_than_that_of_the_settings_file(site: Site) -> None:
+    (site.root / "token").write_text(site.spawn([site.command, "token", "new"]).exits(0))
+    settings = f'token-file = "token"\ndata-dir = "first"\nlisten = "{loopback_hosts(1)[0]}:17400"\n'
+    (site.root / "standin.toml").write_text(settings, encoding="utf-16")
+    script = TWO_BLOCKS.format("os.environ['STANDIN_DATA_DIR'] = 'second'")
+    job = site.run(script + "    del os.environ['STANDIN_DATA_DIR']; standin.start()")
+    assert job.exits(78, "already started the job") == "[4]\n[8]\n"

@@ -278,3 +278,20 @@ def test_closures_share_their_variable_in_a_task_in_progress_and_in_a_result(sit
             print(captured, restored, use(*returned))
     """)
     assert job.exits(0) == "5 5 5\n"
+
+
+def test_a_task_has_the_aliases_of_an_enum_and_missing_subclasses_cause_a_warning(site: Site) -> None:
+    job = site.run("""
+        import enum
+        Mode, Bits = enum.Enum("Mode", dict(x=1, y=1)), enum.Flag("Bits", dict(none=0, a=1, b=2, ab=3))
+        class Rule: pass
+        class Used(Rule): pass
+        class Unused(Rule): pass
+        def look():
+            return Mode["y"], Bits.ab, Bits.ab.name, [*Mode.__members__, *Bits.__members__], list(Bits), Used
+        with standin.start() as job:
+            print(job.once(look, attempts=1) == look())
+            job.once(lambda: Used in Rule.__subclasses__())
+    """)
+    assert job.exits(0, "lacks `Unused`") == "True\n"
+    assert job.err.count("RuntimeWarning") == 1

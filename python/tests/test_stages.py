@@ -518,3 +518,58 @@ def test_a_task_can_pass_the_functions_of_the_script_to_multiprocessing(site: Si
             print([job.map(main, [n], attempts=1) for n in (1, 2)])
     """)
     assert job.exits(0) == "[[3], [6]]\n"
+
+
+def test_large_arrays_of_any_layout_are_shared(site: Site) -> None:
+    job = site.run("""
+        import numpy as np
+        def look(item):
+            mapping = next(line for line in open("/proc/self/maps") if "memfd:standin" in line).split()[0]
+            start, end = (int(address, 16) for address in mapping.split("-"))
+            array = item[0]
+            return array, start <= array.ctypes.data < end < start + 2 * array.nbytes and not array.flags.writeable
+        cube = np.arange(210_000).reshape(50, 60, 70)
+        np.save("cube", cube)
+        arrays = [cube[::-1, 1:], cube.transpose(1, 2, 0)[1:], cube.view("M8[s]"), cube.view("i4,i4")[:, 1:], cube.T]
+        arrays += [np.broadcast_to(cube[0], cube.shape), np.load("cube.npy", "r"), np.load("cube.npy", "r+")]
+        with standin.start() as job:
+            for at, array in enumerate(arrays):
+                copy, is_shared = job.map(look, [[array], [array]], key=len)[1]
+                assert is_shared and np.array_equal(copy, array) and copy.flags.writeable, at
+                assert (type(copy), np.isfortran(copy)) == (type(array), np.isfortran(array)), at
+    """)
+    job.exits(0)
+
+
+@pytest.mark.parametrize(("arrays", "warnings"), [("base[0], base", 1), ("base[:, 0], base[:, 1:]", 0)])
+def test_overlapping_arrays_cause_a_warning(site: Site, arrays: str, warnings: int) -> None:
+    job = site.run(f"""
+        import numpy as np
+        def make():
+            base = np.zeros((3, 3))
+            return {arrays}
+        made = make()
+        with standin.start() as job:
+            job.once(lambda: standin.save([made, made, make()]))
+    """)
+    job.exits(0)
+    assert job.err.count("function have NumPy arrays") == job.err.count("progress contains NumPy arrays") == warnings
+
+
+def test_only_repeated_slow_saves_cause_a_long_pause(site: Site) -> None:
+    job = site.run("""
+        def work():
+            clock, saved = [0], []
+            time.monotonic = lambda: clock[0]
+            class Slow:
+                def __reduce__(self):
+                    saved.append(clock[0])
+                    clock[0] += 100
+                    return int, ()
+            for clock[0] in [0, 150, 200, 5000, 5300]:
+                standin.save(Slow())
+            return saved
+        with standin.start() as job:
+            print(job.once(work))
+    """)
+    assert job.exits(0) == "[0, 200, 5300]\n"

@@ -1,0 +1,59 @@
+"""The memory of NumPy arrays, of which a pickle keeps only the values. NumPy is optional."""
+
+import importlib
+import itertools
+import pickle
+import sys
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+#: Limits the search among the views of one array, because it is repeated for every save.
+_MAX_PAIRS = 1000
+#: Limits the comparison of two views, which can take exponential time.
+_MAX_WORK = 10_000
+
+
+def is_array(value: object) -> bool:
+    return issubclass(type(value), getattr(sys.modules.get("numpy"), "ndarray", ()))
+
+
+def is_plain_array(value: Any) -> bool:
+    """Whether this is an array whose bytes are all of its state."""
+    numpy: Any = sys.modules.get("numpy")
+    return is_array(value) and type(value) in (numpy.ndarray, numpy.memmap) and not value.dtype.hasobject
+
+
+def overlapping_pairs(arrays: Iterable[Any]) -> Iterator[tuple[Any, Any]]:
+    """The arrays of which a write to one would change the other, the larger one first."""
+    by_owner: dict[int, list[Any]] = {}
+    for array in arrays:
+        owner = array
+        while getattr(owner, "base", None) is not None:
+            owner = owner.base
+        by_owner.setdefault(id(owner), []).append(array)
+    for views in by_owner.values():
+        views.sort(key=lambda view: -view.nbytes)
+        for first, second in itertools.islice(itertools.combinations(views, 2), _MAX_PAIRS):
+            is_writable = first.flags.writeable or second.flags.writeable
+            if is_writable and sys.modules["numpy"].may_share_memory(first, second, _MAX_WORK):
+                yield first, second
+
+
+def _from_buffer(buffer: memoryview, kind: type, dtype: object, shape: list[int], axes: list[int]) -> object:
+    numpy = importlib.import_module("numpy")
+    return numpy.frombuffer(buffer, dtype).reshape(shape).transpose(numpy.argsort(axes)).view(kind)
+
+
+class PackedArray:
+    """A plain array as one buffer. NumPy itself offers none for a slice, a `memmap` or an array of dates."""
+
+    def __init__(self, array: Any) -> None:
+        self._array = array
+        # In this order of the axes, an array without gaps needs no copy.
+        self._axes = sorted(range(array.ndim), key=lambda axis: -abs(array.strides[axis] or sys.maxsize))
+        self._packed = sys.modules["numpy"].ascontiguousarray(array.transpose(self._axes))
+
+    def reduce(self) -> tuple[Any, ...]:
+        buffer = pickle.PickleBuffer(self._packed.ravel().view("u1"))
+        shape = [self._array.shape[axis] for axis in self._axes]
+        return _from_buffer, (buffer, type(self._array), self._array.dtype, shape, list(self._axes))
