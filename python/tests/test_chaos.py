@@ -19,24 +19,48 @@ STEPS = 20
 FAULTS = ["wipe", "kill script", "kill peer", "kill worker", "terminate", "freeze", "kill all"]
 
 #: A result depends on every step, and on all results of the previous stage. Some values exceed what a record holds.
+#: It also depends on each kind of state that a restore must reproduce, and on an input that every task changes.
 SCRIPT = f"""
-    import hashlib
+    import enum, hashlib
+    import numpy as np
+    Parity = enum.Enum("Parity", dict(EVEN=0, ODD=1, FIRST=0))
+    TABLE = np.arange(300_000)[::2]
+    OFFSET = 0
+    def meter(total=0):
+        def add(amount):
+            nonlocal total
+            total += amount + OFFSET
+        return add, lambda: total
+    def digest(*words):
+        return hashlib.sha256(" ".join(map(str, words)).encode()).hexdigest()
     def chain(task):
-        name, text = task
+        global OFFSET
+        name, n, text, common = task
         log("starts", name, os.getpid())
-        first, text, _ = standin.restore((0, text, b""))
+        common.append(n)
+        grid = np.zeros((2, 2), int, order="F")
+        initial = 0, text, meter(), digest, Parity["FIRST"], grid, [grid], TABLE[n : n + 2], b""
+        first, text, (add, total), mix, parity, grid, layers, row, _ = standin.restore(initial)
         for step in range(first, {STEPS}):
             time.sleep(0 if os.path.exists("go") else 0.03)
-            text = hashlib.sha256(f"{{name}} {{step}} {{text}}".encode()).hexdigest()
-            standin.save((step + 1, text, os.urandom(100_000 * (step % 2))))
+            OFFSET = n * step
+            add(1)
+            grid[1, 0] += row[1]
+            state = total(), layers[0].ravel("K")[1], mix is digest, parity is Parity.ODD, sum(common)
+            text, parity = mix(name, step, text, *state, TABLE.flags.writeable), Parity(1 - parity.value)
+            must_fail = f"{{name}}:{{step}}" in os.environ["FAILING_STEPS"].split()
+            ballast = os.urandom(100_000 * (step % 2))
+            standin.save((step + 1, text, (add, total), mix, parity, grid, layers, row, ballast), force=must_fail)
+            if must_fail:
+                raise OSError("an injected fault")
         return text, os.urandom(100_000 * (text < "4"))
     with standin.start() as job:
         log("joined", os.getpid())
-        text = ""
+        text, common = "", [0] * 3000
         for stage in range({STAGES}):
             texts = [""] * {TASKS}
             for n, (result, _) in job.results(
-                chain, [(f"{{stage}}.{{n}}", text) for n in range({TASKS})], concurrency=1, attempts=100
+                chain, [(f"{{stage}}.{{n}}", n, text, common) for n in range({TASKS})], concurrency=1, attempts=100
             ):
                 log("received", f"{{stage}}.{{n}}")
                 texts[n] = result
@@ -46,12 +70,19 @@ SCRIPT = f"""
 """
 
 
+def reference_step(stage: int, n: int, step: int, text: str) -> str:
+    """Uses formulas in place of the task's state."""
+    total, cell = step + 1 + n * step * (step + 1) // 2, 2 * (n + 1) * (step + 1)
+    words = f"{stage}.{n} {step} {text} {total} {cell} True {step % 2 == 1} {n} False"
+    return hashlib.sha256(words.encode()).hexdigest()
+
+
 def reference() -> str:
     text = ""
     for stage in range(STAGES):
         texts = [text] * TASKS
         for step in range(STEPS):
-            texts = [hashlib.sha256(f"{stage}.{n} {step} {old}".encode()).hexdigest() for n, old in enumerate(texts)]
+            texts = [reference_step(stage, n, step, old) for n, old in enumerate(texts)]
         text = hashlib.sha256("".join(texts).encode()).hexdigest()
     return text
 
@@ -95,7 +126,10 @@ def inject(cluster: Cluster, fault: str, at: int, pause: float) -> None:
 @pytest.mark.parametrize("seed", range(FIRST_SEED, END_SEED))
 def test_random_faults_cause_no_wrong_result_and_lose_no_finished_task(site: Site, seed: int) -> None:
     site.write(SCRIPT)
-    cluster, generator = Cluster(site, MACHINES), random.Random(seed)
+    generator, steps = random.Random(seed), random.Random(seed).sample(range(STEPS - 1), 3)
+    # These tasks restore their progress even if the other faults interrupt none.
+    failing = " ".join(f"0.{n}:{step}" for n, step in enumerate(steps, MACHINES))
+    cluster = Cluster(site, MACHINES, FAILING_STEPS=failing)
     cluster.start()
     machines = cluster.machines.values()
     wait_until("a task has finished", lambda: site.lines("received"))
