@@ -43,10 +43,16 @@ impl Scheduler {
     /// Forgets old deaths and those of an earlier run, unless they may still excuse a task.
     pub(super) fn forget_deaths(&mut self, passed: Duration, step: &Step<'_>) {
         self.extension.death_memory_ms = self.extension.death_memory_ms.saturating_sub(millis(passed));
-        let is_new_run = || self.has_survivor(self.extension.last_death_index, step) == Some(false);
+        let is_new_run = || self.has_restarted_since_last_death(step);
         if self.deaths > 0 && (self.extension.death_memory_ms == 0 || is_new_run()) && !self.has_suspects() {
             self.deaths = 0;
         }
+    }
+
+    /// Whether all processes have started after the last death was noticed. The successor of a lone process that
+    /// crashes notices that death itself, so it does not count as a restart of the job.
+    fn has_restarted_since_last_death(&self, step: &Step<'_>) -> bool {
+        self.has_survivor(self.extension.last_death_index, step) == Some(false)
     }
 
     /// Takes back the tasks of processes that have died, left or stopped reporting.
@@ -135,7 +141,9 @@ impl Scheduler {
         let Some(suspicion) = stage.history.get(&task).and_then(TaskHistory::crashed) else { return false };
         let CrashRecord { losses, strikes, .. } = suspicion.extension;
         let may_be_coincidence = self.deaths > losses.into() || suspicion.extension.is_irregular();
-        let extra = if may_be_coincidence { EXTRA_STRIKES } else { 0 };
+        // The strikes are kept, because a supervisor may restart all processes after every crash.
+        let may_be_fixed = self.has_restarted_since_last_death(step);
+        let extra = if may_be_coincidence || may_be_fixed { EXTRA_STRIKES } else { 0 };
         let limit = stage.max_crashes.unwrap_or(DEFAULT_STRIKES).saturating_add(extra);
         // Two crashes on the same machine may be that machine's fault.
         let has_moved = matches!(&suspicion.deaths[..], [.., before, last] if before.node != last.node);

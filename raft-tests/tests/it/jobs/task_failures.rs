@@ -371,3 +371,34 @@ fn an_outcome_that_a_shutdown_may_have_caused_does_not_count() {
         );
     });
 }
+
+#[test]
+fn a_crashing_task_that_is_fixed_before_its_verdict_runs_again() {
+    on_simulated_ground(async {
+        let runs = Arc::new(AtomicUsize::new(0));
+        let mut crew = Crew::start(1, move |job, _| {
+            let runs = runs.clone();
+            let run = move |(), _| {
+                let is_fixed = runs.fetch_add(1, Ordering::Relaxed) >= 3;
+                async move {
+                    sleep(Duration::from_secs(2)).await;
+                    if !is_fixed {
+                        Process::current().unwrap().kill();
+                        std::future::pending::<()>().await;
+                    }
+                    Ok(())
+                }
+            };
+            async move { job.run_async("parse", [()], run).await }
+        })
+        .await;
+        for _ in 0..3 {
+            until("the task crashes", || crew.has_crashed(0)).await;
+            crew.restart_all(1).await;
+        }
+        sleep(Duration::from_secs(10)).await;
+        assert!(!crew.is_done());
+        crew.restart_in_turn(1).await;
+        assert_eq!(crew.result().await, [()]);
+    });
+}

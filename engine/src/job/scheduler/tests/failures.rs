@@ -353,3 +353,20 @@ fn a_task_that_saves_something_new_before_each_crash_is_reported_until_the_crash
     }
     assert_eq!(bench.reason(), None);
 }
+
+#[test]
+fn restarts_of_the_job_before_a_verdict_allow_a_limited_number_of_further_crashes() {
+    for (restarts, crashes) in [(0, 3), (3, 4), (7, 7)] {
+        let mut bench = SchedulerBench::new(1, 1);
+        for crash in 0..crashes {
+            assert_eq!(bench.take(bench.cluster.host.0, 1), [0], "{restarts} restarts");
+            bench.crash_host();
+            if crash < restarts {
+                // The successor has no task, so its end is not counted as a death.
+                bench.crash_host();
+            }
+        }
+        bench.attend(bench.cluster.host.0, 30);
+        assert!(bench.read().1, "{restarts} restarts");
+    }
+}
