@@ -19,7 +19,21 @@ fn codec_error(error: CodecError) -> JobError {
 
 /// Encodes a value, or refuses one that cannot be read back.
 pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, JobError> {
+    read_back::<T>(encode_cheaply(value)?)
+}
+
+/// Like [`encode`], but reads back only what the format may not preserve, so the type itself may still reject the
+/// bytes. This suits large values that may never be read.
+pub(super) fn encode_cheaply<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, JobError> {
     encode_value(value).map_err(codec_error)
+}
+
+/// Refuses bytes that their type rejects. Once committed, they would fail every later run of the job.
+pub(super) fn read_back<T: DeserializeOwned>(bytes: Vec<u8>) -> Result<Vec<u8>, JobError> {
+    match decode_value::<T>(&bytes) {
+        Ok(_) => Ok(bytes),
+        Err(cause) => Err(JobError::Codec(format!("the value cannot be read back: {cause}"))),
+    }
 }
 
 pub(super) fn encode_unchecked<T: Serialize>(value: &T) -> Result<Vec<u8>, JobError> {

@@ -20,6 +20,10 @@ use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::job_host::CallScope;
 
+/// The runner checks its attempts several times a second, so a longer gap is a pause of the process. This much of it
+/// still counts, so that a task that keeps blocking the runtime times out eventually.
+const MAX_CHECK_GAP: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cancellation {
     /// The task is finished or assigned elsewhere.
@@ -66,8 +70,10 @@ pub(super) struct AttemptData {
     pub(super) sent: Option<Mono>,
     /// When the task first read its progress.
     pub(super) restored_at: Option<Mono>,
-    /// The total time spent encoding progress.
+    /// The total time spent encoding progress, without outliers.
     pub(super) encoding: Duration,
+    /// How long the last save took to encode.
+    pub(super) last_encoding: Duration,
     /// The number of saves that are being encoded.
     pub(super) encoders: u32,
     /// Whether the last save was skipped, so that `progress` is older than what the task has offered.
@@ -79,8 +85,8 @@ pub(super) struct AttemptData {
     pub(super) fetched: BTreeMap<ValueRef, Arc<Vec<u8>>>,
     /// Whether those values or the progress are being fetched.
     pub(super) is_fetching: bool,
-    /// When they arrived, if the attempt has a timeout.
-    pub(super) fetched_at: Mono,
+    /// When the timeout starts to count, if fetching or a pause has postponed that.
+    pub(super) timed_from: Mono,
     /// The values that the task has stored, one after the other.
     pub(super) stored: Vec<u8>,
     /// The handles within those values.
@@ -117,7 +123,17 @@ impl TaskAttempt {
     /// When the attempt times out. Waiting for its data does not count.
     pub(super) fn expiry(&self, timeout: Duration) -> Option<Mono> {
         let data = lock(&self.data);
-        (!data.is_fetching).then(|| self.started.max(data.fetched_at) + timeout)
+        (!data.is_fetching).then(|| self.started.max(data.timed_from) + timeout)
+    }
+
+    /// Postpones the timeout if the process was paused since the runner's last check.
+    pub(super) fn discount_pause(&self, checked_at: Mono, now: Mono) {
+        // The runner checks less often if it has only revoked attempts.
+        if now.since(checked_at) > MAX_CHECK_GAP && self.cancellation().is_none() {
+            let mut data = lock(&self.data);
+            let start = self.started.max(data.timed_from);
+            data.timed_from = start + now.since(checked_at.max(start)).saturating_sub(MAX_CHECK_GAP);
+        }
     }
 
     pub(super) fn cancel(&self, why: Cancellation, now: Mono) {

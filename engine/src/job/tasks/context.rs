@@ -19,6 +19,9 @@ use crate::lock::lock;
 
 /// Encoding progress may take this much time, plus the given fraction of the attempt's time.
 const ENCODING_BUDGET: (Duration, u32) = (Duration::from_millis(20), 50);
+/// A save counts against that budget with at most this duration, or that of the previous save if it is longer. A single
+/// slow save may only have stalled, and must not suspend saving for long.
+const MAX_OUTLIER_COST: Duration = Duration::from_millis(200);
 /// The maximum total size of the inputs that one task adds, in bytes.
 const MAX_SPAWNED_BYTES: usize = 256 << 20;
 
@@ -253,7 +256,7 @@ impl<T> Task<T> {
         &self,
         progress: impl FnOnce() -> S,
     ) -> Result<(), ContextError> {
-        if self.skips_save() { Ok(()) } else { self.save_encoded(|| codec::encode(&progress())) }
+        if self.skips_save() { Ok(()) } else { self.save_encoded(|| codec::encode_cheaply(&progress())) }
     }
 
     fn skips_save(&self) -> bool {
@@ -271,7 +274,7 @@ impl<T> Task<T> {
     /// # Errors
     /// Fails for the same reasons as [`Task::save`].
     pub fn force_save<S: Serialize + DeserializeOwned>(&self, progress: &S) -> Result<(), ContextError> {
-        self.save_encoded(|| codec::encode(progress))
+        self.save_encoded(|| codec::encode_cheaply(progress))
     }
 
     fn save_encoded(&self, encode: impl FnOnce() -> Result<Vec<u8>, JobError>) -> Result<(), ContextError> {
@@ -314,7 +317,9 @@ impl<T> Task<T> {
         } else {
             saves::record(&mut data, bytes.into(), begun);
         }
-        data.encoding += attempt.now().since(begun);
+        let took = attempt.now().since(begun);
+        let previous = std::mem::replace(&mut data.last_encoding, took);
+        data.encoding += took.min(previous.max(MAX_OUTLIER_COST));
         data.has_skipped = false;
         Ok(())
     }
@@ -326,7 +331,7 @@ impl<T> Task<T> {
     /// # Errors
     /// Fails if the value cannot be encoded, or if this task's values exceed 2 GiB in total.
     pub fn store<V: Serialize + DeserializeOwned>(&self, value: &V) -> Result<Stored<V>, ContextError> {
-        let (bytes, handles) = collect_handles(|| codec::encode(value));
+        let (bytes, handles) = collect_handles(|| codec::encode_cheaply(value));
         let (bytes, key) = (bytes.map_err(ContextError::permanent)?, self.attempt.key("stored"));
         let mut data = lock(&self.attempt.data);
         let (offset, len) = (data.stored.len() as u64, bytes.len() as u64);

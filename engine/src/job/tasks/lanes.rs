@@ -81,6 +81,7 @@ pub(super) struct LaneTable {
     pub(super) pending_bytes: usize,
     /// Whether a last attempt is among the tasks that are queued, or that were returned for lack of a lane.
     has_last_attempt: bool,
+    deadlines_checked_at: Mono,
 }
 
 impl LaneTable {
@@ -391,7 +392,7 @@ impl TaskLanes {
         }
         let mut data = lock(&attempt.data);
         if std::mem::take(&mut data.is_fetching) && plan.timeout.is_some() {
-            data.fetched_at = attempt.now();
+            data.timed_from = attempt.now();
             self.changed.notify_one();
         }
         Ok(())
@@ -400,6 +401,8 @@ impl TaskLanes {
     /// Cancels attempts that have run too long, and abandons those that ignore it. Returns when to call this again.
     pub(super) fn enforce_deadlines(&self, is_closing: bool) -> Option<Mono> {
         let (now, mut table, mut next) = (self.now(), self.table(), None);
+        let checked_at = std::mem::replace(&mut table.deadlines_checked_at, now);
+        table.running().for_each(|attempt| attempt.discount_pause(checked_at, now));
         let running = table.lanes.iter().filter_map(|(id, lane)| Some((*id, lane.current.clone()?)));
         for (id, attempt) in Vec::from_iter(running) {
             let expiry = self.stage.plan.timeout.and_then(|timeout| attempt.expiry(timeout));

@@ -74,7 +74,9 @@ pub struct Map<R> {
 }
 
 fn output<R: Serialize + DeserializeOwned>(result: Result<R, TaskError>) -> TaskOutput {
-    codec::encode(&result?).map_err(TaskError::permanent)
+    // The result may be large, so it is dropped before its copy is decoded.
+    let encoded = codec::encode_cheaply(&result?);
+    encoded.and_then(codec::read_back::<R>).map_err(TaskError::permanent)
 }
 
 fn no_input() -> TaskError {
@@ -277,7 +279,7 @@ impl Job {
         round: u32,
         failed: &TaskSet,
     ) -> Result<(InProgress, StagePlan), JobError> {
-        let title = abridge(&first.name.title, RETRY_TITLE_BYTES);
+        let title = title_in_retry(&first.name.title);
         let name = first.name.scope.clone().named_retry(&format!("retry {round} of {title}"))?;
         let count = first.inputs.count();
         let mut succeeded = TaskSet::default();
@@ -300,6 +302,15 @@ impl Job {
         };
         Ok((name, plan))
     }
+}
+
+/// Shortens a long title. A hash keeps titles apart that differ only in the omitted part.
+fn title_in_retry(title: &str) -> String {
+    if title.len() <= RETRY_TITLE_BYTES {
+        return title.to_owned();
+    }
+    let hash = format!(" {:.16}", blake3::hash(title.as_bytes()).to_hex().as_str());
+    abridge(title, RETRY_TITLE_BYTES - hash.len()) + &hash
 }
 
 fn blocking<T: Serialize + Send + Sync + 'static>(
@@ -387,7 +398,7 @@ impl<R: DeserializeOwned> Map<R> {
     }
 
     /// Limits the duration of each attempt. There is no limit by default. The time for fetching the task's saved
-    /// progress and stored inputs does not count.
+    /// progress and stored inputs does not count, and a pause of the whole process counts as one second at most.
     ///
     /// After the timeout, [`Task::save`] and [`Task::check`] return an error. A function that has not returned by
     /// the end of its [grace period](Map::grace_period) is abandoned: its thread keeps running, but its result is

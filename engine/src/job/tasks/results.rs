@@ -2,9 +2,11 @@
 
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -23,13 +25,19 @@ use crate::peer::WaitError;
 /// Python users read it in the log too, so it has no Rust syntax.
 const FINAL_FAILURE: &str = "a restart does not retry this task, because the program started another stage after the \
     failure, and that stage may depend on it; to retry it and keep all finished work, set its stage's \
-    `retry_failed` to 1, or raise that number; if a later stage has used the failure, also call `job.revise` before \
-    that stage";
+    `retry_failed` to 1, or raise that number; a stream of results, `once` and `share` lack that option, so handle \
+    their error by repeating the work under a new name; if a later stage has used the failure, also call `job.revise` \
+    before that stage";
+/// A stream whose tasks add tasks fetches results until this many bytes wait for the program.
+const READ_AHEAD_BYTES: usize = 16 << 20;
 
 /// The results of a [`Map`](super::Map), in the order in which tasks finish. That order is the same in every process.
 ///
 /// This process runs tasks in the background until the stage is finished or this value is dropped. Dropping it cancels
 /// those tasks and returns them to the other processes.
+///
+/// A task that was [added](super::Task::spawn) can start only after this process has fetched the result of the task
+/// that added it. Fetching pauses while about 16 MiB of results wait for the program.
 pub struct Results<R> {
     /// The error is present until it has been returned.
     stream: Result<OutcomeStream, Option<JobError>>,
@@ -93,6 +101,40 @@ fn unreadable(stage: &InProgress, task: u32, error: JobError) -> JobError {
     with_remedy(&format!("the result of task {task} of stage {:?}", stage.0.title), error)
 }
 
+/// The events that the reader has sent and the program has not taken.
+struct EventBuffer {
+    channel: mpsc::Receiver<ReaderEvent>,
+    /// The events that precede those in the channel, and their size.
+    ahead: VecDeque<ReaderEvent>,
+    bytes: usize,
+}
+
+impl EventBuffer {
+    fn size_of(event: &ReaderEvent) -> usize {
+        let ReaderEvent::Outcomes(outcomes) = event else { return 0 };
+        let payloads =
+            outcomes.iter().map(|(_, outcome)| outcome.as_ref().map_or_else(String::len, Vec::len));
+        size_of_val(outcomes.as_slice()) + payloads.sum::<usize>()
+    }
+
+    /// Makes room in the channel, so that the reader continues while the program is busy.
+    fn read_ahead(&mut self) {
+        if self.bytes < READ_AHEAD_BYTES
+            && let Ok(event) = self.channel.try_recv()
+        {
+            self.bytes += Self::size_of(&event);
+            self.ahead.push_back(event);
+        }
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<ReaderEvent>> {
+        let Some(event) = self.ahead.pop_front() else { return self.channel.poll_recv(cx) };
+        self.bytes -= Self::size_of(&event);
+        self.read_ahead();
+        Poll::Ready(Some(event))
+    }
+}
+
 /// A stage's encoded results.
 pub(super) struct OutcomeStream {
     job: Job,
@@ -100,7 +142,7 @@ pub(super) struct OutcomeStream {
     inputs: Arc<dyn AnyInputs>,
     /// The stage until it is started by the first poll, and whether the program takes results one by one.
     pending: Option<(StagePlan, bool)>,
-    reader: Option<(mpsc::Receiver<ReaderEvent>, JoinHandle<()>)>,
+    reader: Option<(Arc<Mutex<EventBuffer>>, JoinHandle<()>)>,
     ready: VecDeque<ReadOutcome>,
     finished: Option<u64>,
     has_final_failures: bool,
@@ -153,8 +195,18 @@ impl OutcomeStream {
         let losses = Mutex::default();
         let stage = ActiveStage { plan, peer, resources, memory, worker, is_streamed, inherited, losses };
         self.name.0.mark_running();
-        let (out, events) = mpsc::channel(1);
-        let reader = reader::run(stage, out);
+        let (out, channel) = mpsc::channel(1);
+        let events = Arc::new(Mutex::new(EventBuffer { channel, ahead: VecDeque::new(), bytes: 0 }));
+        let (buffer, inputs, initial_count) = (events.clone(), self.inputs.clone(), stage.plan.count);
+        let mut reading = Box::pin(reader::run(stage, out));
+        let reader = poll_fn(move |cx| {
+            let polled = reading.as_mut().poll(cx);
+            // Only added tasks depend on the reader, which numbers them.
+            if is_streamed && inputs.count() > initial_count {
+                lock(&buffer).read_ahead();
+            }
+            polled
+        });
         self.reader = Some((events, job.host().spawn(reader)));
         Ok(())
     }
@@ -162,8 +214,8 @@ impl OutcomeStream {
     async fn next(&mut self) -> Result<Option<ReadOutcome>, JobError> {
         self.start()?;
         while self.ready.is_empty() && self.finished.is_none() {
-            let Some((events, _)) = &mut self.reader else { break };
-            match events.recv().await {
+            let Some((events, _)) = &self.reader else { break };
+            match poll_fn(|cx| lock(events).poll_next(cx)).await {
                 Some(ReaderEvent::Outcomes(outcomes)) => {
                     self.name.0.claim.scope.check_uncontested(&self.name.0.claim.name)?;
                     self.ready = outcomes.into();

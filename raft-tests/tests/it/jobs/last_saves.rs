@@ -2,13 +2,14 @@
 //!
 //! Encoding takes no simulated time, so the tests that need a slow encoding run in real time.
 
+use futures_util::FutureExt;
 use serde::{Deserialize, Serialize, Serializer};
 use standin::job::{self, Job, JobError, Map, Task, TaskError};
 use standin::testing::{Cluster, World};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 
 use crate::jobs::crew::{Crew, cluster_in};
 use crate::support::*;
@@ -113,6 +114,32 @@ async fn a_forced_save_is_never_skipped() -> Result<(), JobError> {
     assert_eq!(steps.await?, [[1, 3]]);
     cluster.shutdown().await;
     Ok(())
+}
+
+#[test]
+fn only_repeated_slow_saves_suspend_saving_for_long() {
+    for (slow_saves, expected) in [(1, 50..=60), (60, 2..=3)] {
+        on_simulated_ground(async move {
+            let train = move |(), task: Task<()>| async move {
+                let mut saves = 0;
+                for _ in 0..60 {
+                    task.save_with(|| {
+                        if saves < slow_saves {
+                            // The first poll moves the simulated clock.
+                            advance(Duration::from_millis(700)).now_or_never();
+                        }
+                        saves += 1;
+                    })?;
+                    sleep(Duration::from_secs(1)).await;
+                }
+                Ok(saves)
+            };
+            let mut crew =
+                Crew::start(1, move |job, _| async move { job.run_async("train", [()], train).await }).await;
+            let saves = crew.result().await[0];
+            assert!(expected.contains(&saves), "{saves} saves, of which up to {slow_saves} were slow");
+        });
+    }
 }
 
 /// One task with four steps of four seconds and large progress.

@@ -172,3 +172,29 @@ fn a_retry_restores_the_last_progress_before_the_error() {
         assert_eq!(crew.result().await, [Some(20)]);
     });
 }
+
+#[test]
+fn a_pause_does_not_use_up_a_timeout() {
+    for (steps, is_in_time) in [(20, true), (70, false)] {
+        on_simulated_ground(async move {
+            let mut crew = Crew::start(1, move |job, diary| async move {
+                let count = move |(), _| {
+                    diary.note(0, 0);
+                    async move {
+                        for _ in 0..steps {
+                            sleep(STEP).await;
+                        }
+                        Ok(())
+                    }
+                };
+                job.run_async("count", [()], count).timeout(STEP * 60).attempts(1).await
+            })
+            .await;
+            until("the task runs", || !crew.diary().is_empty()).await;
+            crew.cluster.process(0).freeze();
+            sleep(STEP * 80).await;
+            crew.cluster.process(0).thaw();
+            assert_eq!(crew.outcomes().await[0].is_ok(), is_in_time, "{steps} steps");
+        });
+    }
+}

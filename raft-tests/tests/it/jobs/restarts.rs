@@ -176,7 +176,9 @@ async fn load_beside_branch(job: Job, diary: TaskDiary, run: u32) -> Result<(usi
 fn a_failure_that_a_branch_has_made_final_says_so_and_its_remedy_repeats_only_that_task() {
     on_simulated_ground(async {
         let (log, _guard) = Log::begin_at("warn");
-        let is_explained = || log.take().iter().any(|line| line.contains("a task's failure is final"));
+        let explains =
+            |line: &String| line.contains("a task's failure is final") && line.contains("under a new name");
+        let is_explained = || log.take().iter().any(explains);
         let run = Arc::new(AtomicU32::new(0));
         let mut crew = Crew::start(3, {
             let run = run.clone();
@@ -239,6 +241,28 @@ fn retry_failed_repeats_only_the_tasks_whose_failures_are_final() {
         crew.restart_all(3).await;
         assert_eq!(crew.result().await, [0, 1, 2, 3, 4]);
         assert_eq!(Vec::from_iter(crew.diary()[before..].iter().map(|entry| entry.task)), [2, 4]);
+    });
+}
+
+#[test]
+fn concurrent_stages_with_similar_long_names_have_separate_retries() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(1, |job, _| async move {
+            let stage = |n: u8| {
+                let has_failed = AtomicBool::new(false);
+                let task = move |(), _| {
+                    let is_retry = has_failed.swap(true, Ordering::Relaxed);
+                    async move {
+                        sleep(Duration::from_secs(1)).await;
+                        if is_retry { Ok(n) } else { Err(TaskError::permanent("not yet")) }
+                    }
+                };
+                job.run_async(&format!("{n:x^128}"), [()], task).retry_failed(1)
+            };
+            tokio::try_join!(biased; stage(1), stage(2))
+        })
+        .await;
+        assert_eq!(crew.result().await, (vec![1], vec![2]));
     });
 }
 

@@ -5,6 +5,8 @@ use serde_bytes::ByteBuf;
 use standin::job::{JobError, Stored};
 use std::net::IpAddr;
 use std::ops::ControlFlow::{Break, Continue};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -49,6 +51,72 @@ fn values_that_cannot_be_read_back_are_refused() {
             .iter()
             .for_each(|error| assert!(error.contains("cannot be read back"), "{error}"));
     });
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "u8")]
+struct Percentage(u8);
+
+impl TryFrom<u8> for Percentage {
+    type Error = &'static str;
+    fn try_from(number: u8) -> Result<Self, Self::Error> {
+        if number <= 100 { Ok(Self(number)) } else { Err("above 100") }
+    }
+}
+
+#[test]
+fn a_result_or_state_that_its_type_rejects_is_computed_again_by_the_fixed_program() {
+    for is_loop in [false, true] {
+        on_simulated_ground(async move {
+            let next = AtomicU8::new(101);
+            let mut crew = Crew::start(1, move |job, _| {
+                let number = next.fetch_sub(1, Ordering::Relaxed);
+                let step = move |round, state| async move {
+                    Ok(if round == 0 { Continue(Percentage(number)) } else { Break(state) })
+                };
+                async move {
+                    if is_loop {
+                        job.iterate("share", Percentage(0), step).await
+                    } else {
+                        job.once("share", move || Ok(Percentage(number))).await
+                    }
+                }
+            })
+            .await;
+            assert!(crew.error().await.contains("above 100"));
+            crew.restart_all(1).await;
+            assert_eq!(crew.result().await, Percentage(100));
+        });
+    }
+}
+
+#[test]
+fn added_tasks_run_while_the_program_is_busy_until_too_many_results_wait() {
+    for (bytes, expected) in [(1, 12..=12), (4 << 20, 5..=9)] {
+        on_simulated_ground(async move {
+            let mut crew = Crew::start(1, move |job, _| async move {
+                let started = Arc::new(AtomicU8::new(0));
+                let counter = started.clone();
+                let chain = job.run("chain", [0], move |n, task| {
+                    counter.fetch_add(1, Ordering::Relaxed);
+                    task.spawn((n + 1) % 12)?;
+                    Ok(ByteBuf::from(vec![0; if *n < 8 { bytes } else { 0 }]))
+                });
+                let mut results = chain.results();
+                results.next().await.unwrap()?;
+                sleep(Duration::from_secs(20)).await;
+                let meanwhile = started.load(Ordering::Relaxed);
+                for index in 1..12 {
+                    assert_eq!(results.next().await.unwrap()?.0, index);
+                }
+                assert!(results.next().await.is_none());
+                Ok(meanwhile)
+            })
+            .await;
+            let started = crew.result().await;
+            assert!(expected.contains(&started), "{started} tasks with results of {bytes} bytes");
+        });
+    }
 }
 
 fn checkpointed_bytes<R>(crew: &Crew<R>) -> u64 {
