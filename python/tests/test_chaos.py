@@ -22,9 +22,7 @@ FAULTS = ["wipe", "kill script", "kill peer", "kill worker", "terminate", "freez
 #: It also depends on each kind of state that a restore must reproduce, and on an input that every task changes.
 SCRIPT = f"""
     import enum, hashlib
-    import numpy as np
     Parity = enum.Enum("Parity", dict(EVEN=0, ODD=1, FIRST=0))
-    TABLE = np.arange(300_000)[::2]
     OFFSET = 0
     def meter(total=0):
         def add(amount):
@@ -56,6 +54,9 @@ SCRIPT = f"""
         return text, os.urandom(100_000 * (text < "4"))
     with standin.start() as job:
         log("joined", os.getpid())
+        # An earlier import would delay every restart.
+        import numpy as np
+        TABLE = np.arange(300_000)[::2]
         text, common = "", [0] * 3000
         for stage in range({STAGES}):
             texts = [""] * {TASKS}
@@ -129,7 +130,7 @@ def test_random_faults_cause_no_wrong_result_and_lose_no_finished_task(site: Sit
     generator, steps = random.Random(seed), random.Random(seed).sample(range(STEPS - 1), 3)
     # These tasks restore their progress even if the other faults interrupt none.
     failing = " ".join(f"0.{n}:{step}" for n, step in enumerate(steps, MACHINES))
-    cluster = Cluster(site, MACHINES, FAILING_STEPS=failing)
+    cluster = Cluster(site, MACHINES, FAILING_STEPS=failing, OPENBLAS_NUM_THREADS="1")
     cluster.start()
     machines = cluster.machines.values()
     wait_until("a task has finished", lambda: site.lines("received"))
