@@ -430,3 +430,49 @@ fn replacing_files_that_have_other_content_is_reported_once() {
     }
     desk.assert_tidy();
 }
+
+#[test]
+fn files_whose_names_start_with_out_are_delivered_and_a_job_without_files_causes_a_warning() {
+    let desk = Desk::new();
+    let script = r#"case $1 in
+        1) echo 1 | tee "$TASK_OUT.npy" "$TASK_OUT/inside" "$TASK_CHECKPOINT.new" ;;
+        2) mkdir "$TASK_OUT-parts"; echo 2 >"$TASK_OUT-parts/a" ;;
+        3) rmdir "$TASK_OUT"; echo 3 >"$TASK_OUT" ;;
+        esac"#;
+    let output = desk.map_shell("--each n=1..4 --output results", script).exits_with(0);
+    let contents =
+        ["inside", "out.npy", "out-parts/a", "out"].map(|name| desk.read(&format!("results/{name}")));
+    assert_eq!(contents, ["1\n", "1\n", "2\n", "3\n"]);
+    assert_eq!(fs::read_dir(desk.path("results")).unwrap().count(), 4);
+    let warnings = ["write to {out}/NAME", "no file was delivered"];
+    assert_eq!(warnings.map(|text| output.matches(text).count()), [1, 0], "{output}");
+    let output = desk.map_shell("--each n=4 --output results", script).exits_with(0);
+    assert_eq!(warnings.map(|text| output.matches(text).count()), [0, 1], "{output}");
+    desk.assert_tidy();
+}
+
+#[test]
+fn the_advice_after_a_failure_does_not_discard_the_results() {
+    let desk = Desk::new();
+    desk.map_shell("--each n=1 --attempts 1 --discard", "false")
+        .exits(70, &["the same command without --discard runs"]);
+    desk.assert_tidy();
+}
+
+#[test]
+fn a_script_with_a_replacement_or_an_unset_variable_causes_a_warning() {
+    let desk = Desk::new();
+    for (options, script, count) in [
+        ("", "echo {} {seed} {index} {checkpoint}", 4),
+        ("", "echo ${seed} {print} {1..3} $TASK_INPUT $TASK_STEM", 0),
+        ("--each rate=1", "echo $TASK_INPUT ${TASK_STEM} $TASK_SEED", 2),
+    ] {
+        let output = desk.map_shell(&format!("--dry-run --each seed=1 {options}"), script).exits_with(0);
+        assert_eq!(output.matches("standin: ").count(), count, "{output}");
+    }
+}
+
+#[test]
+fn a_range_with_a_step_is_refused() {
+    Desk::new().map_shell("--dry-run --each n=0..10..5", "true").exits(2, &["without a step"]);
+}

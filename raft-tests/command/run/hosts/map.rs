@@ -164,3 +164,19 @@ fn needs_sshd_output_files_arrive_in_a_subdirectory_on_another_file_system() {
     (1..=3).for_each(|n| assert_eq!(desk.read(&format!("out/far/{n}")), format!("{n}\n")));
     assert_eq!(fs::read_dir(elsewhere.path()).unwrap().count(), 3);
 }
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_the_user_is_told_that_adding_or_removing_hosts_repeats_all_tasks() {
+    let StoppedAtEnd(lab) = &StoppedAtEnd(Lab::new());
+    let (desk, options) = (&lab.desk, "--each n=1 --attempts 1");
+    let command = ["--shell", r#"[ -e "$GATES/fixed" ]"#];
+    let local = || Launcher::start(desk.map_command(options).args(command));
+    desk.write("hosts", "a");
+    local().exits_with(70);
+    lab.map(options, &command).exits(70, &["an earlier run without --hosts is kept"]);
+    desk.write("fixed", "");
+    assert!(!local().exits_with(0).contains("this is a new job"));
+    local().exits(0, &["an earlier run with --hosts is kept"]);
+    desk.assert_tidy();
+}

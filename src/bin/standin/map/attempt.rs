@@ -24,6 +24,8 @@ use crate::run::{Console, ScratchDir, remove_tree};
 
 /// The limit for the standard output and the files of one task together.
 pub const MAX_OUTPUT_BYTES: u64 = 64 << 20;
+/// The name of `{out}` in the directory of an attempt.
+const OUT_DIR: &str = "out";
 /// Each file counts with its name and this many further bytes.
 const FILE_OVERHEAD_BYTES: u64 = 16;
 const MAX_CHECKPOINT_BYTES: u64 = 1 << 30;
@@ -41,7 +43,7 @@ pub struct CommandOutput {
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskFile {
-    /// Relative to `{out}`.
+    /// Relative to `--output`.
     pub path: ByteBuf,
     /// The permissions.
     pub mode: u32,
@@ -69,6 +71,7 @@ pub struct AttemptRunner {
 
 /// Each is printed once.
 struct RunnerWarnings {
+    beside_out: Once,
     in_place: Once,
     lost_output: Once,
     no_watch: Once,
@@ -94,6 +97,7 @@ impl AttemptRunner {
         remove_tree(&parent);
         let (scratch, (watcher, started, empty_dirs)) = (ScratchDir::create(&parent)?, Default::default());
         let warnings = RunnerWarnings {
+            beside_out: Once::new(),
             in_place: Once::new(),
             lost_output: Once::new(),
             no_watch: Once::new(),
@@ -159,7 +163,7 @@ impl AttemptRunner {
         task: &Task<u32>,
         log: &mut ErrorLog,
     ) -> Result<CommandOutput, TaskError> {
-        let paths = AttemptPaths { out: &dir.join("out"), checkpoint: &dir.join(checkpoint::FILE_NAME) };
+        let paths = AttemptPaths { out: &dir.join(OUT_DIR), checkpoint: &dir.join(checkpoint::FILE_NAME) };
         let unwritable = |e: io::Error| format!("cannot write to {}: {e}", dir.display());
         fs::create_dir_all(if self.plan.has_output { paths.out } else { dir }).map_err(unwritable)?;
         if let Some(SavedCheckpoint { content }) = task.restore()? {
@@ -196,8 +200,29 @@ impl AttemptRunner {
             return Err(error);
         }
         let room = MAX_OUTPUT_BYTES - stdout.len() as u64;
-        let files = if self.plan.has_output { read_files(paths.out, room)? } else { vec![] };
+        let files = if self.plan.has_output { self.collect_files(dir, index, room)? } else { vec![] };
         Ok(CommandOutput { stdout: stdout.into(), files })
+    }
+
+    /// Many programs append to the path that they get, as in `{out}.npy`. Those files are results too.
+    fn collect_files(&self, dir: &Path, index: u32, mut room: u64) -> Result<Vec<TaskFile>, TaskError> {
+        let out = dir.join(OUT_DIR);
+        let mut files = if out.is_file() { vec![] } else { read_files(&out, &out, &mut room)? };
+        for entry in WalkDir::new(dir).min_depth(1).max_depth(1).sort_by_file_name() {
+            let entry = entry.map_err(|e| format!("cannot read its output: {e}"))?;
+            let name = entry.file_name().to_string_lossy();
+            if name.starts_with(OUT_DIR) && (name != OUT_DIR || out.is_file()) {
+                self.warnings.beside_out.call_once(|| {
+                    self.console.notify(&format!(
+                        "task {index} ({}) has used the directory {{out}} as the start of a name, so its output \
+                         includes {name}. To choose the name, write to {{out}}/NAME",
+                        self.plan.describe(index)
+                    ));
+                });
+                files.extend(read_files(entry.path(), dir, &mut room)?);
+            }
+        }
+        Ok(files)
     }
 
     fn command(&self, index: u32, task: &Task<u32>, paths: &AttemptPaths<'_>) -> Command {
@@ -328,20 +353,22 @@ fn read_up_to(path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
     Ok((length as u64 <= limit).then_some(content))
 }
 
-/// Reads the files in `out`, and those to which it has links.
-fn read_files(out: &Path, mut room: u64) -> Result<Vec<TaskFile>, TaskError> {
+/// Reads the files at or below `root`, following links. Their names are relative to `base`.
+fn read_files(root: &Path, base: &Path, room: &mut u64) -> Result<Vec<TaskFile>, TaskError> {
     let mut files = vec![];
-    for entry in WalkDir::new(out).follow_links(true).min_depth(1).sort_by_file_name() {
+    for entry in
+        WalkDir::new(root).follow_links(true).min_depth(usize::from(root == base)).sort_by_file_name()
+    {
         let entry = entry.map_err(|e| format!("cannot read its output: {e}"))?;
-        let name = entry.path().strip_prefix(out)?;
+        let name = entry.path().strip_prefix(base)?;
         let overhead = name.as_os_str().len() as u64 + FILE_OVERHEAD_BYTES;
-        room = room.checked_sub(overhead).ok_or_else(too_much_output)?;
+        *room = room.checked_sub(overhead).ok_or_else(too_much_output)?;
         if entry.file_type().is_dir() {
             continue;
         }
         let unreadable = |e| format!("cannot read its output file {}: {e}", name.display());
-        let content = read_up_to(entry.path(), room).map_err(unreadable)?.ok_or_else(too_much_output)?;
-        room -= content.len() as u64;
+        let content = read_up_to(entry.path(), *room).map_err(unreadable)?.ok_or_else(too_much_output)?;
+        *room -= content.len() as u64;
         files.push(TaskFile {
             path: ByteBuf::from(name.as_os_str().as_bytes()),
             mode: entry.metadata()?.permissions().mode() & 0o777,

@@ -75,6 +75,7 @@ pub struct Delivery {
     next: u32,
     spool: OutputSpool,
     files: Option<OutputDirectory>,
+    has_received_file: bool,
     /// Receives the standard output of the tasks in place of the console.
     stdout_file: Option<File>,
     print_mark: Option<PrintMark>,
@@ -100,6 +101,7 @@ impl Delivery {
             next: 0,
             spool: OutputSpool { file, end: 0, held: BTreeMap::new() },
             files: output.map(OutputDirectory::create).transpose()?,
+            has_received_file: false,
             stdout_file: None,
             print_mark: None,
             duplicates: 0,
@@ -145,6 +147,7 @@ impl Delivery {
         }
         for file in &output.files {
             let Some(dir) = &mut self.files else { break };
+            self.has_received_file = true;
             let has_warned = dir.first_replaced.is_some();
             let taken = dir.store(index, file)?;
             if let Some(path) = dir.first_replaced.as_ref().filter(|_| !has_warned) {
@@ -211,6 +214,12 @@ impl Delivery {
         if let Some(files) = &self.files {
             if self.stdout_file.take().is_some() {
                 files.publish(&files.staged(STDOUT_FILE), STDOUT_FILE.as_ref())?;
+            } else if self.succeeded > 0 && !self.has_received_file {
+                self.console.notify(&format!(
+                    "no file was delivered to {}: --output receives only what successful tasks write into the \
+                     directory {{out}}, which is also $TASK_OUT",
+                    files.path.display()
+                ));
             }
             files.sync()?;
         }

@@ -135,7 +135,7 @@ impl TaskParameter {
         let mut values = InputList::default();
         for item in items.split(|byte| *byte == b',') {
             match str::from_utf8(item).ok().and_then(|item| item.split_once("..")) {
-                Some((first, last)) if [first, last].into_iter().all(is_number) => {
+                Some((first, last)) if is_number(first) && last.split("..").all(is_number) => {
                     push_range(&mut values, first, last)?;
                 }
                 _ => values.push(item)?,
@@ -155,8 +155,8 @@ fn push_range(values: &mut InputList, first: &str, last: &str) -> Result<(), Str
     let ends = first.parse::<i64>().ok().zip(last.parse::<i64>().ok()).filter(|(from, to)| from <= to);
     let Some((from, to)) = ends.filter(|(from, to)| from.abs_diff(*to) < MAX_RANGE) else {
         return Err(format!(
-            "{first}..{last} must go from one whole number up to another, and have at most {MAX_RANGE} values; list \
-             other values with commas"
+            "{first}..{last} must go from one whole number up to another, without a step, and have at most \
+             {MAX_RANGE} values; list other values with commas"
         ));
     };
     let width = if first.starts_with('0') { first.len() } else { 0 };

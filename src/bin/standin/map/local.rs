@@ -85,7 +85,7 @@ impl OwnJob {
         }
         let job = Self::open(dir.clone())?;
         if !is_store(&dir) {
-            related::notice(plan, &parent).inspect(|notice| console.notify(notice));
+            related::notice(plan, &parent, launch).inspect(|notice| console.notify(notice));
             return Ok(job);
         } else if !launch.discard {
             console
@@ -199,8 +199,9 @@ pub fn run(
     let status = runtime.block_on(work).map_or_else(|error| error.report(console), |()| 0);
     if let Some(job) = own_job.as_ref().filter(|job| status != 0 && is_store(&job.dir)) {
         let dir = job.dir.display();
+        let change = if launch.discard { " without --discard" } else { "" };
         console.notify(&format!(
-            "the results are kept in {dir}; the same command runs only the remaining tasks"
+            "the results are kept in {dir}; the same command{change} runs only the remaining tasks"
         ));
     }
     runtime.block_on(console.flush_briefly());

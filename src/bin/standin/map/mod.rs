@@ -7,7 +7,7 @@
 //!   keeps it from printing them again after a restore.
 //! - `local` provides the settings of a job on this machine. On hosts, `run` launches the processes, and reads their
 //!   results as `records`.
-//! - `related` finds a kept job that has the same command and other inputs.
+//! - `related` finds a kept job that has the same command, but other inputs or other machines.
 
 mod attempt;
 mod checkpoint;
@@ -61,7 +61,8 @@ Exit status:
   70        tasks have failed
   130, 143  SIGINT or SIGTERM
 
-Unless everything has succeeded, the results are kept, and the same command runs only the remaining tasks.";
+Unless everything has succeeded, the results are kept, and the same command runs only the remaining tasks.
+Omit --discard then, because it would delete those results.";
 
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
@@ -164,7 +165,8 @@ impl MapArguments {
         }
         let name = self.launch.name_or(local::job_name(&plan)?);
         if !self.launch.stops() && !self.launch.resume {
-            related::notice(&plan, &self.launch.parent_dir()).inspect(|notice| console.notify(notice));
+            related::notice(&plan, &self.launch.parent_dir(), &self.launch)
+                .inspect(|notice| console.notify(notice));
         }
         if self.reads_stdin() {
             console.notify(&format!(

@@ -147,13 +147,7 @@ impl CommandPlan {
     /// Describes what is probably a mistake.
     pub fn warnings(&self) -> Vec<String> {
         let words = match &self.template {
-            CommandTemplate::Shell(script) if script.windows(2).any(|pair| pair == b"{}") => {
-                return vec!["--shell does not replace {}; for the input, write \"$TASK_INPUT\"".into()];
-            }
-            CommandTemplate::Shell(script) if !self.has_output && has_word(script, b"TASK_OUT") => {
-                return vec!["the script uses TASK_OUT, which is set only with --output DIR".into()];
-            }
-            CommandTemplate::Shell(_) => return vec![],
+            CommandTemplate::Shell(script) => return self.script_warnings(script),
             CommandTemplate::Direct(words) => words,
         };
         let foreign = FOREIGN_NAMES.iter().chain(&[INPUT]).filter(|name| self.mentions(name));
@@ -174,16 +168,31 @@ impl CommandPlan {
         warnings
     }
 
+    fn script_warnings(&self, script: &[u8]) -> Vec<String> {
+        let own = self.parameters.iter().map(|it| it.name.as_str()).filter(|name| *name != INPUT);
+        let names = ["", INPUT, "stem", "index", "out", "checkpoint"].into_iter().chain(own);
+        let mut warnings = Vec::from_iter(names.filter(|name| has_replacement(script, name)).map(|name| {
+            let variable = variable(if name.is_empty() { INPUT } else { name });
+            format!("--shell does not replace {{{name}}}; for that value, write \"${variable}\"")
+        }));
+        if !self.has_output && has_word(script, b"TASK_OUT") {
+            warnings.push("the script uses TASK_OUT, which is set only with --output DIR".into());
+        }
+        for name in [INPUT, "stem"].map(variable) {
+            // A nested job inherits the variables of the outer task.
+            let is_set = self.input_position().is_some() || std::env::var_os(&name).is_some();
+            if !is_set && has_word(script, name.as_bytes()) {
+                warnings.push(format!(
+                    "the script uses {name}, which is set only with --inputs or a single --each"
+                ));
+            }
+        }
+        warnings
+    }
+
     pub fn mentions(&self, name: &str) -> bool {
         let CommandTemplate::Direct(words) = &self.template else { return false };
-        let mut is_found = false;
-        for word in words {
-            replace(word, |other| {
-                is_found |= other == name;
-                None
-            });
-        }
-        is_found
+        words.iter().any(|word| has_replacement(word, name))
     }
 
     fn appends_values(&self) -> bool {
@@ -306,6 +315,15 @@ impl CommandPlan {
         file.read_exact_at(&mut bytes, start)?;
         rmp_serde::from_slice(&bytes).map_err(io::Error::other)
     }
+}
+
+fn has_replacement(word: &[u8], name: &str) -> bool {
+    let mut is_found = false;
+    replace(word, |other| {
+        is_found |= other == name;
+        None
+    });
+    is_found
 }
 
 fn has_word(script: &[u8], word: &[u8]) -> bool {
