@@ -88,9 +88,16 @@ impl Timers {
     /// Those that a checkpoint held; the time in which the actor ran nowhere does not count.
     pub(super) fn restored(saved: SavedTimers, now: Mono) -> Self {
         let mut timers = Self { newest: saved.newest, ..Self::default() };
+        // Overdue timers are backdated by a nanosecond each, so that they fire in the saved order.
+        let mut overdue: u64 = saved.timers.iter().map(|timer| u64::from(timer.left.is_zero())).sum();
         for SavedTimer { id, left, name, payload, extension: TimerExtension { every } } in saved.timers {
             let (payload, every) = (payload.into_vec(), every.map(at_least_the_shortest));
-            let at = now + left;
+            let at = if left.is_zero() {
+                overdue -= 1;
+                now - Duration::from_nanos(overdue)
+            } else {
+                now + left
+            };
             timers.insert(id, ActorTimer { at, name, payload, durable: true, every, postponed_until: None });
         }
         timers
@@ -197,8 +204,10 @@ impl Timers {
     }
 
     pub(super) fn save(&self, now: Mono) -> SavedTimers {
-        let durable = self.timers.iter().filter(|(_, timer)| timer.durable);
-        let timers = durable.map(|(id, timer)| SavedTimer {
+        let mut durable: Vec<_> = self.timers.iter().filter(|(_, timer)| timer.durable).collect();
+        // All overdue timers have no time left, so only their position records which was due first.
+        durable.sort_by_key(|(_, timer)| timer.at.min(now));
+        let timers = durable.into_iter().map(|(id, timer)| SavedTimer {
             id: *id,
             left: timer.at.since(now),
             name: timer.name.clone(),

@@ -29,6 +29,8 @@ pub enum WatchError {
 pub(super) struct WatchList {
     link: Arc<dyn ReliableLink>,
     list: BTreeMap<ActorId, Watching>,
+    /// Watches of recreated actors. Each enters `list` when the stop of its predecessor is reported.
+    successors: BTreeMap<ActorId, Watching>,
     /// Is told when one of them may have changed.
     notify: mpsc::Sender<()>,
     changes: mpsc::Receiver<()>,
@@ -42,8 +44,9 @@ pub(super) struct WatchList {
 impl WatchList {
     pub(super) fn restored(link: Arc<dyn ReliableLink>, list: BTreeMap<ActorId, Watching>) -> Self {
         let (notify, changes) = mpsc::channel(1);
-        let (asking, absent) = <_>::default();
-        let mut watches = Self { link, list, notify, changes, asking, absent, has_late_baseline: false };
+        let (successors, asking, absent) = <_>::default();
+        let mut watches =
+            Self { link, list, successors, notify, changes, asking, absent, has_late_baseline: false };
         let all: Vec<ActorId> = watches.list.keys().cloned().collect();
         for id in &all {
             watches.has_late_baseline |= watches.listen(id);
@@ -56,7 +59,12 @@ impl WatchList {
     }
 
     pub(super) fn watch(&mut self, id: &ActorId) -> Result<(), WatchError> {
-        if self.list.contains_key(id) {
+        if let Some(newest) = self.successors.get(id).or(self.list.get(id)) {
+            if let Some(current) = self.link.look(id)
+                && newest.clone().step(Some(current.clone()), Mono(0)) == Some(ActorChange::Stopped)
+            {
+                self.successors.insert(id.clone(), Watching::since(current));
+            }
             return Ok(());
         }
         if self.list.len() >= MAX_WATCHED {
@@ -69,6 +77,7 @@ impl WatchList {
 
     pub(super) fn unwatch(&mut self, id: &ActorId) -> bool {
         self.absent.remove(id);
+        self.successors.remove(id);
         self.list.remove(id).is_some()
     }
 
@@ -126,7 +135,13 @@ impl WatchList {
         }
         for WatchedChange { of, change } in &changes {
             if *change == ActorChange::Stopped {
+                let successor = self.successors.remove(of);
                 self.unwatch(of);
+                if let Some(successor) = successor {
+                    self.list.insert(of.clone(), successor);
+                    self.listen(of);
+                    self.has_late_baseline = true;
+                }
             }
         }
         changes

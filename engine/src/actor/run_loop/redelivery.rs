@@ -99,6 +99,9 @@ impl<A: Actor> RunningActor<A> {
             let of = change.of.to_string();
             let what = Redelivery::new("on_change", of.as_bytes(), std::mem::discriminant(&change.change));
             self.open_guarded(&mut change, what).await?;
+            if self.draining.is_some() {
+                break;
+            }
         }
         Ok(())
     }

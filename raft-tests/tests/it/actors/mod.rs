@@ -1,5 +1,6 @@
 //! Actors: creation, names, handlers, timers and watches.
 
+mod between_handlers;
 mod calls_from_handlers;
 mod creation;
 mod deferred_replies;
