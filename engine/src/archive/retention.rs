@@ -59,12 +59,16 @@ impl Catalog {
 
 impl Retention {
     /// The first step: deletes the heads of old savepoints, and expired markers.
+    ///
+    /// `newest` is the newest savepoint according to the log. A restored cluster may still be downloading it, so it
+    /// stays even if the store has later ones.
     pub(crate) async fn retire(
         &self,
         catalog: &Catalog,
         records: &GenerationRecords,
         own: ClusterId,
         before: u64,
+        newest: Option<SavepointName>,
     ) -> io::Result<()> {
         let (mut expired, mut errors) = (self.expired_markers(catalog), FailureBudget::default());
         let needed = catalog.recovery_order(records).await?;
@@ -80,6 +84,7 @@ impl Retention {
                     unreadable => drop(errors.note(unreadable)),
                 }
             } else if !records.was_restored_last(entry.name)
+                && Some(entry.name) != newest
                 && !needed.contains(&entry.name)
                 && !entry.is_kept()
                 && entry.readers().next().is_none()

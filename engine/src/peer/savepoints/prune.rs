@@ -74,7 +74,7 @@ impl Shared {
                 ))
             };
             let (catalog, records) = survey().await?;
-            let retired = savepoints.retention.retire(&catalog, &records, cluster, before).await;
+            let retired = savepoints.retention.retire(&catalog, &records, cluster, before, newest).await;
             let needed =
                 run_blocking(move || (!has_succeeded).then(|| NeededCheckpoints::of(&state))).await?;
             let (catalog, records) = survey().await?;
