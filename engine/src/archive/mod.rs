@@ -63,6 +63,9 @@ const BULK_TIMEOUT: Duration = Duration::from_secs(900);
 /// The number of small requests that one operation has in flight.
 const REQUESTS_IN_FLIGHT: usize = 8;
 
+/// The folder with the markers of a job's arguments.
+pub(crate) const ARGUMENT_MARKERS: &str = "arguments";
+
 /// What to do about a savepoint that a recovery cannot read. The store may only be failing, so no recovery skips it.
 pub(crate) const IF_UNREADABLE: &str =
     "if the store cannot serve that file again, choose an older savepoint with `standin savepoint restore`";

@@ -3,7 +3,8 @@
 use std::io;
 
 use crate::archive::{
-    Catalog, CatalogEntry, Generation, GenerationKind, GenerationLog, GenerationRecords, SavepointName,
+    ARGUMENT_MARKERS, Catalog, CatalogEntry, Generation, GenerationKind, GenerationLog, GenerationRecords,
+    SavepointName,
 };
 use crate::savepoint::{Location, Savepoint, SavepointError};
 
@@ -124,6 +125,10 @@ impl Location {
             Err(damage @ SavepointError::Damaged(_)) => return self.verify(name).await.and(Err(damage)),
             verified => verified?,
         };
+        // Without the markers, a run with other arguments could claim the clone.
+        for (path, _) in self.archive.list(ARGUMENT_MARKERS).await.map_err(|e| self.error(&e))? {
+            to.archive.retrying(|| to.archive.write(&path, &())).await.map_err(|e| to.error(&e))?;
+        }
         to.start_from(found, &source).await?;
         Ok(savepoint)
     }

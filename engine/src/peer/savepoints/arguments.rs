@@ -8,10 +8,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::archive::ARGUMENT_MARKERS;
 use crate::peer::savepoints::PeerSavepoints;
 use crate::peer::shared::Shared;
-
-const MARKERS: &str = "arguments";
 
 /// The arguments that the location must know before this process claims it.
 #[derive(Clone, Default)]
@@ -30,7 +29,7 @@ fn marker(digest: u64) -> String {
 impl PeerSavepoints {
     pub(super) async fn check_arguments(&self) -> io::Result<()> {
         let Some(own) = self.arguments.digest.map(marker) else { return Ok(()) };
-        let known = self.archive.list(MARKERS).await?;
+        let known = self.archive.list(ARGUMENT_MARKERS).await?;
         if known.is_empty() || known.iter().any(|(path, _)| path.ends_with(&own)) {
             return Ok(());
         }
@@ -49,7 +48,7 @@ impl Shared {
     /// Creates this process's marker as soon as the job has work to lose.
     pub(crate) async fn mark_arguments(self: Arc<Self>, digest: u64, has_work: fn(usize) -> bool) {
         let Some(savepoints) = &self.savepoints else { return };
-        let (path, mut delay) = (format!("{MARKERS}/{}", marker(digest)), self.own.timing.heartbeat);
+        let (path, mut delay) = (format!("{ARGUMENT_MARKERS}/{}", marker(digest)), self.own.timing.heartbeat);
         while self.own.pause(delay).await {
             if self.own.state(|state| has_work(state.actors.len())) == Some(true) {
                 if savepoints.archive.write(&path, &()).await.is_ok() {
