@@ -1,11 +1,13 @@
 //! Makes copies again that were lost with a disk, and offers those that a disk brings back.
 
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, future};
 use std::collections::BTreeSet;
+use std::iter::Peekable;
 use std::sync::Arc;
 use tokio::time::timeout;
 
+use crate::archive::SavepointReader;
 use crate::canary::{Mistake, made};
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::fetch::is_away;
@@ -31,6 +33,11 @@ use crate::raft::Applied;
 use crate::store::CopyKey;
 use crate::task::{join_all, run_blocking};
 use crate::wire::{Answer, RepairOrder, Request};
+
+/// The limits on the checkpoints that one request downloads concurrently from a savepoint. A larger one is downloaded
+/// alone, because its time does not depend much on the store's latency.
+const DOWNLOADS_IN_FLIGHT: usize = 8;
+const DOWNLOAD_BYTES_IN_FLIGHT: u64 = 16 << 20;
 
 /// What a leader's walk through the directory has come to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -175,6 +182,25 @@ fn missing(
     own.into_iter().chain(others).collect()
 }
 
+/// Whether a copy needs a request of its own to the savepoint location. Small ones are read in cached blocks.
+fn is_separate_download(order: &RepairOrder) -> bool {
+    order.checkpoint.holders.iter().eq([STORE]) && order.checkpoint.length > SavepointReader::SMALL_BYTES
+}
+
+/// Takes the orders that are fetched concurrently: several downloads, or one other order.
+fn next_group(orders: &mut Peekable<impl Iterator<Item = RepairOrder>>) -> Option<Vec<RepairOrder>> {
+    let mut group = vec![orders.next()?];
+    let mut room = DOWNLOAD_BYTES_IN_FLIGHT.saturating_sub(group[0].checkpoint.length);
+    while is_separate_download(&group[0])
+        && group.len() < DOWNLOADS_IN_FLIGHT
+        && let Some(order) = orders.next_if(|it| is_separate_download(it) && it.checkpoint.length <= room)
+    {
+        room -= order.checkpoint.length;
+        group.push(order);
+    }
+    Some(group)
+}
+
 impl Checkpoints {
     /// Walks through the directory, on the leader, and has copies made that are missing. While some are written others
     /// are fetched.
@@ -296,7 +322,7 @@ impl Checkpoints {
 
     /// Fetches copies onto this disk: those that are durable here now. An actor that is on its way back here comes
     /// first, and its copy when the leader asks again: both at once would take twice as long.
-    pub(crate) async fn on_repair(self: &Arc<Self>, orders: Vec<RepairOrder>) -> Vec<HeldCopy> {
+    pub(crate) async fn on_repair(self: &Arc<Self>, mut orders: Vec<RepairOrder>) -> Vec<HeldCopy> {
         let Some(place) = self.cluster.admission() else { return vec![] };
         let standing = self.state(|s| s.member_of(place.incarnation).map(|(_, m)| m.standing)).flatten();
         let has_left = standing == Some(Standing::Left);
@@ -312,17 +338,29 @@ impl Checkpoints {
                 || (order.checkpoint.holders.iter().eq([STORE]) && self.cluster.is_restoring_any())
         };
         let is_back = |order: &RepairOrder| has_left || !must_wait(order);
-        let mut orders = orders.into_iter().take(MAX_REPAIRS_PER_ORDER).filter(is_back).peekable();
+        orders.truncate(MAX_REPAIRS_PER_ORDER);
+        orders.sort_by_key(is_separate_download);
+        let mut orders = orders.into_iter().filter(is_back).peekable();
         // To wait for these again for each copy would take longer than the leader waits for all.
         let mut gone = BTreeSet::new();
-        while let Some(RepairOrder { actor, epoch, mut checkpoint }) = orders.next() {
-            checkpoint.holders = checkpoint.holders.iter().filter(|disk| !gone.contains(disk)).collect();
-            let holders = || checkpoint.holders.iter();
-            if holders().next().is_some()
-                && !self.is_superseded(&actor, epoch, checkpoint.seq)
-                && self.check_space(checkpoint.length.saturating_add(bytes as u64)).is_ok()
-            {
-                if let Ok((key, manifest, chunks)) = self.fetch_chunks(&actor, epoch, &checkpoint).await {
+        while let Some(mut group) = next_group(&mut orders) {
+            let mut needed = bytes as u64;
+            group.retain_mut(|RepairOrder { actor, epoch, checkpoint }| {
+                checkpoint.holders = checkpoint.holders.iter().filter(|disk| !gone.contains(disk)).collect();
+                let total = needed.saturating_add(checkpoint.length);
+                let is_wanted = checkpoint.holders.iter().next().is_some()
+                    && !self.is_superseded(actor, *epoch, checkpoint.seq)
+                    && self.check_space(total).is_ok();
+                if is_wanted {
+                    needed = total;
+                }
+                is_wanted
+            });
+            let fetches =
+                Vec::from_iter(group.iter().map(|it| self.fetch_chunks(&it.actor, it.epoch, &it.checkpoint)));
+            for (outcome, order) in future::join_all(fetches).await.into_iter().zip(&group) {
+                let holders = || order.checkpoint.holders.iter();
+                if let Ok((key, manifest, chunks)) = outcome {
                     bytes += manifest.len();
                     fetched.push((key, manifest));
                     in_use.extend(chunks);
