@@ -109,6 +109,12 @@ impl GenerationRecords {
         self.restored().next_back().is_some_and(|(base, restored)| name.index < base && name != restored)
     }
 
+    /// How many generations have been claimed after a log index, and after the last restore by an operator.
+    pub(crate) fn recoveries_since(&self, index: u64) -> usize {
+        let since = self.restored().next_back().map_or(index, |(base, _)| base.max(index));
+        self.0.iter().filter(|record| record.base > since && record.cluster_id().is_some()).count()
+    }
+
     /// The longest fence lease of any generation before this one.
     pub(crate) fn longest_lease_before(&self, number: u64) -> Duration {
         let earlier = self.numbered().take_while(|(other, _)| *other < number);

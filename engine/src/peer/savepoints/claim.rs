@@ -10,8 +10,8 @@ use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis};
 use crate::id::ClusterId;
 use crate::lock::lock;
-use crate::peer::savepoints::PeerSavepoints;
 use crate::peer::savepoints::fencing::READING_POLLS;
+use crate::peer::savepoints::{CRASH_LOOP_RECOVERIES, PeerSavepoints};
 use crate::peer::shared::Shared;
 use crate::protocol::fence::{ClaimInput, ClaimStep, Claimant};
 use crate::protocol::state::State;
@@ -25,6 +25,8 @@ pub(super) struct ClaimProgress {
     /// The generation whose owner has been checked.
     checked: u64,
     pub(super) has_leader_answered: bool,
+    /// In a crash loop, how many recoveries before the last claim have left no new savepoint.
+    pub(super) failed_recoveries: Option<usize>,
     /// Why the last step failed.
     pub(super) problem: Option<String>,
     pub(super) loaded: Option<Box<LoadedSavepoint>>,
@@ -188,6 +190,12 @@ impl Shared {
             let (generation, wait) = (records.count() + 1, records.longest_lease_before(records.count() + 1));
             crate::info!(node = %self.own.node, generation, ?wait,
                 "claimed the next generation; waiting until the old cluster is guaranteed to have stopped");
+            let failed = Some(records.recoveries_since(head.index)).filter(|n| *n >= CRASH_LOOP_RECOVERIES);
+            lock(&savepoints.claim).failed_recoveries = failed;
+            if let Some(recoveries) = failed {
+                crate::warn!(node = %self.own.node, savepoint = %head.name(), recoveries,
+                    "the cluster keeps being lost before its next savepoint; a task may be killing its machine");
+            }
         }
         Ok(has_won)
     }

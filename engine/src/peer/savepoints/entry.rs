@@ -178,6 +178,11 @@ impl Shared {
                 savepoints.archive
             ),
         };
+        let failed = lock(&savepoints.claim).failed_recoveries;
+        let why = match failed {
+            Some(count) => format!("{why}; the last {count} recoveries have left no new savepoint"),
+            None => why,
+        };
         let before = lock(&self.obstacle).clone().filter(|_| count == 0);
         self.set_obstacle(Some(before.map_or(why.clone(), |before| format!("{why}; {before}"))));
     }

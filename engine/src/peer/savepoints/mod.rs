@@ -41,6 +41,7 @@ use crate::lock::lock;
 use crate::peer::savepoints::claim::ClaimProgress;
 use crate::peer::savepoints::fencing::StoreContact;
 use crate::peer::savepoints::prune::PruneQueue;
+use crate::peer::savepoints::request::LastSavepoint;
 use crate::peer::savepoints::upload::PartUpload;
 use crate::peer::shared::Shared;
 use crate::protocol::fence::poll_interval;
@@ -50,6 +51,9 @@ use crate::report::SavepointReport;
 use crate::watch;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(120);
+
+/// The cluster is in a crash loop once this many recoveries have ended without a new savepoint.
+const CRASH_LOOP_RECOVERIES: usize = 2;
 
 /// The problem of a location that has lost the records of a cluster with automatic recovery.
 const EMPTIED: &str = "it is empty: mount it again, put its files back, or run `standin rescue`";
@@ -94,6 +98,7 @@ pub(crate) struct PeerSavepoints {
     parts_ordered: AtomicU32,
     requested: Mutex<SavepointRequests>,
     is_requested: Notify,
+    last: LastSavepoint,
     /// Whether this generation was restored from the savepoint of a finished job, only to report its result.
     is_finished: AtomicBool,
 }
@@ -135,6 +140,7 @@ impl PeerSavepoints {
             parts_ordered: AtomicU32::new(0),
             requested: Mutex::default(),
             is_requested: Notify::new(),
+            last: LastSavepoint::default(),
             is_finished: AtomicBool::new(false),
         }))
     }

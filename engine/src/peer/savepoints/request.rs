@@ -1,7 +1,8 @@
 //! Asks the leader for a savepoint, and waits until the log shows its outcome.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -27,7 +28,7 @@ use crate::wire::{Answer, Request};
 /// A job's result has a blocker if one attempt to save it takes longer than this.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(20);
 /// How many failed attempts a departing peer waits for. The departure of another peer can make one fail. Errors of the
-/// store do not count, because attempts fail quickly during an outage.
+/// store and unfinished downloads do not count, because attempts fail quickly while those last.
 const ATTEMPTS_BEFORE_LEAVING: usize = 2;
 
 /// After a recovery, a checkpoint that is not downloaded for this long counts as a failure of the savepoints.
@@ -47,6 +48,16 @@ impl DownloadWatch {
         let (_, since) = self.0.get_or_insert_with(|| (why.to_owned(), Instant::now()));
         why.ends_with(NOT_DOWNLOADED) && since.elapsed() < DOWNLOAD_TIMEOUT
     }
+}
+
+/// The savepoint that this process waits for before it leaves. Several callers can wait for it, such as all those that
+/// learn of a job's failure.
+#[derive(Default)]
+pub(super) struct LastSavepoint {
+    /// The lowest log index that it may have.
+    index: OnceLock<u64>,
+    /// Whether a caller has seen it, or has warned that it is missing.
+    is_outcome_known: AtomicBool,
 }
 
 /// Why a request was not satisfied.
@@ -76,6 +87,7 @@ impl Peer {
         shared.reads.catch_up(end).await.map_err(undecided_read)?;
         let (index, lease) = (shared.applied_index() + 1, shared.own.timing.lease);
         let (mut download, mut retries) = (DownloadWatch::default(), 0);
+        let wait = shared.own.waits.track();
         loop {
             let outcome = timeout_at(end, shared.savepoint_from(savepoints, index, false)).await;
             let why = match outcome.map_err(|_| CallError::unknown(Reason::Deadline))? {
@@ -87,6 +99,7 @@ impl Peer {
             if !(has_time && download.is_progressing(&why) && shared.space_wait().is_none()) {
                 return Err(unavailable(format!("no savepoint was taken: {why}")));
             }
+            wait.set(download_wait(&why));
             retries = retries.saturating_add(1);
             sleep(pause).await;
         }
@@ -164,11 +177,12 @@ impl Shared {
         let Some(savepoints) = self.savepoints.as_ref().filter(|_| self.own.admission().is_some()) else {
             return;
         };
-        let (index, mut why) = (self.applied_index() + 1, "there was not enough time".to_owned());
+        let index = *savepoints.last.index.get_or_init(|| self.applied_index() + 1);
+        let (mut download, mut why) = (DownloadWatch::default(), "there was not enough time".to_owned());
         let (wait, mut failures) = (self.own.waits.track(), 0);
         while failures < ATTEMPTS_BEFORE_LEAVING {
             match timeout_at(end, self.savepoint_from(savepoints, index, true)).await {
-                Ok(Ok(_)) => return,
+                Ok(Ok(_)) => return savepoints.last.is_outcome_known.store(true, Ordering::Relaxed),
                 Ok(Err(NoSavepoint::Impossible(obstacle))) => {
                     why = obstacle;
                     break;
@@ -176,12 +190,18 @@ impl Shared {
                 Ok(Err(NoSavepoint::AttemptFailed(error))) => why = error,
                 Err(_) => break,
             }
+            if download.is_progressing(&why) && self.space_wait().is_none() {
+                wait.set(download_wait(&why));
+                continue;
+            }
             failures += usize::from(!why.contains(LOCATION_PROBLEM));
             // No process gives up on this kind of blocker.
             let advice = "Fix the savepoint location. Otherwise this process leaves without it.";
             wait.set(WaitCause::new(BlockerKind::SlowTask, format!("a last savepoint ({why})"), advice));
         }
-        crate::warn!(node = %self.own.node, why, "leaving without a new savepoint");
+        if !savepoints.last.is_outcome_known.swap(true, Ordering::Relaxed) {
+            crate::warn!(node = %self.own.node, why, "leaving without a new savepoint");
+        }
     }
 
     /// Describes the wait for a download from the last savepoint, if no member has space for it.
@@ -234,7 +254,7 @@ impl Shared {
             let space_wait = self.space_wait().filter(|_| why.ends_with(NOT_DOWNLOADED));
             shows_failure = !download.is_progressing(&why);
             if !shows_failure {
-                wait.set(space_wait);
+                wait.set(space_wait.unwrap_or_else(|| download_wait(&why)));
                 continue;
             }
             wait.set(space_wait.unwrap_or_else(|| result_wait(&why)));
@@ -250,6 +270,13 @@ impl Shared {
             }
         }
     }
+}
+
+/// Describes the wait for a recovery's download. No process gives up on this kind of blocker.
+fn download_wait(why: &str) -> WaitCause {
+    let advice = "A new savepoint is taken once the download is complete. If there is little data, check the logs of \
+                  all machines for failed requests to the savepoint location.";
+    WaitCause::new(BlockerKind::SlowTask, format!("the download of the recovered data ({why})"), advice)
 }
 
 /// Describes the wait for an attempt of which this process knows no error. It may only have much to upload, so this

@@ -8,10 +8,11 @@ use crate::backoff::backoff;
 use crate::clock::Mono;
 use crate::limits::MAX_OBSTACLE_BYTES;
 use crate::lock::lock;
-use crate::peer::savepoints::PeerSavepoints;
 use crate::peer::savepoints::attempt::{SavepointOccasion, unfinished_cut};
+use crate::peer::savepoints::{CRASH_LOOP_RECOVERIES, PeerSavepoints};
 use crate::peer::shared::Shared;
 use crate::protocol::command::{Command, Response};
+use crate::protocol::savepoint::NOT_DOWNLOADED;
 use crate::raft::Consensus;
 
 /// When the leader of one term takes its next savepoint.
@@ -20,6 +21,8 @@ struct SavepointSchedule {
     /// When the next periodic savepoint is due, and the earliest time for a requested one.
     periodic_at: Mono,
     requested_at: Mono,
+    /// The configured interval. In a crash loop, it starts shorter and doubles with each savepoint.
+    interval: Duration,
     failures: u32,
 }
 
@@ -55,8 +58,9 @@ impl Shared {
             let (now, lease) = (self.own.now(), self.own.timing.lease);
             if matches!(ended, Some((_, true))) {
                 if !is_for_departure {
+                    schedule.interval = schedule.interval.saturating_mul(2).min(savepoints.every);
                     // At most half of the time is spent on periodic uploads.
-                    schedule.periodic_at = began + savepoints.every.max(now.since(began) * 2);
+                    schedule.periodic_at = began + schedule.interval.max(now.since(began) * 2);
                 }
                 (schedule.requested_at, schedule.failures) = (now, 0);
             } else {
@@ -90,8 +94,16 @@ impl Shared {
         let is_restored = self.own.state(|s| s.extension.savepoints.origin.is_some()) == Some(true);
         let age = newest
             .and_then(|index| self.downtime.age(index, now).or(is_restored.then(|| self.downtime.span(now))));
-        let wait = age.map_or(Duration::ZERO, |age| savepoints.every.saturating_sub(age));
-        SavepointSchedule { term, periodic_at: now + wait, requested_at: now, failures: 0 }
+        // The count includes this generation.
+        let recoveries =
+            newest.map_or(0, |index| savepoints.generations.known(|all| all.recoveries_since(index)));
+        let interval = if recoveries > CRASH_LOOP_RECOVERIES {
+            self.own.timing.lease.min(savepoints.every)
+        } else {
+            savepoints.every
+        };
+        let wait = age.map_or(Duration::ZERO, |age| interval.saturating_sub(age));
+        SavepointSchedule { term, periodic_at: now + wait, requested_at: now, interval, failures: 0 }
     }
 
     /// Makes one attempt. Returns the index of the entry that ended it and whether it succeeded, unless this peer has
@@ -115,7 +127,8 @@ impl Shared {
                 }
                 Err(why) => {
                     why.truncate(why.floor_char_boundary(MAX_OBSTACLE_BYTES));
-                    if before.is_none_or(|(_, before)| before != *why) {
+                    // A download is expected after a recovery, and `watch_store` warns of a long one.
+                    if !why.ends_with(NOT_DOWNLOADED) && before.is_none_or(|(_, before)| before != *why) {
                         crate::warn!(%node, why = why.as_str(), "could not take a savepoint");
                     }
                 }

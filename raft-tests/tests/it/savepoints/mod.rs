@@ -1,5 +1,6 @@
 //! Savepoints, recovery from them, and rescue.
 
+mod after_recovery;
 mod edge_cases;
 mod frozen_claimants;
 mod incremental;

@@ -132,7 +132,7 @@ fn late_machines_run_the_actors_of_a_finished_job_and_take_no_periodic_savepoint
     });
 }
 
-fn single_machine(world: &World, location: Location) -> IdenticalMachines {
+pub(super) fn single_machine(world: &World, location: Location) -> IdenticalMachines {
     let setup = move |peer: Builder| {
         job::kinds(peer)
             .contacts([IdenticalMachines::addr(0)])
@@ -143,7 +143,7 @@ fn single_machine(world: &World, location: Location) -> IdenticalMachines {
     IdenticalMachines::new(world.clone(), setup).unwrap()
 }
 
-async fn start_job(machines: &mut IdenticalMachines) -> Job {
+pub(super) async fn start_job(machines: &mut IdenticalMachines) -> Job {
     machines.start(0, None).await.unwrap();
     until("the machine has joined", || machines.peer(0).is_some()).await;
     let peer = machines.peer(0).unwrap();
