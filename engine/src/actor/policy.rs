@@ -48,6 +48,10 @@ pub enum Outbox {
     /// handler sends must therefore not depend on the order in which messages from different senders arrive, on plain
     /// calls, on randomness or on a clock.
     ///
+    /// All receivers share one sequence, so the order of the sends must be the same too, even between different
+    /// receivers. An actor that forwards the messages of several senders as they arrive must not be eager: a failure
+    /// would lose some messages and duplicate others.
+    ///
     /// While it catches up, the actor can also receive responses to messages that it has not yet sent again. MillWheel
     /// calls this mode *weak productions*.
     Eager,

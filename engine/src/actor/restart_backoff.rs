@@ -26,12 +26,20 @@ pub(crate) struct RestartBackoff {
     suspects: BTreeMap<MessageSource, VecDeque<MessageSuspect>>,
     /// The same for timers and notifications.
     own_suspects: VecDeque<OwnSuspect>,
+    /// Whether a full outbox has ever caused a panic.
+    has_lacked_room: bool,
+    /// Whether it has caused the panic that is about to be noted.
+    is_excused: bool,
+    /// The timers of the next activation wait until the outbox weighs less than this.
+    timer_limit: Option<usize>,
 }
 
 #[derive(Debug)]
 struct MessageSuspect {
     seq: u64,
     panics: u32,
+    /// The message waits until the outbox weighs less than this.
+    outbox_limit: Option<usize>,
 }
 
 /// A timer or notification whose handler panicked the last time it ran.
@@ -52,19 +60,47 @@ impl RestartBackoff {
     }
 
     /// A reliable message led to a panic.
-    pub(super) fn suspect(&mut self, from: &MessageSource, seq: u64) {
+    /// With an `outbox_limit`, the cause was a full outbox, and the panic does not count.
+    pub(super) fn suspect(&mut self, from: &MessageSource, seq: u64, outbox_limit: Option<usize>) {
+        self.is_excused = outbox_limit.is_some();
+        self.has_lacked_room |= self.is_excused;
+        let panics = u32::from(!self.is_excused);
         if self.suspects.len() >= MAX_SESSIONS && !self.suspects.contains_key(from) {
             self.suspects.clear();
         }
         let suspects = self.suspects.entry(from.clone()).or_default();
         if let Some(suspect) = suspects.iter_mut().find(|suspect| suspect.seq == seq) {
-            suspect.panics = suspect.panics.saturating_add(1);
+            suspect.panics = suspect.panics.saturating_add(panics);
+            suspect.outbox_limit = outbox_limit.or(suspect.outbox_limit);
             return;
         }
         if suspects.len() >= MAX_SUSPECTS {
             suspects.pop_front();
         }
-        suspects.push_back(MessageSuspect { seq, panics: 1 });
+        suspects.push_back(MessageSuspect { seq, panics, outbox_limit });
+    }
+
+    /// The weight that the outbox must be below before this message is retried.
+    pub(super) fn outbox_limit(&self, from: &MessageSource, seq: u64) -> Option<usize> {
+        self.suspects.get(from)?.iter().find(|suspect| suspect.seq == seq)?.outbox_limit
+    }
+
+    /// Takes back the last [`Self::note_panic_of`], because a full outbox has caused that panic.
+    pub(super) fn excuse_timer(&mut self, outbox_limit: usize) {
+        if let Some(suspect) = self.own_suspects.back_mut() {
+            suspect.panics = suspect.panics.saturating_sub(1);
+        }
+        self.is_excused = true;
+        self.has_lacked_room = true;
+        self.timer_limit = Some(outbox_limit);
+    }
+
+    pub(super) fn take_timer_limit(&mut self) -> Option<usize> {
+        self.timer_limit.take()
+    }
+
+    pub(super) fn has_lacked_room(&self) -> bool {
+        self.has_lacked_room
     }
 
     /// How many times in a row this timer or notification has caused a panic.
@@ -137,7 +173,9 @@ impl RestartBackoff {
             self.in_a_row = 0;
         }
         let wait = backoff(RESTART_BACKOFF, self.in_a_row);
-        self.in_a_row = self.in_a_row.saturating_add(1);
+        if !std::mem::take(&mut self.is_excused) {
+            self.in_a_row = self.in_a_row.saturating_add(1);
+        }
         self.last = now;
         wait
     }
@@ -152,7 +190,7 @@ mod tests {
         let (mut restarts, senders) = (RestartBackoff::default(), || (0..400).map(MessageSource::Client));
         for _ in 0..MAX_PANICS_PER_MESSAGE {
             assert!(!senders().any(|sender| restarts.is_poison(&sender, 1)));
-            senders().for_each(|sender| restarts.suspect(&sender, 1));
+            senders().for_each(|sender| restarts.suspect(&sender, 1, None));
         }
         assert!(senders().all(|sender| restarts.is_poison(&sender, 1) && !restarts.is_poison(&sender, 2)));
     }

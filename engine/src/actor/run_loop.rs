@@ -5,6 +5,7 @@ mod creation;
 mod inbound;
 mod loop_timer;
 mod next_event;
+mod outbox_wait;
 mod postponing;
 mod redelivery;
 mod rollback;
@@ -24,6 +25,7 @@ use self::checkpointing::Failing;
 pub(crate) use self::creation::{Created, Creation};
 use self::loop_timer::Alarm;
 use self::next_event::{FastPath, NextEvent};
+use self::outbox_wait::OutboxWait;
 use self::rollback::Rollback;
 use self::side_waker::SideWaker;
 use self::stopping::StopRequest;
@@ -127,6 +129,7 @@ pub(super) struct RunningActor<A: Actor> {
     /// Until this time, queued messages take precedence over timers: they get as much time as the last timer took.
     messages_first_until: Mono,
     rollback: Rollback,
+    outbox_wait: Option<Box<OutboxWait>>,
     /// Replies that wait for subscriptions, each with the sequence number of the last one that it waits for.
     subscribing: VecDeque<(u64, Box<dyn Withheld>)>,
     /// The earliest time for another attempt to catch up with the leader.
@@ -145,6 +148,7 @@ impl<A: Actor> RunningActor<A> {
         checkpoints.ages_by(ctx.age_by(now));
         let finish = Some(activation.listen_for_exit());
         let rollback = Rollback::new(&activation.restarts());
+        let outbox_wait = OutboxWait::after(&mut activation.restarts());
         let draining = ctx.reliable().is_closed().then_some(StopRequest::restored(now));
         activation.note_drained(ctx.reliable().is_drained());
         Self {
@@ -178,6 +182,7 @@ impl<A: Actor> RunningActor<A> {
             has_rung: false,
             messages_first_until: Mono(0),
             rollback,
+            outbox_wait,
             subscribing: VecDeque::new(),
             next_catch_up: Mono(0),
         }
@@ -239,7 +244,7 @@ impl<A: Actor> RunningActor<A> {
                 NextEvent::Item(MailboxItem::Batch(batch)) => self.begin(*batch),
                 NextEvent::Reliable => self.next_reliable().await?,
                 NextEvent::Rung => Box::pin(self.notify_of_changes()).await?,
-                NextEvent::Timer => self.ring().await?,
+                NextEvent::Timer => self.ring_if_room().await?,
                 NextEvent::Returned(returned) => self.returned(*returned).await?,
                 NextEvent::Saved(result) => self.saved(result).await?,
                 NextEvent::Tick => {

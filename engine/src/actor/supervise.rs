@@ -17,7 +17,7 @@ use crate::actor::host::HostEnvironment;
 use crate::actor::inline_execution::OwnTask;
 use crate::actor::kind::HandlerTable;
 use crate::actor::later::Callers;
-use crate::actor::mailbox::{Door, Mailbox, MailboxReceiver};
+use crate::actor::mailbox::{Door, Mailbox, MailboxItem, MailboxReceiver};
 use crate::actor::reliable::state::ReliableState;
 use crate::actor::reply::dropping;
 use crate::actor::run_loop::{Beginning, End, First, RunningActor};
@@ -184,11 +184,17 @@ fn conclude<A: Actor>(
 }
 
 /// Answers everything that waits.
-fn refuse<A: Actor>(running: RunningActor<A>, reason: Reason) {
+fn refuse<A: Actor>(mut running: RunningActor<A>, reason: Reason) {
+    let inbox = running.take_final_inbox();
     if let Some(queue) = dismantle(running, &CallError::unknown(reason.clone())) {
         // The destructor of a message may panic.
-        let refuse_all =
-            || queue.drain().for_each(|item| item.refuse(CallError::not_executed(reason.clone())));
+        let refuse_all = || {
+            queue.drain().for_each(|item| match item {
+                // The first attempt may have timed out while the last handler ran.
+                MailboxItem::Batch(batch) => batch.confirm_duplicates(&inbox),
+                letter @ MailboxItem::Letter(_) => letter.refuse(CallError::not_executed(reason.clone())),
+            })
+        };
         drop(catch_unwind(AssertUnwindSafe(refuse_all)));
     }
 }

@@ -110,11 +110,13 @@ impl Shared {
         self.own.spawn(self.clone().watch_slow_handlers());
         self.own.spawn(self.clone().watch_defective_senders());
         let local_wait = self.own.waits.track();
+        let postponed_wait = self.own.waits.track();
         // The version of the directory at the start of the last search, and where that search continues.
         let (mut searched, mut cursor) = (None, None);
         while self.own.pause(if cursor.is_some() { SEARCH_PAUSE } else { CHECK_INTERVAL }).await
             && !self.own.phase.borrow().is_over()
         {
+            postponed_wait.set(self.calls.postponed_cause());
             // Without a lease, this peer's directory may be outdated.
             let Some(applied) = self.own.applied().filter(|_| self.gate.is_open()) else {
                 examples.iter().for_each(|example| example.wait.set(None));

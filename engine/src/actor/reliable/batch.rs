@@ -9,7 +9,7 @@ use crate::actor::reply::{WireReply, Withheld};
 use crate::blob::Blob;
 use crate::error::CallError;
 use crate::lock::lock;
-use crate::protocol::reliable::{MessageSource, Receipt, ReliableMessage, Replied};
+use crate::protocol::reliable::{Inbox, InboxVerdict, MessageSource, Receipt, ReliableMessage, Replied};
 
 /// A callback that receives the receipt. It must not block or panic.
 #[doc(hidden)]
@@ -119,4 +119,17 @@ pub(crate) struct InboundBatch<A: Actor> {
     pub(crate) precedes_barrier: bool,
     /// Whether this peer has caught up with the leader since these messages arrived.
     pub(crate) has_caught_up: bool,
+}
+
+impl<A: Actor> InboundBatch<A> {
+    /// Acknowledges the messages of an actor that a durable session table covers. The sender retries the others.
+    pub(crate) fn confirm_duplicates(self, durable: &Inbox) {
+        let messages = self.items.iter().map(|item| &item.reliable);
+        let known = messages.take_while(|message| durable.judge(&self.from, message) == InboxVerdict::Known);
+        let handled = known.last().map_or(0, |message| message.seq);
+        // A session would also need its replies, and a check of its generation.
+        if handled > 0 && matches!(self.from, MessageSource::Actor { .. }) {
+            Box::new(self.ack.with(BTreeMap::new(), (handled < self.last).then_some(handled))).release();
+        }
+    }
 }

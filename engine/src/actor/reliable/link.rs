@@ -92,6 +92,9 @@ pub trait ReliableLink: Send + Sync + 'static {
     /// Emits an event about an actor's messages or checkpoints to this peer's subscribers.
     fn emit(&self, event: Event);
 
+    /// Reports why a message or timer was put off. This becomes a blocker if retries keep reporting it.
+    fn report_wait(&self, _awaited: String, _advice: &str) {}
+
     /// Whether a newer program than this peer's may have written messages or timers, as far as this peer knows.
     fn is_outdated(&self) -> bool {
         false

@@ -95,6 +95,10 @@ pub(crate) struct ReliableState {
     /// The number of the message that is being handled.
     stamp: u64,
     sent: bool,
+    /// The weight of the outbox before that handler's first send.
+    backlog: usize,
+    /// Whether that handler has found the outbox full.
+    was_full: bool,
     heavy: Option<Heavy>,
 }
 
@@ -127,6 +131,8 @@ impl ReliableState {
             sweep_by: None,
             stamp: 0,
             sent: false,
+            backlog: 0,
+            was_full: false,
             heavy: None,
         }
     }
@@ -205,6 +211,31 @@ impl ReliableState {
     /// The handler of message number `stamp` is about to run.
     pub(crate) fn begin(&mut self, stamp: u64) {
         (self.stamp, self.sent) = (stamp, false);
+        self.was_full = false;
+    }
+
+    /// If earlier messages have left that handler too little room, the weight below which a retry has twice as much.
+    /// A handler that sends more than any outbox holds thus soon runs with an empty one, and has no excuse.
+    pub(crate) fn limit_for_retry(&self) -> Option<usize> {
+        let room = MAX_OUTBOX_BYTES.saturating_sub(self.backlog);
+        (self.was_full && self.backlog > 0).then(|| MAX_OUTBOX_BYTES.saturating_sub(2 * room).max(1))
+    }
+
+    /// Whether the outbox still weighs `limit` or more. Reports the wait if so.
+    pub(crate) fn must_wait_for_room(&self, limit: usize) -> bool {
+        let must_wait = self.outbox().weight() >= limit;
+        if must_wait && let Some((to, _)) = self.outbox().backlog().max_by_key(|(_, messages)| *messages) {
+            self.link().report_wait(
+                format!("room in the outbox of the actor {}, whose messages wait for {to}", self.me()),
+                "Check that receiver. Actors that fill each other's outboxes must handle `SendError::Full`.",
+            );
+        }
+        must_wait
+    }
+
+    /// Removes the session table of an actor that has stopped.
+    pub(crate) fn take_inbox(&mut self) -> Inbox {
+        std::mem::take(&mut self.inbox)
     }
 
     /// Whether that handler has sent anything.
@@ -236,12 +267,16 @@ impl ReliableState {
         name: &str,
         payload: Vec<u8>,
     ) -> Result<(), SendError> {
+        if !self.sent {
+            self.backlog = self.sender.outbox.weight();
+        }
         let content = OutgoingMessage { name, payload, is_ask: false };
         let number = match life {
             Some(life) => self.sender.push_to_life(to, life, content, self.stamp),
             None => self.sender.push(to, content, self.stamp),
         };
         if number.is_none() {
+            self.was_full = true;
             if let MessageSource::Actor { id, .. } = &self.sender.me {
                 self.tell(Event::Stalled { actor: id.clone() });
             }
@@ -357,6 +392,10 @@ impl ReliableState {
             if self.inbox.is_full() {
                 return InboundDecision::Full;
             }
+        }
+        if self.inbox.contradicts(from, reliable) {
+            crate::error!(actor = %self.sender.me, %from,
+                "an eager actor changed the order of its messages in a replay; some may be lost or duplicated");
         }
         self.inbox.take(from, reliable.seq);
         if let MessageSource::Client(_) = from {

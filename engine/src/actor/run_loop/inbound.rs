@@ -19,10 +19,15 @@ use crate::limits::{
 use crate::protocol::reliable::{MessageSource, ReliableMessage};
 
 impl<A: Actor> RunningActor<A> {
-    pub(super) fn begin(&mut self, batch: InboundBatch<A>) {
+    pub(super) fn begin(&mut self, mut batch: InboundBatch<A>) {
         self.fast_path = FastPath::default();
         if !self.ctx.reliable().hear(&batch) {
             return;
+        }
+        // An acknowledged message never comes again. It is not in the session table if it became a dead letter while
+        // the kind had no checkpoints.
+        if let Some(first) = batch.items.front_mut().filter(|first| first.reliable.after <= batch.answered) {
+            first.reliable.after = 0;
         }
         match batch.items.is_empty() {
             true => Box::new(batch.ack).release(),
@@ -78,7 +83,7 @@ impl<A: Actor> RunningActor<A> {
                 drop(self.ctx.reliable().admit(&batch.from, &opened.reliable));
             }
         }
-        if must_wait {
+        if must_wait || self.awaits_room(&batch.from, &opened.reliable) {
             // The sender retries the rest. Dropping the batch tells it to retry all of it.
             return if batch.handled >= batch.first { self.confirm(batch).await } else { Ok(()) };
         }
@@ -86,6 +91,13 @@ impl<A: Actor> RunningActor<A> {
         match self.ctx.reliable().admit(&batch.from, &opened.reliable) {
             InboundDecision::Refuse => return Ok(()),
             InboundDecision::Full => {
+                self.ctx.reliable().link().report_wait(
+                    format!(
+                        "the actor {} to have fewer than {MAX_SESSIONS} live senders",
+                        self.activation.id
+                    ),
+                    "Stop senders or close sessions that are no longer needed, or use more receivers.",
+                );
                 self.crowded = self.crowded.saturating_add(1);
                 if self.crowded.is_power_of_two() {
                     let actor = &self.activation.id;
@@ -142,7 +154,8 @@ impl<A: Actor> RunningActor<A> {
             Err(why) => self.dead_letter(from, reliable, why),
             Ok(mut letter) => match self.open(&mut *letter, true).await {
                 Err(End::Panicked(text)) => {
-                    self.activation.restarts().suspect(from, seq);
+                    let outbox_limit = self.ctx.reliable().limit_for_retry();
+                    self.activation.restarts().suspect(from, seq, outbox_limit);
                     return Err(End::Panicked(text));
                 }
                 handled => handled?,

@@ -100,6 +100,8 @@ impl<A: Actor> RunningActor<A> {
         let is_closed = is_full || stalled.is_some() || self.draining.is_some();
         // One that is to end here finds its durable timers where it goes on.
         let rings_at = self.ctx.timers().fires_at().filter(|_| !is_closed && self.finishing.is_none());
+        let paused_until = self.outbox_wait.as_ref().map_or(Mono(0), |wait| wait.timers_paused_until);
+        let rings_at = rings_at.map(|at| at.max(paused_until));
         let is_timer_due = rings_at.is_some_and(|at| at <= self.now());
         // An alarm in the past would fire on every poll, and use up the task's budget before the mailbox is read.
         let alarm = self.alarm_at(stalled, rings_at.filter(|_| !is_timer_due));

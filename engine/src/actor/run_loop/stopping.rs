@@ -12,6 +12,7 @@ use crate::actor::run_loop::{End, RunningActor};
 use crate::clock::Mono;
 use crate::error::{CallError, Reason};
 use crate::limits::STOP_DRAIN_DEADLINE;
+use crate::protocol::reliable::Inbox;
 
 /// How long a stopping actor waits for the retries of callers whose deferred replies it could not send. After a restore
 /// or a move, a connected caller retries within milliseconds.
@@ -46,6 +47,17 @@ impl<A: Actor> RunningActor<A> {
         self.checkpoints.changed(|| since);
         if !self.ctx.reliable().is_drained() || self.has_unsent_replies() {
             self.checkpoints.want();
+        }
+    }
+
+    /// Removes the session table of a loop that has ended. It is empty unless a durable checkpoint holds a stop.
+    pub(in crate::actor) fn take_final_inbox(&mut self) -> Inbox {
+        let is_durable = self.draining.is_some_and(|request| self.checkpoints.durable() >= request.number);
+        // Receipts may have to wait for subscriptions that are still in the outbox.
+        if is_durable && self.ctx.reliable().is_drained() {
+            self.ctx.reliable().take_inbox()
+        } else {
+            Inbox::default()
         }
     }
 

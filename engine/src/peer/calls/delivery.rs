@@ -118,6 +118,12 @@ impl ReliableLink for ReliableDelivery {
         calls.own.emit(event);
     }
 
+    fn report_wait(&self, awaited: String, advice: &str) {
+        if let Some(calls) = self.0.upgrade() {
+            calls.note_postponed(awaited, advice);
+        }
+    }
+
     fn is_outdated(&self) -> bool {
         // A peer that is gone must not discard anything.
         self.0.upgrade().is_none_or(|calls| calls.is_outdated())

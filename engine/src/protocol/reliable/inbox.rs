@@ -122,6 +122,16 @@ impl Inbox {
         }
     }
 
+    /// Whether a message was taken between this one and its stated predecessor. That proves that the sending actor
+    /// has numbered its messages differently in a replay. Not every such replay leaves this evidence.
+    pub(crate) fn contradicts(&self, from: &MessageSource, message: &ReliableMessage) -> bool {
+        let between = message.after.saturating_add(1)..message.seq;
+        message.after > 0
+            && !between.is_empty()
+            && matches!(from, MessageSource::Actor { .. })
+            && self.known.get(from).is_some_and(|known| between.contains(&known.newest))
+    }
+
     /// Notes that a message was taken.
     pub fn take(&mut self, from: &MessageSource, seq: u64) {
         match self.known.get_mut(from) {
@@ -256,5 +266,26 @@ impl Inbox {
             senders.saturating_mul(2).clamp(SESSIONS_BEFORE_SWEEP, MAX_SESSIONS),
             weight.saturating_mul(2).clamp(REPLIES_BEFORE_SWEEP, MAX_REPLIES_BYTES / 2),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::ActorId;
+
+    #[test]
+    fn a_message_that_skips_over_a_taken_one_reveals_a_different_replay() {
+        let from = MessageSource::Actor { id: ActorId::new("router", "r").unwrap(), life: 1 };
+        let mut inbox = Inbox::default();
+        inbox.take(&from, 3);
+        let message = |after| ReliableMessage {
+            seq: 5,
+            after,
+            message: String::new(),
+            payload: vec![].into(),
+            is_ask: false,
+        };
+        assert_eq!([0, 2, 3].map(|after| inbox.contradicts(&from, &message(after))), [false, true, false]);
     }
 }

@@ -11,6 +11,7 @@ mod outbox_modes;
 mod panics;
 mod poison;
 mod recreation;
+mod retries;
 mod self_stop;
 pub mod sends;
 mod sessions;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use standin::actor::{Actor, CheckpointPolicy, Kind, Policy};
 use standin::job::Topic;
+use standin::report::BlockerKind;
 use standin::{Builder, Event, Outcome, Placement};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,6 +35,23 @@ fn new_messages_of_an_actor_wait_in_order_until_their_receiver_is_upgraded() {
         assert!(events.iter().any(|past| matches!(past.event, Event::Postponed { .. })), "{events:?}");
         rollout.roll(0, 2).await;
         rollout.expect("receiver", &WRITTEN).await;
+        rollout.finish().await;
+    });
+}
+
+#[test]
+fn a_postponed_message_is_a_blocker_that_makes_no_process_give_up() {
+    on_simulated_ground(async {
+        let mut rollout = Rollout::start(3, 1).await;
+        rollout.create::<1>(0, "receiver").await;
+        rollout.roll(1, 2).await;
+        let sender = rollout.create::<2>(1, "sender").await;
+        let peer = rollout.cluster.peer(1).clone();
+        peer.ask(&sender, Order::Write("receiver".to_owned())).await.unwrap();
+        let kinds = || Vec::from_iter(peer.report().blockers.iter().map(|it| it.kind));
+        until("the wait is reported", || kinds() == [BlockerKind::SlowTask]).await;
+        rollout.roll(0, 2).await;
+        until("the blocker ends", || kinds().is_empty()).await;
         rollout.finish().await;
     });
 }
