@@ -17,15 +17,16 @@ fn codec_error(error: CodecError) -> JobError {
     JobError::Codec(error.to_string())
 }
 
-/// Encodes a value, or refuses one that cannot be read back.
+/// Encodes a value, or refuses one that the format does not preserve. The type itself may still reject the bytes.
 pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, JobError> {
-    read_back::<T>(encode_cheaply(value)?)
+    encode_value(value).map_err(codec_error)
 }
 
-/// Like [`encode`], but reads back only what the format may not preserve, so the type itself may still reject the
-/// bytes. This suits large values that may never be read.
-pub(super) fn encode_cheaply<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, JobError> {
-    encode_value(value).map_err(codec_error)
+/// Like [`encode`], but always reads the value back. It may be large, so it is dropped before its copy is decoded.
+pub(super) fn encode_verified<T: Serialize + DeserializeOwned>(value: T) -> Result<Vec<u8>, JobError> {
+    let bytes = encode(&value)?;
+    drop(value);
+    read_back::<T>(bytes)
 }
 
 /// Refuses bytes that their type rejects. Once committed, they would fail every later run of the job.

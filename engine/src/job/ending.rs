@@ -27,7 +27,7 @@ use crate::error::{CallError, Reason};
 use crate::id::{Incarnation, NodeId};
 use crate::job::arguments::{DeclareArguments, JobArguments};
 use crate::job::cancel::CancelRun;
-use crate::job::codec::{decode, encode, encode_unchecked};
+use crate::job::codec::{decode, encode_unchecked, encode_verified};
 use crate::job::retry::retrying;
 use crate::job::stored_outcome::FindOutcome;
 use crate::job::verdict::{
@@ -306,7 +306,7 @@ impl Job {
     ///   (almost 16 MiB) and the job has several processes.
     pub async fn finish<R: Serialize + DeserializeOwned>(&self, result: R) -> Result<R, JobError> {
         self.inner.scope.check_no_error_unresolved()?;
-        let result = ByteBuf::from(encode(&result)?);
+        let result = ByteBuf::from(encode_verified(result)?);
         // The host of the ending would accept it, and no other process could ever receive it.
         if result.len() > MAX_RESULT_BYTES && self.host().member_count() > 1 {
             return Err(JobError::Codec(format!(

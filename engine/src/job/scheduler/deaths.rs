@@ -143,7 +143,7 @@ impl Scheduler {
         let may_be_coincidence = self.deaths > losses.into() || suspicion.extension.is_irregular();
         // The strikes are kept, because a supervisor may restart all processes after every crash.
         let may_be_fixed = self.has_restarted_since_last_death(step);
-        let extra = if may_be_coincidence || may_be_fixed { EXTRA_STRIKES } else { 0 };
+        let extra = EXTRA_STRIKES * (u32::from(may_be_coincidence) + u32::from(may_be_fixed));
         let limit = stage.max_crashes.unwrap_or(DEFAULT_STRIKES).saturating_add(extra);
         // Two crashes on the same machine may be that machine's fault.
         let has_moved = matches!(&suspicion.deaths[..], [.., before, last] if before.node != last.node);

@@ -19,7 +19,7 @@ const QUICK_DEATH_MS: u64 = 10_000;
 /// Separates up to 31 tasks in one step. Running a long queue of tiny tasks singly would take too long.
 const URGENT_HALVINGS: u32 = 4;
 /// Deaths that are closer together than this count as a series, even if the task saved progress in between.
-const SERIES_GAP: Duration = Duration::from_secs(60);
+pub(super) const SERIES_GAP: Duration = Duration::from_secs(60);
 /// If a task kills its process, this much time is left for a replacement before it can kill another.
 const REPLACEMENT_WAIT: Duration = Duration::from_secs(20);
 /// Progress resets the attempts, up to this multiple of them: a task may save new values without ever finishing.

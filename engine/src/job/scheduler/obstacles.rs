@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::id::Incarnation;
-use crate::job::scheduler::history::well_past_ms;
+use crate::job::scheduler::history::{SERIES_GAP, well_past_ms};
 use crate::job::scheduler::messages::TaskFraction;
 use crate::job::scheduler::stage::{Offer, Stage};
 use crate::job::scheduler::{Notice, Scheduler, Step};
@@ -167,7 +167,10 @@ impl Stage {
     fn crash_loop(&self, step: &Step<'_>) -> Option<StageObstacle> {
         let mut series =
             self.history.iter().map(|(task, history)| (task, history.deaths_in_series(step.now)));
-        let (task, deaths) = series.find(|(_, deaths)| *deaths >= MAX_TASK_LOSSES)?;
+        // The time of the last death is lost when the scheduler moves.
+        let has_recovered = |task| self.holders.values().any(|holder| holder.age(task) >= SERIES_GAP);
+        let (task, deaths) =
+            series.find(|(task, deaths)| *deaths >= MAX_TASK_LOSSES && !has_recovered(**task))?;
         Some(StageObstacle {
             kind: BlockerKind::SlowTask,
             stage: self.name.clone(),

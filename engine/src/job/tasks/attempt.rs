@@ -20,9 +20,10 @@ use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::job_host::CallScope;
 
-/// The runner checks its attempts several times a second, so a longer gap is a pause of the process. This much of it
-/// still counts, so that a task that keeps blocking the runtime times out eventually.
+/// The runner checks its attempts several times a second, so a longer gap is a pause of the process.
 const MAX_CHECK_GAP: Duration = Duration::from_secs(1);
+/// Further pauses count towards an attempt's timeout, because the task itself may be blocking the runtime.
+const MAX_DISCOUNTED_PAUSES: u32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cancellation {
@@ -87,6 +88,7 @@ pub(super) struct AttemptData {
     pub(super) is_fetching: bool,
     /// When the timeout starts to count, if fetching or a pause has postponed that.
     pub(super) timed_from: Mono,
+    pub(super) discounted_pauses: u32,
     /// The values that the task has stored, one after the other.
     pub(super) stored: Vec<u8>,
     /// The handles within those values.
@@ -132,7 +134,11 @@ impl TaskAttempt {
         if now.since(checked_at) > MAX_CHECK_GAP && self.cancellation().is_none() {
             let mut data = lock(&self.data);
             let start = self.started.max(data.timed_from);
-            data.timed_from = start + now.since(checked_at.max(start)).saturating_sub(MAX_CHECK_GAP);
+            let pause = now.since(checked_at.max(start)).saturating_sub(MAX_CHECK_GAP);
+            if !pause.is_zero() && data.discounted_pauses < MAX_DISCOUNTED_PAUSES {
+                data.discounted_pauses += 1;
+                data.timed_from = start + pause;
+            }
         }
     }
 

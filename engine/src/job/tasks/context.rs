@@ -22,6 +22,8 @@ const ENCODING_BUDGET: (Duration, u32) = (Duration::from_millis(20), 50);
 /// A save counts against that budget with at most this duration, or that of the previous save if it is longer. A single
 /// slow save may only have stalled, and must not suspend saving for long.
 const MAX_OUTLIER_COST: Duration = Duration::from_millis(200);
+/// A stored value of up to this many bytes is decoded once, to check that its type accepts it.
+const READ_BACK_BYTES: usize = 64 << 10;
 /// The maximum total size of the inputs that one task adds, in bytes.
 const MAX_SPAWNED_BYTES: usize = 256 << 20;
 
@@ -256,7 +258,7 @@ impl<T> Task<T> {
         &self,
         progress: impl FnOnce() -> S,
     ) -> Result<(), ContextError> {
-        if self.skips_save() { Ok(()) } else { self.save_encoded(|| codec::encode_cheaply(&progress())) }
+        if self.skips_save() { Ok(()) } else { self.save_encoded(|| codec::encode(&progress())) }
     }
 
     fn skips_save(&self) -> bool {
@@ -274,7 +276,7 @@ impl<T> Task<T> {
     /// # Errors
     /// Fails for the same reasons as [`Task::save`].
     pub fn force_save<S: Serialize + DeserializeOwned>(&self, progress: &S) -> Result<(), ContextError> {
-        self.save_encoded(|| codec::encode_cheaply(progress))
+        self.save_encoded(|| codec::encode(progress))
     }
 
     fn save_encoded(&self, encode: impl FnOnce() -> Result<Vec<u8>, JobError>) -> Result<(), ContextError> {
@@ -331,7 +333,9 @@ impl<T> Task<T> {
     /// # Errors
     /// Fails if the value cannot be encoded, or if this task's values exceed 2 GiB in total.
     pub fn store<V: Serialize + DeserializeOwned>(&self, value: &V) -> Result<Stored<V>, ContextError> {
-        let (bytes, handles) = collect_handles(|| codec::encode_cheaply(value));
+        let (bytes, handles) = collect_handles(|| codec::encode(value));
+        let bytes =
+            bytes.and_then(|it| if it.len() <= READ_BACK_BYTES { codec::read_back::<V>(it) } else { Ok(it) });
         let (bytes, key) = (bytes.map_err(ContextError::permanent)?, self.attempt.key("stored"));
         let mut data = lock(&self.attempt.data);
         let (offset, len) = (data.stored.len() as u64, bytes.len() as u64);

@@ -104,7 +104,7 @@ impl Job {
     {
         let name = self.named(name)?;
         name.0.mark_loop(false);
-        let initial = Arc::new(codec::encode(&RoundOutcome::<S, R>::Ok(initial))?);
+        let initial = Arc::new(codec::encode_verified(RoundOutcome::<S, R>::Ok(initial))?);
         // Round 0 only stores the initial state, which may differ between processes.
         let (mut round, mut outcome) = self.join_loop(&name, &initial).await?;
         let (mut losses, mut failures) = (0, 0);
@@ -143,8 +143,8 @@ impl Job {
             failures = 0;
             let (proposed, handles) = collect_handles(|| {
                 flow.map(|flow| match flow? {
-                    ControlFlow::Continue(state) => codec::encode(&RoundOutcome::<S, R>::Ok(state)),
-                    ControlFlow::Break(result) => codec::encode(&RoundOutcome::<S, R>::Err(result)),
+                    ControlFlow::Continue(state) => codec::encode_verified(RoundOutcome::<S, R>::Ok(state)),
+                    ControlFlow::Break(result) => codec::encode_verified(RoundOutcome::<S, R>::Err(result)),
                 })
             });
             let agreed = match proposed {

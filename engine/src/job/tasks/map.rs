@@ -74,9 +74,7 @@ pub struct Map<R> {
 }
 
 fn output<R: Serialize + DeserializeOwned>(result: Result<R, TaskError>) -> TaskOutput {
-    // The result may be large, so it is dropped before its copy is decoded.
-    let encoded = codec::encode_cheaply(&result?);
-    encoded.and_then(codec::read_back::<R>).map_err(TaskError::permanent)
+    codec::encode_verified(result?).map_err(TaskError::permanent)
 }
 
 fn no_input() -> TaskError {
@@ -398,7 +396,7 @@ impl<R: DeserializeOwned> Map<R> {
     }
 
     /// Limits the duration of each attempt. There is no limit by default. The time for fetching the task's saved
-    /// progress and stored inputs does not count, and a pause of the whole process counts as one second at most.
+    /// progress and stored inputs does not count. The first three pauses of the whole process count as one second each.
     ///
     /// After the timeout, [`Task::save`] and [`Task::check`] return an error. A function that has not returned by
     /// the end of its [grace period](Map::grace_period) is abandoned: its thread keeps running, but its result is

@@ -184,7 +184,8 @@ impl OutcomeStream {
         let Some((plan, is_streamed)) = self.pending.take() else { return Ok(()) };
         let (job, peer) = (&self.job, self.job.peer().clone());
         self.name.0.scope.check_no_error_skipped()?;
-        if let Err(error) = self.name.0.claim.scope.admit_stage(&self.name.0.claim.name, &plan.digest) {
+        let claim = &self.name.0.claim;
+        if let Err(error) = claim.scope.admit_stage(&claim.name, claim.start.site, &plan.digest) {
             // This process must neither define a stage for the others nor run its tasks. An empty one needs neither.
             return if plan.count == 0 { Ok(()) } else { Err(error) };
         }

@@ -107,8 +107,8 @@ struct UsedNames {
     revision_race: RevisionRace,
     /// The stages whose inputs differ from the job's.
     mismatches: Vec<skipped_errors::InputMismatch>,
-    /// The digests of the inputs of the maps that started before any such mismatch.
-    map_inputs: BTreeSet<ByteBuf>,
+    /// The sites and the digests of the inputs of the maps that started before any such mismatch.
+    map_inputs: BTreeSet<(u64, ByteBuf)>,
 }
 
 /// Uses of a name by spawned tasks, during rounds that this process has skipped.

@@ -493,12 +493,16 @@ fn after_other_inputs_and_a_revision_a_new_map_is_not_taken_for_a_repetition() {
         let first = Job::on(cluster.peer(0).clone()).await.unwrap();
         let second = Job::on(cluster.peer(1).clone()).await.unwrap();
         let copy = async |job: &Job, input: u8| job.map([input], |n| *n).await;
+        copy(&first, 0).await.unwrap();
+        copy(&second, 0).await.unwrap();
         copy(&first, 1).await.unwrap();
         cluster.leave(0).await.unwrap();
         let error = copy(&second, 2).await.unwrap_err().to_string();
         second.revise(1).unwrap();
         assert_eq!(copy(&second, 3).await.unwrap_err().to_string(), error);
-        assert_eq!(copy(&second, 2).await.unwrap(), [2]);
+        assert_eq!(second.map([0_u8], |n| n + 1).await.unwrap_err().to_string(), error);
+        assert_eq!(copy(&second, 0).await.unwrap(), [0]);
+        assert_eq!(second.map([2_u8], |n| *n).await.unwrap(), [2]);
         assert_eq!(copy(&second, 3).await.unwrap(), [3]);
     });
 }

@@ -91,6 +91,17 @@ fn a_result_or_state_that_its_type_rejects_is_computed_again_by_the_fixed_progra
 }
 
 #[test]
+fn a_small_value_that_its_type_rejects_is_not_stored() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(1, |job, _| async move {
+            job.run("store", [101], |number, task| Ok(task.store(&Percentage(*number))?)).await
+        })
+        .await;
+        assert!(crew.error().await.contains("above 100"));
+    });
+}
+
+#[test]
 fn added_tasks_run_while_the_program_is_busy_until_too_many_results_wait() {
     for (bytes, expected) in [(1, 12..=12), (4 << 20, 5..=9)] {
         on_simulated_ground(async move {

@@ -55,6 +55,7 @@ impl StageScope {
     pub(in crate::job::tasks) fn admit_stage(
         &self,
         name: &str,
+        site: u64,
         inputs_digest: &ByteBuf,
     ) -> Result<(), JobError> {
         let revisions = self.root().revisions();
@@ -62,15 +63,17 @@ impl StageScope {
         let is_map = self.is_root() && name.is_empty();
         let Some(first) = names.mismatches.first() else {
             if is_map && names.map_inputs.len() < REMEMBERED_MAPS {
-                names.map_inputs.insert(inputs_digest.clone());
+                names.map_inputs.insert((site, inputs_digest.clone()));
             }
             return Ok(());
         };
         let is_revised =
             |it: &InputMismatch| it.revisable.as_ref().is_some_and(|it| it.revisions != revisions);
+        let is_this = |stage: &RevisableStage| stage.name == name && stage.inputs_digest == *inputs_digest;
         let is_repetition = if is_map {
-            // All maps have the same name.
-            names.map_inputs.contains(inputs_digest)
+            // All maps have the same name. The program may repeat the mismatched one where it handles the error.
+            names.map_inputs.contains(&(site, inputs_digest.clone()))
+                || names.mismatches.iter().any(|mismatch| mismatch.revisable.as_ref().is_some_and(is_this))
         } else {
             // A stage in a round belongs to a loop that has passed this check.
             !self.is_root() || names.uses.get(name).is_some_and(|uses| *uses > 1)
@@ -78,7 +81,6 @@ impl StageScope {
         if !is_repetition || !names.mismatches.iter().all(is_revised) {
             return Err(first.error.clone());
         }
-        let is_this = |stage: &RevisableStage| stage.name == name && stage.inputs_digest == *inputs_digest;
         names.mismatches.retain(|mismatch| !mismatch.revisable.as_ref().is_some_and(is_this));
         Ok(())
     }
