@@ -94,6 +94,15 @@ impl CheckpointTracker {
         }
     }
 
+    /// A handler that ran for a whole interval makes a checkpoint due, because the next may take as long.
+    pub(super) fn note_handler_time(&mut self, begun: Mono) {
+        if let (CheckpointPolicy::Every(interval), Some(changed_at)) = (self.when, self.changed_at)
+            && changed_at.since(begun) >= interval
+        {
+            self.changed_at = Some(begun.min(changed_at));
+        }
+    }
+
     /// Something that a checkpoint holds has changed.
     pub(super) fn changed(&mut self, now: impl FnOnce() -> Mono) {
         self.handled = self.handled.saturating_add(1);

@@ -18,6 +18,7 @@ pub enum CheckpointPolicy {
     /// guarantee holds for checkpoints of up to 64 KiB, unless saving them fails or takes more than two seconds.
     EveryMessages(u64),
     /// Takes a checkpoint this long after the first message that the last checkpoint does not include, and on request.
+    /// Checkpoints are taken between handlers, and immediately after a handler that ran for at least this long.
     ///
     /// If the interval is 500 ms or more and nothing is waiting for the checkpoint, it may be delayed by up to
     /// [`GATHER_ROUTINE_SAVES`](crate::limits::GATHER_ROUTINE_SAVES) so that it can be batched with others.

@@ -336,6 +336,7 @@ impl<A: Actor> RunningActor<A> {
             if self.checkpoints.handled(now) {
                 is_on_fast_path = false;
                 self.activation.note_change(now());
+                self.checkpoints.note_handler_time(begun);
             }
         }
         if !is_on_fast_path {
