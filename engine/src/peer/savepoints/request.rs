@@ -272,11 +272,12 @@ impl Shared {
     }
 }
 
-/// Describes the wait for a recovery's download. No process gives up on this kind of blocker.
+/// Describes the wait for a recovery's download and the next upload. No process gives up on this kind of blocker.
 fn download_wait(why: &str) -> WaitCause {
     let advice = "A new savepoint is taken once the download is complete. If there is little data, check the logs of \
                   all machines for failed requests to the savepoint location.";
-    WaitCause::new(BlockerKind::SlowTask, format!("the download of the recovered data ({why})"), advice)
+    let awaited = format!("a savepoint after the download of the recovered data (last attempt: {why})");
+    WaitCause::new(BlockerKind::SlowTask, awaited, advice)
 }
 
 /// Describes the wait for an attempt of which this process knows no error. It may only have much to upload, so this
