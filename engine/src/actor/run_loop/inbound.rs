@@ -143,6 +143,7 @@ impl<A: Actor> RunningActor<A> {
         let Opened { reliable, letter, reply } = opened;
         let seq = reliable.seq;
         let poison = self.activation.restarts().is_poison(from, seq);
+        let can_wait = !self.blocks_outbox(from);
         match letter {
             Ok(_) if poison => {
                 let why = format!("{MAX_PANICS_PER_MESSAGE} times");
@@ -154,7 +155,7 @@ impl<A: Actor> RunningActor<A> {
             Err(why) => self.dead_letter(from, reliable, why),
             Ok(mut letter) => match self.open(&mut *letter, true).await {
                 Err(End::Panicked(text)) => {
-                    let outbox_limit = self.ctx.reliable().limit_for_retry();
+                    let outbox_limit = self.ctx.reliable().limit_for_retry().filter(|_| can_wait);
                     self.activation.restarts().suspect(from, seq, outbox_limit);
                     return Err(End::Panicked(text));
                 }

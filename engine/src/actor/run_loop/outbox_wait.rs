@@ -35,7 +35,17 @@ impl<A: Actor> RunningActor<A> {
             return false;
         }
         let limit = self.activation.restarts().outbox_limit(from, message.seq);
-        limit.is_some_and(|limit| self.ctx.reliable().must_wait_for_room(limit))
+        limit.is_some_and(|limit| !self.blocks_outbox(from) && self.ctx.reliable().must_wait_for_room(limit))
+    }
+
+    /// Whether waiting would free no room, because the outbox holds only the next message of `from` and those behind
+    /// it. That happens if the actor sends to itself. Always false until a full outbox has caused a panic.
+    pub(super) fn blocks_outbox(&mut self, from: &MessageSource) -> bool {
+        if self.outbox_wait.is_none() {
+            return false;
+        }
+        let reliable = self.ctx.reliable();
+        from == reliable.me() && reliable.outbox().backlog().all(|(to, _)| *to == self.activation.id)
     }
 
     /// Delivers the first timer's message, unless timers wait for room.

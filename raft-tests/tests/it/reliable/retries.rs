@@ -152,6 +152,22 @@ fn a_message_whose_sends_fit_into_no_outbox_becomes_a_dead_letter() {
 }
 
 #[test]
+fn a_message_to_the_actor_itself_does_not_wait_for_its_own_delivery() {
+    on_simulated_ground(async {
+        let cluster = pipes(1, Policy::default()).await;
+        let produce = PipeOrder::Produce { blocks: 9, bytes: BLOCK_BYTES };
+        let (peer, sink) = (cluster.peer(0), pipe("sink"));
+        peer.tell(&sink, PipeOrder::Forward(produce.into())).await.unwrap();
+        let reached = async {
+            while !peer.ask_within(&sink, PipeOrder::Show, PATIENCE).await.is_ok_and(|it| it.dead == 1) {
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        timeout(4 * PATIENCE, reached).await.unwrap();
+    });
+}
+
+#[test]
 fn a_sender_continues_after_its_receiver_has_gained_checkpoints() {
     on_simulated_ground(async {
         let mut cluster = pipes(3, Policy::default()).await;
