@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::Standing;
 use crate::clock::moment;
@@ -35,7 +35,9 @@ impl Job {
         if failure.is_some() {
             // The retry may run on other machines.
             let end = moment(FAILURE_SAVEPOINT_WAIT.max(self.inner.leave_within.unwrap_or_default()));
-            self.host().savepoint_before_leaving(end).boxed().await;
+            let save = || self.host().savepoint_before_leaving(end).boxed();
+            // The program may have stopped polling the first caller.
+            let _ = timeout_at(end, self.inner.end.failure_savepoint.get_or_init(save)).await;
         }
         let departure = self.until_all_know(failure).await;
         self.inner.is_ending.store(true, Ordering::Release);

@@ -41,7 +41,6 @@ use crate::lock::lock;
 use crate::peer::savepoints::claim::ClaimProgress;
 use crate::peer::savepoints::fencing::StoreContact;
 use crate::peer::savepoints::prune::PruneQueue;
-use crate::peer::savepoints::request::LastSavepoint;
 use crate::peer::savepoints::upload::PartUpload;
 use crate::peer::shared::Shared;
 use crate::protocol::fence::poll_interval;
@@ -98,7 +97,6 @@ pub(crate) struct PeerSavepoints {
     parts_ordered: AtomicU32,
     requested: Mutex<SavepointRequests>,
     is_requested: Notify,
-    last: LastSavepoint,
     /// Whether this generation was restored from the savepoint of a finished job, only to report its result.
     is_finished: AtomicBool,
 }
@@ -140,7 +138,6 @@ impl PeerSavepoints {
             parts_ordered: AtomicU32::new(0),
             requested: Mutex::default(),
             is_requested: Notify::new(),
-            last: LastSavepoint::default(),
             is_finished: AtomicBool::new(false),
         }))
     }

@@ -1,8 +1,7 @@
 //! Asks the leader for a savepoint, and waits until the log shows its outcome.
 
 use std::pin::pin;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -48,16 +47,6 @@ impl DownloadWatch {
         let (_, since) = self.0.get_or_insert_with(|| (why.to_owned(), Instant::now()));
         why.ends_with(NOT_DOWNLOADED) && since.elapsed() < DOWNLOAD_TIMEOUT
     }
-}
-
-/// The savepoint that this process waits for before it leaves. Several callers can wait for it, such as all those that
-/// learn of a job's failure.
-#[derive(Default)]
-pub(super) struct LastSavepoint {
-    /// The lowest log index that it may have.
-    index: OnceLock<u64>,
-    /// Whether a caller has seen it, or has warned that it is missing.
-    is_outcome_known: AtomicBool,
 }
 
 /// Why a request was not satisfied.
@@ -177,12 +166,12 @@ impl Shared {
         let Some(savepoints) = self.savepoints.as_ref().filter(|_| self.own.admission().is_some()) else {
             return;
         };
-        let index = *savepoints.last.index.get_or_init(|| self.applied_index() + 1);
+        let index = self.applied_index() + 1;
         let (mut download, mut why) = (DownloadWatch::default(), "there was not enough time".to_owned());
         let (wait, mut failures) = (self.own.waits.track(), 0);
         while failures < ATTEMPTS_BEFORE_LEAVING {
             match timeout_at(end, self.savepoint_from(savepoints, index, true)).await {
-                Ok(Ok(_)) => return savepoints.last.is_outcome_known.store(true, Ordering::Relaxed),
+                Ok(Ok(_)) => return,
                 Ok(Err(NoSavepoint::Impossible(obstacle))) => {
                     why = obstacle;
                     break;
@@ -199,9 +188,7 @@ impl Shared {
             let advice = "Fix the savepoint location. Otherwise this process leaves without it.";
             wait.set(WaitCause::new(BlockerKind::SlowTask, format!("a last savepoint ({why})"), advice));
         }
-        if !savepoints.last.is_outcome_known.swap(true, Ordering::Relaxed) {
-            crate::warn!(node = %self.own.node, why, "leaving without a new savepoint");
-        }
+        crate::warn!(node = %self.own.node, why, "leaving without a new savepoint");
     }
 
     /// Describes the wait for a download from the last savepoint, if no member has space for it.
