@@ -50,6 +50,8 @@ struct OwnSuspect {
     panics: u32,
     /// It is remembered until the dead letter is durable, because another panic could bring it back.
     is_dead_letter: bool,
+    /// The lowest limit with which one of those panics has been excused.
+    outbox_limit: usize,
 }
 
 impl RestartBackoff {
@@ -85,12 +87,14 @@ impl RestartBackoff {
         self.suspects.get(from)?.iter().find(|suspect| suspect.seq == seq)?.outbox_limit
     }
 
-    /// Takes back the last [`Self::note_panic_of`], because a full outbox has caused that panic.
+    /// Takes back the last [`Self::note_panic_of`], because a full outbox has caused that panic. Each excuse needs a
+    /// lower limit than the last: another timer may fire first in every activation, and take the room.
     pub(super) fn excuse_timer(&mut self, outbox_limit: usize) {
-        if let Some(suspect) = self.own_suspects.back_mut() {
+        if let Some(suspect) = self.own_suspects.back_mut().filter(|it| outbox_limit < it.outbox_limit) {
             suspect.panics = suspect.panics.saturating_sub(1);
+            suspect.outbox_limit = outbox_limit;
+            self.is_excused = true;
         }
-        self.is_excused = true;
         self.has_lacked_room = true;
         self.timer_limit = Some(outbox_limit);
     }
@@ -110,12 +114,14 @@ impl RestartBackoff {
 
     /// A timer or notification caused a panic.
     pub(super) fn note_panic_of(&mut self, key: u64) {
-        let panics = self.panics_of(key).saturating_add(1);
+        let earlier = self.own_suspects.iter().find(|suspect| suspect.key == key);
+        let panics = earlier.map_or(1, |suspect| suspect.panics.saturating_add(1));
+        let outbox_limit = earlier.map_or(usize::MAX, |suspect| suspect.outbox_limit);
         self.forget(key);
         if self.own_suspects.len() >= MAX_SESSIONS {
             self.own_suspects.pop_front();
         }
-        self.own_suspects.push_back(OwnSuspect { key, panics, is_dead_letter: false });
+        self.own_suspects.push_back(OwnSuspect { key, panics, is_dead_letter: false, outbox_limit });
     }
 
     /// A timer or notification is no longer a suspect.
@@ -205,5 +211,15 @@ mod tests {
         assert_eq!(restarts.panicked(now).as_millis(), 5000);
         now = now + Duration::from_secs(60);
         assert_eq!(restarts.panicked(now).as_millis(), 10);
+    }
+
+    #[test]
+    fn a_timer_is_excused_only_while_its_retries_gain_room() {
+        let mut restarts = RestartBackoff::default();
+        for (limit, panics) in [(100, 0), (1, 0), (1, 1), (1, 2)] {
+            restarts.note_panic_of(7);
+            restarts.excuse_timer(limit);
+            assert_eq!(restarts.panics_of(7), panics);
+        }
     }
 }

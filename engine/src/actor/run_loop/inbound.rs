@@ -26,7 +26,10 @@ impl<A: Actor> RunningActor<A> {
         }
         // An acknowledged message never comes again. It is not in the session table if it became a dead letter while
         // the kind had no checkpoints.
-        if let Some(first) = batch.items.front_mut().filter(|first| first.reliable.after <= batch.answered) {
+        if let Some(first) = batch.items.front_mut()
+            && (1..=batch.answered).contains(&first.reliable.after)
+            && !self.ctx.reliable().is_next(&batch.from, &first.reliable)
+        {
             first.reliable.after = 0;
         }
         match batch.items.is_empty() {

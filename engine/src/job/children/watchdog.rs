@@ -10,8 +10,8 @@ use super::marks;
 /// It reads `+ ID` for a new process group and `- ID` for one that has ended. Its arguments are the marks' owner,
 /// and names of the owner's variables with their number.
 ///
-/// A process that was being forked while its parent's mark was confirmed still has the provisional limit. As in `marks`,
-/// it belongs to another thread if it has kept most of those variables.
+/// A process that was being forked while its parent's mark was confirmed still has the provisional limit. As in
+/// `marks`, it belongs to another thread if it has kept most of those variables.
 ///
 /// After the main thread of a process has exited, only its other threads show the environment. They are read first,
 /// because they may be short-lived.
