@@ -1,6 +1,6 @@
 //! The files in which a process describes its job, so that the `standin` command needs no running cluster.
 //!
-//! docs/operate/managing-jobs.md specifies them. The job never reads them, so a failed write only causes a warning.
+//! docs/operate/managing-jobs.md specifies them. The job does not need them, so a failed write only causes a warning.
 //! Their names have a prefix, because a data directory may also hold the user's files.
 
 use serde_json::json;
@@ -28,6 +28,11 @@ const DESCRIPTION: &str = "standin-job.json";
 const OUTCOME: &str = "standin-outcome";
 const REPORT: &str = "standin-report.json";
 
+/// Set by `standin run`. Earlier releases would warn about a name that starts with `STANDIN_`.
+const SUPERVISED_VARIABLE: &str = "RUN_BY_STANDIN";
+const SECOND_JOB: &str = "`standin run` runs one job, and this command has already finished one. A second job would \
+                          receive the results of the first, so it was not started. Use one `standin run` for each job";
+
 /// How long a process that knows the outcome waits for the scheduler's last report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -47,6 +52,34 @@ pub(super) enum RecordedOutcome {
     Refused,
     /// `main` has returned without an outcome, as opposed to a task that has exited the process.
     Returned,
+    /// The job has finished, and the command of `standin run` has then tried to start another one.
+    Repeated,
+    /// The peer could not open its ports.
+    Unbound,
+}
+
+/// Whether `standin run` has chosen this directory, and has therefore removed the outcome before it ran the command.
+pub(super) fn is_launcher_dir(dir: &Path) -> bool {
+    std::env::var_os(SUPERVISED_VARIABLE).is_some()
+        && std::env::var_os("STANDIN_DATA_DIR").is_some_and(|chosen| Path::new(&chosen) == dir)
+}
+
+/// Fails if a job has finished in this directory, unless this is the first start after a recovery has restarted the
+/// process, which keeps its id.
+pub(super) fn refuse_second_job(dir: &Path, has_started_before: bool) -> Result<(), JobError> {
+    let read = |name| fs::read_to_string(dir.join(name)).unwrap_or_default();
+    let is_second = match read(OUTCOME).trim() {
+        "finished" => has_started_before || read(LOCK) != std::process::id().to_string(),
+        outcome => outcome == "repeated",
+    };
+    if !is_second {
+        return Ok(());
+    }
+    // A script may ignore this process's exit status.
+    if let Ok(record) = RecordFiles::open(dir) {
+        record.set_outcome(RecordedOutcome::Repeated);
+    }
+    Err(JobError::Settings(SECOND_JOB.into()))
 }
 
 /// Whether the savepoint location has made the peer fail. An outage only pauses it, but errors may mention that too.
@@ -98,6 +131,7 @@ impl RecordFiles {
         };
         // Otherwise the outcome may belong to a running process, and the store is about to refuse this one.
         if is_alone {
+            drop(fs::write(record.dir.join(LOCK), std::process::id().to_string()));
             record.set_outcome(RecordedOutcome::Running);
         }
         Ok(record)
@@ -131,6 +165,8 @@ impl RecordFiles {
             RecordedOutcome::Cancelled => "cancelled",
             RecordedOutcome::Refused => "refused",
             RecordedOutcome::Returned => "returned",
+            RecordedOutcome::Repeated => "repeated",
+            RecordedOutcome::Unbound => "unbound",
         };
         self.write(OUTCOME, word);
     }
@@ -203,6 +239,21 @@ mod tests {
         assert!(is_refusal(&StartError::Join(foreign.into()).into()));
         let outage = "this peer runs no actors until it can read the savepoint location /saved: timed out";
         assert!(!is_refusal(&JobError::Call(crate::error::unavailable(outage))));
+    }
+
+    #[test]
+    fn only_a_process_that_has_restarted_itself_may_open_a_finished_job() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(refuse_second_job(dir.path(), false).is_ok());
+        RecordFiles::open(dir.path()).unwrap().set_outcome(RecordedOutcome::Finished);
+        assert!(refuse_second_job(dir.path(), false).is_ok());
+        assert!(refuse_second_job(dir.path(), true).is_err());
+        RecordFiles::open(dir.path()).unwrap().set_outcome(RecordedOutcome::Finished);
+        fs::write(dir.path().join(LOCK), "0").unwrap();
+        for _ in 0..2 {
+            assert!(refuse_second_job(dir.path(), false).is_err());
+            assert_eq!(fs::read_to_string(dir.path().join(OUTCOME)).unwrap(), "repeated\n");
+        }
     }
 
     #[test]

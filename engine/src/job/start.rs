@@ -3,6 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::runtime::Handle;
 
 use crate::actor::Actor;
@@ -11,10 +12,10 @@ use crate::job::exit::exit_with_runtime;
 use crate::job::gather::gather;
 use crate::job::give_up::Watchdog;
 use crate::job::panic_exit::run_essential;
-use crate::job::record::{RecordFiles, RecordedOutcome, is_refusal};
+use crate::job::record::{RecordFiles, RecordedOutcome, is_launcher_dir, is_refusal, refuse_second_job};
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, progress_bar, restart, signals};
-use crate::peer::Builder;
+use crate::peer::{Builder, StartError};
 
 impl Job {
     /// Starts this process's part in a job, with [`Settings`] from the command line, the environment or a file.
@@ -67,7 +68,7 @@ impl Job {
     ///
     /// # Errors
     /// - [`JobError::Settings`] if a setting is missing or invalid. The message names the setting, the places that were
-    ///   searched, and how to set it.
+    ///   searched, and how to set it. A second job within one `standin run` also gets this error.
     /// - [`JobError::Start`] if the peer cannot start with this configuration.
     /// - [`JobError::OtherArguments`] if the data directories or the savepoints hold a job that was started with other
     ///   command-line arguments. See [`Settings::ignore_arguments`].
@@ -92,13 +93,19 @@ impl Job {
         // The job's outcome must still be decided when the runtimes of all programs have ended.
         described.builder = setup(described.builder).run_kind_on(JobEnding::KIND, thread);
         described.builder.yield_shared_resources();
-        let record =
-            described.builder.chosen_data_dir().and_then(|dir| RecordFiles::open(&dir).ok()).map(Arc::new);
+        let dir = described.builder.chosen_data_dir();
+        if let Some(dir) = dir.as_deref().filter(|dir| is_launcher_dir(dir)) {
+            static HAS_STARTED: AtomicBool = AtomicBool::new(false);
+            refuse_second_job(dir, HAS_STARTED.swap(true, Ordering::Relaxed))?;
+        }
+        let record = dir.and_then(|dir| RecordFiles::open(&dir).ok()).map(Arc::new);
         let begun = begin(described, record.clone(), thread).await;
-        if let (Some(record), Err(error)) = (record, &begun)
-            && is_refusal(error)
-        {
-            record.set_outcome(RecordedOutcome::Refused);
+        if let (Some(record), Err(error)) = (record, &begun) {
+            if is_refusal(error) {
+                record.set_outcome(RecordedOutcome::Refused);
+            } else if matches!(error, JobError::Start(error) if matches!(**error, StartError::Transport(_))) {
+                record.set_outcome(RecordedOutcome::Unbound);
+            }
         }
         begun
     }
