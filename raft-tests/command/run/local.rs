@@ -259,3 +259,61 @@ fn needs_unshare_a_missing_job_is_not_reported_as_a_missing_identity() {
     Launcher::start(&mut command).exits(1, &["no job was found"]);
     desk.standin(&format!("status --peer {}", reserved_port())).exits(1, &["no identity"]);
 }
+
+#[test]
+fn a_wrapper_with_its_own_process_group_ends_with_the_launcher() {
+    for signal in [Signal::INT, Signal::KILL] {
+        let desk = Desk::new();
+        desk.write_program("exec timeout 200 sh -c 'echo begun $$; exec sleep 200'");
+        let run = desk.start(&["-n", "1"]);
+        let pid = run.pid("1", 1);
+        run.signal(signal);
+        wait_until("the program has exited", || !is_alive(pid));
+    }
+}
+
+#[test]
+fn a_second_job_of_one_command_does_not_get_the_results_of_the_first() {
+    let desk = Desk::new();
+    desk.write("go", "");
+    desk.write_program(&format!("for _ in 1 2; do (\n{}) done; true", desk.read(PROGRAM)));
+    let output = desk.start(&["-n", "1"]).exits(1, &["only the first has run"]);
+    assert_eq!(output.matches("sum 285").count(), 1, "{output}");
+}
+
+/// The program imitates a process that records this outcome, and exits with this status.
+fn imitate_exit(desk: &Desk, outcome: &str, status: u8) {
+    desk.write_program(&format!(
+        "mkdir -p \"$STANDIN_DATA_DIR\"; cd \"$STANDIN_DATA_DIR\"; : >lock\n\
+         echo {outcome} >standin-outcome; exit {status}"
+    ));
+}
+
+#[test]
+fn a_failure_that_would_only_repeat_ends_the_run_with_its_cause() {
+    let desk = Desk::new();
+    for (outcome, code, status, text) in [
+        ("finished", 70, 70, "runs no new or revised stage"),
+        ("repeated", 0, 1, "only the first has run"),
+        ("unbound", 1, 1, "(attempt 3)"),
+    ] {
+        imitate_exit(&desk, outcome, code);
+        desk.start(&["-n", "1"]).exits(status, &[text]);
+    }
+}
+
+#[test]
+fn a_kept_job_takes_precedence_over_its_savepoints() {
+    let desk = Desk::new();
+    fs::create_dir_all(desk.path("saved/generations")).unwrap();
+    desk.write("standin.toml", "savepoints = 'saved'");
+    imitate_exit(&desk, "failed", 70);
+    let run =
+        |processes, token, text| desk.start(&["-n", processes, "--token-file", token]).exits(70, &[text]);
+    run("2", "first", "starting 2");
+    run("2", "first", "resuming the job in ");
+    run("2", "second", "this is a new job");
+    run("1", "first", "needs -n 2");
+    fs::remove_dir(desk.path("saved/generations")).unwrap();
+    run("2", "first", "this is a new job");
+}

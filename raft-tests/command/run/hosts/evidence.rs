@@ -228,3 +228,59 @@ fn needs_sshd_a_resume_that_the_job_refuses_is_not_advised_again() {
         assert!(!output.contains("To continue, run"), "{output}");
     }
 }
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_result_from_before_a_resume_is_not_delivered() {
+    let mut lab = Lab::new();
+    lab.desk.write("hosts", "a\nb");
+    imitate(&lab, "finished", "echo old result; [ $host = b ]");
+    lab.start(&[]).exits_with(1);
+    lab.servers[1] = None;
+    let script = "echo new result; cd \"$TEST_GATES\"; while [ -e hosts ] && [ ! -e go ]; do sleep 0.1; done";
+    imitate(&lab, "finished", script);
+    lab.start(&["--resume"]).expect("[a] new result", 1);
+    lab.desk.write("go", "");
+    wait_for_exit(&lab, 0);
+    lab.boot(1);
+    let output = lab.start(&[]).exits(0, &["[a] new result", "has missed the last run"]);
+    assert!(!output.contains("old result"), "{output}");
+    lab.start(&["--resume"]).exits(0, &["[b] new result"]);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_launcher_does_not_clean_up_after_a_later_resume_has_begun() {
+    for (outcome, status) in [("finished", 0), ("failed", 70)] {
+        let lab = single_host();
+        imitate(&lab, outcome, "cd \"$data/..\"; echo \"$(cut -d ' ' -f 1 job) 1\" >announced");
+        lab.start(&[]).exits(status, &["another command has resumed the job"]);
+        assert!(lab.holds_job(0) && !lab.job_dir(0).join("stopped").exists());
+        imitate(&lab, "finished", "cmp \"$data/../announced\" \"$data/../resumes\"");
+        lab.start(&["--resume"]).exits_with(0);
+        assert!(!lab.holds_job(0));
+    }
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_stop_of_some_hosts_is_reported_by_both_commands() {
+    let lab = Lab::new();
+    let run = lab.start(&[]);
+    pids(&run);
+    lab.desk.write("hosts", "c");
+    lab.start(&["--stop"]).exits(0, &["may still run there"]);
+    run.expect("restarts no more processes", 1);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_resume_does_not_drop_the_savepoint_location_by_accident() {
+    let lab = single_host();
+    imitate(&lab, "failed", "");
+    lab.start(&["--env", "STANDIN_SAVEPOINTS=saved"]).exits_with(70);
+    for options in [&[][..], &["--resume"]] {
+        lab.start(options).exits(1, &["lacks the setting `savepoints`"]);
+    }
+    lab.start(&["--resume", "--env", "STANDIN_SAVEPOINTS=off"]).exits_with(70);
+}

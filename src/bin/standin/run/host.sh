@@ -9,6 +9,7 @@
 #   reported         exists if a launcher has delivered the output of the finished job, and has kept the job; contains
 #                    the job's id and that launcher's exit status
 #   resumes          the job's id, and the number of the last resume in which this host has taken part
+#   announced        the job's id, and the number of the last resume that has begun, even if it has not got that far
 #   numbers          the number of each program file that the job has had
 #   previous         the earlier content of `job`, while a roll has not accepted the new program
 #   draining         exists if a roll drains the process, which must be restarted afterwards
@@ -44,7 +45,7 @@ enter() {
     *) base=$PWD/$1 ;;
     esac
     # Hosts may share a home directory.
-    dir=$base/$(uname -n) id=$2
+    dir=$base/$(uname -n) id=$2 known_resume=''
     check_owner
 }
 
@@ -58,9 +59,22 @@ lock() {
     [ -d "$dir" ] || return 1
     exec 8>>"$dir/control"
     flock 8 || fail "cannot lock $dir/control"
+    [ -n "$known_resume" ] || return 0
+    if [ "$(number announced)" -gt "$known_resume" ] || [ "$(number resumes)" -gt "$known_resume" ]; then
+        reply resumed since "$known_resume"
+        exit 0
+    fi
+}
+
+# unless_resumed NUMBER FUNCTION...: the function ends when it takes the lock, if a later resume has begun.
+unless_resumed() {
+    known_resume=$1
+    shift
+    "$@"
 }
 
 content() { cat "$dir/$1" 2>/dev/null; }
+number() { content "$1" | sed -n "s/^$id //p" | grep . || echo 0; }
 size() { if [ -f "$dir/$1" ]; then echo $(($(wc -c <"$dir/$1"))); else echo 0; fi; }
 is_locked() { [ -f "$dir/$1" ] && ! flock -n -s 7 7<"$dir/$1"; }
 is_running() { [ ! -e "$dir/status" ] && is_locked running; }
@@ -115,7 +129,7 @@ inspect() {
     ! is_whole_set "$link" || reply work
     ! has_later_setup "$link" || reply later-setup
     ! is_locked rolling || reply rolling
-    for file in origin started reported resumes; do describe "$file"; done
+    for file in origin started reported resumes announced; do describe "$file"; done
     # `vacate` removes the lock file, but not the directories of the store.
     [ -z "$(ls -d "$dir/data/lock" "$dir"/data/*/ 2>/dev/null)" ] || reply data
     reply stderr "$(size stderr)"
@@ -135,8 +149,8 @@ exit_status() {
 # is_final STATUS: whether the process has ended its part in the job. A task's `exit(0)` has not.
 is_final() {
     case $1 in
-    "0 true running") return 1 ;;
-    "0 true "* | "70 true "* | "75 true "* | *" failed" | *" cancelled") return 0 ;;
+    "0 true running" | "0 true unbound") return 1 ;;
+    "0 true "* | "70 true "* | "75 true "* | *" failed" | *" cancelled" | *" repeated") return 0 ;;
     *" finished") [ "${1%% *}" -le 128 ] || [ "${1%% *}" -gt 192 ] ;;
     *) return 1 ;;
     esac
@@ -162,7 +176,7 @@ install() {
     ! has_ended || return 0
     [ ! -e "$dir/job" ] || fail "another run has just installed a job with this name"
     cd "$dir" && rm -rf bin data token running status stopped previous draining stdout stderr stdout.old stderr.old &&
-        rm -f started reported resumes && echo "$id $7" >origin &&
+        rm -f started reported resumes announced && echo "$id $7" >origin &&
         mkdir -p "bin/$2" && mv "$upload" "bin/$2/$5" && printf '%s' "$4" >settings.toml &&
         printf '%s\n' "$token" >token && echo "$3" >numbers && echo "$id $1 $2" >job.new &&
         { sync job.new token numbers settings.toml "bin/$2/$5" 2>/dev/null || :; } && mv job.new job
@@ -177,7 +191,8 @@ resume() {
     ! is_running || return 0
     # Finished tasks will not print again, so output that nobody has seen stays, unless it has an outdated result.
     logs=stderr
-    if [ -e "$dir/followed" ] || [ "$(content data/standin-outcome)" = finished ]; then logs="stdout stderr"; fi
+    [ ! -e "$dir/followed" ] || logs="stdout stderr"
+    case $(content data/standin-outcome) in finished | repeated) logs="stdout stderr" ;; esac
     rm -f "$dir/status" "$dir/running"
     for log in $logs; do
         [ ! -e "$dir/$log" ] || mv "$dir/$log" "$dir/$log.old"
@@ -188,11 +203,10 @@ resume() {
     [ ! -s "$dir/stdout" ] || echo "$replay_notice" >"$dir/stderr"
 }
 
-# note_resumes COUNT: another launcher may have recorded a higher one.
-note_resumes() {
+# raise FILE NUMBER: another launcher may have recorded a higher one.
+raise() {
     lock && is_ours || return 0
-    count=$(content resumes | sed -n "s/^$id //p")
-    [ "${count:-0}" -ge "$1" ] || { echo "$id $1" >"$dir/resumes.new" && mv "$dir/resumes.new" "$dir/resumes"; }
+    [ "$(number "$1")" -ge "$2" ] || { echo "$id $2" >"$dir/$1.new" && mv "$dir/$1.new" "$dir/$1"; }
 }
 
 # Runs in its own session, so that it outlives the connection. Finally it kills what the program has left behind.
@@ -396,12 +410,13 @@ discard() {
     rm -rf "${dir:?}/bin" "$dir/settings.toml" "$dir/status.new"
     [ -z "${1-}" ] || add_id vacated || exit 1
     # Another launcher takes a remaining status 0 for the end of the job.
-    { is_final "$(exit_status)" && [ "$(exit_status)" != "0 true returned" ]; } || rm -f "$dir/status"
+    is_final "$(exit_status)" || rm -f "$dir/status"
+    case $(exit_status) in "0 true returned" | *" repeated") rm -f "$dir/status" ;; esac
     kib=$(du -sk "$dir/data" 2>/dev/null | cut -f 1)
     reply deleted "${kib:-0}" "$dir"
     ! has_output || reply output
     cd "$dir" && add_id ended &&
-        rm -rf job token data numbers previous draining origin started reported resumes followed &&
+        rm -rf job token data numbers previous draining origin started reported resumes announced followed &&
         remove_files
 }
 

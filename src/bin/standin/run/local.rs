@@ -12,7 +12,7 @@ use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
 
-use rustix::process::{Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group};
 use standin::identity::Token;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
@@ -42,8 +42,37 @@ struct ChildSlot {
     addresses: [SocketAddr; 2],
     /// Keeps the ports from other programs until the first start.
     reserved: Option<[UdpSocket; 2]>,
-    /// Leads the group of the running process, and kills that group when it is dropped or the launcher dies.
-    watch: Option<DeathWatch>,
+    groups: Option<ChildGroups>,
+}
+
+/// The process groups of a running process. They are killed when this value is dropped or the launcher dies.
+struct ChildGroups {
+    /// Leads the group in which the process starts.
+    watch: DeathWatch,
+    /// The id of the process, and of its own group if it makes one, as `timeout` does.
+    child: Pid,
+    _child_watch: DeathWatch,
+}
+
+impl ChildGroups {
+    fn new(watch: DeathWatch, child: &tokio::process::Child) -> io::Result<Self> {
+        let id = child.id().unwrap_or_default();
+        let child = Pid::from_raw(id.cast_signed()).ok_or(io::ErrorKind::NotFound)?;
+        let child_watch = DeathWatch::start("kill -s KILL -- \"-$1\"", id.to_string().as_ref())?;
+        Ok(Self { watch, child, _child_watch: child_watch })
+    }
+
+    fn signal(&self, signal: Signal) {
+        for group in [self.watch.group(), self.child] {
+            let _ = kill_process_group(group, signal);
+        }
+    }
+}
+
+impl Drop for ChildGroups {
+    fn drop(&mut self) {
+        self.signal(Signal::KILL);
+    }
 }
 
 impl ChildSlot {
@@ -55,7 +84,7 @@ impl ChildSlot {
                 |e: io::Error| io::Error::new(e.kind(), format!("cannot use UDP port {}: {e}", addr.port()));
             UdpSocket::bind(addr).map_err(explain)
         });
-        Ok(Self { addresses, reserved: Some([listen?, clients?]), watch: None })
+        Ok(Self { addresses, reserved: Some([listen?, clients?]), groups: None })
     }
 
     /// Reserves two free ports. The choice is random, so that concurrent runs are unlikely to try the same ones.
@@ -74,6 +103,25 @@ pub struct ChosenJobs {
     resumed: Option<KeptRun>,
     /// The number of jobs that the command could resume.
     earlier: usize,
+    /// The kept job whose savepoints a new job would recover. That would invalidate its data, which may be newer.
+    predecessor: Option<KeptRun>,
+}
+
+/// The latest of the jobs that have this command's token and savepoint location.
+fn predecessor(earlier: &[&KeptRun], program: &JobProgram, order: &RunOrder<'_>) -> Option<KeptRun> {
+    // A user who has emptied the directory wants to start from the beginning.
+    let location = program.savepoints()?.trim();
+    if !location.contains("://") && !fs::read_dir(location).is_ok_and(|mut files| files.next().is_some()) {
+        return None;
+    }
+    let token = order.token_file.map_or_else(|| program.token.clone(), |file| Token::load(file).ok())?;
+    let is_same_job = |run: &&KeptRun| {
+        run.origin.shares_savepoints(&program.origin())
+            && Token::load(run.dir.join("token")).is_ok_and(|own| own.expose() == token.expose())
+    };
+    let last_start =
+        |run: &&KeptRun| fs::metadata(run.dir.join("run.json")).and_then(|file| file.modified()).ok();
+    earlier.iter().copied().filter(is_same_job).max_by_key(last_start).cloned()
 }
 
 /// Changes nothing, and fails if the command is refused.
@@ -89,8 +137,10 @@ pub fn choose_jobs(
     let discarded = Vec::from_iter(found.extract_if(.., |run| order.discards && run.is_meant(&wanted)));
     discarded.iter().try_for_each(|run| plan::check_discard(&run.origin, &wanted)).map_err(refused)?;
     let resumed = plan::locally(&found, &wanted, processes).map_err(refused)?.cloned();
-    let earlier = found.iter().filter(|run| run.is_meant(&wanted) && !run.is_in_use).count();
-    Ok(ChosenJobs { discarded, resumed, earlier })
+    let earlier = Vec::from_iter(found.iter().filter(|run| run.is_meant(&wanted) && !run.is_in_use));
+    let predecessor = predecessor(&earlier, program, order).filter(|_| resumed.is_none());
+    let resumed = resumed.or_else(|| predecessor.clone().filter(|run| run.processes <= processes));
+    Ok(ChosenJobs { discarded, resumed, earlier: earlier.len(), predecessor })
 }
 
 /// Opens the job to resume, or creates a new one. `dir` contains jobs, or is one.
@@ -101,7 +151,8 @@ async fn open_job(
     processes: u16,
     console: &Console,
 ) -> Result<(LockedRunDir, Token), String> {
-    let ChosenJobs { discarded, resumed, earlier } = choose_jobs(program, order, dir, processes)?;
+    let ChosenJobs { discarded, resumed, earlier, predecessor } =
+        choose_jobs(program, order, dir, processes)?;
     let (parent, record) = (kept::parent_for(dir), KeptRunRecord::of(program));
     for run in discarded {
         LockedRunDir::open(&run.dir).await?.delete()?;
@@ -113,9 +164,22 @@ async fn open_job(
         let token = job_token(order.token_file, Some(token))?;
         job.prepare_resume().map_err(|e| format!("cannot write to {}: {e}", run.dir.display()))?;
         console.notify(&format!("resuming the job in {}, with its stored results", run.dir.display()));
+        if predecessor.is_some() {
+            console.notify(
+                "that job has this token and savepoint location; to use only what the location holds, first remove \
+                 the job with `standin jobs delete`",
+            );
+        }
         (job, token)
     } else {
-        if earlier > 0 {
+        if let Some(run) = predecessor {
+            console.notify(&format!(
+                "continuing from the savepoints, because the job in {} needs -n {}. The recovery invalidates that \
+                 job's data, so tasks that have finished since its last savepoint run again",
+                run.dir.display(),
+                run.processes
+            ));
+        } else if earlier > 0 {
             console.notify(&format!(
                 "this is a new job. The results of {} stay unused; --resume continues from them, and --discard \
                  deletes them",
@@ -198,14 +262,11 @@ pub async fn run(
                  --resume or with its --token-file, or choose a new location",
             );
         }
-        Some(_) if supervisor.has_other_arguments() => {
-            console.notify(&format!(
-                "the job's data is kept in {}. {}",
-                job.path.display(),
-                plan::arguments_refusal()
-            ));
-        }
         Some(why) => {
+            if let Some(advice) = supervisor.advice_against_resume() {
+                console.notify(&format!("the job's data is kept in {}. {advice}", job.path.display()));
+                return delivered.map(|()| end);
+            }
             if end == RunEnd::Failed {
                 console
                     .notify(&format!("to see the tasks: standin tasks --job {}", quoted(job.path.as_ref())));
@@ -253,7 +314,7 @@ impl LocalLauncher {
             .env("STANDIN_DATA_DIR", self.data_dir(slot));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.process_group(watch.group().as_raw_pid()).spawn()?;
-        slots[slot].watch = Some(watch);
+        slots[slot].groups = Some(ChildGroups::new(watch, &child)?);
         Ok(child)
     }
 }
@@ -281,7 +342,7 @@ impl ProcessLauncher for LocalLauncher {
         let stderr = forward(child.stderr.take(), output(StdStream::Err), has_exited);
         let wait = async {
             let status = child.wait().await;
-            self.slots.borrow_mut()[slot].watch = None;
+            self.slots.borrow_mut()[slot].groups = None;
             exited.send_replace(true);
             status
         };
@@ -294,8 +355,8 @@ impl ProcessLauncher for LocalLauncher {
     }
 
     async fn stop(&self, slot: usize, is_forced: bool) {
-        if let Some(watch) = &self.slots.borrow()[slot].watch {
-            let _ = kill_process_group(watch.group(), if is_forced { Signal::KILL } else { Signal::TERM });
+        if let Some(groups) = &self.slots.borrow()[slot].groups {
+            groups.signal(if is_forced { Signal::KILL } else { Signal::TERM });
         }
     }
 

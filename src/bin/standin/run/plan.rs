@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use super::next_command::quoted;
 use super::origin::JobOrigin;
 use super::supervisor::{ProcessExit, RunEnd};
-use super::survey::{HostSurvey, InstalledJob, fingerprint_parts};
+use super::survey::{HostSurvey, InstalledJob, ResumeNumbers, fingerprint_parts};
 
 /// What the user asks for. `--discard` is a `Run` after the deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +24,8 @@ pub struct WantedJob {
     pub intent: RunIntent,
     pub origin: JobOrigin,
     pub ignores_arguments: bool,
+    /// Whether the setting `savepoints` is absent, as opposed to a location or `off`.
+    pub omits_savepoints: bool,
 }
 
 impl WantedJob {
@@ -46,6 +48,7 @@ pub enum RunRemedy {
     ResumeDir(PathBuf),
     WorkingDir(PathBuf),
     NewLocation,
+    OriginalLocation,
     Processes(u16),
     StopLauncher,
 }
@@ -69,6 +72,9 @@ impl fmt::Display for RunRemedy {
                  savepoints"
             }
             Self::NewLocation => "to compute everything again, choose a new location in the setting `savepoints`",
+            Self::OriginalLocation => {
+                "to continue it, set STANDIN_SAVEPOINTS as before, or to `off` if the job no longer needs its location"
+            }
             Self::OtherName => "to keep it and start a new job, run with another --name and --port",
             Self::ReachHosts => "check this machine's network; `ssh HOST true` must work without a prompt",
             Self::StopLauncher => "wait for that command, or stop it with Ctrl-C",
@@ -114,6 +120,15 @@ pub fn check_discard(held: &JobOrigin, wanted: &WantedJob) -> Result<(), RunRefu
     }
     let why = "--discard deletes no savepoints, so a new job with the same location would not start from the beginning";
     refuse(why, &[RunRemedy::NewLocation, RunRemedy::Resume])
+}
+
+/// Without its savepoint location, the `held` job would either refuse its processes or lose its protection.
+fn check_location(held: &JobOrigin, wanted: &WantedJob) -> Result<(), RunRefusal> {
+    if held.savepoints.is_none() || !wanted.omits_savepoints {
+        return Ok(());
+    }
+    let why = "the job has a savepoint location, but this command lacks the setting `savepoints`";
+    refuse(why, &[RunRemedy::OriginalLocation, RunRemedy::Discard])
 }
 
 /// A line of the hosts file.
@@ -165,14 +180,23 @@ impl JobHolders<'_> {
         self.any(|other| other.resumes > host.resumes)
     }
 
-    /// A failure no longer counts once a launcher has stopped or resumed the job.
+    /// The exit of the host's process, unless a resume has begun since that process was started.
+    fn exit_of<'h>(&self, host: &'h HostSurvey) -> Option<&'h ProcessExit> {
+        let resumes = ResumeNumbers::of(self.0.iter().map(|(host, _)| *host), None);
+        host.exit.as_ref().filter(|_| !resumes.outdates(host))
+    }
+
+    fn reported(&self, host: &HostSurvey) -> Option<u8> {
+        host.reported.filter(|_| !self.has_missed_resume(host))
+    }
+
+    /// No outcome counts once a launcher has resumed the job, and no failure once a launcher has stopped it.
     fn outcome(&self, listed: &[ListedHost<'_>]) -> Option<RunEnd> {
-        if ProcessExit::have_all_returned(listed.iter().map(|host| host.survey?.exit.as_ref())) {
+        if ProcessExit::have_all_returned(listed.iter().map(|host| self.exit_of(host.survey?))) {
             return Some(RunEnd::Finished);
         }
-        let is_current = |host: &HostSurvey| !host.is_stopped && !self.has_missed_resume(host);
         let outcome = |host: &HostSurvey| {
-            host.exit.as_ref()?.outcome().filter(|end| *end == RunEnd::Finished || is_current(host))
+            self.exit_of(host)?.outcome().filter(|end| *end == RunEnd::Finished || !host.is_stopped)
         };
         self.0.iter().filter_map(|(host, _)| outcome(host)).max_by_key(RunEnd::exit_status)
     }
@@ -182,11 +206,12 @@ impl JobHolders<'_> {
 /// starts no process for a result that only needs to be collected.
 pub fn continuing<'a>(hosts: impl Iterator<Item = &'a HostSurvey>) -> RunIntent {
     let holders = Vec::from_iter(hosts.filter(|host| host.job.is_some()));
-    let is_reported = holders.iter().any(|host| host.reported.is_some());
+    let resumes = ResumeNumbers::of(holders.iter().copied(), None);
+    let is_reported = holders.iter().any(|host| host.reported.is_some() && !resumes.is_missed_by(host));
     let needs_no_resume = |host: &&HostSurvey| {
-        host.is_running
-            || host.reported == Some(0)
-            || (!is_reported && host.outcome() == Some(RunEnd::Finished))
+        let has_result =
+            host.reported == Some(0) || (!is_reported && host.outcome() == Some(RunEnd::Finished));
+        host.is_running || (has_result && !resumes.is_missed_by(host))
     };
     if holders.is_empty() || holders.iter().any(needs_no_resume) { RunIntent::Run } else { RunIntent::Resume }
 }
@@ -236,7 +261,7 @@ fn decide_on_hosts(
     let holders = JobHolders(held.map(|(_, host, job)| (host, job)).collect());
     // A run that has exited with status 0 must not block the next one, even if its job could not be deleted.
     let are_idle = hosts.iter().all(|host| host.survey.is_some_and(|host| !host.is_running));
-    if wanted.intent == RunIntent::Run && are_idle && holders.any(|host| host.reported == Some(0)) {
+    if wanted.intent == RunIntent::Run && are_idle && holders.any(|host| holders.reported(host) == Some(0)) {
         return Ok(HostPlan::SetAside);
     }
     let parts = fingerprint_parts(fingerprint);
@@ -247,11 +272,16 @@ fn decide_on_hosts(
         let why = format!("{first} holds a job with this name, but with other arguments or variables");
         return refuse(&why, &[OriginalArguments, IgnoreArguments, OtherName, Discard]);
     }
-    match wanted.intent {
+    let plan = match wanted.intent {
         RunIntent::Run => run(hosts, &holders, wanted, parts),
         RunIntent::Resume => Ok(resume(hosts, &holders, parts)),
         RunIntent::Roll => roll(hosts, &holders, parts),
+    };
+    if !matches!(plan, Ok(HostPlan::Attach | HostPlan::Collect(_))) {
+        let mut current = holders.0.iter().filter(|(host, _)| !holders.has_missed_resume(host));
+        current.try_for_each(|(host, _)| check_location(&host.origin, wanted))?;
     }
+    plan
 }
 
 fn run(
@@ -262,7 +292,7 @@ fn run(
 ) -> Result<HostPlan, RunRefusal> {
     use RunRemedy::{Discard, Resume, Roll};
     // The user may expect a new job, and would take the old result for a new one.
-    if holders.any(|host| host.reported.is_some()) {
+    if holders.any(|host| holders.reported(host).is_some()) {
         return refuse("the hosts still hold the finished job of an earlier run", &[Resume, Discard]);
     }
     // During a roll, the hosts have different programs, and each of them identifies the job.
@@ -292,7 +322,7 @@ fn resume(hosts: &[ListedHost<'_>], holders: &JobHolders<'_>, parts: (&str, &str
     let is_running = holders.any(|host| host.is_running);
     let is_unchanged = holders.fingerprints().all(|held| held == parts);
     let has_succeeded = |host: &ListedHost<'_>| {
-        host.survey.and_then(|host| host.exit.as_ref()).is_some_and(ProcessExit::is_success)
+        host.survey.and_then(|host| holders.exit_of(host)).is_some_and(ProcessExit::is_success)
     };
     let is_current = |listed: &ListedHost<'_>| {
         listed
@@ -300,7 +330,7 @@ fn resume(hosts: &[ListedHost<'_>], holders: &JobHolders<'_>, parts: (&str, &str
             .is_none_or(|host| !host.is_running || host.environment.as_ref() == Some(&listed.environment))
     };
     // A process that is still running after the job has finished may be saving the result.
-    let is_saving = is_running && !holders.any(|host| host.reported.is_some());
+    let is_saving = is_running && !holders.any(|host| holders.reported(host).is_some());
     match holders.outcome(hosts) {
         Some(RunEnd::Finished) if is_unchanged && (is_saving || hosts.iter().all(has_succeeded)) => {
             HostPlan::Collect(RunEnd::Finished)
@@ -395,7 +425,7 @@ pub fn locally<'a>(
             "the job has run in another directory, where its arguments may name other files",
             &[RunRemedy::WorkingDir(dir.clone()), IgnoreArguments],
         ),
-        [run] => Ok(Some(run)),
+        [run] => check_location(&run.origin, wanted).map(|()| Some(run)),
         _ => refuse(
             "several jobs with these arguments are kept; `standin jobs` shows their age and size",
             &Vec::from_iter(unused.iter().map(|run| ResumeDir(run.dir.clone()))),

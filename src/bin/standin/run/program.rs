@@ -79,7 +79,7 @@ pub fn cluster_variables(
     clients: SocketAddr,
     contacts: &[SocketAddr],
     peers: usize,
-) -> [(&'static str, String); 7] {
+) -> [(&'static str, String); 8] {
     let contacts: Vec<String> = contacts.iter().map(SocketAddr::to_string).collect();
     [
         ("STANDIN_LISTEN", listen.to_string()),
@@ -89,6 +89,8 @@ pub fn cluster_variables(
         ("STANDIN_PEERS", peers.to_string()),
         ("STANDIN_JOB_EXIT_STATUS", "true".into()),
         ("STANDIN_JOB_PROGRESS", "false".into()),
+        // Makes `Job::start` refuse a second job. Earlier releases would warn about an unknown `STANDIN_` variable.
+        ("RUN_BY_STANDIN", "1".into()),
     ]
 }
 
@@ -293,7 +295,7 @@ impl JobProgram {
         self.savepoints().is_some()
     }
 
-    fn savepoints(&self) -> Option<&String> {
+    pub fn savepoints(&self) -> Option<&String> {
         self.variables.get("STANDIN_SAVEPOINTS").filter(|location| !is_off(location))
     }
 
@@ -332,7 +334,8 @@ impl JobProgram {
         let is_true =
             |value: &String| ["true", "1", "yes", "on"].contains(&&*value.trim().to_ascii_lowercase());
         let ignores_arguments = self.variables.get(IGNORE_VARIABLE).is_some_and(is_true);
-        WantedJob { intent, origin: self.origin(), ignores_arguments }
+        let omits_savepoints = !self.variables.contains_key("STANDIN_SAVEPOINTS");
+        WantedJob { intent, origin: self.origin(), ignores_arguments, omits_savepoints }
     }
 
     /// Saves the token. Returns its file, and a notice that says how to use other commands with the job.

@@ -62,7 +62,7 @@ impl Fleet {
     async fn survey(&self, discards_all: bool) -> Surveys {
         let surveys = join_all((0..self.hosts.len()).map(|slot| self.inspect(slot))).await;
         let ended = &ended_jobs(&surveys);
-        let listed = &Vec::from_iter(surveys.iter().map(|survey| survey.as_ref().ok()?.address));
+        let listed = &addresses_of(&surveys);
         let clean = async |(slot, survey): (usize, Result<HostSurvey, SshError>)| {
             let survey = survey?;
             let Some(job) = survey.job.as_ref().filter(|job| discards_all || ended.contains(&job.id)) else {
@@ -104,9 +104,13 @@ impl Fleet {
     /// Implements `--stop`.
     pub async fn stop(&self, discards: bool) -> Result<(), String> {
         let surveys = self.survey(discards).await;
+        let is_partial =
+            surveys.iter().flatten().any(|survey| has_unlisted_host(survey, &addresses_of(&surveys)));
         let stop = async |(host, survey): (&HostEntry, Result<HostSurvey, SshError>)| match survey?.job {
             Some(job) => {
-                LocalEntry::note_stop(&job.id);
+                if !is_partial {
+                    LocalEntry::note_stop(&job.id);
+                }
                 self.ssh.call_simultaneously(host, &job.id, &["stop", "TERM"]).await.map(|_| true)
             }
             None => Ok(false),
@@ -114,7 +118,10 @@ impl Fleet {
         let stopped = join_all(self.hosts.iter().zip(surveys).map(stop)).await;
         self.expect_all("the job may still be running on these hosts", &stopped)
             .map_err(|hosts| format!("{hosts}\n{}", advice_after_partial_stop(&stopped, discards)))?;
-        self.console.notify(if stopped.contains(&Ok(true)) {
+        self.console.notify(if is_partial {
+            "the processes on the listed hosts are stopped, but the job was started with other hosts too, and may \
+             still run there; to stop it, list all its hosts; to continue it, run its command with --resume"
+        } else if stopped.contains(&Ok(true)) {
             "the job is stopped; to continue it, run its command with --resume; to delete its data, use \
              --stop --discard"
         } else if discards {
@@ -124,6 +131,15 @@ impl Fleet {
         });
         Ok(())
     }
+}
+
+fn addresses_of(surveys: &Surveys) -> Vec<Option<IpAddr>> {
+    surveys.iter().map(|survey| survey.as_ref().ok()?.address).collect()
+}
+
+/// Whether any host has declined a call of `unless_resumed`.
+fn is_declined(results: &[Result<Vec<String>, SshError>]) -> bool {
+    results.iter().flatten().flatten().any(|reply| reply.starts_with("resumed since "))
 }
 
 /// What to do after `--stop` has failed on some hosts.
@@ -342,7 +358,7 @@ impl HostLauncher {
     async fn prepare(&self, slot: usize, mut survey: HostSurvey) -> Result<Vec<u8>, SshError> {
         self.repair(slot, &survey).await?;
         let is_first = self.slots.borrow()[slot].offsets.is_none();
-        if self.has_ended && self.resumes.has_retried_failure_of(&survey) {
+        if self.has_ended && self.resumes.outdates(&survey) {
             return Err(SshError::Failed("the host has missed the last run of the job".into()));
         }
         if is_first && !self.has_ended && (self.updates_hosts || self.resumes.is_missed_by(&survey)) {
@@ -384,7 +400,7 @@ impl HostLauncher {
         let unknown = || SshError::Failed("its address is unknown; add address=IP to the hosts file".into());
         let start = self.start_call(slot, survey.address.ok_or_else(unknown)?)?;
         let start =
-            [format!("(note_resumes {}) || exit\n", self.resumes.current).into_bytes(), start].concat();
+            [format!("(raise resumes {}) || exit\n", self.resumes.current).into_bytes(), start].concat();
         // The subshell releases the locks before the logs are followed.
         Ok([if resumes { &b"(resume)\n"[..] } else { b"" }, b"(\n", &start, b") || exit\n"].concat())
     }
@@ -490,15 +506,19 @@ impl HostLauncher {
         Ok(())
     }
 
-    async fn on_reachable_hosts(&self, words: &[&str]) {
+    /// Returns false if a host has declined, because a later command has resumed the job and now owns it.
+    async fn on_reachable_hosts(&self, words: &[&str]) -> bool {
+        let known = self.resumes.current.to_string();
+        let words = &[&["unless_resumed", &known], words].concat();
         let call = async |slot: usize| {
             let is_reachable = self.slots.borrow()[slot].is_reachable;
             if is_reachable { self.call_simultaneously(slot, words).await } else { Ok(vec![]) }
         };
         let results = join_all((0..self.fleet.hosts.len()).map(call)).await;
-        if let Err(text) = self.fleet.expect_all("cannot clean up these hosts", &results) {
+        if let Err(text) = self.fleet.expect_all("cannot update the job on these hosts", &results) {
             self.fleet.console.notify(&text);
         }
+        !is_declined(&results)
     }
 }
 

@@ -261,10 +261,9 @@ impl JobSupervisor {
         !self.has_begun && self.answered.is_none() && self.slots.iter().any(is_refused)
     }
 
-    /// Whether the stored job has refused a process because of its arguments.
-    pub fn has_other_arguments(&self) -> bool {
-        let refusal = Some(ProcessExit::Status { code: OTHER_ARGUMENTS, had_peer: true });
-        self.slots.iter().any(|slot| slot.last_exit == refusal)
+    /// What to do instead, if a resume of the same command would end in the same way.
+    pub fn advice_against_resume(&self) -> Option<String> {
+        self.slots.iter().find_map(|slot| slot.last_exit.as_ref()?.advice_against_resume())
     }
 
     fn has_given_up(&self) -> bool {
@@ -395,8 +394,7 @@ impl JobSupervisor {
         self.slots[slot].phase = SlotPhase::Done;
         self.slots[slot].last_exit = Some(exit.clone());
         self.slots[slot].has_failed_after_finish &= !exit.is_success();
-        self.slots[slot].has_failed_after_finish |=
-            matches!(exit, ProcessExit::AfterFinish(_) | ProcessExit::InterruptedAfterFinish { .. });
+        self.slots[slot].has_failed_after_finish |= exit.is_failure_after_finish();
         let outcome = exit.outcome().or_else(|| self.have_all_returned().then_some(RunEnd::Finished));
         match (outcome, &self.end) {
             (Some(outcome), None | Some(RunEnd::Stopped | RunEnd::PartlyReturned)) => {
@@ -414,7 +412,10 @@ impl JobSupervisor {
             (_, Some(_)) => {}
             (None, None) => match exit {
                 ProcessExit::Stopped | ProcessExit::InterruptedAfterFinish { was_stopped: true } => {
-                    self.end = Some(RunEnd::Stopped)
+                    self.end = Some(RunEnd::Stopped);
+                    let text = "was stopped by another command, so this one restarts no more processes. If the job \
+                                continues on other hosts, detach with Ctrl-C, and reattach";
+                    self.notify(slot, text);
                 }
                 ProcessExit::Status { code: DRAINED, had_peer: true } => {
                     self.slots[slot].phase = SlotPhase::Drained;
@@ -442,6 +443,7 @@ impl JobSupervisor {
             ProcessExit::Status { code, had_peer: false } if *code == 0 || UNUSABLE.contains(code) => 1,
             ProcessExit::Refused => 1,
             ProcessExit::Status { had_peer: false, .. } | ProcessExit::Unstartable(_) => MAX_FAILED_STARTS,
+            ProcessExit::Unbound(_) if !self.has_begun => MAX_FAILED_STARTS,
             _ => MAX_CRASHES,
         };
         // A slow program that never starts its peer is not making progress, however long it runs.

@@ -58,11 +58,13 @@ pub struct HostSurvey {
     pub neighbours: Vec<(String, SocketAddr)>,
     /// The number of the last resume in which this host has taken part.
     pub resumes: u64,
+    /// The number of the last resume that has begun. It is recorded before that resume changes anything.
+    announced: u64,
     /// If the host has no job: the idle jobs with data beside its directory, by their host names.
     siblings: Vec<(String, InstalledJob)>,
 }
 
-/// Identifies the hosts that were unreachable during a resume, and still have the earlier program or its failure.
+/// Identifies the hosts that were unreachable during a resume, and still have the earlier program or its outcome.
 #[derive(Clone, Copy, Default)]
 pub struct ResumeNumbers {
     /// The highest number on any host before this run.
@@ -75,7 +77,7 @@ impl ResumeNumbers {
     /// `resumed_at` is the Unix time, if this run resumes the job. It orders two resumes that have reached no common
     /// host.
     pub fn of<'a>(hosts: impl Iterator<Item = &'a HostSurvey>, resumed_at: Option<u64>) -> Self {
-        let before = hosts.map(|host| host.resumes).max().unwrap_or(0);
+        let before = hosts.map(|host| host.resumes.max(host.announced)).max().unwrap_or(0);
         Self { before, current: resumed_at.map_or(before, |time| time.max(before.saturating_add(1))) }
     }
 
@@ -83,7 +85,12 @@ impl ResumeNumbers {
         host.resumes < self.before || self.has_retried_failure_of(host)
     }
 
-    pub fn has_retried_failure_of(self, host: &HostSurvey) -> bool {
+    /// Whether the outcome that the host has, or is about to have, belongs to a run before the last resume.
+    pub fn outdates(self, host: &HostSurvey) -> bool {
+        self.is_missed_by(host) && (host.is_running || host.outcome().is_some())
+    }
+
+    fn has_retried_failure_of(self, host: &HostSurvey) -> bool {
         host.resumes < self.current && host.outcome() == Some(RunEnd::Failed) && !host.is_stopped
     }
 }
@@ -123,6 +130,7 @@ impl HostSurvey {
                     this.neighbours.extend(words.next().zip(words.next().and_then(|it| it.parse().ok())))
                 }
                 "resumes" => this.resumes = value.parse().unwrap_or(0),
+                "announced" => this.announced = value.parse().unwrap_or(0),
                 "sibling" => {
                     let [name, id, fingerprint] = [(); 3].map(|()| words.next().unwrap_or_default());
                     this.siblings.push((name, InstalledJob { id, fingerprint, token: String::new() }));
@@ -178,7 +186,9 @@ pub fn parse_exit(text: &str) -> ProcessExit {
         Some(ProcessExit::new(code.parse().ok()?, had_peer.parse().ok()?, record))
     };
     let otherwise = match text.split_once(' ').unwrap_or((text, "")) {
-        (how, "finished") => ProcessExit::InterruptedAfterFinish { was_stopped: how == "stopped" },
+        (how, "finished" | "repeated") => {
+            ProcessExit::InterruptedAfterFinish { was_stopped: how == "stopped" }
+        }
         ("stopped", _) => ProcessExit::Stopped,
         _ => ProcessExit::Vanished,
     };

@@ -380,7 +380,7 @@ impl Fleet {
         }
         if dir.is_some() && files.is_empty() && has_other_files {
             return Err("the job has written files, but none in the output directory. Run the command again with the \
-                        correct --output, or delete the job with --stop --discard".into());
+                        correct --output and without --discard, or delete the job with --stop --discard".into());
         }
         check_versions(&files, &names, completed).map(|()| unreachable == 0)
     }
@@ -410,7 +410,7 @@ impl Fleet {
                 return Err(format!(
                     "the output may be incomplete, because {cause}\n  \
                      - if a process was interrupted, use --resume\n  \
-                     - if the files still exist, list their host, and run the command again when it is reachable\n  \
+                     - if the files still exist, list their host, and use --resume when it is reachable\n  \
                      - if you have all that you need, delete the job with --stop --discard\n  \
                      - to compute everything again, use --discard. Files that are written after job.finish survive \
                      the loss of a host"

@@ -30,7 +30,7 @@ fn wanted(intent: RunIntent, change: CommandChange) -> WantedJob {
         SentFiles => "arguments=i files=other",
         _ => "arguments=i files=f",
     });
-    WantedJob { intent, origin, ignores_arguments: change == IgnoredArguments }
+    WantedJob { intent, origin, ignores_arguments: change == IgnoredArguments, omits_savepoints: true }
 }
 
 /// The replies of a host in each state, or `None` if it is unreachable.
@@ -41,6 +41,8 @@ fn survey(state: &str) -> Option<HostSurvey> {
         "running" => "running",
         "resumed" => "running;resumes 1",
         "fixed" => "running;resumes 1;job 1 new.x t",
+        "announced" => "announced 1;status 0 true finished",
+        "refinished" => "resumes 1;status 0 true finished",
         "rolled" => "running;job 1 new.x t",
         "bad-trial" => "job 1 new.x t;trial;status 70 true failed",
         "other-job" => "job 2 old.x u",
@@ -75,6 +77,11 @@ const HOST_TABLE: &str = "\
     empty         down          ------- ------- -------
     running       other-job     ------- ------- -------
     resumed       failed        AA----- ASSSS-S -------
+    resumed       finished      AA----- ASSSS-S -------
+    resumed       kept-success  AA----- ASSSS-S -------
+    announced     finished      RR----- RRRRR-R -------
+    refinished    kept-success  CCCC--- RRRRR-R -------
+    refinished    finished      CCCC--- RRRRR-R -------
     fixed         stopped       ---AA-- SSSSS-S -------
     running       running       AA----- ASSSS-S O--OO--
     running       crashed       AA----- ASSSS-S O--OO--

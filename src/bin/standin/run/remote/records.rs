@@ -95,7 +95,7 @@ impl HostLauncher {
             }
         }
         if has_finished && !delivery.is_complete() {
-            return Err("no reachable host has delivered all results; run the same command again".into());
+            return Err("no reachable host has delivered all results".into());
         }
         failures.into_iter().for_each(|index| delivery.note_failure(index));
         delivery.finish().await?;

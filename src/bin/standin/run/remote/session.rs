@@ -10,7 +10,7 @@ use standin::identity::Token;
 
 use super::local_entry::LocalEntry;
 use super::roll::ClusterLink;
-use super::{Fleet, HostLauncher, HostSlot, Surveys, ended_jobs};
+use super::{Fleet, HostLauncher, HostSlot, Surveys, ended_jobs, is_declined};
 use crate::map::delivery::Delivery;
 use crate::run::driver::{ProcessLauncher, supervise};
 use crate::run::hosts::HostEntry;
@@ -23,8 +23,8 @@ use crate::run::survey::{InstalledJob, ResumeNumbers, check_addresses, has_unkno
 use crate::run::{RunOrder, job_token, new_token};
 use crate::screen::count;
 
-const MISSED_OUTPUT: &str =
-    "the job has finished, but no host has sent all of its output; run the command again";
+const MISSED_OUTPUT: &str = "the job has finished, but no host has sent all of its output";
+const RESUMED: &str = "another command has resumed the job meanwhile, so this one leaves it on the hosts";
 
 impl Fleet {
     pub(super) fn plan(
@@ -90,12 +90,17 @@ impl Fleet {
     async fn set_aside(&self, surveys: &Surveys) -> Result<(), String> {
         let Some(job) = surveys.iter().flatten().find_map(|host| host.job.as_ref()) else { return Ok(()) };
         let mut replies = vec![];
+        let known = ResumeNumbers::of(surveys.iter().flatten(), None).current.to_string();
         for words in [&["keep_finished", "0"][..], &["set_aside"]] {
+            let words = &[&["unless_resumed", &known], words].concat();
             replies = join_all(self.hosts.iter().map(|host| self.ssh.call(host, &job.id, words))).await;
             self.expect_all(
                 "nothing was started, because the job of an earlier run cannot be renamed",
                 &replies,
             )?;
+            if is_declined(&replies) {
+                return Err(format!("nothing was started: {RESUMED}"));
+            }
         }
         // Its command line would refer to the new job.
         LocalEntry::remove(&job.id);
@@ -197,16 +202,29 @@ impl Fleet {
         let written = console.flush_output().await;
         let printed = if end.has_output() { written.clone() } else { Ok(()) };
         let delivered = collected.and(printed).and(launcher.fetch_output(&end, &supervisor).await);
-        match supervisor.reason_to_keep(delivered == Ok(true)) {
-            Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => {
-                match end {
-                    // The other command may have resumed the job already.
-                    RunEnd::Stopped => {}
-                    RunEnd::Finished | RunEnd::FailedAfterFinish if delivered.is_ok() => {
-                        launcher.on_reachable_hosts(&["keep_finished", &end.exit_status().to_string()]).await;
-                    }
-                    _ => launcher.on_reachable_hosts(&["stop", "TERM"]).await,
-                }
+        let reason_to_keep = match supervisor.reason_to_keep(delivered == Ok(true)) {
+            Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => Some(why),
+            _ => None,
+        };
+        let owns_job = match end {
+            _ if reason_to_keep.is_none() => launcher.on_reachable_hosts(&["discard"]).await,
+            // The other command may have resumed the job already.
+            RunEnd::Stopped => true,
+            RunEnd::Finished | RunEnd::FailedAfterFinish if delivered.is_ok() => {
+                launcher.on_reachable_hosts(&["keep_finished", &end.exit_status().to_string()]).await
+            }
+            _ => launcher.on_reachable_hosts(&["stop", "TERM"]).await,
+        };
+        let has_fetched =
+            end.has_output() && launcher.program.files.iter().any(|files| files.output().is_some());
+        match reason_to_keep {
+            _ if !owns_job && has_fetched => {
+                return Err(format!(
+                    "{RESUMED}. The fetched files may be incomplete; use those of that command"
+                ));
+            }
+            _ if !owns_job => console.notify(RESUMED),
+            Some(why) => {
                 if written.is_ok() {
                     launcher.note_followed().await;
                 }
@@ -218,15 +236,14 @@ impl Fleet {
                         "The run has succeeded. To delete that data, run:\n  {}",
                         order.next.delete(order.name)
                     )
-                } else if supervisor.has_other_arguments() {
-                    plan::arguments_refusal().to_string()
+                } else if let Some(advice) = supervisor.advice_against_resume() {
+                    advice
                 } else {
                     format!("To continue, run:\n  {}", order.next.resume(None))
                 };
                 console.notify(&format!("the job's data stays on the hosts, because {why}. {next}"));
             }
-            _ => {
-                launcher.on_reachable_hosts(&["discard"]).await;
+            None => {
                 // NFS cannot remove a directory with an open file.
                 drop(entry);
                 LocalEntry::remove(&launcher.job.id);
@@ -288,6 +305,11 @@ impl HostLauncher {
             HostPlan::Resume | HostPlan::Restart => console.notify(&format!(
                 "resuming the job of an earlier run on {hosts}, with its stored results; {hint}"
             )),
+        }
+        if matches!(plan, HostPlan::Resume | HostPlan::Restart)
+            && !self.on_reachable_hosts(&["raise", "announced", &self.resumes.current.to_string()]).await
+        {
+            return Err(format!("nothing was started: {RESUMED}"));
         }
         let origin = self.program.origin();
         if self.updates_hosts && surveys.iter().flatten().any(|host| host.origin.has_other_files(&origin)) {

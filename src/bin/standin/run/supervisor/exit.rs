@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use super::{DRAINED, FAILED, RunEnd};
+use super::{DRAINED, FAILED, OTHER_ARGUMENTS, RunEnd};
+use crate::run::plan::arguments_refusal;
 
 /// Why a slot no longer has a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +20,13 @@ pub enum ProcessExit {
     AfterFinish(i32),
     /// It received the job's result, and then disappeared or was stopped, possibly while it saved that result.
     InterruptedAfterFinish { was_stopped: bool },
-    /// The savepoint location has refused it.
+    /// It exited with status 70 although the job has finished, as when it asks for a new or revised stage.
+    NeedsNewJob,
+    /// It finished the job, and then tried to start another one.
+    SecondJob,
+    /// It could not open its ports, and exited with this status.
+    Unbound(i32),
+    /// The savepoint location has refused it, or the cluster has refused its savepoint settings.
     Refused,
     /// It disappeared without a status, as when its host is rebooted or replaced.
     Vanished,
@@ -33,7 +40,10 @@ impl ProcessExit {
     /// `record` is the content of the file `standin-outcome` in the process's data directory.
     pub fn new(code: i32, had_peer: bool, record: &str) -> Self {
         match (code, record) {
-            (0 | FAILED | DRAINED, "finished") => Self::Status { code, had_peer: true },
+            (_, "repeated") => Self::SecondJob,
+            (_, "unbound") => Self::Unbound(code),
+            (FAILED, "finished") => Self::NeedsNewJob,
+            (0 | DRAINED, "finished") => Self::Status { code, had_peer: true },
             (_, "finished") => Self::AfterFinish(code),
             (_, "refused") => Self::Refused,
             (_, "failed" | "cancelled") => Self::Status { code: FAILED, had_peer: true },
@@ -47,6 +57,28 @@ impl ProcessExit {
     /// Whether the process has done all that it should: it has finished the job, or was drained.
     pub fn is_success(&self) -> bool {
         matches!(self, Self::Status { code: 0 | DRAINED, had_peer: true })
+    }
+
+    pub(super) fn is_failure_after_finish(&self) -> bool {
+        matches!(self, Self::AfterFinish(_) | Self::InterruptedAfterFinish { .. } | Self::SecondJob)
+    }
+
+    pub(super) fn advice_against_resume(&self) -> Option<String> {
+        let advice = match self {
+            Self::Status { code: OTHER_ARGUMENTS, had_peer: true } => {
+                return Some(arguments_refusal().to_string());
+            }
+            Self::NeedsNewJob => {
+                "The job has finished, so it runs no new or revised stage. To get its stored result, use --resume with \
+                 the program that has finished it. To compute a new result, use --discard, with a new location for \
+                 any savepoints"
+            }
+            Self::SecondJob => {
+                "The command starts several jobs, and only the first has run. Use one `standin run` for each job"
+            }
+            _ => return None,
+        };
+        Some(advice.into())
     }
 
     /// Whether the process has left the cluster in an orderly way, without the job's result.
@@ -65,10 +97,11 @@ impl ProcessExit {
     pub fn outcome(&self) -> Option<RunEnd> {
         match self {
             Self::AfterFinish(129..=192) => None,
-            Self::Status { code: 0, had_peer: true } | Self::Unconfirmed | Self::AfterFinish(_) => {
-                Some(RunEnd::Finished)
-            }
-            Self::Status { code: FAILED, had_peer: true } => Some(RunEnd::Failed),
+            Self::Status { code: 0, had_peer: true }
+            | Self::Unconfirmed
+            | Self::AfterFinish(_)
+            | Self::SecondJob => Some(RunEnd::Finished),
+            Self::Status { code: FAILED, had_peer: true } | Self::NeedsNewJob => Some(RunEnd::Failed),
             _ => None,
         }
     }
@@ -81,7 +114,7 @@ impl fmt::Display for ProcessExit {
                 f.write_str("exited with status 0 without starting a job (does the program call Job::start?)")
             }
             Self::Status { code: code @ 129..=192, .. } => write!(f, "was killed by signal {}", code - 128),
-            Self::Status { code, .. } => write!(f, "exited with status {code}"),
+            Self::Status { code, .. } | Self::Unbound(code) => write!(f, "exited with status {code}"),
             Self::Premature => {
                 f.write_str("exited with status 0 before the job had finished (does a task call exit?)")
             }
@@ -96,7 +129,11 @@ impl fmt::Display for ProcessExit {
                 let exit = if *was_stopped { Self::Stopped } else { Self::Vanished };
                 write!(f, "{exit} after the job had finished")
             }
-            Self::Refused => f.write_str("was refused by the savepoint location"),
+            Self::NeedsNewJob => Self::AfterFinish(FAILED).fmt(f),
+            Self::SecondJob => f.write_str("tried to start a second job"),
+            Self::Refused => {
+                f.write_str("was refused by the savepoint location, or lacks the job's savepoint settings")
+            }
             Self::Vanished => f.write_str("disappeared without an exit status"),
             Self::Stopped => f.write_str("was stopped"),
             Self::Unstartable(why) => write!(f, "could not be started: {why}"),
