@@ -1,5 +1,6 @@
 """The memory of NumPy arrays, of which a pickle keeps only the values. NumPy is optional."""
 
+import gc
 import importlib
 import itertools
 import pickle
@@ -11,6 +12,8 @@ from typing import Any
 _MAX_PAIRS = 1000
 #: Limits the comparison of two views, which can take exponential time.
 _MAX_WORK = 10_000
+#: Their objects keep views for their own use, and are designed to be pickled.
+_LIBRARIES = ("pandas", "scipy", "sklearn")
 
 
 def is_array(value: object) -> bool:
@@ -23,7 +26,23 @@ def is_plain_array(value: Any) -> bool:
     return is_array(value) and type(value) in (numpy.ndarray, numpy.memmap) and not value.dtype.hasobject
 
 
-def overlapping_pairs(arrays: Iterable[Any]) -> Iterator[tuple[Any, Any]]:
+def _library_attributes(pickler: pickle.Pickler) -> set[int]:
+    """The ids of the values that the pickled objects of those libraries hold directly."""
+    pickled = (value for _, value in pickler.memo.copy().values())
+    owners = [value for value in pickled if str(type(value).__module__).partition(".")[0] in _LIBRARIES]
+    # The pickle of a pandas `Series` leaves out the block that holds its array.
+    owners += [getattr(it, "_block", None) for it in owners if type(it).__name__ == "SingleBlockManager"]
+    return set(map(id, gc.get_referents(*owners, *(getattr(owner, "__dict__", None) for owner in owners))))
+
+
+def separated_views(arrays: Iterable[Any], pickler: pickle.Pickler) -> list[Any]:
+    """The smaller one of each two pickled arrays that overlap, unless both are internal to a library."""
+    pairs = list(_overlapping_pairs(arrays))
+    internal = _library_attributes(pickler) if pairs else set()
+    return [smaller for larger, smaller in pairs if not {id(larger), id(smaller)} <= internal]
+
+
+def _overlapping_pairs(arrays: Iterable[Any]) -> Iterator[tuple[Any, Any]]:
     """The arrays of which a write to one would change the other, the larger one first."""
     by_owner: dict[int, list[Any]] = {}
     for array in arrays:

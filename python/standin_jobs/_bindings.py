@@ -59,19 +59,31 @@ def _definition_name(value: Any) -> str | None:
 
 def _time_text(value: Any) -> str | None:
     """Leaves out a time with a fraction of a second. It probably comes from the clock, and differs in each process."""
-    if isinstance(value, (datetime.date, datetime.time, datetime.timedelta)):
-        return None if getattr(value, "microsecond", 0) or getattr(value, "microseconds", 0) else str(value)
+    if isinstance(value, (datetime.date, datetime.time)):
+        return None if getattr(value, "microsecond", 0) else str(value)
+    if isinstance(value, datetime.timedelta):
+        # Whole milliseconds are usual for a window or a step.
+        return None if value.microseconds % 1000 else str(value)
     if type(value) in _numpy_types("datetime64") and (seconds := value.astype("M8[s]")) == value:
         return str(seconds)
     return None
+
+
+def _field_value(owner: object, field: dataclasses.Field[Any], depth: int) -> object:
+    """A field with `repr=False` may be a secret, so the error message must show only its digest."""
+    value = getattr(owner, field.name, None)
+    return value if field.repr or depth == _MAX_DEPTH else _digest(KeyMaker().key(_simple_part(value, depth + 1)))
 
 
 def _simple_part(value: object, depth: int = 0) -> object:
     """Keeps what is likely to be a parameter, and equal in all processes. Replaces everything else by `None`."""
     if value is None:
         return b"None"
-    if isinstance(value, (int, float, complex, range, str, bytes, *_numpy_types("number", "bool_"))):
+    if isinstance(value, (int, float, complex, range, str, *_numpy_types("number", "bool_"))):
         return value
+    if isinstance(value, bytes):
+        # They may be large or secret, and the error message shows this part.
+        return hashlib.sha256(value).hexdigest()
     if isinstance(value, (pathlib.PurePath, decimal.Decimal, fractions.Fraction)):
         return str(value)
     if isinstance(value, enum.Enum):
@@ -82,7 +94,7 @@ def _simple_part(value: object, depth: int = 0) -> object:
     if isinstance(value, functools.partial):
         value = [value.func, *_bound_values(value)]
     elif dataclasses.is_dataclass(kind := type(value)):
-        fields = {it.name: getattr(value, it.name, None) for it in dataclasses.fields(kind) if it.compare}
+        fields = {it.name: _field_value(value, it, depth) for it in dataclasses.fields(kind) if it.compare}
         value = fields | {"__class__": kind.__name__}
     if not isinstance(value, (tuple, list, dict, set, frozenset)) or len(value) > _MAX_MEMBERS or depth == _MAX_DEPTH:
         return None
@@ -125,7 +137,7 @@ def bindings_check(stage: str, function: object) -> dict[str, str | None]:
         "conflict": (
             f"the lambda or `partial` of stage {stage!r} had other values than {reprlib.repr(values)} in an earlier "
             "run or in another process, so this process has run none of its tasks. Restore those values, or pass "
-            "`check_bindings=False` if the stored results are still valid. To compute new results, call `job.revise` "
-            "before the stage, or give it a `name=` that includes the values"
+            "`check_bindings=False` if the difference affects no result, such as a host name in a configuration. To "
+            "compute new results, call `job.revise` before the stage, or give it a `name=` that includes the values"
         ),
     }

@@ -18,7 +18,7 @@ from ._definitions import namesakes
 from ._errors import REFUSED_STATUS, JobError, TaskFailed
 from ._keys import KeyMaker, lambda_outline
 from ._peer import Peer, ResponseStream
-from ._settings import job_location
+from ._settings import job_locations
 from ._stage_file import StageWriter, TaskEnvironment, anonymous_file
 
 if TYPE_CHECKING:
@@ -264,7 +264,7 @@ def start() -> Job:
         )
     _process.open_standard_streams()
     _process.set_exit_statuses()
-    if (location := job_location()) in _started:
+    if (locations := job_locations()) & _started:
         raise JobError(
             "this interpreter has already started the job, and a second `start` would give the stored results of its "
             "stages to other ones. Use one `with standin.start() as job` block for all stages, and pass `job` to the "
@@ -272,7 +272,6 @@ def start() -> Job:
             REFUSED_STATUS,
         )
     peer = Peer()
-    if location is not None:
-        _started.add(location)
+    _started.update(locations)
     atexit.register(peer.close)
     return Job(peer)

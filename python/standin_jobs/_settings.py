@@ -5,9 +5,8 @@ import re
 from pathlib import Path
 
 
-def _settings_file() -> str:
+def _read(path: Path) -> str:
     try:
-        path = Path(_variable("settings") or "standin.toml")
         # Reading a pipe would leave nothing for the peer.
         data = path.read_bytes() if path.is_file() else b""
     except OSError:
@@ -25,11 +24,11 @@ def _setting(key: str, file: str) -> str:
     return _variable(key) or (line[1].strip() if line else "")
 
 
-def job_location() -> str | None:
-    """The setting that selects the job's data. `None` for a temporary job of one process, which always starts empty."""
-    file = _settings_file()
-    if path := _setting("data-dir", file) or _setting("token-file", file):
-        return os.path.realpath(path)
+def job_locations() -> set[str]:
+    """The settings that select the job's data. A temporary job of one process has none, and always starts empty."""
+    file = _read(Path(_variable("settings") or "standin.toml"))
+    directory, token_file, peers = (_setting(key, file) for key in ("data-dir", "token-file", "peers"))
+    token = _variable("token") or _read(Path(token_file)).strip() or token_file
     # The other processes of a development cluster keep its data.
-    peers = _setting("peers", file)
-    return _variable("token") or (None if peers in ("", "1") else peers)
+    data = os.path.realpath(directory) if directory else token or ("" if peers == "1" else peers)
+    return {data, _setting("savepoints", file)} - {"", "off"}

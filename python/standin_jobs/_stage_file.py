@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
-from ._arrays import PackedArray, is_array, is_plain_array, overlapping_pairs
+from ._arrays import PackedArray, is_array, is_plain_array, separated_views
 from ._code import CodePickler, compares_identity, untracked_classes, uses_name
 from ._definitions import DEFINITION_TYPES, global_generator_name, is_importable, look_up
 from ._values import PLAIN_TYPES, Definitions, name_classes, name_functions, only_classes
@@ -295,7 +295,7 @@ class StageWriter:
         self._input_objects = {}
 
     def _find_lost_links(self, code: _RecordPickler) -> None:
-        if any(smaller.nbytes < MIN_SHARED_BYTES for _, smaller in overlapping_pairs(code.arrays)):
+        if any(view.nbytes < MIN_SHARED_BYTES for view in separated_views(code.arrays, code)):
             self.warnings.append(
                 "the variables of a stage's function have NumPy arrays that share memory, but a task gets separate "
                 "copies. If it writes to one, create the view in the task; otherwise use a `.copy()` of the view"

@@ -20,7 +20,7 @@ from typing import Any
 import cloudpickle
 
 from . import _process
-from ._arrays import is_array, overlapping_pairs
+from ._arrays import is_array, separated_views
 from ._captures import captures, is_data, mutable_ids, reachable
 from ._code import ClosurePickler
 from ._definitions import (
@@ -312,7 +312,7 @@ def _pickle_progress(value: object, definitions: Definitions) -> bytes:
     if separated := pickler.separated_functions():
         raise pickler.separation_error(min(separated, key=_short_name))
     # Restoring the overlap would be wrong for a library that copies on write, such as pandas.
-    if any(overlapping_pairs(pickler.arrays)):
+    if separated_views(pickler.arrays, pickler):
         _report_once(
             "standin: the progress contains NumPy arrays that share memory, but a resumed task gets separate copies. "
             "If it writes to one, results can be wrong: save only the base array, and create its views after `restore`"

@@ -365,3 +365,32 @@ def test_a_second_start_needs_another_data_directory_than_that_of_the_settings_f
     script = TWO_BLOCKS.format("os.environ['STANDIN_DATA_DIR'] = 'second'")
     job = site.run(script + "    del os.environ['STANDIN_DATA_DIR']; standin.start()")
     assert job.exits(78, "already started the job") == "[4]\n[8]\n"
+
+
+def test_a_second_start_needs_another_savepoint_location(site: Site) -> None:
+    site.write(TWO_BLOCKS.format("os.environ['STANDIN_DATA_DIR'] = 'second'"))
+    (site.root / "saved").mkdir()
+    cluster = Cluster(site, 1, STANDIN_SAVEPOINTS=str(site.root / "saved"))
+    cluster.start()
+    assert cluster.exits(78, "already started the job") == "[4]\n"
+
+
+def test_the_token_selects_the_job_wherever_it_is_stored(site: Site) -> None:
+    for name in ("token", "next"):
+        (site.root / name).write_text(site.spawn([site.command, "token", "new"]).exits(0))
+    script = TWO_BLOCKS.format("subprocess.run(['cp', 'next', 'token'])")
+    script += "    os.environ['STANDIN_TOKEN_FILE'] = 'next'; standin.start()"
+    job = site.run(script, STANDIN_TOKEN_FILE="token", STANDIN_LISTEN=f"{loopback_hosts(1)[0]}:17400")
+    assert job.exits(78, "already started the job") == "[4]\n[8]\n"
+
+
+def test_bindings_compare_milliseconds_and_do_not_print_bytes_or_hidden_fields(site: Site) -> None:
+    job = site.run("""
+        import dataclasses, datetime, functools
+        from standin_jobs._bindings import bindings_check
+        Login = dataclasses.make_dataclass("Login", [("key", str, dataclasses.field(repr=False))])
+        values = [it for n in (1, 2) for it in (Login(f"secret{n}"), b"secret%d" % n, datetime.timedelta(0, n / 10))]
+        checks = [bindings_check("stage", functools.partial(print, value)) for value in values]
+        print(len({check["digest"] for check in checks}), "secret" in str(checks))
+    """)
+    assert job.exits(0) == "6 False\n"

@@ -573,3 +573,15 @@ def test_only_repeated_slow_saves_cause_a_long_pause(site: Site) -> None:
             print(job.once(work))
     """)
     assert job.exits(0) == "[0, 200, 5300]\n"
+
+
+def test_the_views_inside_a_library_object_cause_no_warning(site: Site) -> None:
+    job = site.run("""
+        import scipy.sparse
+        matrix = scipy.sparse.csr_matrix([[1, 2], [0, 3]])
+        both = matrix, matrix.T
+        with standin.start() as job:
+            job.once(lambda: standin.save(both))
+    """)
+    job.exits(0)
+    assert "share memory" not in job.err
