@@ -141,24 +141,3 @@ fn page(report: &Report, command: &str, mistake: Option<&str>) -> Run {
     run.tell(&report.lines);
     run
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::profile::Profile;
-
-    #[test]
-    fn every_call_is_one_line_of_json() {
-        let report = sim::run(&Plan::draw(1, Some(3), 5, Profile::Calm), None);
-        let text = history(&report.history);
-        let calls = report.history.len();
-        assert!(calls > 0 && report.violation.is_none(), "{:?}", report.violation);
-        assert_eq!(text.lines().count(), calls);
-        for line in text.lines() {
-            let call: serde_json::Value = serde_json::from_str(line).unwrap();
-            assert!(call["to"].is_string(), "{line}");
-            let told = call["called"].is_u64() && !call["end"].is_null();
-            assert!(told || call["done"].is_array(), "{line}");
-        }
-    }
-}

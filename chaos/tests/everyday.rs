@@ -381,6 +381,25 @@ fn a_page_and_a_history_change_nothing_in_a_run() {
     }
 }
 
+/// As a unit test, this would compile the whole simulation a second time.
+#[test]
+fn every_call_is_one_line_of_json() {
+    let path = file("lines", "history.jsonl");
+    let run =
+        chaos(&["replay", "1", "--peers=3", "--seconds=5", "--profile=calm", "--json", "--history", &path]);
+    assert!(run.status.success(), "{}", text(&run));
+    let summary: serde_json::Value = serde_json::from_str(&text(&run)).unwrap();
+    let history = std::fs::read_to_string(path).unwrap();
+    assert!(!history.is_empty());
+    assert_eq!(summary["calls"], history.lines().count());
+    for line in history.lines() {
+        let call: serde_json::Value = serde_json::from_str(line).unwrap();
+        assert!(call["to"].is_string(), "{line}");
+        let has_ended = call["called"].is_u64() && !call["end"].is_null();
+        assert!(has_ended || call["done"].is_array(), "{line}");
+    }
+}
+
 #[test]
 fn a_campaign_has_a_page_and_a_profile() {
     let page = file("campaign", "page.html");
