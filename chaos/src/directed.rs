@@ -1,5 +1,8 @@
 //! Sequences of faults that need more exact timing than a plan has. The seeds take turns among them.
 
+mod restore_hook;
+mod survivors;
+
 use standin::actor::{ActorRef, Kind};
 use standin::canary::Mistake;
 use standin::testing::{Cluster, PATIENCE, World};
@@ -7,9 +10,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::scenario::{Checked, Scenario};
+use crate::trace::Trace;
 use crate::work::names::{self, Name, WhoMadeYou};
 
-pub const SCENARIO: Scenario = Scenario { command: "directed", play: |seed, _| Box::pin(play(seed)) };
+pub const SCENARIO: Scenario =
+    Scenario { command: "directed", play: |seed, trace| Box::pin(play(seed, trace)) };
+
+const CASES: u64 = 5;
 
 const ONE_LIFE: &str = "a_stop_ends_one_life";
 const SURVIVES: &str = "a_created_actor_is_not_cancelled";
@@ -28,12 +35,20 @@ pub fn detector_of(mistake: Mistake) -> Option<&'static str> {
     }
 }
 
-async fn play(seed: u64) -> Checked {
+async fn play(seed: u64, trace: Trace) -> Checked {
+    match seed % CASES {
+        3 => restore_hook::play(seed, trace).await,
+        4 => survivors::play(seed, trace).await,
+        _ => play_with_slow_disks(seed).await,
+    }
+}
+
+async fn play_with_slow_disks(seed: u64) -> Checked {
     let world = World::new(seed).with_sync(SYNC);
     let mut cluster =
         Cluster::simulated(world, 3, |peer| peer.kind(Kind::of::<Name>().handles::<WhoMadeYou>())).await?;
     cluster.everything_lives_again().await?;
-    match seed % 3 {
+    match seed % CASES {
         0 => lose_reply_to_stop(&cluster).await?,
         1 => join_past_dead_contacts(&mut cluster).await?,
         _ => lose_reply_to_creation(&cluster).await?,

@@ -87,6 +87,10 @@ enum What {
     Programs(Seeds),
     /// Simulates random programs with full or slow disks, blocked links, hung tasks and a broken log.
     Stalls(Seeds),
+    /// Simulates random programs with scopes that fail, and with branches that pause before they use a shared name.
+    Scopes(Seeds),
+    /// Simulates jobs that leave or fail while their savepoint store is slow or down, and continue on new machines.
+    Departures(Seeds),
     /// Simulates a fixed program under faults that few seeds of `programs` and `stalls` have.
     Scripted(Seeds),
     /// Simulates fixed sequences of faults that need exact timing.
@@ -260,6 +264,12 @@ fn main() -> ExitCode {
         }
         What::Stalls(Seeds { seeds, jobs, mistake }) => {
             programs::STALLS.campaign(seeds, jobs, mistake.as_deref())
+        }
+        What::Scopes(Seeds { seeds, jobs, mistake }) => {
+            programs::SCOPES.campaign(seeds, jobs, mistake.as_deref())
+        }
+        What::Departures(Seeds { seeds, jobs, mistake }) => {
+            savepoints::DEPARTURES.campaign(seeds, jobs, mistake.as_deref())
         }
         What::Scripted(Seeds { seeds, jobs, mistake }) => {
             programs::SCRIPTED.campaign(seeds, jobs, mistake.as_deref())

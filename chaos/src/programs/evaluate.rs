@@ -5,7 +5,7 @@ use standin::testing::Prng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::generate::{StageShape, Statement, TaskBehavior};
+use super::generate::{SpawnTime, StageShape, Statement, TaskBehavior};
 
 /// The number of values that [`Statement::Handles`] stores.
 pub const HANDLES: u64 = 3;
@@ -61,6 +61,15 @@ impl StageShape {
         if self.behavior == TaskBehavior::Spawns { 2 * self.tasks } else { self.tasks }
     }
 
+    /// When this task adds another one, if it does.
+    pub fn spawn_time(&self, input: u64) -> Option<SpawnTime> {
+        let spawns = self.behavior == TaskBehavior::Spawns && input + 2 < self.all_tasks();
+        spawns.then(|| match self.spawn_times[(input % 2) as usize] {
+            SpawnTime::BetweenSaves if self.steps_of(input) == 0 => SpawnTime::AtTheEnd,
+            time => time,
+        })
+    }
+
     pub fn steps_of(&self, input: u64) -> u64 {
         if self.name.is_some() { self.steps * (input % 4) / 3 } else { 0 }
     }
@@ -103,12 +112,19 @@ impl Evaluation {
     fn block(&mut self, block: &[Statement], round: Place, mut value: u64, failed: &BTreeSet<Place>) -> u64 {
         for statement in block {
             value = match statement {
-                Statement::Stage(shape) => self.stage(shape, mix(round, shape.id), value, failed),
+                Statement::Stage(shape) | Statement::Throw(shape) => {
+                    self.stage(shape, mix(round, shape.id), value, failed)
+                }
                 Statement::Once { id, .. } => self.plain_stage(mix(round, *id), value, 0..1),
                 Statement::Handles { id } => self.plain_stage(mix(round, *id), value, 0..HANDLES),
                 Statement::Chain { id, .. } => self.plain_stage(mix(round, *id), value, 0..CHAIN_LINKS),
                 Statement::Searches { id } => self.plain_stage(mix(round, *id), value, 0..SEARCHES),
                 Statement::Pause { .. } => value,
+                Statement::Scope { id, body } => {
+                    self.events.push(ProgramEvent::RoundEnds(mix(round, *id)));
+                    self.block(body, mix(round, *id), value, failed)
+                }
+                Statement::Catch(body) => self.block(body, round, value, failed),
                 Statement::Join { branches, .. } => {
                     combine(value, branches.iter().map(|branch| self.block(branch, round, value, failed)))
                 }

@@ -1,21 +1,21 @@
 //! Runs a generated program in one process.
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::{BoxFuture, try_join, try_join_all};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use standin::actor::{Actor, Context, Copies, FailoverPolicy, Handler, Kind, Message, Policy};
 use standin::job::{self, Job, JobError, Map, Stored, Task, TaskError};
-use standin::testing::{PATIENCE, Process};
+use standin::testing::{PATIENCE, Prng, Process};
 use standin::{Builder, Peer, Placement};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::evaluate::{CHAIN_LINKS, Flow, HANDLES, Place, ProgramEvent, SEARCHES, combine, mix, task_result};
-use super::generate::{LAST_NAME, SHARED_NAME, StageShape, Statement, TaskBehavior};
+use super::generate::{LAST_NAME, SHARED_NAME, SpawnTime, StageShape, Statement, TaskBehavior};
 use super::record::{ProgramRecord, SUPERSEDED};
 use crate::work::lock;
 
@@ -99,6 +99,8 @@ pub struct Execution {
     round: Place,
     /// Guards [`SHARED_NAME`] in that round.
     shared_name: Arc<tokio::sync::Mutex<()>>,
+    /// What the program had when it returned a failure towards the nearest [`Statement::Catch`].
+    thrown: Arc<Mutex<Option<Flow>>>,
 }
 
 /// What `main` does.
@@ -110,7 +112,8 @@ pub async fn main(
     breaks_rules: bool,
 ) -> Result<Flow, JobError> {
     let job = Job::on(peer).await?;
-    let main = Execution { job, record, process, breaks_rules, round: 0, shared_name: Arc::default() };
+    let (shared_name, thrown) = Default::default();
+    let main = Execution { job, record, process, breaks_rules, round: 0, shared_name, thrown };
     let flow = main.block(&program, Flow::default()).await?;
     while main.record().awaits_clearance {
         sleep(STEP).await;
@@ -121,7 +124,7 @@ pub async fn main(
     main.record().processes[process].writes = Some(writes);
     main.record().finished_at.get_or_insert_with(Instant::now);
     main.note_event(ProgramEvent::JobEnds);
-    job.finish(flow).await
+    main.finish(flow).await
 }
 
 impl Execution {
@@ -139,11 +142,42 @@ impl Execution {
         self.record().covered.insert(situation);
     }
 
+    /// Finishes the job, possibly after or during a wait for its result. Both calls must return the same result.
+    async fn finish(&self, flow: Flow) -> Result<Flow, JobError> {
+        let Some(seed) = self.record().ending_seed else { return self.job.finish(flow).await };
+        let (job, mut random) = (&self.job, Prng::new(mix(seed, self.process as u64)));
+        let wait = Duration::from_millis(1 << random.below(12));
+        let (awaited, finished) = if random.chance(50) {
+            let awaited = timeout(wait, job.result::<Flow>()).await.ok().transpose()?;
+            self.covers(if awaited.is_some() {
+                "results received twice"
+            } else {
+                "dropped waits for the result"
+            });
+            (awaited, job.finish(flow).await?)
+        } else {
+            self.covers("concurrent waits for the result");
+            let finishes = async {
+                sleep(wait).await;
+                job.finish(flow).await
+            };
+            let (awaited, finished) = try_join(job.result::<Flow>(), finishes).await?;
+            (Some(awaited), finished)
+        };
+        match awaited.filter(|awaited| *awaited != finished) {
+            Some(other) => Err(JobError::Failed(format!("the result was both {other:?} and {finished:?}"))),
+            None => Ok(finished),
+        }
+    }
+
     fn block<'a>(&'a self, block: &'a [Statement], mut flow: Flow) -> BoxFuture<'a, Result<Flow, JobError>> {
         async move {
             for statement in block {
                 flow = match statement {
-                    Statement::Stage(shape) => self.stage(shape, flow).await?,
+                    Statement::Stage(shape) => self.stage(shape, false, flow).await?,
+                    Statement::Throw(shape) => self.stage(shape, true, flow).await?,
+                    Statement::Catch(body) => self.catch(body, flow).await?,
+                    Statement::Scope { id, body } => self.scope(*id, body, flow).await?,
                     Statement::Once { id, is_large } => self.once(*id, *is_large, flow).await?,
                     Statement::Handles { id } => self.handles(*id, flow).await?,
                     Statement::Chain { id, is_scoped } => self.chain(*id, *is_scoped, flow).await?,
@@ -210,6 +244,29 @@ impl Execution {
         self.job.iterate(&format!("loop {id}"), flow, step).await
     }
 
+    async fn scope(&self, id: u64, body: &[Statement], flow: Flow) -> Result<Flow, JobError> {
+        self.covers(if self.round == 0 { "scopes" } else { "scopes in scopes or loops" });
+        let round = mix(self.round, id);
+        let inner = Self { round, shared_name: Arc::default(), ..self.clone() };
+        let run =
+            || inner.block(body, flow.clone()).inspect(|_| self.note_event(ProgramEvent::RoundEnds(round)));
+        let outcome = self.job.scope(&format!("scope {id}"), run).await;
+        self.record().inner_stages.insert((round, 0));
+        outcome
+    }
+
+    async fn catch(&self, body: &[Statement], flow: Flow) -> Result<Flow, JobError> {
+        let inner = Self { thrown: Arc::default(), ..self.clone() };
+        let outcome = inner.block(body, flow).await;
+        match (outcome, lock(&inner.thrown).take()) {
+            (Err(JobError::Task { .. }), Some(flow)) => {
+                self.covers("failures that left a scope");
+                Ok(flow)
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
     fn start_stage(&self, id: u64) -> Place {
         let place = mix(self.round, id);
         tracing::debug!(process = self.process, id, place = format!("{place:x}"), "a stage starts");
@@ -236,8 +293,8 @@ impl Execution {
         error
     }
 
-    /// Handles the deliberate failure of task 0, and returns any other error.
-    fn handle(&self, place: Place, error: JobError, flow: &mut Flow) -> Result<(), JobError> {
+    /// Records the deliberate failure of task 0 and returns it. Fails with any other error.
+    fn handle(&self, place: Place, error: JobError, flow: &mut Flow) -> Result<JobError, JobError> {
         let is_deliberate = self.record().deliberate_failures.contains(&place);
         if !matches!(error, JobError::Task { index: 0, .. }) || !is_deliberate {
             return Err(self.unexpected(place, error));
@@ -246,7 +303,7 @@ impl Execution {
         self.record().processes[self.process].saw_failure_at.get_or_insert_with(Instant::now);
         self.covers("failures handled");
         self.note_event(ProgramEvent::FailureArrives(place));
-        Ok(())
+        Ok(error)
     }
 
     async fn once(&self, id: u64, is_large: bool, flow: Flow) -> Result<Flow, JobError> {
@@ -333,33 +390,37 @@ impl Execution {
         Ok(self.end_stage(place, flow, results))
     }
 
-    async fn stage(&self, shape: &StageShape, mut flow: Flow) -> Result<Flow, JobError> {
+    async fn stage(&self, shape: &StageShape, throws: bool, mut flow: Flow) -> Result<Flow, JobError> {
         let _turn = match shape.name.as_deref() {
             Some(SHARED_NAME) => Some(self.shared_name.lock().await),
             _ => None,
         };
         let place = self.start_stage(shape.id);
         let (stage, mut products) = (self.define(shape, place, flow.value), vec![]);
+        let mut failure = None;
         if shape.is_streamed {
             let mut results = stage.results();
             while let Some(result) = results.next().await {
                 match result {
                     Ok((index, product)) => products.push((index, product)),
-                    Err(error) => self.handle(place, error, &mut flow)?,
+                    Err(error) => failure = Some(self.handle(place, error, &mut flow)?),
                 }
             }
         } else {
             match stage.await {
                 Ok(all) => products.extend(all.into_iter().enumerate()),
-                Err(error) => self.handle(place, error, &mut flow)?,
+                Err(error) => failure = Some(self.handle(place, error, &mut flow)?),
             }
         }
         // Only the added tasks have no fixed index.
         products.sort_by_key(|(index, product)| ((*index).min(shape.tasks as usize), product.input));
-        Ok(self.end_stage(place, flow, products.into_iter().map(|(_, product)| product.result)))
+        let flow = self.end_stage(place, flow, products.into_iter().map(|(_, product)| product.result));
+        let Some(failure) = failure.filter(|_| throws) else { return Ok(flow) };
+        *lock(&self.thrown) = Some(flow);
+        Err(failure)
     }
 
-    /// Without timeouts, a task has one attempt, so that an interruption which counts as an error fails it.
+    /// Without timeouts, a task has no spare attempt, so that an interruption which counts as an error fails it.
     fn define(&self, shape: &StageShape, place: Place, before: u64) -> Map<TaskProduct> {
         let (execution, is_large) = (self.clone(), shape.has_large_results);
         let product = move |input| TaskProduct::new(place, before, input, is_large);
@@ -381,7 +442,7 @@ impl Execution {
         };
         match self.record().has_timeouts && shape.name.is_some() {
             true => stage.concurrency(2).timeout(TASK_TIMEOUT).attempts(1000),
-            false => stage.concurrency(2).attempts(1),
+            false => stage.concurrency(2).attempts(1 + u32::from(shape.restores_only_in_retries)),
         }
     }
 
@@ -399,20 +460,19 @@ impl Execution {
     ) -> Result<(), TaskError> {
         let machine = self.record().processes[self.process].machine;
         self.record().task_losses.note_start(place, input, machine, Instant::now());
-        // Half of the tasks add theirs before they save progress, and do not repeat that when they resume.
-        let spawns = shape.behavior == TaskBehavior::Spawns && input + 2 < shape.all_tasks();
-        let spawns_first = spawns && input.is_multiple_of(2);
-        if spawns_first && task.restore::<(u64, u64, ByteBuf)>()?.is_none() {
-            task.spawn(input + 2)?;
-        }
         self.work(&shape, place, input, &task).await?;
+        while input == 0 && shape.outlasts.is_some_and(|id| !self.record().has_ended(mix(0, id))) {
+            self.covers("pauses beside a stage");
+            task.report_progress(0.5);
+            sleep(STEP).await;
+        }
         while self.hangs() {
             self.covers("attempts that hung");
             self.record().stages_with_hangs.insert(place);
             sleep(STEP).await;
         }
         match shape.behavior {
-            TaskBehavior::Spawns if spawns && !spawns_first => {
+            TaskBehavior::Spawns if shape.spawn_time(input) == Some(SpawnTime::AtTheEnd) => {
                 self.covers("tasks added");
                 task.spawn(input + 2)?;
             }
@@ -448,12 +508,21 @@ impl Execution {
         input: u64,
         task: &Task<u64>,
     ) -> Result<(), TaskError> {
-        let restored = task.restore::<(u64, u64, ByteBuf)>()?;
+        let spawn_at =
+            |time| if shape.spawn_time(input) == Some(time) { task.spawn(input + 2) } else { Ok(()) };
+        spawn_at(SpawnTime::BeforeRestore)?;
+        let restores = !shape.restores_only_in_retries || task.attempt() > 1;
+        let restored = if restores { task.restore::<(u64, u64, ByteBuf)>()? } else { None };
         if let Some((attempt, step, padding)) = &restored {
             if *padding != progress_padding(shape, *attempt, *step) {
                 self.record().wrong_progress.get_or_insert(place);
             }
             self.record().covered.extend(shape.has_large_results.then_some("large progress restored"));
+            self.record()
+                .covered
+                .extend(shape.restores_only_in_retries.then_some("progress restored only in a retry"));
+        } else {
+            spawn_at(SpawnTime::AfterRestore)?;
         }
         let restored = restored.map(|(attempt, step, _)| (attempt, step));
         let attempt = {
@@ -475,9 +544,16 @@ impl Execution {
             }
             if step < steps {
                 step += 1;
+                if step == steps.div_ceil(2) {
+                    spawn_at(SpawnTime::BetweenSaves)?;
+                }
                 task.save(&(attempt, step, progress_padding(shape, attempt, step)))?;
             }
             if 2 * step > steps {
+                if !restores {
+                    task.force_save(&(attempt, step, progress_padding(shape, attempt, step)))?;
+                    return Err("a deliberate error".into());
+                }
                 self.note_event(ProgramEvent::TaskIsHalfDone(place, input));
             }
         }

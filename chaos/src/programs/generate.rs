@@ -10,6 +10,18 @@ pub const LAST_NAME: &str = "last";
 const WIDE_TASKS: u64 = 64;
 /// The maximum nesting of loops and concurrent branches.
 const MAX_DEPTH: u32 = 2;
+/// The same for scopes.
+const MAX_SCOPE_DEPTH: u32 = 3;
+/// A replay waits longer than this for a branch that pauses.
+const MAX_PAUSE_MS: u64 = 3000;
+
+/// The features that a program may use. Tests pin seeds of the basic ones, so their draws must not change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Grammar {
+    Basic,
+    /// Adds scopes around any block, pauses before shared names, and more uses of `Task::spawn` and `Job::result`.
+    Extended,
+}
 
 #[derive(Debug, Clone)]
 pub enum Statement {
@@ -46,6 +58,14 @@ pub enum Statement {
         body: Vec<Statement>,
         spawns_body: bool,
     },
+    Scope {
+        id: u64,
+        body: Vec<Statement>,
+    },
+    /// A stage whose failure is returned with `?`. It is the last statement of all scopes up to the nearest `Catch`.
+    Throw(StageShape),
+    /// Handles the failure of a `Throw`.
+    Catch(Vec<Statement>),
 }
 
 /// Stages have similar inputs and differ in what they capture, so that the library cannot tell them apart by inputs.
@@ -60,6 +80,23 @@ pub struct StageShape {
     pub has_large_results: bool,
     pub is_streamed: bool,
     pub behavior: TaskBehavior,
+    pub spawn_times: [SpawnTime; 2],
+    /// Whether a task's first attempt does not call `Task::restore`, and returns an error after half of its steps.
+    pub restores_only_in_retries: bool,
+    /// Task 0 runs until the stage with this id, which is outside all loops and scopes, has ended in any process.
+    pub outlasts: Option<u64>,
+}
+
+/// When a task adds another one. A stage has one time for its even inputs, and one for its odd inputs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SpawnTime {
+    /// In every attempt.
+    BeforeRestore,
+    /// Unless the attempt resumes from saved progress.
+    AfterRestore,
+    /// In the middle step, which a resumed attempt may skip.
+    BetweenSaves,
+    AtTheEnd,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,6 +127,7 @@ struct Branch {
 /// Each program has its own weights (swarm testing), because some bugs need much of one feature and none of another.
 struct Generator<'a> {
     random: &'a mut Prng,
+    grammar: Grammar,
     last_id: u64,
     compound_percent: u64,
     wide_percent: u64,
@@ -97,10 +135,11 @@ struct Generator<'a> {
     behaviors: [TaskBehavior; 3],
 }
 
-pub fn generate(random: &mut Prng) -> Vec<Statement> {
+pub fn generate(random: &mut Prng, grammar: Grammar) -> Vec<Statement> {
     use TaskBehavior::{AlwaysFails, CallsActor, FailsOnce, Plain, Spawns};
     let main = Branch { depth: 0, own_name: 0, shares_names: true, may_pause: true };
     let mut generator = Generator {
+        grammar,
         last_id: 0,
         compound_percent: *random.pick(&[0, 40, 80]),
         wide_percent: *random.pick(&[0, 60]),
@@ -127,6 +166,14 @@ impl Generator<'_> {
     }
 
     fn statement(&mut self, branch: Branch) -> Statement {
+        if self.grammar == Grammar::Extended && branch.depth < MAX_SCOPE_DEPTH {
+            match self.random.below(10 << branch.depth) {
+                0 => return self.scope(branch, None),
+                1 | 2 => return self.failing_scope(branch, None),
+                3..=5 if branch.depth == 0 => return self.pause_beside_work(branch),
+                _ => {}
+            }
+        }
         let compound_percent =
             if branch.depth < MAX_DEPTH { self.compound_percent >> (2 * branch.depth) } else { 0 };
         if self.random.chance(compound_percent) {
@@ -150,7 +197,7 @@ impl Generator<'_> {
                 id if id % 3 == 0 => Statement::Handles { id },
                 id => Statement::Chain { id, is_scoped: id % 3 == 1 },
             },
-            2 | 3 if branch.may_pause => Statement::Pause { millis: self.random.below(3000) },
+            2 | 3 if branch.may_pause => Statement::Pause { millis: self.random.below(MAX_PAUSE_MS) },
             4 | 5 if branch.shares_names => {
                 let shape = self.named_stage(String::new());
                 Statement::Stage(StageShape { name: None, behavior: TaskBehavior::Plain, ..shape })
@@ -161,7 +208,8 @@ impl Generator<'_> {
     }
 
     fn named_stage(&mut self, name: String) -> StageShape {
-        StageShape {
+        use SpawnTime::{AfterRestore, AtTheEnd, BeforeRestore, BetweenSaves};
+        let mut shape = StageShape {
             id: self.id(),
             name: Some(name),
             tasks: *self.random.pick(&[4, 4, 4, 12]),
@@ -169,7 +217,53 @@ impl Generator<'_> {
             has_large_results: self.random.chance(self.large_percent),
             is_streamed: self.random.chance(50),
             behavior: *self.random.pick(&self.behaviors),
+            spawn_times: [AfterRestore, AtTheEnd],
+            restores_only_in_retries: false,
+            outlasts: None,
+        };
+        if self.grammar == Grammar::Extended && self.random.chance(30) {
+            shape.behavior = TaskBehavior::Spawns;
+            shape.steps = *self.random.pick(&[4, 12]);
+            shape.spawn_times = [*self.random.pick(&[BeforeRestore, AfterRestore]), BetweenSaves];
+            shape.restores_only_in_retries = self.random.chance(50);
         }
+        shape
+    }
+
+    /// If there is a `last` statement, it ends this scope and possibly nested ones.
+    fn scope(&mut self, outer: Branch, last: Option<Statement>) -> Statement {
+        let inner = Branch { depth: outer.depth + 1, shares_names: true, ..outer };
+        let mut body = if last.is_none() || self.random.chance(50) { self.block(inner) } else { vec![] };
+        let is_nested = inner.depth < MAX_SCOPE_DEPTH && self.random.chance(30);
+        body.extend(if is_nested { Some(self.scope(inner, last)) } else { last });
+        Statement::Scope { id: self.id(), body }
+    }
+
+    fn failing_scope(&mut self, outer: Branch, outlasts: Option<u64>) -> Statement {
+        let behavior = *self.random.pick(&[TaskBehavior::AlwaysFails, TaskBehavior::FailsOnce]);
+        let shape = StageShape { behavior, outlasts, ..self.named_stage("failing".into()) };
+        Statement::Catch(vec![self.scope(outer, Some(Statement::Throw(shape)))])
+    }
+
+    /// One branch pauses while another one works, and then both use the same name. The work outlasts the first of
+    /// those stages under any faults, because the program would otherwise have a race.
+    fn pause_beside_work(&mut self, outer: Branch) -> Statement {
+        let name = self.random.chance(50).then(|| SHARED_NAME.to_owned());
+        let early =
+            StageShape { name, steps: 0, behavior: TaskBehavior::Plain, ..self.named_stage(String::new()) };
+        let late = StageShape { id: self.id(), ..early.clone() };
+        let branch = Branch { depth: outer.depth + 1, own_name: self.id(), may_pause: false, ..outer };
+        let outlasts = Some(early.id);
+        let long =
+            Statement::Stage(StageShape { outlasts, ..self.named_stage(format!("own {}", branch.own_name)) });
+        let work = match self.random.below(4) {
+            0 => long,
+            1 => self.scope(branch, Some(long)),
+            _ => self.failing_scope(branch, outlasts),
+        };
+        let pause = Statement::Pause { millis: self.random.below(MAX_PAUSE_MS) };
+        let branches = vec![vec![pause, Statement::Stage(early)], vec![work, Statement::Stage(late)]];
+        Statement::Join { branches, is_spawned: false }
     }
 
     /// Concurrent branches either share names and await only stages, or have their own names and do anything.

@@ -17,16 +17,25 @@ mod task_losses;
 use standin::canary::Mistake;
 
 use self::episodes::FaultMix;
+use self::generate::Grammar;
 use crate::scenario::Scenario;
 
-pub const SCENARIO: Scenario =
-    Scenario { command: "programs", play: |seed, trace| Box::pin(run::play(seed, FaultMix::Outages, trace)) };
-pub const STALLS: Scenario =
-    Scenario { command: "stalls", play: |seed, trace| Box::pin(run::play(seed, FaultMix::Stalls, trace)) };
+pub const SCENARIO: Scenario = Scenario {
+    command: "programs",
+    play: |seed, trace| Box::pin(run::play(seed, Grammar::Basic, FaultMix::Outages, trace)),
+};
+pub const STALLS: Scenario = Scenario {
+    command: "stalls",
+    play: |seed, trace| Box::pin(run::play(seed, Grammar::Basic, FaultMix::Stalls, trace)),
+};
+pub const SCOPES: Scenario = Scenario {
+    command: "scopes",
+    play: |seed, trace| Box::pin(run::play(seed, Grammar::Extended, FaultMix::Outages, trace)),
+};
 pub const SCRIPTED: Scenario =
     Scenario { command: "scripted", play: |seed, trace| Box::pin(run::play_script(seed, trace)) };
 
-/// The campaign and the invariant that detect an injected bug, if one of these two campaigns does.
+/// The campaign and the invariant that detect an injected bug, if one of these campaigns does.
 pub fn detector_of(mistake: Mistake) -> Option<(Scenario, &'static str)> {
     let invariant = match mistake {
         Mistake::BlockerNeverReported => return Some((STALLS, "stalls_have_blockers")),

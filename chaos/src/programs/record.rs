@@ -49,6 +49,8 @@ pub struct ProgramRecord {
     pub mix: FaultMix,
     /// Whether the tasks that can hang have a timeout.
     pub has_timeouts: bool,
+    /// If set, it decides how each process waits for the result before it calls `Job::finish`.
+    pub ending_seed: Option<u64>,
     /// The machines on which tasks hang.
     pub hanging: BTreeSet<usize>,
     pub stages_with_hangs: BTreeSet<Place>,
@@ -114,9 +116,12 @@ impl ProgramRecord {
 
     /// Whether a task has lost two processes, in a stage that has not ended anywhere.
     pub fn has_suspect_task(&self) -> bool {
-        let has_ended =
-            |place| self.processes.iter().flat_map(|it| &it.stages).any(|(other, _)| *other == place);
-        !self.task_losses.suspect_stages().all(has_ended)
+        !self.task_losses.suspect_stages().all(|place| self.has_ended(place))
+    }
+
+    /// Whether a stage has ended in any process.
+    pub fn has_ended(&self, place: Place) -> bool {
+        self.processes.iter().flat_map(|it| &it.stages).any(|(other, _)| *other == place)
     }
 
     /// A number that changes whenever the job advances. Repeating a task does not change it.

@@ -16,7 +16,7 @@ use super::broken_log::{break_log, has_log_panicked};
 use super::episodes::{Episode, FaultMix, MachineFault, draw_episode};
 use super::evaluate::{Flow, ProgramEvent, evaluate};
 use super::execute;
-use super::generate::{Statement, generate};
+use super::generate::{Grammar, Statement, generate};
 use super::record::{Impairment, ProgramRecord, Trigger};
 use super::scripts::{SCRIPTED_MACHINES, script};
 use crate::liveness::{Failover, Impediment, LivenessMonitor, MachineSample};
@@ -56,12 +56,13 @@ struct ProgramRun {
     liveness: LivenessMonitor,
 }
 
-pub async fn play(seed: u64, mix: FaultMix, trace: Trace) -> Checked {
+pub async fn play(seed: u64, grammar: Grammar, mix: FaultMix, trace: Trace) -> Checked {
     let mut random = Prng::new(seed);
     let machines = *random.pick(&[3, 3, 3, 4, 5]);
-    let program = generate(&mut random);
+    let program = generate(&mut random, grammar);
     let has_timeouts = mix == FaultMix::Stalls && random.chance(60);
-    let record = ProgramRecord { mix, has_timeouts, ..ProgramRecord::default() };
+    let ending_seed = (grammar == Grammar::Extended).then_some(seed);
+    let record = ProgramRecord { mix, has_timeouts, ending_seed, ..ProgramRecord::default() };
     let mut run = ProgramRun::start(seed, machines, program.into(), record, trace).await?;
     let ended = run.scenes(&mut random).await;
     run.judge().and(ended)

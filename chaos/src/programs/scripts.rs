@@ -6,7 +6,7 @@ use super::episodes::MachineFault::{BrokenLog, ExhaustedDisk, FullDisk, HungTask
 use super::episodes::{Episode, MachineFault, ProlongedStages};
 use super::evaluate::ProgramEvent::{self, FailureArrives, TaskEnds};
 use super::evaluate::mix;
-use super::generate::{StageShape, Statement, TaskBehavior};
+use super::generate::{SpawnTime, StageShape, Statement, TaskBehavior};
 
 pub const SCRIPTED_MACHINES: usize = 3;
 
@@ -34,6 +34,9 @@ fn stage(id: u64, steps: u64, behavior: TaskBehavior) -> Statement {
         has_large_results: false,
         is_streamed: true,
         behavior,
+        spawn_times: [SpawnTime::AtTheEnd; 2],
+        restores_only_in_retries: false,
+        outlasts: None,
     })
 }
 

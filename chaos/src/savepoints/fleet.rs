@@ -27,7 +27,7 @@ const POLL: Duration = Duration::from_millis(100);
 const RECOVERY: Duration = Duration::from_secs(120);
 pub const CALL_DEADLINE: Duration = Duration::from_secs(20);
 /// States of this size are chunked, and savepoints share packs of four times this size.
-const SMALL_STATE_BYTES: usize = 2000;
+pub const SMALL_STATE_BYTES: usize = 2000;
 /// Machines find the others through so many contacts, or through the store.
 const CONTACTS: usize = 2;
 /// The high bits of a log index, and so of an incarnation, count the earlier generations.

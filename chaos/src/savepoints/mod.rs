@@ -3,6 +3,7 @@
 //! A run checks that generations never overlap, that everything acknowledged before a savepoint survives, that no
 //! reliable message is lost or repeated in the surviving history, and that a job gives one result, the right one.
 
+mod departures;
 mod fleet;
 mod program;
 mod record;
@@ -16,6 +17,8 @@ use crate::scenario::Scenario;
 
 pub const SCENARIO: Scenario =
     Scenario { command: "savepoints", play: |seed, trace| Box::pin(stories::play(seed, trace)) };
+pub const DEPARTURES: Scenario =
+    Scenario { command: "departures", play: |seed, trace| Box::pin(departures::play(seed, trace)) };
 
 /// The invariant that detects an injected bug, and the seeds in which the bug can show.
 pub fn detector_of(mistake: Mistake) -> Option<(&'static str, impl Iterator<Item = u64> + Send)> {

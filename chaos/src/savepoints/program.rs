@@ -30,7 +30,7 @@ const ROUNDS: u64 = 2;
 const BLOCKS: u64 = 3;
 
 /// Bytes that are large enough to get a shared pack in the runs with small chunks.
-fn block(seed: u64) -> ByteBuf {
+pub fn block(seed: u64) -> ByteBuf {
     let mut random = Prng::new(seed);
     ByteBuf::from(Vec::from_iter((0..1100).flat_map(|_| random.any().to_le_bytes())))
 }
