@@ -295,6 +295,8 @@ fn a_failure_that_would_only_repeat_ends_the_run_with_its_cause() {
     for (outcome, code, status, text) in [
         ("finished", 70, 70, "runs no new or revised stage"),
         ("repeated", 0, 1, "only the first has run"),
+        ("finished", 78, 1, "second standin.start()"),
+        ("running", 78, 1, "correct the script"),
         ("unbound", 1, 1, "(attempt 3)"),
     ] {
         imitate_exit(&desk, outcome, code);
@@ -313,7 +315,11 @@ fn a_kept_job_takes_precedence_over_its_savepoints() {
     run("2", "first", "starting 2");
     run("2", "first", "resuming the job in ");
     run("2", "second", "this is a new job");
-    run("1", "first", "needs -n 2");
+    desk.start(&["-n", "1", "--token-file", "first"]).exits(1, &["nothing was started", "needs -n 2"]);
     fs::remove_dir(desk.path("saved/generations")).unwrap();
     run("2", "first", "this is a new job");
+    imitate_exit(&desk, "finished", 0);
+    desk.start(&["-n", "2", "--token-file", "first"]).exits_with(0);
+    fs::create_dir(desk.path("saved/generations")).unwrap();
+    desk.start(&["-n", "2", "--token-file", "first"]).exits(0, &["this is a new job"]);
 }

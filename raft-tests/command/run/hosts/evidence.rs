@@ -284,3 +284,32 @@ fn soak_needs_sshd_a_resume_does_not_drop_the_savepoint_location_by_accident() {
     }
     lab.start(&["--resume", "--env", "STANDIN_SAVEPOINTS=off"]).exits_with(70);
 }
+
+/// Imitates another command that begins a resume on this host.
+const ANNOUNCE: &str = "echo \"$(cut -d ' ' -f 1 \"$data/../job\") 1\" >\"$data/../announced\"";
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_host_that_has_missed_a_later_resume_does_not_end_the_job() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a\nb");
+    imitate(&lab, "finished", &format!("[ $host = b ] || {ANNOUNCE}"));
+    lab.start(&[]).exits(0, &["another command has resumed the job"]);
+    lab.start(&["--stop"]).exits(0, &["the job is stopped"]);
+    assert!(lab.holds_job(0) && lab.holds_job(1));
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_launcher_does_not_signal_the_processes_of_a_later_resume() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a\nb");
+    let script = format!(
+        "{ANNOUNCE}; cd \"$TEST_GATES\"; : >begun-$host\n\
+         while [ -e hosts ]; do [ $host = b ] || [ ! -e begun-b ] || exit 78; sleep 0.1; done"
+    );
+    imitate(&lab, "running", &script);
+    lab.start(&[]).exits(1, &["another command has resumed the job"]);
+    assert!(!lab.job_dir(1).join("stopped").exists() && !lab.job_dir(1).join("status").exists());
+    lab.start(&["--stop"]).exits_with(0);
+}

@@ -73,6 +73,9 @@ unless_resumed() {
     "$@"
 }
 
+# Lets `unless_resumed` decide without changing anything.
+check_resumes() { lock || :; }
+
 content() { cat "$dir/$1" 2>/dev/null; }
 number() { content "$1" | sed -n "s/^$id //p" | grep . || echo 0; }
 size() { if [ -f "$dir/$1" ]; then echo $(($(wc -c <"$dir/$1"))); else echo 0; fi; }

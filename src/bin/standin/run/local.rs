@@ -105,23 +105,33 @@ pub struct ChosenJobs {
     earlier: usize,
     /// The kept job whose savepoints a new job would recover. That would invalidate its data, which may be newer.
     predecessor: Option<KeptRun>,
+    /// The kept jobs that have this command's token and savepoint location.
+    sharers: Vec<KeptRun>,
 }
 
-/// The latest of the jobs that have this command's token and savepoint location.
-fn predecessor(earlier: &[&KeptRun], program: &JobProgram, order: &RunOrder<'_>) -> Option<KeptRun> {
+/// Exists in a job's directory once another job has started with its token and its savepoint location.
+const SUPERSEDED_FILE: &str = "superseded";
+
+fn location_sharers(kept: &[KeptRun], program: &JobProgram, order: &RunOrder<'_>) -> Vec<KeptRun> {
+    let token = order.token_file.map_or_else(|| program.token.clone(), |file| Token::load(file).ok());
+    let Some(token) = token else { return vec![] };
+    let is_same_job = |run: &&KeptRun| {
+        run.origin.shares_savepoints(&program.origin())
+            && Token::load(run.dir.join("token")).is_ok_and(|own| own.expose() == token.expose())
+    };
+    kept.iter().filter(is_same_job).cloned().collect()
+}
+
+/// The job that has used the savepoint location last, if it is still kept.
+fn predecessor(sharers: &[KeptRun], program: &JobProgram) -> Option<KeptRun> {
     // A user who has emptied the directory wants to start from the beginning.
     let location = program.savepoints()?.trim();
     if !location.contains("://") && !fs::read_dir(location).is_ok_and(|mut files| files.next().is_some()) {
         return None;
     }
-    let token = order.token_file.map_or_else(|| program.token.clone(), |file| Token::load(file).ok())?;
-    let is_same_job = |run: &&KeptRun| {
-        run.origin.shares_savepoints(&program.origin())
-            && Token::load(run.dir.join("token")).is_ok_and(|own| own.expose() == token.expose())
-    };
     let last_start =
         |run: &&KeptRun| fs::metadata(run.dir.join("run.json")).and_then(|file| file.modified()).ok();
-    earlier.iter().copied().filter(is_same_job).max_by_key(last_start).cloned()
+    sharers.iter().filter(|run| !run.dir.join(SUPERSEDED_FILE).exists()).max_by_key(last_start).cloned()
 }
 
 /// Changes nothing, and fails if the command is refused.
@@ -137,10 +147,20 @@ pub fn choose_jobs(
     let discarded = Vec::from_iter(found.extract_if(.., |run| order.discards && run.is_meant(&wanted)));
     discarded.iter().try_for_each(|run| plan::check_discard(&run.origin, &wanted)).map_err(refused)?;
     let resumed = plan::locally(&found, &wanted, processes).map_err(refused)?.cloned();
-    let earlier = Vec::from_iter(found.iter().filter(|run| run.is_meant(&wanted) && !run.is_in_use));
-    let predecessor = predecessor(&earlier, program, order).filter(|_| resumed.is_none());
-    let resumed = resumed.or_else(|| predecessor.clone().filter(|run| run.processes <= processes));
-    Ok(ChosenJobs { discarded, resumed, earlier: earlier.len(), predecessor })
+    found.retain(|run| run.is_meant(&wanted) && !run.is_in_use);
+    let sharers = location_sharers(&found, program, order);
+    let predecessor = predecessor(&sharers, program).filter(|_| resumed.is_none());
+    if let Some(KeptRun { dir, processes, .. }) = predecessor.as_ref().filter(|run| run.processes > processes)
+    {
+        return Err(format!(
+            "nothing was started: the kept job with this token and savepoint location needs -n {processes}\n  \
+             - to continue it with all its results, pass -n {processes}\n  \
+             - to use only its savepoints, which may be older, first run: standin jobs delete --unfinished {}",
+            quoted(dir.as_ref())
+        ));
+    }
+    let resumed = resumed.or_else(|| predecessor.clone());
+    Ok(ChosenJobs { discarded, resumed, earlier: found.len(), predecessor, sharers })
 }
 
 /// Opens the job to resume, or creates a new one. `dir` contains jobs, or is one.
@@ -151,7 +171,7 @@ async fn open_job(
     processes: u16,
     console: &Console,
 ) -> Result<(LockedRunDir, Token), String> {
-    let ChosenJobs { discarded, resumed, earlier, predecessor } =
+    let ChosenJobs { discarded, resumed, earlier, predecessor, sharers } =
         choose_jobs(program, order, dir, processes)?;
     let (parent, record) = (kept::parent_for(dir), KeptRunRecord::of(program));
     for run in discarded {
@@ -163,6 +183,7 @@ async fn open_job(
         let token = Token::load(run.dir.join("token")).map_err(|e| format!("cannot resume the job: {e}"))?;
         let token = job_token(order.token_file, Some(token))?;
         job.prepare_resume().map_err(|e| format!("cannot write to {}: {e}", run.dir.display()))?;
+        drop(fs::remove_file(run.dir.join(SUPERSEDED_FILE)));
         console.notify(&format!("resuming the job in {}, with its stored results", run.dir.display()));
         if predecessor.is_some() {
             console.notify(
@@ -172,14 +193,7 @@ async fn open_job(
         }
         (job, token)
     } else {
-        if let Some(run) = predecessor {
-            console.notify(&format!(
-                "continuing from the savepoints, because the job in {} needs -n {}. The recovery invalidates that \
-                 job's data, so tasks that have finished since its last savepoint run again",
-                run.dir.display(),
-                run.processes
-            ));
-        } else if earlier > 0 {
+        if earlier > 0 {
             console.notify(&format!(
                 "this is a new job. The results of {} stay unused; --resume continues from them, and --discard \
                  deletes them",
@@ -189,6 +203,11 @@ async fn open_job(
         let (token, job) =
             (job_token(order.token_file, program.token.clone())?, LockedRunDir::create(&parent).await?);
         token.save(job.path.join("token")).map_err(|e| e.to_string())?;
+        // A successful run deletes this job, and the next one must not fall back to their outdated results.
+        for run in sharers {
+            fs::write(run.dir.join(SUPERSEDED_FILE), "")
+                .map_err(|e| format!("cannot write to {}: {e}", run.dir.display()))?;
+        }
         (job, token)
     };
     job.record(&record.with_command(&order.next, Some(&job.path)))?;

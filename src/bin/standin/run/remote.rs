@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 
 use self::local_entry::LocalEntry;
@@ -170,6 +170,8 @@ struct HostSlot {
     /// How much of the standard output and the standard error has been printed. `None` before the first attachment.
     offsets: Option<[u64; 2]>,
     is_reachable: bool,
+    /// Ends the wait for a process that this launcher may not stop, because it belongs to a later resume.
+    taken_over: Rc<Notify>,
 }
 
 impl HostSlot {
@@ -178,6 +180,7 @@ impl HostSlot {
             address: survey.and_then(|survey| survey.address),
             offsets: None,
             is_reachable: survey.is_some(),
+            taken_over: Rc::default(),
         }
     }
 }
@@ -506,13 +509,22 @@ impl HostLauncher {
         Ok(())
     }
 
+    async fn call_unless_resumed(&self, slot: usize, words: &[&str]) -> Result<Vec<String>, SshError> {
+        let known = self.resumes.current.to_string();
+        self.call_simultaneously(slot, &[&["unless_resumed", &known], words].concat()).await
+    }
+
+    /// Asks all hosts first. One that has missed a later resume would accept, and the next command would then complete
+    /// the deletion on the others.
+    async fn discard_unless_resumed(&self) -> bool {
+        self.on_reachable_hosts(&["check_resumes"]).await && self.on_reachable_hosts(&["discard"]).await
+    }
+
     /// Returns false if a host has declined, because a later command has resumed the job and now owns it.
     async fn on_reachable_hosts(&self, words: &[&str]) -> bool {
-        let known = self.resumes.current.to_string();
-        let words = &[&["unless_resumed", &known], words].concat();
         let call = async |slot: usize| {
             let is_reachable = self.slots.borrow()[slot].is_reachable;
-            if is_reachable { self.call_simultaneously(slot, words).await } else { Ok(vec![]) }
+            if is_reachable { self.call_unless_resumed(slot, words).await } else { Ok(vec![]) }
         };
         let results = join_all((0..self.fleet.hosts.len()).map(call)).await;
         if let Err(text) = self.fleet.expect_all("cannot update the job on these hosts", &results) {
@@ -528,8 +540,13 @@ impl ProcessLauncher for HostLauncher {
         let mut outputs =
             [StdStream::Out, StdStream::Err].map(|stream| self.fleet.console.output(&label, stream));
         let (mut start, mut delay) = (None, RECONNECT_DELAY.0);
+        let taken_over = self.slots.borrow()[slot].taken_over.clone();
         let exit = loop {
-            match self.attach(slot, &mut start, &mut outputs, events).await {
+            let attached = tokio::select! {
+                attached = self.attach(slot, &mut start, &mut outputs, events) => attached,
+                () = taken_over.notified() => Ok(ProcessExit::Stopped),
+            };
+            match attached {
                 Ok(exit) => break exit,
                 Err(SshError::Failed(why)) => break ProcessExit::Unstartable(why),
                 Err(SshError::Unreachable(why)) => {
@@ -550,7 +567,10 @@ impl ProcessLauncher for HostLauncher {
 
     async fn stop(&self, slot: usize, is_forced: bool) {
         // The supervisor repeats the signal if the process does not exit.
-        drop(self.call_simultaneously(slot, &["signal", if is_forced { "KILL" } else { "TERM" }]).await);
+        let words = ["signal", if is_forced { "KILL" } else { "TERM" }];
+        if is_declined(&[self.call_unless_resumed(slot, &words).await]) {
+            self.slots.borrow()[slot].taken_over.notify_one();
+        }
     }
 
     async fn has_peer(&self, slot: usize) -> bool {

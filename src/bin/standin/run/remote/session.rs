@@ -207,7 +207,7 @@ impl Fleet {
             _ => None,
         };
         let owns_job = match end {
-            _ if reason_to_keep.is_none() => launcher.on_reachable_hosts(&["discard"]).await,
+            _ if reason_to_keep.is_none() => launcher.discard_unless_resumed().await,
             // The other command may have resumed the job already.
             RunEnd::Stopped => true,
             RunEnd::Finished | RunEnd::FailedAfterFinish if delivered.is_ok() => {

@@ -5,6 +5,10 @@ use std::fmt;
 use super::{DRAINED, FAILED, OTHER_ARGUMENTS, RunEnd};
 use crate::run::plan::arguments_refusal;
 
+/// Python uses the status of other arguments for these errors too.
+const PYTHON_REFUSAL: &str = "if Python has reported a second standin.start() or other bound values, none of these is \
+                              needed: correct the script as that error says, and use --resume";
+
 /// Why a slot no longer has a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProcessExit {
@@ -66,7 +70,13 @@ impl ProcessExit {
     pub(super) fn advice_against_resume(&self) -> Option<String> {
         let advice = match self {
             Self::Status { code: OTHER_ARGUMENTS, had_peer: true } => {
-                return Some(arguments_refusal().to_string());
+                return Some(format!("{}\n  - {PYTHON_REFUSAL}", arguments_refusal()));
+            }
+            Self::AfterFinish(OTHER_ARGUMENTS) => {
+                return Some(format!(
+                    "A process has exited with status 78 after the job had finished. Correct the cause, and use \
+                     --resume. If it was a second standin.start(), use one `standin run` for each job"
+                ));
             }
             Self::NeedsNewJob => {
                 "The job has finished, so it runs no new or revised stage. To get its stored result, use --resume with \
