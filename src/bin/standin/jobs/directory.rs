@@ -26,7 +26,7 @@ pub const LOCKS: [&str; 2] = ["standin-job.lock", "lock"];
 /// In the order of deletion. The files that identify a job come last, so an interrupted deletion can be repeated.
 const DATA_FILES: [&str; 8] =
     ["db", "packs", "snapshots", map::WORK_DIR, REPORT, OUTCOME, "mark", DESCRIPTION];
-const RUN_FILES: [&str; 5] = ["settings.toml", "resumed", "run.json", "token", "launcher"];
+const RUN_FILES: [&str; 6] = ["settings.toml", "resumed", "superseded", "run.json", "token", "launcher"];
 /// The start of the name of a [`JobLayout::Remote`] directory.
 pub const REMOTE_PREFIX: &str = "standin-hosts-";
 /// The start of a store's file `mark`.
