@@ -92,6 +92,9 @@ chaos: setup ## injects faults into simulated and real clusters for 15 minutes (
 	$(TARGET)/release/chaos sim --wall-minutes 1 --seeds $(or $(SEEDS),0..100000) --profile jobs --seconds 30
 	$(TARGET)/release/chaos sim --seeds $(or $(SEEDS),0..50) --profile cancelled --seconds 15
 	$(TARGET)/release/chaos programs --seeds $(or $(SEEDS),0..200)
+	$(TARGET)/release/chaos scopes --seeds $(or $(SEEDS),0..100)
+	$(TARGET)/release/chaos departures --seeds $(or $(SEEDS),0..50)
+	$(TARGET)/release/chaos directed --seeds $(or $(SEEDS),0..50)
 	$(TARGET)/release/chaos stalls --seeds $(or $(SEEDS),0..200)
 	$(TARGET)/release/chaos autoscale --seeds $(or $(SEEDS),0..500)
 	$(TARGET)/release/chaos upgrade --seeds $(or $(SEEDS),0..200)

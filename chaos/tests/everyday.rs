@@ -123,6 +123,18 @@ fn random_programs_have_the_results_of_a_sequential_evaluation() {
 }
 
 #[test]
+fn random_programs_with_scopes_have_those_results_too() {
+    let seeds = if is_thorough() { "0..100" } else { "1..4" };
+    assert_covers(&["scopes", "--seeds", seeds], &["failures that left a scope"]);
+}
+
+#[test]
+fn departures_keep_the_finished_work() {
+    let seeds = if is_thorough() { "0..40" } else { "5..7" };
+    assert_covers(&["departures", "--seeds", seeds], &["departures after a slow recovery"]);
+}
+
+#[test]
 fn degraded_jobs_finish_or_report_a_true_blocker() {
     let situations = ["blocked links", "full disks", "slow syncs", "attempts that hung", "broken logs"];
     assert_covers(&["stalls", "--seeds", if is_thorough() { "0..300" } else { "0..12" }], &situations);
@@ -200,7 +212,7 @@ fn injected_bugs_in_jobs_are_detected() {
 
 #[test]
 fn directed_faults_pass_and_detect_their_injected_bugs() {
-    assert_covers(&["directed", "--seeds", "0..3"], &["seeds passed"]);
+    assert_covers(&["directed", "--seeds", "0..5"], &["seeds passed"]);
     for mistake in ["StopHitsSuccessor", "ContactsAskedInTurn", "CreatedActorCancelled"] {
         assert_detected(mistake, "10");
     }
@@ -386,7 +398,7 @@ fn a_page_and_a_history_change_nothing_in_a_run() {
 fn every_call_is_one_line_of_json() {
     let path = file("lines", "history.jsonl");
     let run =
-        chaos(&["replay", "1", "--peers=3", "--seconds=5", "--profile=calm", "--json", "--history", &path]);
+        chaos(&["replay", "1", "--nodes=3", "--seconds=5", "--profile=calm", "--json", "--history", &path]);
     assert!(run.status.success(), "{}", text(&run));
     let summary: serde_json::Value = serde_json::from_str(&text(&run)).unwrap();
     let history = std::fs::read_to_string(path).unwrap();
