@@ -315,7 +315,7 @@ fn a_kept_job_takes_precedence_over_its_savepoints() {
     run("2", "first", "starting 2");
     run("2", "first", "resuming the job in ");
     run("2", "second", "this is a new job");
-    desk.start(&["-n", "1", "--token-file", "first"]).exits(1, &["nothing was started", "needs -n 2"]);
+    run("1", "first", "needs -n 2");
     fs::remove_dir(desk.path("saved/generations")).unwrap();
     run("2", "first", "this is a new job");
     imitate_exit(&desk, "finished", 0);

@@ -150,16 +150,8 @@ pub fn choose_jobs(
     found.retain(|run| run.is_meant(&wanted) && !run.is_in_use);
     let sharers = location_sharers(&found, program, order);
     let predecessor = predecessor(&sharers, program).filter(|_| resumed.is_none());
-    if let Some(KeptRun { dir, processes, .. }) = predecessor.as_ref().filter(|run| run.processes > processes)
-    {
-        return Err(format!(
-            "nothing was started: the kept job with this token and savepoint location needs -n {processes}\n  \
-             - to continue it with all its results, pass -n {processes}\n  \
-             - to use only its savepoints, which may be older, first run: standin jobs delete --unfinished {}",
-            quoted(dir.as_ref())
-        ));
-    }
-    let resumed = resumed.or_else(|| predecessor.clone());
+    // Release 0.1.1 recovers from the savepoints with any number of processes, so fewer cannot be refused.
+    let resumed = resumed.or_else(|| predecessor.clone().filter(|run| run.processes <= processes));
     Ok(ChosenJobs { discarded, resumed, earlier: found.len(), predecessor, sharers })
 }
 
@@ -193,7 +185,14 @@ async fn open_job(
         }
         (job, token)
     } else {
-        if earlier > 0 {
+        if let Some(run) = predecessor {
+            console.notify(&format!(
+                "continuing from the savepoints, because the job in {} needs -n {}. The recovery invalidates that \
+                 job's data, so tasks that have finished since its last savepoint run again",
+                run.dir.display(),
+                run.processes
+            ));
+        } else if earlier > 0 {
             console.notify(&format!(
                 "this is a new job. The results of {} stay unused; --resume continues from them, and --discard \
                  deletes them",
