@@ -73,10 +73,8 @@ impl ProcessExit {
                 return Some(format!("{}\n  - {PYTHON_REFUSAL}", arguments_refusal()));
             }
             Self::AfterFinish(OTHER_ARGUMENTS) => {
-                return Some(format!(
-                    "A process has exited with status 78 after the job had finished. Correct the cause, and use \
-                     --resume. If it was a second standin.start(), use one `standin run` for each job"
-                ));
+                "A process has exited with status 78 after the job had finished. Correct the cause, and use \
+                 --resume. If it was a second standin.start(), use one `standin run` for each job"
             }
             Self::NeedsNewJob => {
                 "The job has finished, so it runs no new or revised stage. To get its stored result, use --resume with \
