@@ -195,7 +195,8 @@ impl Generator<'_> {
             0 => Statement::Once { id: self.id(), is_large: self.random.chance(50) },
             1 => match self.id() {
                 id if id % 3 == 0 => Statement::Handles { id },
-                id => Statement::Chain { id, is_scoped: id % 3 == 1 },
+                // A scoped chain takes two of the four levels that the library allows.
+                id => Statement::Chain { id, is_scoped: id % 3 == 1 && branch.depth < MAX_SCOPE_DEPTH },
             },
             2 | 3 if branch.may_pause => Statement::Pause { millis: self.random.below(MAX_PAUSE_MS) },
             4 | 5 if branch.shares_names => {
