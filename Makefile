@@ -127,7 +127,7 @@ bench-python: setup dist ## benchmarks only Python jobs, beside Ray, Dask and jo
 	$(BENCH_JOBS_TOOLS)
 	$(BENCH_PYTHON) $(ARGS)
 
-bench-guard: ## fails if a hot path exceeds benches/instructions.json by 5% (ARGS=--renew updates the file)
+bench-guard: setup ## fails if a hot path exceeds benches/instructions.json by 5% (ARGS=--renew updates the file)
 	@scripts/setup valgrind
 	cd benches && cargo run --locked --release --quiet --bin guard -- $(ARGS)
 
