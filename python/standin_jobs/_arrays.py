@@ -16,14 +16,15 @@ _MAX_WORK = 10_000
 _LIBRARIES = ("pandas", "scipy", "sklearn")
 
 
-def is_array(value: object) -> bool:
-    return issubclass(type(value), getattr(sys.modules.get("numpy"), "ndarray", ()))
+def is_numpy(value: object, type_name: str) -> bool:
+    """Whether the value is an instance of this NumPy type. It does not import NumPy."""
+    return issubclass(type(value), getattr(sys.modules.get("numpy"), type_name, ()))
 
 
 def is_plain_array(value: Any) -> bool:
     """Whether this is an array whose bytes are all of its state."""
     numpy: Any = sys.modules.get("numpy")
-    return is_array(value) and type(value) in (numpy.ndarray, numpy.memmap) and not value.dtype.hasobject
+    return is_numpy(value, "ndarray") and type(value) in (numpy.ndarray, numpy.memmap) and not value.dtype.hasobject
 
 
 def _library_attributes(pickler: pickle.Pickler) -> set[int]:

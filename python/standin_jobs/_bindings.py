@@ -5,6 +5,7 @@ results. Instead, the processes agree on their digest in a stage of its own, so 
 are a stored format.
 """
 
+import argparse
 import dataclasses
 import datetime
 import decimal
@@ -12,6 +13,7 @@ import enum
 import fractions
 import functools
 import hashlib
+import math
 import pathlib
 import reprlib
 import sys
@@ -19,7 +21,8 @@ import types
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from ._captures import global_names
+from ._arrays import is_numpy
+from ._captures import attribute_paths, global_names
 from ._definitions import DEFINITION_TYPES
 from ._keys import KeyMaker, cell_contents, public_name
 
@@ -30,6 +33,9 @@ _MAX_NAME_LENGTH = 24
 #: Larger or deeper containers are data, not parameters.
 _MAX_MEMBERS = 64
 _MAX_DEPTH = 3
+#: Limits the work for a large array, because it is repeated for every stage.
+_MAX_ELEMENTS = 100_000
+_NAMESPACES = (argparse.Namespace, types.SimpleNamespace)
 
 
 class WithoutInput(Generic[R]):
@@ -40,10 +46,6 @@ class WithoutInput(Generic[R]):
 
     def __call__(self, _input: None) -> R:
         return self.function()
-
-
-def _numpy_types(*names: str) -> tuple[type, ...]:
-    return tuple(filter(None, (getattr(sys.modules.get("numpy"), name, None) for name in names)))
 
 
 def _definition_name(value: Any) -> str | None:
@@ -64,23 +66,66 @@ def _time_text(value: Any) -> str | None:
     if isinstance(value, datetime.timedelta):
         # Whole milliseconds are usual for a window or a step.
         return None if value.microseconds % 1000 else str(value)
-    if type(value) in _numpy_types("datetime64") and (seconds := value.astype("M8[s]")) == value:
+    if is_numpy(value, "datetime64") and (seconds := value.astype("M8[s]")) == value:
         return str(seconds)
     return None
+
+
+def _round_numbers(floats: Any) -> object:
+    """Removes rounding errors if all numbers have at most 6 significant digits and 8 decimals. Otherwise `None`.
+
+    Other numbers were probably computed, so they depend on the CPU, on BLAS and on the order in which results arrived.
+    Rounding those would not make them equal, because some would fall on different sides of a boundary.
+    """
+    numpy = sys.modules["numpy"]
+    with numpy.errstate(all="ignore"):
+        finite = numpy.where(numpy.isfinite(floats), floats, 0)
+        # The factor gives 999.9999999999999 the same exponent as 1000.
+        exponents = numpy.maximum(numpy.floor(numpy.log10(abs(finite) * (1 + 1e-8))) - 5, -8)
+        units = 10.0**exponents
+        digits = numpy.rint(finite / units)
+        # The tolerances are irrational, so that decimal data does not fall exactly on them.
+        if not numpy.allclose(finite, digits * units, rtol=math.pi * 1e-10, atol=math.pi * 1e-12):
+            return None
+    return digits.astype("i4"), exponents.astype("i2"), numpy.isfinite(floats), floats == numpy.inf, numpy.isnan(floats)
+
+
+def _array_text(array: Any) -> str:
+    """The shape, and a digest of the elements if they are likely to be equal in all processes."""
+    elements = None
+    # A subclass may have masked elements, or map a file that changes.
+    if type(array) is sys.modules["numpy"].ndarray:
+        sample = slice(None, None, math.ceil(array.size / _MAX_ELEMENTS) or 1)
+        if array.dtype.kind in "biuSU":
+            elements = array.flat[sample]
+        elif array.dtype == float:
+            # The errors of narrower floats are too large to recognize round numbers reliably.
+            elements = _round_numbers(array.flat[sample])
+    return f"array{array.shape}#{_digest(KeyMaker().key(elements))}"
+
+
+def _hidden_part(value: object, depth: int = 0) -> str:
+    """Stands for a value that may be a secret, which the error message must not show."""
+    return _digest(KeyMaker().key(_simple_part(value, depth)))
 
 
 def _field_value(owner: object, field: dataclasses.Field[Any], depth: int) -> object:
     """A field with `repr=False` may be a secret, so the error message must show only its digest."""
     value = getattr(owner, field.name, None)
-    return value if field.repr or depth == _MAX_DEPTH else _digest(KeyMaker().key(_simple_part(value, depth + 1)))
+    return value if field.repr or depth == _MAX_DEPTH else _hidden_part(value, depth + 1)
 
 
 def _simple_part(value: object, depth: int = 0) -> object:
     """Keeps what is likely to be a parameter, and equal in all processes. Replaces everything else by `None`."""
     if value is None:
         return b"None"
-    if isinstance(value, (int, float, complex, range, str, *_numpy_types("number", "bool_"))):
+    if isinstance(value, (int, float, complex, range, str)) or is_numpy(value, "number") or is_numpy(value, "bool_"):
         return value
+    if is_numpy(value, "ndarray"):
+        return _array_text(value)
+    if type(value) is types.SimpleNamespace:
+        # An `argparse.Namespace` is not compared as a whole, because each machine may have its own `--rank`.
+        return _hidden_part(vars(value), depth)
     if isinstance(value, bytes):
         # They may be large or secret, and the error message shows this part.
         return hashlib.sha256(value).hexdigest()
@@ -110,16 +155,41 @@ def _is_helper(variable: str, value: Any) -> bool:
     return _definition_name(value) is not None and value.__name__ in (variable, "<lambda>")
 
 
+def _used_part(code: types.CodeType, variable: str, value: object) -> object:
+    """Reduces a namespace to the attributes that the code reads. The others may differ between processes."""
+    if not isinstance(value, _NAMESPACES) or dataclasses.is_dataclass(type(value)):
+        return value
+    used = {}
+    for path in attribute_paths(code, variable):
+        part: object = value
+        names: list[str] = []
+        for name in path:
+            if not isinstance(part, _NAMESPACES) or name not in vars(part):
+                break
+            part = vars(part)[name]
+            names.append(name)
+        used[".".join(names)] = _hidden_part(part)
+    return used
+
+
 def _bound_values(function: object) -> list[object]:
     if isinstance(function, WithoutInput):
         return _bound_values(function.function)
     if isinstance(function, functools.partial):
         return [*_bound_values(function.func), *function.args, *filter(None, [function.keywords])]
     if isinstance(function, types.FunctionType) and function.__name__ == "<lambda>":
-        defaults = filter(None, [function.__defaults__, function.__kwdefaults__])
-        variables: dict[str, Any] = dict(zip(function.__code__.co_freevars, cell_contents(function), strict=True))
+        code = function.__code__
+        used_part = functools.partial(_used_part, code)
+        values = function.__defaults__ or ()
+        positional = tuple(map(used_part, code.co_varnames[code.co_argcount - len(values) :], values))
+        keywords = {name: used_part(name, value) for name, value in (function.__kwdefaults__ or {}).items()}
+        defaults = filter(None, [positional, keywords])
+        variables: dict[str, Any] = dict(zip(code.co_freevars, cell_contents(function), strict=True))
         variables |= {name: function.__globals__[name] for name in global_names(function)}
-        return [*(value for name, value in variables.items() if not _is_helper(name, value)), *defaults]
+        return [
+            *(used_part(name, value) for name, value in variables.items() if not _is_helper(name, value)),
+            *defaults,
+        ]
     return []
 
 

@@ -5,6 +5,7 @@ import dis
 import enum
 import functools
 import gc
+import itertools
 import logging
 import types
 from collections.abc import Iterator
@@ -37,6 +38,27 @@ def _operands(code: types.CodeType, operation: str) -> frozenset[str]:
 def global_names(function: types.FunctionType) -> list[str]:
     """The global variables that a function reads, without the builtins."""
     return sorted(_operands(function.__code__, "LOAD_GLOBAL") & function.__globals__.keys())
+
+
+@functools.lru_cache(maxsize=1024)
+def attribute_paths(code: types.CodeType, variable: str) -> frozenset[tuple[str, ...]]:
+    """The attributes that follow each use of a variable: `("a", "b")` for `variable.a.b`, and `()` for a bare use."""
+    # From Python 3.13, `LOAD_FAST` also passes a cell to nested code, which is not a use of its value.
+    loads = ("LOAD_DEREF",) if variable in code.co_freevars + code.co_cellvars else ("LOAD_GLOBAL", "LOAD_FAST")
+    instructions = [it for it in dis.get_instructions(code) if it.opname != "EXTENDED_ARG"]
+    paths: set[tuple[str, ...]] = set()
+    for index, instruction in enumerate(instructions):
+        if not any(load in instruction.opname for load in loads):
+            continue
+        # From Python 3.13, one instruction can load two variables.
+        *others, last = instruction.argval if isinstance(instruction.argval, tuple) else [instruction.argval]
+        if variable in others:
+            paths.add(())
+        if variable == last:
+            reads = itertools.takewhile(lambda it: it.opname in ("LOAD_ATTR", "LOAD_METHOD"), instructions[index + 1 :])
+            paths.add(tuple(it.argval for it in reads))
+    nested = (attribute_paths(it, variable) for it in code.co_consts if isinstance(it, types.CodeType))
+    return frozenset(paths).union(*nested)
 
 
 def captures(function: Any) -> Iterator[Capture]:

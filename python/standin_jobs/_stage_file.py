@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
-from ._arrays import PackedArray, is_array, is_plain_array, separated_views
+from ._arrays import PackedArray, is_numpy, is_plain_array, separated_views
 from ._code import CodePickler, compares_identity, untracked_classes, uses_name
 from ._definitions import DEFINITION_TYPES, global_generator_name, is_importable, look_up
 from ._values import PLAIN_TYPES, Definitions, name_classes, name_functions, only_classes
@@ -140,7 +140,7 @@ class _RecordPickler(CodePickler):
                 self._writer.used_functions[id(value)] = value
         elif isinstance(value, types.CodeType):
             self.lists_subclasses |= uses_name(value, "__subclasses__")
-        elif is_array(value):
+        elif is_numpy(value, "ndarray"):
             self.arrays.append(value)
             if is_plain_array(value) and value.nbytes >= MIN_SHARED_BYTES:
                 return self._writer.pack(value).reduce()

@@ -20,7 +20,7 @@ from typing import Any
 import cloudpickle
 
 from . import _process
-from ._arrays import is_array, separated_views
+from ._arrays import is_numpy, separated_views
 from ._captures import captures, is_data, mutable_ids, reachable
 from ._code import ClosurePickler
 from ._definitions import (
@@ -236,7 +236,7 @@ class _ValuePickler(ClosurePickler):
                 self.copied.append(value)
                 if self._is_progress and isinstance(value, types.FunctionType):
                     return self._reduce_with_live_globals(value)
-        elif is_array(value):
+        elif is_numpy(value, "ndarray"):
             self.arrays.append(value)
             if type(value) is sys.modules["numpy"].ndarray and not value.flags.writeable:
                 # A part of a shared array would stay read-only.

@@ -1,0 +1,78 @@
+"""A stage compares bound arrays and namespaces, except for the parts that can differ in a correct program."""
+
+import pytest
+from harness import Cluster, Site
+
+IMPORTS = """
+        import numpy as np
+        from argparse import Namespace
+        from functools import partial
+        from types import SimpleNamespace
+        from standin_jobs._bindings import bindings_check
+"""
+
+
+@pytest.mark.parametrize(
+    ("value", "function"),
+    [
+        ("np.array([rate], float)", "lambda n: int(n * value[0])"),
+        ("Namespace(rate=rate, rank=os.getpid())", "lambda n: n * value.rate"),
+        ("SimpleNamespace(rate=rate)", "partial(lambda options, n: n * options.rate, value)"),
+    ],
+)
+def test_a_resume_reuses_only_the_results_of_equal_values(site: Site, value: str, function: str) -> None:
+    site.write(f"""{IMPORTS}
+        with standin.start() as job:
+            for rate in [2, 5] if os.path.exists("edited") else [2, 3]:
+                value = {value}
+                print(job.map({function}, [1]))
+            job.fail("a bug")
+    """)
+    cluster = Cluster(site, 1)
+    cluster.start()
+    assert cluster.exits(70) == "[2]\n[3]\n"
+    site.touch("edited")
+    cluster.start()
+    assert cluster.exits(78, "check_bindings=False") == "[2]\n"
+
+
+def test_parameters_are_compared_but_not_printed(site: Site) -> None:
+    job = site.run(f"""{IMPORTS}
+        def checks(n):
+            args = Namespace(key=f"secret{{n}}", model=Namespace(depth=n))
+            options = SimpleNamespace(key=args.key, size=0)
+            values = [
+                np.array(n), np.array([n == 1]), np.array([args.key]), np.arange(10**6) * n, np.zeros((0, n)),
+                np.array([1000, n * 1e-8, np.nan, -np.inf]), np.linspace(0, n, 11), np.full((500, 500), n / 10),
+                np.zeros(n, "f4"), [np.array(n / 10)], options,
+            ]
+            functions = [partial(print, value) for value in values] + [
+                lambda: args.key.upper(), lambda: [args.model.depth for _ in "a"], lambda x, a=args: x + a.key,
+                lambda: print(options.size, options),
+            ]
+            return [bindings_check("stage", function) for function in functions]
+        print([index for index, (a, b) in enumerate(zip(checks(1), checks(2))) if a["digest"] == b["digest"]])
+        print(checks(1) == checks(1), "secret" in str(checks(1)))
+    """)
+    assert job.exits(0) == "[]\nTrue False\n"
+
+
+def test_rounding_errors_and_the_options_of_one_machine_are_not_compared(site: Site) -> None:
+    job = site.run(f"""{IMPORTS}
+        np.seterr(all="raise")
+        def digests(n):
+            args, options, cycle = Namespace(rate=1, rank=n), SimpleNamespace(rate=1, rank=n), SimpleNamespace()
+            cycle.parent = cycle
+            values = [
+                np.array([0.3, 0, 1000, 1e300]) * (1 + n * 1e-15) + n * 1e-17, np.array([np.copysign(np.nan, n)]),
+                np.array([n * 5e-324]), np.sqrt([2, 3]) + n * 1e-5, np.ones(2, "f4") + n * 1e-7,
+                np.arange(6).reshape(2, 3).copy("C" if n == 1 else "F"), np.ma.array([n], mask=True),
+                np.array([object()]), np.array([n], "M8[us]"), args, cycle, np.array([1e-12 + n * 1e-27]),
+            ]
+            functions = [partial(print, value) for value in values] + [
+                lambda x: print(args, args.rate, x.rank, args.missing), lambda: [options.rate for _ in "a"],
+            ]
+            return [bindings_check("stage", function)["digest"] for function in functions]
+        print([index for index, (a, b) in enumerate(zip(digests(1), digests(-1))) if a != b])
+    """)
+    assert job.exits(0) == "[]\n"
