@@ -35,6 +35,7 @@ _MAX_MEMBERS = 64
 _MAX_DEPTH = 3
 #: Limits the work for a large array, because it is repeated for every stage.
 _MAX_ELEMENTS = 100_000
+_MAX_BYTES = 8_000_000
 _NAMESPACES = (argparse.Namespace, types.SimpleNamespace)
 
 
@@ -95,7 +96,7 @@ def _array_text(array: Any) -> str:
     elements = None
     # A subclass may have masked elements, or map a file that changes.
     if type(array) is sys.modules["numpy"].ndarray:
-        sample = slice(None, None, math.ceil(array.size / _MAX_ELEMENTS) or 1)
+        sample = slice(None, None, math.ceil(max(1, array.size / _MAX_ELEMENTS, array.nbytes / _MAX_BYTES)))
         if array.dtype.kind in "biuSU":
             elements = array.flat[sample]
         elif array.dtype == float:
@@ -104,7 +105,7 @@ def _array_text(array: Any) -> str:
     return f"array{array.shape}#{_digest(KeyMaker().key(elements))}"
 
 
-def _hidden_part(value: object, depth: int = 0) -> str:
+def _hidden_part(value: object, depth: int) -> str:
     """Stands for a value that may be a secret, which the error message must not show."""
     return _digest(KeyMaker().key(_simple_part(value, depth)))
 
@@ -136,8 +137,8 @@ def _simple_part(value: object, depth: int = 0) -> object:
         return f"{type(value).__name__}.{value.value if isinstance(value, enum.Flag) else value.name}"
     if text := _time_text(value) or _definition_name(value):
         return text
-    if isinstance(value, functools.partial):
-        value = [value.func, *_bound_values(value)]
+    if isinstance(value, functools.partial) and depth < _MAX_DEPTH:
+        value = [value.func, *_bound_values(value, depth + 1)]
     elif dataclasses.is_dataclass(kind := type(value)):
         fields = {it.name: _field_value(value, it, depth) for it in dataclasses.fields(kind) if it.compare}
         value = fields | {"__class__": kind.__name__}
@@ -155,7 +156,7 @@ def _is_helper(variable: str, value: Any) -> bool:
     return _definition_name(value) is not None and value.__name__ in (variable, "<lambda>")
 
 
-def _used_part(code: types.CodeType, variable: str, value: object) -> object:
+def _used_part(code: types.CodeType, depth: int, variable: str, value: object) -> object:
     """Reduces a namespace to the attributes that the code reads. The others may differ between processes."""
     if not isinstance(value, _NAMESPACES) or dataclasses.is_dataclass(type(value)):
         return value
@@ -168,18 +169,20 @@ def _used_part(code: types.CodeType, variable: str, value: object) -> object:
                 break
             part = vars(part)[name]
             names.append(name)
-        used[".".join(names)] = _hidden_part(part)
-    return used
+        if (simple := _simple_part(part, depth)) is not None:
+            used[".".join(names)] = _digest(KeyMaker().key(simple))
+    # Like any other object that is not compared, it must leave no trace in the digest.
+    return used or object()
 
 
-def _bound_values(function: object) -> list[object]:
+def _bound_values(function: object, depth: int = 0) -> list[object]:
     if isinstance(function, WithoutInput):
-        return _bound_values(function.function)
+        return _bound_values(function.function, depth)
     if isinstance(function, functools.partial):
-        return [*_bound_values(function.func), *function.args, *filter(None, [function.keywords])]
+        return [*_bound_values(function.func, depth), *function.args, *filter(None, [function.keywords])]
     if isinstance(function, types.FunctionType) and function.__name__ == "<lambda>":
         code = function.__code__
-        used_part = functools.partial(_used_part, code)
+        used_part = functools.partial(_used_part, code, depth)
         values = function.__defaults__ or ()
         positional = tuple(map(used_part, code.co_varnames[code.co_argcount - len(values) :], values))
         keywords = {name: used_part(name, value) for name, value in (function.__kwdefaults__ or {}).items()}

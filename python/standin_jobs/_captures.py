@@ -5,7 +5,6 @@ import dis
 import enum
 import functools
 import gc
-import itertools
 import logging
 import types
 from collections.abc import Iterator
@@ -40,25 +39,48 @@ def global_names(function: types.FunctionType) -> list[str]:
     return sorted(_operands(function.__code__, "LOAD_GLOBAL") & function.__globals__.keys())
 
 
+def _parameters(code: types.CodeType) -> tuple[str, ...]:
+    return code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+
+
+def _leading_attributes(instructions: list[dis.Instruction]) -> Iterator[str]:
+    """Follows the jump in `(a if test else b).name`, which only some versions of Python optimize away."""
+    target = 0
+    for instruction in instructions:
+        if instruction.offset < target:
+            continue
+        if instruction.opname == "JUMP_FORWARD":
+            target = instruction.argval
+        elif instruction.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+            yield instruction.argval
+        else:
+            return
+
+
 @functools.lru_cache(maxsize=1024)
 def attribute_paths(code: types.CodeType, variable: str) -> frozenset[tuple[str, ...]]:
     """The attributes that follow each use of a variable: `("a", "b")` for `variable.a.b`, and `()` for a bare use."""
     # From Python 3.13, `LOAD_FAST` also passes a cell to nested code, which is not a use of its value.
-    loads = ("LOAD_DEREF",) if variable in code.co_freevars + code.co_cellvars else ("LOAD_GLOBAL", "LOAD_FAST")
+    if variable in _parameters(code):
+        load = "LOAD_DEREF" if variable in code.co_cellvars else "LOAD_FAST"
+    else:
+        load = "LOAD_DEREF" if variable in code.co_freevars else "LOAD_GLOBAL"
     instructions = [it for it in dis.get_instructions(code) if it.opname != "EXTENDED_ARG"]
     paths: set[tuple[str, ...]] = set()
     for index, instruction in enumerate(instructions):
-        if not any(load in instruction.opname for load in loads):
+        if load not in instruction.opname:
             continue
         # From Python 3.13, one instruction can load two variables.
         *others, last = instruction.argval if isinstance(instruction.argval, tuple) else [instruction.argval]
         if variable in others:
             paths.add(())
         if variable == last:
-            reads = itertools.takewhile(lambda it: it.opname in ("LOAD_ATTR", "LOAD_METHOD"), instructions[index + 1 :])
-            paths.add(tuple(it.argval for it in reads))
-    nested = (attribute_paths(it, variable) for it in code.co_consts if isinstance(it, types.CodeType))
-    return frozenset(paths).union(*nested)
+            paths.add(tuple(_leading_attributes(instructions[index + 1 :])))
+    for nested in code.co_consts:
+        # Nested code may have its own variable of the same name.
+        if isinstance(nested, types.CodeType) and variable not in _parameters(nested):
+            paths |= attribute_paths(nested, variable)
+    return frozenset(paths)
 
 
 def captures(function: Any) -> Iterator[Capture]:

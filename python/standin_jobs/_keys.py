@@ -26,10 +26,18 @@ def _digest(kind: type, data: bytes | bytearray | memoryview) -> str:
     return f"{kind.__name__}#{hashlib.sha256(data).hexdigest()[:32]}"
 
 
+def _module_name(value: object, name: str) -> str:
+    """From Python 3.14, `whichmodule` fails for what cannot be imported, such as a lambda or a local class."""
+    try:
+        return str(getattr(value, "__module__", None) or pickle.whichmodule(value, name))  # type: ignore[attr-defined]
+    except pickle.PicklingError:
+        return "__main__"
+
+
 def public_name(value: Any, name: str | None = None) -> str:
     """Libraries rename their private modules between versions, so those are left out."""
     name = name or value.__qualname__
-    package, *modules = pickle.whichmodule(value, name).split(".")  # type: ignore[attr-defined]
+    package, *modules = _module_name(value, name).split(".")
     return ".".join([package, *(module for module in modules if not module.startswith("_")), name])
 
 

@@ -71,8 +71,30 @@ def test_rounding_errors_and_the_options_of_one_machine_are_not_compared(site: S
             ]
             functions = [partial(print, value) for value in values] + [
                 lambda x: print(args, args.rate, x.rank, args.missing), lambda: [options.rate for _ in "a"],
+                lambda x: (options if x else args).rate + 1, lambda x: (args.rate, [args.rank for args in x]),
+                lambda x: max(x, key=lambda args: args.rank) * args.rate,
             ]
             return [bindings_check("stage", function)["digest"] for function in functions]
         print([index for index, (a, b) in enumerate(zip(digests(1), digests(-1))) if a != b])
     """)
     assert job.exits(0) == "[]\n"
+
+
+def test_a_fix_may_pass_a_namespace_of_which_nothing_is_compared(site: Site) -> None:
+    job = site.run(f"""{IMPORTS}
+        rate, args = 2, Namespace(log=object())
+        print(bindings_check("stage", lambda: rate) == bindings_check("stage", lambda: (rate, args, args.log)))
+    """)
+    assert job.exits(0) == "True\n"
+
+
+def test_the_work_is_limited_for_cycles_and_long_strings(site: Site) -> None:
+    job = site.run(f"""{IMPORTS}
+        import tracemalloc
+        options = SimpleNamespace(texts=np.zeros(10_000, "U2000"))
+        options.score = partial(lambda weight, x: print(options, weight, x), 2)
+        tracemalloc.start()
+        bindings_check("stage", lambda x: options.score(options.texts[x]))
+        print(tracemalloc.get_traced_memory()[1] < options.texts.nbytes / 4)
+    """)
+    assert job.exits(0) == "True\n"
