@@ -30,7 +30,8 @@ for _ in 1 2 3 4 5; do
     for file in $(grep -l -s '^State:.Z' /proc/[0-9]*/status); do files="${file%/*}/task/*/environ $files"; done
     marked=$(grep -l -s -e "TASK_MARK_$1=" -e "^Max file locks  *$1" $files)
     for file in $(grep -l -s "^Max file locks  *1$1" /proc/[0-9]*/limits); do
-        kept=$(tr '\0' '\n' <"${file%/*}/environ" | cut -d = -f 1 | grep -c -x -F -e "$2")
+        variables=$(tr '\0' '\n' <"${file%/*}/environ") || continue
+        kept=$(printf '%s\n' "$variables" | cut -d = -f 1 | grep -c -x -F -e "$2")
         [ $((${kept:-$3} * 2)) -gt "$3" ] || marked="$marked $file"
     done
     [ -n "$marked" ] || break
@@ -102,7 +103,10 @@ mod tests {
     fn the_provisional_limit_identifies_only_a_process_that_has_cleared_its_variables() {
         let owner = format!("{:09}", std::process::id());
         let start = |command: &mut Command| {
-            let process = command.stdin(Stdio::piped()).spawn().unwrap();
+            let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            // A process shows no variables until its `exec` is complete.
+            std::io::Write::write_all(process.stdin.as_mut().unwrap(), b"\n").unwrap();
+            std::io::Read::read_exact(process.stdout.as_mut().unwrap(), &mut [0]).unwrap();
             marks::set_limit(Pid::from_child(&process), format!("1{owner}000000000").parse().ok());
             process
         };
