@@ -59,7 +59,8 @@ impl<R: DeserializeOwned> Results<R> {
     /// # Errors
     /// [`JobError::Task`] reports the failure of one task, and more results may follow. Any other error means that
     /// this process lacks results, so propagate it. If the program calls this method again instead, its later stages
-    /// fail with the same error, as do the enclosing loop and [`Job::finish`].
+    /// fail with the same error, as do the enclosing loop and [`Job::finish`]. That check does not cover a spawned
+    /// tokio task that reads the stream after the end of its round or scope.
     pub async fn next(&mut self) -> Option<Result<(usize, R), JobError>> {
         if let Some(error) = self.fatal.take() {
             self.scope.note_skipped_error(error);
