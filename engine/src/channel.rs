@@ -345,6 +345,15 @@ impl<T, B> Receiver<T, B> {
     /// The number of the poll of the task that this is a part of, or [`NO_POLL`], spares a second look.
     #[inline]
     pub(crate) fn poll_next(&mut self, task: &mut Context<'_>, poll: u64) -> Poll<Option<T>> {
+        // An item that has arrived since the last look wakes this task after this poll.
+        if poll != NO_POLL && poll == self.awaited_in && self.taken.is_empty() {
+            return Poll::Pending;
+        }
+        self.poll_item(task, poll)
+    }
+
+    #[inline]
+    fn poll_item(&mut self, task: &mut Context<'_>, poll: u64) -> Poll<Option<T>> {
         ready!(pin!(consume_budget()).poll(task));
         if self.taken.is_empty() {
             ready!(self.poll_take(task, poll));
@@ -370,10 +379,6 @@ impl<T, B> Receiver<T, B> {
 
     /// Takes all that waits; nothing if that was all.
     fn poll_take(&mut self, task: &mut Context<'_>, poll: u64) -> Poll<()> {
-        // Whatever came since wakes this task after this poll, so there is no need to look.
-        if poll != NO_POLL && poll == self.awaited_in {
-            return Poll::Pending;
-        }
         let mut inner = self.shared.lock();
         if inner.spares.len() < self.spares.len() {
             std::mem::swap(&mut inner.spares, &mut self.spares);
