@@ -2,9 +2,11 @@
 //! clock that stands still while there is work. So nothing else happens meanwhile, and twice the same work is twice the
 //! same.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use standin::actor::ActorRef;
@@ -24,6 +26,8 @@ const LOCAL: u64 = 500;
 const REMOTE: u64 = 50;
 /// Callers that ask at once.
 const AT_ONCE: u64 = 16;
+/// How many tasks a remote call passes through. Longer head starts repeat the patterns of shorter ones.
+const TURNS_PER_ROUND_TRIP: u64 = 12;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const WHOLE: [Piece; 6] = [
@@ -100,14 +104,31 @@ async fn start(peers: usize) -> Result<(Vec<Peer>, ActorRef<Sum>), Failure> {
     Ok((all, sum))
 }
 
+/// Lets all other ready tasks run this many times. Unlike `yield_now`, it does not wait until they are idle.
+async fn skip_turns(mut turns: u64) {
+    poll_fn(|task| {
+        let Some(left) = turns.checked_sub(1) else { return Poll::Ready(()) };
+        turns = left;
+        task.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
 /// So many callers ask the actor so often, each one after the other.
+///
+/// On one thread, the first caller keeps its head start, which decides whether a remote call of all callers takes two,
+/// four or six packets. Each round therefore uses another head start.
 fn asks(peers: usize, callers: u64, each: u64) -> Result<Round, Failure> {
     let Small { runtime, peers, sum } = Small::start(peers)?;
+    let mut head_starts = (0..TURNS_PER_ROUND_TRIP).cycle();
     Ok(Box::new(move |measure| {
+        let head_start = head_starts.next().filter(|_| peers.len() > 1).unwrap_or(0);
         measure(&mut || {
-            let caller = |_| {
+            let caller = |index| {
                 let (peer, sum) = (peers[0].clone(), sum.clone());
                 async move {
+                    skip_turns(if index == 0 { 0 } else { head_start }).await;
                     for _ in 0..each {
                         peer.ask(&sum, Add(1)).await.expect("the actor answers");
                     }
