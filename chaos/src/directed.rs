@@ -1,5 +1,6 @@
 //! Sequences of faults that need more exact timing than a plan has. The seeds take turns among them.
 
+mod eager_router;
 mod restore_hook;
 mod survivors;
 
@@ -16,7 +17,7 @@ use crate::work::names::{self, Name, WhoMadeYou};
 pub const SCENARIO: Scenario =
     Scenario { command: "directed", play: |seed, trace| Box::pin(play(seed, trace)) };
 
-const CASES: u64 = 5;
+const CASES: u64 = 6;
 
 const ONE_LIFE: &str = "a_stop_ends_one_life";
 const SURVIVES: &str = "a_created_actor_is_not_cancelled";
@@ -39,6 +40,7 @@ async fn play(seed: u64, trace: Trace) -> Checked {
     match seed % CASES {
         3 => restore_hook::play(seed, trace).await,
         4 => survivors::play(seed, trace).await,
+        5 => eager_router::play(seed, trace).await,
         _ => play_with_slow_disks(seed).await,
     }
 }

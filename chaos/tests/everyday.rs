@@ -212,7 +212,7 @@ fn injected_bugs_in_jobs_are_detected() {
 
 #[test]
 fn directed_faults_pass_and_detect_their_injected_bugs() {
-    assert_covers(&["directed", "--seeds", "0..5"], &["seeds passed"]);
+    assert_covers(&["directed", "--seeds", "0..6"], &["seeds passed"]);
     for mistake in ["StopHitsSuccessor", "ContactsAskedInTurn", "CreatedActorCancelled"] {
         assert_detected(mistake, "10");
     }

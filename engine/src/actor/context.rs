@@ -128,7 +128,7 @@ impl<A: Actor> Context<A> {
     /// order in which they were sent. The reply is discarded; to respond, the receiver must send a separate message.
     ///
     /// With [`Outbox::Held`], the default, this call triggers a checkpoint, and the message is sent once that
-    /// checkpoint is durable. With [`Outbox::Eager`], the message is sent as soon as the handler returns.
+    /// checkpoint is durable. With [`Outbox::Eager`], the message is normally sent as soon as the handler returns.
     ///
     /// The message waits in the outbox while its receiver is unavailable. When the outbox is half full, the actor
     /// applies backpressure by delaying new messages. If the receiver was stopped or never existed,

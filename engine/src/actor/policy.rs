@@ -49,9 +49,12 @@ pub enum Outbox {
     /// handler sends must therefore not depend on the order in which messages from different senders arrive, on plain
     /// calls, on randomness or on a clock.
     ///
-    /// All receivers share one sequence, so the order of the sends must be the same too, even between different
-    /// receivers. An actor that forwards the messages of several senders as they arrive must not be eager: a failure
-    /// would lose some messages and duplicate others.
+    /// Each receiver's messages must also have the same order. An actor that forwards the messages of several senders
+    /// to one receiver as they arrive must not be eager: a failure would lose some messages and duplicate others. The
+    /// order between different receivers may change, unless the actor has had more than 16,384 receivers, was created
+    /// with another policy, or was created before the upgrade to 0.1.2 was finalized.
+    ///
+    /// In a cluster with savepoints, messages that follow a session's message wait for a checkpoint.
     ///
     /// While it catches up, the actor can also receive responses to messages that it has not yet sent again. MillWheel
     /// calls this mode *weak productions*.

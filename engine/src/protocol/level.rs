@@ -17,7 +17,7 @@
 //! - Level 6: a failed creation is cancelled only while its actor has no checkpoint, and only the current activation
 //!   can stop its own actor. A late report of a missing copy cannot remove the last holder.
 //! - Level 7: a job's values have no host, and are read from disk. Savepoints share packs. A leader may
-//!   compress the entries that it sends.
+//!   compress the entries that it sends. A new eager actor numbers its messages separately for each receiver.
 
 use serde::{Deserialize, Serialize};
 

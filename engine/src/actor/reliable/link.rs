@@ -100,6 +100,16 @@ pub trait ReliableLink: Send + Sync + 'static {
         false
     }
 
+    /// Whether all peers can restore an outbox that numbers its messages separately for each receiver.
+    fn allows_receiver_counters(&self) -> bool {
+        false
+    }
+
+    /// Whether this peer has a savepoint location.
+    fn has_savepoints(&self) -> bool {
+        false
+    }
+
     /// Waits, for a short time at most, until this peer has applied everything that was committed before the call.
     /// Returns whether it has.
     fn catch_up(&self) -> BoxFuture<'static, bool> {

@@ -145,13 +145,11 @@ impl ReliableSender {
         })
     }
 
-    fn deliver(
-        &self,
-        OutboxBatch { to, lane, life, answered, items, timed_out_ms }: OutboxBatch,
-        may_wait: bool,
-    ) -> BoxFuture<'static, Returned> {
+    fn deliver(&self, mut batch: OutboxBatch, may_wait: bool) -> BoxFuture<'static, Returned> {
         let (first, last) =
-            (items.first().map_or(0, |first| first.seq), items.last().map_or(0, |last| last.seq));
+            (batch.items.first().map_or(0, |first| first.seq), batch.items.last().map_or(0, |last| last.seq));
+        let renumbering = self.outbox.number_for_receiver(&mut batch);
+        let OutboxBatch { to, lane, life, answered, items, timed_out_ms } = batch;
         let precedes_barrier = self.outbox.precedes_barrier(&to, first);
         let (from, extension) =
             (self.me.clone(), BatchExtension { generation: self.generation, precedes_barrier, timed_out_ms });
@@ -161,7 +159,11 @@ impl ReliableSender {
         let started = Instant::now();
         let delivered = if may_wait { self.link.deliver(batch) } else { self.link.deliver_at_once(batch) };
         Box::pin(async move {
-            let end = match delivered.await {
+            let mut receipt = delivered.await;
+            if let Some(renumbering) = renumbering {
+                receipt = renumbering.translate(receipt);
+            }
+            let end = match receipt {
                 Receipt::Durable(replies) => SendOutcome::Delivered(covered_from..=last, replies),
                 Receipt::Partly { up_to, replies } if (first..last).contains(&up_to) => {
                     SendOutcome::Partly(covered_from..=up_to, replies)

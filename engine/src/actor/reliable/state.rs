@@ -94,6 +94,8 @@ pub(crate) struct ReliableState {
     sweep_by: Option<(Mono, Duration)>,
     /// The number of the message that is being handled.
     stamp: u64,
+    /// Until the message with this number is durable, an eager outbox sends only what a checkpoint holds.
+    held_until: u64,
     sent: bool,
     /// The weight of the outbox before that handler's first send.
     backlog: usize,
@@ -130,10 +132,18 @@ impl ReliableState {
             sweep_at: (SESSIONS_BEFORE_SWEEP, REPLIES_BEFORE_SWEEP),
             sweep_by: None,
             stamp: 0,
+            held_until: 0,
             sent: false,
             backlog: 0,
             was_full: false,
             heavy: None,
+        }
+    }
+
+    /// Chooses how a new actor numbers its messages. Its first checkpoint records that before any message leaves.
+    pub(crate) fn begin_life(&mut self) {
+        if self.mode == Mode::Eager && self.link().allows_receiver_counters() {
+            self.sender.outbox = ReliableOutbox::with_receiver_counters();
         }
     }
 
@@ -148,7 +158,10 @@ impl ReliableState {
     ) -> Result<Rope, CodecError> {
         self.sweep(now);
         let outbox = &self.sender.outbox;
-        let has_sessions = !self.inbox.is_empty() || outbox.newest() > 0 || outbox.is_closed();
+        let has_sessions = !self.inbox.is_empty()
+            || outbox.newest() > 0
+            || outbox.is_closed()
+            || outbox.has_receiver_counters();
         if !has_sessions && self.dead.is_empty() && timers.is_empty() && watched.is_empty() && late.is_empty()
         {
             return Ok(Rope::default());
@@ -206,6 +219,22 @@ impl ReliableState {
     /// Tells the users of this peer.
     pub(crate) fn tell(&self, event: Event) {
         self.sender.link.emit(event);
+    }
+
+    /// Message number `stamp` is a reliable one. A recovery from a savepoint ends all sessions, so their messages are
+    /// not replayed. A receiver that was ahead of this actor would then discard its next messages as duplicates.
+    pub(crate) fn note_source(&mut self, from: &MessageSource, stamp: u64) {
+        if self.mode == Mode::Eager
+            && matches!(from, MessageSource::Client(_))
+            && self.link().has_savepoints()
+        {
+            self.held_until = stamp;
+        }
+    }
+
+    /// Whether an eager outbox has messages that may be waiting for a checkpoint. See [`ReliableState::note_source`].
+    pub(crate) fn is_holding(&self, durable: u64) -> bool {
+        durable < self.held_until && !self.is_drained()
     }
 
     /// The handler of message number `stamp` is about to run.
@@ -271,6 +300,7 @@ impl ReliableState {
             self.backlog = self.sender.outbox.weight();
         }
         let content = OutgoingMessage { name, payload, is_ask: false };
+        let had_counters_left = !self.sender.outbox.is_out_of_counters();
         let number = match life {
             Some(life) => self.sender.push_to_life(to, life, content, self.stamp),
             None => self.sender.push(to, content, self.stamp),
@@ -282,8 +312,12 @@ impl ReliableState {
             }
             return Err(SendError::Full);
         }
+        if had_counters_left && self.sender.outbox.is_out_of_counters() {
+            crate::warn!(actor = %self.sender.me,
+                "an eager actor has too many receivers to number their messages separately");
+        }
         self.sent = true;
-        self.sender.has_pending_work |= self.mode == Mode::Eager;
+        self.sender.has_pending_work |= self.mode == Mode::Eager && self.stamp > self.held_until;
         Ok(())
     }
 
@@ -298,7 +332,8 @@ impl ReliableState {
 
     /// Sends off all that may leave, given how far the checkpoints reach.
     pub(crate) fn run_jobs(&mut self, durable: u64) {
-        self.sender.run_jobs(if self.mode == Mode::Eager { u64::MAX } else { durable });
+        let is_eager = self.mode == Mode::Eager && !self.is_holding(durable);
+        self.sender.run_jobs(if is_eager { u64::MAX } else { durable });
     }
 
     pub(crate) fn poll_returned(&mut self, task: &mut Task<'_>) -> Poll<Returned> {

@@ -86,6 +86,7 @@ impl<A: Actor> RunningActor<A> {
     pub(super) fn soon(&mut self) -> Mono {
         match self.ctx.reliable().mode() {
             Outbox::Held => Mono(0),
+            Outbox::Eager if self.ctx.reliable().is_holding(self.checkpoints.durable()) => Mono(0),
             Outbox::Eager => self.activation.gate.now() + EAGER_CHECKPOINT_DELAY,
         }
     }

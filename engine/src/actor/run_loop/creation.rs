@@ -84,6 +84,7 @@ impl<A: Actor> RunningActor<A> {
     /// Why it cannot be.
     async fn begin_life(&mut self, state: Option<Bytes>) -> Result<Option<Reason>, End> {
         self.checkpoints.begin_life();
+        self.ctx.reliable().begin_life();
         self.ctx.begin(self.checkpoints.next_number(), false, false);
         self.activation.note_handling(Some(self.activation.gate.now()));
         let after = before_life(&self.activation, Begin.open(&mut self.actor, &mut self.ctx)).await;

@@ -147,6 +147,7 @@ impl<A: Actor> RunningActor<A> {
         let seq = reliable.seq;
         let poison = self.activation.restarts().is_poison(from, seq);
         let can_wait = !self.blocks_outbox(from);
+        self.ctx.reliable().note_source(from, self.checkpoints.next_number());
         match letter {
             Ok(_) if poison => {
                 let why = format!("{MAX_PANICS_PER_MESSAGE} times");

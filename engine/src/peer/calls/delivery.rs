@@ -14,7 +14,9 @@ use crate::peer::calls::Calls;
 use crate::peer::calls::stalled_receivers::are_all_hosts_unavailable;
 use crate::protocol::actor_watch::ObservedActor;
 use crate::protocol::event::Event;
+use crate::protocol::level::Level;
 use crate::protocol::reliable::{MessageSource, Receipt, ReliableBatch, SenderStanding};
+use crate::protocol::savepoint::SETTINGS_LABEL;
 use crate::protocol::state::State;
 use crate::transport::{Dest, Lane, Refusal, Reply};
 use crate::wire::{decode, encode};
@@ -127,6 +129,17 @@ impl ReliableLink for ReliableDelivery {
     fn is_outdated(&self) -> bool {
         // A peer that is gone must not discard anything.
         self.0.upgrade().is_none_or(|calls| calls.is_outdated())
+    }
+
+    fn allows_receiver_counters(&self) -> bool {
+        self.0.upgrade().and_then(|calls| calls.own.state(|s| s.extension.level)) >= Some(Level::LARGE_DATA)
+    }
+
+    fn has_savepoints(&self) -> bool {
+        let Some(calls) = self.0.upgrade() else { return true };
+        let is_declared =
+            |s: &State| Some(s.members.get(&calls.own.node)?.labels.contains_key(SETTINGS_LABEL));
+        calls.own.state(is_declared).flatten().unwrap_or(true)
     }
 
     fn catch_up(&self) -> BoxFuture<'static, bool> {

@@ -91,6 +91,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.value("delete values", Command::DeleteValues { values: vec![actor("1")] });
     to.value("seal value", Command::SealValue { value: actor("1") });
     to.value("kind and home of values", [VALUE_KIND, VALUE_HOME].map(str::to_owned));
+    sessions::eager_outbox(to);
 }
 
 /// With all that it can have in release 2a3b924.

@@ -62,6 +62,15 @@ pub(super) fn closed_outbox(to: &mut Samples) {
     to.frames("closed outbox with a lane for a later life", [outbox]);
 }
 
+pub(super) fn eager_outbox(to: &mut Samples) {
+    let mut outbox = ReliableOutbox::with_receiver_counters();
+    for receiver in ["1", "2", "1"] {
+        let content = OutgoingMessage { name: "add", payload: vec![7; 3], is_ask: false };
+        outbox.push(&actor(receiver), || Some(50), content, 0).unwrap();
+    }
+    to.frames("outbox with receiver counters", [ReliableOutbox::with_receiver_counters(), outbox]);
+}
+
 /// A session table: what it was in memory besides does not come back.
 fn kept(name: &str, to: &mut Samples, inbox: &Inbox) {
     to.note(inbox);

@@ -67,7 +67,7 @@ pub enum SenderStanding {
 /// One reliable message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReliableMessage {
-    /// Its number: rises with every message of the sender, whatever the target.
+    /// Its number: higher than that of every earlier message from the sender to this target.
     pub seq: u64,
     /// The number of the message that must be taken before this one; 0 if there is none.
     pub after: u64,

@@ -1,5 +1,7 @@
 //! The sender's half.
 
+mod receiver_counters;
+
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -52,6 +54,8 @@ extension! {
         successors: BTreeMap<ActorId, VecDeque<OutboxLane>>,
         /// Whether the sender has asked to stop. It ends when the outbox is empty.
         is_closed: bool,
+        /// How many messages each receiver was sent, if the outbox numbers them separately. It needs level 7.
+        sent_to: Option<BTreeMap<ActorId, u64>>,
     }
 }
 
@@ -215,6 +219,7 @@ impl ReliableOutbox {
         self.messages += 1;
         self.bytes += kept.weight();
         lane.waiting.push_back(kept);
+        self.count_message(to);
         if !self.pending.contains(to) {
             self.pending.insert(to.clone());
         }
@@ -349,10 +354,12 @@ impl ReliableOutbox {
 
     /// How many messages wait for each target.
     pub(crate) fn backlog(&self) -> impl Iterator<Item = (&ActorId, usize)> {
-        self.lanes.iter().map(|(to, first)| {
-            let later = self.extension.successors.get(to).into_iter().flatten();
-            (to, first.waiting.len() + later.map(|lane| lane.waiting.len()).sum::<usize>())
-        })
+        self.lanes.iter().map(|(to, first)| (to, self.backlog_of(to, first)))
+    }
+
+    fn backlog_of(&self, to: &ActorId, first: &OutboxLane) -> usize {
+        let later = self.extension.successors.get(to).into_iter().flatten();
+        first.waiting.len() + later.map(|lane| lane.waiting.len()).sum::<usize>()
     }
 
     /// The number of the oldest message that waits for a target.

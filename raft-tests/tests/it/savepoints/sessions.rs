@@ -1,7 +1,7 @@
-//! Every kind of call tells a client that a recovery has ended its session.
+//! A recovery ends all sessions. Every kind of call tells the client, and no actor relies on their replay.
 
 use serde::{Deserialize, Serialize};
-use standin::actor::ReplyTo;
+use standin::actor::{Outbox, Policy, ReplyTo};
 use standin::client::Session;
 use standin::identity::Role;
 use standin::prelude::*;
@@ -61,13 +61,32 @@ impl Handler<AddLater> for Till {
     }
 }
 
+/// Forwards additions to a till.
+#[derive(Serialize, Deserialize)]
+struct EagerClerk(ActorRef<Till>);
+
+impl Actor for EagerClerk {
+    const KIND: &'static str = "clerk";
+
+    fn policy() -> Policy {
+        Policy { outbox: Outbox::Eager, ..Policy::default() }
+    }
+}
+
+impl Handler<Add> for EagerClerk {
+    async fn handle(&mut self, Add(n): Add, ctx: &mut Context<Self>) -> u64 {
+        ctx.send(&self.0, Add(n)).unwrap();
+        n
+    }
+}
+
 /// A client's session has added 10 to the till since the last savepoint.
 async fn after_a_savepoint() -> (Cluster, Client, Session, ActorRef<Till>) {
     let store = MemoryLocation::new("job");
     let cluster = start(3, move |peer| {
         let peer = peer.kind(Kind::of::<Till>().handles::<Add>().handles::<Sum>().handles::<AddLater>());
         let peer = peer.clients(([127, 0, 0, 1], 7401).into()).savepoints(store.location());
-        peer.recover_after(Duration::from_secs(5))
+        peer.kind(Kind::of::<EagerClerk>().handles::<Add>()).recover_after(Duration::from_secs(5))
     })
     .await;
     let till = cluster.peer(0).create("till", Till::default(), Placement::Spread).await.unwrap();
@@ -79,13 +98,39 @@ async fn after_a_savepoint() -> (Cluster, Client, Session, ActorRef<Till>) {
     (cluster, client, session, till)
 }
 
-/// Replaces all machines, and waits until the till has been rolled back.
-async fn roll_back(cluster: &mut Cluster, client: &Client, till: &ActorRef<Till>) {
+async fn replace_all(cluster: &mut Cluster) {
     (0..3).for_each(|at| cluster.kill(at));
     for at in 0..3 {
         cluster.replace_at_same_address_unjoined(at).await.unwrap();
     }
+}
+
+/// Replaces all machines, and waits until the till has been rolled back.
+async fn roll_back(cluster: &mut Cluster, client: &Client, till: &ActorRef<Till>) {
+    replace_all(cluster).await;
     assert_eq!(client.ask_within(till, Sum, 2 * PATIENCE).await, Ok(0));
+}
+
+#[test]
+fn the_receiver_of_an_eager_actor_does_not_mistake_a_new_message_for_one_from_before_the_recovery() {
+    on_simulated_ground(async {
+        let (mut cluster, client, session, till) = after_a_savepoint().await;
+        let peer = cluster.peer(cluster.leader().await.unwrap());
+        let clerk = peer.create("clerk", EagerClerk(till.clone()), Placement::Here).await.unwrap();
+        let save_as_soon_as_the_till_has_it = async {
+            while peer.ask_durable(&till, Sum, PATIENCE).await != Ok(11) {
+                sleep(Duration::from_millis(1)).await;
+            }
+            peer.savepoint(PATIENCE).await.unwrap();
+        };
+        let both = async { tokio::join!(session.ask(&clerk, Add(1)), save_as_soon_as_the_till_has_it).0 };
+        assert_eq!(tokio::time::timeout(PATIENCE, both).await, Ok(Ok(1)));
+        replace_all(&mut cluster).await;
+        assert_eq!(client.ask_within(&till, Sum, 2 * PATIENCE).await, Ok(11));
+        client.session().await.unwrap().ask(&clerk, Add(100)).await.unwrap();
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(client.ask(&till, Sum).await, Ok(111));
+    });
 }
 
 #[test]
