@@ -44,6 +44,7 @@ bank: setup ## runs transfers between accounts while peers are killed at random 
 
 dist: ## writes a wheel and an archive of the command to dist/ (needs micromamba)
 	@scripts/setup
+	@scripts/share-build
 	@scripts/dist
 
 test: setup ## runs all fast tests (ONE=text runs only those whose name contains the text)
