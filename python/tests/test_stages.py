@@ -176,7 +176,7 @@ def test_a_large_array_is_stored_once_and_cannot_be_changed(site: Site) -> None:
         import numpy as np
         def look(item):
             row, array = item
-            mapping = next(line for line in open("/proc/self/maps") if "memfd:standin" in line).split()[0]
+            mapping = next(it for it in open("/proc/self/maps") if "memfd:standin" in it or "/#" in it).split()[0]
             start, end = (int(address, 16) for address in mapping.split("-"))
             return array[row].sum(), array.flags.writeable, (end - start) // array.nbytes
         with standin.start() as job:
@@ -193,7 +193,8 @@ def test_what_many_inputs_contain_is_stored_once_and_keeps_its_references(site: 
         import numpy as np
         def stage_files():
             links = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
-            return [os.stat(link).st_size for link in links if os.path.exists(link) and "memfd" in os.readlink(link)]
+            names = {link: os.readlink(link) for link in links if os.path.exists(link)}
+            return [os.stat(link).st_size for link, name in names.items() if "memfd" in name or "/#" in name]
         def change(input):
             numbers, words, n = input
             numbers += n
@@ -245,7 +246,7 @@ def test_inputs_share_the_definitions_of_the_function(site: Site) -> None:
         def work(item):
             global scale
             scale = fibonacci(50)
-            mapping = next(line for line in open("/proc/self/maps") if "memfd:standin" in line).split()[0]
+            mapping = next(it for it in open("/proc/self/maps") if "memfd:standin" in it or "/#" in it).split()[0]
             start, end = (int(address, 16) for address in mapping.split("-"))
             return item.value(), end - start < 1_000_000
         with standin.start() as job:
@@ -524,7 +525,7 @@ def test_large_arrays_of_any_layout_are_shared(site: Site) -> None:
     job = site.run("""
         import numpy as np
         def look(item):
-            mapping = next(line for line in open("/proc/self/maps") if "memfd:standin" in line).split()[0]
+            mapping = next(it for it in open("/proc/self/maps") if "memfd:standin" in it or "/#" in it).split()[0]
             start, end = (int(address, 16) for address in mapping.split("-"))
             array = item[0]
             return array, start <= array.ctypes.data < end < start + 2 * array.nbytes and not array.flags.writeable
