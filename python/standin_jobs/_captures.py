@@ -76,9 +76,10 @@ def attribute_paths(code: types.CodeType, variable: str) -> frozenset[tuple[str,
             paths.add(())
         if variable == last:
             paths.add(tuple(_leading_attributes(instructions[index + 1 :])))
+    is_passed = () in paths
     for nested in code.co_consts:
-        # Nested code may have its own variable of the same name.
-        if isinstance(nested, types.CodeType) and variable not in _parameters(nested):
+        # A parameter of the same name is another variable, unless it gets this value, as in `lambda args=args: ...`.
+        if isinstance(nested, types.CodeType) and (is_passed or variable not in _parameters(nested)):
             paths |= attribute_paths(nested, variable)
     return frozenset(paths)
 

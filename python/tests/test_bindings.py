@@ -48,7 +48,7 @@ def test_parameters_are_compared_but_not_printed(site: Site) -> None:
             ]
             functions = [partial(print, value) for value in values] + [
                 lambda: args.key.upper(), lambda: [args.model.depth for _ in "a"], lambda x, a=args: x + a.key,
-                lambda: print(options.size, options),
+                lambda: print(options.size, options), lambda: (lambda args=args: args.key)(),
             ]
             return [bindings_check("stage", function) for function in functions]
         print([index for index, (a, b) in enumerate(zip(checks(1), checks(2))) if a["digest"] == b["digest"]])
