@@ -14,6 +14,7 @@ from typing import BinaryIO
 
 from . import _frames, _process
 from ._errors import JobError
+from ._forks import on_fork
 from ._signals import StopSignals
 from ._version import __version__
 
@@ -42,7 +43,7 @@ def _detach_fork() -> None:
         peer.signals.uninstall()
 
 
-os.register_at_fork(after_in_child=_detach_fork)
+on_fork(_detach_fork)
 
 
 def command_path() -> str:

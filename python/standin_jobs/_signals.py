@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Callable
 
+from ._forks import postpone_if_forking
 from ._process import is_interactive
 
 #: `timeout`, Slurm and uv can deliver a signal twice. Within these seconds, that is one request.
@@ -34,6 +35,8 @@ class StopSignals:
                     signal.signal(number, default)  # type: ignore[arg-type]
 
     def _handle(self, number: int, _frame: object) -> None:
+        if postpone_if_forking(number):
+            return
         name = signal.Signals(number)
         if self.received == [name] and time.monotonic() - self._received_at < DUPLICATE_WINDOW:
             return

@@ -13,10 +13,10 @@ from typing import Any, BinaryIO
 
 from . import _frames, _process, _task
 from ._errors import Cancelled, Permanent
+from ._forks import STOP_SIGNALS, on_fork
 from ._spawn import InheritedDefinitions
 from ._stage_file import StageReader
 
-_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _PACKAGE = os.path.dirname(__file__)
 
 
@@ -30,7 +30,7 @@ def _detach_fork() -> None:
     """A fork of a task, such as a process of `multiprocessing`, is not that task."""
     _task.current = None
     _task.is_worker = False
-    for number in _STOP_SIGNALS:
+    for number in STOP_SIGNALS:
         if signal.getsignal(number) is _on_signal:
             signal.signal(number, signal.SIG_DFL)
 
@@ -126,7 +126,7 @@ def _serve(link: socket.socket) -> None:
                 gc.collect()
         elif stage is not None:
             # The previous task may have installed handlers of its own.
-            for number in _STOP_SIGNALS:
+            for number in STOP_SIGNALS:
                 signal.signal(number, _on_signal)
             kind, body = stage.run(frame.number, frame.body, output)
             _process.flush()
@@ -143,7 +143,7 @@ def main() -> None:
         os.dup2(nothing.fileno(), 0)
     faulthandler.enable()
     _task.is_worker = True
-    os.register_at_fork(after_in_child=_detach_fork)
+    on_fork(_detach_fork)
     with contextlib.suppress(EOFError, ConnectionError):
         _serve(link)
     os._exit(0)

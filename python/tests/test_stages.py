@@ -325,23 +325,6 @@ def test_another_thread_can_close_the_results(site: Site) -> None:
     assert job.exits(0) == "[]\n"
 
 
-def test_forks_of_the_script_and_of_a_task_do_not_disturb_the_job(site: Site) -> None:
-    job = site.run("""
-        import multiprocessing
-        def pooled(n):
-            with multiprocessing.get_context("fork").Pool(2) as pool:
-                pool.map(standin.save, ["from a fork"] * 4)
-                return sum(pool.map(abs, range(n))), standin.restore("none")
-        with standin.start() as job:
-            outcomes = job.results(pooled, [5])
-            if (child := os.fork()) == 0:
-                sys.exit(0)
-            os.waitpid(child, 0)
-            print(pooled(4), list(outcomes))
-    """)
-    assert job.exits(0) == "(6, 'none') [(0, (10, 'none'))]\n"
-
-
 @pytest.mark.parametrize(
     ("call", "status", "advice"),
     [

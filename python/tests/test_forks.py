@@ -1,0 +1,73 @@
+"""Scripts and tasks that fork."""
+
+import signal
+
+import pytest
+from harness import Site
+
+
+def test_forks_of_the_script_and_of_a_task_do_not_disturb_the_job(site: Site) -> None:
+    job = site.run("""
+        import multiprocessing
+        def pooled(n):
+            with multiprocessing.get_context("fork").Pool(2) as pool:
+                pool.map(standin.save, ["from a fork"] * 4)
+                return sum(pool.map(abs, range(n))), standin.restore("none")
+        with standin.start() as job:
+            outcomes = job.results(pooled, [5])
+            if (child := os.fork()) == 0:
+                sys.exit(0)
+            os.waitpid(child, 0)
+            print(pooled(4), list(outcomes))
+    """)
+    assert job.exits(0) == "(6, 'none') [(0, (10, 'none'))]\n"
+
+
+@pytest.mark.parametrize("call", ["terminate_forks()", "job.once(terminate_forks)"])
+def test_a_fork_can_be_terminated_immediately(site: Site, call: str) -> None:
+    job = site.run(f"""
+        def terminate_forks():
+            for _ in range(50):
+                if (child := os.fork()) == 0:
+                    time.sleep(20)
+                    os._exit(0)
+                os.kill(child, signal.SIGTERM)
+                if os.waitpid(child, 0)[1] != signal.SIGTERM:
+                    return "survived"
+            return "terminated"
+        with standin.start() as job:
+            print({call}, job.map(abs, [-1]))
+    """)
+    assert job.exits(0) == "terminated [1]\n"
+    assert job.err == ""
+
+
+def test_a_signal_during_a_fork_stops_the_script(site: Site) -> None:
+    site.write("""
+        with standin.start() as job:
+            if os.fork() == 0:
+                os._exit(0)
+            time.sleep(20)
+            print("survived")
+    """)
+    # This hook is registered before those of the package, so it runs after them, immediately before the fork.
+    hook = "os.register_at_fork(before=lambda: os.kill(os.getpid(), signal.SIGTERM))"
+    job = site.python("-c", f"import os, signal; {hook}; exec(open('job.py').read())")
+    assert job.exits(128 + signal.SIGTERM) == ""
+
+
+def test_a_fork_keeps_the_signal_mask_of_both_processes(site: Site) -> None:
+    job = site.run("""
+        def masks():
+            signal.pthread_sigmask(signal.SIG_SETMASK, [signal.SIGINT])
+            child = os.fork()
+            log("masks", *(number.name for number in signal.pthread_sigmask(signal.SIG_SETMASK, [])))
+            if child == 0:
+                os._exit(0)
+            os.waitpid(child, 0)
+        with standin.start() as job:
+            masks()
+            job.once(masks)
+    """)
+    job.exits(0)
+    assert site.lines("masks") == ["SIGINT"] * 4
