@@ -1,4 +1,4 @@
-"""Delays SIGINT and SIGTERM during a fork, in both processes.
+"""Keeps this package's handlers from losing a SIGINT or SIGTERM during a fork, in both processes.
 
 Python drops the signals that a new process receives before it runs, and ignores the exceptions that a handler raises in
 a hook of `os.fork`. `multiprocessing` would then wait forever for a process that it has terminated.
@@ -9,7 +9,9 @@ import os
 import signal
 import threading
 import time
+import traceback
 from collections.abc import Callable
+from types import FrameType
 
 STOP_SIGNALS = frozenset([signal.SIGINT, signal.SIGTERM])
 _RESEND_DELAY = 0.01
@@ -29,18 +31,20 @@ def on_fork(hook: Callable[[], None]) -> None:
     _child_hooks.append(hook)
 
 
-def postpone_if_forking(number: int) -> bool:
+def postpone_if_forking(number: int, frame: FrameType | None) -> bool:
     """For a handler that raises an exception. If this returns true, the signal will arrive again."""
-    if number not in _forking.blocked:
+    hooks = (_block.__code__, _unblock.__code__)
+    is_in_hook = frame and any(caller.f_code in hooks for caller, _ in traceback.walk_stack(frame))
+    if not is_in_hook and number not in _forking.blocked:
         return False
     # `threading` takes locks, which the interrupted code may hold.
-    _thread.start_new_thread(_resend, (threading.get_ident(), number))
+    _thread.start_new_thread(_resend, (number,))
     return True
 
 
-def _resend(thread: int, number: int) -> None:
+def _resend(number: int) -> None:
     time.sleep(_RESEND_DELAY)
-    signal.pthread_kill(thread, number)
+    os.kill(os.getpid(), number)
 
 
 def _block() -> None:

@@ -4,6 +4,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable
+from types import FrameType
 
 from ._forks import postpone_if_forking
 from ._process import is_interactive
@@ -20,6 +21,8 @@ class StopSignals:
     def __init__(self, on_first: Callable[[signal.Signals], None]) -> None:
         self._on_first = on_first
         self._received_at = 0.0
+        #: A signal that is recorded, but has not unwound the script yet.
+        self._postponed: int | None = None
         self.received: list[signal.Signals] = []
 
     def install(self) -> None:
@@ -34,15 +37,21 @@ class StopSignals:
                 if signal.getsignal(number) == self._handle:
                     signal.signal(number, default)  # type: ignore[arg-type]
 
-    def _handle(self, number: int, _frame: object) -> None:
-        if postpone_if_forking(number):
-            return
-        name = signal.Signals(number)
+    def _record(self, name: signal.Signals) -> bool:
+        """Returns false for a duplicate."""
         if self.received == [name] and time.monotonic() - self._received_at < DUPLICATE_WINDOW:
-            return
+            return False
         # The duplicate can interrupt this handler, so the time must be set first.
         self._received_at = time.monotonic()
         self.received.append(name)
         if len(self.received) == 1:
             self._on_first(name)
-        raise KeyboardInterrupt if name == signal.SIGINT else SystemExit(128 + number)
+        return True
+
+    def _handle(self, number: int, frame: FrameType | None) -> None:
+        if number != self._postponed and not self._record(signal.Signals(number)):
+            return
+        self._postponed = number
+        if not postpone_if_forking(number, frame):
+            self._postponed = None
+            raise KeyboardInterrupt if number == signal.SIGINT else SystemExit(128 + number)

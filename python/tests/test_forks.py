@@ -3,7 +3,7 @@
 import signal
 
 import pytest
-from harness import Site
+from harness import Site, wait_until
 
 
 def test_forks_of_the_script_and_of_a_task_do_not_disturb_the_job(site: Site) -> None:
@@ -54,6 +54,20 @@ def test_a_signal_during_a_fork_stops_the_script(site: Site) -> None:
     hook = "os.register_at_fork(before=lambda: os.kill(os.getpid(), signal.SIGTERM))"
     job = site.python("-c", f"import os, signal; {hook}; exec(open('job.py').read())")
     assert job.exits(128 + signal.SIGTERM) == ""
+
+
+def test_a_signal_stops_a_script_that_keeps_forking(site: Site) -> None:
+    job = site.run("""
+        with standin.start() as job:
+            while True:
+                if (child := os.fork()) == 0:
+                    os._exit(0)
+                os.waitpid(child, 0)
+                log("forks", child)
+    """)
+    wait_until("the script forks", lambda: site.lines("forks"))
+    job.child.terminate()
+    job.exits(128 + signal.SIGTERM)
 
 
 def test_a_fork_keeps_the_signal_mask_of_both_processes(site: Site) -> None:
