@@ -21,7 +21,10 @@ OTHERS := benches examples/deploy/check scripts/list-api
 BENCH_JOBS_TOOLS := @scripts/setup unshare:util-linux ip:iproute2; \
 	scripts/ray-and-dask || echo "bench: skipping the comparison with Ray and Dask" >&2
 BENCH_JOBS := cd benches && cargo run --locked --release --bin jobs --
-BENCH_PYTHON := $(BENCH_JOBS) --python ../dist/*.whl
+# The build of the other benchmarks includes this program, so `cargo run` would compile the library a second time.
+BENCH_BUILT_JOBS := source scripts/tools.sh; cd benches && cargo bench --locked --bench shapes --no-run && \
+	"$$(target_directory)/release/jobs"
+WITH_WHEEL := --python ../dist/*.whl
 BENCH_SHAPES := source scripts/tools.sh; cd benches && cargo bench --locked --bench shapes --
 # Where `make bench` saves its raw samples: an absolute path outside the repository.
 SAMPLES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/standin/bench-samples
@@ -46,6 +49,7 @@ dist: ## writes a wheel and an archive of the command to dist/ (needs micromamba
 	@scripts/setup
 	@scripts/share-build
 	@scripts/dist
+	@scripts/share-build
 
 test: setup ## runs all fast tests (ONE=text runs only those whose name contains the text)
 	@scripts/test $(if $(ONE),one $(ONE),default)
@@ -111,14 +115,14 @@ scale: setup ## measures 30 processes, 100,000 actors and a 1 GB state, and rewr
 bench: setup dist ## runs all benchmarks and writes benches/RESULTS.md (about 30 minutes; SAMPLES=dir for the raw samples)
 	@source scripts/tools.sh; use_unpacked etcd etcd-server || echo "bench: skipping the comparison with etcd" >&2
 	$(BENCH_JOBS_TOOLS)
-	$(BENCH_JOBS) --save "$(SAMPLES)"
-	$(BENCH_PYTHON) --save "$(SAMPLES)"
+	$(BENCH_BUILT_JOBS) --save "$(SAMPLES)"
+	$(BENCH_BUILT_JOBS) $(WITH_WHEEL) --save "$(SAMPLES)"
 	$(BENCH_SHAPES) all --save "$(SAMPLES)" --out .
 
 bench-quick: setup ## runs one smaller round of all Rust benchmarks, and only prints the results (about 7 minutes)
 	$(BENCH_SHAPES) all --quick
 	$(BENCH_JOBS_TOOLS)
-	$(BENCH_JOBS) --quick
+	$(BENCH_BUILT_JOBS) --quick
 
 bench-jobs: setup ## benchmarks only whole jobs and recovery, beside Ray and Dask (about 10 minutes; 5 with ARGS=--quick)
 	$(BENCH_JOBS_TOOLS)
@@ -126,7 +130,7 @@ bench-jobs: setup ## benchmarks only whole jobs and recovery, beside Ray and Das
 
 bench-python: setup dist ## benchmarks only Python jobs, beside Ray, Dask and joblib (about 10 minutes)
 	$(BENCH_JOBS_TOOLS)
-	$(BENCH_PYTHON) $(ARGS)
+	$(BENCH_JOBS) $(WITH_WHEEL) $(ARGS)
 
 bench-guard: setup ## fails if a hot path exceeds benches/instructions.json by 5% (ARGS=--renew updates the file)
 	@scripts/setup valgrind
