@@ -56,6 +56,19 @@ def test_a_signal_during_a_fork_stops_the_script(site: Site) -> None:
     assert job.exits(128 + signal.SIGTERM) == ""
 
 
+def test_a_fork_does_not_lose_an_interrupt_before_its_first_statement(site: Site) -> None:
+    site.write("""
+        with standin.start() as job:
+            if (child := os.fork()) == 0:
+                os._exit(0)
+            print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), job.map(abs, [-1]))
+    """)
+    # In the new process, this hook runs before those of the package.
+    hook = "os.register_at_fork(after_in_child=lambda: os.kill(os.getpid(), signal.SIGINT))"
+    job = site.python("-c", f"import os, signal; {hook}; exec(open('job.py').read())")
+    assert job.exits(0) == f"{-signal.SIGINT} [1]\n"
+
+
 def test_a_signal_stops_a_script_that_keeps_forking(site: Site) -> None:
     job = site.run("""
         with standin.start() as job:
