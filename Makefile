@@ -66,7 +66,7 @@ ifndef ONE
 	cargo test --locked --manifest-path examples/deploy/check/Cargo.toml
 endif
 
-test-long: setup ## runs the slow tests: soak tests, more seeds, and the test suites of all releases
+test-long: setup ## runs the slow tests: soak tests, more seeds, and the test suites of all releases (several hours)
 	@scripts/test long $(ONE)
 ifndef ONE
 	@STANDIN_REAL=1 scripts/test campaigns
