@@ -2,15 +2,16 @@
 
 /// Rounds to about three significant digits, which is more than the benchmarks can resolve.
 pub fn number(value: f64) -> String {
+    // Each limit is the smallest size that rounds to a power of ten.
     match value.abs() {
-        size if size >= 1000.0 => {
+        size if size >= 999.5 => {
             let unit = 10_f64.powf(size.log10().floor() - 2.0);
             let sign = if value < 0.0 { "-" } else { "" };
             format!("{sign}{}", grouped(((size / unit).round() * unit) as u64))
         }
-        size if size >= 100.0 => format!("{value:.0}"),
-        size if size >= 10.0 => format!("{value:.1}"),
-        size if size >= 0.1 => format!("{value:.2}"),
+        size if size >= 99.95 => format!("{value:.0}"),
+        size if size >= 9.995 => format!("{value:.1}"),
+        size if size >= 0.0995 => format!("{value:.2}"),
         _ => format!("{value:.3}"),
     }
 }
@@ -46,6 +47,7 @@ mod tests {
         let values = [2_634_567.0, 9041.0, 1000.0, 125.4, 58.44, 0.634, 0.0213, -1.5];
         let expected = ["2,630,000", "9,040", "1,000", "125", "58.4", "0.63", "0.021", "-1.50"];
         assert_eq!(values.map(number), expected);
+        assert_eq!([999.7, 99.97, 9.997, 0.0997].map(number), ["1,000", "100", "10.0", "0.10"]);
     }
 
     #[test]
