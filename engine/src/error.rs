@@ -73,8 +73,8 @@ pub enum Reason {
     /// The handler panicked. Unless the message was read-only, the actor restarts from its last checkpoint.
     #[error("the handler panicked: {}", escape(.0))]
     Panicked(String),
-    /// The connection broke, or the actor's host was replaced, while the call was in flight. A client also gets this
-    /// error from a peer that holds no lease.
+    /// The connection broke, or the actor's host left or was replaced, while the call was in flight. A client also gets
+    /// this error from a peer that holds no lease.
     #[error(
         "the actor's host became unavailable, or the contacted peer holds no lease (check that the cluster \
          has a majority)"
@@ -174,6 +174,14 @@ impl CallError {
     pub fn is_retry_safe(&self) -> bool {
         self.outcome == Outcome::NotExecuted
     }
+
+    /// `Retired` and `Shutdown` refer to the caller's own peer, so those of another process become `HostGone`.
+    pub(crate) fn for_remote_caller(self) -> Self {
+        match self.reason {
+            Reason::Retired | Reason::Shutdown => Self { outcome: self.outcome, reason: Reason::HostGone },
+            _ => self,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -184,5 +192,14 @@ mod tests {
     fn the_text_of_a_panic_is_displayed_on_one_line() {
         let error = CallError::unknown(Reason::Panicked("a\nb\u{202e}".into()));
         assert_eq!(error.to_string(), r"outcome unknown: the handler panicked: a\nb\u{202e}");
+    }
+
+    #[test]
+    fn the_end_of_another_process_is_a_lost_host_with_the_same_outcome() {
+        for error in [CallError::not_executed, CallError::unknown, CallError::executed] {
+            assert_eq!(error(Reason::Retired).for_remote_caller(), error(Reason::HostGone));
+            assert_eq!(error(Reason::Shutdown).for_remote_caller(), error(Reason::HostGone));
+            assert_eq!(error(Reason::Stopped).for_remote_caller(), error(Reason::Stopped));
+        }
     }
 }

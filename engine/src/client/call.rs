@@ -150,6 +150,7 @@ impl ClientCore {
         let answer = self.send(&port, what, end).await?;
         let ClientAnswer { outcome, host } =
             ClientAnswer::read(answer).map_err(|e| CallError::unknown(Reason::Codec(e.to_string())))?;
+        let outcome = outcome.map_err(CallError::for_remote_caller);
         if let (Some(actor), Some(host)) = (what.actor, host) {
             let is_referral = outcome.as_ref().is_err_and(|why| why.reason == Reason::NotHere);
             self.peers.runs_at(actor, host.addr, is_referral);
@@ -160,7 +161,7 @@ impl ClientCore {
         {
             self.counts_long_polls.store(true, Ordering::Relaxed);
         }
-        let is_unfit = |why: &CallError| why.is_retry_safe() && is_gone(&why.reason);
+        let is_unfit = |why: &CallError| why.is_retry_safe() && why.reason == Reason::HostGone;
         if outcome.as_ref().is_err_and(is_unfit) {
             // It has no lease, or comes to its end: others may do better.
             self.peers.lost(&port);
@@ -209,17 +210,13 @@ struct AttemptError {
 impl From<CallError> for AttemptError {
     fn from(why: CallError) -> Self {
         let passes =
-            is_gone(&why.reason) || matches!(why.reason, Reason::NotHere | Reason::Full | Reason::Busy(_));
+            matches!(why.reason, Reason::HostGone | Reason::NotHere | Reason::Full | Reason::Busy(_));
         Self { is_passing: why.is_retry_safe() && passes, why }
     }
 }
 
-fn is_gone(reason: &Reason) -> bool {
-    matches!(reason, Reason::HostGone | Reason::Retired | Reason::Shutdown)
-}
-
 /// Whether there is no answer only because whoever had the message went away.
 fn is_peer_gone(why: &CallError) -> bool {
-    let is_undone = is_gone(&why.reason) || matches!(why.reason, Reason::Panicked(_));
+    let is_undone = matches!(why.reason, Reason::HostGone | Reason::Panicked(_));
     is_undone && why.outcome == Outcome::Unknown
 }

@@ -102,8 +102,10 @@ impl Calls {
         match reply {
             Ok(frame) => match read_answer(frame) {
                 Ok(Ok(payload)) => Sent::Reply(payload),
-                Ok(Err(e)) if retried_elsewhere(&e) => again(e),
-                Ok(Err(e)) => Sent::Failed(e),
+                Ok(Err(e)) => match e.for_remote_caller() {
+                    e if retried(&e) => again(e),
+                    e => Sent::Failed(e),
+                },
                 Err(e) => Sent::Failed(CallError::unknown(Reason::Codec(e.to_string()))),
             },
             Err(e @ RequestError::TooLarge) => {
@@ -180,9 +182,4 @@ pub(crate) fn encode_call<M: Message>(
 /// Not executed, and trying again makes sense: the actor moved, restarts, or its mailbox is full.
 pub(crate) fn retried(e: &CallError) -> bool {
     e.is_retry_safe() && matches!(e.reason, Reason::NotHere | Reason::HostGone | Reason::Full)
-}
-
-/// The same for what another peer said, which may have come to its end: the actor runs elsewhere soon.
-fn retried_elsewhere(e: &CallError) -> bool {
-    retried(e) || (e.is_retry_safe() && matches!(e.reason, Reason::Retired | Reason::Shutdown))
 }

@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use standin::actor::{Actor, ActorRef, Context, Handler, Kind, Message, Restored};
+use standin::identity::Role;
 use standin::testing::Cluster;
 use standin::{Builder, CallError, Placement, Reason};
 use std::collections::BTreeMap;
@@ -12,7 +13,9 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::support::{PATIENCE, is_simulated, on_either_ground, start, took_at_most, until};
+use crate::support::{
+    PAST_LEASES, PATIENCE, is_simulated, on_either_ground, on_simulated_ground, start, took_at_most, until,
+};
 
 /// Adds, and is now and then at a message that ends badly.
 #[derive(Serialize, Deserialize)]
@@ -250,6 +253,36 @@ fn two_that_wait_for_each_other_when_they_are_restored_are_back_after_their_own_
             assert_eq!(cluster.peer(0).ask_within(name, Add(1), PATIENCE).await, Ok(2));
         }
         took_at_most(CIRCLE + Duration::from_secs(4), begun, "their return");
+        cluster.shutdown().await;
+    });
+}
+
+/// `Retired` would tell the caller that its own peer has ended, and a job does not retry after that.
+#[test]
+fn a_host_that_leaves_without_a_last_checkpoint_is_reported_as_gone() {
+    on_simulated_ground(async {
+        let mut cluster = start(5, |peer| kinds(peer).clients(([127, 0, 0, 1], 0).into())).await;
+        let actor = touchy(&cluster, 0, "unsaved").await;
+        let contacts = Vec::from_iter(cluster.peer(0).client_addr());
+        let identity = cluster.outsider(Role::Client, "shop").unwrap();
+        let client = cluster.client_at(identity, contacts).await.unwrap();
+        cluster.peer(1).ask(&actor, Add(0)).await.unwrap();
+        // Without a majority, no checkpoint is committed and the host's lease expires.
+        (2..5).for_each(|at| cluster.kill(at));
+
+        let work = || Work(Duration::ZERO, End::Well);
+        let from_peer = cluster.peer(1).ask_durable(&actor, work(), PATIENCE);
+        let from_client = client.ask_durable(&actor, work(), PATIENCE);
+        let departure = async {
+            let started = || BEGUN.lock().unwrap().get(actor.key()).copied();
+            until("both replies wait for a checkpoint", || started() == Some(2)).await;
+            let _waits_for_lease = ask(&cluster, 0, &actor, Work(PAST_LEASES, End::Well));
+            until("the long handler has started", || started() == Some(3)).await;
+            cluster.peer(0).leave(PAST_LEASES * 3).await.unwrap_err();
+        };
+        let (from_peer, from_client, ()) = tokio::join!(biased; from_peer, from_client, departure);
+        let gone = Err(CallError::unknown(Reason::HostGone));
+        assert_eq!([&from_peer, &from_client], [&gone; 2]);
         cluster.shutdown().await;
     });
 }
