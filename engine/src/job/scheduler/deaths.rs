@@ -7,7 +7,7 @@ use crate::clock::{Mono, millis};
 use crate::id::Incarnation;
 use crate::job::Worker;
 use crate::job::scheduler::cluster::Presence;
-use crate::job::scheduler::history::{CrashRecord, DeathEvidence, TaskHistory};
+use crate::job::scheduler::history::{CrashRecord, DeathEvidence};
 use crate::job::scheduler::stage::{Offer, Stage, TaskHolder};
 use crate::job::scheduler::{Notice, Scheduler, Step, TaskSet};
 
@@ -138,9 +138,12 @@ impl Scheduler {
 
     /// Whether a waiting task fails, unless new evidence arrives.
     pub(super) fn is_culprit(&self, stage: &Stage, task: u32, step: &Step<'_>) -> bool {
-        let Some(suspicion) = stage.history.get(&task).and_then(TaskHistory::crashed) else { return false };
+        let Some(history) = stage.history.get(&task) else { return false };
+        let Some(suspicion) = history.crashed() else { return false };
         let CrashRecord { losses, strikes, .. } = suspicion.extension;
-        let may_be_coincidence = self.deaths > losses.into() || suspicion.extension.is_irregular();
+        let may_be_coincidence = self.deaths > losses.into()
+            || suspicion.extension.is_irregular()
+            || history.dies_only_on_one_machine();
         // The strikes are kept, because a supervisor may restart all processes after every crash.
         let may_be_fixed = self.has_restarted_since_last_death(step);
         let extra = EXTRA_STRIKES * (u32::from(may_be_coincidence) + u32::from(may_be_fixed));

@@ -46,6 +46,9 @@ pub(crate) struct TaskHistory {
     pub(super) extension: ErrorRecord,
     #[serde(skip)]
     pub(super) died_at: Mono,
+    /// The number of errors since the last death, or since the scheduler was restored.
+    #[serde(skip)]
+    pub(super) survivals: usize,
     /// The end of the backoff.
     #[serde(skip)]
     pub(super) not_before: Mono,
@@ -174,10 +177,15 @@ impl TaskHistory {
             self.extension = ErrorRecord { forgiven: self.errors, progress: self.progress.clone() };
         }
         self.errors = self.errors.saturating_add(1);
-        // The process has survived the attempt.
-        self.suspicion = None;
         self.avoid(node);
         self.errors.saturating_sub(self.extension.forgiven)
+    }
+
+    /// The process has survived a failed attempt. An early error is weak evidence: a faulty machine may have ended the
+    /// attempt before it could crash.
+    pub(super) fn count_survival(&mut self, age: Duration) {
+        self.survivals = self.survivals.saturating_add(1);
+        self.suspicion.take_if(|s| s.is_outlived(age) || self.survivals > s.deaths.len());
     }
 
     pub(super) fn attempts_left(&self, attempts: u32) -> u32 {
@@ -195,6 +203,7 @@ impl TaskHistory {
         self.recent_deaths = if death.is_outage { 0 } else { self.deaths_in_series(now).saturating_add(1) };
         self.last = Some(death.worker.incarnation);
         self.died_at = now;
+        self.survivals = 0;
         let suspicion = self.suspicion.get_or_insert_default();
         suspicion.settle(false);
         suspicion.deaths.push(death.worker.clone());
@@ -244,7 +253,14 @@ impl TaskHistory {
         if now.since(self.died_at) < SERIES_GAP { self.recent_deaths } else { 0 }
     }
 
-    /// The suspicion, if the task's last process has crashed.
+    /// Whether all deaths were on one machine, although the task has also run on another.
+    pub(super) fn dies_only_on_one_machine(&self) -> bool {
+        let Some([first, rest @ ..]) = self.suspicion.as_ref().map(|s| &s.deaths[..]) else { return false };
+        rest.iter().all(|death| death.node == first.node)
+            && self.failed_on.iter().any(|node| *node != first.node)
+    }
+
+    /// The suspicion, if the last death was a crash.
     pub(super) fn crashed(&self) -> Option<&Suspicion> {
         self.suspicion.as_ref().filter(|suspicion| suspicion.extension.crashes > 0)
     }
@@ -258,7 +274,9 @@ impl TaskHistory {
 
     /// Whether the task may start only on a machine that the cluster can lose.
     pub(super) fn needs_spare(&self, now: Mono) -> bool {
-        self.suspicion.as_ref().is_some_and(|suspicion| self.is_cautious(suspicion.extension.losses, now))
+        // The only spare machine may be faulty, and must not use up the attempts of a task that was merely unlucky.
+        let suspicion = self.suspicion.as_ref().filter(|s| self.survivals == 0 || s.extension.strikes >= 2);
+        suspicion.is_some_and(|suspicion| self.is_cautious(suspicion.extension.losses, now))
     }
 
     /// Whether the task may start in a process that has this many others.

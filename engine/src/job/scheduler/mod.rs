@@ -403,6 +403,9 @@ impl Scheduler {
                 pause = pause.or(health.count_failure(error.task, step.now));
             }
             let note = note_of(&notes, error.task, &error.why);
+            if let Some(history) = stage.history.get_mut(&error.task) {
+                history.count_survival(Duration::from_millis(note.took_ms));
+            }
             stage.count_error(error, &node, program, step);
             journal.record(&key, stage, &node, AttemptOutcome::Failed, &note);
         }

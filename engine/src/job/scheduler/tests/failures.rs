@@ -2,7 +2,7 @@
 
 use super::scenarios::{done, saved};
 use super::{Presence, SchedulerBench, TaskUpdates};
-use crate::job::scheduler::messages::FailedAttempt;
+use crate::job::scheduler::messages::{AttemptNote, FailedAttempt};
 use crate::report::BlockerKind;
 
 fn failed(updates: TaskUpdates, is_permanent: bool) -> TaskUpdates {
@@ -111,6 +111,65 @@ fn the_limit_on_crashes_is_a_setting() {
     assert!(bench.reason().unwrap().contains("about to fail"));
     bench.attend(1, 30);
     assert!(bench.read().1);
+}
+
+/// Whether a task fails if its attempts end like this: in a crash (`None`), or in an error after some milliseconds.
+fn fails_after(attempts: &[Option<u64>]) -> bool {
+    let mut bench = SchedulerBench::new(21, 1);
+    for (process, error) in (2..).zip(attempts) {
+        assert_eq!(bench.take(process, 1), [0]);
+        let Some(took_ms) = *error else {
+            bench.lose(process);
+            continue;
+        };
+        let notes = vec![AttemptNote { took_ms, ..AttemptNote::default() }];
+        bench.sync(process, 0, failed(TaskUpdates { notes, ..TaskUpdates::default() }, false));
+    }
+    bench.attend(1, 31);
+    bench.read().1
+}
+
+#[test]
+fn early_errors_between_crashes_do_not_raise_the_limit_on_crashes() {
+    assert!(fails_after(&[None, Some(5), None, Some(5), None]));
+    assert!(fails_after(&[None, None, Some(5), Some(5), None]));
+}
+
+#[test]
+fn a_late_error_or_a_series_of_errors_clears_a_suspect() {
+    assert!(!fails_after(&[None, None, Some(60_000), None, None, Some(60_000), None, None]));
+    assert!(!fails_after(&[None, Some(5), Some(5), None, None]));
+}
+
+#[test]
+fn an_unlucky_task_is_not_confined_to_a_faulty_spare_machine() {
+    let mut bench = SchedulerBench::new(7, 1);
+    for victim in [2, 3] {
+        assert_eq!(bench.take(victim, 1), [0]);
+        bench.attend(victim, 20);
+        bench.lose(victim);
+    }
+    bench.view(1).is_expendable = false;
+    assert!(bench.take(1, 1).is_empty());
+    assert_eq!(bench.take(4, 1), [0]);
+    bench.sync(4, 0, failed(TaskUpdates::default(), false));
+    assert_eq!(bench.take(1, 1), [0]);
+}
+
+#[test]
+fn a_task_that_crashes_on_only_one_machine_returns_to_another_after_an_error_there() {
+    let mut bench = SchedulerBench::new(2, 1);
+    let mut faulty = 2;
+    for crashes in 1..=3 {
+        assert_eq!(bench.take(faulty, 1), [0]);
+        faulty = bench.restart(faulty);
+        bench.pass(1);
+        if crashes == 2 {
+            assert_eq!(bench.take(1, 1), [0]);
+            bench.sync(1, 0, failed(TaskUpdates::default(), false));
+        }
+    }
+    assert_eq!(bench.take(1, 1), [0]);
 }
 
 #[test]
