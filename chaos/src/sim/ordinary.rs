@@ -56,6 +56,18 @@ impl Stage {
         if let Err(why) = newcomer.joined(self.soon()).await {
             return broken(promises::LETS_IN, why.to_string());
         }
+        // The operator decides from one peer's directory, which is empty or outdated if that peer has just started.
+        let admitted = newcomer.status().incarnation.map_or(0, |incarnation| incarnation.0);
+        while self.anybody().status().applied < admitted {
+            if Instant::now() >= end {
+                let node = self.anybody().node_id();
+                return broken(
+                    promises::LETS_IN,
+                    format!("{node} has not applied the admission at {admitted}"),
+                );
+            }
+            sleep(RETRY).await;
+        }
         self.operator.begun.push(format!("new-{}", self.running.len()));
         for key in std::mem::take(&mut self.operator.begun) {
             // It may have come into being before its home went for good.
