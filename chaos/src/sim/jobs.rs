@@ -50,6 +50,11 @@ impl Stage {
         lock(&self.jobs.world).record.run += 1;
     }
 
+    /// Records that a machine's process has been told to stop or to leave.
+    pub(super) fn note_job_departure(&self, at: usize) {
+        lock(&self.jobs.world).departing.extend(self.jobs.newest.get(&at).map(|(process, _)| *process));
+    }
+
     /// Records that a process has ended, or is unreachable for a while, so that the job may take it for dead.
     pub(super) fn note_job_loss(&self, for_ms: u64) {
         let now = now_ms();

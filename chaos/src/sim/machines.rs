@@ -61,6 +61,7 @@ impl Stage {
     ) {
         self.conceal(at);
         self.operator.note_ending(at);
+        self.note_job_departure(at);
         let end = self.cluster.process(at).spawn(end);
         if tokio::time::timeout(within, end).await.is_err() {
             self.trace.say(format_args!("peer-{} did not stop in good order", at + 1));

@@ -314,6 +314,7 @@ impl Stage {
         self.note_hosts();
         self.operator.leaving.insert(at);
         self.operator.note_ending(at);
+        self.note_job_departure(at);
         self.desk.set(at, None);
         let (peer, told, life) = (self.cluster.peer(at).clone(), self.operator.told.clone(), self.lives[at]);
         let disk = peer.status().raft_id.map(|disk| disk.0);
@@ -569,6 +570,7 @@ impl Stage {
             Errand::Leave | Errand::Drain => {
                 self.operator.unrest = Instant::now() + after;
                 self.operator.note_ending(at);
+                self.note_job_departure(at);
                 // Whoever did that restarts the process; until then it may have no vote.
                 (self.wiped[at], self.sick[at]) = (true, true);
                 self.desk.set(at, None);

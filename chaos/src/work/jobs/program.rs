@@ -43,13 +43,17 @@ pub struct JobWorld {
     pub record: JobRecord,
     /// The processes that have received an outcome and are still running.
     participants: BTreeSet<usize>,
+    /// The processes that have been told to stop or to leave.
+    pub departing: BTreeSet<usize>,
 }
 
 impl JobWorld {
-    /// Called before a process receives an outcome. If all earlier participants have ended, the job has restarted.
+    /// Called before a process receives an outcome. The job has restarted if this is its first, and all earlier
+    /// participants have ended or are departing.
     pub(super) fn join_run(&mut self, process: usize) {
         let JobRecord { processes, run, .. } = &mut self.record;
-        if self.participants.is_empty()
+        if !self.participants.contains(&process)
+            && self.participants.is_subset(&self.departing)
             && processes.iter().any(|it| it.run == *run && !it.outcomes.is_empty())
         {
             *run += 1;

@@ -155,6 +155,20 @@ fn a_run_ends_only_with_its_last_participant() {
     }
 }
 
+#[test]
+fn a_departing_process_stays_in_its_run_and_does_not_extend_it() {
+    let mut world = super::program::JobWorld::default();
+    world.record.processes.resize(4, ProcessRecord::default());
+    for (process, departing, run) in
+        [(0, &[][..], 0), (1, &[], 0), (2, &[0], 0), (2, &[1, 2], 0), (3, &[], 1), (0, &[], 0)]
+    {
+        world.departing.extend(departing);
+        world.join_run(process);
+        world.record.processes[process].outcomes.push(((StageId::Long, 0), Ok(0)));
+        assert_eq!(world.record.processes[process].run, run);
+    }
+}
+
 /// Cancels the job of [`correct`], whose report shows this number of errors of task 1.
 fn cancel(record: &mut JobRecord, errors: usize) {
     let error =

@@ -240,14 +240,16 @@ fn a_stage_that_was_abandoned_does_not_keep_its_results_in_the_state() {
 
 #[test]
 fn a_failure_is_retried_after_a_restart_but_not_after_a_rolling_replacement() {
-    for is_rolling in [true, false] {
+    for (is_rolling, end) in
+        [true, false].into_iter().flat_map(|it| [(it, Presence::Left), (it, Presence::Leaving)])
+    {
         let mut bench = SchedulerBench::new(1, 1);
         bench.take(1, 1);
         let error = FailedAttempt { task: 0, why: "no".into(), is_permanent: true };
         bench.sync(1, 0, TaskUpdates { errors: vec![error], ..TaskUpdates::default() });
         let successor = bench.admit();
         bench.pass(is_rolling.into());
-        bench.view(1).presence = Presence::Left;
+        bench.view(1).presence = end;
         assert_eq!(bench.take(successor, 1).is_empty(), is_rolling);
     }
 }
