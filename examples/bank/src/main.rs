@@ -83,7 +83,7 @@ async fn run(cluster: &mut Cluster, args: &Args) -> Result<Look, Failure> {
     let (begin, mut view, mut random) = (Instant::now(), View::new(args.json), Prng::new(args.seed));
     let mut kills = 0;
     loop {
-        let look = look(cluster, &bank, args, kills, begin).await?;
+        let look = Look::read(|| look(cluster, &bank, args, kills, begin)).await?;
         view.show(&look)?;
         if look.is_settled && kills >= args.kills {
             while let Some(ended) = tellers.join_next().await {

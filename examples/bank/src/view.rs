@@ -24,6 +24,19 @@ pub struct Look {
 }
 
 impl Look {
+    /// Reads the accounts, and reads them again if all transfers have ended.
+    ///
+    /// Accounts are read one after another. A transfer that arrives after its payee is read, and is confirmed before
+    /// its payer is read, appears in neither. So only a pass that starts after the last transfer has the right total.
+    pub async fn read<E, F>(mut read_accounts: impl FnMut() -> F) -> Result<Self, E>
+    where
+        F: Future<Output = Result<Self, E>>,
+    {
+        let first = read_accounts().await?;
+        // The second pass is final, so that a transfer that is undone meanwhile fails the run.
+        Ok(if first.is_settled { Self { is_settled: true, ..read_accounts().await? } } else { first })
+    }
+
     /// Transfers of which the outcome is known to the payer.
     pub fn ended(&self) -> u64 {
         self.paid + self.refused + self.came_back
@@ -36,11 +49,9 @@ impl Look {
         look
     }
 
-    /// Whether no money was lost or made. Before all is settled, money that has arrived and is not confirmed yet is
-    /// counted at both ends.
+    /// Whether all is settled, and no money was lost or made. Until then, a transfer may count twice or not at all.
     pub fn is_conserved(&self) -> bool {
-        let all = self.in_accounts + self.on_the_way;
-        if self.is_settled { all == self.total } else { all >= self.total }
+        self.is_settled && self.in_accounts + self.on_the_way == self.total
     }
 }
 
@@ -107,16 +118,21 @@ mod tests {
     #[test]
     fn a_look_says_whether_money_was_lost_or_made() {
         let look = Look { total: 100, in_accounts: 90, on_the_way: 10, is_settled: false, ..Look::default() };
-        assert!(look.is_conserved());
-        assert!(
-            Look { in_accounts: 95, ..look.clone() }.is_conserved(),
-            "it may be counted at both ends for a moment"
-        );
-        assert!(!Look { in_accounts: 80, ..look.clone() }.is_conserved());
+        assert!(!look.is_conserved() && !picture(&look).contains("CONSERVED"), "there is no verdict yet");
         let settled = Look { in_accounts: 100, on_the_way: 0, is_settled: true, ..look };
         assert!(settled.is_conserved() && picture(&settled).contains("conserved"));
         let made = Look { in_accounts: 101, ..settled };
         assert!(!made.is_conserved() && picture(&made).contains("NOT CONSERVED"));
+    }
+
+    #[tokio::test]
+    async fn the_total_is_read_after_the_last_transfer_has_ended() {
+        for (sums, is_conserved) in [([90, 100], true), ([90, 90], false), ([100, 90], false)] {
+            let settled = |in_accounts| Look { total: 100, in_accounts, is_settled: true, ..Look::default() };
+            let mut passes = sums.into_iter().map(settled);
+            let look = Look::read(|| std::future::ready(passes.next().ok_or("a third pass"))).await.unwrap();
+            assert_eq!(look.is_conserved(), is_conserved, "{sums:?}");
+        }
     }
 
     #[test]
