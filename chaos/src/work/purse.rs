@@ -149,14 +149,19 @@ pub async fn settled(
             let count = peer.ask_durable(&to, Count, patience).await;
             all.insert(number, count.map_err(|e| format!("{}: {e}", key(number)))?);
         }
-        let count = |lists: fn(&Purse) -> &BTreeMap<u32, Vec<Coin>>| -> usize {
-            all.values().flat_map(|purse| lists(purse).values()).map(Vec::len).sum()
-        };
-        if count(|p| &p.sent) == count(|p| &p.got) || Instant::now() >= end {
+        if has_all_arrived(&all) || Instant::now() >= end {
             return Ok(all);
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+}
+
+/// Purses are read one after another, so their totals can be equal by chance while coins are still being forwarded.
+fn has_all_arrived(purses: &BTreeMap<u32, Purse>) -> bool {
+    let count = |coins: Option<&Vec<Coin>>| coins.map_or(0, Vec::len);
+    purses.iter().all(|(from, sender)| {
+        purses.iter().all(|(to, receiver)| count(sender.sent.get(to)) == count(receiver.got.get(from)))
+    })
 }
 
 /// Whether each purse got what the others sent it, once and in order, and whether the orders' answers were true.
@@ -199,6 +204,17 @@ pub fn judge(orders: &[Call<Pay>], purses: &BTreeMap<u32, Purse>) -> Result<(), 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_coin_that_is_forwarded_between_two_reads_needs_another_pass() {
+        let coin = |other| BTreeMap::from([(other, vec![Coin { number: 1, amount: 1, hops: 0 }])]);
+        let first = Purse { sent: coin(0), ..Purse::default() };
+        let last = Purse { got: coin(0), ..Purse::default() };
+        let mut purses = BTreeMap::from([(0, Purse::default()), (1, first), (2, last)]);
+        assert!(!has_all_arrived(&purses));
+        purses.insert(0, Purse { got: coin(1), sent: coin(2), ..Purse::default() });
+        assert!(has_all_arrived(&purses));
+    }
 
     #[test]
     fn what_is_lost_doubled_or_late_is_noticed() {
