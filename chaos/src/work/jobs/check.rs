@@ -3,7 +3,7 @@
 use standin::report::AttemptOutcome;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::record::{AttemptRecord, Conduct, JobRecord, OPERATOR, StageId};
+use super::record::{AttemptRecord, Conduct, JobRecord, OPERATOR, ProcessRecord, StageId};
 
 type JobChecker = fn(&JobRecord) -> Result<(), String>;
 
@@ -163,10 +163,22 @@ fn resumption(record: &JobRecord) -> Result<(), String> {
     }
 }
 
+/// The loop stores each state with a stage of one task, which runs no function of the workload. Returns the titles of
+/// those stages for which one of these processes has produced a state.
+fn proposed_states(processes: &[ProcessRecord]) -> BTreeSet<String> {
+    let completed = processes.iter().flat_map(|process| &process.completed);
+    let rounds = completed.filter_map(|(stage, _)| match stage {
+        StageId::Round(round) => Some(format!("rounds[{round}] state")),
+        StageId::Long => None,
+    });
+    rounds.chain(["rounds initial state".to_owned()]).collect()
+}
+
 fn task_records(record: &JobRecord) -> Result<(), String> {
     use Conduct::{Erred, FailedPermanently, MetBrokenMachine, Panicked, Succeeded};
     let Some(cancellation) = &record.cancellation else { return Ok(()) };
     let report = &cancellation.report;
+    let states = proposed_states(&record.processes[..cancellation.processes]);
     for shown in &report.tasks {
         let is_shown =
             |it: &&AttemptRecord| it.task.1 as u64 == shown.index && it.task.0.title() == shown.stage;
@@ -177,8 +189,10 @@ fn task_records(record: &JobRecord) -> Result<(), String> {
             .filter(|it| matches!(it, Erred | FailedPermanently | MetBrokenMachine | Panicked));
         let ended = |outcome: AttemptOutcome| shown.attempts.iter().filter(move |it| it.outcome == outcome);
         let errors = ended(AttemptOutcome::Failed).filter_map(|attempt| attempt.error.as_ref());
+        let may_be_done =
+            conducts.contains(&Succeeded) || (shown.index == 0 && states.contains(&shown.stage));
         if errors.filter(|error| error.contains("deliberate")).count() > injected.count()
-            || ended(AttemptOutcome::Done).count() > usize::from(conducts.contains(&Succeeded))
+            || ended(AttemptOutcome::Done).count() > usize::from(may_be_done)
         {
             return Err(format!("attempts that ended with {conducts:?} have this record: {shown}"));
         }

@@ -199,3 +199,25 @@ fn an_invented_cancellation_repeated_work_and_false_task_records_are_rejected() 
         record.cancellation.as_mut().unwrap().report.tasks.clear();
     });
 }
+
+#[test]
+fn a_loop_state_may_be_recorded_as_done_once_after_its_step() {
+    let judged = |stage: &str, index: u64, successes: usize| {
+        let mut record = correct();
+        cancel(&mut record, 3);
+        record.processes[0].completed.push((StageId::Round(0), 0));
+        let resumed = ProcessRecord { completed: vec![(StageId::Round(1), 0)], ..ProcessRecord::default() };
+        record.processes.push(resumed);
+        let done = serde_json::json!({ "node": "a", "duration_ms": 1, "outcome": "done" });
+        let task = serde_json::json!({ "stage": stage, "index": index, "attempts": vec![done; successes] });
+        record.cancellation.as_mut().unwrap().report.tasks.push(serde_json::from_value(task).unwrap());
+        judge(&record).map_err(|(name, _)| name)
+    };
+    assert_eq!(judged("rounds initial state", 0, 1), Ok(()));
+    assert_eq!(judged("rounds[0] state", 0, 1), Ok(()));
+    let rejected = Err("task_records_are_true");
+    assert_eq!(judged("rounds[0] state", 0, 2), rejected);
+    assert_eq!(judged("rounds[0] state", 1, 1), rejected);
+    assert_eq!(judged("rounds[1] state", 0, 1), rejected);
+    assert_eq!(judged("rounds[0] short", 0, 1), rejected);
+}
