@@ -52,6 +52,12 @@ impl Stage {
         self.end_in_order(at, DRAINED, away_ms, async move { drop(peer.drain(DRAINED * 2).await) }).await;
     }
 
+    /// Tells the checkers that a machine's process has been asked to stop or to leave.
+    pub(super) fn note_orderly_end(&mut self, at: usize) {
+        self.operator.note_ending(at);
+        self.note_job_departure(at);
+    }
+
     pub(super) async fn end_in_order(
         &mut self,
         at: usize,
@@ -60,8 +66,7 @@ impl Stage {
         end: impl Future<Output = ()> + Send + 'static,
     ) {
         self.conceal(at);
-        self.operator.note_ending(at);
-        self.note_job_departure(at);
+        self.note_orderly_end(at);
         let end = self.cluster.process(at).spawn(end);
         if tokio::time::timeout(within, end).await.is_err() {
             self.trace.say(format_args!("peer-{} did not stop in good order", at + 1));

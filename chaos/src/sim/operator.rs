@@ -313,8 +313,7 @@ impl Stage {
     fn leave_for_good(&mut self, at: usize, way: Farewell, calm: Option<Instant>) {
         self.note_hosts();
         self.operator.leaving.insert(at);
-        self.operator.note_ending(at);
-        self.note_job_departure(at);
+        self.note_orderly_end(at);
         self.desk.set(at, None);
         let (peer, told, life) = (self.cluster.peer(at).clone(), self.operator.told.clone(), self.lives[at]);
         let disk = peer.status().raft_id.map(|disk| disk.0);
@@ -569,8 +568,7 @@ impl Stage {
             Errand::Leave | Errand::Drain if !self.one_may_leave() => {}
             Errand::Leave | Errand::Drain => {
                 self.operator.unrest = Instant::now() + after;
-                self.operator.note_ending(at);
-                self.note_job_departure(at);
+                self.note_orderly_end(at);
                 // Whoever did that restarts the process; until then it may have no vote.
                 (self.wiped[at], self.sick[at]) = (true, true);
                 self.desk.set(at, None);
