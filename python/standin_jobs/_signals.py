@@ -53,5 +53,7 @@ class StopSignals:
             return
         self._postponed = number
         if not postpone_if_forking(number, frame):
+            # This may be the duplicate of a postponed signal, whose resend is still to come.
+            self._received_at = time.monotonic()
             self._postponed = None
             raise KeyboardInterrupt if number == signal.SIGINT else SystemExit(128 + number)

@@ -50,10 +50,14 @@ def test_a_signal_during_a_fork_stops_the_script(site: Site) -> None:
             time.sleep(20)
             print("survived")
     """)
+    assert run_with_signal_in_fork(site) == ""
+
+
+def run_with_signal_in_fork(site: Site) -> str:
     # This hook is registered before those of the package, so it runs after them, immediately before the fork.
     hook = "os.register_at_fork(before=lambda: os.kill(os.getpid(), signal.SIGTERM))"
     job = site.python("-c", f"import os, signal; {hook}; exec(open('job.py').read())")
-    assert job.exits(128 + signal.SIGTERM) == ""
+    return job.exits(128 + signal.SIGTERM)
 
 
 def test_a_fork_does_not_lose_an_interrupt_before_its_first_statement(site: Site) -> None:
@@ -98,3 +102,21 @@ def test_a_fork_keeps_the_signal_mask_of_both_processes(site: Site) -> None:
     """)
     job.exits(0)
     assert site.lines("masks") == ["SIGINT"] * 4
+
+
+def test_the_resend_of_a_postponed_signal_is_not_a_second_request(site: Site) -> None:
+    site.write("""
+        import ctypes
+
+        with standin.start() as job:
+            try:
+                if os.fork() == 0:
+                    os._exit(0)
+                # This call keeps the interpreter's lock, so the duplicate is handled late, but before the resend.
+                ctypes.PyDLL(None).system(f"kill {os.getpid()}; sleep 1".encode())
+                time.sleep(20)
+            finally:
+                time.sleep(0.3)
+                print("cleaned up")
+    """)
+    assert run_with_signal_in_fork(site).strip() == "cleaned up"
