@@ -217,7 +217,9 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
         overdue: vec![(spec.worker.clone(), true)],
         earliest_strike_ms: 300,
         latest_strike_ms: 1500,
+        survivals: 0,
     };
+    to.named("errors after a crash", [CrashRecord { survivals: 1, ..CrashRecord::default() }]);
     let history = TaskHistory {
         suspicion: Some(Suspicion { extension, ..Suspicion::default() }),
         extension: ErrorRecord { forgiven: 2, progress: Some(Payload::Inline(ByteBuf::from([7; 3]))) },

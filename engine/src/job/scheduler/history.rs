@@ -46,9 +46,6 @@ pub(crate) struct TaskHistory {
     pub(super) extension: ErrorRecord,
     #[serde(skip)]
     pub(super) died_at: Mono,
-    /// The number of errors since the last death, or since the scheduler was restored.
-    #[serde(skip)]
-    pub(super) survivals: usize,
     /// The end of the backoff.
     #[serde(skip)]
     pub(super) not_before: Mono,
@@ -101,6 +98,8 @@ extension! {
         /// The task's lowest and highest age at the strikes, including the overdue ones.
         pub(super) earliest_strike_ms: u64,
         pub(super) latest_strike_ms: u64,
+        /// The number of errors since the last death.
+        pub(super) survivals: usize,
     }
 }
 
@@ -136,8 +135,12 @@ impl CrashRecord {
             self.strikes = self.strikes.saturating_add(is_strike.into());
         }
         if self.overdue.iter().any(|(worker, _)| !cluster.has_disk_of(worker)) {
-            *self = Self { losses: self.losses, ..Self::default() };
+            *self = self.without_crashes();
         }
+    }
+
+    fn without_crashes(&self) -> Self {
+        Self { losses: self.losses, survivals: self.survivals, ..Self::default() }
     }
 }
 
@@ -184,8 +187,10 @@ impl TaskHistory {
     /// The process has survived a failed attempt. An early error is weak evidence: a faulty machine may have ended the
     /// attempt before it could crash.
     pub(super) fn count_survival(&mut self, age: Duration) {
-        self.survivals = self.survivals.saturating_add(1);
-        self.suspicion.take_if(|s| s.is_outlived(age) || self.survivals > s.deaths.len());
+        self.suspicion.take_if(|s| {
+            s.extension.survivals = s.extension.survivals.saturating_add(1);
+            s.is_outlived(age) || s.extension.survivals > s.deaths.len()
+        });
     }
 
     pub(super) fn attempts_left(&self, attempts: u32) -> u32 {
@@ -203,7 +208,6 @@ impl TaskHistory {
         self.recent_deaths = if death.is_outage { 0 } else { self.deaths_in_series(now).saturating_add(1) };
         self.last = Some(death.worker.incarnation);
         self.died_at = now;
-        self.survivals = 0;
         let suspicion = self.suspicion.get_or_insert_default();
         suspicion.settle(false);
         suspicion.deaths.push(death.worker.clone());
@@ -211,6 +215,7 @@ impl TaskHistory {
         suspicion.longest_ms = suspicion.longest_ms.max(age_ms);
         suspicion.was_alone = death.load == 1;
         let record = &mut suspicion.extension;
+        record.survivals = 0;
         record.losses = record.losses.saturating_add((!death.is_outage).into());
         if self.has_advanced {
             return;
@@ -241,7 +246,7 @@ impl TaskHistory {
         self.suspicion.take_if(|suspicion| {
             if suspicion.deaths.extract_if(.., |worker| worker.incarnation == process).count() > 0 {
                 let losses = suspicion.extension.losses.saturating_sub(1);
-                suspicion.extension = CrashRecord { losses, ..CrashRecord::default() };
+                suspicion.extension = CrashRecord { losses, ..suspicion.extension.without_crashes() };
                 self.recent_deaths = self.recent_deaths.saturating_sub(1);
             }
             suspicion.deaths.is_empty()
@@ -253,11 +258,12 @@ impl TaskHistory {
         if now.since(self.died_at) < SERIES_GAP { self.recent_deaths } else { 0 }
     }
 
-    /// Whether all deaths were on one machine, although the task has also run on another.
+    /// Whether all strikes were on one machine, although the task has also run on another.
     pub(super) fn dies_only_on_one_machine(&self) -> bool {
-        let Some([first, rest @ ..]) = self.suspicion.as_ref().map(|s| &s.deaths[..]) else { return false };
-        rest.iter().all(|death| death.node == first.node)
-            && self.failed_on.iter().any(|node| *node != first.node)
+        let Some(suspicion) = &self.suspicion else { return false };
+        let mut strikes = suspicion.deaths.iter().rev().take(suspicion.extension.strikes as usize);
+        let Some(last) = strikes.next() else { return false };
+        strikes.all(|death| death.node == last.node) && self.failed_on.iter().any(|node| *node != last.node)
     }
 
     /// The suspicion, if the last death was a crash.
@@ -275,7 +281,8 @@ impl TaskHistory {
     /// Whether the task may start only on a machine that the cluster can lose.
     pub(super) fn needs_spare(&self, now: Mono) -> bool {
         // The only spare machine may be faulty, and must not use up the attempts of a task that was merely unlucky.
-        let suspicion = self.suspicion.as_ref().filter(|s| self.survivals == 0 || s.extension.strikes >= 2);
+        let suspicion =
+            self.suspicion.as_ref().filter(|s| s.extension.survivals == 0 || s.extension.strikes >= 2);
         suspicion.is_some_and(|suspicion| self.is_cautious(suspicion.extension.losses, now))
     }
 

@@ -2,6 +2,7 @@
 
 use super::scenarios::{done, saved};
 use super::{Presence, SchedulerBench, TaskUpdates};
+use crate::id::Incarnation;
 use crate::job::scheduler::messages::{AttemptNote, FailedAttempt};
 use crate::report::BlockerKind;
 
@@ -153,12 +154,27 @@ fn an_unlucky_task_is_not_confined_to_a_faulty_spare_machine() {
     assert!(bench.take(1, 1).is_empty());
     assert_eq!(bench.take(4, 1), [0]);
     bench.sync(4, 0, failed(TaskUpdates::default(), false));
+    bench.fail_over(5);
     assert_eq!(bench.take(1, 1), [0]);
 }
 
 #[test]
 fn a_task_that_crashes_on_only_one_machine_returns_to_another_after_an_error_there() {
-    let mut bench = SchedulerBench::new(2, 1);
+    assert_leaves_faulty_machine(SchedulerBench::new(2, 1));
+}
+
+#[test]
+fn a_machine_that_was_lost_earlier_does_not_hide_a_faulty_one() {
+    let mut bench = SchedulerBench::new(3, 1);
+    assert_eq!(bench.take(3, 1), [0]);
+    bench.attend(3, 20);
+    bench.lose(3);
+    bench.cluster.processes.remove(&Incarnation(3));
+    bench.attend(1, 120);
+    assert_leaves_faulty_machine(bench);
+}
+
+fn assert_leaves_faulty_machine(mut bench: SchedulerBench) {
     let mut faulty = 2;
     for crashes in 1..=3 {
         assert_eq!(bench.take(faulty, 1), [0]);
