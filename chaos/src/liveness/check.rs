@@ -78,6 +78,8 @@ pub struct Observation {
     pub restarted: BTreeSet<usize>,
     /// Whether any process has proposed the job's result.
     pub is_ending: bool,
+    /// Whether a process may have a result that must be in a savepoint before it is returned.
+    pub saves_result: bool,
     /// Whether the faults may have ended two processes that ran the same unfinished task.
     pub has_suspect_task: bool,
     /// Has an entry for each machine whose process can answer.
@@ -293,7 +295,11 @@ impl LivenessChecker {
             BlockerKind::StalledActor | BlockerKind::Call => may_wait,
             // A task whose machine has died waits for a replacement if the cluster cannot lose another one.
             BlockerKind::Capacity => may_wait || self.lacks_spare(faults) || delays_retries,
-            BlockerKind::SlowTask => any(&[LongTasks, TasksHang]) || self.timed_out_at.is_some(),
+            BlockerKind::SlowTask => {
+                // A recovery restarts all machines. Its download waits for late ones, and precedes the next savepoint.
+                let awaits_download = now.saves_result && 2 * absent.len() >= self.machines;
+                any(&[LongTasks, TasksHang]) || self.timed_out_at.is_some() || awaits_download
+            }
             // Faults that may stall the job may also keep its outcome from a process.
             BlockerKind::Program if now.is_ending => {
                 of_machines.retain(|(_, fault)| *fault != Impediment::Finished);

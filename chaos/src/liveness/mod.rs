@@ -38,6 +38,8 @@ pub struct LivenessMonitor {
     pub restarted: BTreeSet<usize>,
     /// See [`Observation::is_ending`].
     pub is_ending: bool,
+    /// See [`Observation::saves_result`].
+    pub saves_result: bool,
     /// See [`Observation::has_suspect_task`].
     pub has_suspect_task: bool,
     last: Observation,
@@ -55,6 +57,7 @@ impl LivenessMonitor {
             started,
             restarted,
             is_ending: false,
+            saves_result: false,
             has_suspect_task: false,
             last,
             covered,
@@ -126,6 +129,7 @@ impl LivenessMonitor {
             has_newcomer,
             restarted,
             is_ending: self.is_ending,
+            saves_result: self.saves_result,
             has_suspect_task: self.has_suspect_task,
             blockers,
             copies,

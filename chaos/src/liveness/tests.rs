@@ -120,6 +120,16 @@ fn tasks_that_timed_out_may_be_reported_until_their_backoff_ends() {
 }
 
 #[test]
+fn the_savepoint_of_a_result_may_be_slow_only_after_a_lost_majority() {
+    assert_eq!(Script::stalled().run(MOMENT, TWO_DOWN, &[SlowTask]), "blockers_are_true");
+    let mut script = Script::stalled();
+    script.now.saves_result = true;
+    assert_eq!(script.run(MOMENT, TWO_DOWN, &[SlowTask]), "ok");
+    assert_eq!(script.run(CLEARED_WITHIN, &[(1, Down)], &[SlowTask]), "ok");
+    assert_eq!(script.run(MOMENT, &[(1, Down)], &[SlowTask]), "blockers_are_true");
+}
+
+#[test]
 fn a_replacement_does_not_restore_a_lost_majority_but_a_returning_disk_does() {
     for (is_replaced, verdict) in [(true, "ok"), (false, "blockers_are_true")] {
         let mut script = Script::stalled();

@@ -185,6 +185,13 @@ impl Fleet {
         self.slots.iter().all(|slot| !slot.is_running)
     }
 
+    /// Whether a running process has proposed a result, or any process has received one.
+    fn has_result(&self) -> bool {
+        let notes = self.record.notes();
+        notes.result.is_some()
+            || self.slots.iter().any(|slot| slot.is_running && notes.finishing.contains(&slot.machine))
+    }
+
     /// Lets time pass, and does what a supervisor would.
     pub async fn supervise(&mut self, until: Instant) -> Checked {
         while self.supervisor.poll(POLL, until).await? {
@@ -193,6 +200,7 @@ impl Fleet {
                 self.tend(slot).await?;
             }
             if self.liveness.is_due() {
+                self.liveness.saves_result = self.has_result();
                 let progress = self.runs_job.then(|| self.record.notes().progress);
                 self.liveness.sample(progress, self.slots.iter().map(|slot| self.sample(slot)).collect())?;
             }
