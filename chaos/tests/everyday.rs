@@ -281,21 +281,23 @@ fn a_seed_of_a_scenario_gives_the_same_trace_in_another_process() {
 }
 
 #[test]
-fn injected_bugs_in_savepoints_are_detected() {
+fn injected_bugs_in_savepoint_claims_are_detected() {
     // The tests of the model detect `FenceLeaseFromReply`.
-    let mistakes = [
-        "NoWaitAfterClaim",
-        "StoreErrorAsNotFound",
-        "HeadBeforePacks",
-        "PinsIgnored",
-        "SharedPackDeleted",
-        "BaseReused",
-        "SessionsKept",
-        "SurvivorContinues",
-        "ClaimByCurrentDisk",
-        "BootstrapWithoutStore",
-    ];
-    for mistake in mistakes {
+    for mistake in ["NoWaitAfterClaim", "SurvivorContinues", "ClaimByCurrentDisk"] {
+        assert_detected(mistake, "30");
+    }
+}
+
+#[test]
+fn injected_bugs_in_savepoint_storage_are_detected() {
+    for mistake in ["HeadBeforePacks", "PinsIgnored", "SharedPackDeleted"] {
+        assert_detected(mistake, "30");
+    }
+}
+
+#[test]
+fn injected_bugs_in_savepoint_recovery_are_detected() {
+    for mistake in ["StoreErrorAsNotFound", "BaseReused", "SessionsKept", "BootstrapWithoutStore"] {
         assert_detected(mistake, "30");
     }
 }

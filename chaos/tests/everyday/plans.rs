@@ -14,15 +14,27 @@ fn every_plan_passes_and_detects_its_injected_bug() {
 }
 
 #[test]
-fn plans_without_an_injected_bug_pass() {
+fn even_plans_without_an_injected_bug_pass() {
+    replay_every_second_plan(0);
+}
+
+#[test]
+fn odd_plans_without_an_injected_bug_pass() {
+    replay_every_second_plan(1);
+}
+
+/// On a busy machine, all plans together exceed the time limit of one test.
+fn replay_every_second_plan(first: usize) {
     let entries = std::fs::read_dir("plans/replay-only").unwrap();
-    let all = Vec::from_iter(entries.map(|entry| entry.unwrap().path().display().to_string()));
+    let mut all = Vec::from_iter(entries.map(|entry| entry.unwrap().path().display().to_string()));
+    all.sort();
     // Some of the others take half a minute.
     let short = vec![
         plan("replay-only/everybody-waited-for-names-that-were-gone"),
         plan("replay-only/a-long-pause-delayed-the-retries-after-it"),
     ];
-    for path in if is_thorough() { all } else { short } {
+    let paths = if is_thorough() { all } else { short };
+    for path in paths.into_iter().skip(first).step_by(2) {
         let run = chaos(&["replay", "--plan", &path]);
         assert!(run.status.success(), "{path}: {}", text(&run));
     }
