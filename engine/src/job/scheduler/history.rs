@@ -261,7 +261,9 @@ impl TaskHistory {
     /// Whether all strikes were on one machine, although the task has also run on another.
     pub(super) fn dies_only_on_one_machine(&self) -> bool {
         let Some(suspicion) = &self.suspicion else { return false };
-        let mut strikes = suspicion.deaths.iter().rev().take(suspicion.extension.strikes as usize);
+        let record = &suspicion.extension;
+        let is_crash = |death: &&Worker| record.overdue.iter().all(|(worker, _)| worker != *death);
+        let mut strikes = suspicion.deaths.iter().rev().filter(is_crash).take(record.strikes as usize);
         let Some(last) = strikes.next() else { return false };
         strikes.all(|death| death.node == last.node) && self.failed_on.iter().any(|node| *node != last.node)
     }

@@ -3,6 +3,7 @@
 use super::scenarios::{done, saved};
 use super::{Presence, SchedulerBench, TaskUpdates};
 use crate::id::Incarnation;
+use crate::job::scheduler::history::{DeathEvidence, TaskHistory};
 use crate::job::scheduler::messages::{AttemptNote, FailedAttempt};
 use crate::report::BlockerKind;
 
@@ -172,6 +173,30 @@ fn a_machine_that_was_lost_earlier_does_not_hide_a_faulty_one() {
     bench.cluster.processes.remove(&Incarnation(3));
     bench.attend(1, 120);
     assert_leaves_faulty_machine(bench);
+}
+
+#[test]
+fn a_machine_that_is_lost_between_crashes_counts_only_once_it_restarts() {
+    let (mut bench, mut history) = (SchedulerBench::new(3, 1), TaskHistory::default());
+    history.count_error(&bench.spec(1).worker.node);
+    for (process, has_restarted) in [(2, true), (3, false), (2, true), (2, true)] {
+        let worker = bench.spec(process).worker;
+        let death = DeathEvidence {
+            worker,
+            program: 0,
+            load: 1,
+            is_outage: false,
+            leaves_one_spare: false,
+            number: 1,
+        };
+        history.count_death(&death, 20_000, bench.now);
+        history.suspicion.as_mut().unwrap().settle(has_restarted);
+    }
+    assert_eq!(history.crashed().unwrap().extension.strikes, 3);
+    assert!(history.dies_only_on_one_machine());
+    bench.restart(3);
+    history.suspicion.as_mut().unwrap().extension.review_overdue(&bench.cluster);
+    assert!(!history.dies_only_on_one_machine());
 }
 
 fn assert_leaves_faulty_machine(mut bench: SchedulerBench) {
