@@ -78,7 +78,7 @@ pub struct Observation {
     pub restarted: BTreeSet<usize>,
     /// Whether any process has proposed the job's result.
     pub is_ending: bool,
-    /// Whether a process may have a result that must be in a savepoint before it is returned.
+    /// Whether a recovered job may have a result that must be in a savepoint before it is returned.
     pub saves_result: bool,
     /// Whether the faults may have ended two processes that ran the same unfinished task.
     pub has_suspect_task: bool,

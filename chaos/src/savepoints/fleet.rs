@@ -200,7 +200,7 @@ impl Fleet {
                 self.tend(slot).await?;
             }
             if self.liveness.is_due() {
-                self.liveness.saves_result = self.has_result();
+                self.liveness.saves_result = self.generation > 1 && self.has_result();
                 let progress = self.runs_job.then(|| self.record.notes().progress);
                 self.liveness.sample(progress, self.slots.iter().map(|slot| self.sample(slot)).collect())?;
             }
