@@ -149,7 +149,7 @@ impl Scheduler {
         let extra = EXTRA_STRIKES * (u32::from(may_be_coincidence) + u32::from(may_be_fixed));
         let limit = stage.max_crashes.unwrap_or(DEFAULT_STRIKES).saturating_add(extra);
         // Two crashes on the same machine may be that machine's fault.
-        let has_moved = matches!(&suspicion.deaths[..], [.., before, last] if before.node != last.node);
+        let has_moved = suspicion.has_moved();
         strikes >= 2 && strikes.saturating_add((has_moved && stage.lacks_spare(step)).into()) >= limit
     }
 

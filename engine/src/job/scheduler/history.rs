@@ -156,6 +156,18 @@ impl Suspicion {
         }
     }
 
+    /// The deaths without the overdue ones, newest first.
+    fn counted_deaths(&self) -> impl Iterator<Item = &Worker> {
+        let overdue = &self.extension.overdue;
+        self.deaths.iter().rev().filter(|death| overdue.iter().all(|(worker, _)| worker != *death))
+    }
+
+    /// Whether the last two crashes were on different machines.
+    pub(super) fn has_moved(&self) -> bool {
+        let mut deaths = self.counted_deaths();
+        deaths.next().zip(deaths.next()).is_some_and(|(last, before)| last.node != before.node)
+    }
+
     pub(super) fn machines(&self) -> String {
         self.deaths.iter().map(|worker| worker.node.as_str()).collect::<Vec<_>>().join(", ")
     }
@@ -261,9 +273,7 @@ impl TaskHistory {
     /// Whether all strikes were on one machine, although the task has also run on another.
     pub(super) fn dies_only_on_one_machine(&self) -> bool {
         let Some(suspicion) = &self.suspicion else { return false };
-        let record = &suspicion.extension;
-        let is_crash = |death: &&Worker| record.overdue.iter().all(|(worker, _)| worker != *death);
-        let mut strikes = suspicion.deaths.iter().rev().filter(is_crash).take(record.strikes as usize);
+        let mut strikes = suspicion.counted_deaths().take(suspicion.extension.strikes as usize);
         let Some(last) = strikes.next() else { return false };
         strikes.all(|death| death.node == last.node) && self.failed_on.iter().any(|node| *node != last.node)
     }

@@ -191,6 +191,7 @@ fn a_machine_that_is_lost_between_crashes_counts_only_once_it_restarts() {
         };
         history.count_death(&death, 20_000, bench.now);
         history.suspicion.as_mut().unwrap().settle(has_restarted);
+        assert!(!history.crashed().unwrap().has_moved());
     }
     assert_eq!(history.crashed().unwrap().extension.strikes, 3);
     assert!(history.dies_only_on_one_machine());
