@@ -569,7 +569,9 @@ impl Stage {
                 self.cluster.process(at).thaw();
                 self.cluster.clock(at).drift(0);
                 self.world.disk(self.cluster.dir(at)).mend();
-                if self.sick[at] || self.odd[at] || self.flipped[at] || self.is_broken(at) {
+                // An injected crash may have happened while only the majority was healed.
+                let has_crashed = self.cluster.process(at).is_killed();
+                if has_crashed || self.sick[at] || self.odd[at] || self.flipped[at] || self.is_broken(at) {
                     self.kill(at);
                 }
             }
