@@ -2,7 +2,7 @@
 
 use serde_bytes::ByteBuf;
 
-use super::history::{CrashRecord, ErrorRecord, Suspicion, TaskHistory};
+use super::history::{CrashRecord, HistoryExtension, Suspicion, TaskHistory};
 use super::journal::{JournaledAttempt, JournaledTask, TaskJournal};
 use super::log::ResultLog;
 use super::machines::MachineThrottle;
@@ -220,9 +220,15 @@ fn failure_records(to: &mut Samples, spec: &StageSpec) {
         survivals: 0,
     };
     to.named("errors after a crash", [CrashRecord { survivals: 1, ..CrashRecord::default() }]);
+    let series = HistoryExtension { futile_deaths: 2, futile_age_ms: 1500, ..HistoryExtension::default() };
+    to.named("deaths after early saves", [series]);
     let history = TaskHistory {
         suspicion: Some(Suspicion { extension, ..Suspicion::default() }),
-        extension: ErrorRecord { forgiven: 2, progress: Some(Payload::Inline(ByteBuf::from([7; 3]))) },
+        extension: HistoryExtension {
+            forgiven: 2,
+            progress: Some(Payload::Inline(ByteBuf::from([7; 3]))),
+            ..HistoryExtension::default()
+        },
         ..TaskHistory::default()
     };
     let failing = Some(FailureSeries { attempts: 2, elapsed_ms: 900, longest_ms: 400 });

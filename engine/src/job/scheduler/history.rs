@@ -42,8 +42,8 @@ pub(crate) struct TaskHistory {
     pub(super) recent_deaths: u32,
     /// Older programs get the task only if no other can run it, because it has failed on one of them.
     pub(super) oldest_program: u64,
-    #[serde(default, skip_serializing_if = "ErrorRecord::is_empty")]
-    pub(super) extension: ErrorRecord,
+    #[serde(default, skip_serializing_if = "HistoryExtension::is_empty")]
+    pub(super) extension: HistoryExtension,
     #[serde(skip)]
     pub(super) died_at: Mono,
     /// The end of the backoff.
@@ -53,11 +53,15 @@ pub(crate) struct TaskHistory {
 
 extension! {
     /// The fields that release ca39c9c does not know.
-    pub(super) struct ErrorRecord {
+    pub(super) struct HistoryExtension {
         /// The number of errors that were followed by new progress.
         pub(super) forgiven: u32,
         /// The progress at the last error. It is only compared: a stored value may have been deleted.
         pub(super) progress: Option<Payload>,
+        /// The number of consecutive attempts that saved progress only near their start, and then lost their process.
+        pub(super) futile_deaths: u32,
+        /// The age of the last such attempt at its death.
+        pub(super) futile_age_ms: u64,
     }
 }
 
@@ -189,7 +193,8 @@ impl TaskHistory {
     /// Returns the number of errors since the task last got further.
     pub(super) fn count_error(&mut self, node: &NodeId) -> u32 {
         if self.progress != self.extension.progress {
-            self.extension = ErrorRecord { forgiven: self.errors, progress: self.progress.clone() };
+            self.extension.forgiven = self.errors;
+            self.extension.progress.clone_from(&self.progress);
         }
         self.errors = self.errors.saturating_add(1);
         self.avoid(node);
@@ -203,6 +208,18 @@ impl TaskHistory {
             s.extension.survivals = s.extension.survivals.saturating_add(1);
             s.is_outlived(age) || s.extension.survivals > s.deaths.len()
         });
+    }
+
+    /// An attempt of this age has saved new progress. A task that advances also saves in the second half of an attempt,
+    /// whereas one that always crashes in the same step can only save what it has restored.
+    pub(super) fn count_save(&mut self, process: Incarnation, age: Duration) {
+        self.last = Some(process);
+        self.has_advanced = true;
+        self.suspicion = None;
+        if age >= Duration::from_millis(self.extension.futile_age_ms / 2) {
+            self.extension.futile_deaths = 0;
+            self.extension.futile_age_ms = 0;
+        }
     }
 
     pub(super) fn attempts_left(&self, attempts: u32) -> u32 {
@@ -230,6 +247,8 @@ impl TaskHistory {
         record.survivals = 0;
         record.losses = record.losses.saturating_add((!death.is_outage).into());
         if self.has_advanced {
+            self.extension.futile_deaths = self.extension.futile_deaths.saturating_add(1);
+            self.extension.futile_age_ms = age_ms;
             return;
         }
         record.is_presumed = true;
@@ -260,6 +279,7 @@ impl TaskHistory {
                 let losses = suspicion.extension.losses.saturating_sub(1);
                 suspicion.extension = CrashRecord { losses, ..suspicion.extension.without_crashes() };
                 self.recent_deaths = self.recent_deaths.saturating_sub(1);
+                self.extension.futile_deaths = self.extension.futile_deaths.saturating_sub(1);
             }
             suspicion.deaths.is_empty()
         });

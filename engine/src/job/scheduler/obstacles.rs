@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::id::Incarnation;
-use crate::job::scheduler::history::{SERIES_GAP, well_past_ms};
+use crate::job::scheduler::history::{HistoryExtension, SERIES_GAP, well_past_ms};
 use crate::job::scheduler::messages::TaskFraction;
 use crate::job::scheduler::stage::{Offer, Stage};
 use crate::job::scheduler::{Notice, Scheduler, Step};
@@ -165,16 +165,25 @@ impl Stage {
 
     /// Saved progress excuses a crash, but it may differ only in something like a timestamp.
     fn crash_loop(&self, step: &Step<'_>) -> Option<StageObstacle> {
-        let mut series =
-            self.history.iter().map(|(task, history)| (task, history.deaths_in_series(step.now)));
-        // The time of the last death is lost when the scheduler moves.
-        let has_recovered = |task| self.holders.values().any(|holder| holder.age(task) >= SERIES_GAP);
-        let (task, deaths) =
-            series.find(|(task, deaths)| *deaths >= MAX_TASK_LOSSES && !has_recovered(**task))?;
+        let why = self.history.iter().find_map(|(task, history)| {
+            let is_younger = |limit| self.holders.values().all(|holder| holder.age(*task) < limit);
+            let quick = history.deaths_in_series(step.now);
+            let HistoryExtension { futile_deaths, futile_age_ms, .. } = history.extension;
+            // The time of the last death is lost when the scheduler moves, so the attempt's age ends a series too.
+            if quick >= MAX_TASK_LOSSES && is_younger(SERIES_GAP) {
+                return Some(format!("task {task} has lost {quick} processes in quick succession"));
+            }
+            let well_past = Duration::from_millis(well_past_ms(futile_age_ms));
+            (futile_deaths >= MAX_TASK_LOSSES && is_younger(well_past)).then(|| {
+                format!(
+                    "task {task} has lost {futile_deaths} processes, and saves only when an attempt starts"
+                )
+            })
+        })?;
         Some(StageObstacle {
             kind: BlockerKind::SlowTask,
             stage: self.name.clone(),
-            why: format!("task {task} has lost {deaths} processes in quick succession"),
+            why,
             advice: "Check whether the task aborts or runs out of memory, and whether its saved progress advances.",
         })
     }

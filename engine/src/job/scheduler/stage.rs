@@ -10,7 +10,7 @@ use crate::clock::Mono;
 use crate::extension::extension;
 use crate::id::{Incarnation, NodeId};
 use crate::job::Worker;
-use crate::job::scheduler::history::{ErrorRecord, TaskHistory};
+use crate::job::scheduler::history::{HistoryExtension, TaskHistory};
 use crate::job::scheduler::log::ResultLog;
 use crate::job::scheduler::messages::{
     Assignment, FailedAttempt, Payload, RetryPolicy, StageHeader, StageSpec, SyncTasks, TaskDemand,
@@ -209,7 +209,7 @@ impl Stage {
         self.extension.failing = None;
         for history in self.history.values_mut() {
             (history.errors, history.failed_on, history.not_before) = (0, vec![], Mono(0));
-            history.extension = ErrorRecord::default();
+            history.extension = HistoryExtension::default();
         }
         let failed = std::mem::take(&mut self.failed);
         (self.failures, self.log.retried_before) = (0, self.log.end());
@@ -324,12 +324,11 @@ impl Stage {
         if recorded == Some(&progress) || order.is_some_and(|order| order.is_le() || by.is_none()) {
             return None;
         }
-        if by.is_none() {
-            return progress.into_garbage();
-        }
+        let Some(process) = by else { return progress.into_garbage() };
         self.note_progress(self.first_step_ms(&TaskSet::from_iter([task])));
+        let age = self.holders.get(&process).map(|holder| holder.age(task)).unwrap_or_default();
         let history = self.history.entry(task).or_default();
-        (history.last, history.has_advanced, history.suspicion) = (by, true, None);
+        history.count_save(process, age);
         stored(history.progress.replace(progress)).filter(|_| order.is_none())
     }
 

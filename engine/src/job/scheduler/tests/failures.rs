@@ -471,3 +471,34 @@ fn restarts_of_the_job_before_a_verdict_allow_a_limited_number_of_further_crashe
         assert!(bench.read().1, "{restarts} restarts");
     }
 }
+
+#[test]
+fn slow_crashes_are_reported_only_while_the_task_saves_nothing_after_its_start() {
+    let mut bench = SchedulerBench::new(3, 1);
+    let (mut process, mut timestamp) = (2, 0);
+    // Crashes the previous attempt, and runs one that saves at the given ages.
+    let mut attempt = |bench: &mut SchedulerBench, saves: &[u64], seconds: u64| {
+        process = bench.restart(process);
+        bench.pass(1);
+        assert_eq!(bench.take(process, 1), [0]);
+        for age in 1..=seconds {
+            bench.pass(1);
+            timestamp += 1;
+            let updates = if saves.contains(&age) { saved(0, timestamp) } else { TaskUpdates::default() };
+            bench.sync(process, 0, updates);
+        }
+        bench.reason()
+    };
+    for _ in 0..15 {
+        assert_eq!(attempt(&mut bench, &[1, 60], 90), None);
+    }
+    for (seconds, late_saves) in [(90, &[1, 60][..]), (200, &[1])] {
+        assert_eq!(attempt(&mut bench, &[1, 60], 90), None);
+        for _ in 0..9 {
+            assert_eq!(attempt(&mut bench, &[1], 90), None);
+        }
+        let reason = attempt(&mut bench, &[1], 90).unwrap();
+        assert_eq!(reason, "task 0 has lost 10 processes, and saves only when an attempt starts");
+        assert_eq!(attempt(&mut bench, late_saves, seconds), None);
+    }
+}
