@@ -318,6 +318,7 @@ impl Job {
                 result.len()
             )));
         }
+        self.inner.scope.warn_of_stopped_stream();
         decode(self.end_with(Some(result)).await?)
     }
 

@@ -17,8 +17,9 @@ pub(super) struct ProgramVersion {
     pub(super) revisions: u64,
 }
 
-/// Detects a branch that was spawned before a call of [`Job::revise`], and starts a stage after it. The keys of all
-/// later stages then depend on timing, because the stored format derives them from the number of earlier stages.
+/// Detects a branch that awaits a stage during a call of [`Job::revise`], or that was spawned before the call and
+/// starts a stage after it. The keys of all later stages then depend on timing, because the stored format derives them
+/// from the number of earlier stages.
 #[derive(Default)]
 pub(super) struct RevisionRace {
     /// The time of the last call, until the warning is logged.
@@ -27,20 +28,27 @@ pub(super) struct RevisionRace {
 }
 
 impl RevisionRace {
-    pub(super) fn note_revision(&mut self) {
-        self.mark = Handle::try_current().is_ok().then(SpawnMark::now);
+    pub(super) fn note_revision(&mut self, has_branch: bool) {
+        if has_branch {
+            warn_of_branch(None);
+        }
+        self.mark = (!has_branch && Handle::try_current().is_ok()).then(SpawnMark::now);
         self.reviser = task::try_id();
     }
 
     pub(super) fn note_start(&mut self, stage: &str) {
         let is_branch = task::try_id().is_some_and(|caller| Some(caller) != self.reviser);
         if self.mark.take_if(|mark| is_branch && !mark.precedes_caller()).is_some() {
-            crate::warn!(
-                stage,
-                "a branch was still running when the job was revised; a new process may repeat all later stages"
-            );
+            warn_of_branch(Some(stage));
         }
     }
+}
+
+fn warn_of_branch(stage: Option<&str>) {
+    crate::warn!(
+        stage,
+        "a branch was still running when the job was revised; a new process may repeat all later stages"
+    );
 }
 
 impl Job {

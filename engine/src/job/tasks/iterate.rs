@@ -153,7 +153,7 @@ impl Job {
                 Some(Err(error)) if self.end_failed_step(&name, round, &next).await => Err(error),
                 _ => Ok(None),
             };
-            let agreed = agreed.inspect_err(|_| name.0.scope.inherit_skipped_error(&name.0.key))?;
+            let agreed = agreed?;
             drop(next);
             (round, outcome) = match agreed {
                 Some(agreed) => (round + 1, agreed),

@@ -42,15 +42,15 @@ pub struct Results<R> {
     /// The error is present until it has been returned.
     stream: Result<OutcomeStream, Option<JobError>>,
     scope: Arc<StageScope>,
-    /// The last item, if it was an error other than a task's failure.
-    fatal: Option<JobError>,
+    /// The last item, if it was an error.
+    last_error: Option<Arc<JobError>>,
     result: PhantomData<fn() -> R>,
 }
 
 impl<R: DeserializeOwned> Results<R> {
     pub(super) fn new(job: &Job, stream: Result<OutcomeStream, JobError>) -> Self {
         let scope = stream.as_ref().map_or(&job.inner.scope, |stream| &stream.name.0.scope).clone();
-        Self { stream: stream.map_err(Some), scope, fatal: None, result: PhantomData }
+        Self { stream: stream.map_err(Some), scope, last_error: None, result: PhantomData }
     }
 
     /// Returns the next result with the index of its input, counted from 0, or `None` after the last one. This method
@@ -60,13 +60,14 @@ impl<R: DeserializeOwned> Results<R> {
     /// [`JobError::Task`] reports the failure of one task, and more results may follow. Any other error means that
     /// this process lacks results, so propagate it. If the program calls this method again instead, its later stages
     /// fail with the same error, as do the enclosing loop and [`Job::finish`]. That check does not cover a spawned
-    /// tokio task that reads the stream after the end of its round or scope.
+    /// tokio task that reads the stream after the end of its round or scope. If the program stops reading at any error,
+    /// as `while let Some(Ok(..))` does, [`Job::finish`] warns that the result may be incomplete.
     pub async fn next(&mut self) -> Option<Result<(usize, R), JobError>> {
-        if let Some(error) = self.fatal.take() {
-            self.scope.note_skipped_error(error);
+        if let Some(error) = self.last_error.take() {
+            self.scope.note_read_after(&error);
         }
         let item = self.read().await?;
-        self.fatal = item.as_ref().err().filter(|error| !matches!(error, JobError::Task { .. })).cloned();
+        self.last_error = item.as_ref().err().map(|error| self.scope.note_stream_error(error));
         Some(item)
     }
 

@@ -77,6 +77,8 @@ pub(crate) struct StageScope {
     skipped_error: OnceLock<JobError>,
     /// In the root, those errors by the prefixes of their scopes, until their loops continue from an agreed outcome.
     unresolved_errors: Mutex<BTreeMap<String, JobError>>,
+    /// In the root, the errors that are the last items which the program has read from their streams.
+    last_errors: Mutex<Vec<Arc<JobError>>>,
 }
 
 #[derive(Default)]
@@ -140,6 +142,11 @@ pub(super) fn describe_name(name: &str) -> String {
 }
 
 impl UsedNames {
+    /// Whether the program awaits no stage or loop.
+    fn is_idle(&self) -> bool {
+        self.running.is_empty() && self.loops.is_empty()
+    }
+
     fn check_uncontested(&self, name: &str) -> Result<(), JobError> {
         if !self.contested.contains(name) {
             return Ok(());
@@ -287,7 +294,8 @@ impl StageScope {
         if number > 0 {
             let parts = [earlier.map_or(0, |(_, digest)| digest), position, number].map(u64::to_le_bytes);
             let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(parts.as_flattened()).as_bytes();
-            names.revision_race.note_revision();
+            let has_branch = !names.is_idle();
+            names.revision_race.note_revision(has_branch);
             names.revision = Some((number, u64::from_le_bytes([a, b, c, d, e, f, g, h])));
         }
         Ok(())
@@ -339,7 +347,7 @@ impl StageScope {
         self.started.notify_waiters();
         let count = names.count_use(name)?;
         names.revision_race.note_start(name);
-        let is_alone = names.running.is_empty() && names.loops.is_empty();
+        let is_alone = names.is_idle();
         let mut origin = names.note_start(name, count);
         self.list_stages_in_rounds(&names, name, count, &mut origin);
         if !is_alone {
@@ -551,6 +559,9 @@ pub(super) struct InProgress(pub(super) Arc<StageName>);
 
 impl Drop for InProgress {
     fn drop(&mut self) {
+        if lock(&self.0.scope.names).loops.contains_key(&self.0.key) {
+            self.0.scope.inherit_skipped_error(&self.0.key);
+        }
         let mut names = lock(&self.0.scope.names);
         names.active_maps -= usize::from(self.0.map.is_some());
         names.running.remove(&self.0.key);

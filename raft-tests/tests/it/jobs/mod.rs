@@ -30,6 +30,7 @@ mod resources;
 mod restarts;
 mod revisions;
 mod scheduling;
+mod skipped_errors;
 mod spread_values;
 mod stalled_stages;
 mod stalls;

@@ -101,6 +101,30 @@ fn a_revision_beside_a_running_branch_causes_a_warning() {
 }
 
 #[test]
+fn a_revision_beside_a_branch_of_the_same_tokio_task_causes_a_warning() {
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("warn");
+        for (pause, warnings) in [(20_000, 0), (1000, 1)] {
+            let mut crew = Crew::start(1, move |job, _| async move {
+                let wait = async |(), _| {
+                    sleep(5000 * TICK).await;
+                    Ok(())
+                };
+                let revise = async {
+                    sleep(pause * TICK).await;
+                    job.revise(1)
+                };
+                try_join(job.run_async("wait", [()], wait).into_future(), revise).await
+            })
+            .await;
+            crew.result().await;
+            let lines = log.take();
+            assert_eq!(lines.iter().filter(|line| line.contains("a branch was still")).count(), warnings);
+        }
+    });
+}
+
+#[test]
 fn a_result_that_other_processes_cannot_receive_is_refused_everywhere() {
     on_simulated_ground(async {
         let mut crew = Crew::start(3, |job, _| async move {

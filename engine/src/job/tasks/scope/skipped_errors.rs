@@ -1,6 +1,7 @@
 //! Errors after which this process lacks results that the others have. What it then computes must not count.
 
 use serde_bytes::ByteBuf;
+use std::sync::Arc;
 use tokio::task;
 
 use crate::job::JobError;
@@ -9,6 +10,8 @@ use crate::lock::lock;
 
 /// The number of maps whose inputs are remembered. After a mismatch, a program cannot repeat more than these.
 const REMEMBERED_MAPS: usize = 1 << 16;
+/// The number of streams whose last errors are remembered. One that remains is enough for a warning.
+const REMEMBERED_ERRORS: usize = 64;
 
 /// The error of a stage or loop whose results this process lacks.
 pub(in crate::job::tasks) struct InputMismatch {
@@ -31,7 +34,7 @@ fn is_round_of(key: &str, prefix: &str) -> bool {
 impl StageScope {
     /// A tokio task that a closed round has left behind affects no result. If the loop's own task is the reader, the
     /// stream has outlived its round, and the whole program lacks its results.
-    pub(in crate::job::tasks) fn note_skipped_error(&self, error: JobError) {
+    fn note_skipped_error(&self, error: JobError) {
         let mut unresolved = lock(&self.root().unresolved_errors);
         let scope = match *self.phase.borrow() {
             RoundPhase::Closed if task::try_id() == self.loop_task => self.root(),
@@ -40,6 +43,32 @@ impl StageScope {
         if scope.skipped_error.set(error.clone()).is_ok() && *scope.phase.borrow() != RoundPhase::Closed {
             unresolved.insert(scope.prefix.clone(), error);
         }
+    }
+
+    /// A stream is about to return this error. Nothing depends on the results of a discarded round.
+    pub(in crate::job::tasks) fn note_stream_error(&self, error: &JobError) -> Arc<JobError> {
+        let error = Arc::new(error.clone());
+        let is_discarded = self.ancestors().any(|scope| *scope.phase.borrow() == RoundPhase::Discarded);
+        let mut last_errors = lock(&self.root().last_errors);
+        if !is_discarded && last_errors.len() < REMEMBERED_ERRORS {
+            last_errors.push(error.clone());
+        }
+        error
+    }
+
+    /// The program reads on after an error from [`Self::note_stream_error`]. Only a task's failure permits that.
+    pub(in crate::job::tasks) fn note_read_after(&self, error: &Arc<JobError>) {
+        lock(&self.root().last_errors).retain(|other| !Arc::ptr_eq(other, error));
+        if !matches!(**error, JobError::Task { .. }) {
+            self.note_skipped_error(JobError::clone(error));
+        }
+    }
+
+    /// This cannot be an error, because a program that has handled the stream's error looks the same.
+    pub(in crate::job) fn warn_of_stopped_stream(&self) {
+        let Some(error) = lock(&self.root().last_errors).drain(..).next() else { return };
+        crate::alert!(%error,
+            "the job's result may be incomplete, because the program stopped reading results at an error");
     }
 
     /// A stage has other inputs in this process than in the others. In the root, the program may still revise.
@@ -94,9 +123,9 @@ impl StageScope {
         lock(&self.root().unresolved_errors).retain(|prefix, _| !is_round_of(key, prefix));
     }
 
-    /// The loop with this key has failed in this scope. If the cause affects only this process, the others continue
-    /// with the loop's result.
-    pub(in crate::job::tasks) fn inherit_skipped_error(&self, key: &str) {
+    /// The loop with this key has ended in this scope. If it has failed for a cause that affects only this process, the
+    /// others continue with the loop's result.
+    pub(super) fn inherit_skipped_error(&self, key: &str) {
         let error = lock(&self.root().unresolved_errors)
             .iter()
             .find_map(|(prefix, error)| is_round_of(key, prefix).then(|| error.clone()));
