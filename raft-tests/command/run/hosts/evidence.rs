@@ -263,6 +263,31 @@ fn soak_needs_sshd_a_launcher_does_not_clean_up_after_a_later_resume_has_begun()
 }
 
 #[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_resume_does_not_report_the_result_of_a_job_that_is_deleted_meanwhile() {
+    let lab = single_host();
+    let wait_for = |gate: &str| format!("while [ -e hosts ] && [ ! -e {gate} ]; do sleep 0.1; done");
+    imitate(&lab, "finished", &format!("echo old result; cd \"$TEST_GATES\"; {}", wait_for("go")));
+    let attached = lab.start(&[]);
+    attached.expect("[a] old result", 1);
+
+    // ssh runs this script after each login. The first login is the survey, and the second announces the resume.
+    let pause = format!("mkdir surveyed 2>/dev/null && exit\n: >paused\n{}\n", wait_for("deleted"));
+    lab.desk.write("pause", &pause);
+    imitate(&lab, "finished", "echo new result");
+    let resume = lab.start(&["--resume", "-o", "PermitLocalCommand=yes", "-o", "LocalCommand=sh pause"]);
+    wait_until("the resume has surveyed the host", || lab.desk.path("paused").exists());
+    lab.desk.write("go", "");
+    attached.exits_with(0);
+    assert!(!lab.holds_job(0));
+
+    lab.desk.write("deleted", "");
+    let output = resume.exits(1, &["another command has removed the job", "without --resume"]);
+    assert!(!output.contains("old result"), "{output}");
+    lab.start(&[]).exits(0, &["[a] new result"]);
+}
+
+#[test]
 #[ignore = "make test-long"]
 fn soak_needs_sshd_a_stop_of_some_hosts_is_reported_by_both_commands() {
     let lab = Lab::new();

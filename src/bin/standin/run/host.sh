@@ -212,6 +212,9 @@ raise() {
     [ "$(number "$1")" -ge "$2" ] || { echo "$id $2" >"$dir/$1.new" && mv "$dir/$1.new" "$dir/$1"; }
 }
 
+# announce NUMBER: begins a resume. From then on, no earlier launcher removes the job, but one may have done so already.
+announce() { raise announced "$1" && { is_ours || reply absent; }; }
+
 # Runs in its own session, so that it outlives the connection. Finally it kills what the program has left behind.
 # It rotates the standard error at 16 MiB. The standard output stays whole, because it may be the job's result.
 # shellcheck disable=SC2016 # The inner shell expands these variables.

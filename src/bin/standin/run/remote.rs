@@ -522,6 +522,11 @@ impl HostLauncher {
 
     /// Returns false if a host has declined, because a later command has resumed the job and now owns it.
     async fn on_reachable_hosts(&self, words: &[&str]) -> bool {
+        !is_declined(&self.call_reachable_hosts(words).await)
+    }
+
+    /// Returns the replies of each host, and notifies the user of any errors.
+    async fn call_reachable_hosts(&self, words: &[&str]) -> Vec<Result<Vec<String>, SshError>> {
         let call = async |slot: usize| {
             let is_reachable = self.slots.borrow()[slot].is_reachable;
             if is_reachable { self.call_unless_resumed(slot, words).await } else { Ok(vec![]) }
@@ -530,7 +535,7 @@ impl HostLauncher {
         if let Err(text) = self.fleet.expect_all("cannot update the job on these hosts", &results) {
             self.fleet.console.notify(&text);
         }
-        !is_declined(&results)
+        results
     }
 }
 

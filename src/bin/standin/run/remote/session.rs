@@ -25,6 +25,8 @@ use crate::screen::count;
 
 const MISSED_OUTPUT: &str = "the job has finished, but no host has sent all of its output";
 const RESUMED: &str = "another command has resumed the job meanwhile, so this one leaves it on the hosts";
+const REMOVED: &str = "another command has removed the job meanwhile, as a launcher does when its job finishes. To \
+                       start a new job, run this command again without --resume";
 
 impl Fleet {
     pub(super) fn plan(
@@ -306,10 +308,8 @@ impl HostLauncher {
                 "resuming the job of an earlier run on {hosts}, with its stored results; {hint}"
             )),
         }
-        if matches!(plan, HostPlan::Resume | HostPlan::Restart)
-            && !self.on_reachable_hosts(&["raise", "announced", &self.resumes.current.to_string()]).await
-        {
-            return Err(format!("nothing was started: {RESUMED}"));
+        if matches!(plan, HostPlan::Resume | HostPlan::Restart) {
+            self.announce_resume(surveys).await.map_err(|why| format!("nothing was started: {why}"))?;
         }
         let origin = self.program.origin();
         if self.updates_hosts && surveys.iter().flatten().any(|host| host.origin.has_other_files(&origin)) {
@@ -330,6 +330,20 @@ impl HostLauncher {
             self.on_reachable_hosts(&["stop", "TERM"]).await;
         }
         Ok(())
+    }
+
+    /// Fails if another command has resumed or removed the job since the survey. A removed job leaves its output and
+    /// its exit status behind, which this run would report as its own.
+    async fn announce_resume(&self, surveys: &Surveys) -> Result<(), &'static str> {
+        let results = self.call_reachable_hosts(&["announce", &self.resumes.current.to_string()]).await;
+        if is_declined(&results) {
+            return Err(RESUMED);
+        }
+        let is_removed = surveys.iter().zip(&results).any(|(survey, replies)| {
+            survey.as_ref().is_ok_and(|host| host.job.is_some())
+                && replies.iter().flatten().any(|reply| reply == "absent")
+        });
+        if is_removed { Err(REMOVED) } else { Ok(()) }
     }
 
     /// Returns whether every host has delivered its files.
