@@ -64,16 +64,20 @@ pub(super) fn is_launcher_dir(dir: &Path) -> bool {
         && std::env::var_os("STANDIN_DATA_DIR").is_some_and(|chosen| Path::new(&chosen) == dir)
 }
 
-/// Fails if a job has finished in this directory, unless this is the first start after a recovery has restarted the
-/// process, which keeps its id.
-pub(super) fn refuse_second_job(dir: &Path, has_started_before: bool) -> Result<(), JobError> {
+/// Fails if the command has already finished a job in this directory. Otherwise returns the outcome of the command's
+/// earlier job, if there is one.
+///
+/// Any other outcome may precede a retry, which must not be refused. That includes `returned`, because the library
+/// does not see whether `main` has returned an error.
+pub(super) fn refuse_second_job(dir: &Path, has_started_before: bool) -> Result<Option<String>, JobError> {
     let read = |name| fs::read_to_string(dir.join(name)).unwrap_or_default();
-    let is_second = match read(OUTCOME).trim() {
-        "finished" => has_started_before || read(LOCK) != std::process::id().to_string(),
-        outcome => outcome == "repeated",
-    };
-    if !is_second {
-        return Ok(());
+    // A process keeps its id when a recovery restarts it.
+    let is_restarted = !has_started_before && read(LOCK) == std::process::id().to_string();
+    match read(OUTCOME).trim() {
+        "repeated" => {}
+        outcome if outcome.is_empty() || is_restarted => return Ok(None),
+        "finished" => {}
+        outcome => return Ok(Some(outcome.to_owned())),
     }
     // A script may ignore this process's exit status.
     if let Ok(record) = RecordFiles::open(dir) {
@@ -254,6 +258,16 @@ mod tests {
             assert!(refuse_second_job(dir.path(), false).is_err());
             assert_eq!(fs::read_to_string(dir.path().join(OUTCOME)).unwrap(), "repeated\n");
         }
+    }
+
+    #[test]
+    fn an_unfinished_job_is_reported_unless_the_process_has_restarted_itself() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(refuse_second_job(dir.path(), true).unwrap(), None);
+        drop(RecordFiles::open(dir.path()).unwrap());
+        assert_eq!(refuse_second_job(dir.path(), false).unwrap(), None);
+        fs::write(dir.path().join(LOCK), "0").unwrap();
+        assert_eq!(refuse_second_job(dir.path(), false).unwrap().as_deref(), Some("running"));
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl Job {
     ///
     /// # Errors
     /// - [`JobError::Settings`] if a setting is missing or invalid. The message names the setting, the places that were
-    ///   searched, and how to set it. A second job within one `standin run` also gets this error.
+    ///   searched, and how to set it. A job also gets this error if its `standin run` has already finished one.
     /// - [`JobError::Start`] if the peer cannot start with this configuration.
     /// - [`JobError::OtherArguments`] if the data directories or the savepoints hold a job that was started with other
     ///   command-line arguments. See [`Settings::ignore_arguments`].
@@ -94,12 +94,21 @@ impl Job {
         described.builder = setup(described.builder).run_kind_on(JobEnding::KIND, thread);
         described.builder.yield_shared_resources();
         let dir = described.builder.chosen_data_dir();
-        if let Some(dir) = dir.as_deref().filter(|dir| is_launcher_dir(dir)) {
+        let earlier_outcome = if let Some(dir) = dir.as_deref().filter(|dir| is_launcher_dir(dir)) {
             static HAS_STARTED: AtomicBool = AtomicBool::new(false);
-            refuse_second_job(dir, HAS_STARTED.swap(true, Ordering::Relaxed))?;
-        }
+            refuse_second_job(dir, HAS_STARTED.swap(true, Ordering::Relaxed))?
+        } else {
+            None
+        };
         let record = dir.and_then(|dir| RecordFiles::open(&dir).ok()).map(Arc::new);
         let begun = begin(described, record.clone(), thread).await;
+        if let Some(earlier_outcome) = earlier_outcome.filter(|_| begun.is_ok()) {
+            crate::alert!(
+                %earlier_outcome,
+                advice = "unless this is a retry, discard the output and use one `standin run` for each job",
+                "this job reuses the results of the command's previous job, which is correct only for a retry"
+            );
+        }
         if let (Some(record), Err(error)) = (record, &begun) {
             if is_refusal(error) {
                 record.set_outcome(RecordedOutcome::Refused);

@@ -281,6 +281,20 @@ fn a_second_job_of_one_command_does_not_get_the_results_of_the_first() {
     assert_eq!(output.matches("sum 285").count(), 1, "{output}");
 }
 
+#[test]
+fn a_command_can_retry_an_unfinished_job_and_is_warned_that_results_are_reused() {
+    for (gate, outcome) in [("no-finish", "returned"), ("fail", "failed")] {
+        let desk = Desk::new();
+        desk.write("go", "");
+        desk.write(gate, "");
+        let job = desk.read(PROGRAM);
+        desk.write_program(&format!("for _ in 1 2; do (\n{job}); rm -f \"$TEST_GATES/{gate}\"; done"));
+        let field = format!("earlier_outcome={outcome}");
+        let output = desk.start(&["-n", "1"]).exits(0, &["[1] sum 285\n", &field]);
+        assert_eq!(output.matches("correct only for a retry").count(), 1, "{output}");
+    }
+}
+
 /// The program imitates a process that records this outcome, and exits with this status.
 fn imitate_exit(desk: &Desk, outcome: &str, status: u8) {
     desk.write_program(&format!(
