@@ -412,7 +412,8 @@ impl<A: Actor> Context<A> {
 
     /// What a checkpoint is to hold besides the state.
     pub(super) fn save(&mut self) -> Result<Rope, CodecError> {
-        let late = self.callers.as_ref().map(|callers| callers.save()).unwrap_or_default();
+        let mut late = self.callers.as_ref().map(|callers| callers.save()).unwrap_or_default();
+        late.successor_watches.clone_from(self.watches.successors());
         self.reliable.save(&self.timers, self.watches.saved(), &late, &|| self.activation.gate.now())
     }
 

@@ -227,7 +227,8 @@ impl Host {
         // Outside the lock: large states take their time.
         let (revived, callers) = restoring(|| kind.revive(start.kind_version, start.state));
         let (revived, mut saved) = (revived?, SavedMessages::read(start.sessions).map_err(StateError::from)?);
-        let late = std::mem::take(&mut saved.late);
+        let mut late = std::mem::take(&mut saved.late);
+        let successors = std::mem::take(&mut late.successor_watches);
         let callers = callers.or_else(|| (!late.is_empty()).then(Arc::default));
         if let Some(callers) = &callers {
             callers.begin(&self.environment.gate, late, start.restored);
@@ -261,8 +262,8 @@ impl Host {
             ActivationState::new((id.clone(), epoch, kind.clone()), gate, observer, restarts, inline);
         let activation = Arc::new(activation);
         let timers = Timers::restored(std::mem::take(&mut saved.timers), timers_start);
-        let watches =
-            WatchList::restored(Arc::clone(&self.environment.post), std::mem::take(&mut saved.watched));
+        let watched = std::mem::take(&mut saved.watched);
+        let watches = WatchList::restored(Arc::clone(&self.environment.post), watched, successors);
         let me = MessageSource::Actor { id: id.clone(), life: start.life };
         let reliable =
             ReliableState::new(me, kind.policy().outbox, Arc::clone(&self.environment.post), saved);

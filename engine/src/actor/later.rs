@@ -31,10 +31,12 @@ use crate::blob::Blob;
 use crate::clock::Mono;
 use crate::error::{CallError, Reason};
 use crate::extension::extension;
+use crate::id::ActorId;
 use crate::limits::{
     DEFAULT_CALL_DEADLINE, LATE_REPLIES_BYTES, LATE_REPLIES_KEPT, MAX_LATE_CALLERS, MAX_LATE_REPLIES,
 };
 use crate::lock::lock;
+use crate::protocol::actor_watch::Watching;
 use crate::protocol::reliable::Replied;
 
 /// The number of a call: the same, however often it has to be made. The second half is random. Peers put their log
@@ -150,7 +152,7 @@ pub(super) fn restoring<T>(read: impl FnOnce() -> T) -> (T, Option<Arc<Callers>>
 }
 
 extension! {
-    /// What a checkpoint holds of late replies.
+    /// What a checkpoint holds of late replies. Earlier releases accept no field after it, so it holds additions too.
     pub(crate) struct SavedReplies {
         /// Those that were given last.
         given: Vec<SavedReply>,
@@ -160,6 +162,8 @@ extension! {
         forgotten_up_to: Option<u64>,
         /// The callers that still wait and will retry, with the time left until their deadlines.
         waiting: Vec<(CallId, Duration)>,
+        /// The watches of recreated actors whose predecessors' stops have not been reported yet.
+        pub(super) successor_watches: BTreeMap<ActorId, Watching>,
     }
 }
 
@@ -180,7 +184,8 @@ impl SavedReplies {
     #[cfg(test)]
     pub(super) fn sample_with_deadlines() -> Self {
         let left = Duration::from_millis(1500);
-        Self { given: vec![], forgotten: left, forgotten_up_to: Some(300), waiting: vec![((7, 300), left)] }
+        let waiting = vec![((7, 300), left)];
+        Self { forgotten: left, forgotten_up_to: Some(300), waiting, ..Self::default() }
     }
 }
 
@@ -392,7 +397,13 @@ impl Callers {
         let given = inner.given.iter().map(save).collect();
         let waiting = inner.retrying(now).map(|(id, until)| (id, until.since(now))).collect();
         let forgotten_up_to = (now < inner.forgotten).then_some(inner.forgotten_up_to);
-        SavedReplies { given, forgotten: inner.forgotten.since(now), forgotten_up_to, waiting }
+        SavedReplies {
+            given,
+            forgotten: inner.forgotten.since(now),
+            forgotten_up_to,
+            waiting,
+            ..<_>::default()
+        }
     }
 
     /// When a checkpoint taken now should be replaced, because a caller that it lists as waiting has timed out.

@@ -42,9 +42,13 @@ pub(super) struct WatchList {
 }
 
 impl WatchList {
-    pub(super) fn restored(link: Arc<dyn ReliableLink>, list: BTreeMap<ActorId, Watching>) -> Self {
+    pub(super) fn restored(
+        link: Arc<dyn ReliableLink>,
+        list: BTreeMap<ActorId, Watching>,
+        successors: BTreeMap<ActorId, Watching>,
+    ) -> Self {
         let (notify, changes) = mpsc::channel(1);
-        let (successors, asking, absent) = <_>::default();
+        let (asking, absent) = <_>::default();
         let mut watches =
             Self { link, list, successors, notify, changes, asking, absent, has_late_baseline: false };
         let all: Vec<ActorId> = watches.list.keys().cloned().collect();
@@ -56,6 +60,10 @@ impl WatchList {
 
     pub(super) fn saved(&self) -> &BTreeMap<ActorId, Watching> {
         &self.list
+    }
+
+    pub(super) fn successors(&self) -> &BTreeMap<ActorId, Watching> {
+        &self.successors
     }
 
     pub(super) fn watch(&mut self, id: &ActorId) -> Result<(), WatchError> {

@@ -79,6 +79,10 @@ pub(crate) fn samples(to: &mut Samples) {
     let wide = [7, u128::MAX];
     let reads = |bytes: &[u8]| msgpack::from_slice::<[u128; 2]>(bytes) == Ok(wide);
     to.bytes("reply to a JSON message", msgpack::to_json_form(&wide).unwrap(), reads);
+    to.without_level("an older peer ignores the field, and loses the watch as it would have without it");
+    let mut saved = SavedReplies::default();
+    saved.successor_watches.insert(actor("2"), watching().remove(0));
+    to.value("watch of a recreated actor", saved);
 }
 
 fn sessions(to: &mut Samples) {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use standin::actor::{Actor, ActorRef, Context, Handler, Kind, Message};
-use standin::id::ActorId;
+use standin::id::{ActorId, NodeId};
 use standin::testing::Cluster;
 use standin::{ActorChange, Placement};
 use std::time::Duration;
@@ -14,12 +14,16 @@ use crate::support::*;
 struct Worker {
     log: Vec<u64>,
     stops_on_change: bool,
+    change_delay: Option<Duration>,
 }
 
 impl Actor for Worker {
     const KIND: &'static str = "worker";
 
     async fn on_change(&mut self, _: ActorId, change: ActorChange, ctx: &mut Context<Self>) {
+        if let Some(delay) = self.change_delay {
+            sleep(delay).await;
+        }
         self.log.push(u64::from(change == ActorChange::Stopped));
         if self.stops_on_change {
             ctx.send(&worker("witness"), Step::Log(1)).unwrap();
@@ -36,6 +40,7 @@ enum Step {
     MissTimers,
     StopChildren,
     RecreateChild,
+    RecreateChildOn(NodeId),
 }
 
 impl Message for Step {
@@ -69,6 +74,19 @@ impl Handler<Step> for Worker {
                 let child = watched_child("child", ctx).await;
                 ctx.peer().stop(&child).await.unwrap();
                 watched_child("child", ctx).await;
+            }
+            Step::RecreateChildOn(node) => {
+                // No further checkpoint is taken while `on_change` runs.
+                self.change_delay = Some(Duration::from_secs(5));
+                for is_first in [true, false] {
+                    let home = Placement::On(node.clone());
+                    let child = ctx.peer().create("child", Worker::default(), home).await.unwrap();
+                    ctx.watch(&child).unwrap();
+                    if is_first {
+                        ctx.peer().stop(&child).await.unwrap();
+                    }
+                }
+                ctx.request_checkpoint();
             }
         }
         self.log.clone()
@@ -129,6 +147,21 @@ fn a_child_that_is_recreated_and_watched_in_one_handler_stays_watched() {
     on_simulated_ground(async {
         let (cluster, actor) = start_worker().await;
         cluster.peer(0).ask(&actor, Step::RecreateChild).await.unwrap();
+        until_logged(&cluster, &actor, &[1]).await;
+        cluster.peer(0).stop(&worker("child")).await.unwrap();
+        until_logged(&cluster, &actor, &[1, 1]).await;
+    });
+}
+
+#[test]
+fn the_watch_of_a_recreated_child_is_saved_with_the_handler_that_renewed_it() {
+    on_simulated_ground(async {
+        let (mut cluster, actor) = start_worker().await;
+        cluster.peer(0).tell(&actor, Step::RecreateChildOn(cluster.node(0))).await.unwrap();
+        // The handler's checkpoint is committed, and `on_change` has not returned.
+        sleep(Duration::from_secs(3)).await;
+        cluster.kill(1);
+        cluster.replace(1).await.unwrap();
         until_logged(&cluster, &actor, &[1]).await;
         cluster.peer(0).stop(&worker("child")).await.unwrap();
         until_logged(&cluster, &actor, &[1, 1]).await;
