@@ -23,6 +23,7 @@ use crate::actor::api::{Actor, Handler, Message};
 use crate::actor::catch_panic::{begin_caught, poll_caught};
 use crate::actor::codec::{decode_reply, encode_own_reply};
 use crate::actor::context::Context;
+use crate::actor::evictions::{Evictions, SavedWatermark};
 use crate::actor::lease_gate::Gate;
 use crate::actor::mailbox::{After, keeps_none};
 use crate::actor::reply::{CallerReply, Withheld};
@@ -39,9 +40,9 @@ use crate::lock::lock;
 use crate::protocol::actor_watch::Watching;
 use crate::protocol::reliable::Replied;
 
-/// The number of a call: the same, however often it has to be made. The second half is random. Peers put their log
-/// index into the first half, so that an actor can tell recent calls from those whose replies it has evicted, and from
-/// those that were made to an earlier actor of its name.
+/// The number of a call: the same, however often it has to be made. Peers put their log index into the first half, so
+/// that an actor can tell recent calls from those whose replies it has evicted, and from those that were made to an
+/// earlier actor of its name. Their second half is random. A client uses its random id, followed by a counter.
 pub(crate) type CallId = (u64, u64);
 
 /// The first half of the number of a call that is never retried.
@@ -162,6 +163,8 @@ extension! {
         forgotten_up_to: Option<u64>,
         /// The callers that still wait and will retry, with the time left until their deadlines.
         waiting: Vec<(CallId, Duration)>,
+        /// The same calls as `forgotten` and `forgotten_up_to` describe, but with a watermark for each client.
+        evicted: Vec<SavedWatermark>,
         /// The watches of recreated actors whose predecessors' stops have not been reported yet.
         pub(super) successor_watches: BTreeMap<ActorId, Watching>,
     }
@@ -187,6 +190,11 @@ impl SavedReplies {
         let waiting = vec![((7, 300), left)];
         Self { forgotten: left, forgotten_up_to: Some(300), waiting, ..Self::default() }
     }
+
+    #[cfg(test)]
+    pub(super) fn sample_with_watermarks() -> Self {
+        Self { evicted: vec![(1 << 63, 300, Duration::from_millis(1500))], ..Self::default() }
+    }
 }
 
 /// Whom one activation owes replies.
@@ -203,10 +211,7 @@ struct LateReplies {
     /// The replies that were given last, in that order.
     given: VecDeque<Given>,
     given_bytes: usize,
-    /// Until when a caller may come back for one that was forgotten.
-    forgotten: Mono,
-    /// The highest first half among the numbers of those calls.
-    forgotten_up_to: u64,
+    evicted: Evictions,
     /// What is to leave when the handler at hand has returned.
     leaving: Vec<LeavingReply>,
 }
@@ -280,8 +285,8 @@ impl Callers {
         });
         let deadline = |left: Duration| now + left.saturating_sub(age.unwrap_or_default());
         let mut inner = self.lock();
-        inner.forgotten = deadline(saved.forgotten);
-        inner.forgotten_up_to = saved.forgotten_up_to.unwrap_or(u64::MAX);
+        inner.evicted =
+            Evictions::restored(saved.evicted, (saved.forgotten, saved.forgotten_up_to), deadline);
         // Without a saved deadline, a caller has timed out, does not retry, or was saved by an earlier release.
         for waiting in inner.waiting.values_mut() {
             (waiting.until, waiting.is_in_doubt) = (deadline(DEFAULT_CALL_DEADLINE), true);
@@ -333,7 +338,7 @@ impl Callers {
         if call.again && call.id.0 < life {
             return Err((CallError::unknown(Reason::Stopped), back));
         }
-        if call.again && now < inner.forgotten && call.id.0 <= inner.forgotten_up_to {
+        if call.again && inner.evicted.covers(call.id, now) {
             return Err((CallError::unknown(Reason::ReplyGone), back));
         }
         if inner.waiting.len() >= MAX_LATE_CALLERS {
@@ -396,14 +401,9 @@ impl Callers {
         };
         let given = inner.given.iter().map(save).collect();
         let waiting = inner.retrying(now).map(|(id, until)| (id, until.since(now))).collect();
-        let forgotten_up_to = (now < inner.forgotten).then_some(inner.forgotten_up_to);
-        SavedReplies {
-            given,
-            forgotten: inner.forgotten.since(now),
-            forgotten_up_to,
-            waiting,
-            ..<_>::default()
-        }
+        let evicted = inner.evicted.save(now);
+        let (forgotten, forgotten_up_to) = Evictions::summary(&evicted);
+        SavedReplies { given, forgotten, forgotten_up_to, waiting, evicted, ..SavedReplies::default() }
     }
 
     /// When a checkpoint taken now should be replaced, because a caller that it lists as waiting has timed out.
@@ -467,8 +467,7 @@ impl LateReplies {
     /// Records that a call was handled and is no longer known, although it may be retried until `until`.
     fn note_evicted(&mut self, id: CallId, until: Mono, now: Mono) {
         if id.0 != NEVER_RETRIED && now < until {
-            self.forgotten_up_to = if now < self.forgotten { self.forgotten_up_to.max(id.0) } else { id.0 };
-            self.forgotten = self.forgotten.max(until);
+            self.evicted.record(id, until, now);
         }
     }
 

@@ -24,6 +24,7 @@ mod context;
 mod copies;
 pub(crate) mod create_options;
 mod dispatch;
+mod evictions;
 mod host;
 mod inline_execution;
 mod kind;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -18,6 +18,9 @@ use crate::limits::{CLIENT_LAST_ATTEMPT, CLIENT_REQUESTS, CLIENT_RETRY};
 use crate::task::at_once;
 use crate::transport::{Lane, RequestError, RequestGuard};
 
+/// The random low bits in the id of a deferred call. They keep ids distinct if a process is cloned with its memory.
+const RANDOM_BITS: u32 = 24;
+
 /// What all clones of a client share.
 pub(super) struct ClientCore {
     pub(super) peers: Arc<Peers>,
@@ -26,6 +29,9 @@ pub(super) struct ClientCore {
     pub(super) deliveries: Semaphore,
     /// Set once a peer has counted a long poll as a call, as earlier releases do. This client then does the same.
     pub(super) counts_long_polls: AtomicBool,
+    /// The first half of the ids of this client's deferred calls.
+    id: OnceLock<u64>,
+    deferred_calls: AtomicU64,
 }
 
 /// What is sent to a peer, perhaps more than once.
@@ -45,8 +51,13 @@ pub(super) struct Outgoing<'a> {
 
 impl<'a> Outgoing<'a> {
     /// A message to an actor.
-    pub(super) fn call<M: Message>(actor: &'a ActorId, message: &M, mode: Mode) -> Result<Self, CallError> {
-        let late = if M::REPLIES_LATER && mode != Mode::Tell { Some(random()?) } else { None };
+    pub(super) fn call<M: Message>(
+        client: &ClientCore,
+        actor: &'a ActorId,
+        message: &M,
+        mode: Mode,
+    ) -> Result<Self, CallError> {
+        let late = if M::REPLIES_LATER && mode != Mode::Tell { Some(client.next_call_id()?) } else { None };
         let too_long = || CallError::not_executed(Reason::Codec("the message name is too long".into()));
         let head = begin_call(actor.name(), M::NAME, mode, late).ok_or_else(too_long)?;
         let is_repeatable = M::READS || late.is_some();
@@ -84,7 +95,19 @@ impl ClientCore {
             under_way: AtomicUsize::new(0),
             deliveries: Semaphore::new(CLIENT_REQUESTS / 2),
             counts_long_polls: AtomicBool::new(false),
+            id: OnceLock::new(),
+            deferred_calls: AtomicU64::new(0),
         }
+    }
+
+    /// The id of a deferred call. Ids increase, so that an actor can tell this call from those whose replies it has
+    /// evicted. See `actor/evictions`.
+    fn next_call_id(&self) -> Result<(u64, u64), CallError> {
+        let (high, low) = random()?;
+        // Above every log index, and below `u64::MAX`, which marks a call that is never retried.
+        let client = *self.id.get_or_init(|| (1 << 63) | (high >> 2));
+        let count = self.deferred_calls.fetch_add(1, Ordering::Relaxed);
+        Ok((client, (count << RANDOM_BITS) | (low >> (u64::BITS - RANDOM_BITS))))
     }
 
     /// Asks a question, which may be asked twice: any peer, or the one that runs an actor.

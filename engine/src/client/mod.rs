@@ -252,7 +252,8 @@ impl Client {
         mode: Mode,
         deadline: Duration,
     ) -> Result<Ready<'a>, CallError> {
-        Ok(Ready { client: self, call: Outgoing::call(to, message, mode)?, end: moment(deadline) })
+        let call = Outgoing::call(&self.caller, to, message, mode)?;
+        Ok(Ready { client: self, call, end: moment(deadline) })
     }
 }
 

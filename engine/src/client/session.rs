@@ -205,7 +205,8 @@ impl Session {
         end: Instant,
     ) -> Result<M::Reply, CallError> {
         self.check.confirm(end).await.map_err(CallError::not_executed)?;
-        let call = Outgoing { session: Some(&self.check), ..Outgoing::call(to, &message, Mode::AskDurable)? };
+        let call = Outgoing::call(&self.client.caller, to, &message, Mode::AskDurable)?;
+        let call = Outgoing { session: Some(&self.check), ..call };
         let reply = while_owned(self.check.ownership(), self.client.caller.ask(call, end)).await;
         self.confirmed(reply.and_then(|reply| decode_reply::<M>(&reply)), end).await
     }

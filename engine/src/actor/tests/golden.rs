@@ -83,6 +83,8 @@ pub(crate) fn samples(to: &mut Samples) {
     let mut saved = SavedReplies::default();
     saved.successor_watches.insert(actor("2"), watching().remove(0));
     to.value("watch of a recreated actor", saved);
+    to.without_level("an older peer uses the single watermark, which is still written");
+    to.value("watermarks of evicted replies", SavedReplies::sample_with_watermarks());
 }
 
 fn sessions(to: &mut Samples) {

@@ -199,6 +199,39 @@ fn a_recent_call_that_a_crash_undid_is_handled_although_older_replies_were_evict
 }
 
 #[test]
+fn evicted_replies_to_a_client_do_not_fail_recent_calls_that_a_crash_undid() {
+    on_simulated_ground(async {
+        let others = MAX_LATE_REPLIES + 100;
+        let (mut cluster, shelf) =
+            shelf(Shelf { items: vec!["other".into(); others], ..Shelf::default() }).await;
+        let busy = cluster.client(Role::Client, "busy").await.unwrap();
+        let idle = cluster.client(Role::Client, "idle").await.unwrap();
+        for _ in 0..others {
+            busy.ask_within(&shelf, Take(0), 600 * SECOND).await.unwrap();
+        }
+        idle.ask(&shelf, Put(None, Duration::ZERO)).await.unwrap();
+        put(&cluster, &shelf, None).await;
+        sleep(SECOND / 2).await;
+        let mut calls = vec![take(&cluster, &shelf, 120 * SECOND)];
+        for client in [&busy, &idle] {
+            let (client, to) = (client.clone(), shelf.clone());
+            calls.push(tokio::spawn(async move { client.ask_within(&to, Take(0), 120 * SECOND).await }));
+        }
+        sleep(SECOND / 20).await;
+        cluster.kill(3);
+        cluster.replace(3).await.unwrap();
+        for _ in 0..calls.len() {
+            put(&cluster, &shelf, Some("item")).await;
+        }
+        for call in calls {
+            assert_eq!(call.await.unwrap().as_deref(), Ok("item"));
+        }
+        assert_eq!(put(&cluster, &shelf, None).await, (others + 3, 0));
+        cluster.shutdown().await;
+    });
+}
+
+#[test]
 fn a_caller_that_timed_out_does_not_wait_again_after_a_restore() {
     on_simulated_ground(async {
         for way in ["move", "drain", "replacement", "timeout while down", "restart of all"] {
