@@ -1,4 +1,4 @@
-"""The simple values that a stage's lambda or `partial` binds. They tell apart the stages that one loop starts.
+"""The simple values that a stage's function binds. They tell apart the stages that one loop starts.
 
 They are not part of the stage's inputs, because a script must be able to declare a difference harmless and keep its
 results. Instead, the processes agree on their digest in a stage of its own, so the digest and the name of that stage
@@ -13,13 +13,14 @@ import enum
 import fractions
 import functools
 import hashlib
+import heapq
 import math
 import pathlib
 import reprlib
 import sys
 import types
-from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable, Collection
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from ._arrays import is_numpy
 from ._captures import attribute_paths, global_names
@@ -30,13 +31,20 @@ R = TypeVar("R")
 
 #: At four bytes each, this many characters fit into the name of a stage together with a digest.
 _MAX_NAME_LENGTH = 24
-#: Larger or deeper containers are data, not parameters.
-_MAX_MEMBERS = 64
-_MAX_DEPTH = 3
+#: Limits the work for one bound value, because it is repeated for every stage.
+_MAX_TOTAL_MEMBERS = 10_000
+#: Keeps the recursion far below Python's limit.
+_MAX_DEPTH = 32
+#: A container with more members may be data, which has rounding errors and an arbitrary order.
+_MAX_EXACT_MEMBERS = 64
 #: Limits the work for a large array, because it is repeated for every stage.
 _MAX_ELEMENTS = 100_000
 _MAX_BYTES = 8_000_000
 _NAMESPACES = (argparse.Namespace, types.SimpleNamespace)
+#: The tolerances for round numbers are irrational, so that decimal data does not fall exactly on them.
+_RELATIVE_TOLERANCE = math.pi * 1e-10
+_ABSOLUTE_TOLERANCE = math.pi * 1e-12
+_NOT_COMPARED = object()
 
 
 class WithoutInput(Generic[R]):
@@ -85,10 +93,19 @@ def _round_numbers(floats: Any) -> object:
         exponents = numpy.maximum(numpy.floor(numpy.log10(abs(finite) * (1 + 1e-8))) - 5, -8)
         units = 10.0**exponents
         digits = numpy.rint(finite / units)
-        # The tolerances are irrational, so that decimal data does not fall exactly on them.
-        if not numpy.allclose(finite, digits * units, rtol=math.pi * 1e-10, atol=math.pi * 1e-12):
+        if not numpy.allclose(finite, digits * units, rtol=_RELATIVE_TOLERANCE, atol=_ABSOLUTE_TOLERANCE):
             return None
     return digits.astype("i4"), exponents.astype("i2"), numpy.isfinite(floats), floats == numpy.inf, numpy.isnan(floats)
+
+
+def _round_number(value: object) -> float | None:
+    """The rule of `_round_numbers` for one value, without NumPy."""
+    if not isinstance(value, float):
+        return None
+    # The sum turns -0.0 into 0.0.
+    rounded = round(float(f"{value:.6g}"), 8) + 0.0
+    is_round = math.isclose(value, rounded, rel_tol=_RELATIVE_TOLERANCE, abs_tol=_ABSOLUTE_TOLERANCE)
+    return rounded if is_round or math.isnan(value) else None
 
 
 def _array_text(array: Any) -> str:
@@ -105,28 +122,14 @@ def _array_text(array: Any) -> str:
     return f"array{array.shape}#{_digest(KeyMaker().key(elements))}"
 
 
-def _hidden_part(value: object, depth: int) -> str:
-    """Stands for a value that may be a secret, which the error message must not show."""
-    return _digest(KeyMaker().key(_simple_part(value, depth)))
-
-
-def _field_value(owner: object, field: dataclasses.Field[Any], depth: int) -> object:
-    """A field with `repr=False` may be a secret, so the error message must show only its digest."""
-    value = getattr(owner, field.name, None)
-    return value if field.repr or depth == _MAX_DEPTH else _hidden_part(value, depth + 1)
-
-
-def _simple_part(value: object, depth: int = 0) -> object:
-    """Keeps what is likely to be a parameter, and equal in all processes. Replaces everything else by `None`."""
+def _leaf_part(value: object) -> object:
+    """The compared part of a value without members, or `None`."""
     if value is None:
         return b"None"
     if isinstance(value, (int, float, complex, range, str)) or is_numpy(value, "number") or is_numpy(value, "bool_"):
         return value
     if is_numpy(value, "ndarray"):
         return _array_text(value)
-    if type(value) is types.SimpleNamespace:
-        # An `argparse.Namespace` is not compared as a whole, because each machine may have its own `--rank`.
-        return _hidden_part(vars(value), depth)
     if isinstance(value, bytes):
         # They may be large or secret, and the error message shows this part.
         return hashlib.sha256(value).hexdigest()
@@ -135,20 +138,157 @@ def _simple_part(value: object, depth: int = 0) -> object:
     if isinstance(value, enum.Enum):
         # A combination of flags has no name in Python 3.10.
         return f"{type(value).__name__}.{value.value if isinstance(value, enum.Flag) else value.name}"
-    if text := _time_text(value) or _definition_name(value):
-        return text
-    if isinstance(value, functools.partial) and depth < _MAX_DEPTH:
-        value = [value.func, *_bound_values(value, depth + 1)]
-    elif dataclasses.is_dataclass(kind := type(value)):
-        fields = {it.name: _field_value(value, it, depth) for it in dataclasses.fields(kind) if it.compare}
-        value = fields | {"__class__": kind.__name__}
-    if not isinstance(value, (tuple, list, dict, set, frozenset)) or len(value) > _MAX_MEMBERS or depth == _MAX_DEPTH:
+    return _time_text(value) or _definition_name(value)
+
+
+class _UsedAttributes(NamedTuple):
+    """The attributes of a namespace that a lambda reads, by their paths."""
+
+    values: dict[str, object]
+
+
+class _Container(NamedTuple):
+    members: Collection[Any]
+    #: Makes the container's part from the parts of its members. For a dict, those are pairs.
+    combine: Callable[[list[Any]], object]
+
+
+def _hidden(parts: object) -> str:
+    """Stands for parts that may be secret, which the error message must not show."""
+    return _digest(KeyMaker().key(parts))
+
+
+def _unordered(parts: list[object]) -> str | None:
+    """A large container may have been filled in the order of a set, of a directory or of arriving results."""
+    maker = KeyMaker()
+    keys = sorted(maker.key(part) for part in parts if part is not None)
+    return f"members#{_hidden(keys)}" if keys else None
+
+
+def _attribute_digests(pairs: list[tuple[str, object]]) -> object:
+    """An attribute that is not compared must leave no trace, because a fix may add it."""
+    return frozenset((path, _hidden(part)) for path, part in pairs if part is not None) or None
+
+
+def _container(value: Any) -> _Container | None:
+    """The members of any value that has compared ones."""
+    if isinstance(value, (int, float, str, bytes, enum.Enum)):
         return None
-    if isinstance(value, dict):
-        # It may have been filled in the order in which results arrived.
-        return frozenset((_simple_part(key, depth + 1), _simple_part(item, depth + 1)) for key, item in value.items())
-    members = (_simple_part(member, depth + 1) for member in value)
-    return frozenset(members) if isinstance(value, (set, frozenset)) else tuple(members)
+    if isinstance(value, _UsedAttributes):
+        return _Container(value.values, _attribute_digests)
+    if type(value) is types.SimpleNamespace:
+        # An `argparse.Namespace` is not compared as a whole, because each machine may have its own `--rank`.
+        return _Container(vars(value), lambda pairs: _hidden(frozenset(pairs)))
+    if isinstance(value, functools.partial):
+        return _Container(_bound_values(value), lambda parts: (_definition_name(value.func), *parts))
+    if _is_lambda(value) or _is_record_method(value):
+        # A variable that is not compared must leave no trace, because a fix may add it.
+        return _Container(_bound_values(value), lambda parts: (value.__name__, *(it for it in parts if it is not None)))
+    if dataclasses.is_dataclass(kind := type(value)):
+        fields = [it for it in dataclasses.fields(kind) if it.compare]
+        members = {it.name: getattr(value, it.name, None) for it in fields} | {"__class__": kind.__name__}
+        is_shown = all(it.repr for it in fields)
+        return _Container(members, lambda pairs: frozenset(pairs) if is_shown else _hidden(frozenset(pairs)))
+    if not isinstance(value, (tuple, list, dict, set, frozenset)):
+        return None
+    if len(value) > _MAX_EXACT_MEMBERS:
+        # A copy of `os.environ` differs between machines.
+        is_environment = isinstance(value, dict) and isinstance(value.get("PATH"), str)
+        return None if is_environment else _Container(value, _unordered)
+    # A dict may have been filled in the order in which results arrived.
+    return _Container(value, tuple if isinstance(value, (tuple, list)) else frozenset)
+
+
+class _Node:
+    """One occurrence of a value. Processes can differ in which equal objects they share, so each occurrence counts."""
+
+    def __init__(self, value: object, ancestors: tuple[int, ...] = ()) -> None:
+        self.value = value
+        self.ancestors = ancestors
+        self.container = _container(value)
+        #: `None` unless the container is opened. The keys and values of a dict alternate.
+        self.children: list[_Node] | None = None
+
+    def open(self, members: Collection[Any]) -> list["_Node"]:
+        values = [it for pair in list(members.items()) for it in pair] if isinstance(members, dict) else list(members)
+        ancestors = (*self.ancestors, id(self.value))
+        self.children = [_Node(value, ancestors) for value in values]
+        return self.children
+
+
+def _open_containers(root: _Node) -> None:
+    """Opens the smallest known containers first, so that data cannot displace the parameters beside it.
+
+    Containers of one size are opened together or not at all, so the order of a set or dict has no effect.
+    """
+    budget = _MAX_TOTAL_MEMBERS
+    waiting: list[tuple[int, int, _Node, Collection[Any]]] = []
+    found = [root]
+    while True:
+        for node in found:
+            if node.container and len(node.ancestors) < _MAX_DEPTH and id(node.value) not in node.ancestors:
+                heapq.heappush(waiting, (len(node.container.members), id(node), node, node.container.members))
+        if not waiting:
+            return
+        size = waiting[0][0]
+        group = []
+        while waiting and waiting[0][0] == size:
+            group.append(heapq.heappop(waiting))
+        found = []
+        if size * len(group) <= budget:
+            budget -= size * len(group)
+            found = [child for _, _, node, members in group for child in node.open(members)]
+
+
+def _drop_computed_numbers(node: _Node) -> list[_Node]:
+    """Treats the many floats and arrays in a large container like one array. Returns those that remain exact."""
+    if node.container is None:
+        value = node.value
+        is_inexact = isinstance(value, (float, complex)) or is_numpy(value, "inexact") or is_numpy(value, "ndarray")
+        return [node] if is_inexact else []
+    numbers = [number for child in node.children or () for number in _drop_computed_numbers(child)]
+    if min(len(node.container.members), len(numbers)) <= _MAX_EXACT_MEMBERS:
+        return numbers
+    are_round = all(_round_number(number.value) is not None for number in numbers)
+    for number in numbers:
+        number.value = _round_number(number.value) if are_round else _NOT_COMPARED
+    return []
+
+
+def _simple_part(value: object) -> object:
+    """Keeps what is likely to be a parameter, and equal in all processes. Replaces everything else by `None`."""
+    # A large array can occur many times.
+    leaves: dict[int, object] = {}
+
+    def part(node: _Node) -> object:
+        if node.container is None:
+            if id(node.value) not in leaves:
+                leaves[id(node.value)] = _leaf_part(node.value)
+            return leaves[id(node.value)]
+        if node.children is None:
+            return None
+        parts = [part(child) for child in node.children]
+        if isinstance(node.container.members, dict):
+            parts = list(zip(parts[::2], parts[1::2], strict=True))
+        return node.container.combine(parts)
+
+    root = _Node(value)
+    _open_containers(root)
+    _drop_computed_numbers(root)
+    return part(root)
+
+
+def _is_lambda(value: object) -> bool:
+    return isinstance(value, types.FunctionType) and value.__name__ == "<lambda>"
+
+
+def _is_record(value: object) -> bool:
+    """Whether this is an instance of a dataclass or of a named tuple, whose fields are likely to be parameters."""
+    return dataclasses.is_dataclass(type(value)) or isinstance(value, tuple)
+
+
+def _is_record_method(value: object) -> bool:
+    return isinstance(value, types.MethodType) and hasattr(value, "__name__") and _is_record(value.__self__)
 
 
 def _is_helper(variable: str, value: Any) -> bool:
@@ -156,7 +296,7 @@ def _is_helper(variable: str, value: Any) -> bool:
     return _definition_name(value) is not None and value.__name__ in (variable, "<lambda>")
 
 
-def _used_part(code: types.CodeType, depth: int, variable: str, value: object) -> object:
+def _used_part(code: types.CodeType, variable: str, value: object) -> object:
     """Reduces a namespace to the attributes that the code reads. The others may differ between processes."""
     if not isinstance(value, _NAMESPACES) or dataclasses.is_dataclass(type(value)):
         return value
@@ -169,20 +309,20 @@ def _used_part(code: types.CodeType, depth: int, variable: str, value: object) -
                 break
             part = vars(part)[name]
             names.append(name)
-        if (simple := _simple_part(part, depth)) is not None:
-            used[".".join(names)] = _digest(KeyMaker().key(simple))
-    # Like any other object that is not compared, it must leave no trace in the digest.
-    return used or object()
+        used[".".join(names)] = part
+    return _UsedAttributes(used)
 
 
-def _bound_values(function: object, depth: int = 0) -> list[object]:
+def _bound_values(function: Any) -> list[object]:
     if isinstance(function, WithoutInput):
-        return _bound_values(function.function, depth)
+        return _bound_values(function.function)
     if isinstance(function, functools.partial):
-        return [*_bound_values(function.func, depth), *function.args, *filter(None, [function.keywords])]
-    if isinstance(function, types.FunctionType) and function.__name__ == "<lambda>":
+        return [*_bound_values(function.func), *function.args, *filter(None, [function.keywords])]
+    if _is_record_method(function):
+        return [function.__self__]
+    if _is_lambda(function):
         code = function.__code__
-        used_part = functools.partial(_used_part, code, depth)
+        used_part = functools.partial(_used_part, code)
         values = function.__defaults__ or ()
         positional = tuple(map(used_part, code.co_varnames[code.co_argcount - len(values) :], values))
         keywords = {name: used_part(name, value) for name, value in (function.__kwdefaults__ or {}).items()}
@@ -193,7 +333,7 @@ def _bound_values(function: object, depth: int = 0) -> list[object]:
             *(used_part(name, value) for name, value in variables.items() if not _is_helper(name, value)),
             *defaults,
         ]
-    return []
+    return [function] if _is_record(function) else []
 
 
 def _digest(text: str) -> str:
@@ -208,9 +348,9 @@ def bindings_check(stage: str, function: object) -> dict[str, str | None]:
         "name": f"bindings of {short_name}",
         "digest": _digest(KeyMaker().key(values)) if values else None,
         "conflict": (
-            f"the lambda or `partial` of stage {stage!r} had other values than {reprlib.repr(values)} in an earlier "
-            "run or in another process, so this process has run none of its tasks. Restore those values, or pass "
-            "`check_bindings=False` if the difference affects no result, such as a host name in a configuration. To "
-            "compute new results, call `job.revise` before the stage, or give it a `name=` that includes the values"
+            f"the dataclass, lambda or `partial` of stage {stage!r} had other values than {reprlib.repr(values)} in an "
+            "earlier run or in another process, so this process has run none of its tasks. Restore those values, or "
+            "pass `check_bindings=False` if the difference affects no result, such as a host name in a configuration. "
+            "To compute new results, call `job.revise` before the stage, or give it a `name=` that includes the values"
         ),
     }

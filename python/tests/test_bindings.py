@@ -98,3 +98,107 @@ def test_the_work_is_limited_for_cycles_and_long_strings(site: Site) -> None:
         print(tracemalloc.get_traced_memory()[1] < options.texts.nbytes / 4)
     """)
     assert job.exits(0) == "True\n"
+
+
+CONFIGURATIONS = f"""{IMPORTS}
+        import dataclasses, functools, random, typing
+        @dataclasses.dataclass
+        class Config:
+            value: object
+            host: object = dataclasses.field(default=None, compare=False)
+            def run(self, n):
+                return n * self.value
+            __call__ = run
+        class Row(typing.NamedTuple):
+            value: object
+            def run(self, n):
+                return n * self.value
+        def nested(value, depth):
+            return functools.reduce(lambda inner, _: dict(part=inner), range(depth), value)
+        def forms(value):
+            return [partial(print, value), partial(print, config=value), lambda: value, lambda it=value: it]
+        def digests(functions):
+            return [bindings_check("stage", function)["digest"] for function in functions]
+"""
+
+
+@pytest.mark.parametrize("function", ["partial(train, config=nested(rate, 3))", "Config(rate).run"])
+def test_a_resume_notices_an_edited_configuration(site: Site, function: str) -> None:
+    site.write(f"""{CONFIGURATIONS}
+        def train(n, config):
+            return n * config["part"]["part"]["part"]
+        with standin.start() as job:
+            for rate in [2, 5] if os.path.exists("edited") else [2, 3]:
+                print(job.map({function}, [1]))
+            job.fail("a bug")
+    """)
+    cluster = Cluster(site, 1)
+    cluster.start()
+    assert cluster.exits(70) == "[2]\n[3]\n"
+    site.touch("edited")
+    cluster.start()
+    assert cluster.exits(78, "check_bindings=False") == "[2]\n"
+
+
+def test_nested_and_large_configurations_are_compared(site: Site) -> None:
+    job = site.run(f"""{CONFIGURATIONS}
+        def functions(n):
+            wide = dict.fromkeys(map(str, range(100)), 0)
+            cycle = [n]
+            cycle.append(cycle)
+            values = [
+                nested(n, 3), nested(n / 7, 30), Config(Config(Config(n))), [n] * 65, [n / 10] * 65, cycle,
+                wide | dict(rate=n / 7), wide | dict(rate=n / 7, weights=[random.random() for _ in range(99)]),
+                [*range(9000), n], set(range(n, 99)), nested(Config(n).run, 3), nested(SimpleNamespace(rate=n), 3),
+                dict(a=[0] * 10**6, b=[0] * 9995, c=[(0, 0)] * 6000, d=nested(n, 9)),
+            ]
+            return [it for value in values for it in forms(value)] + [
+                Config(n), Config(n).run, Row(n).run, partial(Config(n).run, 1), partial(print, lambda x: x * n),
+            ]
+        first, second = digests(functions(1)), digests(functions(2))
+        print([index for index, (a, b) in enumerate(zip(first, second)) if a == b], first == digests(functions(1)))
+    """)
+    assert job.exits(0) == "[] True\n"
+
+
+def test_processes_agree_on_data_in_any_order_and_beyond_the_limits(site: Site) -> None:
+    script = f"""{CONFIGURATIONS}
+        n = int(os.environ["PYTHONHASHSEED"])
+        def shuffled(values):
+            return random.sample(values, len(values))
+        words = set(map(str, range(200)))
+        graph = dict((word, dict()) for word in shuffled([*"abcdefghijkl"]))
+        for node in graph.values():
+            node.update(graph)
+        class Plain:
+            def run(self):
+                pass
+        plain, args = Plain(), Namespace(rate=1, rank=n)
+        plain.rank = n
+        values = [
+            words, list(words), shuffled([0, 0.0, False] * 30), graph, [object()] * (99 + n),
+            dict((word, [word] * 60) for word in words), dict((word, [word] * int(word)) for word in words),
+            [random.random() for _ in range(99 + n)], [(word, dict(seconds=random.random())) for word in words],
+            [step / 10 + (n - 1.5) * 1e-14 for step in range(99)], [np.array([n])] * 99,
+            [[0] * 60] * 200 if n == 1 else [[0] * 60 for _ in range(200)], [n] * 10_001, nested(n, 5000),
+            dict.fromkeys(words, "") | dict(os.environ), nested(Config(1, host=n), 5), nested(args, 5), plain.run,
+            (lambda: args.rate) if n == 1 else (lambda: (plain, args.rate)),
+        ]
+        functions = [it for value in values for it in forms(value)] + [plain.run, Config(1, n), Config(1, n).run]
+        print(*digests(functions), sep="\\n")
+    """
+    first, second = (site.run(script, PYTHONHASHSEED=seed).exits(0).splitlines() for seed in "12")
+    assert first == second
+
+
+def test_the_work_is_limited_for_shared_containers(site: Site) -> None:
+    job = site.run(f"""{CONFIGURATIONS}
+        class Counted(list):
+            visits = 0
+            def __iter__(self):
+                Counted.visits += len(self)
+                return super().__iter__()
+        digests([partial(print, functools.reduce(lambda inner, _: Counted([inner] * 3), range(30), 0))])
+        print(Counted.visits <= 10_000)
+    """)
+    assert job.exits(0) == "True\n"
