@@ -13,7 +13,7 @@ from typing import Any
 
 import cloudpickle
 
-from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable, module_attribute
+from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable, loaded_classes, module_attribute
 
 _DISPATCHER_CODE = functools.singledispatch(id).__code__  # type: ignore[attr-defined]
 
@@ -95,7 +95,7 @@ def uses_name(code: object, name: str) -> bool:
 
 @contextlib.contextmanager
 def untracked_classes() -> Iterator[None]:
-    """Makes cloudpickle forget the classes that it loads in this block.
+    """Makes cloudpickle forget the classes that it loads in this block, and adds them to `loaded_classes`.
 
     It would reuse one in the next stage, with the attributes that tasks have added.
     """
@@ -108,6 +108,7 @@ def untracked_classes() -> Iterator[None]:
         for identifier in set(by_id) - known:
             if (kind := by_id.pop(identifier, None)) is not None:
                 by_class.pop(kind, None)
+                loaded_classes.add(kind)
 
 
 class ClosurePickler(cloudpickle.Pickler):  # type: ignore[misc]

@@ -5,6 +5,7 @@ import importlib
 import sys
 import traceback
 import types
+import weakref
 from collections import Counter
 from collections.abc import Collection
 from typing import Any
@@ -15,6 +16,10 @@ CACHED_FUNCTION = type(functools.cache(id))
 DEFINITION_TYPES = (type, types.FunctionType, CACHED_FUNCTION)
 #: What `random.seed` and `numpy.random.seed` change. With a copy, all workers would draw the same numbers.
 _GLOBAL_GENERATORS = (("random", "_inst"), ("numpy.random.mtrand", "_rand"))
+#: The modules of a class whose maker has not recorded its caller, such as `make_dataclass` before Python 3.12.
+_MAKER_MODULES = ("types", "abc")
+#: The classes that this process has read from pickles. They have lost the scope in their qualified names.
+loaded_classes: weakref.WeakSet[type] = weakref.WeakSet()
 
 
 def look_up(module: str, path: str) -> Any:
@@ -51,6 +56,23 @@ def scope_of(definition: Any) -> tuple[str, str]:
     """The module and the name of the function that has made the definition."""
     module, _, path = full_name(definition).partition(":")
     return module, path.rpartition(".<locals>.")[0].rpartition(".")[2]
+
+
+def _is_global_value(kind: type) -> bool:
+    """Whether a module has the class under any name."""
+    modules = list(sys.modules.values()) if kind.__module__ in _MAKER_MODULES else [sys.modules.get(kind.__module__)]
+    # `vars` would load a lazy module.
+    variables = (object.__getattribute__(it, "__dict__") for it in modules if issubclass(type(it), types.ModuleType))
+    return any(id(kind) in map(id, list(it.values())) for it in variables)
+
+
+def is_made_in(definition: Any, scopes: Collection[tuple[str, str]]) -> bool:
+    """A class from a call such as `enum.Enum("Phase", ...)` names no function, so only its module counts."""
+    module, function = scope_of(definition)
+    if function or not isinstance(definition, type):
+        return (module, function) in scopes
+    is_own = module in _MAKER_MODULES or any(module == running for running, _ in scopes)
+    return is_own and definition not in loaded_classes and not _is_global_value(definition)
 
 
 def namesakes(kinds: Collection[type]) -> set[int]:

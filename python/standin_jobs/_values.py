@@ -28,7 +28,9 @@ from ._definitions import (
     full_name,
     global_generator_name,
     is_importable,
+    is_made_in,
     is_top_level,
+    loaded_classes,
     look_up,
     module_attribute,
     namesakes,
@@ -272,6 +274,13 @@ def classes_in(value: object) -> dict[str, type]:
     return name_classes(finder.found)
 
 
+def _load_class(make: Callable[..., type], *arguments: object) -> type:
+    # With its tracking id, cloudpickle would find the original class, and replace its methods by copies.
+    kind = make(*arguments[:-2], None, arguments[-1])
+    loaded_classes.add(kind)
+    return kind
+
+
 class _ValueUnpickler(pickle.Unpickler):
     def __init__(self, data: bytes, definitions: Definitions) -> None:
         super().__init__(io.BytesIO(data))
@@ -282,8 +291,7 @@ class _ValueUnpickler(pickle.Unpickler):
         if found is script_definition:
             return lambda name, *copy: known[name] if name in known else script_definition(name, *copy)
         if module.startswith("cloudpickle") and name in ("_make_skeleton_class", "_make_skeleton_enum"):
-            # With its tracking id, cloudpickle would find the original class, and replace its methods by copies.
-            return lambda *arguments: found(*arguments[:-2], None, arguments[-1])
+            return functools.partial(_load_class, found)
         return found
 
 
@@ -294,7 +302,7 @@ def loads(data: bytes, definitions: Definitions) -> Any:
 def _warn_of_local_definitions(copied: list[Any]) -> None:
     """A resumed task defines them again, and nothing shows whether it needs the saved variables or the new ones."""
     running = running_scopes() if copied else ()
-    if local := next((_short_name(it) for it in copied if scope_of(it) in running), None):
+    if local := next((_short_name(it) for it in copied if is_made_in(it, running)), None):
         _report_once(
             f"standin: the progress contains `{local}`, which the running task has defined. A resumed task gets a "
             "copy, which is unequal to it and does not see changes to local variables. Define it at the top level"

@@ -25,6 +25,52 @@ def test_saving_and_restoring_leave_a_class_of_the_task_unchanged(site: Site) ->
     assert job.err.count("the progress contains `train.<locals>.Model`") == 1
 
 
+MAKERS = """
+        import collections, dataclasses, enum
+        def factory():
+            class Model:
+                pass
+            return Model
+"""
+CALLS = [
+    "enum.Enum('Phase', 'warm main')",
+    "dataclasses.make_dataclass('Phase', ['n'])",
+    "collections.namedtuple('Phase', 'n')",
+    "type('Phase', (int,), {})",
+]
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_a_class_that_a_task_makes_with_a_call_causes_a_warning(site: Site, call: str) -> None:
+    job = site.run(f"""{MAKERS}
+        def train():
+            Phase = {call}
+            standin.save(Phase(1), force=True)
+        with standin.start() as job:
+            job.once(train)
+    """)
+    job.exits(0, "the progress contains `Phase`, which the running task has defined")
+
+
+@pytest.mark.parametrize("module", ["__main__", "library"])
+def test_top_level_and_restored_classes_cause_no_warning(site: Site, module: str) -> None:
+    code = f"""{MAKERS}
+        A, B, C, D = {", ".join(CALLS)}
+        def train(given):
+            saved = standin.restore(None)
+            standin.save(saved or [A(1), B(1), C(1), D(1), factory()(), given], force=True)
+            return bool(saved) or os._exit(1)
+    """
+    site.write(code, "library.py")
+    job = site.run(f"""{code}
+        from {module} import train
+        with standin.start() as job:
+            print(job.map(train, [[factory()(), factory()()]]))
+    """)
+    assert job.exits(0) == "[True]\n"
+    assert "the progress contains" not in job.err
+
+
 @pytest.mark.parametrize("scope", ["if True:{}", "def main():{}\nmain()"])
 def test_functions_keep_their_identity_in_progress_and_results(site: Site, scope: str) -> None:
     script = """
