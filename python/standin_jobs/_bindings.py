@@ -25,7 +25,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from ._arrays import is_numpy
 from ._captures import attribute_paths, global_names
 from ._definitions import DEFINITION_TYPES
-from ._keys import KeyMaker, cell_contents, public_name
+from ._keys import MAX_KEY_LENGTH, KeyMaker, cell_contents, public_name
 
 R = TypeVar("R")
 
@@ -37,6 +37,11 @@ _MAX_TOTAL_MEMBERS = 10_000
 _MAX_DEPTH = 32
 #: A container with more members may be data, which has rounding errors and an arbitrary order.
 _MAX_EXACT_MEMBERS = 64
+#: Small containers at these outer levels hold the usual parameters, so they are always compared in full.
+_EXACT_LEVELS = 3
+#: The results of `time.time()` from 2020 to 2096.
+_MIN_CLOCK_SECONDS = 1.6e9
+_MAX_CLOCK_SECONDS = 4e9
 #: Limits the work for a large array, because it is repeated for every stage.
 _MAX_ELEMENTS = 100_000
 _MAX_BYTES = 8_000_000
@@ -78,6 +83,10 @@ def _time_text(value: Any) -> str | None:
     if is_numpy(value, "datetime64") and (seconds := value.astype("M8[s]")) == value:
         return str(seconds)
     return None
+
+
+def _is_clock_reading(value: object) -> bool:
+    return isinstance(value, float) and _MIN_CLOCK_SECONDS < value < _MAX_CLOCK_SECONDS and not value.is_integer()
 
 
 def _round_numbers(floats: Any) -> object:
@@ -147,6 +156,12 @@ class _UsedAttributes(NamedTuple):
     values: dict[str, object]
 
 
+class _Receiver(NamedTuple):
+    """A dataclass or named tuple whose method is called. It often holds the state of a run besides its parameters."""
+
+    record: object
+
+
 class _Container(NamedTuple):
     members: Collection[Any]
     #: Makes the container's part from the parts of its members. For a dict, those are pairs.
@@ -165,9 +180,22 @@ def _unordered(parts: list[object]) -> str | None:
     return f"members#{_hidden(keys)}" if keys else None
 
 
+def _are_short_scalars(values: list[Any]) -> bool:
+    return all(
+        (type(it) is str and len(it) <= MAX_KEY_LENGTH) or (type(it) is int and abs(it) < 2**64) for it in values
+    )
+
+
 def _attribute_digests(pairs: list[tuple[str, object]]) -> object:
     """An attribute that is not compared must leave no trace, because a fix may add it."""
     return frozenset((path, _hidden(part)) for path, part in pairs if part is not None) or None
+
+
+def _fields(record: Any, *, only_arguments: bool) -> _Container:
+    fields = [it for it in dataclasses.fields(record) if it.compare and (it.init or not only_arguments)]
+    members = {it.name: getattr(record, it.name, None) for it in fields} | {"__class__": type(record).__name__}
+    is_shown = all(it.repr for it in fields)
+    return _Container(members, lambda pairs: frozenset(pairs) if is_shown else _hidden(frozenset(pairs)))
 
 
 def _container(value: Any) -> _Container | None:
@@ -176,6 +204,9 @@ def _container(value: Any) -> _Container | None:
         return None
     if isinstance(value, _UsedAttributes):
         return _Container(value.values, _attribute_digests)
+    if isinstance(value, _Receiver):
+        is_dataclass = dataclasses.is_dataclass(type(value.record))
+        return _fields(value.record, only_arguments=True) if is_dataclass else _container(value.record)
     if type(value) is types.SimpleNamespace:
         # An `argparse.Namespace` is not compared as a whole, because each machine may have its own `--rank`.
         return _Container(vars(value), lambda pairs: _hidden(frozenset(pairs)))
@@ -184,11 +215,8 @@ def _container(value: Any) -> _Container | None:
     if _is_lambda(value) or _is_record_method(value):
         # A variable that is not compared must leave no trace, because a fix may add it.
         return _Container(_bound_values(value), lambda parts: (value.__name__, *(it for it in parts if it is not None)))
-    if dataclasses.is_dataclass(kind := type(value)):
-        fields = [it for it in dataclasses.fields(kind) if it.compare]
-        members = {it.name: getattr(value, it.name, None) for it in fields} | {"__class__": kind.__name__}
-        is_shown = all(it.repr for it in fields)
-        return _Container(members, lambda pairs: frozenset(pairs) if is_shown else _hidden(frozenset(pairs)))
+    if dataclasses.is_dataclass(type(value)):
+        return _fields(value, only_arguments=False)
     if not isinstance(value, (tuple, list, dict, set, frozenset)):
         return None
     if len(value) > _MAX_EXACT_MEMBERS:
@@ -202,17 +230,32 @@ def _container(value: Any) -> _Container | None:
 class _Node:
     """One occurrence of a value. Processes can differ in which equal objects they share, so each occurrence counts."""
 
-    def __init__(self, value: object, ancestors: tuple[int, ...] = ()) -> None:
+    def __init__(self, value: object, ancestors: tuple[int, ...] = (), exact_levels: int = _EXACT_LEVELS) -> None:
         self.value = value
         self.ancestors = ancestors
+        #: How many more levels are compared in full. It is negative if this value is outside of them.
+        self.exact_levels = exact_levels
         self.container = _container(value)
         #: `None` unless the container is opened. The keys and values of a dict alternate.
         self.children: list[_Node] | None = None
 
+    def inner_exact_levels(self, members: Collection[Any]) -> int:
+        if isinstance(self.value, _UsedAttributes) and self.exact_levels >= 0:
+            # Each attribute counts like a variable of the lambda, also if the namespace is among its defaults.
+            return _EXACT_LEVELS if len(self.ancestors) <= 1 else self.exact_levels
+        is_code = isinstance(self.value, (_Receiver, types.FunctionType, types.MethodType))
+        return -1 if is_code or len(members) > _MAX_EXACT_MEMBERS else self.exact_levels - 1
+
     def open(self, members: Collection[Any]) -> list["_Node"]:
         values = [it for pair in list(members.items()) for it in pair] if isinstance(members, dict) else list(members)
+        if self.container and self.container.combine is _unordered and _are_short_scalars(values):
+            # Nodes would make a stage that binds a vocabulary or a list of ids several times slower.
+            items = zip(values[::2], values[1::2], strict=True) if isinstance(members, dict) else values
+            self.value, self.container = f"members#{_digest(' '.join(sorted(map(ascii, items))))}", None
+            return []
         ancestors = (*self.ancestors, id(self.value))
-        self.children = [_Node(value, ancestors) for value in values]
+        exact_levels = self.inner_exact_levels(members)
+        self.children = [_Node(value, ancestors, exact_levels) for value in values]
         return self.children
 
 
@@ -225,16 +268,20 @@ def _open_containers(root: _Node) -> None:
     waiting: list[tuple[int, int, _Node, Collection[Any]]] = []
     found = [root]
     while True:
-        for node in found:
+        while found:
+            node = found.pop()
             if node.container and len(node.ancestors) < _MAX_DEPTH and id(node.value) not in node.ancestors:
-                heapq.heappush(waiting, (len(node.container.members), id(node), node, node.container.members))
+                members = node.container.members
+                if node.inner_exact_levels(members) >= 0:
+                    found += node.open(members)
+                else:
+                    heapq.heappush(waiting, (len(members), id(node), node, members))
         if not waiting:
             return
         size = waiting[0][0]
         group = []
         while waiting and waiting[0][0] == size:
             group.append(heapq.heappop(waiting))
-        found = []
         if size * len(group) <= budget:
             budget -= size * len(group)
             found = [child for _, _, node, members in group for child in node.open(members)]
@@ -244,11 +291,23 @@ def _drop_computed_numbers(node: _Node) -> list[_Node]:
     """Treats the many floats and arrays in a large container like one array. Returns those that remain exact."""
     if node.container is None:
         value = node.value
+        if isinstance(value, (int, str)):
+            return []
+        if node.exact_levels < 0 and _is_clock_reading(value):
+            node.value = _NOT_COMPARED
         is_inexact = isinstance(value, (float, complex)) or is_numpy(value, "inexact") or is_numpy(value, "ndarray")
         return [node] if is_inexact else []
     numbers = [number for child in node.children or () for number in _drop_computed_numbers(child)]
-    if min(len(node.container.members), len(numbers)) <= _MAX_EXACT_MEMBERS:
+    if len(numbers) <= _MAX_EXACT_MEMBERS:
         return numbers
+    if len(node.container.members) <= _MAX_EXACT_MEMBERS:
+        # Small containers can add up to data too, such as the rows of a matrix of weights.
+        inner = [number for number in numbers if number.exact_levels < 0]
+        if sum(_round_number(number.value) is None for number in inner) <= _MAX_EXACT_MEMBERS:
+            return numbers
+        for number in inner:
+            number.value = _NOT_COMPARED
+        return [number for number in numbers if number.exact_levels >= 0]
     are_round = all(_round_number(number.value) is not None for number in numbers)
     for number in numbers:
         number.value = _round_number(number.value) if are_round else _NOT_COMPARED
@@ -260,14 +319,17 @@ def _simple_part(value: object) -> object:
     # A large array can occur many times.
     leaves: dict[int, object] = {}
 
-    def part(node: _Node) -> object:
+    def part(node: _Node, is_in_data: bool) -> object:
         if node.container is None:
             if id(node.value) not in leaves:
                 leaves[id(node.value)] = _leaf_part(node.value)
             return leaves[id(node.value)]
         if node.children is None:
             return None
-        parts = [part(child) for child in node.children]
+        is_in_data = is_in_data or len(node.container.members) > _MAX_EXACT_MEMBERS
+        parts = [part(child, is_in_data) for child in node.children]
+        if is_in_data and isinstance(node.value, list):
+            return _unordered(parts)
         if isinstance(node.container.members, dict):
             parts = list(zip(parts[::2], parts[1::2], strict=True))
         return node.container.combine(parts)
@@ -275,7 +337,7 @@ def _simple_part(value: object) -> object:
     root = _Node(value)
     _open_containers(root)
     _drop_computed_numbers(root)
-    return part(root)
+    return part(root, is_in_data=False)
 
 
 def _is_lambda(value: object) -> bool:
@@ -319,7 +381,7 @@ def _bound_values(function: Any) -> list[object]:
     if isinstance(function, functools.partial):
         return [*_bound_values(function.func), *function.args, *filter(None, [function.keywords])]
     if _is_record_method(function):
-        return [function.__self__]
+        return [_Receiver(function.__self__)]
     if _is_lambda(function):
         code = function.__code__
         used_part = functools.partial(_used_part, code)
@@ -333,7 +395,7 @@ def _bound_values(function: Any) -> list[object]:
             *(used_part(name, value) for name, value in variables.items() if not _is_helper(name, value)),
             *defaults,
         ]
-    return [function] if _is_record(function) else []
+    return [_Receiver(function)] if _is_record(function) else []
 
 
 def _digest(text: str) -> str:

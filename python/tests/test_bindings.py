@@ -202,3 +202,55 @@ def test_the_work_is_limited_for_shared_containers(site: Site) -> None:
         print(Counted.visits <= 10_000)
     """)
     assert job.exits(0) == "True\n"
+
+
+def test_the_outer_levels_of_small_containers_need_no_budget(site: Site) -> None:
+    job = site.run(f"""{CONFIGURATIONS}
+        def functions(n):
+            args = Namespace(grid=[[[n] * 22] * 22] * 22)
+            return [
+                partial(print, args.grid), lambda: args.grid, lambda it=args: it.grid,
+                partial(print, data=[[0] * 60] * 60, more=[[0] * 60] * 60, rates=[[n] * 60] * 60),
+                partial(print, 1.7e9 + n / 7), partial(print, [[n / 7] * 20] * 20),
+            ]
+        print([a != b for a, b in zip(digests(functions(1)), digests(functions(2)))])
+    """)
+    assert job.exits(0) == f"{[True] * 6}\n"
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        "Config([rate, 1.8e9 + run / 7]).run",
+        "partial(print, rate, log=(lambda started: lambda: time.time() - started)(1.8e9 + run / 7))",
+        "Trainer(rate, run).run",
+        "Trainer(rate, run)",
+        "partial(print, dict.fromkeys(range(99), [rate, 0][::run]))",
+        "partial(print, nested(dict(rate=rate / 7, weights=[[1 / 7 + run * 1e-15] * 20] * 20), 3))",
+    ],
+)
+def test_the_state_of_a_run_is_not_compared_with_its_parameters(site: Site, function: str) -> None:
+    job = site.run(f"""{CONFIGURATIONS}
+        @dataclasses.dataclass
+        class Trainer(Config):
+            run_id: str = dataclasses.field(init=False)
+            def __post_init__(self):
+                self.run_id = str(self.host)
+        first, resumed, edited = digests({function} for rate, run in [(1, 1), (1, -1), (2, 1)])
+        print(first == resumed, first == edited)
+    """)
+    assert job.exits(0) == "True False\n"
+
+
+def test_a_vocabulary_is_compared_without_a_key_for_each_word(site: Site) -> None:
+    job = site.run(f"""{CONFIGURATIONS}
+        from unittest import mock
+        from standin_jobs._keys import KeyMaker
+        words = list(map(str, range(9000)))
+        pairs = list(zip(words, range(9000)))
+        values = [dict(pairs), dict(pairs[::-1]), dict(zip(words[::-1], range(9000)))]
+        with mock.patch.object(KeyMaker, "key", autospec=True, side_effect=KeyMaker.key) as key:
+            first, reordered, edited = digests(partial(print, value) for value in values)
+        print(first == reordered, first == edited, key.call_count < 100)
+    """)
+    assert job.exits(0) == "True False True\n"
