@@ -148,12 +148,14 @@ impl Job {
                 })
             });
             let agreed = match proposed {
-                Some(Ok(proposed)) => self.agree(&name, &next, Some(Arc::new(proposed)), handles).await,
+                Some(Ok(proposed)) => {
+                    next.0.pass_on_last_errors();
+                    self.agree(&name, &next, Some(Arc::new(proposed)), handles).await?
+                }
                 // A step also fails if it fetches a value of a round that was discarded meanwhile.
-                Some(Err(error)) if self.end_failed_step(&name, round, &next).await => Err(error),
-                _ => Ok(None),
+                Some(Err(error)) if self.end_failed_step(&name, round, &next).await => return Err(error),
+                _ => None,
             };
-            let agreed = agreed?;
             drop(next);
             (round, outcome) = match agreed {
                 Some(agreed) => (round + 1, agreed),

@@ -77,7 +77,7 @@ pub(crate) struct StageScope {
     skipped_error: OnceLock<JobError>,
     /// In the root, those errors by the prefixes of their scopes, until their loops continue from an agreed outcome.
     unresolved_errors: Mutex<BTreeMap<String, JobError>>,
-    /// In the root, the errors that are the last items which the program has read from their streams.
+    /// The errors that are the last items which the program has read from their streams.
     last_errors: Mutex<Vec<Arc<JobError>>>,
 }
 

@@ -10,7 +10,7 @@ use crate::lock::lock;
 
 /// The number of maps whose inputs are remembered. After a mismatch, a program cannot repeat more than these.
 const REMEMBERED_MAPS: usize = 1 << 16;
-/// The number of streams whose last errors are remembered. One that remains is enough for a warning.
+/// The number of streams whose last errors a scope remembers. A single remaining error causes the warning.
 const REMEMBERED_ERRORS: usize = 64;
 
 /// The error of a stage or loop whose results this process lacks.
@@ -32,36 +32,53 @@ fn is_round_of(key: &str, prefix: &str) -> bool {
 }
 
 impl StageScope {
-    /// A tokio task that a closed round has left behind affects no result. If the loop's own task is the reader, the
-    /// stream has outlived its round, and the whole program lacks its results.
-    fn note_skipped_error(&self, error: JobError) {
-        let mut unresolved = lock(&self.root().unresolved_errors);
-        let scope = match *self.phase.borrow() {
+    /// The scope that lacks results if one of this scope's streams fails now. A tokio task that a closed round has left
+    /// behind affects no result. If the loop's own task is the reader, the stream has outlived its round, and the whole
+    /// program lacks its results.
+    fn affected_scope(&self) -> &Self {
+        match *self.phase.borrow() {
             RoundPhase::Closed if task::try_id() == self.loop_task => self.root(),
             _ => self,
-        };
+        }
+    }
+
+    fn note_skipped_error(&self, error: JobError) {
+        let mut unresolved = lock(&self.root().unresolved_errors);
+        let scope = self.affected_scope();
         if scope.skipped_error.set(error.clone()).is_ok() && *scope.phase.borrow() != RoundPhase::Closed {
             unresolved.insert(scope.prefix.clone(), error);
         }
     }
 
-    /// A stream is about to return this error. Nothing depends on the results of a discarded round.
+    /// One of this scope's streams is about to return this error.
     pub(in crate::job::tasks) fn note_stream_error(&self, error: &JobError) -> Arc<JobError> {
         let error = Arc::new(error.clone());
-        let is_discarded = self.ancestors().any(|scope| *scope.phase.borrow() == RoundPhase::Discarded);
-        let mut last_errors = lock(&self.root().last_errors);
-        if !is_discarded && last_errors.len() < REMEMBERED_ERRORS {
-            last_errors.push(error.clone());
-        }
+        self.affected_scope().keep_last_errors(vec![error.clone()]);
         error
     }
 
-    /// The program reads on after an error from [`Self::note_stream_error`]. Only a task's failure permits that.
+    /// The program continues reading after that error. Only a task's failure permits that.
     pub(in crate::job::tasks) fn note_read_after(&self, error: &Arc<JobError>) {
-        lock(&self.root().last_errors).retain(|other| !Arc::ptr_eq(other, error));
+        for scope in self.ancestors() {
+            lock(&scope.last_errors).retain(|other| !Arc::ptr_eq(other, error));
+        }
         if !matches!(**error, JobError::Task { .. }) {
             self.note_skipped_error(JobError::clone(error));
         }
+    }
+
+    /// This round's step has returned an outcome, so the enclosing scope depends on what the step has read.
+    pub(in crate::job::tasks) fn pass_on_last_errors(&self) {
+        let errors = std::mem::take(&mut *lock(&self.last_errors));
+        if let Some(parent) = &self.parent {
+            parent.keep_last_errors(errors);
+        }
+    }
+
+    fn keep_last_errors(&self, errors: Vec<Arc<JobError>>) {
+        let mut kept = lock(&self.last_errors);
+        kept.extend(errors);
+        kept.truncate(REMEMBERED_ERRORS);
     }
 
     /// This cannot be an error, because a program that has handled the stream's error looks the same.
