@@ -223,7 +223,14 @@ def test_a_recovery_restarts_a_script_that_has_seen_results_which_were_rolled_ba
     """)
     location = str(site.root / "savepoints")
     os.mkdir(location)
-    cluster = Cluster(site, 3, STANDIN_SAVEPOINTS=location, STANDIN_SAVEPOINT_EVERY="1h", STANDIN_RECOVER_AFTER="12s")
+    cluster = Cluster(
+        site,
+        3,
+        STANDIN_SAVEPOINTS=location,
+        STANDIN_SAVEPOINT_EVERY="1h",
+        STANDIN_RECOVER_AFTER="12s",
+        RUN_BY_STANDIN="1",
+    )
     cluster.start()
     wait_until("all have the first result", lambda: len(site.lines("early")) == 3)
     cluster.command("savepoint", "take").exits(0)
@@ -235,6 +242,7 @@ def test_a_recovery_restarts_a_script_that_has_seen_results_which_were_rolled_ba
     site.touch("go")
     assert cluster.exits(0).split() == [site.lines("early")[0], site.lines("late")[-1]]
     assert site.lines("late")[-1] != site.lines("late")[0]
+    assert not any("previous job" in process.err for process in site.processes)
 
 
 def test_a_script_with_a_pipe_as_its_argument_is_not_restarted(site: Site) -> None:

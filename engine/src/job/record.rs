@@ -75,7 +75,8 @@ pub(super) fn refuse_second_job(dir: &Path, has_started_before: bool) -> Result<
     let is_restarted = !has_started_before && read(LOCK) == std::process::id().to_string();
     match read(OUTCOME).trim() {
         "repeated" => {}
-        outcome if outcome.is_empty() || is_restarted => return Ok(None),
+        "" | "unbound" => return Ok(None),
+        _ if is_restarted => return Ok(None),
         "finished" => {}
         outcome => return Ok(Some(outcome.to_owned())),
     }

@@ -12,10 +12,10 @@ mod script;
 mod workers;
 
 use std::ffi::OsString;
-use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fs, io};
 
 use clap::Args;
 use futures_util::StreamExt;
@@ -27,6 +27,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use crate::jobs::directory::OUTCOME;
 use crate::machine::{GPU, gpu_count, runtime};
 use script::{ScriptCommand, ScriptLink};
 use workers::WorkerPool;
@@ -63,7 +64,10 @@ impl PythonArguments {
             ));
         }
         // After a recovery, the library has executed this program again, and the script has greeted the earlier one.
-        let Some(script) = ScriptLink::accept_greeting() else { return Ok(RESTART_STATUS) };
+        let Some(script) = ScriptLink::accept_greeting() else {
+            remove_outcome();
+            return Ok(RESTART_STATUS);
+        };
         runtime()?.block_on(self.serve(&script)).map_err(|e| format!("cannot talk to the script: {e}"))
     }
 
@@ -87,6 +91,13 @@ impl PythonArguments {
         let gpus = Some(gpu_count(&settings.resolved()?)).filter(|gpus| *gpus > 0);
         Job::start_with(settings, |peer| gpus.into_iter().fold(peer, |peer, n| peer.task_resource(GPU, n)))
             .await
+    }
+}
+
+/// The restarted script starts a new process, which `standin run` must not treat as a second job.
+fn remove_outcome() {
+    if let (Some(_), Some(dir)) = (env::var_os("RUN_BY_STANDIN"), env::var_os("STANDIN_DATA_DIR")) {
+        drop(fs::remove_file(Path::new(&dir).join(OUTCOME)));
     }
 }
 
