@@ -104,8 +104,8 @@ pub enum Reason {
     /// Another client has resumed the session. Further messages that this client sends in it have no effect.
     #[error("this session was taken over: another client has resumed it")]
     SessionTaken,
-    /// The message was already handled, and its reply is no longer stored.
-    #[error("the message was already handled, and its reply is no longer available")]
+    /// The message may already have been handled, and its reply is no longer stored.
+    #[error("the message may already have been handled, and its reply is no longer available")]
     ReplyGone,
     /// The receiver has already accepted a different message with this sequence number in the same session. This
     /// happens if the previous client was still sending while its successor resumed the session.

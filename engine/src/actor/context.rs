@@ -305,7 +305,9 @@ impl<A: Actor> Context<A> {
     /// kind without checkpoints, the watch is lost when this activation ends.
     ///
     /// If this peer has not yet learned of the other actor's creation, the watch starts once it has. The watch then
-    /// reports changes relative to that point, which is not durable until a later checkpoint.
+    /// reports changes relative to that point, which is not durable until a later checkpoint. If another peer has just
+    /// recreated the actor, this peer may still know only the old one. The watch then ends with `Stopped`, and you can
+    /// watch the new actor in `on_change`.
     ///
     /// # Errors
     /// Returns [`WatchError::Full`] if this actor already watches the maximum number of actors.

@@ -1,8 +1,8 @@
 //! Which calls an actor may have handled although it no longer keeps their deferred replies.
 //!
 //! Call ids increase over time, so a watermark separates the evicted calls from newer ones. The ids of peers are
-//! comparable with each other, but those of a client only with the same client's, so each has its own watermark. The
-//! order affects only how many retries are rejected needlessly: an evicted call is always covered.
+//! comparable with each other, but those of a client only with the same client's, so each client has its own
+//! watermark. The order affects only how many retries are rejected needlessly: an evicted call is always covered.
 
 use std::time::Duration;
 

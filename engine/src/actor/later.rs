@@ -153,7 +153,7 @@ pub(super) fn restoring<T>(read: impl FnOnce() -> T) -> (T, Option<Arc<Callers>>
 }
 
 extension! {
-    /// What a checkpoint holds of late replies. Earlier releases accept no field after it, so it holds additions too.
+    /// The deferred replies in a checkpoint. Other new fields also go here: earlier releases reject further fields.
     pub(crate) struct SavedReplies {
         /// Those that were given last.
         given: Vec<SavedReply>,

@@ -18,7 +18,7 @@ use crate::limits::{CLIENT_LAST_ATTEMPT, CLIENT_REQUESTS, CLIENT_RETRY};
 use crate::task::at_once;
 use crate::transport::{Lane, RequestError, RequestGuard};
 
-/// The random low bits in the id of a deferred call. They keep ids distinct if a process is cloned with its memory.
+/// The random low bits in the id of a deferred call. They make collisions unlikely between clones of a process.
 const RANDOM_BITS: u32 = 24;
 
 /// What all clones of a client share.

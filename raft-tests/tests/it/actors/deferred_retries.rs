@@ -201,7 +201,8 @@ fn a_recent_call_that_a_crash_undid_is_handled_although_older_replies_were_evict
 #[test]
 fn evicted_replies_to_a_client_do_not_fail_recent_calls_that_a_crash_undid() {
     on_simulated_ground(async {
-        let others = MAX_LATE_REPLIES + 100;
+        // More replies are evicted than the actor has watermarks.
+        let others = 2 * MAX_LATE_REPLIES + 200;
         let (mut cluster, shelf) =
             shelf(Shelf { items: vec!["other".into(); others], ..Shelf::default() }).await;
         let busy = cluster.client(Role::Client, "busy").await.unwrap();
