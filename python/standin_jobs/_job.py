@@ -49,7 +49,7 @@ class StageOptions(TypedDict, total=False):
     gpus: int | None
     #: Returns what stands for an input when the processes check that they have the same ones. By default, the input.
     key: Callable[[Any], object] | None
-    #: Whether a lambda, `partial` or dataclass must bind the same simple values in every run. By default true.
+    #: Whether a lambda or `partial` must bind the same simple values in every run. By default true.
     check_bindings: bool
 
 
