@@ -27,6 +27,8 @@ from ._definitions import DEFINITION_TYPES
 from ._keys import KeyMaker, cell_contents, public_name
 
 R = TypeVar("R")
+#: The parts of shared values, by their ids and budgets. Each entry keeps its value alive, so that no other gets its id.
+_KnownParts = dict[tuple[int, int], tuple[object, object]]
 
 #: At four bytes each, this many characters fit into the name of a stage together with a digest.
 _MAX_NAME_LENGTH = 24
@@ -34,7 +36,7 @@ _MAX_NAME_LENGTH = 24
 _MAX_MEMBERS = 64
 #: The number of values that are compared within one bound value. A container divides its budget among its members.
 _BUDGET = _MAX_MEMBERS**3
-#: A container divides it by at least this, which limits the depth of a cycle.
+#: A container divides its budget by at least this number, which limits the depth of a cycle.
 _MIN_SHARES = 8
 #: Limits the work for a large array, because it is repeated for every stage.
 _MAX_ELEMENTS = 100_000
@@ -108,9 +110,9 @@ def _array_text(array: Any) -> str:
     return f"array{array.shape}#{_digest(KeyMaker().key(elements))}"
 
 
-def _hidden_part(value: object, budget: int) -> str:
+def _hidden_part(value: object, budget: int, known: _KnownParts) -> str:
     """Stands for a value that may be a secret, which the error message must not show."""
-    return _digest(KeyMaker().key(_simple_part(value, budget)))
+    return _digest(KeyMaker().key(_simple_part(value, budget, known)))
 
 
 def _share(budget: int, members: int) -> int:
@@ -118,14 +120,20 @@ def _share(budget: int, members: int) -> int:
     return budget // max(members, _MIN_SHARES) if members <= _MAX_MEMBERS else 0
 
 
-def _field_value(owner: object, field: dataclasses.Field[Any], budget: int) -> object:
+def _field_value(owner: object, field: dataclasses.Field[Any], budget: int, known: _KnownParts) -> object:
     """A field with `repr=False` may be a secret, so the error message must show only its digest."""
     value = getattr(owner, field.name, None)
-    return value if field.repr or not budget else _hidden_part(value, budget)
+    return value if field.repr or not budget else _hidden_part(value, budget, known)
 
 
-def _simple_part(value: object, budget: int = _BUDGET) -> object:
+def _simple_part(value: object, budget: int, known: _KnownParts) -> object:
     """Keeps what is likely to be a parameter, and equal in all processes. Replaces everything else by `None`."""
+    if (id(value), budget) not in known:
+        known[id(value), budget] = value, _find_simple_part(value, budget, known)
+    return known[id(value), budget][1]
+
+
+def _find_simple_part(value: object, budget: int, known: _KnownParts) -> object:
     if value is None:
         return b"None"
     if isinstance(value, (int, float, complex, range, str)) or is_numpy(value, "number") or is_numpy(value, "bool_"):
@@ -134,7 +142,7 @@ def _simple_part(value: object, budget: int = _BUDGET) -> object:
         return _array_text(value)
     if type(value) is types.SimpleNamespace:
         # An `argparse.Namespace` is not compared as a whole, because each machine may have its own `--rank`.
-        return _hidden_part(vars(value), budget)
+        return _hidden_part(vars(value), budget, known)
     if isinstance(value, bytes):
         # They may be large or secret, and the error message shows this part.
         return hashlib.sha256(value).hexdigest()
@@ -146,17 +154,19 @@ def _simple_part(value: object, budget: int = _BUDGET) -> object:
     if text := _time_text(value) or _definition_name(value):
         return text
     if isinstance(value, functools.partial) and _share(budget, 1):
-        value = [value.func, *_bound_values(value, budget // _MAX_MEMBERS)]
+        value = [value.func, *_bound_values(value, budget // _MAX_MEMBERS, known)]
     elif dataclasses.is_dataclass(kind := type(value)):
         compared = [it for it in dataclasses.fields(kind) if it.compare]
-        fields = {it.name: _field_value(value, it, _share(budget, len(compared) + 1)) for it in compared}
+        fields = {it.name: _field_value(value, it, _share(budget, len(compared) + 1), known) for it in compared}
         value = fields | {"__class__": kind.__name__}
     if not isinstance(value, (tuple, list, dict, set, frozenset)) or not (share := _share(budget, len(value))):
         return None
     if isinstance(value, dict):
         # It may have been filled in the order in which results arrived.
-        return frozenset((_simple_part(key, share), _simple_part(item, share)) for key, item in value.items())
-    members = (_simple_part(member, share) for member in value)
+        return frozenset(
+            (_simple_part(key, share, known), _simple_part(item, share, known)) for key, item in value.items()
+        )
+    members = (_simple_part(member, share, known) for member in value)
     return frozenset(members) if isinstance(value, (set, frozenset)) else tuple(members)
 
 
@@ -165,7 +175,7 @@ def _is_helper(variable: str, value: Any) -> bool:
     return _definition_name(value) is not None and value.__name__ in (variable, "<lambda>")
 
 
-def _used_part(code: types.CodeType, budget: int, variable: str, value: object) -> object:
+def _used_part(code: types.CodeType, budget: int, known: _KnownParts, variable: str, value: object) -> object:
     """Reduces a namespace to the attributes that the code reads. The others may differ between processes."""
     if not isinstance(value, _NAMESPACES) or dataclasses.is_dataclass(type(value)):
         return value
@@ -178,20 +188,20 @@ def _used_part(code: types.CodeType, budget: int, variable: str, value: object) 
                 break
             part = vars(part)[name]
             names.append(name)
-        if (simple := _simple_part(part, budget)) is not None:
+        if (simple := _simple_part(part, budget, known)) is not None:
             used[".".join(names)] = _digest(KeyMaker().key(simple))
     # Like any other object that is not compared, it must leave no trace in the digest.
     return used or object()
 
 
-def _bound_values(function: object, budget: int = _BUDGET) -> list[object]:
+def _bound_values(function: object, budget: int, known: _KnownParts) -> list[object]:
     if isinstance(function, WithoutInput):
-        return _bound_values(function.function, budget)
+        return _bound_values(function.function, budget, known)
     if isinstance(function, functools.partial):
-        return [*_bound_values(function.func, budget), *function.args, *filter(None, [function.keywords])]
+        return [*_bound_values(function.func, budget, known), *function.args, *filter(None, [function.keywords])]
     if isinstance(function, types.FunctionType) and function.__name__ == "<lambda>":
         code = function.__code__
-        used_part = functools.partial(_used_part, code, budget)
+        used_part = functools.partial(_used_part, code, budget, known)
         values = function.__defaults__ or ()
         positional = tuple(map(used_part, code.co_varnames[code.co_argcount - len(values) :], values))
         keywords = {name: used_part(name, value) for name, value in (function.__kwdefaults__ or {}).items()}
@@ -211,7 +221,9 @@ def _digest(text: str) -> str:
 
 def bindings_check(stage: str, function: object) -> dict[str, str | None]:
     """What the peer checks before it starts the stage. Without bound values there is no digest, and no check."""
-    values = [part for part in map(_simple_part, _bound_values(function)) if part is not None]
+    known: _KnownParts = {}
+    parts = (_simple_part(value, _BUDGET, known) for value in _bound_values(function, _BUDGET, known))
+    values = [part for part in parts if part is not None]
     short_name = stage if len(stage) <= _MAX_NAME_LENGTH else f"{stage[:_MAX_NAME_LENGTH]}#{_digest(stage)}"
     return {
         "name": f"bindings of {short_name}",

@@ -128,3 +128,19 @@ def test_the_sizes_of_containers_decide_how_many_levels_are_compared(site: Site)
             print(sum(digest(1, size, levels) != digest(2, size, levels) for levels in range(1, 10)))
     """)
     assert job.exits(0).split() == ["6", "6", "4", "3", "0"]
+
+
+def test_a_container_is_read_once_for_each_level_on_which_it_is_shared(site: Site) -> None:
+    job = site.run(f"""{IMPORTS}
+        class Node(list):
+            reads = 0
+            def __iter__(self):
+                Node.reads += 1
+                return super().__iter__()
+        nodes = [Node() for _ in range(8)]
+        for node in nodes:
+            node.extend(nodes)
+        bindings_check("stage", partial(print, nodes[0]))
+        print(Node.reads)
+    """)
+    assert job.exits(0) == f"{1 + 5 * 8}\n"
