@@ -71,12 +71,13 @@ pub(super) fn is_launcher_dir(dir: &Path) -> bool {
 /// does not see whether `main` has returned an error.
 pub(super) fn refuse_second_job(dir: &Path, has_started_before: bool) -> Result<Option<String>, JobError> {
     let read = |name| fs::read_to_string(dir.join(name)).unwrap_or_default();
-    // A process keeps its id when a recovery restarts it.
-    let is_restarted = !has_started_before && read(LOCK) == std::process::id().to_string();
+    // A process keeps its id when a recovery restarts it. The peer of a Python script does not, so it writes this word.
+    let owner = read(LOCK);
+    let is_restarted =
+        !has_started_before && (owner == std::process::id().to_string() || owner == "restarting");
     match read(OUTCOME).trim() {
         "repeated" => {}
-        "" | "unbound" => return Ok(None),
-        _ if is_restarted => return Ok(None),
+        outcome if outcome.is_empty() || is_restarted => return Ok(None),
         "finished" => {}
         outcome => return Ok(Some(outcome.to_owned())),
     }

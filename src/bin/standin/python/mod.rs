@@ -27,7 +27,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::jobs::directory::OUTCOME;
+use crate::jobs::directory::LOCKS;
 use crate::machine::{GPU, gpu_count, runtime};
 use script::{ScriptCommand, ScriptLink};
 use workers::WorkerPool;
@@ -65,7 +65,7 @@ impl PythonArguments {
         }
         // After a recovery, the library has executed this program again, and the script has greeted the earlier one.
         let Some(script) = ScriptLink::accept_greeting() else {
-            remove_outcome();
+            record_restart();
             return Ok(RESTART_STATUS);
         };
         runtime()?.block_on(self.serve(&script)).map_err(|e| format!("cannot talk to the script: {e}"))
@@ -95,9 +95,9 @@ impl PythonArguments {
 }
 
 /// The restarted script starts a new process, which `standin run` must not treat as a second job.
-fn remove_outcome() {
+fn record_restart() {
     if let (Some(_), Some(dir)) = (env::var_os("RUN_BY_STANDIN"), env::var_os("STANDIN_DATA_DIR")) {
-        drop(fs::remove_file(Path::new(&dir).join(OUTCOME)));
+        drop(fs::write(Path::new(&dir).join(LOCKS[0]), "restarting"));
     }
 }
 
