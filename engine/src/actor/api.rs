@@ -298,7 +298,7 @@ pub trait Handler<M: Message>: Actor {
     /// - Checkpoints store each caller's remaining time, so deadlines survive restores and moves. Waiting callers do
     ///   not block other calls to the actor or to its peer.
     /// - If a rollback undid the call, its retry is handled as a new message. If the actor has evicted the reply to a
-    ///   later call, it cannot tell that, and the retry may fail with `ReplyGone`.
+    ///   later call, it cannot detect the rollback, and the retry may fail with `ReplyGone`.
     /// - To answer retries, the actor keeps each reply until the caller's deadline, up to 1,024 replies and 1 MiB in
     ///   total.
     /// - If the actor stops, waiting callers get `Stopped`, even while its reliable messages are still being delivered.

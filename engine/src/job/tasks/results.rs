@@ -60,8 +60,9 @@ impl<R: DeserializeOwned> Results<R> {
     /// [`JobError::Task`] reports the failure of one task, and more results may follow. Any other error means that
     /// this process lacks results, so propagate it. If the program calls this method again instead, its later stages
     /// fail with the same error, as do the enclosing loop and [`Job::finish`]. That check does not cover a spawned
-    /// tokio task that reads the stream after the end of its round or scope. If the program stops reading at any error,
-    /// as `while let Some(Ok(..))` does, [`Job::finish`] warns that the result may be incomplete.
+    /// tokio task that reads the stream after the end of its round or scope. With the same exception, [`Job::finish`]
+    /// warns if the program has stopped reading at any error, as `while let Some(Ok(..))` does. An error in a step or
+    /// scope counts only if that succeeds.
     pub async fn next(&mut self) -> Option<Result<(usize, R), JobError>> {
         if let Some(error) = self.last_error.take() {
             self.scope.note_read_after(&error);

@@ -57,7 +57,7 @@ impl StageScope {
         error
     }
 
-    /// The program continues reading after that error. Only a task's failure permits that.
+    /// The program continues reading a stream after its error. Only a task's failure permits that.
     pub(in crate::job::tasks) fn note_read_after(&self, error: &Arc<JobError>) {
         for scope in self.ancestors() {
             lock(&scope.last_errors).retain(|other| !Arc::ptr_eq(other, error));
