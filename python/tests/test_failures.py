@@ -1,6 +1,7 @@
 """The guarantees of a job when processes and machines die."""
 
 import contextlib
+import fcntl
 import os
 import signal
 import time
@@ -243,6 +244,23 @@ def test_a_recovery_restarts_a_script_that_has_seen_results_which_were_rolled_ba
     assert cluster.exits(0).split() == [site.lines("early")[0], site.lines("late")[-1]]
     assert site.lines("late")[-1] != site.lines("late")[0]
     assert not any("previous job" in process.err for process in site.processes)
+
+
+def test_a_second_job_is_refused_after_a_restart_during_which_the_lock_was_held(site: Site) -> None:
+    site.write("""
+        with standin.start() as job:
+            print(job.finish(1))
+    """)
+    cluster = Cluster(site, 1, RUN_BY_STANDIN="1")
+    lock = site.root / "disk-0" / "standin-job.lock"
+    lock.parent.mkdir()
+    lock.write_text("restarting")
+    with lock.open() as held:
+        fcntl.flock(held, fcntl.LOCK_SH)
+        cluster.start()
+        assert cluster.exits(0) == "1\n"
+    cluster.start()
+    assert cluster.exits(1, "has already finished one") == ""
 
 
 def test_a_script_with_a_pipe_as_its_argument_is_not_restarted(site: Site) -> None:

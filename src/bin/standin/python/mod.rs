@@ -65,7 +65,7 @@ impl PythonArguments {
         }
         // After a recovery, the library has executed this program again, and the script has greeted the earlier one.
         let Some(script) = ScriptLink::accept_greeting() else {
-            record_restart();
+            record_owner("restarting");
             return Ok(RESTART_STATUS);
         };
         runtime()?.block_on(self.serve(&script)).map_err(|e| format!("cannot talk to the script: {e}"))
@@ -78,6 +78,8 @@ impl PythonArguments {
             Ok(job) => job,
             Err(error) => return script.report_start(Some(&error)).map(|()| error.exit_status()),
         };
+        // The library leaves the file unchanged if a command such as `standin jobs` holds the lock at that moment.
+        record_owner(&std::process::id().to_string());
         script.report_start(None)?;
         answer(&job, &WorkerPool::new(self.worker), commands, &mut relay).await;
         // Dropping the job fails it if the script has ended because of a failed task.
@@ -94,10 +96,11 @@ impl PythonArguments {
     }
 }
 
-/// The restarted script starts a new process, which `standin run` must not treat as a second job.
-fn record_restart() {
+/// A restarted script starts a new process, which `standin run` must not treat as a second job. The lock file says
+/// `restarting` until that process has started.
+fn record_owner(owner: &str) {
     if let (Some(_), Some(dir)) = (env::var_os("RUN_BY_STANDIN"), env::var_os("STANDIN_DATA_DIR")) {
-        drop(fs::write(Path::new(&dir).join(LOCKS[0]), "restarting"));
+        drop(fs::write(Path::new(&dir).join(LOCKS[0]), owner));
     }
 }
 
