@@ -1,5 +1,6 @@
 //! `standin run --hosts`, against one `sshd` for each host. Each has a loopback address and a home directory.
 
+mod deletion;
 mod evidence;
 mod files;
 mod map;

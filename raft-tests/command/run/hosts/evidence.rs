@@ -6,7 +6,7 @@ use std::process::Command;
 use super::{Lab, disconnect, pids};
 use crate::job_process::{Signal, wait_until};
 
-fn wait_for_exit(lab: &Lab, at: usize) {
+pub(super) fn wait_for_exit(lab: &Lab, at: usize) {
     wait_until("the process exits", || lab.job_dir(at).join("status").exists());
 }
 
@@ -42,14 +42,14 @@ fn needs_sshd_a_job_has_finished_when_every_process_has_returned() {
 }
 
 /// The program imitates a process that has recorded this outcome, and then runs `script`. `$host` is its host.
-fn imitate(lab: &Lab, outcome: &str, script: &str) {
+pub(super) fn imitate(lab: &Lab, outcome: &str, script: &str) {
     lab.desk.write_program(&format!(
         "host=${{HOME##* }} data=$STANDIN_DATA_DIR\nmkdir -p \"$data/db\"; : >\"$data/lock\"\n\
          echo {outcome} >\"$data/standin-outcome\"\n{script}"
     ));
 }
 
-fn single_host() -> Lab {
+pub(super) fn single_host() -> Lab {
     let lab = Lab::new();
     lab.desk.write("hosts", "a");
     lab
@@ -260,31 +260,6 @@ fn soak_needs_sshd_a_launcher_does_not_clean_up_after_a_later_resume_has_begun()
         lab.start(&["--resume"]).exits_with(0);
         assert!(!lab.holds_job(0));
     }
-}
-
-#[test]
-#[ignore = "make test: needs sshd"]
-fn needs_sshd_a_resume_does_not_report_the_result_of_a_job_that_is_deleted_meanwhile() {
-    let lab = single_host();
-    let wait_for = |gate: &str| format!("while [ -e hosts ] && [ ! -e {gate} ]; do sleep 0.1; done");
-    imitate(&lab, "finished", &format!("echo old result; cd \"$TEST_GATES\"; {}", wait_for("go")));
-    let attached = lab.start(&[]);
-    attached.expect("[a] old result", 1);
-
-    // ssh runs this script after each login. The first login is the survey, and the second announces the resume.
-    let pause = format!("mkdir surveyed 2>/dev/null && exit\n: >paused\n{}\n", wait_for("deleted"));
-    lab.desk.write("pause", &pause);
-    imitate(&lab, "finished", "echo new result");
-    let resume = lab.start(&["--resume", "-o", "PermitLocalCommand=yes", "-o", "LocalCommand=sh pause"]);
-    wait_until("the resume has surveyed the host", || lab.desk.path("paused").exists());
-    lab.desk.write("go", "");
-    attached.exits_with(0);
-    assert!(!lab.holds_job(0));
-
-    lab.desk.write("deleted", "");
-    let output = resume.exits(1, &["another command has removed the job", "without --resume"]);
-    assert!(!output.contains("old result"), "{output}");
-    lab.start(&[]).exits(0, &["[a] new result"]);
 }
 
 #[test]

@@ -295,9 +295,14 @@ pad() { if [ "$1" = stderr ]; then cat /dev/zero; else yes ''; fi; }
 # Whether the runner was killed, and has left processes that hold its lock. They would never report a status.
 has_lost_runner() { is_ours && ! kill -0 "$(content pid)" 2>/dev/null && is_running; }
 
-# follow STDOUT_OFFSET STDERR_OFFSET: sends the logs until the program exits.
+# follow STDOUT_OFFSET STDERR_OFFSET RESUME: sends the logs until the program exits.
 follow() {
     out=$1 err=$2
+    # A removed job leaves its logs and its status behind. They are outdated if it has missed that resume.
+    if has_ended && [ "$(number resumes)" -lt "$3" ]; then
+        reply exit stopped
+        return
+    fi
     # This line of the standard error must precede the output that it explains.
     if [ "$err" = 0 ] && is_ours && [ "$(content stderr | head -n 1)" = "$replay_notice" ]; then
         err=$((${#replay_notice} + 1))
@@ -408,7 +413,8 @@ send_records() {
 # add_id LIST
 add_id() { { content "$1" | tail -n 31 && echo "$id"; } >"$dir/$1.new" && mv "$dir/$1.new" "$dir/$1"; }
 
-# discard [partly]: removes the job, except for its logs and its status. With the argument, other hosts may keep it.
+# discard [partly]: removes the job, except for its logs, its status and the number of the resume that they belong to.
+# With the argument, other hosts may keep it.
 discard() {
     stop KILL
     is_ours || return 0
@@ -422,7 +428,7 @@ discard() {
     reply deleted "${kib:-0}" "$dir"
     ! has_output || reply output
     cd "$dir" && add_id ended &&
-        rm -rf job token data numbers previous draining origin started reported resumes announced followed &&
+        rm -rf job token data numbers previous draining origin started reported announced followed &&
         remove_files
 }
 

@@ -462,7 +462,8 @@ impl HostLauncher {
         }
         let calls = start.get_or_insert_default();
         let [out, err] = self.slots.borrow()[slot].offsets.unwrap_or_default();
-        let script = [&calls[..], format!("follow {out} {err}\n").as_bytes()].concat();
+        let script =
+            [&calls[..], format!("follow {out} {err} {}\n", self.resumes.current).as_bytes()].concat();
         let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.job.id, &script).await?;
         self.slots.borrow_mut()[slot].is_reachable = true;
         drop(events.send(RunEvent::Reached(slot)).await);

@@ -226,6 +226,7 @@ impl Fleet {
                 ));
             }
             _ if !owns_job => console.notify(RESUMED),
+            Some(_) if end == RunEnd::Stopped && launcher.is_removed().await => console.notify(REMOVED),
             Some(why) => {
                 if written.is_ok() {
                     launcher.note_followed().await;
@@ -373,6 +374,12 @@ impl HostLauncher {
             }
         };
         join_all((0..self.fleet.hosts.len()).map(note)).await;
+    }
+
+    /// Whether every host shows that it has deleted the job.
+    async fn is_removed(&self) -> bool {
+        let hosts = join_all((0..self.fleet.hosts.len()).map(|slot| self.fleet.inspect(slot))).await;
+        hosts.iter().all(|host| host.as_ref().is_ok_and(|host| host.ended.contains(&self.job.id)))
     }
 
     /// False only if every host shows that no peer has opened its data directory.
