@@ -1,9 +1,9 @@
 //! `standin run --hosts`, against one `sshd` for each host. Each has a loopback address and a home directory.
 
-mod deletion;
 mod evidence;
 mod files;
 mod map;
+mod outdated;
 mod resume;
 mod roll;
 

@@ -5,6 +5,12 @@ use std::process::Command;
 
 use super::{Lab, disconnect, pids};
 use crate::job_process::{Signal, wait_until};
+use crate::run::Launcher;
+
+pub(super) fn send(signal: &str, launcher: &Launcher) {
+    let line = format!("kill -s {signal} {}", launcher.id());
+    assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());
+}
 
 pub(super) fn wait_for_exit(lab: &Lab, at: usize) {
     wait_until("the process exits", || lab.job_dir(at).join("status").exists());
@@ -119,17 +125,13 @@ fn needs_sshd_a_launcher_that_has_missed_a_resume_starts_no_process() {
     let lab = single_host();
     let old = lab.start(&["--env", "RUST_LOG=warn"]);
     old.pid("a", 1);
-    let send = |signal: &str| {
-        let line = format!("kill -s {signal} {}", old.id());
-        assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());
-    };
-    send("STOP");
+    send("STOP", &old);
     disconnect(&old);
     let resumed = lab.start(&["--env", "RUST_LOG=error", "--resume"]).pid("a", 2);
     Signal::KILL.send_to(resumed);
     wait_for_exit(&lab, 0);
     lab.desk.write("go", "");
-    send("CONT");
+    send("CONT", &old);
     old.exits(1, &["another command has resumed the job"]);
 }
 

@@ -59,7 +59,7 @@ lock() {
     [ -d "$dir" ] || return 1
     exec 8>>"$dir/control"
     flock 8 || fail "cannot lock $dir/control"
-    [ -n "$known_resume" ] || return 0
+    [ -n "$known_resume" ] && is_ours || return 0
     if [ "$(number announced)" -gt "$known_resume" ] || [ "$(number resumes)" -gt "$known_resume" ]; then
         reply resumed since "$known_resume"
         exit 0
@@ -122,6 +122,7 @@ inspect() {
     reply ended "$(content ended | tr '\n' ' ')"
     reply vacated "$(content vacated | tr '\n' ' ')"
     neighbours 2>/dev/null | head -n 16
+    reply last-resume "$(content resumes)"
     [ -f "$dir/job" ] || { (siblings) 2>/dev/null | head -n 16 && return; }
     reply job "$(content job | cut -d ' ' -f 1,2)" "$(content token)"
     reply program "$(program)"
@@ -265,12 +266,19 @@ start() {
     echo $! >"$dir/pid"
 }
 
-# Prints why there is no process.
+# has_remains RESUME: a removed job's logs and status stay until the next job is installed. They are outdated if the
+# host has missed that resume.
+has_remains() {
+    is_ours || [ ! -e "$dir/job" ] || return 1
+    [ "$(content ended | tail -n 1)" = "$id" ] && [ "$(number resumes)" -ge "$1" ]
+}
+
+# ending RESUME: prints why there is no process.
 ending() {
     status=$(exit_status)
     if has_ended; then
-        # Another launcher has removed the job. Its status is kept until the next job is installed.
-        case $(content job)$status in "0 true "*) echo "0 true finished" ;; *) echo stopped ;; esac
+        has_remains "$1" || status=
+        case $status in "0 true "*) echo "0 true finished" ;; *) echo stopped ;; esac
     elif ! is_ours; then
         echo vanished
     elif [ -e "$dir/stopped" ] && ! is_final "$status"; then
@@ -298,11 +306,6 @@ has_lost_runner() { is_ours && ! kill -0 "$(content pid)" 2>/dev/null && is_runn
 # follow STDOUT_OFFSET STDERR_OFFSET RESUME: sends the logs until the program exits.
 follow() {
     out=$1 err=$2
-    # A removed job leaves its logs and its status behind. They are outdated if it has missed that resume.
-    if has_ended && [ "$(number resumes)" -lt "$3" ]; then
-        reply exit stopped
-        return
-    fi
     # This line of the standard error must precede the output that it explains.
     if [ "$err" = 0 ] && is_ours && [ "$(content stderr | head -n 1)" = "$replay_notice" ]; then
         err=$((${#replay_notice} + 1))
@@ -313,10 +316,10 @@ follow() {
         reply following || exit 1
         ! has_lost_runner || (lock && has_lost_runner && deliver KILL && rm -f "$dir/running")
         why=
-        is_ours && is_running || why=$(ending)
+        is_ours && is_running || why=$(ending "$3")
         # During a trial, the command that rolls this host handles the exits of its process.
         ! is_locked trial || why=
-        if is_ours || [ ! -e "$dir/job" ]; then
+        if is_ours || has_remains "$3"; then
             forward stdout "$out" && out=$offset
             forward stderr "$err" && err=$offset
         fi

@@ -30,6 +30,7 @@ use super::ssh::{SshClient, SshError, SshSession, shell_line};
 use super::supervisor::{ProcessExit, RunEvent};
 use super::survey::{
     HostSurvey, InstalledJob, ResumeNumbers, fingerprint_parts, has_unlisted_host, parse_exit,
+    share_last_resumes,
 };
 use crate::screen::size;
 
@@ -89,7 +90,9 @@ impl Fleet {
             }
             self.inspect(slot).await
         };
-        join_all(surveys.into_iter().enumerate().map(clean)).await
+        let mut surveys = join_all(surveys.into_iter().enumerate().map(clean)).await;
+        share_last_resumes(surveys.iter_mut().flatten().collect());
+        surveys
     }
 
     /// Fails with one line for each host that has an error.
@@ -372,12 +375,12 @@ impl HostLauncher {
             survey = self.fleet.inspect(slot).await?;
         }
         let resumes = is_first && survey.is_stopped && !self.has_ended;
-        match &survey.job {
+        let offsets = match &survey.job {
             Some(job) if job.id == self.job.id => {
                 let is_kept = !resumes || survey.is_running;
                 let skipped =
                     if is_kept { survey.stderr_bytes.saturating_sub(REPLAYED_STDERR_BYTES) } else { 0 };
-                self.slots.borrow_mut()[slot].offsets.get_or_insert([0, skipped]);
+                [0, skipped]
             }
             _ if survey.ended.contains(&self.job.id) => return Ok(vec![]),
             Some(job) if !self.ended.contains(&job.id) => {
@@ -393,12 +396,21 @@ impl HostLauncher {
                 let label = self.fleet.hosts[slot].label();
                 self.fleet.console.notify(&format!("[{label}] does not hold the job; installing it there"));
                 self.install(slot).await?;
-                self.slots.borrow_mut()[slot].offsets = Some([0, 0]);
+                *self.slots.borrow_mut()[slot].offsets.insert([0, 0])
             }
-        }
-        if self.has_ended {
-            return Ok(vec![]);
-        }
+        };
+        let calls = if self.has_ended { vec![] } else { self.prepare_start(slot, &survey, resumes).await? };
+        // This comes last, because a retry must still count as the first attachment in order to resume the process.
+        self.slots.borrow_mut()[slot].offsets.get_or_insert(offsets);
+        Ok(calls)
+    }
+
+    async fn prepare_start(
+        &self,
+        slot: usize,
+        survey: &HostSurvey,
+        resumes: bool,
+    ) -> Result<Vec<u8>, SshError> {
         self.register_disk(slot).await?;
         let unknown = || SshError::Failed("its address is unknown; add address=IP to the hosts file".into());
         let start = self.start_call(slot, survey.address.ok_or_else(unknown)?)?;

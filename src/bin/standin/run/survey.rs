@@ -60,6 +60,8 @@ pub struct HostSurvey {
     pub resumes: u64,
     /// The number of the last resume that has begun. It is recorded before that resume changes anything.
     announced: u64,
+    /// A job's id and its value of `resumes`, which the host keeps when it deletes that job.
+    last_resume: Option<(String, u64)>,
     /// If the host has no job: the idle jobs with data beside its directory, by their host names.
     siblings: Vec<(String, InstalledJob)>,
 }
@@ -92,6 +94,16 @@ impl ResumeNumbers {
 
     fn has_retried_failure_of(self, host: &HostSurvey) -> bool {
         host.resumes < self.current && host.outcome() == Some(RunEnd::Failed) && !host.is_stopped
+    }
+}
+
+/// Makes a resume count even if all hosts that took part in it have since deleted the job.
+pub fn share_last_resumes(hosts: Vec<&mut HostSurvey>) {
+    let last_resumes = Vec::from_iter(hosts.iter().filter_map(|host| host.last_resume.clone()));
+    for host in hosts {
+        let Some(job) = &host.job else { continue };
+        let numbers = last_resumes.iter().filter(|(id, _)| *id == job.id).map(|(_, number)| *number);
+        host.announced = numbers.fold(host.announced, u64::max);
     }
 }
 
@@ -130,6 +142,9 @@ impl HostSurvey {
                     this.neighbours.extend(words.next().zip(words.next().and_then(|it| it.parse().ok())))
                 }
                 "resumes" => this.resumes = value.parse().unwrap_or(0),
+                "last-resume" => {
+                    this.last_resume = words.next().zip(words.next().and_then(|n| n.parse().ok()))
+                }
                 "announced" => this.announced = value.parse().unwrap_or(0),
                 "sibling" => {
                     let [name, id, fingerprint] = [(); 3].map(|()| words.next().unwrap_or_default());

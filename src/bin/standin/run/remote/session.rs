@@ -205,6 +205,11 @@ impl Fleet {
         let printed = if end.has_output() { written.clone() } else { Ok(()) };
         let delivered = collected.and(printed).and(launcher.fetch_output(&end, &supervisor).await);
         let reason_to_keep = match supervisor.reason_to_keep(delivered == Ok(true)) {
+            _ if end == RunEnd::Stopped && launcher.is_removed().await => {
+                let is_resume = order.intent == RunIntent::Resume;
+                console.notify(if is_resume { REMOVED } else { "the hosts no longer hold the job" });
+                None
+            }
             Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => Some(why),
             _ => None,
         };
@@ -226,7 +231,6 @@ impl Fleet {
                 ));
             }
             _ if !owns_job => console.notify(RESUMED),
-            Some(_) if end == RunEnd::Stopped && launcher.is_removed().await => console.notify(REMOVED),
             Some(why) => {
                 if written.is_ok() {
                     launcher.note_followed().await;
@@ -333,8 +337,7 @@ impl HostLauncher {
         Ok(())
     }
 
-    /// Fails if another command has resumed or removed the job since the survey. A removed job leaves its output and
-    /// its exit status behind, which this run would report as its own.
+    /// Fails if another command has resumed or removed the job since the survey.
     async fn announce_resume(&self, surveys: &Surveys) -> Result<(), &'static str> {
         let results = self.call_reachable_hosts(&["announce", &self.resumes.current.to_string()]).await;
         if is_declined(&results) {
