@@ -2,6 +2,7 @@
 //! must not report them as its own.
 
 use std::fs;
+use std::path::Path;
 
 use super::evidence::{imitate, send, single_host, wait_for_exit};
 use super::{Lab, disconnect};
@@ -26,35 +27,29 @@ fn finish_detached(lab: &Lab, options: &[&str], result: &str) {
     wait_for_exit(lab, 0);
 }
 
-fn has_new_result(lab: &Lab) -> bool {
-    fs::read_to_string(lab.job_dir(0).join("stdout")).unwrap().contains("new result")
+/// Starts a resume with a new program. ssh runs `fault` after each login, whose number is `$login`. The first login is
+/// the survey, and the second announces the resume.
+fn resume_with_fault(lab: &Lab, options: &[&str], fault: &str) -> Launcher {
+    lab.desk.write("fault", &format!("echo >>logins\nlogin=$(wc -l <logins)\n{fault}\n"));
+    imitate(lab, "finished", "echo new result");
+    lab.start(
+        &[options, &["--resume", "-o", "PermitLocalCommand=yes", "-o", "LocalCommand=exec sh fault"]]
+            .concat(),
+    )
 }
 
-/// Starts a resume with a new program. The login `paused` waits for the file `continue`, and the login `lost` loses its
-/// connection. The first login is the survey, and the second announces the resume.
-fn resume_until_login(lab: &Lab, options: &[&str], paused: usize, lost: Option<usize>) -> Launcher {
-    // ssh runs this script after each login.
-    let script = format!(
-        "echo >>logins\nlogin=$(wc -l <logins)\n\
-         if [ $login = {paused} ]; then : >paused; {}; fi\n\
-         [ $login != {} ] || kill -s KILL $PPID\n",
-        wait_for("continue"),
-        lost.unwrap_or(0)
-    );
-    lab.desk.write("pause", &script);
-    imitate(lab, "finished", "echo new result");
-    let resume = lab.start(
-        &[options, &["--resume", "-o", "PermitLocalCommand=yes", "-o", "LocalCommand=exec sh pause"]]
-            .concat(),
-    );
+/// Pauses a resume in this login, until the file `continue` exists.
+fn resume_until_login(lab: &Lab, login: usize, fault: &str) -> Launcher {
+    let pause = format!("if [ $login = {login} ]; then : >paused; {}; fi", wait_for("continue"));
+    let resume = resume_with_fault(lab, &[], &format!("{fault}\n{pause}"));
     wait_until("the resume has reached that login", || lab.desk.path("paused").exists());
     resume
 }
 
-fn assert_refused_after_deletion_by_launcher(login: usize, lost: Option<usize>) {
+fn assert_refused_after_deletion_by_launcher(login: usize, fault: &str) {
     let lab = single_host();
     let attached = start_gated(&lab, &[], "old result");
-    let resume = resume_until_login(&lab, &[], login, lost);
+    let resume = resume_until_login(&lab, login, fault);
     lab.desk.write("go", "");
     attached.exits_with(0);
     assert!(!lab.holds_job(0));
@@ -68,13 +63,13 @@ fn assert_refused_after_deletion_by_launcher(login: usize, lost: Option<usize>) 
 #[test]
 #[ignore = "make test: needs sshd"]
 fn needs_sshd_a_resume_does_not_report_the_result_of_a_job_that_is_deleted_meanwhile() {
-    assert_refused_after_deletion_by_launcher(2, None);
+    assert_refused_after_deletion_by_launcher(2, "");
 }
 
 #[test]
 #[ignore = "make test: needs sshd"]
 fn needs_sshd_a_resume_whose_announcement_is_lost_does_not_report_a_deleted_job() {
-    assert_refused_after_deletion_by_launcher(3, Some(2));
+    assert_refused_after_deletion_by_launcher(4, "case $login in 2 | 3) kill -s KILL $PPID ;; esac");
 }
 
 #[test]
@@ -83,8 +78,8 @@ fn soak_needs_sshd_a_discard_at_any_step_of_a_resume_leaves_no_old_result() {
     for login in 2.. {
         let lab = single_host();
         finish_detached(&lab, &[], "old result");
-        let resume = resume_until_login(&lab, &[], login, None);
-        let has_run = has_new_result(&lab);
+        let resume = resume_until_login(&lab, login, "");
+        let has_run = fs::read_to_string(lab.job_dir(0).join("stdout")).unwrap().contains("new result");
         lab.start(&["--stop", "--discard"]).exits_with(0);
         lab.desk.write("continue", "");
         let (status, output) = (resume.wait_for_exit(), resume.output());
@@ -114,22 +109,57 @@ fn soak_needs_sshd_a_deleted_result_from_before_a_resume_is_not_delivered() {
     assert!(!output.contains("old result"), "{output}");
 }
 
-#[test]
-#[ignore = "make test-long"]
-fn soak_needs_sshd_a_resume_survives_a_lost_connection_at_any_step() {
-    // This option adds a login before the start.
+/// Resumes a finished job once for each login after the survey. `fault` gets the host's directory and that login.
+fn check_fault_in_each_login(fault: impl Fn(&Path, usize) -> String) {
+    // This option adds logins before the start and after the end.
     let options = ["--output", "out"];
     for login in 2.. {
         let lab = single_host();
         finish_detached(&lab, &options, "old result");
-        let resume = resume_until_login(&lab, &options, login, Some(login));
-        let has_run = has_new_result(&lab);
-        lab.desk.write("continue", "");
-        if has_run {
+        let resume = resume_with_fault(&lab, &options, &fault(&lab.job_dir(0), login));
+        resume.wait_for_exit();
+        // Only an interrupted download fails the run, which then keeps the job.
+        let is_kept = resume.output().contains("cannot deliver its files");
+        let output = resume.exits(i32::from(is_kept), &["[a] new result"]);
+        assert!(!output.contains("old result") && lab.holds_job(0) == is_kept, "login {login}: {output}");
+        if lab.desk.read("logins").lines().count() <= login {
             break;
         }
-        let output = resume.exits(0, &["[a] new result"]);
-        assert!(!output.contains("old result"), "login {login}: {output}");
+    }
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_resume_survives_a_lost_connection_at_any_step() {
+    check_fault_in_each_login(|_, login| format!("[ $login != {login} ] || kill -s KILL $PPID"));
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_resume_survives_a_failed_call_at_any_step_before_the_start() {
+    // The host cannot open its lock file while that is a directory.
+    check_fault_in_each_login(|dir, login| {
+        format!(
+            "cd '{}' || exit\n[ ! -d control ] || rmdir control\n\
+             [ $login = {login} ] && ! grep -q -s new stdout || exit 0\nrm control && mkdir control",
+            dir.display()
+        )
+    });
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_delayed_resume_does_not_replace_the_program_of_a_later_one() {
+    // These logins inspect the host, and switch its program.
+    for login in [3, 5] {
+        let lab = single_host();
+        finish_detached(&lab, &[], "old result");
+        fs::remove_file(lab.desk.path("go")).unwrap();
+        let delayed = resume_until_login(&lab, login, "");
+        finish_detached(&lab, &["--resume"], "latest result");
+        lab.desk.write("continue", "");
+        delayed.exits(1, &["another command has resumed the job"]);
+        lab.start(&[]).exits(0, &["[a] latest result"]);
     }
 }
 

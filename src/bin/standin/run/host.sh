@@ -426,7 +426,7 @@ discard() {
     [ -z "${1-}" ] || add_id vacated || exit 1
     # Another launcher takes a remaining status 0 for the end of the job.
     is_final "$(exit_status)" || rm -f "$dir/status"
-    case $(exit_status) in "0 true returned" | *" repeated") rm -f "$dir/status" ;; esac
+    case $(exit_status) in "0 true returned" | *" repeated" | *" failed" | *" cancelled") rm -f "$dir/status" ;; esac
     kib=$(du -sk "$dir/data" 2>/dev/null | cut -f 1)
     reply deleted "${kib:-0}" "$dir"
     ! has_output || reply output

@@ -107,8 +107,7 @@ impl Fleet {
     /// Implements `--stop`.
     pub async fn stop(&self, discards: bool) -> Result<(), String> {
         let surveys = self.survey(discards).await;
-        let is_partial =
-            surveys.iter().flatten().any(|survey| has_unlisted_host(survey, &addresses_of(&surveys)));
+        let is_partial = omits_host(&surveys);
         let stop = async |(host, survey): (&HostEntry, Result<HostSurvey, SshError>)| match survey?.job {
             Some(job) => {
                 if !is_partial {
@@ -138,6 +137,12 @@ impl Fleet {
 
 fn addresses_of(surveys: &Surveys) -> Vec<Option<IpAddr>> {
     surveys.iter().map(|survey| survey.as_ref().ok()?.address).collect()
+}
+
+/// Whether the job was started with a host that the command does not list.
+fn omits_host(surveys: &Surveys) -> bool {
+    let listed = addresses_of(surveys);
+    surveys.iter().flatten().any(|survey| has_unlisted_host(survey, &listed))
 }
 
 /// Whether any host has declined a call of `unless_resumed`.
@@ -172,6 +177,8 @@ struct HostSlot {
     address: Option<IpAddr>,
     /// How much of the standard output and the standard error has been printed. `None` before the first attachment.
     offsets: Option<[u64; 2]>,
+    /// Whether the calls that start the process have run. Until then, every attempt repeats the steps of a resume.
+    has_attached: bool,
     is_reachable: bool,
     /// Ends the wait for a process that this launcher may not stop, because it belongs to a later resume.
     taken_over: Rc<Notify>,
@@ -182,6 +189,7 @@ impl HostSlot {
         Self {
             address: survey.and_then(|survey| survey.address),
             offsets: None,
+            has_attached: false,
             is_reachable: survey.is_some(),
             taken_over: Rc::default(),
         }
@@ -258,6 +266,10 @@ impl HostLauncher {
         session.finish().await.map(drop)
     }
 
+    fn awaits_update(&self, slot: usize) -> bool {
+        self.updates_hosts && !self.slots.borrow()[slot].has_attached
+    }
+
     /// Stops the host's process and gives the job this command's program, unless the process is running with it.
     async fn update(&self, slot: usize, survey: HostSurvey) -> Result<HostSurvey, SshError> {
         let Some(held) = survey.job.as_ref().filter(|held| held.id == self.job.id) else { return Ok(survey) };
@@ -271,11 +283,11 @@ impl HostLauncher {
         if survey.program != self.number || survey.is_incomplete {
             self.upload(slot, "stage").await?;
         }
-        self.call(
-            slot,
-            &["adopt", &self.job.fingerprint, &self.number.to_string(), &self.program.origin().to_line()],
-        )
-        .await?;
+        let adopt =
+            ["adopt", &self.job.fingerprint, &self.number.to_string(), &self.program.origin().to_line()];
+        if is_declined(&[Ok(self.call_unless_resumed(slot, &adopt).await?)]) {
+            return Err(SshError::Failed("another command has resumed the job".into()));
+        }
         self.fleet.inspect(slot).await
     }
 
@@ -316,7 +328,7 @@ impl HostLauncher {
     async fn check_current(&self) -> Result<(), SshError> {
         let mut is_replaced = false;
         for slot in (0..self.fleet.hosts.len()).filter(|slot| self.slots.borrow()[*slot].is_reachable) {
-            let awaits_update = self.updates_hosts && self.slots.borrow()[slot].offsets.is_none();
+            let awaits_update = self.awaits_update(slot);
             match self.fleet.inspect(slot).await {
                 Ok(HostSurvey { job: Some(job), program, .. }) if job.id == self.job.id => {
                     if program == self.number || awaits_update {
@@ -343,14 +355,16 @@ impl HostLauncher {
         Ok(())
     }
 
-    /// Whether a later command has resumed the job with other arguments or variables than this one would pass.
+    /// Whether a later command has resumed the job with other arguments or variables than this one would pass, or
+    /// before this one could install its program.
     async fn is_superseded(&self, slot: usize, survey: &HostSurvey) -> bool {
         let shows_it = |slot: usize, host: &HostSurvey| {
             let Some(job) = host.job.as_ref().filter(|job| job.id == self.job.id) else { return false };
             let environment = self.program.environment(&self.fleet.hosts[slot].variables);
             let is_same = host.environment.as_ref().is_none_or(|held| *held == environment)
                 && fingerprint_parts(&job.fingerprint).1 == fingerprint_parts(&self.job.fingerprint).1;
-            host.resumes > self.resumes.current && !is_same
+            (host.resumes > self.resumes.current && !is_same)
+                || (self.awaits_update(slot) && self.resumes.is_overtaken_on(host))
         };
         if survey.job.is_some() {
             return shows_it(slot, survey);
@@ -363,7 +377,7 @@ impl HostLauncher {
     /// Makes sure that the host has this job, and returns the calls that start its process.
     async fn prepare(&self, slot: usize, mut survey: HostSurvey) -> Result<Vec<u8>, SshError> {
         self.repair(slot, &survey).await?;
-        let is_first = self.slots.borrow()[slot].offsets.is_none();
+        let is_first = !self.slots.borrow()[slot].has_attached;
         if self.has_ended && self.resumes.outdates(&survey) {
             return Err(SshError::Failed("the host has missed the last run of the job".into()));
         }
@@ -375,12 +389,12 @@ impl HostLauncher {
             survey = self.fleet.inspect(slot).await?;
         }
         let resumes = is_first && survey.is_stopped && !self.has_ended;
-        let offsets = match &survey.job {
+        match &survey.job {
             Some(job) if job.id == self.job.id => {
                 let is_kept = !resumes || survey.is_running;
                 let skipped =
                     if is_kept { survey.stderr_bytes.saturating_sub(REPLAYED_STDERR_BYTES) } else { 0 };
-                [0, skipped]
+                self.slots.borrow_mut()[slot].offsets.get_or_insert([0, skipped]);
             }
             _ if survey.ended.contains(&self.job.id) => return Ok(vec![]),
             Some(job) if !self.ended.contains(&job.id) => {
@@ -396,28 +410,19 @@ impl HostLauncher {
                 let label = self.fleet.hosts[slot].label();
                 self.fleet.console.notify(&format!("[{label}] does not hold the job; installing it there"));
                 self.install(slot).await?;
-                *self.slots.borrow_mut()[slot].offsets.insert([0, 0])
+                self.slots.borrow_mut()[slot].offsets = Some([0, 0]);
             }
-        };
-        let calls = if self.has_ended { vec![] } else { self.prepare_start(slot, &survey, resumes).await? };
-        // This comes last, because a retry must still count as the first attachment in order to resume the process.
-        self.slots.borrow_mut()[slot].offsets.get_or_insert(offsets);
-        Ok(calls)
-    }
-
-    async fn prepare_start(
-        &self,
-        slot: usize,
-        survey: &HostSurvey,
-        resumes: bool,
-    ) -> Result<Vec<u8>, SshError> {
+        }
+        if self.has_ended {
+            return Ok(vec![]);
+        }
         self.register_disk(slot).await?;
         let unknown = || SshError::Failed("its address is unknown; add address=IP to the hosts file".into());
         let start = self.start_call(slot, survey.address.ok_or_else(unknown)?)?;
         let start =
             [format!("(raise resumes {}) || exit\n", self.resumes.current).into_bytes(), start].concat();
         // The subshell releases the locks before the logs are followed.
-        Ok([if resumes { &b"(resume)\n"[..] } else { b"" }, b"(\n", &start, b") || exit\n"].concat())
+        Ok([if resumes { &b"(resume) || exit\n"[..] } else { b"" }, b"(\n", &start, b") || exit\n"].concat())
     }
 
     fn start_call(&self, slot: usize, address: IpAddr) -> Result<Vec<u8>, SshError> {
@@ -463,8 +468,8 @@ impl HostLauncher {
             let survey = self.fleet.inspect(slot).await?;
             if !self.has_ended && self.is_superseded(slot, &survey).await {
                 self.fleet.console.notify(
-                        "another command has resumed the job with other arguments or variables, so this one restarts \
-                     no process. Detach with Ctrl-C, and run that command again",
+                    "another command has resumed the job with its own program, arguments and variables, so this one \
+                     restarts no process. Detach with Ctrl-C, and run that command again",
                     );
                 return Ok(ProcessExit::Stopped);
             }
@@ -481,6 +486,7 @@ impl HostLauncher {
         drop(events.send(RunEvent::Reached(slot)).await);
         while let Some(reply) = session.next_reply().await? {
             calls.clear();
+            self.slots.borrow_mut()[slot].has_attached = true;
             self.fleet.unstarted.borrow_mut().remove(&self.fleet.hosts[slot].label());
             match reply.split_once(' ') {
                 Some(("stdout", range)) => {
@@ -542,7 +548,19 @@ impl HostLauncher {
     async fn call_reachable_hosts(&self, words: &[&str]) -> Vec<Result<Vec<String>, SshError>> {
         let call = async |slot: usize| {
             let is_reachable = self.slots.borrow()[slot].is_reachable;
-            if is_reachable { self.call_unless_resumed(slot, words).await } else { Ok(vec![]) }
+            if !is_reachable {
+                return Ok(vec![]);
+            }
+            // If a finished job is neither deleted nor marked, the next run delivers its result again.
+            match self.call_unless_resumed(slot, words).await {
+                Err(SshError::Unreachable(why)) => {
+                    self.fleet
+                        .console
+                        .notify(&format!("[{}] {why}; trying again", self.fleet.hosts[slot].label()));
+                    self.call_unless_resumed(slot, words).await
+                }
+                result => result,
+            }
         };
         let results = join_all((0..self.fleet.hosts.len()).map(call)).await;
         if let Err(text) = self.fleet.expect_all("cannot update the job on these hosts", &results) {

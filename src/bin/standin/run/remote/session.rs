@@ -10,7 +10,7 @@ use standin::identity::Token;
 
 use super::local_entry::LocalEntry;
 use super::roll::ClusterLink;
-use super::{Fleet, HostLauncher, HostSlot, Surveys, ended_jobs, is_declined};
+use super::{Fleet, HostLauncher, HostSlot, Surveys, ended_jobs, is_declined, omits_host};
 use crate::map::delivery::Delivery;
 use crate::run::driver::{ProcessLauncher, supervise};
 use crate::run::hosts::HostEntry;
@@ -205,7 +205,7 @@ impl Fleet {
         let printed = if end.has_output() { written.clone() } else { Ok(()) };
         let delivered = collected.and(printed).and(launcher.fetch_output(&end, &supervisor).await);
         let reason_to_keep = match supervisor.reason_to_keep(delivered == Ok(true)) {
-            _ if end == RunEnd::Stopped && launcher.is_removed().await => {
+            _ if end == RunEnd::Stopped && launcher.is_removed(&surveys).await => {
                 let is_resume = order.intent == RunIntent::Resume;
                 console.notify(if is_resume { REMOVED } else { "the hosts no longer hold the job" });
                 None
@@ -379,8 +379,11 @@ impl HostLauncher {
         join_all((0..self.fleet.hosts.len()).map(note)).await;
     }
 
-    /// Whether every host shows that it has deleted the job.
-    async fn is_removed(&self) -> bool {
+    /// Whether every host shows that it has deleted the job, and that no other host may hold it.
+    async fn is_removed(&self, surveys: &Surveys) -> bool {
+        if omits_host(surveys) || self.slots.borrow().iter().any(|slot| !slot.is_reachable) {
+            return false;
+        }
         let hosts = join_all((0..self.fleet.hosts.len()).map(|slot| self.fleet.inspect(slot))).await;
         hosts.iter().all(|host| host.as_ref().is_ok_and(|host| host.ended.contains(&self.job.id)))
     }
