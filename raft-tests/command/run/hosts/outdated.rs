@@ -46,10 +46,20 @@ fn resume_until_login(lab: &Lab, login: usize, fault: &str) -> Launcher {
     resume
 }
 
-fn assert_refused_after_deletion_by_launcher(login: usize, fault: &str) {
+/// A fault that makes the call of this login fail, unless the process has run. The lock file becomes a directory.
+fn failed_call(job_dir: &Path, login: usize) -> String {
+    format!(
+        "(cd '{}' || exit\n[ ! -d control ] || rmdir control\n\
+         [ $login = {login} ] && ! grep -q -s new stdout || exit 0\nrm control && mkdir control)",
+        job_dir.display()
+    )
+}
+
+fn assert_refused_after_deletion_by_launcher(login: usize, failed_login: Option<usize>) {
     let lab = single_host();
     let attached = start_gated(&lab, &[], "old result");
-    let resume = resume_until_login(&lab, login, fault);
+    let fault = failed_login.map(|login| failed_call(&lab.job_dir(0), login));
+    let resume = resume_until_login(&lab, login, &fault.unwrap_or_default());
     lab.desk.write("go", "");
     attached.exits_with(0);
     assert!(!lab.holds_job(0));
@@ -63,13 +73,13 @@ fn assert_refused_after_deletion_by_launcher(login: usize, fault: &str) {
 #[test]
 #[ignore = "make test: needs sshd"]
 fn needs_sshd_a_resume_does_not_report_the_result_of_a_job_that_is_deleted_meanwhile() {
-    assert_refused_after_deletion_by_launcher(2, "");
+    assert_refused_after_deletion_by_launcher(2, None);
 }
 
 #[test]
 #[ignore = "make test: needs sshd"]
-fn needs_sshd_a_resume_whose_announcement_is_lost_does_not_report_a_deleted_job() {
-    assert_refused_after_deletion_by_launcher(4, "case $login in 2 | 3) kill -s KILL $PPID ;; esac");
+fn needs_sshd_a_resume_whose_announcement_fails_does_not_report_a_deleted_job() {
+    assert_refused_after_deletion_by_launcher(3, Some(2));
 }
 
 #[test]
@@ -137,21 +147,28 @@ fn soak_needs_sshd_a_resume_survives_a_lost_connection_at_any_step() {
 #[test]
 #[ignore = "make test-long"]
 fn soak_needs_sshd_a_resume_survives_a_failed_call_at_any_step_before_the_start() {
-    // The host cannot open its lock file while that is a directory.
-    check_fault_in_each_login(|dir, login| {
-        format!(
-            "cd '{}' || exit\n[ ! -d control ] || rmdir control\n\
-             [ $login = {login} ] && ! grep -q -s new stdout || exit 0\nrm control && mkdir control",
-            dir.display()
-        )
-    });
+    check_fault_in_each_login(failed_call);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_resume_replaces_another_program_with_its_number() {
+    let lab = single_host();
+    finish_detached(&lab, &[], "old result");
+    // Another resume has uploaded this program since the survey.
+    let resume = resume_until_login(&lab, 2, "");
+    let staged = lab.job_dir(0).join("bin/1");
+    fs::create_dir(&staged).unwrap();
+    fs::write(staged.join("program"), "#!/bin/sh\necho another result\n").unwrap();
+    lab.desk.write("continue", "");
+    resume.exits(0, &["[a] new result"]);
 }
 
 #[test]
 #[ignore = "make test-long"]
 fn soak_needs_sshd_a_delayed_resume_does_not_replace_the_program_of_a_later_one() {
-    // These logins inspect the host, and switch its program.
-    for login in [3, 5] {
+    // These logins inspect the host, upload the program, switch to it, inspect the host again, and start the process.
+    for login in 3..=7 {
         let lab = single_host();
         finish_detached(&lab, &[], "old result");
         fs::remove_file(lab.desk.path("go")).unwrap();

@@ -188,18 +188,21 @@ install() {
 
 replay_notice='standin: the standard output starts with lines from before this resume'
 
-# Allows a stopped job to start again.
+# Allows a stopped job to start again. `stopped` is removed last, so that an interrupted call can be repeated.
 resume() {
     lock && is_ours && [ -e "$dir/stopped" ] || return 0
-    rm -f "$dir/stopped" "$dir/reported"
-    ! is_running || return 0
+    is_running || reset_process
+    rm -f "$dir/reported" "$dir/stopped"
+}
+
+reset_process() {
     # Finished tasks will not print again, so output that nobody has seen stays, unless it has an outdated result.
     logs=stderr
     [ ! -e "$dir/followed" ] || logs="stdout stderr"
     case $(content data/standin-outcome) in finished | repeated) logs="stdout stderr" ;; esac
-    rm -f "$dir/status" "$dir/running"
+    rm -f "$dir/status" "$dir/running" || exit 1
     for log in $logs; do
-        [ ! -e "$dir/$log" ] || mv "$dir/$log" "$dir/$log.old"
+        [ ! -e "$dir/$log" ] || mv "$dir/$log" "$dir/$log.old" || exit 1
     done
     [ "$logs" = stderr ] || [ -e "$dir/followed" ] || [ ! -s "$dir/stdout.old" ] ||
         echo "standin: the standard output from before this resume, which you may have missed, is in $dir/stdout.old" \
@@ -454,12 +457,23 @@ lock_job() { if ! lock || ! is_ours; then fail "cannot lock the job, or it was r
 stage() {
     receive "$6"
     lock_job
+    store_program "$@"
+}
+
+store_program() {
     cd "$dir" && echo "$3" >numbers.new && { sync numbers.new "$upload" 2>/dev/null || :; } &&
         mv numbers.new numbers || exit 1
     [ -s token ] || printf '%s\n' "$token" >token || exit 1
     [ -e settings.toml ] || printf '%s' "$4" >settings.toml || exit 1
     ! has_program "$2" || return 0
     mkdir -p "bin/$2" && mv "$upload" "bin/$2/$5"
+}
+
+# restage ARGUMENT...: like `stage`, but replaces another program with this number. Two resumes can assign the same one.
+restage() {
+    receive "$6"
+    lock_job
+    rm -rf "${dir:?}/bin/$2" && store_program "$@"
 }
 
 expect_drain() { ! lock || ! is_ours || ! is_running || : >"$dir/draining"; }

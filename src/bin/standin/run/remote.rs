@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use self::local_entry::LocalEntry;
 use super::console::{Console, PrefixedOutput, StdStream};
@@ -39,6 +39,10 @@ const RECONNECT_DELAY: (Duration, Duration) = (Duration::from_millis(500), Durat
 /// A launcher that reattaches shows this much of the earlier standard error, and all of the standard output.
 const REPLAYED_STDERR_BYTES: u64 = 16 * 1024;
 const READ_BYTES: usize = 64 * 1024;
+/// A call to a host that has just been reachable is retried for this long.
+const RETRY_TIME: Duration = Duration::from_secs(7);
+const SUPERSEDED: &str = "another command has resumed the job with its own program, arguments and variables, so this \
+                          one restarts no process. Detach with Ctrl-C, and run that command again";
 
 /// The hosts of a run, and the means to reach them.
 pub struct Fleet {
@@ -240,26 +244,26 @@ impl HostLauncher {
     }
 
     async fn install(&self, slot: usize) -> Result<(), SshError> {
-        self.upload(slot, "install").await
+        self.upload(slot, &["install"]).await
     }
 
     /// Sends the files, and then the token and the program to this function of `host.sh`.
-    async fn upload(&self, slot: usize, function: &str) -> Result<(), SshError> {
+    async fn upload(&self, slot: usize, function: &[&str]) -> Result<(), SshError> {
         self.fleet.send_files(slot, &self.job, &self.program).await?;
         let unreadable = |e: std::io::Error| SshError::Failed(format!("cannot read the program: {e}"));
         let file = tokio::fs::File::open(&self.program.path).await.map_err(unreadable)?;
         let size = file.metadata().await.map_err(unreadable)?.len().to_string();
         let name = self.program.path.file_name().unwrap_or_default().to_string_lossy();
-        let call = shell_line([
-            function,
-            &self.job.fingerprint,
+        let arguments = [
+            self.job.fingerprint.as_str(),
             &self.number.to_string(),
             &self.numbers.to_text(),
             SETTINGS_FILE,
             name.trim_start_matches('.'),
             &size,
             &self.program.origin().to_line(),
-        ])?;
+        ];
+        let call = shell_line(function.iter().chain(&arguments))?;
         let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.job.id, &call).await?;
         session.send(format!("{}\n", self.job.token).as_bytes()).await?;
         session.send(tokio::io::BufReader::with_capacity(READ_BYTES, file)).await?;
@@ -280,8 +284,11 @@ impl HostLauncher {
         {
             return Ok(survey);
         }
-        if survey.program != self.number || survey.is_incomplete {
-            self.upload(slot, "stage").await?;
+        let has_this_program = survey.program == self.number
+            && fingerprint_parts(&held.fingerprint).0 == fingerprint_parts(&self.job.fingerprint).0;
+        if !has_this_program || survey.is_incomplete {
+            let function = if has_this_program { "stage" } else { "restage" };
+            self.upload(slot, &["unless_resumed", &self.resumes.current.to_string(), function]).await?;
         }
         let adopt =
             ["adopt", &self.job.fingerprint, &self.number.to_string(), &self.program.origin().to_line()];
@@ -321,7 +328,7 @@ impl HostLauncher {
         for text in replies.iter().filter_map(|reply| reply.strip_prefix("notice ")) {
             console.notify(&format!("[{label}] {text}"));
         }
-        self.upload(slot, "stage").await
+        self.upload(slot, &["stage"]).await
     }
 
     /// Fails if another command has replaced this launcher's program on all other hosts.
@@ -421,8 +428,14 @@ impl HostLauncher {
         let start = self.start_call(slot, survey.address.ok_or_else(unknown)?)?;
         let start =
             [format!("(raise resumes {}) || exit\n", self.resumes.current).into_bytes(), start].concat();
+        let guard = if self.awaits_update(slot) {
+            format!("known_resume={}\n", self.resumes.current)
+        } else {
+            String::new()
+        };
+        let reset = if resumes { &b"(resume) || exit\n"[..] } else { b"" };
         // The subshell releases the locks before the logs are followed.
-        Ok([if resumes { &b"(resume) || exit\n"[..] } else { b"" }, b"(\n", &start, b") || exit\n"].concat())
+        Ok([b"(\n", guard.as_bytes(), reset, &start, b") || exit\n"].concat())
     }
 
     fn start_call(&self, slot: usize, address: IpAddr) -> Result<Vec<u8>, SshError> {
@@ -467,10 +480,7 @@ impl HostLauncher {
         if start.as_ref().is_none_or(|calls| !calls.is_empty()) {
             let survey = self.fleet.inspect(slot).await?;
             if !self.has_ended && self.is_superseded(slot, &survey).await {
-                self.fleet.console.notify(
-                    "another command has resumed the job with its own program, arguments and variables, so this one \
-                     restarts no process. Detach with Ctrl-C, and run that command again",
-                    );
+                self.fleet.console.notify(SUPERSEDED);
                 return Ok(ProcessExit::Stopped);
             }
             if start.is_none() {
@@ -497,6 +507,10 @@ impl HostLauncher {
                 }
                 Some(("notice", text)) => {
                     self.fleet.console.notify(&format!("[{}] {text}", self.fleet.hosts[slot].label()));
+                }
+                Some(("resumed", _)) => {
+                    self.fleet.console.notify(SUPERSEDED);
+                    return Ok(ProcessExit::Stopped);
                 }
                 Some(("exit", why)) => return Ok(parse_exit(why)),
                 _ => {}
@@ -533,6 +547,23 @@ impl HostLauncher {
         self.call_simultaneously(slot, &[&["unless_resumed", &known], words].concat()).await
     }
 
+    /// Bridges a short outage. If a finished job is neither deleted nor marked, the next run delivers its result again.
+    async fn call_with_retries(&self, slot: usize, words: &[&str]) -> Result<Vec<String>, SshError> {
+        let (end, mut delay) = (Instant::now() + RETRY_TIME, RECONNECT_DELAY.0);
+        loop {
+            match self.call_unless_resumed(slot, words).await {
+                Err(SshError::Unreachable(why)) if Instant::now() < end => {
+                    self.fleet
+                        .console
+                        .notify(&format!("[{}] {why}; trying again", self.fleet.hosts[slot].label()));
+                }
+                result => return result,
+            }
+            sleep(delay).await;
+            delay *= 2;
+        }
+    }
+
     /// Asks all hosts first. One that has missed a later resume would accept, and the next command would then complete
     /// the deletion on the others.
     async fn discard_unless_resumed(&self) -> bool {
@@ -548,19 +579,7 @@ impl HostLauncher {
     async fn call_reachable_hosts(&self, words: &[&str]) -> Vec<Result<Vec<String>, SshError>> {
         let call = async |slot: usize| {
             let is_reachable = self.slots.borrow()[slot].is_reachable;
-            if !is_reachable {
-                return Ok(vec![]);
-            }
-            // If a finished job is neither deleted nor marked, the next run delivers its result again.
-            match self.call_unless_resumed(slot, words).await {
-                Err(SshError::Unreachable(why)) => {
-                    self.fleet
-                        .console
-                        .notify(&format!("[{}] {why}; trying again", self.fleet.hosts[slot].label()));
-                    self.call_unless_resumed(slot, words).await
-                }
-                result => result,
-            }
+            if is_reachable { self.call_with_retries(slot, words).await } else { Ok(vec![]) }
         };
         let results = join_all((0..self.fleet.hosts.len()).map(call)).await;
         if let Err(text) = self.fleet.expect_all("cannot update the job on these hosts", &results) {

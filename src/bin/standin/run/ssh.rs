@@ -99,12 +99,15 @@ impl SshClient {
         id: &str,
         words: &[&str],
     ) -> Result<Vec<String>, SshError> {
-        // The script continues when its input is closed.
-        let (calls, login) =
-            ([b"read -r _\n", &shell_line(words)?[..]].concat(), self.simultaneous_logins.subscribe());
-        let session = self.open(host, id, &calls).await?;
+        // The script waits for a line. After a lost connection it must not run, because that may be much later.
+        let (calls, login) = (
+            [b"read -r _ || exit\n", &shell_line(words)?[..]].concat(),
+            self.simultaneous_logins.subscribe(),
+        );
+        let mut session = self.open(host, id, &calls).await?;
         drop(login);
         drop(timeout(SIMULTANEOUS_TIMEOUT, self.simultaneous_logins.closed()).await);
+        session.send(&b"\n"[..]).await?;
         session.finish().await
     }
 

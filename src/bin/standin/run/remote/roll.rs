@@ -203,7 +203,7 @@ impl ProgramRoll {
     async fn roll_host(&self, host: PendingHost, cluster: &mut ClusterLink) -> Result<(), String> {
         let (launcher, number) = (&self.launcher, self.launcher.number);
         let interrupted = |why: SshError| format!("{why}. {CONTINUE}");
-        launcher.upload(host.slot, "stage").await.map_err(interrupted)?;
+        launcher.upload(host.slot, &["stage"]).await.map_err(interrupted)?;
         let (node, before) =
             if host.needs_restart { self.wait_for_turn(host, cluster).await? } else { Default::default() };
         let _trial = launcher.fleet.hold(host.slot, "hold_trial").await.map_err(interrupted)?;
