@@ -155,11 +155,12 @@ fn soak_needs_sshd_a_resume_survives_a_failed_call_at_any_step_before_the_start(
 fn soak_needs_sshd_a_resume_replaces_another_program_with_its_number() {
     let lab = single_host();
     finish_detached(&lab, &[], "old result");
-    // Another resume has uploaded this program since the survey.
+    // Another resume has uploaded its program since the survey.
     let resume = resume_until_login(&lab, 2, "");
     let staged = lab.job_dir(0).join("bin/1");
     fs::create_dir(&staged).unwrap();
-    fs::write(staged.join("program"), "#!/bin/sh\necho another result\n").unwrap();
+    let old = fs::read_dir(lab.job_dir(0).join("bin/0")).unwrap().next().unwrap().unwrap();
+    fs::copy(old.path(), staged.join(old.file_name())).unwrap();
     lab.desk.write("continue", "");
     resume.exits(0, &["[a] new result"]);
 }
@@ -213,4 +214,32 @@ fn needs_sshd_a_launcher_that_reconnects_does_not_report_the_result_of_another_j
     send("CONT", &first);
     let output = first.exits(1, &["the hosts no longer hold the job"]);
     assert!(!output.contains("second job"), "{output}");
+}
+
+#[test]
+#[ignore = "make test: needs sshd"]
+fn needs_sshd_a_resume_does_not_replay_the_result_of_a_process_that_has_returned() {
+    let lab = single_host();
+    finish_detached(&lab, &[], "old result");
+    fs::write(lab.job_dir(0).join("data/standin-outcome"), "returned\n").unwrap();
+    let output = resume_with_fault(&lab, &[], "").exits(0, &["[a] new result", "stdout.old"]);
+    assert!(!output.contains("old result"), "{output}");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_the_final_deletion_is_retried_or_reported() {
+    // After the login that fetches files, either every other login stalls and is lost, or all are lost.
+    for (fault, is_deleted) in [("rm lost 2>/dev/null && exit; : >lost; sleep 8", true), (":", false)] {
+        let lab = single_host();
+        finish_detached(&lab, &[], "old result");
+        let stdout = lab.job_dir(0).join("stdout");
+        let fault = format!(
+            "grep -q -s new '{}' || exit\nmkdir fetched 2>/dev/null && exit\n{fault}\nkill -s KILL $PPID",
+            stdout.display()
+        );
+        let output = resume_with_fault(&lab, &[], &fault).exits(0, &["[a] new result", "trying again"]);
+        assert_eq!(lab.holds_job(0), !is_deleted, "{output}");
+        assert_eq!(output.contains("may deliver the same result"), !is_deleted, "{output}");
+    }
 }

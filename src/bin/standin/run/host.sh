@@ -200,10 +200,11 @@ reset_process() {
     logs=stderr
     [ ! -e "$dir/followed" ] || logs="stdout stderr"
     case $(content data/standin-outcome) in finished | repeated) logs="stdout stderr" ;; esac
-    rm -f "$dir/status" "$dir/running" || exit 1
+    [ "$(exit_status)" != "0 true returned" ] || logs="stdout stderr"
     for log in $logs; do
         [ ! -e "$dir/$log" ] || mv "$dir/$log" "$dir/$log.old" || exit 1
     done
+    rm -f "$dir/status" "$dir/running" || exit 1
     [ "$logs" = stderr ] || [ -e "$dir/followed" ] || [ ! -s "$dir/stdout.old" ] ||
         echo "standin: the standard output from before this resume, which you may have missed, is in $dir/stdout.old" \
             >"$dir/stderr"

@@ -39,7 +39,7 @@ const RECONNECT_DELAY: (Duration, Duration) = (Duration::from_millis(500), Durat
 /// A launcher that reattaches shows this much of the earlier standard error, and all of the standard output.
 const REPLAYED_STDERR_BYTES: u64 = 16 * 1024;
 const READ_BYTES: usize = 64 * 1024;
-/// A call to a host that has just been reachable is retried for this long.
+/// A call to a host that has just been reachable is retried for this long after its first failure.
 const RETRY_TIME: Duration = Duration::from_secs(7);
 const SUPERSEDED: &str = "another command has resumed the job with its own program, arguments and variables, so this \
                           one restarts no process. Detach with Ctrl-C, and run that command again";
@@ -428,7 +428,7 @@ impl HostLauncher {
         let start = self.start_call(slot, survey.address.ok_or_else(unknown)?)?;
         let start =
             [format!("(raise resumes {}) || exit\n", self.resumes.current).into_bytes(), start].concat();
-        let guard = if self.awaits_update(slot) {
+        let guard = if resumes || self.awaits_update(slot) {
             format!("known_resume={}\n", self.resumes.current)
         } else {
             String::new()
@@ -549,10 +549,12 @@ impl HostLauncher {
 
     /// Bridges a short outage. If a finished job is neither deleted nor marked, the next run delivers its result again.
     async fn call_with_retries(&self, slot: usize, words: &[&str]) -> Result<Vec<String>, SshError> {
-        let (end, mut delay) = (Instant::now() + RETRY_TIME, RECONNECT_DELAY.0);
+        let (mut end, mut delay) = (None, RECONNECT_DELAY.0);
         loop {
             match self.call_unless_resumed(slot, words).await {
-                Err(SshError::Unreachable(why)) if Instant::now() < end => {
+                Err(SshError::Unreachable(why))
+                    if Instant::now() < *end.get_or_insert(Instant::now() + RETRY_TIME) =>
+                {
                     self.fleet
                         .console
                         .notify(&format!("[{}] {why}; trying again", self.fleet.hosts[slot].label()));
@@ -566,8 +568,21 @@ impl HostLauncher {
 
     /// Asks all hosts first. One that has missed a later resume would accept, and the next command would then complete
     /// the deletion on the others.
-    async fn discard_unless_resumed(&self) -> bool {
-        self.on_reachable_hosts(&["check_resumes"]).await && self.on_reachable_hosts(&["discard"]).await
+    async fn discard_unless_resumed(&self, delete_command: &str) -> bool {
+        self.on_reachable_hosts(&["check_resumes"]).await && self.clean_up(&["discard"], delete_command).await
+    }
+
+    /// Like [`Self::on_reachable_hosts`], for a call that keeps the next run from delivering the same result.
+    async fn clean_up(&self, words: &[&str], delete_command: &str) -> bool {
+        let results = self.call_reachable_hosts(words).await;
+        if !self.slots.borrow().iter().zip(&results).any(|(slot, result)| slot.is_reachable && result.is_ok())
+        {
+            self.fleet.console.notify(&format!(
+                "no host has recorded the end of this run, so the next one may deliver the same result. To prevent \
+                 that, run:\n  {delete_command}"
+            ));
+        }
+        !is_declined(&results)
     }
 
     /// Returns false if a host has declined, because a later command has resumed the job and now owns it.

@@ -213,12 +213,13 @@ impl Fleet {
             Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => Some(why),
             _ => None,
         };
+        let delete_command = order.next.delete(order.name);
         let owns_job = match end {
-            _ if reason_to_keep.is_none() => launcher.discard_unless_resumed().await,
+            _ if reason_to_keep.is_none() => launcher.discard_unless_resumed(&delete_command).await,
             // The other command may have resumed the job already.
             RunEnd::Stopped => true,
             RunEnd::Finished | RunEnd::FailedAfterFinish if delivered.is_ok() => {
-                launcher.on_reachable_hosts(&["keep_finished", &end.exit_status().to_string()]).await
+                launcher.clean_up(&["keep_finished", &end.exit_status().to_string()], &delete_command).await
             }
             _ => launcher.on_reachable_hosts(&["stop", "TERM"]).await,
         };
@@ -239,10 +240,7 @@ impl Fleet {
                     launcher.complete_entry(entry, &end).await;
                 }
                 let next = if end == RunEnd::Finished && delivered == Ok(true) {
-                    format!(
-                        "The run has succeeded. To delete that data, run:\n  {}",
-                        order.next.delete(order.name)
-                    )
+                    format!("The run has succeeded. To delete that data, run:\n  {delete_command}")
                 } else if let Some(advice) = supervisor.advice_against_resume() {
                     advice
                 } else {
