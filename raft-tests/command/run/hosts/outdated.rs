@@ -186,8 +186,9 @@ fn soak_needs_sshd_a_delayed_resume_does_not_replace_the_program_of_a_later_one(
 fn soak_needs_sshd_a_result_stays_outdated_when_the_hosts_of_the_resume_delete_the_job() {
     let mut lab = Lab::new();
     lab.desk.write("hosts", "a\nb");
-    finish_detached(&lab, &[], "old result");
-    wait_for_exit(&lab, 1);
+    start_gated(&lab, &[], "old result").expect("[b] old result", 1);
+    lab.desk.write("go", "");
+    (0..2).for_each(|at| wait_for_exit(&lab, at));
     fs::remove_file(lab.desk.path("go")).unwrap();
     lab.servers[1] = None;
     finish_detached(&lab, &["--resume"], "new result");

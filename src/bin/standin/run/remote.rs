@@ -428,7 +428,7 @@ impl HostLauncher {
         let start = self.start_call(slot, survey.address.ok_or_else(unknown)?)?;
         let start =
             [format!("(raise resumes {}) || exit\n", self.resumes.current).into_bytes(), start].concat();
-        let guard = if resumes || self.awaits_update(slot) {
+        let guard = if is_first && (self.updates_hosts || self.resumes.is_resume()) {
             format!("known_resume={}\n", self.resumes.current)
         } else {
             String::new()
@@ -568,18 +568,24 @@ impl HostLauncher {
 
     /// Asks all hosts first. One that has missed a later resume would accept, and the next command would then complete
     /// the deletion on the others.
-    async fn discard_unless_resumed(&self, delete_command: &str) -> bool {
+    async fn discard_unless_resumed(&self, delete_command: Option<&str>) -> bool {
         self.on_reachable_hosts(&["check_resumes"]).await && self.clean_up(&["discard"], delete_command).await
     }
 
     /// Like [`Self::on_reachable_hosts`], for a call that keeps the next run from delivering the same result.
-    async fn clean_up(&self, words: &[&str], delete_command: &str) -> bool {
+    /// `delete_command` is set if the job is no longer needed.
+    async fn clean_up(&self, words: &[&str], delete_command: Option<&str>) -> bool {
         let results = self.call_reachable_hosts(words).await;
-        if !self.slots.borrow().iter().zip(&results).any(|(slot, result)| slot.is_reachable && result.is_ok())
-        {
+        let is_confirmed = self
+            .slots
+            .borrow()
+            .iter()
+            .zip(&results)
+            .any(|(slot, result)| slot.is_reachable && result.is_ok());
+        if let Some(command) = delete_command.filter(|_| !is_confirmed) {
             self.fleet.console.notify(&format!(
-                "no host has recorded the end of this run, so the next one may deliver the same result. To prevent \
-                 that, run:\n  {delete_command}"
+                "no host has confirmed the end of this run, so the next one may deliver the same result. To prevent \
+                 that, run:\n  {command}"
             ));
         }
         !is_declined(&results)

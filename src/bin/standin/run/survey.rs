@@ -83,6 +83,11 @@ impl ResumeNumbers {
         Self { before, current: resumed_at.map_or(before, |time| time.max(before.saturating_add(1))) }
     }
 
+    /// Whether this run resumes the job.
+    pub fn is_resume(self) -> bool {
+        self.current > self.before
+    }
+
     /// Whether a later resume than this run knows of has begun on the host.
     pub fn is_overtaken_on(self, host: &HostSurvey) -> bool {
         host.resumes.max(host.announced) > self.current

@@ -213,13 +213,16 @@ impl Fleet {
             Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => Some(why),
             _ => None,
         };
-        let delete_command = order.next.delete(order.name);
+        let delete_command =
+            (end == RunEnd::Finished && delivered == Ok(true)).then(|| order.next.delete(order.name));
         let owns_job = match end {
-            _ if reason_to_keep.is_none() => launcher.discard_unless_resumed(&delete_command).await,
+            _ if reason_to_keep.is_none() => launcher.discard_unless_resumed(delete_command.as_deref()).await,
             // The other command may have resumed the job already.
             RunEnd::Stopped => true,
             RunEnd::Finished | RunEnd::FailedAfterFinish if delivered.is_ok() => {
-                launcher.clean_up(&["keep_finished", &end.exit_status().to_string()], &delete_command).await
+                launcher
+                    .clean_up(&["keep_finished", &end.exit_status().to_string()], delete_command.as_deref())
+                    .await
             }
             _ => launcher.on_reachable_hosts(&["stop", "TERM"]).await,
         };
@@ -239,8 +242,8 @@ impl Fleet {
                 if let Some(entry) = entry.filter(|_| end != RunEnd::Stopped) {
                     launcher.complete_entry(entry, &end).await;
                 }
-                let next = if end == RunEnd::Finished && delivered == Ok(true) {
-                    format!("The run has succeeded. To delete that data, run:\n  {delete_command}")
+                let next = if let Some(command) = delete_command {
+                    format!("The run has succeeded. To delete that data, run:\n  {command}")
                 } else if let Some(advice) = supervisor.advice_against_resume() {
                     advice
                 } else {
