@@ -4,6 +4,7 @@
 //! `host.sh` is idempotent, because connections fail at any time and several launchers may be attached.
 
 mod disks;
+mod guarded_calls;
 mod local_entry;
 mod records;
 mod roll;
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use self::local_entry::LocalEntry;
 use super::console::{Console, PrefixedOutput, StdStream};
@@ -39,8 +40,6 @@ const RECONNECT_DELAY: (Duration, Duration) = (Duration::from_millis(500), Durat
 /// A launcher that reattaches shows this much of the earlier standard error, and all of the standard output.
 const REPLAYED_STDERR_BYTES: u64 = 16 * 1024;
 const READ_BYTES: usize = 64 * 1024;
-/// A call to a host that has just been reachable is retried for this long after its first failure.
-const RETRY_TIME: Duration = Duration::from_secs(7);
 const SUPERSEDED: &str = "another command has resumed the job with its own program, arguments and variables, so this \
                           one restarts no process. Detach with Ctrl-C, and run that command again";
 
@@ -540,73 +539,6 @@ impl HostLauncher {
             self.slots.borrow_mut()[slot].offsets.get_or_insert_default()[stream as usize] = offset;
         }
         Ok(())
-    }
-
-    async fn call_unless_resumed(&self, slot: usize, words: &[&str]) -> Result<Vec<String>, SshError> {
-        let known = self.resumes.current.to_string();
-        self.call_simultaneously(slot, &[&["unless_resumed", &known], words].concat()).await
-    }
-
-    /// Bridges a short outage. If a finished job is neither deleted nor marked, the next run delivers its result again.
-    async fn call_with_retries(&self, slot: usize, words: &[&str]) -> Result<Vec<String>, SshError> {
-        let (mut end, mut delay) = (None, RECONNECT_DELAY.0);
-        loop {
-            match self.call_unless_resumed(slot, words).await {
-                Err(SshError::Unreachable(why))
-                    if Instant::now() < *end.get_or_insert(Instant::now() + RETRY_TIME) =>
-                {
-                    self.fleet
-                        .console
-                        .notify(&format!("[{}] {why}; trying again", self.fleet.hosts[slot].label()));
-                }
-                result => return result,
-            }
-            sleep(delay).await;
-            delay *= 2;
-        }
-    }
-
-    /// Asks all hosts first. One that has missed a later resume would accept, and the next command would then complete
-    /// the deletion on the others.
-    async fn discard_unless_resumed(&self, delete_command: Option<&str>) -> bool {
-        self.on_reachable_hosts(&["check_resumes"]).await && self.clean_up(&["discard"], delete_command).await
-    }
-
-    /// Like [`Self::on_reachable_hosts`], for a call that keeps the next run from delivering the same result.
-    /// `delete_command` is set if the job is no longer needed.
-    async fn clean_up(&self, words: &[&str], delete_command: Option<&str>) -> bool {
-        let results = self.call_reachable_hosts(words).await;
-        let is_confirmed = self
-            .slots
-            .borrow()
-            .iter()
-            .zip(&results)
-            .any(|(slot, result)| slot.is_reachable && result.is_ok());
-        if let Some(command) = delete_command.filter(|_| !is_confirmed) {
-            self.fleet.console.notify(&format!(
-                "no host has confirmed the end of this run, so the next one may deliver the same result. To prevent \
-                 that, run:\n  {command}"
-            ));
-        }
-        !is_declined(&results)
-    }
-
-    /// Returns false if a host has declined, because a later command has resumed the job and now owns it.
-    async fn on_reachable_hosts(&self, words: &[&str]) -> bool {
-        !is_declined(&self.call_reachable_hosts(words).await)
-    }
-
-    /// Returns the replies of each host, and notifies the user of any errors.
-    async fn call_reachable_hosts(&self, words: &[&str]) -> Vec<Result<Vec<String>, SshError>> {
-        let call = async |slot: usize| {
-            let is_reachable = self.slots.borrow()[slot].is_reachable;
-            if is_reachable { self.call_with_retries(slot, words).await } else { Ok(vec![]) }
-        };
-        let results = join_all((0..self.fleet.hosts.len()).map(call)).await;
-        if let Err(text) = self.fleet.expect_all("cannot update the job on these hosts", &results) {
-            self.fleet.console.notify(&text);
-        }
-        results
     }
 }
 
