@@ -3,7 +3,7 @@
 mod evidence;
 mod files;
 mod map;
-mod outdated;
+mod outdated_results;
 mod resume;
 mod roll;
 

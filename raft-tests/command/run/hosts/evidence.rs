@@ -7,7 +7,7 @@ use super::{Lab, disconnect, pids};
 use crate::job_process::{Signal, wait_until};
 use crate::run::Launcher;
 
-pub(super) fn send(signal: &str, launcher: &Launcher) {
+pub(super) fn signal_launcher(signal: &str, launcher: &Launcher) {
     let line = format!("kill -s {signal} {}", launcher.id());
     assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());
 }
@@ -125,13 +125,13 @@ fn needs_sshd_a_launcher_that_has_missed_a_resume_starts_no_process() {
     let lab = single_host();
     let old = lab.start(&["--env", "RUST_LOG=warn"]);
     old.pid("a", 1);
-    send("STOP", &old);
+    signal_launcher("STOP", &old);
     disconnect(&old);
     let resumed = lab.start(&["--env", "RUST_LOG=error", "--resume"]).pid("a", 2);
     Signal::KILL.send_to(resumed);
     wait_for_exit(&lab, 0);
     lab.desk.write("go", "");
-    send("CONT", &old);
+    signal_launcher("CONT", &old);
     old.exits(1, &["another command has resumed the job"]);
 }
 

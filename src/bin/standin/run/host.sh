@@ -270,9 +270,9 @@ start() {
     echo $! >"$dir/pid"
 }
 
-# has_remains RESUME: a removed job's logs and status stay until the next job is installed. They are outdated if the
-# host has missed that resume.
-has_remains() {
+# has_leftover_logs RESUME: a removed job's logs and status stay until the next job is installed. They are outdated if
+# the host has missed that resume.
+has_leftover_logs() {
     is_ours || [ ! -e "$dir/job" ] || return 1
     [ "$(content ended | tail -n 1)" = "$id" ] && [ "$(number resumes)" -ge "$1" ]
 }
@@ -281,7 +281,7 @@ has_remains() {
 ending() {
     status=$(exit_status)
     if has_ended; then
-        has_remains "$1" || status=
+        has_leftover_logs "$1" || status=
         case $status in "0 true "*) echo "0 true finished" ;; *) echo stopped ;; esac
     elif ! is_ours; then
         echo vanished
@@ -323,7 +323,7 @@ follow() {
         is_ours && is_running || why=$(ending "$3")
         # During a trial, the command that rolls this host handles the exits of its process.
         ! is_locked trial || why=
-        if is_ours || has_remains "$3"; then
+        if is_ours || has_leftover_logs "$3"; then
             forward stdout "$out" && out=$offset
             forward stderr "$err" && err=$offset
         fi

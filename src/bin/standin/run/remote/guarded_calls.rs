@@ -43,12 +43,13 @@ impl HostLauncher {
     /// Asks all hosts first. One that has missed a later resume would accept, and the next command would then complete
     /// the deletion on the others.
     pub(super) async fn discard_unless_resumed(&self, delete_command: Option<&str>) -> bool {
-        self.on_reachable_hosts(&["check_resumes"]).await && self.clean_up(&["discard"], delete_command).await
+        self.on_reachable_hosts(&["check_resumes"]).await
+            && self.record_end(&["discard"], delete_command).await
     }
 
     /// Like [`Self::on_reachable_hosts`], for a call that keeps the next run from delivering the same result.
-    /// `delete_command` is set if the job is no longer needed.
-    pub(super) async fn clean_up(&self, words: &[&str], delete_command: Option<&str>) -> bool {
+    /// `delete_command` is set if the job has finished and all its output is delivered.
+    pub(super) async fn record_end(&self, words: &[&str], delete_command: Option<&str>) -> bool {
         let results = self.call_reachable_hosts(words).await;
         let is_confirmed = self
             .slots

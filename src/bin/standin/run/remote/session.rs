@@ -221,7 +221,7 @@ impl Fleet {
             RunEnd::Stopped => true,
             RunEnd::Finished | RunEnd::FailedAfterFinish if delivered.is_ok() => {
                 launcher
-                    .clean_up(&["keep_finished", &end.exit_status().to_string()], delete_command.as_deref())
+                    .record_end(&["keep_finished", &end.exit_status().to_string()], delete_command.as_deref())
                     .await
             }
             _ => launcher.on_reachable_hosts(&["stop", "TERM"]).await,

@@ -4,18 +4,18 @@
 use std::fs;
 use std::path::Path;
 
-use super::evidence::{imitate, send, single_host, wait_for_exit};
+use super::evidence::{imitate, signal_launcher, single_host, wait_for_exit};
 use super::{Lab, disconnect};
 use crate::job_process::wait_until;
 use crate::run::Launcher;
 
-fn wait_for(gate: &str) -> String {
+fn wait_script(gate: &str) -> String {
     format!("while [ -e hosts ] && [ ! -e {gate} ]; do sleep 0.1; done")
 }
 
 /// Starts a job that prints `result`, and finishes once the file `go` exists.
 fn start_gated(lab: &Lab, options: &[&str], result: &str) -> Launcher {
-    imitate(lab, "finished", &format!("echo {result}; cd \"$TEST_GATES\"; {}", wait_for("go")));
+    imitate(lab, "finished", &format!("echo {result}; cd \"$TEST_GATES\"; {}", wait_script("go")));
     let run = lab.start(options);
     run.expect(&format!("[a] {result}"), 1);
     run
@@ -40,7 +40,7 @@ fn resume_with_fault(lab: &Lab, options: &[&str], fault: &str) -> Launcher {
 
 /// Pauses a resume in this login, until the file `continue` exists.
 fn resume_until_login(lab: &Lab, login: usize, fault: &str) -> Launcher {
-    let pause = format!("if [ $login = {login} ]; then : >paused; {}; fi", wait_for("continue"));
+    let pause = format!("if [ $login = {login} ]; then : >paused; {}; fi", wait_script("continue"));
     let resume = resume_with_fault(lab, &[], &format!("{fault}\n{pause}"));
     wait_until("the resume has reached that login", || lab.desk.path("paused").exists());
     resume
@@ -208,11 +208,11 @@ fn soak_needs_sshd_a_result_stays_outdated_when_the_hosts_of_the_resume_delete_t
 fn needs_sshd_a_launcher_that_reconnects_does_not_report_the_result_of_another_job() {
     let lab = single_host();
     let first = start_gated(&lab, &[], "old result");
-    send("STOP", &first);
+    signal_launcher("STOP", &first);
     disconnect(&first);
     imitate(&lab, "finished", "echo the result of the second job");
     lab.start(&["--discard"]).exits(0, &["second job"]);
-    send("CONT", &first);
+    signal_launcher("CONT", &first);
     let output = first.exits(1, &["the hosts no longer hold the job"]);
     assert!(!output.contains("second job"), "{output}");
 }
