@@ -11,7 +11,7 @@ use crate::client::protocol::{
     encode, question,
 };
 use crate::error::{CallError, Reason};
-use crate::golden::{LEVEL_3, R_2A3B924, R_CA39C9C, Samples, actor, blocker, node};
+use crate::golden::{LEVEL_3, R_2A3B924, R_CA39C9C, R_F4BC557, Samples, actor, blocker, node};
 use crate::id::Incarnation;
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::report::{
@@ -119,7 +119,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.note(&asked);
     let reads = |frame: &[u8]| matches!(Asked::read(frame), Ok(Asked::Question(read)) if read == asked);
     to.bytes("question of a client that takes a savepoint", question(&asked), reads);
-    to.without_level("the client handles a peer that does not know this question");
+    to.since(R_F4BC557);
     let asked = Question::CancelJob;
     to.note(&asked);
     let reads = |frame: &[u8]| matches!(Asked::read(frame), Ok(Asked::Question(read)) if read == asked);
@@ -237,7 +237,7 @@ fn reports(to: &mut Samples) {
     });
     by_name(to, "report of savepoints", &Report { savepoints, ..report.clone() });
     by_name(to, "report before the first savepoint", &SavepointReport::default());
-    to.without_level("a field of a report");
+    to.since(R_F4BC557);
     let blockers = vec![blocker(BlockerKind::Disk)];
     by_name(to, "report with a blocker", &Report { blockers, members: [].into(), ..report.clone() });
     to.since(R_2A3B924);

@@ -30,7 +30,7 @@ use crate::report::{Blocker, BlockerKind};
 
 /// The folders, oldest first. The last one is for the release to come.
 pub(crate) const RELEASES: &[&str] =
-    &["c205d37", R_2A3B924, LEVEL_3, LEVEL_4, LEVEL_5, R_CA39C9C, LEVEL_6, LEVEL_7, NEXT];
+    &["c205d37", R_2A3B924, LEVEL_3, LEVEL_4, LEVEL_5, R_CA39C9C, LEVEL_6, LEVEL_7, R_F4BC557, NEXT];
 
 /// The second release.
 pub(crate) const R_2A3B924: &str = "2a3b924";
@@ -52,6 +52,9 @@ pub(crate) const LEVEL_6: &str = "level-6";
 
 /// Values on disk, and incremental savepoints.
 pub(crate) const LEVEL_7: &str = "level-7";
+
+/// The fourth release.
+pub(crate) const R_F4BC557: &str = "f4bc557";
 
 /// What has been added without a level since the last release.
 pub(crate) const NEXT: &str = "next";

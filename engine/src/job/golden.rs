@@ -4,7 +4,7 @@ use serde_bytes::ByteBuf;
 use std::marker::PhantomData;
 
 use crate::actor::ActorRef;
-use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, Samples, actor, node};
+use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_F4BC557, Samples, actor, node};
 use crate::id::Incarnation;
 use crate::job::arguments::{ArgumentVerdict, DeclareArguments, JobArguments};
 use crate::job::cancel::CancelRun;
@@ -112,16 +112,13 @@ pub(crate) fn samples(to: &mut Samples) {
     to.since(LEVEL_5);
     to.named("whether the job's outcome is known", [IsKnown]);
 
-    to.without_level(
-        "an extension field that is harmless to lose, and a message whose sender handles a refusal",
-    );
+    to.since(R_F4BC557);
     to.named("whether all processes wait for the result", [AreAllWaiting]);
     to.named("runs of a finished job", [JobRuns { finished_at: 300, ..JobRuns::default() }]);
     to.named("decisions wanted", [CountDecisions]);
     to.named("stored outcome wanted", [FindOutcome]);
     to.named("stored outcome", [Some(300), None].map(|program| StoredOutcome { index: 70_000, program }));
 
-    to.without_level("fields that are harmless to lose");
     let (all, lives) = ([actor("1")].into(), [(actor("1"), 300)].into());
     let waiting = [waiting(vec![Some(300)])].into();
     to.named("subscribers with lives", [Subscribers { all, lives, waiting, ..Subscribers::default() }]);
@@ -132,7 +129,6 @@ pub(crate) fn samples(to: &mut Samples) {
     let arguments = JobArguments { processes: vec![(worker(), 1 << 60)], is_mixed: true };
     to.named("job with arguments", [JobEnding { arguments, ..JobEnding::default() }]);
 
-    to.without_level("the sender handles a peer that does not know this message");
     let received = ConfirmFailures { process: Incarnation(300), program: 300, handled: vec!["map0".into()] };
     to.named("run is cancelled", [CancelRun { by: node("ann") }]);
     to.named("failures are checked", [AreFailuresCurrent(received)]);

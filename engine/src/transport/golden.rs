@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::moment;
-use crate::golden::{LEVEL_3, R_2A3B924, Samples, node, wait};
+use crate::golden::{LEVEL_3, R_2A3B924, R_F4BC557, Samples, node, wait};
 use crate::id::{ClusterId, Incarnation, RaftId};
 use crate::limits::MAX_FRAME_BYTES;
 use crate::transport::frame::{Batch, FrameReader};
@@ -51,7 +51,7 @@ pub(crate) fn samples(to: &mut Samples) {
     let reads =
         |frame: &[u8]| crate::msgpack::from_slice::<ClientHello>(frame).is_ok_and(|read| read == hello);
     to.bytes("hello of a client", rmp_serde::to_vec_named(&hello).unwrap(), reads);
-    to.without_level("an earlier release treats every reset code as an aborted transfer");
+    to.since(R_F4BC557);
     to.bytes("code that resets a stream for lack of space", RESET_NO_SPACE.to_be_bytes().to_vec(), |_| true);
 }
 

@@ -10,7 +10,7 @@ use super::*;
 use crate::actor::{LateCall, Mode};
 use crate::call_head::CallHead;
 use crate::error::{Outcome, Reason};
-use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_CA39C9C, Samples, actor, blocker, node};
+use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_CA39C9C, R_F4BC557, Samples, actor, blocker, node};
 use crate::id::ActorName;
 use crate::protocol::charter::Charter;
 use crate::protocol::command::{Command, CommandRefused};
@@ -91,7 +91,7 @@ pub(crate) fn samples(to: &mut Samples) {
     let answer = HeartbeatAnswer { lease: Err(GrantRefusal::NotReady), probe: None, extension };
     to.frames("answer to a member below the level", [Answer::Heartbeat(answer)]);
     savepoints(to);
-    to.without_level("the sender handles a peer that does not know this request");
+    to.since(R_F4BC557);
     to.frames("request to stop actors", [Request::MayStopActors]);
     let body = ByteBuf::from([7; 3]);
     to.frames("forwarded stream", [StreamHeader::Forward { to: LIFE, header: body.clone() }]);
@@ -135,7 +135,7 @@ fn charters(to: &mut Samples) {
     let addr = SocketAddr::from(([10, 0, 0, 7], 7400));
     let status =
         PledgeStatus { nonce: 7, knows_cluster: false, has_listened: true, pledge: None, callers: vec![] };
-    to.without_level("the sender falls back to a request for a pledge");
+    to.since(R_F4BC557);
     let pledge = FounderRequest::Pledge(Ballot { candidate: 7, attempt: 3, addr }, Charter(Box::default()));
     let requests = [FounderRequest::Status, pledge, FounderRequest::Revoke(1 << 90)];
     to.frames("request to a founder", requests.map(Request::Founder));
@@ -178,7 +178,7 @@ fn problems(to: &mut Samples) {
 
 fn blockers(to: &mut Samples) {
     use crate::report::BlockerKind::*;
-    to.without_level("extension fields that are harmless to lose");
+    to.since(R_F4BC557);
     let kinds = [
         Startup,
         Majority,
@@ -208,7 +208,7 @@ fn barriers(to: &mut Samples) {
     let extension = BatchExtension { precedes_barrier: true, ..Default::default() };
     let batch = ReliableBatch { from, to: actor("1"), life: 5, answered: 0, items: vec![], extension };
     to.frames("parcels before a barrier", [Rare::Parcels(batch)]);
-    to.without_level("an older relay only keeps the timeout of the first attempt");
+    to.since(R_F4BC557);
     to.value("batch after a timeout", BatchExtension { timed_out_ms: 30_000, ..Default::default() });
 }
 

@@ -17,7 +17,7 @@ use crate::actor::{
 };
 use crate::clock::Mono;
 use crate::error::{CallError, Reason};
-use crate::golden::{LEVEL_3, R_2A3B924, Samples, actor};
+use crate::golden::{LEVEL_3, R_2A3B924, R_F4BC557, Samples, actor};
 use crate::protocol::event::Event;
 use crate::protocol::golden::{inbox, outbox, watching};
 use crate::protocol::reliable::MessageSource;
@@ -79,11 +79,10 @@ pub(crate) fn samples(to: &mut Samples) {
     let wide = [7, u128::MAX];
     let reads = |bytes: &[u8]| msgpack::from_slice::<[u128; 2]>(bytes) == Ok(wide);
     to.bytes("reply to a JSON message", msgpack::to_json_form(&wide).unwrap(), reads);
-    to.without_level("an older peer ignores the field, and loses the watch as it would have without it");
+    to.since(R_F4BC557);
     let mut saved = SavedReplies::default();
     saved.successor_watches.insert(actor("2"), watching().remove(0));
     to.value("watch of a recreated actor", saved);
-    to.without_level("an older peer uses the single watermark, which is still written");
     to.value("watermarks of evicted replies", SavedReplies::sample_with_watermarks());
 }
 

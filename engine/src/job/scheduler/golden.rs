@@ -19,7 +19,7 @@ use super::{
     ChoreReceipt, ConcurrentStarts, Scheduler, SchedulerExtension, StartContext, StreamItem, TaskChore,
     TaskSet,
 };
-use crate::golden::{LEVEL_3, Samples};
+use crate::golden::{LEVEL_3, R_F4BC557, Samples};
 use crate::job::Worker;
 use crate::job::tasks::added_inputs::AddedInputs;
 use crate::report::{
@@ -154,7 +154,7 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
         }],
     );
 
-    to.without_level("extension fields that are harmless to lose");
+    to.since(R_F4BC557);
     let concurrent = ConcurrentStarts {
         branches: [("fit".into(), 2)].into(),
         spawned: [(String::new(), 300)].into(),
@@ -184,7 +184,7 @@ pub(crate) fn samples(to: &mut Samples, worker: Worker) {
     to.named("stage with concurrent starts", [StageSpec { extension, ..spec }]);
     let extension = RetryExtension { ended_run: 300 };
     to.named("failures of an ended run", [RetriedFailures { extension, ..Default::default() }]);
-    to.without_level("its sender handles a scheduler that does not know it");
+    to.since(R_F4BC557);
     to.named("failures are confirmed", [ConfirmFailures { process, program: 300, handled: vec![key] }]);
     large_data(to, log);
 }

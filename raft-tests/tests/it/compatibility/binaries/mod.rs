@@ -5,6 +5,7 @@
 mod peer;
 mod site;
 
+use standin::protocol::level::Level;
 use standin::savepoint::{Location, OldCluster};
 use std::hash::{DefaultHasher, Hasher};
 use std::path::{Path, PathBuf};
@@ -71,15 +72,25 @@ async fn soak_needs_history_five_peers_roll_from_ca39c9c_partly_back_and_forward
     roll_partly_back_and_forward_again("ca39c9c", 5).await;
 }
 
-/// Upgrades a cluster of a release that supports levels up to `level`.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn soak_needs_history_five_peers_roll_from_f4bc557_partly_back_and_forward_again() {
+    roll_partly_back_and_forward_again("f4bc557", 7).await;
+}
+
+/// Upgrades a cluster of a release that supports levels up to `level`. If that is the newest level, the release neither
+/// blocks finalizing nor is refused afterwards.
 async fn roll_partly_back_and_forward_again(release: &str, level: u64) {
     let (old, new) = old_and_new(release);
+    let raises_level = level < Level::NEWEST.number();
     let mut cluster = MixedCluster::start(PEERS, &old).await;
     cluster.advance(0, ENTRIES_UNTIL_PURGE).await;
 
     replace_by_other_binary(&mut cluster, 4, &new).await;
-    // The members declare different levels, so the binaries differ in more than their bytes.
-    expect_blocker(&cluster, &format!("peer-0 supports level {level}, not")).await;
+    if raises_level {
+        // The members declare different levels, so the binaries differ in more than their bytes.
+        expect_blocker(&cluster, &format!("peer-0 supports level {level}, not")).await;
+    }
     cluster.roll(0, &new).await;
     cluster.restart(1, &old).await;
     cluster.restart(0, &new).await;
@@ -88,7 +99,9 @@ async fn roll_partly_back_and_forward_again(release: &str, level: u64) {
     }
 
     replace_by_other_binary(&mut cluster, 3, &old).await;
-    expect_blocker(&cluster, &format!("peer-3 supports level {level}, not")).await;
+    if raises_level {
+        expect_blocker(&cluster, &format!("peer-3 supports level {level}, not")).await;
+    }
     cluster.roll(0, &old).await;
     cluster.restart(4, &old).await;
 
@@ -102,13 +115,19 @@ async fn roll_partly_back_and_forward_again(release: &str, level: u64) {
         view.down.iter().any(|node| node.as_str() == "peer-2").then_some(()).ok_or(format!("{view:?}"))
     })
     .await;
-    expect_blocker(&cluster, "peer-2 is down").await;
+    if raises_level {
+        expect_blocker(&cluster, "peer-2 is down").await;
+    }
     cluster.restart(2, &new).await;
     eventually("finalizing", async || cluster.perform(0, PeerTask::Finalize).await).await;
 
     cluster.kill(1).await;
-    // Its own log refuses it if the raise arrived before the kill, and otherwise the leader does.
-    expect_refusal(&mut cluster, 1, &old).await;
+    if raises_level {
+        // Its own log refuses it if the raise arrived before the kill, and otherwise the leader does.
+        expect_refusal(&mut cluster, 1, &old).await;
+    } else {
+        cluster.restart(1, &old).await;
+    }
     cluster.restart(1, &new).await;
     cluster.stop_load_and_check().await;
 }

@@ -17,7 +17,7 @@ use crate::support::{PATIENCE, logs, until};
 async fn the_directories_of_every_release_open_with_all_that_was_acknowledged() {
     logs();
     let releases = DIRECTORIES.releases();
-    for release in ["c205d37", "2a3b924", "ca39c9c"] {
+    for release in ["c205d37", "2a3b924", "ca39c9c", "f4bc557"] {
         assert!(releases.contains(&release.to_owned()), "{releases:?}");
     }
     futures_util::future::join_all(releases.iter().map(|release| open(release))).await;

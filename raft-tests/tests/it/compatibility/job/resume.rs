@@ -22,7 +22,7 @@ use crate::support::{PATIENCE, logs};
 async fn the_half_finished_job_of_every_release_resumes_without_repeating_a_finished_task() {
     logs();
     let releases = JOB.releases();
-    for release in ["2a3b924", "ca39c9c"] {
+    for release in ["2a3b924", "ca39c9c", "f4bc557"] {
         assert!(releases.contains(&release.to_owned()), "{releases:?}");
     }
     for release in releases {

@@ -33,6 +33,12 @@ struct LocationRecord {
     token: String,
     /// The name and the generation of each savepoint, newest first.
     savepoints: Vec<(String, u64)>,
+    /// The names of the savepoints that are not deleted automatically.
+    #[serde(default)]
+    kept: Vec<String>,
+    /// Whether the savepoints have the ledger `shared`, as a delta.
+    #[serde(default)]
+    has_delta: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -51,6 +57,7 @@ enum LedgerOrder {
     /// Sends the number to the ledger `receiver` in a reliable message.
     Forward(u64),
     Receive(u64),
+    Attach(ByteBuf),
 }
 
 impl Message for LedgerOrder {
@@ -68,6 +75,7 @@ impl Handler<LedgerOrder> for SavedLedger {
                 std::future::pending::<()>().await;
             }
             LedgerOrder::Append(number) | LedgerOrder::Receive(number) => self.numbers.push(number),
+            LedgerOrder::Attach(attachment) => self.attachment = attachment,
             LedgerOrder::Forward(number) => {
                 ctx.send(&ledger("receiver"), LedgerOrder::Receive(number)).unwrap();
             }
@@ -99,6 +107,11 @@ fn attachment() -> Vec<u8> {
     let random = random.map(|n| n.to_be_bytes()[0]).take(40_000);
     let text = (0..2_000).flat_map(|n| format!("line {n} of the attachment\n").into_bytes());
     random.chain(text).chain(std::iter::repeat_n(0, 300_000)).collect()
+}
+
+/// Larger than 1 MiB, so that it is a part which savepoints share.
+fn shared_attachment() -> ByteBuf {
+    attachment().repeat(3).into()
 }
 
 /// Each result has a square, and tells whether the release has computed it.

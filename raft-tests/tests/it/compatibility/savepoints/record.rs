@@ -11,13 +11,29 @@ use tokio::time::sleep;
 
 use super::{
     DELIVERED, FINISHED_TASKS, FORWARDED, LedgerOrder, LocationRecord, PEERS, Recording, SavedLedger,
-    ShowLedger, attachment, ledger, squares, start_on,
+    ShowLedger, attachment, ledger, shared_attachment, squares, start_on,
 };
 use crate::compatibility::archive::{Archive, SAVEPOINTS};
 use crate::support::{PAST_LEASES, PATIENCE, on_simulated_ground};
 
 async fn order(cluster: &Cluster, key: &str, order: LedgerOrder) {
     cluster.peer(0).ask_durable(&ledger(key), order, PATIENCE).await.unwrap();
+}
+
+/// Changes the ledger `shared` after a savepoint, so that all later savepoints have it as a delta.
+async fn create_delta(cluster: &Cluster, store: &MemoryLocation) {
+    let mut draft = SavedLedger { numbers: vec![], attachment: shared_attachment() };
+    draft.attachment[0] ^= 1;
+    cluster.peer(0).create("shared", draft, Placement::Here).await.unwrap();
+    let name = cluster.peer(0).savepoint(PATIENCE).await.unwrap();
+    store.location().keep(&name).await.unwrap();
+    order(cluster, "shared", LedgerOrder::Attach(shared_attachment())).await;
+}
+
+/// The description of a shared part ends with its base, which is nil unless the part is a delta.
+fn has_delta(store: &MemoryLocation) -> bool {
+    const NIL: u8 = 0xc0;
+    store.paths().iter().any(|path| path.ends_with(".part") && !store.get(path).unwrap().ends_with(&[NIL]))
 }
 
 async fn create_actors(cluster: &Cluster) {
@@ -67,8 +83,9 @@ fn dump(store: &MemoryLocation, dir: &Path) {
 /// Writes a location to a release's archive.
 pub(super) async fn pack(store: &MemoryLocation, token: &Token, archive: &Archive, release: &str) {
     let listed = store.location().list().await.unwrap();
+    let kept = listed.iter().filter(|it| it.is_kept).map(|it| it.name.clone()).collect();
     let savepoints = listed.into_iter().map(|it| (it.name, it.generation.unwrap())).collect();
-    let record = LocationRecord { token: token.expose(), savepoints };
+    let record = LocationRecord { token: token.expose(), savepoints, kept, has_delta: has_delta(store) };
     let dir = tempfile::tempdir().unwrap();
     dump(store, &dir.path().join("location"));
     fs::write(dir.path().join("record.json"), serde_json::to_string(&record).unwrap() + "\n").unwrap();
@@ -82,11 +99,13 @@ fn record_a_savepoint_location() {
     on_simulated_ground(async {
         let (store, token) = (MemoryLocation::new("recorded"), Token::generate().unwrap());
         let first = start_on(&store, &token, |peer| peer.resource(Recording)).await;
+        create_delta(&first, &store).await;
         create_actors(&first).await;
         end_generation(first, 1).await;
         let second = start_on(&store, &token, |peer| peer.resource(Recording)).await;
         run_half_of_the_job(&second).await;
         end_generation(second, 2).await;
+        assert!(has_delta(&store), "{:?}", store.paths());
         pack(&store, &token, &SAVEPOINTS, &release).await;
     });
 }

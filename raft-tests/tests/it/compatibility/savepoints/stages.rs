@@ -123,7 +123,7 @@ fn record_a_job_with_all_kinds_of_stages() {
 #[test]
 fn all_kinds_of_stages_of_every_release_resume_with_their_results_and_progress() {
     on_simulated_ground(async {
-        for (dir, record) in recorded(&STAGES, "ca39c9c") {
+        for (dir, record) in recorded(&STAGES, ["ca39c9c", "f4bc557"]) {
             let cluster = start_on(&load(dir.path()), &record.token.parse().unwrap(), |peer| peer).await;
             let program = StagesProgram::new(false);
             let runs = cluster.peers().map(async |peer| program.run(&Job::on(peer.clone()).await?).await);
