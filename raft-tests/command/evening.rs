@@ -1,5 +1,8 @@
 //! An operator's evening: a cluster of real processes, and nothing but the `standin` command to look after it.
 
+#[path = "../tests/it/compatibility/archive.rs"]
+#[expect(dead_code, reason = "the cluster tests read the other archives")]
+mod archive;
 mod credentials;
 mod deployment;
 #[path = "../tests/it/job_process.rs"]

@@ -4,6 +4,7 @@ mod evidence;
 mod files;
 mod map;
 mod outdated_results;
+mod released;
 mod resume;
 mod roll;
 

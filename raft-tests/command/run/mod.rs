@@ -33,17 +33,20 @@ fn child_process() {
     }
     let gates = PathBuf::from(std::env::var_os(GATES).expect("this is not a test; other tests start it"));
     let settings = <Environment as clap::Parser>::parse_from(["job"]).settings;
-    // Processes on hosts outlive their launcher, but must not outlive a test that has failed.
-    let watched = gates.clone();
+    die_with(gates.clone());
+    // After a failed job, a drain or a signal, the library exits the process when the runtime is dropped.
+    let ended = tokio::runtime::Runtime::new().unwrap().block_on(job(settings, gates));
+    ended.unwrap();
+}
+
+/// Processes on hosts outlive their launcher, but must not outlive a test that has failed.
+fn die_with(watched: PathBuf) {
     std::thread::spawn(move || {
         while watched.exists() {
             std::thread::park_timeout(POLL);
         }
         Signal::KILL.send_to(std::process::id());
     });
-    // After a failed job, a drain or a signal, the library exits the process when the runtime is dropped.
-    let ended = tokio::runtime::Runtime::new().unwrap().block_on(job(settings, gates));
-    ended.unwrap();
 }
 
 async fn pass(gate: PathBuf) {

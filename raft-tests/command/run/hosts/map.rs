@@ -42,7 +42,7 @@ fn kill_if_alive(pid: u32) {
 }
 
 /// Processes on hosts outlive their launcher, but must not outlive a test that has failed.
-struct StoppedAtEnd(Lab);
+pub(super) struct StoppedAtEnd(pub(super) Lab);
 
 impl Drop for StoppedAtEnd {
     fn drop(&mut self) {

@@ -11,9 +11,9 @@ use std::process::{Command, Stdio};
 
 /// One archive in the directory of each release that has it.
 pub struct Archive {
-    file: &'static str,
+    pub file: &'static str,
     /// A copy of the `record.json` in the archive, for readers of a diff.
-    record: &'static str,
+    pub record: &'static str,
 }
 
 /// The data directories of a cluster that lost power.
@@ -25,8 +25,10 @@ pub const SAVEPOINTS: Archive = Archive { file: "savepoints.tar.zst", record: "s
 /// A savepoint location with a half-finished job that uses the whole task API.
 pub const STAGES: Archive = Archive { file: "stages.tar.zst", record: "stages.json" };
 
+/// The tests of several packages use this file, and each runs in its own directory.
 fn data() -> PathBuf {
-    std::env::current_dir().unwrap().join("data")
+    let package = std::env::current_dir().unwrap();
+    package.ancestors().map(|dir| dir.join("raft-tests/data")).find(|dir| dir.exists()).unwrap()
 }
 
 impl Archive {
