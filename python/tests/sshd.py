@@ -21,7 +21,7 @@ def _is_listening(address: str) -> bool:
 
 
 class Hosts:
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, port: int = 17400) -> None:
         self._site = site
         self._servers: list[Process] = []
         root, addresses = site.root, dict(zip(NAMES, loopback_hosts(len(NAMES)), strict=True))
@@ -47,7 +47,7 @@ class Hosts:
             self._servers.append(site.spawn([SSHD, "-D", "-e", "-f", str(root / f"sshd-{name}")]))
         wait_until("all servers listen", lambda: all(map(_is_listening, addresses.values())))
         #: The options of `standin run` for these hosts.
-        self.options = ["--hosts", "hosts", "--ssh-config", "ssh-config", "--port", "17400"]
+        self.options = ["--hosts", "hosts", "--ssh-config", "ssh-config", "--port", str(port)]
 
     def _home(self, name: str) -> Path:
         return self._site.root / f"home-{name}"
