@@ -13,7 +13,7 @@ SHELL := /bin/bash
 WHOLE := --workspace --all-features
 TARGET = $(shell bash -c 'source scripts/tools.sh; target_directory')
 # Released commits, oldest first: programs written for any of them go on compiling and working.
-RELEASES := c205d37 2a3b924 ca39c9c
+RELEASES := c205d37 2a3b924 ca39c9c f4bc557
 # The oldest commit that can share a cluster with this one.
 BASELINE := 771f62a
 # Packages outside the workspace.
@@ -87,8 +87,9 @@ test-dist: dist ## runs the tests of the Python package on the files in dist/, a
 golden: setup ## records the data directories of a release (RELEASE=commit); see raft-tests/data/README.md
 	$(if $(RELEASE),,$(error name the release: make golden RELEASE=commit))
 	$(if $(wildcard raft-tests/data/$(RELEASE)/*.tar.zst),$(error $(RELEASE) is recorded already))
-	@scripts/setup zstd
+	@scripts/setup zstd /usr/sbin/sshd:openssh-server ssh:openssh-client
 	@STANDIN_GOLDEN=$(RELEASE) scripts/test golden
+	@STANDIN_GOLDEN=$(RELEASE) scripts/test-python tests/record_release.py
 
 chaos: setup ## injects faults into simulated and real clusters for 15 minutes (seeds: SEEDS=A..B, SEED=N)
 	cargo build --locked --release $(WHOLE) --bin chaos

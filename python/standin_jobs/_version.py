@@ -1,3 +1,3 @@
 """The version of the package, which equals that of its command."""
 
-__version__ = "0.1.2"
+__version__ = "0.1.3"
