@@ -18,6 +18,11 @@ use crate::store::rocks::batch::StoreBatch;
 use crate::store::rocks::chunk_packs::forget;
 use crate::store::rocks::options::{self, Column};
 
+/// Releases up to 0.1.2 compress their tables if RocksDB was built with a compression library.
+const COMPRESSED_TABLES: &str = "The data is intact, but it was written by a program whose RocksDB has that \
+    compression library. Build this program with the same feature of the crate rocksdb, such as `lz4`. If the rest \
+    of the cluster is healthy, you can instead restart this peer with an empty directory";
+
 pub(super) struct Database {
     path: PathBuf,
     /// None if it could not be opened again.
@@ -219,6 +224,9 @@ fn is_shortage(e: &io::Error) -> bool {
 /// RocksDB's errors carry their cause as text only.
 pub(super) fn io_error(e: rocksdb::Error) -> io::Error {
     let text = e.to_string();
+    if text.contains("not supported in this build") {
+        return io::Error::new(io::ErrorKind::Unsupported, format!("{text}. {COMPRESSED_TABLES}"));
+    }
     let says = |cause: Errno| text.contains(&system_message(cause));
     let kind = match e.kind() {
         ErrorKind::Corruption => io::ErrorKind::InvalidData,
@@ -238,4 +246,34 @@ pub(super) fn io_error(e: rocksdb::Error) -> io::Error {
 fn system_message(errno: Errno) -> String {
     let text = io::Error::from(errno).to_string();
     text.split(" (os error ").next().unwrap_or(&text).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::store::{RocksStore, Store};
+    use std::fs;
+    use std::process::Command;
+
+    #[test]
+    fn compressed_tables_are_read_or_else_refused_with_a_remedy_and_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let unpack = ["-xzf", "../raft-tests/data/f4bc557/lz4-tables.tar.gz", "-C"];
+        assert!(Command::new("tar").args(unpack).arg(dir.path()).status().unwrap().success());
+        let paths = fs::read_dir(dir.path().join("db")).unwrap().map(|entry| entry.unwrap().path());
+        let files = Vec::from_iter(paths.map(|path| (fs::read(&path).unwrap(), path)));
+        match RocksStore::open(dir.path()) {
+            // This build of RocksDB has LZ4.
+            Ok(store) => {
+                let entries = store.log_read(0..20, usize::MAX).unwrap();
+                assert_eq!(entries, Vec::from_iter((0..20).map(|index| (index, vec![7; 1000]))));
+            }
+            Err(e) => {
+                let why = e.to_string();
+                assert!(why.contains("LZ4 not supported") && why.contains("The data is intact"), "{why}");
+                for (content, path) in files {
+                    assert!(fs::read(&path).unwrap() == content, "{} has changed", path.display());
+                }
+            }
+        }
+    }
 }

@@ -1,7 +1,8 @@
 //! How RocksDB is set up: small, quiet, and strict.
 
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBRecoveryMode, Env, InfoLogger, LogLevel, Options,
+    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
+    DEFAULT_COLUMN_FAMILY_NAME, Env, InfoLogger, LogLevel, Options,
 };
 
 use crate::limits::{
@@ -98,7 +99,9 @@ pub(super) fn columns(cache: &Cache) -> Vec<ColumnFamilyDescriptor> {
         }
         ColumnFamilyDescriptor::new(column.name(), options)
     };
-    Column::ALL.into_iter().map(describe).collect()
+    // RocksDB always has this column, and would give it the defaults of its build.
+    let unused = ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, column_options(cache, Column::Meta));
+    Column::ALL.into_iter().map(describe).chain([unused]).collect()
 }
 
 /// Whether a merge of chunks' names takes along the bytes in the oldest files, so that those can go: an option that is
@@ -117,6 +120,8 @@ fn column_options(cache: &Cache, column: Column) -> Options {
     }
     let mut options = Options::default();
     options.set_block_based_table_factory(&tables);
+    // The default is LZ4 or Snappy if RocksDB was built with one of them, and other builds cannot read such tables.
+    options.set_compression_type(DBCompressionType::None);
     options.set_write_buffer_size(column.write_buffer());
     // Room for bursts: a full buffer that has not been written out yet must not stall an append.
     options.set_max_write_buffer_number(4);
@@ -130,13 +135,37 @@ mod tests {
     use crate::store::RocksStore;
     use std::fs;
 
-    #[test]
-    fn tables_have_the_format_that_every_release_reads() {
+    /// The text of the OPTIONS files of a new store.
+    fn stored_options() -> String {
         let dir = tempfile::tempdir().unwrap();
         drop(RocksStore::open(dir.path()).unwrap());
         let files = fs::read_dir(dir.path().join("db")).unwrap().map(|entry| entry.unwrap().path());
         let options = files.filter(|path| path.to_string_lossy().contains("OPTIONS-"));
-        let options: String = options.map(|path| fs::read_to_string(path).unwrap()).collect();
+        options.map(|path| fs::read_to_string(path).unwrap()).collect()
+    }
+
+    #[test]
+    fn nothing_is_compressed_however_rocksdb_was_built() {
+        let options = stored_options();
+        let columns = options.matches("[CFOptions ").count();
+        assert!(
+            columns > super::Column::ALL.len() && options.contains("[CFOptions \"default\"]"),
+            "{options}"
+        );
+        let count = |setting: &str| options.lines().filter(|line| line.trim() == setting).count();
+        for setting in [
+            "compression=kNoCompression",
+            "bottommost_compression=kDisableCompressionOption",
+            "blob_compression_type=kNoCompression",
+        ] {
+            assert_eq!(count(setting), columns, "{setting}");
+        }
+        assert_eq!(count("wal_compression=kNoCompression"), options.matches("[DBOptions]").count());
+    }
+
+    #[test]
+    fn tables_have_the_format_that_every_release_reads() {
+        let options = stored_options();
         let formats: Vec<&str> = options.split("format_version=").skip(1).map(|rest| &rest[..2]).collect();
         assert!(formats.len() > 5 && formats.iter().all(|format| *format == "7\n"), "{formats:?}");
     }
