@@ -1,6 +1,5 @@
 //! One activation of an actor, as its loop and its host both see it.
 
-use std::any::Any;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,6 +10,7 @@ use tokio::sync::oneshot;
 use crate::actor::inline_execution::InlineExecution;
 use crate::actor::kind::Kind;
 use crate::actor::lease_gate::{Gate, LeaseWait, Retired};
+use crate::actor::mailbox::MailboxReceiver;
 use crate::actor::policy::{CheckpointPolicy, Policy};
 use crate::actor::restart_backoff::RestartBackoff;
 use crate::actor::run_loop::Finished;
@@ -49,7 +49,7 @@ pub(crate) struct ActivationState {
     ending: AtomicBool,
     over: AtomicBool,
     exit: Mutex<Exit>,
-    parked: Mutex<Option<Box<dyn Any + Send>>>,
+    parked: Mutex<Option<Box<MailboxReceiver>>>,
     /// Since when there have been changes that no checkpoint holds; 0 if there are none.
     unsaved_since: AtomicU64,
     /// When the current handler started; 0 between handlers.
@@ -162,11 +162,11 @@ impl ActivationState {
     }
 
     /// Leaves the mailbox for the activation that follows a panic.
-    pub(super) fn park(&self, mailbox: Box<dyn Any + Send>) {
+    pub(super) fn park(&self, mailbox: Box<MailboxReceiver>) {
         *lock(&self.parked) = Some(mailbox);
     }
 
-    pub(super) fn take_parked(&self) -> Option<Box<dyn Any + Send>> {
+    pub(super) fn take_parked(&self) -> Option<Box<MailboxReceiver>> {
         lock(&self.parked).take()
     }
 

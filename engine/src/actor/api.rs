@@ -100,7 +100,7 @@ pub trait Actor: Serialize + DeserializeOwned + Send + 'static {
     /// }
     /// ```
     fn on_created(&mut self, ctx: &mut Context<Self>) -> impl Future<Output = ()> + Send {
-        ctx.leave_untouched();
+        ctx.core.leave_untouched();
         std::future::ready(())
     }
 
@@ -110,7 +110,7 @@ pub trait Actor: Serialize + DeserializeOwned + Send + 'static {
     /// Changes to the state are saved with the next checkpoint, at the latest for a durable call or a move. Sending a
     /// reliable message or calling [`Context::request_checkpoint`] triggers that checkpoint immediately.
     fn on_restored(&mut self, _what: Restored, _ctx: &mut Context<Self>) -> impl Future<Output = ()> + Send {
-        _ctx.leave_untouched();
+        _ctx.core.leave_untouched();
         std::future::ready(())
     }
 

@@ -36,6 +36,11 @@ pub type OutsideDoor = Box<dyn Fn() -> Outside + Send + Sync>;
 /// Gives a handler access to the actor runtime: reliable messages, timers, watches, checkpoints and the peer.
 pub struct Context<A> {
     me: ActorRef<A>,
+    pub(super) core: ContextCore,
+}
+
+/// The part of a [`Context`] that does not depend on the actor's type.
+pub(super) struct ContextCore {
     activation: Arc<ActivationState>,
     outside: Outside,
     reliable: ReliableState,
@@ -69,32 +74,8 @@ pub(super) struct Requests {
 }
 
 impl<A: Actor> Context<A> {
-    pub(super) fn new(
-        me: ActorRef<A>,
-        activation: Arc<ActivationState>,
-        outside: Outside,
-        (mut reliable, timers, watches): (ReliableState, Timers, WatchList),
-        callers: Option<Arc<Callers>>,
-    ) -> Self {
-        reliable
-            .outbox_mut()
-            .restore_barriers(|to, name| to.kind() == TOPIC_KIND && name == SUBSCRIPTION_MESSAGE);
-        Self {
-            me,
-            activation,
-            outside,
-            reliable,
-            timers,
-            watches,
-            callers,
-            is_reliable: false,
-            is_unsettled: false,
-            wants_checkpoint: false,
-            wants_stop: false,
-            has_set: false,
-            is_untouched: false,
-            cleared: None,
-        }
+    pub(super) fn new(core: ContextCore) -> Self {
+        Self { me: ActorRef::named(core.activation.id.clone()), core }
     }
 
     /// Returns a reference to this actor.
@@ -105,7 +86,7 @@ impl<A: Actor> Context<A> {
     /// Returns the epoch of this activation, for use as a fencing token. Include it in writes to an external system,
     /// and have that system reject any epoch lower than the highest one it has seen.
     pub fn epoch(&self) -> Epoch {
-        self.activation.epoch
+        self.core.activation.epoch
     }
 
     /// Requests a checkpoint after this handler returns. This method does not wait, but the handler's reply is held
@@ -114,7 +95,7 @@ impl<A: Actor> Context<A> {
     ///
     /// The actor continues to handle other messages while the checkpoint is stored.
     pub fn request_checkpoint(&mut self) {
-        self.wants_checkpoint = true;
+        self.core.wants_checkpoint = true;
     }
 
     /// Another name for [`Context::request_checkpoint`]. It does not wait for the checkpoint.
@@ -138,11 +119,11 @@ impl<A: Actor> Context<A> {
     /// Returns a [`SendError`] if the message was not queued. This method never waits for space, because two actors
     /// with full outboxes that send to each other would deadlock.
     pub fn send<B: Handler<M>, M: Message>(&mut self, to: &ActorRef<B>, message: M) -> Result<(), SendError> {
-        if !self.activation.keeps_checkpoints() {
+        if !self.core.activation.keeps_checkpoints() {
             return Err(SendError::NoCheckpoints);
         }
         let payload = encode_message(&message).map_err(|e| SendError::Codec(why_not_encoded(e)))?;
-        self.reliable.push(to.id(), None, M::NAME, payload)
+        self.core.reliable.push(to.id(), None, M::NAME, payload)
     }
 
     /// [`Context::send`] of a message that is encoded already. With a `life`, no other actor of that name gets it.
@@ -153,7 +134,7 @@ impl<A: Actor> Context<A> {
         name: &str,
         payload: Vec<u8>,
     ) -> Result<(), SendError> {
-        self.reliable.push(to, life, name, payload)
+        self.core.reliable.push(to, life, name, payload)
     }
 
     /// Like [`Context::send`], but later replies and reliable messages of this actor wait until `to` has the message.
@@ -163,13 +144,13 @@ impl<A: Actor> Context<A> {
         message: M,
     ) -> Result<(), SendError> {
         self.send(to, message)?;
-        self.reliable.outbox_mut().add_barrier(to.id());
+        self.core.reliable.outbox_mut().add_barrier(to.id());
         Ok(())
     }
 
     /// The log index of this actor's creation.
     pub(crate) fn life(&self) -> Option<u64> {
-        match self.reliable.me() {
+        match self.core.reliable.me() {
             MessageSource::Actor { life, .. } => Some(*life),
             MessageSource::Client(_) => None,
         }
@@ -177,12 +158,12 @@ impl<A: Actor> Context<A> {
 
     /// Whether the outbox is at least half full.
     pub(crate) fn is_outbox_heavy(&self) -> bool {
-        self.reliable.outbox().is_heavy()
+        self.core.reliable.outbox().is_heavy()
     }
 
     /// This peer's view of the actor directory.
     pub(crate) fn directory(&self) -> &Arc<dyn ReliableLink> {
-        self.reliable.link()
+        self.core.directory()
     }
 
     /// Schedules a message to this actor after the given delay.
@@ -225,7 +206,7 @@ impl<A: Actor> Context<A> {
     where
         A: Handler<M>,
     {
-        if !self.activation.keeps_checkpoints() {
+        if !self.core.activation.keeps_checkpoints() {
             return Err(ScheduleError::NoCheckpoints);
         }
         self.set_timer(after, message, true)
@@ -255,7 +236,7 @@ impl<A: Actor> Context<A> {
         A: Handler<M>,
     {
         let timer = self.schedule(period, message)?;
-        self.timers.repeat(timer, period);
+        self.core.timers.repeat(timer, period);
         Ok(timer)
     }
 
@@ -274,7 +255,7 @@ impl<A: Actor> Context<A> {
         A: Handler<M>,
     {
         let timer = self.schedule_durable(period, message)?;
-        self.timers.repeat(timer, period);
+        self.core.timers.repeat(timer, period);
         Ok(timer)
     }
 
@@ -284,18 +265,18 @@ impl<A: Actor> Context<A> {
         message: M,
         durable: bool,
     ) -> Result<TimerId, ScheduleError> {
-        if !self.activation.kind.handles(M::NAME) {
+        if !self.core.activation.kind.handles(M::NAME) {
             return Err(ScheduleError::NotHandled(M::NAME));
         }
         let payload = encode_message(&message).map_err(|e| ScheduleError::Codec(why_not_encoded(e)))?;
-        self.has_set = true;
-        self.timers.set(self.activation.gate.now() + after, M::NAME, payload, durable)
+        self.core.has_set = true;
+        self.core.timers.set(self.core.activation.gate.now() + after, M::NAME, payload, durable)
     }
 
     /// Cancels a timer. Returns `true` if the timer was still pending.
     pub fn cancel(&mut self, timer: TimerId) -> bool {
-        self.has_set = true;
-        self.timers.cancel(timer)
+        self.core.has_set = true;
+        self.core.timers.cancel(timer)
     }
 
     /// Watches another actor. [`Actor::on_change`] is called for its changes until it stops or you call
@@ -312,14 +293,14 @@ impl<A: Actor> Context<A> {
     /// # Errors
     /// Returns [`WatchError::Full`] if this actor already watches the maximum number of actors.
     pub fn watch<B: Actor>(&mut self, other: &ActorRef<B>) -> Result<(), WatchError> {
-        self.has_set = true;
-        self.watches.watch(other.id())
+        self.core.has_set = true;
+        self.core.watches.watch(other.id())
     }
 
     /// Stops watching another actor. Returns `true` if the actor was being watched.
     pub fn unwatch<B: Actor>(&mut self, other: &ActorRef<B>) -> bool {
-        self.has_set = true;
-        self.watches.unwatch(other.id())
+        self.core.has_set = true;
+        self.core.watches.unwatch(other.id())
     }
 
     /// Returns the actor's dead letters: reliable messages that are no longer retried, because their handler panicked
@@ -327,7 +308,7 @@ impl<A: Actor> Context<A> {
     /// are kept. Timer messages and the notifications for [`Actor::on_change`] and [`Actor::on_undelivered`] can become
     /// dead letters too.
     pub fn dead_letters(&self) -> impl Iterator<Item = &DeadLetter> {
-        self.reliable.dead_letters()
+        self.core.reliable.dead_letters()
     }
 
     /// Stops this actor after the current handler has returned and its reply has been sent. Messages that are still in
@@ -339,13 +320,41 @@ impl<A: Actor> Context<A> {
     /// [`Actor::on_undelivered`] and [`Actor::on_restored`] still run. Call `Peer::stop` to stop the actor without
     /// waiting indefinitely.
     pub fn stop(&mut self) {
-        self.wants_stop = true;
+        self.core.wants_stop = true;
     }
 
     /// What the host was built with.
     #[doc(hidden)]
     pub fn outside(&self) -> &(dyn Any + Send + Sync) {
-        &*self.outside
+        &*self.core.outside
+    }
+}
+
+impl ContextCore {
+    pub(super) fn new(
+        activation: Arc<ActivationState>,
+        outside: Outside,
+        (mut reliable, timers, watches): (ReliableState, Timers, WatchList),
+        callers: Option<Arc<Callers>>,
+    ) -> Self {
+        reliable
+            .outbox_mut()
+            .restore_barriers(|to, name| to.kind() == TOPIC_KIND && name == SUBSCRIPTION_MESSAGE);
+        Self {
+            activation,
+            outside,
+            reliable,
+            timers,
+            watches,
+            callers,
+            is_reliable: false,
+            is_unsettled: false,
+            wants_checkpoint: false,
+            wants_stop: false,
+            has_set: false,
+            is_untouched: false,
+            cleared: None,
+        }
     }
 
     /// The actor's kind has no hook for the start of this activation.
@@ -357,11 +366,16 @@ impl<A: Actor> Context<A> {
         self.is_untouched
     }
 
+    pub(super) fn directory(&self) -> &Arc<dyn ReliableLink> {
+        self.reliable.link()
+    }
+
     pub(super) fn activation(&self) -> &ActivationState {
         &self.activation
     }
 
     /// The handler has returned: whether what it did may leave now.
+    #[inline]
     pub(super) fn is_clear(&mut self) -> bool {
         self.cleared = self.activation.is_clear();
         self.cleared.is_some()
@@ -420,6 +434,7 @@ impl<A: Actor> Context<A> {
     }
 
     /// Message number `stamp` is about to be handled.
+    #[inline]
     pub(super) fn begin(&mut self, stamp: u64, is_reliable: bool, is_unsettled: bool) {
         (self.is_reliable, self.is_unsettled) = (is_reliable, is_unsettled);
         self.reliable.begin(stamp);
@@ -431,6 +446,7 @@ impl<A: Actor> Context<A> {
 
     /// Whether a reply has to wait for the checkpoint that holds the reliable messages before it, or for a
     /// subscription.
+    #[inline]
     pub(super) fn is_held(&self) -> bool {
         (self.reliable.mode() == Outbox::Held && (self.is_unsettled || self.reliable.has_sent()))
             || self.reliable.outbox().newest_barrier().is_some()
@@ -442,6 +458,7 @@ impl<A: Actor> Context<A> {
     }
 
     /// What the last handler asked for.
+    #[inline]
     pub(super) fn take_requests(&mut self) -> Requests {
         let checkpoint = std::mem::take(&mut self.wants_checkpoint);
         let stop = std::mem::take(&mut self.wants_stop);

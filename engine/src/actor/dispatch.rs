@@ -9,7 +9,7 @@ use crate::actor::api::{Handler, Message};
 use crate::actor::host::Host;
 use crate::actor::later::LateCall;
 use crate::actor::location_cache::CachedLocation;
-use crate::actor::mailbox::{Letter, Mailbox, Mode, Refused};
+use crate::actor::mailbox::{Letter, Mode, Refused};
 use crate::actor::reliable::batch::{Ack, WireReceipt};
 use crate::actor::reply::{CallerReply, LocalCaller, Unanswered, WireReply};
 use crate::error::{CallError, Reason};
@@ -49,7 +49,7 @@ pub type NoReply<M> = Box<(CallError, Option<M>)>;
 
 type MaybeCaller<M> = Option<LocalCaller<<M as Message>::Reply>>;
 
-fn letter<M: Message>(message: M, caller: MaybeCaller<M>, durable: bool) -> Letter<M> {
+fn letter<A: Handler<M>, M: Message>(message: M, caller: MaybeCaller<M>, durable: bool) -> Letter<A, M> {
     Letter::new(message, caller.map_or_else(CallerReply::nobody, CallerReply::local), durable)
 }
 
@@ -60,14 +60,17 @@ fn put<A: Handler<M>, M: Message>(
     caller: MaybeCaller<M>,
     durable: bool,
 ) -> Result<(), (M, Refused)> {
-    let (mailbox, message) = Mailbox::<A>::typed(&*near.door, message)?;
+    let mailbox = &*near.door;
+    if !mailbox.takes::<A, M>() {
+        return Err((message, Refused::OtherType));
+    }
     let place = match mailbox.place() {
         Ok(place) => place,
         Err(refused) => return Err((message, refused)),
     };
     // Who waits for nothing, or for a disk, has no time to lend.
     let runs_inline = caller.is_some() && !durable && near.activation.inline.is_possible();
-    let letter = letter(message, caller, durable);
+    let letter = letter::<A, M>(message, caller, durable);
     if !runs_inline {
         letter.put(place);
     } else if letter.leave(place) && !near.activation.inline.run() {
@@ -167,10 +170,12 @@ impl Host {
         durable: bool,
     ) -> Result<(), (M, Refused)> {
         let Some(door) = self.door(to.id().name()) else { return Err((message, Refused::NotHere)) };
-        let (mailbox, message) = Mailbox::<A>::typed(door.as_ref(), message)?;
-        match mailbox.wait_for_place().await {
+        if !door.takes::<A, M>() {
+            return Err((message, Refused::OtherType));
+        }
+        match door.wait_for_place().await {
             Ok(place) => {
-                letter(message, caller, durable).put(place);
+                letter::<A, M>(message, caller, durable).put(place);
                 Ok(())
             }
             Err(refused) => Err((message, refused)),

@@ -20,7 +20,7 @@ use crate::actor::kind::Kinds;
 use crate::actor::later::restoring;
 use crate::actor::lease_gate::{Gate, GateState};
 use crate::actor::location_cache::CachedLocation;
-use crate::actor::mailbox::{Door, MailboxLoad};
+use crate::actor::mailbox::{Mailbox, MailboxLoad};
 use crate::actor::reliable::flush::DetachedOutbox;
 use crate::actor::reliable::link::ReliableLink;
 use crate::actor::reliable::state::{ReliableState, SavedMessages};
@@ -28,7 +28,7 @@ use crate::actor::reply::dropping;
 use crate::actor::restored::{Cause, Restored};
 use crate::actor::run_loop::{Created, Creation, First};
 use crate::actor::saver::Saver;
-use crate::actor::supervise::{ActivationStart, Inherited, Launched, LoopEnded};
+use crate::actor::supervise::{ActivationStart, Inherited, Launched, LoopEnded, launch};
 use crate::actor::timers::Timers;
 use crate::actor::watches::WatchList;
 use crate::canary::{Mistake, made};
@@ -105,7 +105,7 @@ pub(super) struct ActivationSlot {
     life: u64,
     /// When the actor started on this host, not counting restarts after panics.
     hosted_since: Mono,
-    pub(super) door: Arc<dyn Door>,
+    pub(super) door: Arc<Mailbox>,
     task: AbortHandle,
     ended: LoopEnded,
 }
@@ -268,7 +268,7 @@ impl Host {
         let reliable =
             ReliableState::new(me, kind.policy().outbox, Arc::clone(&self.environment.post), saved);
         let begin = ActivationStart { seq: start.seq, reliable, timers, watches, callers, first };
-        let launched = revived.launch(&self.environment, Arc::clone(&activation), begin, inherited);
+        let launched = launch(revived, &self.environment, Arc::clone(&activation), begin, inherited);
         let Launched { door, task, ended } = launched;
         shard.insert(id, ActivationSlot { activation, life: start.life, hosted_since, door, task, ended });
         Ok(())
@@ -548,7 +548,7 @@ impl Host {
     }
 
     /// The life that an actor is in here, and its door.
-    pub(super) fn door_of_life(&self, id: &ActorId) -> Option<(u64, Arc<dyn Door>)> {
+    pub(super) fn door_of_life(&self, id: &ActorId) -> Option<(u64, Arc<Mailbox>)> {
         self.read(id.name()).get(id).map(|slot| (slot.life, Arc::clone(&slot.door)))
     }
 
@@ -559,12 +559,12 @@ impl Host {
         Some(CachedLocation { activation: Arc::clone(&slot.activation), door: Arc::clone(&slot.door) })
     }
 
-    pub(super) fn door(&self, id: ActorName<'_>) -> Option<Arc<dyn Door>> {
+    pub(super) fn door(&self, id: ActorName<'_>) -> Option<Arc<Mailbox>> {
         self.read(id).get(&id).map(|slot| Arc::clone(&slot.door))
     }
 
     /// Like [`Host::door`], but not the mailbox that an activation has left behind.
-    pub(super) fn running_door(&self, id: ActorName<'_>) -> Option<Arc<dyn Door>> {
+    pub(super) fn running_door(&self, id: ActorName<'_>) -> Option<Arc<Mailbox>> {
         self.read(id).get(&id).filter(|slot| slot.runs()).map(|slot| Arc::clone(&slot.door))
     }
 

@@ -10,12 +10,13 @@ use crate::actor::catch_panic::begin_caught;
 use crate::actor::codec::{CodecError, StateError, decode_state, encode_state};
 use crate::actor::context::Context;
 use crate::actor::copies::{Copies, PolicyChoices, PolicyDefaults};
-use crate::actor::mailbox::Readers;
+use crate::actor::instance::{ActorInstance, TypedInstance};
+use crate::actor::mailbox::{Letter, Readers};
 use crate::actor::policy::{FailoverPolicy, Policy};
 use crate::actor::resources::ResourceType;
-use crate::actor::supervise::{Newborn, Revived};
+use crate::actor::supervise::Revived;
 use crate::collections::VecMap;
-use crate::limits::{MAX_KIND_BYTES, MAX_KINDS, MAX_MESSAGE_NAME_BYTES, MAX_MESSAGES_PER_KIND};
+use crate::limits::{MAX_KIND_BYTES, MAX_KINDS, MAX_MAILBOX, MAX_MESSAGE_NAME_BYTES, MAX_MESSAGES_PER_KIND};
 use crate::protocol::values::VALUE_KIND;
 
 /// The reason why a kind could not be registered.
@@ -43,7 +44,7 @@ pub enum KindError {
 
 /// A builder for a kind. Use it to register every message that other peers may send to actors of this kind.
 pub struct KindOf<A: Actor> {
-    table: HandlerTable<A>,
+    table: HandlerTable,
     needed: Vec<ResourceType>,
     fault: Option<KindError>,
     make: Option<Make<A>>,
@@ -57,7 +58,7 @@ type Make<A> = AssertUnwindSafe<Box<dyn Fn(&str) -> A + Send + Sync>>;
 
 /// Whether an actor has capacity for a reliable message with the given name. The flag is set if a subscription of the
 /// sender waits behind the message.
-type AcceptCheck<A> = fn(&A, &Context<A>, &str, bool) -> bool;
+type AcceptCheck = AssertUnwindSafe<Box<dyn Fn(&dyn ActorInstance, &str, bool) -> bool + Send + Sync>>;
 
 /// How often a call may bring an actor of one name into being.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,8 +132,11 @@ impl<A: Actor> KindOf<A> {
     }
 
     /// Applies backpressure: a reliable message stays with its sender, which retries, while `accepts` returns false.
-    pub(crate) fn accepting(mut self, accepts: AcceptCheck<A>) -> Self {
-        self.table.accepts = Some(accepts);
+    pub(crate) fn accepting(mut self, accepts: fn(&A, &Context<A>, &str, bool) -> bool) -> Self {
+        self.table.accepts = Some(AssertUnwindSafe(Box::new(move |instance, name, precedes_barrier| {
+            let typed = (instance as &dyn Any).downcast_ref::<TypedInstance<A>>();
+            typed.is_none_or(|typed| accepts(&typed.actor, &typed.ctx, name, precedes_barrier))
+        })));
         self
     }
 
@@ -145,7 +149,7 @@ impl<A: Actor> KindOf<A> {
         if M::NAME.is_empty() || M::NAME.len() > MAX_MESSAGE_NAME_BYTES {
             self.fault.get_or_insert(KindError::MessageName(A::KIND, M::NAME));
         }
-        if !self.table.insert::<M>() {
+        if !self.table.insert(M::NAME, TypeId::of::<Letter<A, M>>(), Readers::of::<A, M>()) {
             self.fault.get_or_insert(KindError::TwoMessages(A::KIND, M::NAME));
         }
         if self.table.len() > MAX_MESSAGES_PER_KIND {
@@ -203,7 +207,7 @@ impl Kind {
         let named = (1..=MAX_KIND_BYTES).contains(&A::KIND.len());
         let fault = (!named).then_some(KindError::KindName(A::KIND));
         KindOf {
-            table: HandlerTable::new(),
+            table: HandlerTable::new(A::KIND, A::MAILBOX),
             needed: vec![],
             fault,
             make: None,
@@ -247,7 +251,11 @@ impl Kind {
 
     /// Whether it handles messages of that name.
     pub(crate) fn handles(&self, message: &str) -> bool {
-        self.reader.handles(message)
+        self.table().get(message).is_some()
+    }
+
+    pub(super) fn table(&self) -> &Arc<HandlerTable> {
+        self.reader.table()
     }
 
     /// An error if states of this version are too new for this program.
@@ -303,20 +311,20 @@ impl<A: Actor> From<KindOf<A>> for Kind {
 
 /// Turns bytes back into an actor of the type that was registered.
 trait StateReader: Send + Sync {
-    fn handles(&self, message: &str) -> bool;
+    fn table(&self) -> &Arc<HandlerTable>;
     fn reads_up_to(&self) -> u32;
     fn make(&self, key: &str) -> Option<Result<Vec<u8>, CodecError>>;
     fn revive(&self, version: u32, state: &[u8]) -> Result<Box<dyn Revived>, StateError>;
 }
 
 struct TypedReader<A: Actor> {
-    table: Arc<HandlerTable<A>>,
+    table: Arc<HandlerTable>,
     make: Option<Make<A>>,
 }
 
 impl<A: Actor> StateReader for TypedReader<A> {
-    fn handles(&self, message: &str) -> bool {
-        self.table.get(message).is_some()
+    fn table(&self) -> &Arc<HandlerTable> {
+        &self.table
     }
 
     fn reads_up_to(&self) -> u32 {
@@ -331,8 +339,7 @@ impl<A: Actor> StateReader for TypedReader<A> {
     }
 
     fn revive(&self, version: u32, state: &[u8]) -> Result<Box<dyn Revived>, StateError> {
-        let actor = decode_state::<A>(version, state)?;
-        Ok(Box::new(Newborn { actor, table: Arc::clone(&self.table) }))
+        Ok(Box::new(decode_state::<A>(version, state)?))
     }
 }
 
@@ -402,29 +409,30 @@ impl Kinds {
 
 /// The messages that a kind handles: by name for what comes from other peers, by type for what is sent here. Both in
 /// order: of few, which is usual, one is found faster so than by a hash.
-pub(super) struct HandlerTable<A: Actor> {
-    readers: Vec<(&'static str, Readers<A>)>,
+pub(super) struct HandlerTable {
+    readers: Vec<(&'static str, Readers)>,
+    /// The types of the [`Letter`]s, which identify both the actor's type and the message's.
     types: Vec<TypeId>,
+    pub(super) kind: &'static str,
+    /// The capacity of each mailbox, in messages.
+    pub(super) capacity: usize,
     /// See [`KindOf::accepting`].
-    pub(super) accepts: Option<AcceptCheck<A>>,
+    pub(super) accepts: Option<AcceptCheck>,
 }
 
-impl<A: Actor> HandlerTable<A> {
-    pub(super) fn new() -> Self {
-        Self { readers: Vec::new(), types: Vec::new(), accepts: None }
+impl HandlerTable {
+    pub(super) fn new(kind: &'static str, capacity: usize) -> Self {
+        let capacity = capacity.clamp(1, MAX_MAILBOX);
+        Self { readers: Vec::new(), types: Vec::new(), kind, capacity, accepts: None }
     }
 
     /// Adds a message; false if another one of its name was there, which it replaces.
-    pub(super) fn insert<M: Message>(&mut self) -> bool
-    where
-        A: Handler<M>,
-    {
-        let id = TypeId::of::<M>();
+    pub(super) fn insert(&mut self, name: &'static str, id: TypeId, readers: Readers) -> bool {
         if let Err(at) = self.types.binary_search(&id) {
             self.types.insert(at, id);
         }
-        let entry = (M::NAME, Readers::of::<M>());
-        match self.at(M::NAME) {
+        let entry = (name, readers);
+        match self.at(name) {
             Ok(at) => {
                 self.readers[at] = entry;
                 false
@@ -445,13 +453,14 @@ impl<A: Actor> HandlerTable<A> {
     }
 
     /// What reads a message of that name.
-    pub(super) fn get(&self, name: &str) -> Option<&Readers<A>> {
+    pub(super) fn get(&self, name: &str) -> Option<&Readers> {
         self.at(name).ok().map(|at| &self.readers[at].1)
     }
 
     /// Whether the kind handles it.
-    pub(super) fn has<M: Message>(&self) -> bool {
-        self.types.binary_search(&TypeId::of::<M>()).is_ok()
+    #[inline]
+    pub(super) fn has(&self, letter: TypeId) -> bool {
+        self.types.binary_search(&letter).is_ok()
     }
 }
 

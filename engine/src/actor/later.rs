@@ -509,7 +509,7 @@ impl<A: Actor> Context<A> {
     /// peer knows whether a deadline has passed, so a caller is considered to be waiting only after it has retried its
     /// call.
     pub fn reply<R: Serialize + DeserializeOwned>(&mut self, to: &ReplyTo<R>, value: R) -> Result<(), R> {
-        match self.late().filter(|callers| callers.waits(to.caller.id)) {
+        match self.core.late().filter(|callers| callers.waits(to.caller.id)) {
             Some(callers) => {
                 callers.answer(to.caller.id, encode_own_reply(&value).map(Blob::from));
                 Ok(())
@@ -520,7 +520,7 @@ impl<A: Actor> Context<A> {
 
     /// Like [`Context::reply`], but checkpoints do not keep the reply. For messages that may be handled twice.
     pub(crate) fn reply_once<R: Serialize + DeserializeOwned>(&mut self, to: &ReplyTo<R>, value: &R) {
-        let Some(callers) = self.late() else { return };
+        let Some(callers) = self.core.late() else { return };
         let mut inner = callers.lock();
         if let Some((back, is_durable)) = inner.waiting.remove(&to.caller.id).and_then(|waiting| waiting.back)
         {
@@ -533,7 +533,7 @@ impl<A: Actor> Context<A> {
     /// Returns whether the caller is still waiting for its reply, as far as the actor knows. Use this to remove expired
     /// callers from the state.
     pub fn waits<R>(&self, to: &ReplyTo<R>) -> bool {
-        self.late().is_some_and(|callers| callers.waits(to.caller.id))
+        self.core.late().is_some_and(|callers| callers.waits(to.caller.id))
     }
 }
 
@@ -545,17 +545,17 @@ pub(super) async fn handle_later<A: Handler<M>, M: Message>(
     reply: CallerReply<M::Reply>,
     durable: bool,
 ) -> After {
-    if durable && !ctx.activation().keeps_checkpoints() {
-        reply.fail(CallError::not_executed(keeps_none::<A>()));
+    if durable && !ctx.core.activation().keeps_checkpoints() {
+        reply.fail(CallError::not_executed(keeps_none(A::KIND)));
         return After::Read(None);
     }
     let life = ctx.life().unwrap_or(0);
     let caller = match reply.into_late(decode_reply::<M>) {
         None => Arc::new(LateCaller { id: LateCall::once().id, callers: Weak::new() }),
-        Some((call, back)) => match ctx.late_or_new().admit(call, back, durable, life) {
+        Some((call, back)) => match ctx.core.late_or_new().admit(call, back, durable, life) {
             Ok(Admitted::New(caller)) => caller,
             Ok(Admitted::Known) => return After::Read(None),
-            Ok(Admitted::Answered(reply)) if durable || ctx.is_held() => {
+            Ok(Admitted::Answered(reply)) if durable || ctx.core.is_held() => {
                 return After::Read(Some(Box::new(reply)));
             }
             Ok(Admitted::Answered(reply)) => {
@@ -577,11 +577,11 @@ pub(super) async fn handle_later<A: Handler<M>, M: Message>(
         }
         Err(text) => Err(text),
     };
-    if !ctx.is_clear() && ctx.clear().await.is_err() {
+    if !ctx.core.is_clear() && ctx.core.clear().await.is_err() {
         return After::Retired;
     }
     let Err(text) = handled else { return After::Done };
-    if let Some(callers) = ctx.late() {
+    if let Some(callers) = ctx.core.late() {
         callers.fail(caller.id, CallError::executed(Reason::Panicked(text.clone())));
     }
     After::Panicked(text)

@@ -7,12 +7,12 @@ use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 
 use crate::actor::activation::ActivationState;
 use crate::actor::lease_gate::Gate;
-use crate::actor::mailbox::Door;
+use crate::actor::mailbox::Mailbox;
 
 /// An activation on a peer of this process. A reference that keeps it keeps the empty mailbox alive, nothing else.
 pub(super) struct CachedLocation {
     pub(super) activation: Arc<ActivationState>,
-    pub(super) door: Arc<dyn Door>,
+    pub(super) door: Arc<Mailbox>,
 }
 
 impl CachedLocation {

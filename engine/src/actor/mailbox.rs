@@ -1,19 +1,22 @@
 //! Messages on their way into an actor: typed where they come from this peer, decoded at the door
 //! where they come from another.
 
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use stackfuture::StackFuture;
-use std::any::Any;
+use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::Arc;
 
-use crate::actor::api::{Actor, Handler, Message};
+use crate::actor::api::{Handler, Message};
 use crate::actor::catch_panic::{begin_caught, poll_caught};
 use crate::actor::codec::{decode_message, reply_for_json};
-use crate::actor::context::Context;
+use crate::actor::context::ContextCore;
+use crate::actor::instance::{ActorInstance, TypedInstance};
 use crate::actor::kind::HandlerTable;
 use crate::actor::later::{CallId, LateCall, handle_later};
 use crate::actor::lease_gate::Retired;
@@ -23,7 +26,7 @@ use crate::actor::reliable::batch::{Ack, InboundBatch, Opened, ReplySlot};
 use crate::actor::reply::{CallerReply, WireReply, Withheld};
 use crate::channel::{NoPlace, Permit, Receiver, RetryingSender, Sender, channel};
 use crate::error::{CallError, Reason};
-use crate::limits::{MAX_MAILBOX, MAX_SPARE_LETTER_BYTES};
+use crate::limits::MAX_SPARE_LETTER_BYTES;
 use crate::protocol::reliable::{BatchExtension, ReliableBatch, ReliableMessage};
 
 /// The event that a caller waits for.
@@ -80,9 +83,9 @@ impl From<Retired> for After {
     }
 }
 
-/// One message to an `A`, whatever its type. It is opened or refused, once; what is left can take another one.
-pub(super) trait Envelope<A: Actor>: Send {
-    fn open<'a>(&mut self, actor: &'a mut A, ctx: &'a mut Context<A>) -> HandlerFuture<'a>;
+/// One message, whatever its type. It is opened or refused, once; what is left can take another one.
+pub(super) trait Envelope: Send {
+    fn open<'a>(&mut self, instance: &'a mut dyn ActorInstance) -> HandlerFuture<'a>;
     fn refuse(&mut self, error: CallError);
     /// If it can take another one.
     fn as_any(&mut self) -> Option<&mut dyn Any> {
@@ -97,10 +100,10 @@ pub(super) trait Envelope<A: Actor>: Send {
 /// A handler at work. A future of a common size is not put on the heap.
 pub(super) type HandlerFuture<'a> = StackFuture<'a, After, 512>;
 
-pub(super) type BoxEnvelope<A> = Box<dyn Envelope<A>>;
+pub(super) type BoxEnvelope = Box<dyn Envelope>;
 
 /// What is told to an actor, and owes nobody an answer.
-pub(super) fn telling<'a>(told: impl Future<Output = ()> + Send + 'a) -> HandlerFuture<'a> {
+pub(super) fn telling(told: BoxFuture<'_, ()>) -> HandlerFuture<'_> {
     HandlerFuture::from_or_box(async move {
         let mut told = pin!(Some(told));
         let told = poll_fn(|task| poll_caught(told.as_mut(), task)).await;
@@ -108,13 +111,17 @@ pub(super) fn telling<'a>(told: impl Future<Output = ()> + Send + 'a) -> Handler
     })
 }
 
-/// What waits in a mailbox.
-pub(super) enum MailboxItem<A: Actor> {
-    Letter(BoxEnvelope<A>),
-    Batch(Box<InboundBatch<A>>),
+fn nothing_to_handle<'a>() -> HandlerFuture<'a> {
+    HandlerFuture::from(std::future::ready(After::Done))
 }
 
-impl<A: Actor> MailboxItem<A> {
+/// What waits in a mailbox.
+pub(super) enum MailboxItem {
+    Letter(BoxEnvelope),
+    Batch(Box<InboundBatch>),
+}
+
+impl MailboxItem {
     pub(super) fn refuse(self, error: CallError) {
         match self {
             MailboxItem::Letter(mut letter) => letter.refuse(error),
@@ -124,29 +131,30 @@ impl<A: Actor> MailboxItem<A> {
     }
 }
 
-pub(super) struct Letter<M: Message> {
+pub(super) struct Letter<A, M: Message> {
     /// Until it is opened or refused.
     content: Option<(M, CallerReply<M::Reply>)>,
     durable: bool,
+    receiver: PhantomData<fn(A)>,
 }
 
-impl<M: Message> Letter<M> {
+impl<A: Handler<M>, M: Message> Letter<A, M> {
     pub(super) fn new(message: M, reply: CallerReply<M::Reply>, durable: bool) -> Self {
-        Self { content: Some((message, reply)), durable }
+        Self { content: Some((message, reply)), durable, receiver: PhantomData }
     }
 
     /// Puts it into a mailbox.
-    pub(super) fn put<A: Handler<M>>(self, place: MailboxPlace<'_, A>) {
+    pub(super) fn put(self, place: MailboxPlace<'_>) {
         place.send_with(|used| MailboxItem::Letter(self.boxed(used)));
     }
 
     /// The same, but a loop that waits for it is not woken. Whether it waits.
-    pub(super) fn leave<A: Handler<M>>(self, place: MailboxPlace<'_, A>) -> bool {
+    pub(super) fn leave(self, place: MailboxPlace<'_>) -> bool {
         place.leave_with(|used| MailboxItem::Letter(self.boxed(used)))
     }
 
     /// In an envelope that was used before, if that was for messages of the same type.
-    fn boxed<A: Handler<M>>(self, used: Option<MailboxItem<A>>) -> BoxEnvelope<A> {
+    fn boxed(self, used: Option<MailboxItem>) -> BoxEnvelope {
         if let Some(MailboxItem::Letter(mut used)) = used
             && let Some(letter) = used.as_any().and_then(|used| used.downcast_mut::<Self>())
         {
@@ -157,11 +165,13 @@ impl<M: Message> Letter<M> {
     }
 }
 
-impl<A: Handler<M>, M: Message> Envelope<A> for Letter<M> {
-    fn open<'a>(&mut self, actor: &'a mut A, ctx: &'a mut Context<A>) -> HandlerFuture<'a> {
-        let Some((message, mut reply)) = self.content.take() else {
-            return HandlerFuture::from(std::future::ready(After::Done));
+impl<A: Handler<M>, M: Message> Envelope for Letter<A, M> {
+    fn open<'a>(&mut self, instance: &'a mut dyn ActorInstance) -> HandlerFuture<'a> {
+        // The downcast succeeds, because a mailbox accepts only the letters that its kind has registered.
+        let Some(TypedInstance::<A> { actor, ctx }) = (instance as &mut dyn Any).downcast_mut() else {
+            return nothing_to_handle();
         };
+        let Some((message, mut reply)) = self.content.take() else { return nothing_to_handle() };
         let durable = self.durable;
         if M::READS {
             return HandlerFuture::from_or_box(read(actor, ctx, message, reply, durable));
@@ -170,8 +180,8 @@ impl<A: Handler<M>, M: Message> Envelope<A> for Letter<M> {
             return HandlerFuture::from_or_box(handle_later(actor, ctx, message, reply, durable));
         }
         HandlerFuture::from_or_box(async move {
-            if durable && !ctx.activation().keeps_checkpoints() {
-                reply.fail(CallError::not_executed(keeps_none::<A>()));
+            if durable && !ctx.core.activation().keeps_checkpoints() {
+                reply.fail(CallError::not_executed(keeps_none(A::KIND)));
                 return After::Done;
             }
             reply.started();
@@ -183,11 +193,11 @@ impl<A: Handler<M>, M: Message> Envelope<A> for Letter<M> {
                 }
                 Err(text) => Err(text),
             };
-            if !ctx.is_clear() && ctx.clear().await.is_err() {
+            if !ctx.core.is_clear() && ctx.core.clear().await.is_err() {
                 return After::Retired;
             }
             match handled {
-                Ok(value) => answer(reply, value, durable, ctx),
+                Ok(value) => answer(reply, value, durable, &ctx.core),
                 Err(text) => {
                     reply.fail(CallError::executed(Reason::Panicked(text.clone())));
                     After::Panicked(text)
@@ -213,7 +223,7 @@ impl<A: Handler<M>, M: Message> Envelope<A> for Letter<M> {
 }
 
 /// Wherever it was dropped unopened, its caller gets the message back, and can try again, here or elsewhere.
-impl<M: Message> Drop for Letter<M> {
+impl<A, M: Message> Drop for Letter<A, M> {
     fn drop(&mut self) {
         if let Some((message, reply)) = self.content.take() {
             reply.refuse(CallError::not_executed(Reason::HostGone), message);
@@ -221,7 +231,7 @@ impl<M: Message> Drop for Letter<M> {
     }
 }
 
-fn answer<A: Actor, R>(reply: CallerReply<R>, value: R, durable: bool, ctx: &Context<A>) -> After
+fn answer<R>(reply: CallerReply<R>, value: R, durable: bool, ctx: &ContextCore) -> After
 where
     R: Serialize + DeserializeOwned + Send + 'static,
 {
@@ -230,84 +240,46 @@ where
         return After::Done;
     }
     if !ctx.activation().keeps_checkpoints() {
-        reply.fail(CallError::executed(keeps_none::<A>()));
+        reply.fail(CallError::executed(keeps_none(ctx.activation().kind.name())));
         return After::Done;
     }
     let is_own = durable || ctx.wants_checkpoint() || ctx.has_sent();
     reply.withhold(value).map_or(After::Done, if is_own { After::Withheld } else { After::Unsettled })
 }
 
-pub(super) fn keeps_none<A: Actor>() -> Reason {
-    Reason::Unavailable(format!("the kind {} has no checkpoints", A::KIND))
+pub(super) fn keeps_none(kind: &str) -> Reason {
+    Reason::Unavailable(format!("the kind {kind} has no checkpoints"))
 }
 
 /// The entrance of one actor's mailbox, whatever its kind.
-pub(super) trait Door: Send + Sync {
-    /// The typed mailbox behind it.
-    fn as_any(&self) -> &dyn Any;
-    /// Whether the last quarter of it is in use, which is kept for the cluster's own messages.
-    fn is_crowded(&self) -> bool;
-    /// Takes a message from another peer. The reply comes back with a refusal.
-    fn deliver(
-        &self,
-        name: &str,
-        payload: &[u8],
-        mode: Mode,
-        reply: WireReply,
-    ) -> Result<(), (Refused, WireReply)>;
-    /// Takes a message whose reply may come late. The reply comes back with a refusal.
-    fn deliver_late(
-        &self,
-        name: &str,
-        payload: &[u8],
-        how: (Mode, LateCall),
-        reply: WireReply,
-    ) -> Result<(), (Refused, WireReply)>;
-    /// Takes reliable messages. The acknowledgement comes back with a refusal.
-    fn deliver_batch(&self, batch: ReliableBatch, ack: Ack) -> Result<(), (Refused, Ack)>;
-    /// How much has come, and waits.
-    fn load(&self) -> MailboxLoad;
-    /// How many messages have come; counts from zero again.
-    fn take_count(&self) -> u64;
-}
-
-pub(super) struct Mailbox<A: Actor> {
-    items: Sender<MailboxItem<A>, Arc<HandlerTable<A>>>,
+pub(super) struct Mailbox {
+    items: Sender<MailboxItem, Arc<HandlerTable>>,
 }
 
 /// The other end of a mailbox.
-pub(super) type MailboxReceiver<A> = Receiver<MailboxItem<A>, Arc<HandlerTable<A>>>;
+pub(super) type MailboxReceiver = Receiver<MailboxItem, Arc<HandlerTable>>;
 
 /// Room for one letter or batch.
-pub(super) type MailboxPlace<'a, A> = Permit<'a, MailboxItem<A>, Arc<HandlerTable<A>>>;
+pub(super) type MailboxPlace<'a> = Permit<'a, MailboxItem, Arc<HandlerTable>>;
 
-impl<A: Actor> Mailbox<A> {
-    pub(super) fn new(table: Arc<HandlerTable<A>>) -> (Self, MailboxReceiver<A>) {
-        let (items, inbox) = channel(Self::capacity(), table);
+impl Mailbox {
+    pub(super) fn new(table: Arc<HandlerTable>) -> (Self, MailboxReceiver) {
+        let (items, inbox) = channel(table.capacity, table);
         (Self { items }, inbox)
     }
 
-    pub(super) fn capacity() -> usize {
-        A::MAILBOX.clamp(1, MAX_MAILBOX)
-    }
-
-    /// The mailbox behind a door, for whoever may send it an `M` as it is. A message that the kind does not
+    /// Whether an `M` for an `A` may be sent as it is. A message that the kind does not
     /// list is refused here as it would be from another peer: where an actor lives makes no difference.
-    pub(super) fn typed<M: Message>(door: &dyn Door, message: M) -> Result<(&Self, M), (M, Refused)>
-    where
-        A: Handler<M>,
-    {
-        match door.as_any().downcast_ref::<Self>().filter(|mailbox| mailbox.items.beside().has::<M>()) {
-            Some(mailbox) => Ok((mailbox, message)),
-            None => Err((message, Refused::OtherType)),
-        }
+    pub(super) fn takes<A: Handler<M>, M: Message>(&self) -> bool {
+        self.items.beside().has(TypeId::of::<Letter<A, M>>())
     }
 
-    fn unknown(name: &str) -> String {
-        format!("{name} (sent to a {})", A::KIND)
+    fn unknown(&self, name: &str) -> String {
+        format!("{name} (sent to a {})", self.items.beside().kind)
     }
 
-    pub(super) fn place(&self) -> Result<MailboxPlace<'_, A>, Refused> {
+    #[inline]
+    pub(super) fn place(&self) -> Result<MailboxPlace<'_>, Refused> {
         self.items.try_place().map_err(refusal)
     }
 
@@ -316,7 +288,7 @@ impl<A: Actor> Mailbox<A> {
     }
 
     /// A place behind all who wait for one already. Never [`Refused::Full`].
-    pub(super) async fn wait_for_place(&self) -> Result<MailboxPlace<'_, A>, Refused> {
+    pub(super) async fn wait_for_place(&self) -> Result<MailboxPlace<'_>, Refused> {
         self.items.place().await.ok_or(Refused::NotHere)
     }
 
@@ -325,10 +297,10 @@ impl<A: Actor> Mailbox<A> {
         &self,
         name: &str,
         reply: WireReply,
-        read: impl FnOnce(&Readers<A>, MailboxPlace<'_, A>, WireReply),
+        read: impl FnOnce(&Readers, MailboxPlace<'_>, WireReply),
     ) -> Result<(), (Refused, WireReply)> {
         let Some(readers) = self.items.beside().get(name) else {
-            reply(Err(CallError::not_executed(Reason::NotHandled(Self::unknown(name)))));
+            reply(Err(CallError::not_executed(Reason::NotHandled(self.unknown(name)))));
             return Ok(());
         };
         // Room first: a message that finds none is not worth decoding.
@@ -340,18 +312,14 @@ impl<A: Actor> Mailbox<A> {
             Err(refused) => Err((refused, reply)),
         }
     }
-}
 
-impl<A: Actor> Door for Mailbox<A> {
-    fn as_any(&self) -> &dyn Any {
-        self
+    /// Whether the last quarter of it is in use, which is kept for the cluster's own messages.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.items.free() <= self.items.beside().capacity / 4
     }
 
-    fn is_crowded(&self) -> bool {
-        self.items.free() <= Self::capacity() / 4
-    }
-
-    fn deliver(
+    /// Takes a message from another peer. The reply comes back with a refusal.
+    pub(super) fn deliver(
         &self,
         name: &str,
         payload: &[u8],
@@ -361,7 +329,8 @@ impl<A: Actor> Door for Mailbox<A> {
         self.take_in(name, reply, |readers, place, reply| (readers.call)(place, payload, mode, reply))
     }
 
-    fn deliver_late(
+    /// Takes a message whose reply may come late. The reply comes back with a refusal.
+    pub(super) fn deliver_late(
         &self,
         name: &str,
         payload: &[u8],
@@ -371,7 +340,8 @@ impl<A: Actor> Door for Mailbox<A> {
         self.take_in(name, reply, |readers, place, reply| (readers.late)(place, payload, (mode, call), reply))
     }
 
-    fn deliver_batch(&self, batch: ReliableBatch, ack: Ack) -> Result<(), (Refused, Ack)> {
+    /// Takes reliable messages. The acknowledgement comes back with a refusal.
+    pub(super) fn deliver_batch(&self, batch: ReliableBatch, ack: Ack) -> Result<(), (Refused, Ack)> {
         let place = match self.items.try_place_as(RetryingSender::Batch).map_err(refusal) {
             Ok(place) => place,
             Err(refused) => return Err((refused, ack)),
@@ -381,7 +351,7 @@ impl<A: Actor> Door for Mailbox<A> {
             let door = reply.as_ref().map(ReplySlot::door);
             let letter = match self.items.beside().get(reliable.message.as_str()) {
                 Some(readers) => (readers.reliable)(&reliable.payload, door),
-                None => Err(CallError::not_executed(Reason::NotHandled(Self::unknown(&reliable.message)))),
+                None => Err(CallError::not_executed(Reason::NotHandled(self.unknown(&reliable.message)))),
             };
             Opened { reliable, letter, reply }
         };
@@ -409,48 +379,51 @@ impl<A: Actor> Door for Mailbox<A> {
         Ok(())
     }
 
-    fn load(&self) -> MailboxLoad {
-        let room = Self::capacity();
+    /// How much has come, and waits.
+    pub(super) fn load(&self) -> MailboxLoad {
+        let room = self.items.beside().capacity;
         let (came, waiting) = self.items.load(room);
         MailboxLoad { came, waiting: waiting as u64, room: room as u64 }
     }
 
-    fn take_count(&self) -> u64 {
+    /// How many messages have come; counts from zero again.
+    pub(super) fn take_count(&self) -> u64 {
         self.items.take_count()
     }
 }
 
 /// What was read of a reliable message.
-pub(super) type ReadMessage<A> = Result<BoxEnvelope<A>, CallError>;
+pub(super) type ReadMessage = Result<BoxEnvelope, CallError>;
 
 /// How one is read that may be answered late.
-type ReadLate<A> = fn(MailboxPlace<'_, A>, &[u8], (Mode, LateCall), WireReply);
+type ReadLate = fn(MailboxPlace<'_>, &[u8], (Mode, LateCall), WireReply);
 
 /// How one message type is read at the door.
-pub(super) struct Readers<A: Actor> {
+pub(super) struct Readers {
     /// Answers by itself what does not decode; a tell is answered at once, because it has its place.
-    call: fn(MailboxPlace<'_, A>, &[u8], Mode, WireReply),
-    reliable: fn(&[u8], Option<WireReply>) -> ReadMessage<A>,
-    late: ReadLate<A>,
+    call: fn(MailboxPlace<'_>, &[u8], Mode, WireReply),
+    reliable: fn(&[u8], Option<WireReply>) -> ReadMessage,
+    late: ReadLate,
 }
 
-impl<A: Actor> Readers<A> {
-    pub(super) fn of<M: Message>() -> Self
-    where
-        A: Handler<M>,
-    {
+impl Readers {
+    pub(super) fn of<A: Handler<M>, M: Message>() -> Self {
         Self { call: read_call::<A, M>, reliable: read_reliable::<A, M>, late: read_late::<A, M> }
     }
 
     /// A message to which nobody waits for a reply.
-    pub(super) fn read(&self, payload: &[u8]) -> ReadMessage<A> {
+    pub(super) fn read(&self, payload: &[u8]) -> ReadMessage {
         (self.reliable)(payload, None)
     }
 }
 
-fn read_reliable<A: Handler<M>, M: Message>(payload: &[u8], reply: Option<WireReply>) -> ReadMessage<A> {
+fn read_reliable<A: Handler<M>, M: Message>(payload: &[u8], reply: Option<WireReply>) -> ReadMessage {
     let message = decode_message::<M>(payload)?;
-    Ok(Box::new(Letter::new(message, reply.map_or_else(CallerReply::nobody, CallerReply::wire), false)))
+    Ok(Box::new(Letter::<A, M>::new(
+        message,
+        reply.map_or_else(CallerReply::nobody, CallerReply::wire),
+        false,
+    )))
 }
 
 /// A caller that sent JSON gets the reply in the same form.
@@ -463,13 +436,13 @@ fn in_form_of<M: Message>(payload: &[u8], reply: WireReply) -> WireReply {
 }
 
 fn read_late<A: Handler<M>, M: Message>(
-    place: MailboxPlace<'_, A>,
+    place: MailboxPlace<'_>,
     payload: &[u8],
     (mode, call): (Mode, LateCall),
     reply: WireReply,
 ) {
     match decode_message::<M>(payload) {
-        Ok(message) => Letter::new(
+        Ok(message) => Letter::<A, M>::new(
             message,
             CallerReply::late(call, in_form_of::<M>(payload, reply)),
             mode == Mode::AskDurable,
@@ -480,7 +453,7 @@ fn read_late<A: Handler<M>, M: Message>(
 }
 
 fn read_call<A: Handler<M>, M: Message>(
-    place: MailboxPlace<'_, A>,
+    place: MailboxPlace<'_>,
     payload: &[u8],
     mode: Mode,
     reply: WireReply,
@@ -496,7 +469,7 @@ fn read_call<A: Handler<M>, M: Message>(
             CallerReply::nobody()
         }
     };
-    Letter::new(message, reply, mode == Mode::AskDurable).put(place);
+    Letter::<A, M>::new(message, reply, mode == Mode::AskDurable).put(place);
 }
 
 /// What is in front of an actor, and behind it.

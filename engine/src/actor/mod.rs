@@ -27,6 +27,7 @@ mod dispatch;
 mod evictions;
 mod host;
 mod inline_execution;
+mod instance;
 mod kind;
 mod later;
 mod lease_gate;

@@ -19,8 +19,8 @@ pub(super) async fn read<A: Handler<M>, M: Message>(
     mut reply: CallerReply<M::Reply>,
     durable: bool,
 ) -> After {
-    if durable && !ctx.activation().keeps_checkpoints() {
-        reply.fail(CallError::not_executed(keeps_none::<A>()));
+    if durable && !ctx.core.activation().keeps_checkpoints() {
+        reply.fail(CallError::not_executed(keeps_none(A::KIND)));
         return After::Read(None);
     }
     reply.started();
@@ -31,7 +31,7 @@ pub(super) async fn read<A: Handler<M>, M: Message>(
         }
         Err(text) => Err(text),
     };
-    if !ctx.is_clear() && ctx.clear().await.is_err() {
+    if !ctx.core.is_clear() && ctx.core.clear().await.is_err() {
         return After::Retired;
     }
     match answered {
@@ -40,5 +40,5 @@ pub(super) async fn read<A: Handler<M>, M: Message>(
         Err(text) => reply.fail(CallError::executed(Reason::Panicked(text))),
     }
     // One that came reliably is remembered, and that is a change.
-    if ctx.is_reliable() { After::Done } else { After::Read(None) }
+    if ctx.core.is_reliable() { After::Done } else { After::Read(None) }
 }

@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex};
 
 use crate::actor::api::{Actor, Snapshot};
-use crate::actor::codec::{CodecError, read_back, write_state};
+use crate::actor::codec::{CodecError, read_back, snapshot_of, write_state};
 use crate::actor::msgpack::{Form, Notes, Shapes};
 use crate::clock::Mono;
 use crate::limits::{QUICK_READ, READ_AT_ONCE_BYTES, UNREAD_CHECKPOINTS};
@@ -16,6 +16,30 @@ use crate::task::run_blocking;
 
 /// What gives a state's bytes, and may take long.
 pub(super) type EncodeWork = Box<dyn FnOnce() -> Result<Vec<u8>, CodecError> + Send>;
+
+/// [`read_back`] for one kind.
+pub(super) type StateCheck = fn(&[u8], &Notes) -> Result<(), CodecError>;
+
+/// What checkpoints need of an actor, whatever its type.
+pub(super) trait ErasedState: Send {
+    fn to_bytes(&self) -> Result<Vec<u8>, CodecError>;
+    fn take_snapshot(&self) -> Result<Option<Snapshot>, CodecError>;
+    fn check(&self) -> StateCheck;
+}
+
+impl<A: Actor> ErasedState for A {
+    fn to_bytes(&self) -> Result<Vec<u8>, CodecError> {
+        self.encode()
+    }
+
+    fn take_snapshot(&self) -> Result<Option<Snapshot>, CodecError> {
+        snapshot_of(self)
+    }
+
+    fn check(&self) -> StateCheck {
+        read_back::<A>
+    }
+}
 
 /// A state that was written.
 pub(super) enum WrittenState {
@@ -80,27 +104,28 @@ pub(super) struct Proof {
 
 impl Proof {
     /// Writes a state, of so many bytes at most. It is read again, or is to be.
-    pub(super) fn write<A: Actor>(
+    pub(super) fn write(
         &mut self,
-        actor: &A,
+        actor: &dyn ErasedState,
         limit: usize,
         now: impl Fn() -> Mono,
         spare: impl Fn(usize) -> Vec<u8>,
     ) -> Result<WrittenState, CodecError> {
+        let check = actor.check();
         loop {
-            let (bytes, mut notes) = write_state(|| actor.encode(), self.notes(limit, &spare))?;
+            let (bytes, mut notes) = write_state(|| actor.to_bytes(), self.notes(limit, &spare))?;
             self.last_bytes = bytes.len();
             self.space = Space::after(&bytes, &mut notes, &spare);
             if bytes.len() >= READ_AT_ONCE_BYTES || self.is_slow {
                 let long = self.long();
                 let is_to_be_read = lock(&long).is_to_be_read(notes.shapes.as_deref());
                 return Ok(match is_to_be_read {
-                    true => WrittenState::Later(Box::new(move || prove::<A>(&long, bytes, notes))),
+                    true => WrittenState::Later(Box::new(move || prove(check, &long, bytes, notes))),
                     false => WrittenState::Now(bytes),
                 });
             }
             let begun = now();
-            let read = read_back::<A>(&bytes, &notes);
+            let read = check(&bytes, &notes);
             self.is_slow = now().since(begun) > QUICK_READ;
             match read {
                 Ok(()) => return Ok(WrittenState::Now(bytes)),
@@ -111,8 +136,9 @@ impl Proof {
     }
 
     /// The same of a snapshot, all of it later.
-    pub(super) fn write_later<A: Actor>(
+    pub(super) fn write_later(
         &mut self,
+        check: StateCheck,
         snapshot: Snapshot,
         limit: usize,
         spare: impl Fn(usize) -> Vec<u8> + Send + 'static,
@@ -126,7 +152,7 @@ impl Proof {
             let is_short = bytes.len() < READ_AT_ONCE_BYTES;
             let is_to_be_read = lock(&long).is_to_be_read(notes.shapes.as_deref()) || is_short;
             match is_to_be_read {
-                true => prove::<A>(&long, bytes, notes),
+                true => prove(check, &long, bytes, notes),
                 false => Ok(bytes),
             }
         })
@@ -163,8 +189,8 @@ impl Proof {
 }
 
 /// Reads a long state.
-fn prove<A: Actor>(long: &Mutex<Long>, bytes: Vec<u8>, notes: Notes) -> Result<Vec<u8>, CodecError> {
-    let read = read_back::<A>(&bytes, &notes);
+fn prove(check: StateCheck, long: &Mutex<Long>, bytes: Vec<u8>, notes: Notes) -> Result<Vec<u8>, CodecError> {
+    let read = check(&bytes, &notes);
     let mut long = lock(long);
     match read {
         Ok(()) => {
@@ -183,9 +209,13 @@ fn prove<A: Actor>(long: &Mutex<Long>, bytes: Vec<u8>, notes: Notes) -> Result<V
 
 /// Writes the state of a new actor.
 pub(crate) async fn encode_new<A: Actor>(actor: A, limit: usize) -> Result<Vec<u8>, CodecError> {
+    encode_erased(Box::new(actor), limit).await
+}
+
+async fn encode_erased(actor: Box<dyn ErasedState>, limit: usize) -> Result<Vec<u8>, CodecError> {
     let mut proof = Proof::default();
     loop {
-        let work = match proof.write(&actor, limit, Mono::default, |_| Vec::new())? {
+        let work = match proof.write(&*actor, limit, Mono::default, |_| Vec::new())? {
             WrittenState::Now(bytes) => return Ok(bytes),
             WrittenState::Later(work) => work,
         };
@@ -256,7 +286,8 @@ mod tests {
         };
         assert_eq!((bytes.capacity(), bytes), (1 << 20, encode_state(&accounts(3)).unwrap()));
 
-        let snapshot = proof.write_later::<Accounts>(Box::new(|| accounts(3).encode()), usize::MAX, spare);
+        let snapshot =
+            proof.write_later(read_back::<Accounts>, Box::new(|| accounts(3).encode()), usize::MAX, spare);
         assert_eq!(snapshot().unwrap().capacity(), 1 << 20);
 
         let mut proof = Proof::default();

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use crate::actor::api::Actor;
-use crate::actor::context::Context;
+use crate::actor::instance::{ActorInstance, Hook};
 use crate::actor::mailbox::{Envelope, HandlerFuture, telling};
 use crate::error::CallError;
 
@@ -38,10 +37,9 @@ pub struct Restored {
 }
 
 /// It is told like a message, before any other.
-impl<A: Actor> Envelope<A> for Restored {
-    fn open<'a>(&mut self, actor: &'a mut A, ctx: &'a mut Context<A>) -> HandlerFuture<'a> {
-        let restored = *self;
-        telling(async move { actor.on_restored(restored, ctx).await })
+impl Envelope for Restored {
+    fn open<'a>(&mut self, instance: &'a mut dyn ActorInstance) -> HandlerFuture<'a> {
+        telling(instance.run_hook(Hook::Restored(*self)))
     }
 
     fn refuse(&mut self, _: CallError) {}

@@ -30,9 +30,9 @@ use self::rollback::Rollback;
 use self::side_waker::SideWaker;
 use self::stopping::StopRequest;
 use crate::actor::activation::{ActivationState, MessageTurn};
-use crate::actor::api::Actor;
 use crate::actor::checkpoint_tracker::CheckpointTracker;
-use crate::actor::context::{Context, Requests};
+use crate::actor::context::Requests;
+use crate::actor::instance::ActorInstance;
 use crate::actor::lease_gate::Retired;
 use crate::actor::mailbox::{After, Envelope, MailboxItem, MailboxReceiver};
 use crate::actor::policy::Outbox;
@@ -69,9 +69,8 @@ impl From<Retired> for End {
 }
 
 /// What a loop begins with.
-pub(super) struct Beginning<A: Actor> {
-    pub(super) actor: A,
-    pub(super) ctx: Context<A>,
+pub(super) struct Beginning {
+    pub(super) instance: Box<dyn ActorInstance>,
     /// The number of the checkpoint that was restored.
     pub(super) seq: u64,
     pub(super) first: Option<First>,
@@ -83,19 +82,18 @@ pub(super) enum First {
     Created(Creation),
 }
 
-pub(super) struct RunningActor<A: Actor> {
-    actor: A,
-    ctx: Context<A>,
+pub(super) struct RunningActor {
+    instance: Box<dyn ActorInstance>,
     first: Option<Box<First>>,
     activation: Arc<ActivationState>,
-    queue: MailboxReceiver<A>,
+    queue: MailboxReceiver,
     /// The time, if it was read since a handler returned, or since anything else was done that may take long.
     now: Option<Mono>,
     fast_path: FastPath,
     /// Whom all but the mailbox wakes.
     side: Option<SideWaker>,
     /// What is left of the reliable messages that came last.
-    batch: Option<InboundBatch<A>>,
+    batch: Option<InboundBatch>,
     /// How often a sender had to wait, because too many others live that are remembered.
     crowded: u32,
     /// Set while an actor that has asked to stop waits for what it sent to arrive.
@@ -136,15 +134,16 @@ pub(super) struct RunningActor<A: Actor> {
     next_catch_up: Mono,
 }
 
-impl<A: Actor> RunningActor<A> {
+impl RunningActor {
     pub(super) fn new(
-        Beginning { actor, mut ctx, seq, first }: Beginning<A>,
+        Beginning { mut instance, seq, first }: Beginning,
         activation: Arc<ActivationState>,
-        queue: MailboxReceiver<A>,
+        queue: MailboxReceiver,
         saver: Arc<dyn Saver>,
     ) -> Self {
         let (mut checkpoints, now) =
             (CheckpointTracker::new(activation.policy.checkpoint, seq), activation.gate.now());
+        let ctx = instance.ctx();
         checkpoints.ages_by(ctx.age_by(now));
         let finish = Some(activation.listen_for_exit());
         let rollback = Rollback::new(&activation.restarts());
@@ -152,8 +151,7 @@ impl<A: Actor> RunningActor<A> {
         let draining = ctx.reliable().is_closed().then_some(StopRequest::restored(now));
         activation.note_drained(ctx.reliable().is_drained());
         Self {
-            actor,
-            ctx,
+            instance,
             first: first.map(Box::new),
             activation,
             queue,
@@ -197,7 +195,7 @@ impl<A: Actor> RunningActor<A> {
     }
 
     /// Drops the state, and returns the messages that wait.
-    pub(super) fn into_queue(mut self, waiting: &CallError) -> MailboxReceiver<A> {
+    pub(super) fn into_queue(mut self, waiting: &CallError) -> MailboxReceiver {
         self.checkpoints.fail_waiting(waiting);
         self.subscribing.drain(..).for_each(|(_, reply)| reply.fail(waiting.clone()));
         self.queue
@@ -210,13 +208,14 @@ impl<A: Actor> RunningActor<A> {
 
     async fn turns(&mut self) -> Result<Infallible, End> {
         match self.first.take().map(|first| *first) {
-            Some(First::Restored(_)) if self.draining.is_some() && self.ctx.reliable().is_drained() => {}
+            Some(First::Restored(_))
+                if self.draining.is_some() && self.instance.ctx().reliable().is_drained() => {}
             Some(First::Restored(restored)) => {
-                let resends = self.ctx.reliable().unsettled();
+                let resends = self.instance.ctx().reliable().unsettled();
                 let played = self.play(&mut Restored { resends, ..restored }, false, false).await;
                 self.activation.restarts().note_restore(matches!(played, Err(End::Panicked(_))));
                 played?;
-                if !self.ctx.is_untouched() {
+                if !self.instance.ctx().is_untouched() {
                     self.checkpoints.note_possible_change();
                 }
             }
@@ -249,7 +248,7 @@ impl<A: Actor> RunningActor<A> {
                 NextEvent::Saved(result) => self.saved(result).await?,
                 NextEvent::Tick => {
                     self.alarm.clear();
-                    self.ctx.reliable().wake(self.activation.gate.now());
+                    self.instance.ctx().reliable().wake(self.activation.gate.now());
                 }
                 NextEvent::Gone => self.finish().await?,
                 NextEvent::Finish(finished) => self.begin_end(finished).await?,
@@ -266,9 +265,9 @@ impl<A: Actor> RunningActor<A> {
         } else if self.is_behind_policy() || self.rollback.has_protected_change() {
             self.keep_restore_point().await?;
         }
-        if self.ctx.reliable().has_pending_work() {
+        if self.instance.ctx().reliable().has_pending_work() {
             self.activation.clear().await?;
-            self.ctx.reliable().run_jobs(self.checkpoints.durable());
+            self.instance.ctx().reliable().run_jobs(self.checkpoints.durable());
         }
         self.end_if_drained().await?;
         let until = self.finishing.as_ref().map(|(_, until)| *until);
@@ -303,32 +302,32 @@ impl<A: Actor> RunningActor<A> {
 
     fn open(
         &mut self,
-        letter: &mut dyn Envelope<A>,
+        letter: &mut dyn Envelope,
         is_reliable: bool,
     ) -> impl Future<Output = Result<(), End>> + Send {
         self.play(letter, is_reliable, true)
     }
 
     /// A message that does not count is not worth a checkpoint by itself.
-    async fn play(
-        &mut self,
-        letter: &mut dyn Envelope<A>,
-        is_reliable: bool,
-        counts: bool,
-    ) -> Result<(), End> {
-        self.ctx.begin(self.checkpoints.next_number(), is_reliable, self.checkpoints.is_unsettled());
+    async fn play(&mut self, letter: &mut dyn Envelope, is_reliable: bool, counts: bool) -> Result<(), End> {
+        self.instance.ctx().begin(
+            self.checkpoints.next_number(),
+            is_reliable,
+            self.checkpoints.is_unsettled(),
+        );
         let begun = self.now();
         self.activation.note_handling(Some(begun));
         let after = {
-            let opened = pin!(letter.open(&mut self.actor, &mut self.ctx));
+            let opened = pin!(letter.open(&mut *self.instance));
             MessageTurn::new(&self.activation, begun, opened).await
         };
         self.activation.note_handling(None);
-        self.now = self.ctx.take_cleared();
+        let ctx = self.instance.ctx();
+        self.now = ctx.take_cleared();
         if let Some(now) = self.now {
             self.activation.inline.note(now.since(begun));
         }
-        let asked = self.ctx.take_requests();
+        let asked = ctx.take_requests();
         let has_read = matches!(after, After::Read(_));
         let mut is_on_fast_path = !asked.any && matches!(after, After::Done | After::Read(None));
         if (counts && !has_read) || asked.checkpoint || asked.sent {
@@ -365,9 +364,9 @@ impl<A: Actor> RunningActor<A> {
 
     /// What the last handler gave to callers of earlier messages leaves as its own reply does.
     fn reply_late(&mut self, is_saved: bool) {
-        let is_held =
-            self.ctx.is_held() || (self.ctx.is_reliable() && self.ctx.reliable().mode() == Outbox::Held);
-        let leaving = self.ctx.late().map(|callers| callers.leaving()).unwrap_or_default();
+        let ctx = self.instance.ctx();
+        let is_held = ctx.is_held() || (ctx.is_reliable() && ctx.reliable().mode() == Outbox::Held);
+        let leaving = ctx.late().map(|callers| callers.leaving()).unwrap_or_default();
         for reply in leaving {
             match is_saved || is_held || reply.is_durable {
                 true => self.checkpoints.withhold(Box::new(reply), Mono(0)),

@@ -1,7 +1,6 @@
 //! How an activation begins, and what follows when its loop ends.
 
 use futures_util::FutureExt;
-use std::any::Any;
 use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -10,14 +9,13 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use crate::actor::activation::ActivationState;
-use crate::actor::actor_ref::ActorRef;
 use crate::actor::api::Actor;
-use crate::actor::context::Context;
+use crate::actor::context::{Context, ContextCore};
 use crate::actor::host::HostEnvironment;
 use crate::actor::inline_execution::OwnTask;
-use crate::actor::kind::HandlerTable;
+use crate::actor::instance::{ActorInstance, TypedInstance};
 use crate::actor::later::Callers;
-use crate::actor::mailbox::{Door, Mailbox, MailboxItem, MailboxReceiver};
+use crate::actor::mailbox::{Mailbox, MailboxItem, MailboxReceiver};
 use crate::actor::reliable::state::ReliableState;
 use crate::actor::reply::dropping;
 use crate::actor::run_loop::{Beginning, End, First, RunningActor};
@@ -36,7 +34,7 @@ pub(super) struct Inherited {
     /// The new loop begins when that has ended, so that the two never run side by side.
     pub(super) ended: Option<LoopEnded>,
     /// Both ends of its mailbox, if it ended with a panic: what waits there waits on.
-    pub(super) mailbox: Option<(Arc<dyn Door>, Box<dyn Any + Send>)>,
+    pub(super) mailbox: Option<(Arc<Mailbox>, Box<MailboxReceiver>)>,
 }
 
 /// What an activation begins with besides the state.
@@ -52,72 +50,55 @@ pub(super) struct ActivationStart {
 
 /// An activation that runs.
 pub(super) struct Launched {
-    pub(super) door: Arc<dyn Door>,
+    pub(super) door: Arc<Mailbox>,
     pub(super) task: AbortHandle,
     pub(super) ended: LoopEnded,
 }
 
 /// State that was decoded, whatever its type.
 pub(super) trait Revived: Send {
-    fn launch(
-        self: Box<Self>,
-        environment: &HostEnvironment,
-        activation: Arc<ActivationState>,
-        begin: ActivationStart,
-        from: Inherited,
-    ) -> Launched;
+    fn with_context(self: Box<Self>, core: ContextCore) -> Box<dyn ActorInstance>;
 }
 
-pub(super) struct Newborn<A: Actor> {
-    pub(super) actor: A,
-    pub(super) table: Arc<HandlerTable<A>>,
-}
-
-impl<A: Actor> Revived for Newborn<A> {
-    fn launch(
-        self: Box<Self>,
-        environment: &HostEnvironment,
-        activation: Arc<ActivationState>,
-        ActivationStart { seq, reliable, timers, watches, callers, first }: ActivationStart,
-        from: Inherited,
-    ) -> Launched {
-        let (door, queue) = inherit::<A>(from.mailbox).unwrap_or_else(|| {
-            let (mailbox, inbox) = Mailbox::new(Arc::clone(&self.table));
-            (Arc::new(mailbox) as Arc<dyn Door>, inbox)
-        });
-        let me = ActorRef::named(activation.id.clone());
-        let ctx = Context::new(
-            me,
-            Arc::clone(&activation),
-            (environment.outside)(),
-            (reliable, timers, watches),
-            callers,
-        );
-        let saver = Arc::clone(&environment.saver);
-        let start = Beginning { actor: self.actor, ctx, seq, first };
-        let running = RunningActor::new(start, Arc::clone(&activation), queue, Arc::clone(&saver));
-        let (runs, ended) = oneshot::channel();
-        let runs = supervise(running, Arc::clone(&activation), saver, from.ended, runs);
-        let runtime = activation.kind.runtime.as_ref().unwrap_or(&environment.runtime);
-        // Callers poll the loop too, so it is monitored instead of its task.
-        let runs = environment.runtime.panics().clone().watch(runs);
-        let task = runtime.spawn_unmonitored(OwnTask::new(Arc::clone(&activation), runs));
-        Launched { door, task, ended }
+impl<A: Actor> Revived for A {
+    fn with_context(self: Box<Self>, core: ContextCore) -> Box<dyn ActorInstance> {
+        Box::new(TypedInstance { actor: *self, ctx: Context::new(core) })
     }
 }
 
-type Ends<A> = (Arc<dyn Door>, MailboxReceiver<A>);
-
-fn inherit<A: Actor>(mailbox: Option<(Arc<dyn Door>, Box<dyn Any + Send>)>) -> Option<Ends<A>> {
-    let (door, queue) = mailbox?;
-    let queue = queue.downcast::<MailboxReceiver<A>>().ok()?;
-    Some((door, *queue))
+pub(super) fn launch(
+    revived: Box<dyn Revived>,
+    environment: &HostEnvironment,
+    activation: Arc<ActivationState>,
+    ActivationStart { seq, reliable, timers, watches, callers, first }: ActivationStart,
+    from: Inherited,
+) -> Launched {
+    let (door, queue) = from.mailbox.map(|(door, queue)| (door, *queue)).unwrap_or_else(|| {
+        let (mailbox, inbox) = Mailbox::new(Arc::clone(activation.kind.table()));
+        (Arc::new(mailbox), inbox)
+    });
+    let core = ContextCore::new(
+        Arc::clone(&activation),
+        (environment.outside)(),
+        (reliable, timers, watches),
+        callers,
+    );
+    let saver = Arc::clone(&environment.saver);
+    let start = Beginning { instance: revived.with_context(core), seq, first };
+    let running = RunningActor::new(start, Arc::clone(&activation), queue, Arc::clone(&saver));
+    let (runs, ended) = oneshot::channel();
+    let runs = supervise(running, Arc::clone(&activation), saver, from.ended, runs);
+    let runtime = activation.kind.runtime.as_ref().unwrap_or(&environment.runtime);
+    // Callers poll the loop too, so it is monitored instead of its task.
+    let runs = environment.runtime.panics().clone().watch(runs);
+    let task = runtime.spawn_unmonitored(OwnTask::new(Arc::clone(&activation), runs));
+    Launched { door, task, ended }
 }
 
 /// An async function would keep two of each argument, for as long as the actor lives.
 #[expect(clippy::manual_async_fn)]
-fn supervise<A: Actor>(
-    mut running: RunningActor<A>,
+fn supervise(
+    mut running: RunningActor,
     activation: Arc<ActivationState>,
     saver: Arc<dyn Saver>,
     mut before: Option<LoopEnded>,
@@ -141,9 +122,9 @@ fn supervise<A: Actor>(
 }
 
 /// What follows when a loop has ended. After what time its actor is to run again, and why, if so.
-fn conclude<A: Actor>(
+fn conclude(
     end: End,
-    running: RunningActor<A>,
+    running: RunningActor,
     activation: &ActivationState,
     saver: &dyn Saver,
 ) -> Option<(Duration, String)> {
@@ -184,7 +165,7 @@ fn conclude<A: Actor>(
 }
 
 /// Answers everything that waits.
-fn refuse<A: Actor>(mut running: RunningActor<A>, reason: Reason) {
+fn refuse(mut running: RunningActor, reason: Reason) {
     let inbox = running.take_final_inbox();
     if let Some(queue) = dismantle(running, &CallError::unknown(reason.clone())) {
         // The destructor of a message may panic.
@@ -200,6 +181,6 @@ fn refuse<A: Actor>(mut running: RunningActor<A>, reason: Reason) {
 }
 
 /// Drops the state, whose own `Drop` may panic; the mailbox goes with it then.
-fn dismantle<A: Actor>(running: RunningActor<A>, unknown: &CallError) -> Option<MailboxReceiver<A>> {
+fn dismantle(running: RunningActor, unknown: &CallError) -> Option<MailboxReceiver> {
     catch_unwind(AssertUnwindSafe(|| running.into_queue(unknown))).ok()
 }

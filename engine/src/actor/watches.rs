@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::task::{Context as Task, Poll};
 use tokio::sync::mpsc;
 
-use crate::actor::api::Actor;
-use crate::actor::context::Context;
+use crate::actor::instance::{ActorInstance, Hook};
 use crate::actor::mailbox::{Envelope, HandlerFuture, telling};
 use crate::actor::reliable::link::{ReliableLink, Resolved};
 use crate::actor::side_tasks::SideTasks;
@@ -169,10 +168,10 @@ pub(super) struct WatchedChange {
 }
 
 /// It is told like a message.
-impl<A: Actor> Envelope<A> for WatchedChange {
-    fn open<'a>(&mut self, actor: &'a mut A, ctx: &'a mut Context<A>) -> HandlerFuture<'a> {
+impl Envelope for WatchedChange {
+    fn open<'a>(&mut self, instance: &'a mut dyn ActorInstance) -> HandlerFuture<'a> {
         let Self { of, change } = self.clone();
-        telling(async move { actor.on_change(of, change, ctx).await })
+        telling(instance.run_hook(Hook::Change(of, change)))
     }
 
     fn refuse(&mut self, _: CallError) {}

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use crate::actor::api::Actor;
 use crate::actor::mailbox::BoxEnvelope;
 use crate::actor::reply::{WireReply, Withheld};
 use crate::blob::Blob;
@@ -89,15 +88,15 @@ impl ReplySlot {
 }
 
 /// One message, read at the door: what could not be read is still taken, and put aside.
-pub(crate) struct Opened<A: Actor> {
+pub(crate) struct Opened {
     pub(crate) reliable: ReliableMessage,
-    pub(crate) letter: Result<BoxEnvelope<A>, CallError>,
+    pub(crate) letter: Result<BoxEnvelope, CallError>,
     /// None if the sender wants none.
     pub(crate) reply: Option<ReplySlot>,
 }
 
 /// Messages of one sender that arrived together.
-pub(crate) struct InboundBatch<A: Actor> {
+pub(crate) struct InboundBatch {
     pub(crate) from: MessageSource,
     /// The number of the first one.
     pub(crate) first: u64,
@@ -113,7 +112,7 @@ pub(crate) struct InboundBatch<A: Actor> {
     pub(crate) answered: u64,
     /// See [`BatchExtension::generation`](crate::protocol::reliable::BatchExtension::generation).
     pub(crate) generation: u64,
-    pub(crate) items: VecDeque<Opened<A>>,
+    pub(crate) items: VecDeque<Opened>,
     pub(crate) ack: Ack,
     /// Whether the sender is blocked until these messages are accepted.
     pub(crate) precedes_barrier: bool,
@@ -121,7 +120,7 @@ pub(crate) struct InboundBatch<A: Actor> {
     pub(crate) has_caught_up: bool,
 }
 
-impl<A: Actor> InboundBatch<A> {
+impl InboundBatch {
     /// Acknowledges the messages of an actor that a durable session table covers. The sender retries the others.
     pub(crate) fn confirm_duplicates(self, durable: &Inbox) {
         let messages = self.items.iter().map(|item| &item.reliable);

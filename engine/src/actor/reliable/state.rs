@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::task::{Context as Task, Poll};
 use std::time::Duration;
 
-use crate::actor::api::Actor;
 use crate::actor::codec::CodecError;
 use crate::actor::later::SavedReplies;
 use crate::actor::policy::Outbox as Mode;
@@ -440,10 +439,7 @@ impl ReliableState {
     }
 
     /// Whether messages may be taken of who brings these. A client says which replies it has.
-    pub(crate) fn hear<A: Actor>(
-        &mut self,
-        InboundBatch { from, answered, generation, .. }: &InboundBatch<A>,
-    ) -> bool {
+    pub(crate) fn hear(&mut self, InboundBatch { from, answered, generation, .. }: &InboundBatch) -> bool {
         if let MessageSource::Client(_) = from {
             match self.sender.link.standing(from) {
                 SenderStanding::Current(current) if current == *generation => {}

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-use crate::actor::api::Actor;
-use crate::actor::codec::{CodecError, snapshot_of};
+use crate::actor::codec::CodecError;
 use crate::actor::policy::Outbox;
 use crate::actor::read_back::{EncodeWork, WrittenState};
 use crate::actor::run_loop::{End, RunningActor};
@@ -57,7 +56,7 @@ fn save_later(
     wait
 }
 
-impl<A: Actor> RunningActor<A> {
+impl RunningActor {
     pub(super) fn is_due(&mut self) -> bool {
         let due = self.checkpoints.due_at();
         due.is_some_and(|at| at == Mono(0) || at <= self.now())
@@ -74,7 +73,7 @@ impl<A: Actor> RunningActor<A> {
     /// sent again.
     pub(super) fn note_sent(&mut self) {
         self.activation.note_drained(false);
-        match self.ctx.reliable().mode() {
+        match self.instance.ctx().reliable().mode() {
             Outbox::Held => self.note_reliable(),
             Outbox::Eager => {
                 self.checkpoints.note_reliable();
@@ -84,9 +83,9 @@ impl<A: Actor> RunningActor<A> {
     }
 
     pub(super) fn soon(&mut self) -> Mono {
-        match self.ctx.reliable().mode() {
+        match self.instance.ctx().reliable().mode() {
             Outbox::Held => Mono(0),
-            Outbox::Eager if self.ctx.reliable().is_holding(self.checkpoints.durable()) => Mono(0),
+            Outbox::Eager if self.instance.ctx().reliable().is_holding(self.checkpoints.durable()) => Mono(0),
             Outbox::Eager => self.activation.gate.now() + EAGER_CHECKPOINT_DELAY,
         }
     }
@@ -109,8 +108,8 @@ impl<A: Actor> RunningActor<A> {
         self.barriers_wait_until = now + pause.min(DEFAULT_CHECKPOINT_INTERVAL);
         self.activation.clear().await?;
         self.unwritable = None;
-        let times_age = self.ctx.age_by(self.taken_at);
-        let ages_by = [times_age, self.ctx.reliable().sweeps_by()].into_iter().flatten().min();
+        let times_age = self.instance.ctx().age_by(self.taken_at);
+        let ages_by = [times_age, self.instance.ctx().reliable().sweeps_by()].into_iter().flatten().min();
         self.checkpoints.ages_by(ages_by);
         let (seq, is_written) = (self.checkpoints.take(), matches!(state, WrittenState::Now(_)));
         self.submit(seq, state, sessions, is_urgent);
@@ -125,15 +124,16 @@ impl<A: Actor> RunningActor<A> {
                 let (limit, gate) = (self.saver.longest_state(), &self.activation.gate);
                 let saver = self.saver.clone();
                 let spare = move |expected| saver.spare_buffer(expected);
-                match snapshot_of(&self.actor)? {
+                let actor = self.instance.state();
+                match actor.take_snapshot()? {
                     Some(snapshot) => {
-                        WrittenState::Later(self.proof.write_later::<A>(snapshot, limit, spare))
+                        WrittenState::Later(self.proof.write_later(actor.check(), snapshot, limit, spare))
                     }
-                    None => self.proof.write(&self.actor, limit, || gate.now(), spare)?,
+                    None => self.proof.write(actor, limit, || gate.now(), spare)?,
                 }
             }
         };
-        let sessions = self.ctx.save()?;
+        let sessions = self.instance.ctx().save()?;
         self.rollback.encoded(self.proof.last_bytes().saturating_add(sessions.len()));
         Ok((state, sessions))
     }
@@ -144,7 +144,7 @@ impl<A: Actor> RunningActor<A> {
             actor: self.activation.id.clone(),
             epoch: self.activation.epoch,
             seq,
-            kind_version: A::VERSION,
+            kind_version: self.activation.kind.version(),
             bytes: vec![],
             sessions,
             copies: self.activation.policy.copies,
@@ -177,7 +177,7 @@ impl<A: Actor> RunningActor<A> {
             crate::warn!(actor = %self.activation.id, %error, "the state cannot be encoded");
             let since_ms = millis(now.since(failing.since));
             let (actor, why) = (self.activation.id.clone(), error.to_owned());
-            self.ctx.reliable().tell(Event::CheckpointsFail { actor, why, since_ms });
+            self.instance.ctx().reliable().tell(Event::CheckpointsFail { actor, why, since_ms });
         }
     }
 
@@ -195,7 +195,7 @@ impl<A: Actor> RunningActor<A> {
                 self.activation.note_saved(self.checkpoints.is_dirty().then_some(self.taken_at));
                 (self.failing, self.unsaved) = (None, 0);
                 self.activation.note_encoding_error(None);
-                self.ctx.reliable().mark_pending();
+                self.instance.ctx().reliable().mark_pending();
             }
             Err(SaveError::Fenced) => return Err(End::Superseded),
             Err(SaveError::Codec(_)) if self.proof.may_try_again() => {
@@ -239,8 +239,8 @@ impl<A: Actor> RunningActor<A> {
     /// that is a change.
     pub(super) fn note_age(&mut self) {
         let now = self.activation.gate.now();
-        let ages =
-            self.ctx.timers().age_by(now).is_some() || self.ctx.late().is_some_and(|late| late.is_owing());
+        let ages = self.instance.ctx().timers().age_by(now).is_some()
+            || self.instance.ctx().late().is_some_and(|late| late.is_owing());
         if !self.checkpoints.is_dirty() && now > self.saved_at && ages {
             self.checkpoints.changed(|| now);
         }

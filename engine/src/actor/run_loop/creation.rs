@@ -10,8 +10,7 @@ use std::task::{Context as Task, Poll, ready};
 use tokio::sync::oneshot;
 
 use crate::actor::activation::ActivationState;
-use crate::actor::api::Actor;
-use crate::actor::context::Context;
+use crate::actor::instance::{ActorInstance, Hook};
 use crate::actor::lease_gate::Retired;
 use crate::actor::mailbox::{After, Envelope, HandlerFuture, telling};
 use crate::actor::reply::Withheld;
@@ -45,9 +44,9 @@ impl Withheld for CreationReply {
 /// It is told like a message.
 struct Begin;
 
-impl<A: Actor> Envelope<A> for Begin {
-    fn open<'a>(&mut self, actor: &'a mut A, ctx: &'a mut Context<A>) -> HandlerFuture<'a> {
-        telling(async move { actor.on_created(ctx).await })
+impl Envelope for Begin {
+    fn open<'a>(&mut self, instance: &'a mut dyn ActorInstance) -> HandlerFuture<'a> {
+        telling(instance.run_hook(Hook::Created))
     }
 
     fn refuse(&mut self, _: CallError) {}
@@ -67,11 +66,11 @@ async fn before_life(activation: &ActivationState, begins: HandlerFuture<'_>) ->
     poll_fn(poll).await.unwrap_or(After::Retired)
 }
 
-impl<A: Actor> RunningActor<A> {
+impl RunningActor {
     pub(super) async fn come_into_being(&mut self, creation: Creation) -> Result<(), End> {
         let Creation { state, version, created } = creation;
         // A checkpoint is labeled with this program's version, so it cannot reuse the bytes of another.
-        let ended = self.begin_life((version == A::VERSION).then_some(state)).await?;
+        let ended = self.begin_life((version == self.activation.kind.version()).then_some(state)).await?;
         let Some(why) = ended else {
             self.release_when_subscribed(Box::new(CreationReply(created)));
             return Ok(());
@@ -84,10 +83,10 @@ impl<A: Actor> RunningActor<A> {
     /// Why it cannot be.
     async fn begin_life(&mut self, state: Option<Bytes>) -> Result<Option<Reason>, End> {
         self.checkpoints.begin_life();
-        self.ctx.reliable().begin_life();
-        self.ctx.begin(self.checkpoints.next_number(), false, false);
+        self.instance.ctx().reliable().begin_life();
+        self.instance.ctx().begin(self.checkpoints.next_number(), false, false);
         self.activation.note_handling(Some(self.activation.gate.now()));
-        let after = before_life(&self.activation, Begin.open(&mut self.actor, &mut self.ctx)).await;
+        let after = before_life(&self.activation, Begin.open(&mut *self.instance)).await;
         self.activation.note_handling(None);
         match after {
             After::Panicked(text) => return Ok(Some(Reason::Panicked(text))),
@@ -95,10 +94,10 @@ impl<A: Actor> RunningActor<A> {
             _ => {}
         }
         self.checkpoints.changed(|| self.activation.gate.now());
-        let asked = self.ctx.take_requests();
+        let asked = self.instance.ctx().take_requests();
         self.apply_requests(&asked);
         // What nobody has touched need not be written again.
-        self.as_created = state.filter(|_| self.ctx.is_untouched());
+        self.as_created = state.filter(|_| self.instance.ctx().is_untouched());
         let why = self.flush().await?;
         Ok(why.map(|why| Reason::Codec(format!("checkpoint: {why}"))))
     }

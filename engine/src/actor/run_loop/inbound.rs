@@ -1,7 +1,6 @@
 //! Reliable messages: those that come, and what became of those that left.
 
-use crate::actor::api::Actor;
-use crate::actor::context::Context;
+use crate::actor::instance::{ActorInstance, Hook};
 use crate::actor::mailbox::{Envelope, HandlerFuture, keeps_none, telling};
 use crate::actor::reliable::batch::{InboundBatch, Opened};
 use crate::actor::reliable::link::Undelivered;
@@ -18,17 +17,17 @@ use crate::limits::{
 };
 use crate::protocol::reliable::{MessageSource, ReliableMessage};
 
-impl<A: Actor> RunningActor<A> {
-    pub(super) fn begin(&mut self, mut batch: InboundBatch<A>) {
+impl RunningActor {
+    pub(super) fn begin(&mut self, mut batch: InboundBatch) {
         self.fast_path = FastPath::default();
-        if !self.ctx.reliable().hear(&batch) {
+        if !self.instance.ctx().reliable().hear(&batch) {
             return;
         }
         // An acknowledged message never comes again. It is not in the session table if it became a dead letter while
         // the kind had no checkpoints.
         if let Some(first) = batch.items.front_mut()
             && (1..=batch.answered).contains(&first.reliable.after)
-            && !self.ctx.reliable().is_next(&batch.from, &first.reliable)
+            && !self.instance.ctx().reliable().is_next(&batch.from, &first.reliable)
         {
             first.reliable.after = 0;
         }
@@ -40,14 +39,14 @@ impl<A: Actor> RunningActor<A> {
 
     /// An actor without checkpoints can never take a message exactly once, so each becomes a dead letter, unless a
     /// newer program may give the kind checkpoints.
-    pub(super) async fn refuse_without_checkpoints(&mut self, mut batch: Box<InboundBatch<A>>) {
+    pub(super) async fn refuse_without_checkpoints(&mut self, mut batch: Box<InboundBatch>) {
         self.fast_path = FastPath::default();
         // A receipt also covers all earlier messages, so the sender must have their errors first.
         let is_early = batch.items.front().is_some_and(|first| first.reliable.after > batch.answered);
-        if !self.ctx.reliable().hear(&batch) || is_early {
+        if !self.instance.ctx().reliable().hear(&batch) || is_early {
             return;
         }
-        let why = CallError::not_executed(keeps_none::<A>());
+        let why = CallError::not_executed(keeps_none(self.activation.kind.name()));
         if !batch.items.is_empty() && self.must_postpone(&mut batch, &why).await {
             return;
         }
@@ -73,17 +72,17 @@ impl<A: Actor> RunningActor<A> {
         let Some(opened) = has_room.then(|| batch.items.pop_front()).flatten() else {
             return self.confirm(batch).await;
         };
-        let (accepts, name) = (self.queue.beside().accepts, &opened.reliable.message);
+        let (accepts, name) = (self.queue.beside().accepts.as_ref(), &opened.reliable.message);
         let mut must_wait =
-            accepts.is_some_and(|accepts| !accepts(&self.actor, &self.ctx, name, batch.precedes_barrier));
+            accepts.is_some_and(|accepts| !accepts(&*self.instance, name, batch.precedes_barrier));
         // A message that a newer program has handled already only needs its receipt.
         if let Some(why) = opened.letter.as_ref().err()
             && !must_wait
-            && self.ctx.reliable().is_next(&batch.from, &opened.reliable)
+            && self.instance.ctx().reliable().is_next(&batch.from, &opened.reliable)
         {
             must_wait = Box::pin(self.must_postpone(&mut batch, why)).await;
             if must_wait && made(Mistake::PostponedMessageTaken) {
-                drop(self.ctx.reliable().admit(&batch.from, &opened.reliable));
+                drop(self.instance.ctx().reliable().admit(&batch.from, &opened.reliable));
             }
         }
         if must_wait || self.awaits_room(&batch.from, &opened.reliable) {
@@ -91,10 +90,10 @@ impl<A: Actor> RunningActor<A> {
             return if batch.handled >= batch.first { self.confirm(batch).await } else { Ok(()) };
         }
         let seq = opened.reliable.seq;
-        match self.ctx.reliable().admit(&batch.from, &opened.reliable) {
+        match self.instance.ctx().reliable().admit(&batch.from, &opened.reliable) {
             InboundDecision::Refuse => return Ok(()),
             InboundDecision::Full => {
-                self.ctx.reliable().link().report_wait(
+                self.instance.ctx().reliable().link().report_wait(
                     format!(
                         "the actor {} to have fewer than {MAX_SESSIONS} live senders",
                         self.activation.id
@@ -122,7 +121,7 @@ impl<A: Actor> RunningActor<A> {
     }
 
     /// The sender waits for a checkpoint that holds what was handled.
-    pub(super) async fn confirm(&mut self, mut batch: InboundBatch<A>) -> Result<(), End> {
+    pub(super) async fn confirm(&mut self, mut batch: InboundBatch) -> Result<(), End> {
         // Only the barrier of plain calls has this number. The tasks that made them must not wait forever.
         if batch.last == 0
             && let Some(why) = self.lasting_codec_error()
@@ -131,7 +130,8 @@ impl<A: Actor> RunningActor<A> {
             Box::new(batch.ack.with(batch.errors, None)).release();
             return Ok(());
         }
-        let (up_to, mut replies) = self.ctx.reliable().replies(&batch.from, batch.first, batch.handled);
+        let (up_to, mut replies) =
+            self.instance.ctx().reliable().replies(&batch.from, batch.first, batch.handled);
         batch.errors.retain(|number, _| *number <= up_to);
         replies.append(&mut batch.errors);
         let ack = batch.ack.with(replies, (up_to < batch.last).then_some(up_to));
@@ -142,12 +142,12 @@ impl<A: Actor> RunningActor<A> {
     }
 
     /// How long the reply is.
-    async fn handle_reliable(&mut self, from: &MessageSource, opened: Opened<A>) -> Result<usize, End> {
+    async fn handle_reliable(&mut self, from: &MessageSource, opened: Opened) -> Result<usize, End> {
         let Opened { reliable, letter, reply } = opened;
         let seq = reliable.seq;
         let poison = self.activation.restarts().is_poison(from, seq);
         let can_wait = !self.blocks_outbox(from);
-        self.ctx.reliable().note_source(from, self.checkpoints.next_number());
+        self.instance.ctx().reliable().note_source(from, self.checkpoints.next_number());
         match letter {
             Ok(_) if poison => {
                 let why = format!("{MAX_PANICS_PER_MESSAGE} times");
@@ -159,7 +159,7 @@ impl<A: Actor> RunningActor<A> {
             Err(why) => self.dead_letter(from, reliable, why),
             Ok(mut letter) => match self.open(&mut *letter, true).await {
                 Err(End::Panicked(text)) => {
-                    let outbox_limit = self.ctx.reliable().limit_for_retry().filter(|_| can_wait);
+                    let outbox_limit = self.instance.ctx().reliable().limit_for_retry().filter(|_| can_wait);
                     self.activation.restarts().suspect(from, seq, outbox_limit);
                     return Err(End::Panicked(text));
                 }
@@ -169,14 +169,14 @@ impl<A: Actor> RunningActor<A> {
         let mut bytes = 0;
         if let Some(reply) = reply.and_then(|slot| slot.take()) {
             bytes = reply.as_ref().map_or(0, |reply| reply.len());
-            self.ctx.reliable().remember(from, seq, reply);
+            self.instance.ctx().reliable().remember(from, seq, reply);
         }
         self.note_reliable();
         Ok(bytes)
     }
 
     pub(super) fn dead_letter(&mut self, from: &MessageSource, reliable: ReliableMessage, why: CallError) {
-        self.ctx.reliable().dead_letter(from, reliable, why);
+        self.instance.ctx().reliable().dead_letter(from, reliable, why);
         self.checkpoints.changed(|| self.activation.gate.now());
     }
 
@@ -186,8 +186,8 @@ impl<A: Actor> RunningActor<A> {
             self.keep_restore_point().await?;
         }
         let (now, number) = (self.activation.gate.now(), self.checkpoints.next_number());
-        let follow = self.ctx.reliable().returned(returned, now, number);
-        self.activation.note_drained(self.ctx.reliable().is_drained());
+        let follow = self.instance.ctx().reliable().returned(returned, now, number);
+        self.activation.note_drained(self.instance.ctx().reliable().is_drained());
         match follow {
             Follow::Nothing => {}
             Follow::Arrived(..) => {
@@ -207,10 +207,9 @@ impl<A: Actor> RunningActor<A> {
 }
 
 /// What the actor is told of messages that did not arrive is a message too.
-impl<A: Actor> Envelope<A> for Undelivered {
-    fn open<'a>(&mut self, actor: &'a mut A, ctx: &'a mut Context<A>) -> HandlerFuture<'a> {
-        let what = self.clone();
-        telling(async move { actor.on_undelivered(what, ctx).await })
+impl Envelope for Undelivered {
+    fn open<'a>(&mut self, instance: &'a mut dyn ActorInstance) -> HandlerFuture<'a> {
+        telling(instance.run_hook(Hook::Undelivered(self.clone())))
     }
 
     fn refuse(&mut self, _: CallError) {}

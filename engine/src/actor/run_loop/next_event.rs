@@ -6,8 +6,7 @@ use tokio::sync::oneshot;
 use tokio::task::coop::has_budget_remaining;
 
 use super::side_waker::SideWaker;
-use crate::actor::api::Actor;
-use crate::actor::mailbox::{Mailbox, MailboxItem};
+use crate::actor::mailbox::MailboxItem;
 use crate::actor::reliable::sender::Returned;
 use crate::actor::run_loop::checkpointing::unanswered;
 use crate::actor::run_loop::{Finished, RunningActor};
@@ -15,8 +14,8 @@ use crate::actor::saver::SaveError;
 use crate::clock::Mono;
 
 /// Small, because each message goes this way: what is rare is on the heap.
-pub(super) enum NextEvent<A: Actor> {
-    Item(MailboxItem<A>),
+pub(super) enum NextEvent {
+    Item(MailboxItem),
     /// One more message of the batch at hand.
     Reliable,
     /// The time of a message to itself has come.
@@ -40,9 +39,9 @@ pub(super) struct FastPath {
     until: Mono,
 }
 
-impl<A: Actor> RunningActor<A> {
+impl RunningActor {
     /// Messages first: what else there is, is looked at only if it may be there.
-    pub(super) fn poll_next(&mut self, task: &mut Task<'_>) -> Poll<NextEvent<A>> {
+    pub(super) fn poll_next(&mut self, task: &mut Task<'_>) -> Poll<NextEvent> {
         let is_own = self.side.as_ref().is_some_and(|side| side.wakes(task.waker()));
         let next = if is_own && self.is_on_fast_path() {
             self.queue
@@ -76,7 +75,7 @@ impl<A: Actor> RunningActor<A> {
     }
 
     /// `side` is whom all but the mailbox wakes.
-    fn look_around(&mut self, side: &mut Task<'_>, task: &mut Task<'_>) -> Poll<NextEvent<A>> {
+    fn look_around(&mut self, side: &mut Task<'_>, task: &mut Task<'_>) -> Poll<NextEvent> {
         self.fast_path = FastPath::default();
         // Whoever asks for the end says so first, and wakes whom this has told: most looks need not touch it.
         if !self.finish_wakes || self.activation.is_to_end() {
@@ -91,15 +90,16 @@ impl<A: Actor> RunningActor<A> {
         if let Some(result) = poll_once(&mut self.saving, side) {
             return Poll::Ready(NextEvent::Saved(result.unwrap_or_else(|_| Err(unanswered()))));
         }
-        if let Poll::Ready(returned) = self.ctx.reliable().poll_returned(side) {
+        if let Poll::Ready(returned) = self.instance.ctx().reliable().poll_returned(side) {
             return Poll::Ready(NextEvent::Returned(Box::new(returned)));
         }
-        let stalled = self.ctx.reliable().stalls_until(|| self.activation.gate.now());
+        let stalled = self.instance.ctx().reliable().stalls_until(|| self.activation.gate.now());
         // Replies that wait are bounded like the mailbox: past that, messages wait there.
-        let is_full = self.checkpoints.waiting() >= Mailbox::<A>::capacity();
+        let is_full = self.checkpoints.waiting() >= self.queue.beside().capacity;
         let is_closed = is_full || stalled.is_some() || self.draining.is_some();
         // One that is to end here finds its durable timers where it goes on.
-        let rings_at = self.ctx.timers().fires_at().filter(|_| !is_closed && self.finishing.is_none());
+        let rings_at =
+            self.instance.ctx().timers().fires_at().filter(|_| !is_closed && self.finishing.is_none());
         let paused_until = self.outbox_wait.as_ref().map_or(Mono(0), |wait| wait.timers_paused_until);
         let rings_at = rings_at.map(|at| at.max(paused_until));
         let is_timer_due = rings_at.is_some_and(|at| at <= self.now());
@@ -120,7 +120,7 @@ impl<A: Actor> RunningActor<A> {
         if is_timer_due && !rings_last && self.now() >= self.messages_first_until {
             return Poll::Ready(NextEvent::Timer);
         }
-        if self.ctx.watches().poll_changes(side).is_ready() {
+        if self.instance.ctx().watches().poll_changes(side).is_ready() {
             return Poll::Ready(NextEvent::Rung);
         }
         if self.batch.is_some() {
@@ -144,7 +144,7 @@ impl<A: Actor> RunningActor<A> {
     fn alarm_at(&mut self, stalled: Option<Mono>, rings_at: Option<Mono>) -> Option<Mono> {
         let finishing = self.finishing.as_ref().map(|(_, until)| *until);
         let (due, retries) = (self.checkpoints.due_at(), self.draining.and_then(|stop| stop.lingers_until));
-        let alarms = [due, self.ctx.reliable().wakes_at(), stalled, finishing, rings_at, retries];
+        let alarms = [due, self.instance.ctx().reliable().wakes_at(), stalled, finishing, rings_at, retries];
         alarms.into_iter().flatten().min()
     }
 }

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use crate::actor::api::Actor;
 use crate::actor::restart_backoff::RestartBackoff;
 use crate::actor::run_loop::{End, RunningActor};
 use crate::clock::Mono;
@@ -28,14 +27,16 @@ impl OutboxWait {
     }
 }
 
-impl<A: Actor> RunningActor<A> {
+impl RunningActor {
     /// Whether a message must stay with its sender until the outbox has more room.
     pub(super) fn awaits_room(&mut self, from: &MessageSource, message: &ReliableMessage) -> bool {
-        if self.outbox_wait.is_none() || !self.ctx.reliable().is_next(from, message) {
+        if self.outbox_wait.is_none() || !self.instance.ctx().reliable().is_next(from, message) {
             return false;
         }
         let limit = self.activation.restarts().outbox_limit(from, message.seq);
-        limit.is_some_and(|limit| !self.blocks_outbox(from) && self.ctx.reliable().must_wait_for_room(limit))
+        limit.is_some_and(|limit| {
+            !self.blocks_outbox(from) && self.instance.ctx().reliable().must_wait_for_room(limit)
+        })
     }
 
     /// Whether waiting would free no room, because the outbox holds only the next message of `from` and those behind
@@ -44,7 +45,7 @@ impl<A: Actor> RunningActor<A> {
         if self.outbox_wait.is_none() {
             return false;
         }
-        let reliable = self.ctx.reliable();
+        let reliable = self.instance.ctx().reliable();
         from == reliable.me() && reliable.outbox().backlog().all(|(to, _)| *to == self.activation.id)
     }
 
@@ -52,14 +53,14 @@ impl<A: Actor> RunningActor<A> {
     pub(super) async fn ring_if_room(&mut self) -> Result<(), End> {
         if let Some(wait) = &mut self.outbox_wait
             && let Some(limit) = wait.timer_limit
-            && self.ctx.reliable().must_wait_for_room(limit)
+            && self.instance.ctx().reliable().must_wait_for_room(limit)
         {
             wait.timers_paused_until = self.activation.gate.now() + TIMER_RETRY;
             return Ok(());
         }
         let rung = self.ring().await;
         if let Err(End::Panicked(_)) = &rung {
-            if let Some(limit) = self.ctx.reliable().limit_for_retry() {
+            if let Some(limit) = self.instance.ctx().reliable().limit_for_retry() {
                 self.activation.restarts().excuse_timer(limit);
             }
         } else if self.outbox_wait.as_mut().and_then(|wait| wait.timer_limit.take()).is_some() {

@@ -1,7 +1,6 @@
 //! Messages that this program cannot read, but a newer one may. They stay with their sender, and timers stay set,
 //! until the actor runs in the newer program or the operator finalizes the current one.
 
-use crate::actor::api::Actor;
 use crate::actor::reliable::batch::InboundBatch;
 use crate::actor::run_loop::RunningActor;
 use crate::canary::{Mistake, made};
@@ -12,10 +11,10 @@ use crate::protocol::event::Event;
 /// retries of a sender could otherwise take up all of its time.
 const CATCH_UP_PAUSE_FACTOR: u32 = 8;
 
-impl<A: Actor> RunningActor<A> {
+impl RunningActor {
     /// Whether a message of this batch that cannot be handled must stay with its sender. Otherwise it may become a
     /// dead letter.
-    pub(super) async fn must_postpone(&mut self, batch: &mut InboundBatch<A>, why: &CallError) -> bool {
+    pub(super) async fn must_postpone(&mut self, batch: &mut InboundBatch, why: &CallError) -> bool {
         // The sender may run a newer program whose admission this peer has not applied yet.
         if !batch.has_caught_up && !self.is_outdated() && !made(Mistake::DeadLetterFromStaleTable) {
             if !self.catch_up().await {
@@ -32,12 +31,12 @@ impl<A: Actor> RunningActor<A> {
 
     /// Whether a newer program may have written messages or timers, as far as this peer knows.
     pub(super) fn is_outdated(&self) -> bool {
-        self.ctx.directory().is_outdated()
+        self.instance.ctx_ref().directory().is_outdated()
     }
 
     pub(super) fn report_postponed(&mut self, why: &CallError) {
         let actor = self.activation.id.clone();
-        self.ctx.reliable().tell(Event::Postponed { actor, why: why.reason.to_string() });
+        self.instance.ctx().reliable().tell(Event::Postponed { actor, why: why.reason.to_string() });
     }
 
     async fn catch_up(&mut self) -> bool {
@@ -45,7 +44,7 @@ impl<A: Actor> RunningActor<A> {
         if begun < self.next_catch_up {
             return false;
         }
-        let caught_up = self.ctx.directory().catch_up();
+        let caught_up = self.instance.ctx().directory().catch_up();
         let has_caught_up = caught_up.await;
         self.now = None;
         if !has_caught_up {

@@ -5,7 +5,6 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::time::Duration;
 
-use crate::actor::api::Actor;
 use crate::actor::mailbox::Envelope;
 use crate::actor::reliable::link::Undelivered;
 use crate::actor::run_loop::next_event::FastPath;
@@ -36,7 +35,7 @@ impl<'a> Redelivery<'a> {
     }
 }
 
-impl<A: Actor> RunningActor<A> {
+impl RunningActor {
     /// Delivers the message of the timer that is due first.
     pub(super) async fn ring(&mut self) -> Result<(), End> {
         // A timer that its handler sets again is always due, and must not monopolize the thread.
@@ -46,8 +45,8 @@ impl<A: Actor> RunningActor<A> {
             self.keep_restore_point().await?;
         }
         let begun = self.now();
-        let Some((id, is_durable)) = self.ctx.timers().first() else { return Ok(()) };
-        let Some((name, payload)) = self.ctx.timers().due(begun) else { return Ok(()) };
+        let Some((id, is_durable)) = self.instance.ctx().timers().first() else { return Ok(()) };
+        let Some((name, payload)) = self.instance.ctx().timers().due(begun) else { return Ok(()) };
         let read = self.queue.beside().get(name).map(|readers| readers.read(payload));
         let read = read.unwrap_or_else(|| Err(CallError::not_executed(Reason::NotHandled(name.to_owned()))));
         // The member table is recent enough: it has the admission of every host that ran the actor before.
@@ -56,11 +55,11 @@ impl<A: Actor> RunningActor<A> {
             && self.is_outdated()
         {
             self.report_postponed(why);
-            self.ctx.timers().postpone(id, begun + POSTPONED_TIMER_RETRY);
+            self.instance.ctx().timers().postpone(id, begun + POSTPONED_TIMER_RETRY);
             self.has_rung = true;
             return Ok(());
         }
-        let Some((name, payload)) = self.ctx.timers().fire(begun) else { return Ok(()) };
+        let Some((name, payload)) = self.instance.ctx().timers().fire(begun) else { return Ok(()) };
         // Other timers return only if the actor sets them again, and then have a new id.
         let what = Redelivery::new(&name, &payload, is_durable.then_some(id));
         let is_handled = match read {
@@ -73,7 +72,7 @@ impl<A: Actor> RunningActor<A> {
         self.rollback.protect_change(begun);
         if !is_handled {
             // A periodic timer would fail in the same way at every tick.
-            self.ctx.timers().cancel(id);
+            self.instance.ctx().timers().cancel(id);
         }
         // An outage is not work of the timer, and must not postpone its next tick by as long again.
         let took = self.now().since(begun.max(self.activation.gate.opened_at()));
@@ -91,8 +90,8 @@ impl<A: Actor> RunningActor<A> {
             self.keep_restore_point().await?;
         }
         let now = self.activation.gate.now();
-        let changes = self.ctx.watches().changes(now);
-        if self.ctx.watches().take_late_baseline() {
+        let changes = self.instance.ctx().watches().changes(now);
+        if self.instance.ctx().watches().take_late_baseline() {
             self.checkpoints.amend(now);
         }
         for mut change in changes {
@@ -114,11 +113,7 @@ impl<A: Actor> RunningActor<A> {
     }
 
     /// Runs the handler, unless it has panicked too often in a row on this message. Returns whether it ran.
-    async fn open_guarded(
-        &mut self,
-        letter: &mut dyn Envelope<A>,
-        what: Redelivery<'_>,
-    ) -> Result<bool, End> {
+    async fn open_guarded(&mut self, letter: &mut dyn Envelope, what: Redelivery<'_>) -> Result<bool, End> {
         let panics = self.activation.restarts().panics_of(what.key);
         if panics >= MAX_PANICS_PER_MESSAGE {
             match self.activation.keeps_checkpoints() {
@@ -144,7 +139,7 @@ impl<A: Actor> RunningActor<A> {
     /// Records a dead letter whose sender is the actor itself.
     fn reject(&mut self, Redelivery { name, payload, .. }: Redelivery<'_>, why: CallError) {
         let (message, payload) = (name.to_owned(), payload.to_vec().into());
-        let me = self.ctx.reliable().me().clone();
+        let me = self.instance.ctx().reliable().me().clone();
         self.dead_letter(&me, ReliableMessage { seq: 0, after: 0, message, payload, is_ask: false }, why);
         self.rollback.expose();
         self.request_checkpoint();

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use crate::actor::api::Actor;
 use crate::actor::policy::CheckpointPolicy;
 use crate::actor::read_back::WrittenState;
 use crate::actor::restart_backoff::RestartBackoff;
@@ -76,7 +75,7 @@ impl Rollback {
     }
 }
 
-impl<A: Actor> RunningActor<A> {
+impl RunningActor {
     /// Whether the policy calls for a checkpoint that has not been taken, because the previous one is in flight.
     pub(super) fn is_behind_policy(&self) -> bool {
         let exposed = self.rollback.exposed;

@@ -4,7 +4,6 @@
 use std::task::{Context as Task, Poll, ready};
 use std::time::Duration;
 
-use crate::actor::api::Actor;
 use crate::actor::mailbox::{Envelope, MailboxItem};
 use crate::actor::reliable::batch::InboundBatch;
 use crate::actor::run_loop::next_event::NextEvent;
@@ -35,7 +34,7 @@ impl StopRequest {
     }
 }
 
-impl<A: Actor> RunningActor<A> {
+impl RunningActor {
     pub(super) fn begin_stop(&mut self) {
         if self.draining.is_some() {
             return;
@@ -43,9 +42,9 @@ impl<A: Actor> RunningActor<A> {
         let since = self.activation.gate.now();
         let number = self.checkpoints.next_number();
         self.draining = Some(StopRequest { since, number, lingers_until: None });
-        self.ctx.reliable().close();
+        self.instance.ctx().reliable().close();
         self.checkpoints.changed(|| since);
-        if !self.ctx.reliable().is_drained() || self.has_unsent_replies() {
+        if !self.instance.ctx().reliable().is_drained() || self.has_unsent_replies() {
             self.checkpoints.want();
         }
     }
@@ -54,20 +53,24 @@ impl<A: Actor> RunningActor<A> {
     pub(in crate::actor) fn take_final_inbox(&mut self) -> Inbox {
         let is_durable = self.draining.is_some_and(|request| self.checkpoints.durable() >= request.number);
         // Receipts may have to wait for subscriptions that are still in the outbox.
-        if is_durable && self.ctx.reliable().is_drained() {
-            self.ctx.reliable().take_inbox()
+        if is_durable && self.instance.ctx().reliable().is_drained() {
+            self.instance.ctx().reliable().take_inbox()
         } else {
             Inbox::default()
         }
     }
 
     fn has_unsent_replies(&self) -> bool {
-        self.ctx.late().is_some_and(|callers| callers.has_unsent())
+        self.instance.ctx_ref().late().is_some_and(|callers| callers.has_unsent())
     }
 
     /// Whether this is the retry of a call whose deferred reply is kept.
-    fn is_answered(&self, letter: &dyn Envelope<A>) -> bool {
-        self.ctx.late().zip(letter.call_id()).is_some_and(|(callers, id)| callers.has_answered(id))
+    fn is_answered(&self, letter: &dyn Envelope) -> bool {
+        self.instance
+            .ctx_ref()
+            .late()
+            .zip(letter.call_id())
+            .is_some_and(|(callers, id)| callers.has_answered(id))
     }
 
     /// Ends the actor once its replies and reliable messages have left.
@@ -84,12 +87,12 @@ impl<A: Actor> RunningActor<A> {
         if lingers {
             return Ok(());
         }
-        if !self.ctx.reliable().is_drained() {
+        if !self.instance.ctx().reliable().is_drained() {
             // Messages wait for a checkpoint. If the state cannot be encoded, there will never be one.
             if self.failing.is_none() || self.activation.gate.now().since(since) < STOP_DRAIN_DEADLINE {
                 return Ok(());
             }
-            self.ctx.reliable().report_unsent();
+            self.instance.ctx().reliable().report_unsent();
         }
         // A peer that is leaving may be gone before the log has the stop. If the log would accept a stale stop, every
         // later activation must know of the request, so that it does no work that the stop would delete.
@@ -101,17 +104,17 @@ impl<A: Actor> RunningActor<A> {
 
     /// Rejects incoming messages and waiting calls once no failure can undo the stop. The wait for the outbox may be
     /// long, and two stopping actors that sent each other messages would otherwise wait forever.
-    pub(super) fn poll_rejecting(&mut self, task: &mut Task<'_>) -> Poll<NextEvent<A>> {
+    pub(super) fn poll_rejecting(&mut self, task: &mut Task<'_>) -> Poll<NextEvent> {
         if self.draining.is_none_or(|request| self.checkpoints.durable() < request.number) {
             return Poll::Pending;
         }
-        if let Some(callers) = self.ctx.late() {
+        if let Some(callers) = self.instance.ctx().late() {
             callers.fail_waiting();
         }
         loop {
             match ready!(self.queue.poll_next(task, self.activation.inline.number())) {
                 Some(MailboxItem::Batch(batch)) => {
-                    let reliable = self.ctx.reliable();
+                    let reliable = self.instance.ctx().reliable();
                     let handled = batch.items.iter().map(|item| &item.reliable);
                     let handled = handled.take_while(|message| reliable.has_handled(&batch.from, message));
                     match handled.last().map(|message| message.seq) {

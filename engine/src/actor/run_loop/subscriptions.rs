@@ -3,8 +3,6 @@
 //!
 //! A subscription is a barrier in the outbox, which also holds back the reliable messages sent after it.
 
-use crate::actor::api::Actor;
-use crate::actor::mailbox::Mailbox;
 use crate::actor::reliable::batch::Ack;
 use crate::actor::reply::Withheld;
 use crate::actor::run_loop::{End, RunningActor};
@@ -36,15 +34,15 @@ pub(super) fn receipt_for(sender: &MessageSource, ack: Ack) -> Box<dyn Withheld>
     }
 }
 
-impl<A: Actor> RunningActor<A> {
+impl RunningActor {
     /// Sends a reply now, or when the subscriptions made so far are confirmed.
     pub(super) fn release_when_subscribed(&mut self, reply: Box<dyn Withheld>) {
-        let barrier = self.ctx.reliable().outbox().newest_barrier();
+        let barrier = self.instance.ctx().reliable().outbox().newest_barrier();
         let Some(barrier) = barrier.filter(|_| reply.waits_for_subscriptions()) else {
             return reply.release();
         };
         // Closing the mailbox instead would keep out the messages of the topic that the actor is waiting for.
-        if self.subscribing.len() >= Mailbox::<A>::capacity() {
+        if self.subscribing.len() >= self.queue.beside().capacity {
             let why = "the actor is waiting for a topic to confirm its subscription";
             return reply.fail(CallError::executed(Reason::Unavailable(why.into())));
         }
@@ -55,12 +53,14 @@ impl<A: Actor> RunningActor<A> {
     /// deadline bounds the wait.
     pub(super) fn must_wait_for_subscriptions(&mut self) -> bool {
         let has_replies = !self.subscribing.is_empty() || self.checkpoints.waiting() > 0;
-        self.finishing.is_some() && has_replies && self.ctx.reliable().outbox().newest_barrier().is_some()
+        self.finishing.is_some()
+            && has_replies
+            && self.instance.ctx().reliable().outbox().newest_barrier().is_some()
     }
 
     /// Sends the replies whose subscriptions have been confirmed.
     pub(super) async fn release_subscribed(&mut self) -> Result<(), End> {
-        let oldest = self.ctx.reliable().outbox_mut().clear_barriers().unwrap_or(u64::MAX);
+        let oldest = self.instance.ctx().reliable().outbox_mut().clear_barriers().unwrap_or(u64::MAX);
         while let Some((_, reply)) = self.subscribing.pop_front_if(|(barrier, _)| *barrier < oldest) {
             self.activation.clear().await?;
             reply.release();
