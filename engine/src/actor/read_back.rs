@@ -4,6 +4,8 @@
 //! from the actor, and only if there is anything in it that none had that was read before (see [`Shapes`]). What that
 //! cannot tell, such as numbers that a type refuses to read, is found because a few others are read as well.
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use std::sync::{Arc, Mutex};
 
 use crate::actor::api::{Actor, Snapshot};
@@ -212,18 +214,24 @@ pub(crate) async fn encode_new<A: Actor>(actor: A, limit: usize) -> Result<Vec<u
     encode_erased(Box::new(actor), limit).await
 }
 
-async fn encode_erased(actor: Box<dyn ErasedState>, limit: usize) -> Result<Vec<u8>, CodecError> {
-    let mut proof = Proof::default();
-    loop {
-        let work = match proof.write(&*actor, limit, Mono::default, |_| Vec::new())? {
-            WrittenState::Now(bytes) => return Ok(bytes),
-            WrittenState::Later(work) => work,
-        };
-        match run_blocking(work).await.map_err(CodecError::new)? {
-            Err(_) if proof.may_try_again() => {}
-            result => return result,
+fn encode_erased(
+    actor: Box<dyn ErasedState>,
+    limit: usize,
+) -> BoxFuture<'static, Result<Vec<u8>, CodecError>> {
+    async move {
+        let mut proof = Proof::default();
+        loop {
+            let work = match proof.write(&*actor, limit, Mono::default, |_| Vec::new())? {
+                WrittenState::Now(bytes) => return Ok(bytes),
+                WrittenState::Later(work) => work,
+            };
+            match run_blocking(work).await.map_err(CodecError::new)? {
+                Err(_) if proof.may_try_again() => {}
+                result => return result,
+            }
         }
     }
+    .boxed()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@
 mod departure;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -181,27 +182,30 @@ pub fn finish<A: Actor, R: Serialize>(ctx: &mut Context<A>, result: &R) -> Resul
 
 impl Job {
     /// Joins the job's current run, or starts the next run of a failed job.
-    pub(super) async fn begin_run(&self) -> Result<(), JobError> {
-        let wait = self.host().track_wait();
-        loop {
-            match self.declare(ProcessStance::Begins).await? {
-                RunVerdict::Running(run) => break self.inner.end.run.store(run, Ordering::Release),
-                RunVerdict::Failed { run, why } => {
-                    self.inner.end.run.store(run, Ordering::Release);
-                    return Err(self.end_failed(why).await);
+    pub(super) fn begin_run(&self) -> BoxFuture<'_, Result<(), JobError>> {
+        async move {
+            let wait = self.host().track_wait();
+            loop {
+                match self.declare(ProcessStance::Begins).await? {
+                    RunVerdict::Running(run) => break self.inner.end.run.store(run, Ordering::Release),
+                    RunVerdict::Failed { run, why } => {
+                        self.inner.end.run.store(run, Ordering::Release);
+                        return Err(self.end_failed(why).await);
+                    }
+                    _ => wait.set(WaitCause::new(
+                        BlockerKind::Program,
+                        "the processes of the job's failed run to exit",
+                        "Stop them. The job is then retried.",
+                    )),
                 }
-                _ => wait.set(WaitCause::new(
-                    BlockerKind::Program,
-                    "the processes of the job's failed run to exit",
-                    "Stop them. The job is then retried.",
-                )),
+                sleep(self.host().timing().heartbeat).await;
             }
-            sleep(self.host().timing().heartbeat).await;
+            drop(wait);
+            self.find_stored_outcome().await?;
+            self.host().spawn_control(Self::unowned(self.inner.clone()).watch_for_failure());
+            Ok(())
         }
-        drop(wait);
-        self.find_stored_outcome().await?;
-        self.host().spawn_control(Self::unowned(self.inner.clone()).watch_for_failure());
-        Ok(())
+        .boxed()
     }
 
     /// The number of this run, counted from 0. It increases when a failed job is started again.
@@ -244,7 +248,8 @@ impl Job {
     }
 
     /// Repeats a proposal to end the job for as long as a newer program is to decide.
-    pub(super) async fn propose(&self, stance: ProcessStance) -> Result<RunVerdict, JobError> {
+    pub(super) fn propose(&self, stance: ProcessStance) -> BoxFuture<'_, Result<RunVerdict, JobError>> {
+        async move {
         let mut log_at = Instant::now();
         loop {
             match self.declare(stance.clone()).await? {
@@ -257,6 +262,7 @@ impl Job {
             }
             sleep(JOB_POLL.1).await;
         }
+}.boxed()
     }
 
     /// Asks the actor that has the result. If it is not there, nobody has created it, or who did so died over it.
@@ -336,18 +342,21 @@ impl Job {
     }
 
     /// Obtains the job's result, and leaves.
-    pub(super) async fn end_with(&self, proposal: Option<ByteBuf>) -> Result<&ByteBuf, JobError> {
-        let known = &self.inner.end.result;
-        let result = match known.get() {
-            Some(result) => result,
-            None => match self.await_outcome(proposal).await {
-                Ok(agreed) => known.get_or_init(|| agreed),
-                // A concurrent call may have received the result, and made the peer leave.
-                Err(error) => known.get().ok_or(error)?,
-            },
-        };
-        self.leave_together(None).await;
-        Ok(result)
+    pub(super) fn end_with(&self, proposal: Option<ByteBuf>) -> BoxFuture<'_, Result<&ByteBuf, JobError>> {
+        async move {
+            let known = &self.inner.end.result;
+            let result = match known.get() {
+                Some(result) => result,
+                None => match self.await_outcome(proposal).await {
+                    Ok(agreed) => known.get_or_init(|| agreed),
+                    // A concurrent call may have received the result, and made the peer leave.
+                    Err(error) => known.get().ok_or(error)?,
+                },
+            };
+            self.leave_together(None).await;
+            Ok(result)
+        }
+        .boxed()
     }
 
     /// Proposes a result if there is one, and waits for the job's outcome.

@@ -1,5 +1,7 @@
 //! How one process fails a job, and how it learns that another process has.
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
@@ -91,17 +93,20 @@ impl Job {
     }
 
     /// Whether the other processes were restarted, and retried its failed tasks, while this one was frozen or cut off.
-    async fn were_failures_retried(&self) -> bool {
-        let (Some(received), Ok(scheduler)) = (self.received_failures(), scheduler_actor::name()) else {
-            return false;
-        };
-        let host = self.host();
-        while !host.holds_lease() && host.is_usable() {
-            sleep(host.timing().heartbeat).await;
+    fn were_failures_retried(&self) -> BoxFuture<'_, bool> {
+        async move {
+            let (Some(received), Ok(scheduler)) = (self.received_failures(), scheduler_actor::name()) else {
+                return false;
+            };
+            let host = self.host();
+            while !host.holds_lease() && host.is_usable() {
+                sleep(host.timing().heartbeat).await;
+            }
+            // The scheduler does not answer if its host's program has ended too, or runs an earlier release.
+            self.peer().ask_within(&scheduler, AreFailuresCurrent(received), host.timing().lease).await
+                == Ok(false)
         }
-        // The scheduler does not answer if its host's program has ended too, or runs an earlier release.
-        self.peer().ask_within(&scheduler, AreFailuresCurrent(received), host.timing().lease).await
-            == Ok(false)
+        .boxed()
     }
 
     /// Makes the failures final on which the program's result may depend, unless they have been retried meanwhile.
@@ -178,12 +183,15 @@ impl Job {
     }
 
     /// Waits until every process knows of the job's failure, and leaves.
-    pub(super) async fn end_failed(&self, why: String) -> JobError {
-        let error = JobError::Failed(why.clone());
-        if self.inner.end.cause.set(error.clone()).is_ok() {
-            crate::error!(node = %self.peer().node_id(), %why, "the job has failed");
+    pub(super) fn end_failed(&self, why: String) -> BoxFuture<'_, JobError> {
+        async move {
+            let error = JobError::Failed(why.clone());
+            if self.inner.end.cause.set(error.clone()).is_ok() {
+                crate::error!(node = %self.peer().node_id(), %why, "the job has failed");
+            }
+            self.leave_together(Some(why)).await;
+            error
         }
-        self.leave_together(Some(why)).await;
-        error
+        .boxed()
     }
 }

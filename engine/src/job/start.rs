@@ -89,7 +89,7 @@ impl Job {
     ) -> Result<Self, JobError> {
         crate::log::print_warnings(progress_bar::erase);
         let thread = signals::listen()?;
-        let mut described = settings.describe().boxed().await?;
+        let mut described = settings.describe().await?;
         // The job's outcome must still be decided when the runtimes of all programs have ended.
         described.builder = setup(described.builder).run_kind_on(JobEnding::KIND, thread);
         described.builder.yield_shared_resources();

@@ -3,6 +3,8 @@
 //! One actor knows the subscribers. What it is sent it passes on to each as a reliable message of its own, so that all
 //! that holds for those holds here: once, in order, whatever dies.
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -128,7 +130,7 @@ impl<M: Message> Topic<M> {
     /// Fails for the same reasons as [`Peer::create`], except that the topic may already exist.
     pub async fn open(peer: &Peer, name: impl AsRef<str>) -> Result<Self, CallError> {
         let key = format!("{}/{}", M::NAME, name.as_ref());
-        let name = peer.create_if_absent(key, Subscribers::default(), Placement::Spread).await?;
+        let name = create_subscribers(peer, key).await?;
         Ok(Self { name, message: PhantomData })
     }
 
@@ -259,6 +261,10 @@ impl Actor for Subscribers {
             self.remove(&what.to);
         }
     }
+}
+
+fn create_subscribers(peer: &Peer, key: String) -> BoxFuture<'_, Result<ActorRef<Subscribers>, CallError>> {
+    peer.create_if_absent(key, Subscribers::default(), Placement::Spread).boxed()
 }
 
 pub(super) fn kind() -> KindOf<Subscribers> {

@@ -1,5 +1,7 @@
 //! Finalizes an upgrade. `protocol/upgrade` has the rules.
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -58,15 +60,18 @@ impl Peer {
 }
 
 impl Shared {
-    async fn ask_to_finalize(self: &Arc<Self>) -> Option<Answer> {
-        let consensus = self.own.consensus()?;
-        if consensus.leads() {
-            // A task of its own, so that the lock is held until the entry is applied even if the caller gives up.
-            let shared = self.clone();
-            return self.own.control.spawn(async move { shared.on_finalize().await }).await.ok();
+    fn ask_to_finalize(self: &Arc<Self>) -> BoxFuture<'_, Option<Answer>> {
+        async move {
+            let consensus = self.own.consensus()?;
+            if consensus.leads() {
+                // A task of its own, so that the lock is held until the entry is applied even if the caller gives up.
+                let shared = self.clone();
+                return self.own.control.spawn(async move { shared.on_finalize().await }).await.ok();
+            }
+            let leader = self.rpc.dests_of_disk(consensus.leader()?).into_iter().next()?;
+            self.rpc.ask(&leader, &Request::Finalize, Lane::Control, JOIN_DEADLINE).await.ok()
         }
-        let leader = self.rpc.dests_of_disk(consensus.leader()?).into_iter().next()?;
-        self.rpc.ask(&leader, &Request::Finalize, Lane::Control, JOIN_DEADLINE).await.ok()
+        .boxed()
     }
 
     /// What finalizing would do now, as far as this peer knows.

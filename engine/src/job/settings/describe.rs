@@ -1,5 +1,7 @@
 //! Configures a peer from the merged settings.
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -42,12 +44,15 @@ struct PeerAddresses {
 
 impl Settings {
     /// Reads the remaining sources, and configures the peer.
-    pub(in crate::job) async fn describe(self) -> Result<Described, JobError> {
-        sources::warn_of_unknown_variables();
-        let digest = self.digest_of_arguments(self.identifying_arguments());
-        let invalid = |why: String| JobError::Settings(Token::redact(&why));
-        let merged = self.merged().map_err(invalid)?;
-        limit_lookups(merged.settings.give_up_limit(), merged.describe(digest)).await.map_err(invalid)
+    pub(in crate::job) fn describe(self) -> BoxFuture<'static, Result<Described, JobError>> {
+        async move {
+            sources::warn_of_unknown_variables();
+            let digest = self.digest_of_arguments(self.identifying_arguments());
+            let invalid = |why: String| JobError::Settings(Token::redact(&why));
+            let merged = self.merged().map_err(invalid)?;
+            limit_lookups(merged.settings.give_up_limit(), merged.describe(digest)).await.map_err(invalid)
+        }
+        .boxed()
     }
 
     /// Applies the settings that development clusters have too.

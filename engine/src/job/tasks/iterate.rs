@@ -1,5 +1,7 @@
 //! Loops with durable state, which a replacement joins at the current round.
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ops::ControlFlow;
@@ -257,22 +259,25 @@ impl Job {
 
     /// Holds back a loop's end like that of a stage, so that concurrent branches continue alike in all processes.
     /// It ends in the turn of its last outcome, unless a `later_stage` has returned to a step that then failed.
-    async fn end_loop(
-        &self,
-        name: &InProgress,
+    fn end_loop<'a>(
+        &'a self,
+        name: &'a InProgress,
         last_round: u64,
         later_stage: Option<String>,
-    ) -> Result<(), JobError> {
-        let key = later_stage.unwrap_or(name.0.outcome(name.0.round(last_round)?).0.key.clone());
-        let turn = self.inner.stages.turns.enter(&key);
-        let in_turn = async {
-            name.0.await_branches(self.peer(), Instant::now()).await?;
-            turn.wait(self.peer(), None).await?;
-            name.0.note_return();
-            *lock(&name.0.scope.last_turn) = Some(key);
-            Ok::<(), JobError>(())
-        };
-        turn.awaiting(in_turn).await.map_err(|error| self.explain(error))
+    ) -> BoxFuture<'a, Result<(), JobError>> {
+        async move {
+            let key = later_stage.unwrap_or(name.0.outcome(name.0.round(last_round)?).0.key.clone());
+            let turn = self.inner.stages.turns.enter(&key);
+            let in_turn = async {
+                name.0.await_branches(self.peer(), Instant::now()).await?;
+                turn.wait(self.peer(), None).await?;
+                name.0.note_return();
+                *lock(&name.0.scope.last_turn) = Some(key);
+                Ok::<(), JobError>(())
+            };
+            turn.awaiting(in_turn).await.map_err(|error| self.explain(error))
+        }
+        .boxed()
     }
 
     async fn current_round(&self, name: &InProgress) -> Result<u64, JobError> {
@@ -281,18 +286,26 @@ impl Job {
     }
 
     /// Ends the loop after the error of a step. Returns false instead if other processes have completed that step.
-    async fn end_failed_step(&self, name: &InProgress, last_round: u64, step: &OpenRound) -> bool {
-        // The program does not have the step's error yet, so a stage of another branch must not make it final.
-        let (failed, prefix) = (&self.inner.stages.failed, format!("{}@", name.0.key));
-        let withheld = Vec::from_iter(lock(failed).extract_if(.., |key| key.starts_with(&prefix)));
-        let is_behind = self.current_round(name).await.map(|current| current > last_round + 1).ok();
-        if is_behind == Some(false) && self.ended_by().is_none() {
-            let later_stage = lock(&step.0.last_turn).take();
-            // This fails only if the process has left the job. The step's error is more informative.
-            drop(self.end_loop(name, last_round, later_stage).await);
+    fn end_failed_step<'a>(
+        &'a self,
+        name: &'a InProgress,
+        last_round: u64,
+        step: &'a OpenRound,
+    ) -> BoxFuture<'a, bool> {
+        async move {
+            // The program does not have the step's error yet, so a stage of another branch must not make it final.
+            let (failed, prefix) = (&self.inner.stages.failed, format!("{}@", name.0.key));
+            let withheld = Vec::from_iter(lock(failed).extract_if(.., |key| key.starts_with(&prefix)));
+            let is_behind = self.current_round(name).await.map(|current| current > last_round + 1).ok();
+            if is_behind == Some(false) && self.ended_by().is_none() {
+                let later_stage = lock(&step.0.last_turn).take();
+                // This fails only if the process has left the job. The step's error is more informative.
+                drop(self.end_loop(name, last_round, later_stage).await);
+            }
+            lock(failed).extend(withheld);
+            is_behind != Some(true)
         }
-        lock(failed).extend(withheld);
-        is_behind != Some(true)
+        .boxed()
     }
 
     /// Whether a round has an outcome. A failure of the scheduler may still undo that.
@@ -302,56 +315,66 @@ impl Job {
     }
 
     /// Returns the newest round that is known to be complete, and its outcome.
-    async fn join_loop(&self, name: &InProgress, initial: &Arc<Vec<u8>>) -> Result<(u64, Vec<u8>), JobError> {
-        let since = SpawnMark::now();
-        loop {
-            let current = self.current_round(name).await?;
-            // No round follows the last one. Its step must not run again, long after later stages have run.
-            let is_complete = current > 0 && {
-                let turn = self.inner.stages.turns.enter_first();
-                turn.awaiting(self.has_outcome(name, current)).await?
-            };
-            let round = if is_complete { current } else { current.saturating_sub(1) };
-            let proposal = (round == 0).then(|| initial.clone());
-            let open = OpenRound(name.0.round(round)?);
-            let is_undone = async {
-                sleep(OUTCOME_CHECK_INTERVAL).await;
-                while self.has_outcome(name, round).await? {
+    fn join_loop<'a>(
+        &'a self,
+        name: &'a InProgress,
+        initial: &'a Arc<Vec<u8>>,
+    ) -> BoxFuture<'a, Result<(u64, Vec<u8>), JobError>> {
+        async move {
+            let since = SpawnMark::now();
+            loop {
+                let current = self.current_round(name).await?;
+                // No round follows the last one. Its step must not run again, long after later stages have run.
+                let is_complete = current > 0 && {
+                    let turn = self.inner.stages.turns.enter_first();
+                    turn.awaiting(self.has_outcome(name, current)).await?
+                };
+                let round = if is_complete { current } else { current.saturating_sub(1) };
+                let proposal = (round == 0).then(|| initial.clone());
+                let open = OpenRound(name.0.round(round)?);
+                let is_undone = async {
                     sleep(OUTCOME_CHECK_INTERVAL).await;
+                    while self.has_outcome(name, round).await? {
+                        sleep(OUTCOME_CHECK_INTERVAL).await;
+                    }
+                    Ok(None)
+                };
+                let outcome = tokio::select! {
+                    biased;
+                    outcome = self.agree(name, &open, proposal, vec![]) => outcome,
+                    nothing = is_undone, if is_complete => nothing,
+                };
+                if let Some(outcome) = outcome? {
+                    name.0.await_spawned_stages(since).await;
+                    return Ok((round, outcome));
                 }
-                Ok(None)
-            };
-            let outcome = tokio::select! {
-                biased;
-                outcome = self.agree(name, &open, proposal, vec![]) => outcome,
-                nothing = is_undone, if is_complete => nothing,
-            };
-            if let Some(outcome) = outcome? {
-                name.0.await_spawned_stages(since).await;
-                return Ok((round, outcome));
             }
         }
+        .boxed()
     }
 
     /// Returns the outcome of a round, or nothing if it was discarded. The first proposal becomes the outcome, and
     /// the values of the `handles` in it are kept.
-    async fn agree(
-        &self,
-        name: &InProgress,
-        round: &OpenRound,
+    fn agree<'a>(
+        &'a self,
+        name: &'a InProgress,
+        round: &'a OpenRound,
         proposal: Option<Arc<Vec<u8>>>,
         mut handles: Vec<ValueRef>,
-    ) -> Result<Option<Vec<u8>>, JobError> {
-        let concurrency = usize::from(proposal.is_some());
-        // This round is discarded only after the next one has stored its own reference list.
-        handles.retain(|handle| !handle.key.starts_with(round.0.prefix()));
-        let propose = move |attempt: &Arc<TaskAttempt>| {
-            lock(&attempt.data).references.add(&attempt.key("stored"), 0, &handles);
-            Ok(proposal.as_deref().cloned().unwrap_or_default())
-        };
-        let stage =
-            self.single(Ok(name.0.outcome(round.0.clone())), Box::new(propose)).concurrency(concurrency);
-        let outcome = round.run(stage.into_only_result()).await.transpose()?;
-        Ok(outcome.inspect(|_| name.0.scope.resolve_skipped_errors(&name.0.key)))
+    ) -> BoxFuture<'a, Result<Option<Vec<u8>>, JobError>> {
+        async move {
+            let concurrency = usize::from(proposal.is_some());
+            // This round is discarded only after the next one has stored its own reference list.
+            handles.retain(|handle| !handle.key.starts_with(round.0.prefix()));
+            let propose = move |attempt: &Arc<TaskAttempt>| {
+                lock(&attempt.data).references.add(&attempt.key("stored"), 0, &handles);
+                Ok(proposal.as_deref().cloned().unwrap_or_default())
+            };
+            let stage =
+                self.single(Ok(name.0.outcome(round.0.clone())), Box::new(propose)).concurrency(concurrency);
+            let outcome = round.run(stage.into_only_result()).await.transpose()?;
+            Ok(outcome.inspect(|_| name.0.scope.resolve_skipped_errors(&name.0.key)))
+        }
+        .boxed()
     }
 }

@@ -1,5 +1,7 @@
 //! The results of a stage, as the program receives them.
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -238,7 +240,10 @@ impl OutcomeStream {
     async fn next_item(&mut self) -> Result<Option<ReadOutcome>, JobError> {
         let (name, since) = (self.name.0.clone(), Instant::now());
         name.scope.with_starts(|starts| starts.pass_item(&name.key));
-        let outcome = self.next_in_turn().await?;
+        let outcome = match self.ready.pop_front() {
+            None => self.next_in_turn().await?,
+            ready => ready,
+        };
         if let Some((task, _)) = &outcome {
             let item = StreamItem { stage: name.key.clone(), task: *task };
             name.scope.with_starts(|starts| starts.deliver_item(item, since, Instant::now()));
@@ -247,18 +252,18 @@ impl OutcomeStream {
     }
 
     /// Like [`Self::next`], but the end of the stage waits for its turn.
-    async fn next_in_turn(&mut self) -> Result<Option<ReadOutcome>, JobError> {
-        if let Some(outcome) = self.ready.pop_front() {
-            return Ok(Some(outcome));
+    fn next_in_turn(&mut self) -> BoxFuture<'_, Result<Option<ReadOutcome>, JobError>> {
+        async move {
+            let turn = self.turn.clone();
+            let in_turn = async {
+                match self.next().await? {
+                    None => self.wait_for_turn().await.map(|()| None),
+                    outcome => Ok(outcome),
+                }
+            };
+            turn.awaiting(in_turn).await
         }
-        let turn = self.turn.clone();
-        let in_turn = async {
-            match self.next().await? {
-                None => self.wait_for_turn().await.map(|()| None),
-                outcome => Ok(outcome),
-            }
-        };
-        turn.awaiting(in_turn).await
+        .boxed()
     }
 
     /// Holds back the stage's end, so that concurrent branches of the program continue alike in all processes.
@@ -302,18 +307,21 @@ impl OutcomeStream {
 
     /// Passes every result to `take`, or returns a failure. All processes return the same failure: the first in the
     /// log for a named stage, and the one with the lowest index for an unnamed one.
-    pub(super) async fn collect(
+    pub(super) fn collect(
         mut self,
         take: &mut (dyn FnMut(usize, Vec<u8>) -> Result<(), JobError> + Send),
-    ) -> Result<(), JobError> {
-        let (turn, mut open) = (self.turn.clone(), TaskSet::default());
-        open.add_range(0..self.name.0.map.map_or(0, |_| self.inputs.count()));
-        let in_turn = async {
-            let failure = self.take_until_failure(open, take).await?;
-            self.wait_for_turn().await.map(|()| failure)
-        };
-        let failure = turn.awaiting(in_turn).await?;
-        failure.map_or(Ok(()), |(task, why)| Err(self.failure(task, &why)))
+    ) -> BoxFuture<'_, Result<(), JobError>> {
+        async move {
+            let (turn, mut open) = (self.turn.clone(), TaskSet::default());
+            open.add_range(0..self.name.0.map.map_or(0, |_| self.inputs.count()));
+            let in_turn = async {
+                let failure = self.take_until_failure(open, take).await?;
+                self.wait_for_turn().await.map(|()| failure)
+            };
+            let failure = turn.awaiting(in_turn).await?;
+            failure.map_or(Ok(()), |(task, why)| Err(self.failure(task, &why)))
+        }
+        .boxed()
     }
 
     /// Stops at the lowest failure, once none of the tasks in `open` before it is unfinished.

@@ -1,5 +1,7 @@
 //! Asks the leader for a savepoint, and waits until the log shows its outcome.
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -127,37 +129,40 @@ impl Shared {
     }
 
     /// Waits for a savepoint at this log index or a later one, or for the next failure.
-    async fn savepoint_from(
-        &self,
-        savepoints: &PeerSavepoints,
+    fn savepoint_from<'a>(
+        &'a self,
+        savepoints: &'a PeerSavepoints,
         index: u64,
         is_for_departure: bool,
-    ) -> Result<String, NoSavepoint> {
-        let (asked_at, heartbeat) = (self.applied_index(), self.own.timing.heartbeat);
-        let outcome = |s: &State| {
-            let newest = s.newest_savepoint(&savepoints.settings).filter(|newest| newest.index >= index);
-            let failure = s.extension.savepoints.failure.clone().filter(|(at, _)| *at > asked_at);
-            let error = s.savepoint_obstacle(&savepoints.settings).map(NoSavepoint::Impossible);
-            let error = error.or(failure.map(|(_, why)| NoSavepoint::AttemptFailed(why)));
-            newest.map(|newest| Ok(newest.name.clone())).or(error.map(Err))
-        };
-        loop {
-            if let Some(outcome) = self.own.state(outcome).flatten() {
-                return outcome;
-            }
-            self.own.check_usable().map_err(|e| NoSavepoint::Impossible(e.reason.to_string()))?;
-            match self.own.consensus().and_then(|consensus| Some((consensus.leader()?, consensus.id()))) {
-                Some((leader, own)) if leader == own => {
-                    drop(self.on_savepoint_request(index, is_for_departure))
+    ) -> BoxFuture<'a, Result<String, NoSavepoint>> {
+        async move {
+            let (asked_at, heartbeat) = (self.applied_index(), self.own.timing.heartbeat);
+            let outcome = |s: &State| {
+                let newest = s.newest_savepoint(&savepoints.settings).filter(|newest| newest.index >= index);
+                let failure = s.extension.savepoints.failure.clone().filter(|(at, _)| *at > asked_at);
+                let error = s.savepoint_obstacle(&savepoints.settings).map(NoSavepoint::Impossible);
+                let error = error.or(failure.map(|(_, why)| NoSavepoint::AttemptFailed(why)));
+                newest.map(|newest| Ok(newest.name.clone())).or(error.map(Err))
+            };
+            loop {
+                if let Some(outcome) = self.own.state(outcome).flatten() {
+                    return outcome;
                 }
-                Some((leader, _)) => {
-                    let request = Request::Savepoint { index, is_for_departure };
-                    drop(self.rpc.ask_disk(leader, request, heartbeat * 2).await);
+                self.own.check_usable().map_err(|e| NoSavepoint::Impossible(e.reason.to_string()))?;
+                match self.own.consensus().and_then(|consensus| Some((consensus.leader()?, consensus.id()))) {
+                    Some((leader, own)) if leader == own => {
+                        drop(self.on_savepoint_request(index, is_for_departure))
+                    }
+                    Some((leader, _)) => {
+                        let request = Request::Savepoint { index, is_for_departure };
+                        drop(self.rpc.ask_disk(leader, request, heartbeat * 2).await);
+                    }
+                    None => {}
                 }
-                None => {}
+                sleep(heartbeat / 2).await;
             }
-            sleep(heartbeat / 2).await;
         }
+        .boxed()
     }
 
     /// Waits for a fresh savepoint, because a machine that gets notice is rarely the only one. It also waits if
