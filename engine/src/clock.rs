@@ -1,51 +1,19 @@
 //! The monotonic clock that the library uses for leases and timers. It includes time during which the machine is
 //! suspended, and is not affected by changes to the wall clock.
 
-use std::ops::{Add, Sub};
 use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::limits::MAX_DEADLINE;
 
-/// An instant on this machine's boot-time clock, in nanoseconds. It cannot be compared with instants from other
-/// machines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Mono(pub u64);
-
-impl Mono {
-    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than this instant.
-    pub fn since(self, earlier: Mono) -> Duration {
-        Duration::from_nanos(self.0.saturating_sub(earlier.0))
-    }
-}
+pub use standin_core::clock::Mono;
+pub(crate) use standin_core::clock::millis;
+#[cfg(any(test, windows))]
+use standin_core::clock::nanos;
 
 /// So long from now, for one who waits; at most [`MAX_DEADLINE`], because some say "for ever".
 pub(crate) fn moment(deadline: Duration) -> Instant {
     Instant::now() + deadline.min(MAX_DEADLINE)
-}
-
-/// Whole milliseconds, all that fit.
-pub(crate) fn millis(d: Duration) -> u64 {
-    d.as_millis().try_into().unwrap_or(u64::MAX)
-}
-
-/// All that fit.
-fn nanos(d: Duration) -> u64 {
-    d.as_secs().saturating_mul(1_000_000_000).saturating_add(u64::from(d.subsec_nanos()))
-}
-
-impl Add<Duration> for Mono {
-    type Output = Mono;
-    fn add(self, d: Duration) -> Mono {
-        Mono(self.0.saturating_add(nanos(d)))
-    }
-}
-
-impl Sub<Duration> for Mono {
-    type Output = Mono;
-    fn sub(self, d: Duration) -> Mono {
-        Mono(self.0.saturating_sub(nanos(d)))
-    }
 }
 
 /// A source of time: either the machine's boot-time clock or a simulated clock.

@@ -16,26 +16,13 @@ pub mod actor;
 mod archive;
 #[cfg(feature = "peer")]
 mod assembly;
-mod backoff;
-#[cfg(feature = "peer")]
-mod batch_window;
-mod blob;
-mod call_head;
-#[cfg(feature = "canary")]
-#[doc(hidden)]
-pub mod canary;
-#[cfg(not(feature = "canary"))]
-mod canary;
-mod channel;
 #[cfg(feature = "peer")]
 mod checkpoint;
 pub mod client;
 pub mod clock;
-mod collections;
 #[cfg(feature = "peer")]
 mod disk_identity;
 mod error;
-mod extension;
 #[cfg(feature = "peer")]
 #[cfg(test)]
 mod golden;
@@ -43,31 +30,16 @@ mod golden;
 mod http;
 pub mod id;
 pub mod identity;
-#[cfg(test)]
-mod isolated;
 #[cfg(feature = "peer")]
 pub mod job;
 pub mod limits;
-mod lock;
 mod log;
-#[cfg(feature = "peer")]
-mod merge;
-mod msgpack;
 #[cfg(feature = "peer")]
 mod peer;
 pub mod prelude;
-#[cfg(any(test, feature = "testing"))]
-mod prng;
-#[cfg(feature = "canary")]
-#[doc(hidden)]
-pub mod protocol;
-#[cfg(not(feature = "canary"))]
-pub(crate) mod protocol;
 #[cfg(feature = "peer")]
 mod raft;
-mod random;
 pub mod report;
-mod rope;
 #[cfg(feature = "peer")]
 pub mod savepoint;
 #[cfg(feature = "peer")]
@@ -75,17 +47,17 @@ pub mod store;
 mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
-mod text;
-mod transfer_time;
 #[doc(hidden)]
 pub mod transport;
 mod typed_call;
-mod variants;
-mod watch;
+mod util;
 #[cfg(feature = "peer")]
 mod wire;
 
 use log::{alert, debug, error, info, warning as warn};
+use standin_core::msgpack;
+#[cfg(not(feature = "canary"))]
+use standin_core::{canary, protocol};
 
 /// The version of this library, as status and error messages show it.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -108,6 +80,10 @@ pub use typed_call::Call;
 // Names of earlier releases. They are no aliases, which could be deprecated: programs may import an enum's variants.
 #[doc(hidden)]
 pub use {protocol::actor_watch::ActorChange as Change, protocol::reliable::MessageSource as Sender};
+
+#[cfg(feature = "canary")]
+#[doc(hidden)]
+pub use standin_core::{canary, protocol};
 
 #[cfg(feature = "macros")]
 pub use standin_macros::actor;

@@ -16,7 +16,7 @@ use crate::actor::restart_backoff::RestartBackoff;
 use crate::actor::run_loop::Finished;
 use crate::clock::Mono;
 use crate::id::{ActorId, Epoch};
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 /// Observes every poll of a handler. Test harnesses use it to check which host executes an actor (invariant 3).
 #[doc(hidden)]

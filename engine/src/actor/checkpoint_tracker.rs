@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 
 use crate::actor::policy::CheckpointPolicy;
 use crate::actor::reply::Withheld;
-use crate::backoff::backoff;
 use crate::canary::{Mistake, made};
 use crate::clock::Mono;
 use crate::error::CallError;
 use crate::limits::{CHECKPOINT_RETRY, GATHER_ROUTINE_SAVES};
+use crate::util::backoff::backoff;
 
 /// Messages are numbered from 1 in the order they were handled; a checkpoint holds all up to one.
 pub(super) struct CheckpointTracker {

@@ -3,25 +3,15 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use standin_core::codec::{append, guarded, reads, within};
 
 use crate::actor::api::{Actor, Message, Snapshot};
-use crate::actor::msgpack::{self, Form, Notes};
+use crate::actor::msgpack::{self, Notes};
 use crate::error::{CallError, Reason};
 use crate::limits::{MAX_CHECKPOINT_BYTES, MAX_MESSAGE_BYTES};
-use crate::task::panic_text;
 
-/// An error in encoding or decoding a value.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct CodecError(String);
-
-impl CodecError {
-    /// Creates an error from the codec's own error or message.
-    pub fn new(cause: impl std::fmt::Display) -> Self {
-        Self(cause.to_string())
-    }
-}
+pub use standin_core::codec::CodecError;
+pub(crate) use standin_core::codec::{decode_value, encode_unchecked_value, encode_value};
 
 /// The reason why state from an older version could not be migrated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -97,7 +87,7 @@ pub(super) fn read_back<A: Actor>(bytes: &[u8], notes: &Notes) -> Result<(), Cod
     });
     read.map_err(|cause| {
         let what = std::any::type_name::<A>();
-        CodecError(format!(
+        CodecError::new(format!(
             "{what} cannot be read back: {cause}. Serialize that part differently (`#[serde(with = ...)]`): \
              serde cannot read 128-bit integers inside `tag`, `untagged` or `flatten`, and nesting is \
              limited to 1,023 levels"
@@ -135,7 +125,7 @@ pub fn encode_message<M: Message>(message: &M) -> Result<Vec<u8>, CallError> {
 #[doc(hidden)]
 pub fn append_message<M: Message>(frame: Vec<u8>, message: &M) -> Result<Vec<u8>, CallError> {
     append::<_, MAX_MESSAGE_BYTES>(frame, message, "message", Some(reads::<M>))
-        .map_err(|e| CallError::not_executed(Reason::Codec(e.0)))
+        .map_err(|e| CallError::not_executed(Reason::Codec(e.to_string())))
 }
 
 /// Why a message could not be encoded, for an error that says by itself that it is about that.
@@ -163,13 +153,13 @@ pub fn decode_message<M: Message>(payload: &[u8]) -> Result<M, CallError> {
 #[doc(hidden)]
 pub fn encode_reply<R: Serialize>(reply: &R) -> Result<Vec<u8>, CallError> {
     append::<_, MAX_MESSAGE_BYTES>(room(), reply, "reply", None)
-        .map_err(|e| CallError::executed(Reason::Codec(e.0)))
+        .map_err(|e| CallError::executed(Reason::Codec(e.to_string())))
 }
 
 /// The same of one whose type can be read here, too.
 pub(super) fn encode_own_reply<R: Serialize + DeserializeOwned>(reply: &R) -> Result<Vec<u8>, CallError> {
     append::<_, MAX_MESSAGE_BYTES>(room(), reply, "reply", Some(reads::<R>))
-        .map_err(|e| CallError::executed(Reason::Codec(e.0)))
+        .map_err(|e| CallError::executed(Reason::Codec(e.to_string())))
 }
 
 /// Decodes a reply from another peer.
@@ -189,91 +179,8 @@ pub(super) fn reply_for_json<R: Serialize + DeserializeOwned>(reply: Vec<u8>) ->
     rewritten.ok().filter(|bytes| bytes.len() <= MAX_MESSAGE_BYTES).unwrap_or(reply)
 }
 
-/// Encodes a task's result or another value of a job, so that [`decode_value`] returns the same value.
-pub(crate) fn encode_value<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, CodecError> {
-    append::<_, MAX_CHECKPOINT_BYTES>(Vec::new(), value, "value", Some(reads::<T>))
-}
-
-/// The same for a type that cannot be read back here. The long form is readable wherever the short one is.
-pub(crate) fn encode_unchecked_value<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
-    let write = |notes: &mut Notes| guarded(|| msgpack::append(Vec::new(), value, notes));
-    let mut notes = Notes::default();
-    let short = write(&mut notes)?;
-    let bytes =
-        if notes.is_doubtful { write(&mut Notes { form: Form::Long, ..Notes::default() })? } else { short };
-    within(bytes, MAX_CHECKPOINT_BYTES, "value")
-}
-
-pub(crate) fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    guarded(|| msgpack::from_slice(bytes))
-}
-
 /// For most messages and replies.
 #[inline]
 fn room() -> Vec<u8> {
     Vec::with_capacity(64)
-}
-
-/// See [`reads`].
-type ReadCheck = fn(&[u8]) -> Result<(), CodecError>;
-
-/// Reads a value for the sake of reading it.
-fn reads<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), CodecError> {
-    guarded(|| msgpack::from_slice::<T>(bytes).map(drop))
-}
-
-/// Writes a value so that the other end can read it: what is of a doubtful kind is read here first.
-#[inline]
-fn append<T: Serialize, const LIMIT: usize>(
-    bytes: Vec<u8>,
-    value: &T,
-    what: &str,
-    reads: Option<ReadCheck>,
-) -> Result<Vec<u8>, CodecError> {
-    let (before, mut notes) = (bytes.len(), Notes::default());
-    let write = |bytes, notes: &mut Notes| {
-        let bytes = guarded(|| msgpack::append(bytes, value, notes))?;
-        limited(bytes.len() - before, LIMIT, what)?;
-        Ok(bytes)
-    };
-    let mut bytes = write(bytes, &mut notes)?;
-    let Some(reads) = reads.filter(|_| notes.is_doubtful) else { return Ok(bytes) };
-    if notes.is_too_deep {
-        return Err(CodecError(format!("the {what} is nested too deeply to be read")));
-    }
-    if reads(&bytes[before..]).is_ok() {
-        return Ok(bytes);
-    }
-    bytes.truncate(before);
-    let bytes = write(bytes, &mut Notes { form: Form::Long, ..Notes::default() })?;
-    let unread = |cause| CodecError(format!("the {what} cannot be read back: {cause}"));
-    reads(&bytes[before..]).map_err(unread).map(|()| bytes)
-}
-
-fn within(bytes: Vec<u8>, limit: usize, what: &str) -> Result<Vec<u8>, CodecError> {
-    limited(bytes.len(), limit, what).map(|()| bytes)
-}
-
-#[inline]
-fn limited(length: usize, limit: usize, what: &str) -> Result<(), CodecError> {
-    if length <= limit { Ok(()) } else { Err(too_long(length, limit, what)) }
-}
-
-#[cold]
-fn too_long(length: usize, limit: usize, what: &str) -> CodecError {
-    let instead = match what {
-        "message" => "send it in parts",
-        "reply" => "reply in parts",
-        "value" => "split it into several values",
-        _ => "spread the state over several actors",
-    };
-    CodecError(format!("a {what} of {length} bytes is too large; the limit is {limit}: {instead}"))
-}
-
-/// Nothing that `code` may leave half done is looked at after a panic: it builds a new value, or
-/// only reads.
-#[inline]
-fn guarded<T>(code: impl FnOnce() -> Result<T, CodecError>) -> Result<T, CodecError> {
-    catch_unwind(AssertUnwindSafe(code))
-        .unwrap_or_else(|panic| Err(CodecError(format!("panicked: {}", panic_text(&*panic)))))
 }

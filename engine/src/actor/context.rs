@@ -18,7 +18,7 @@ use crate::actor::watches::{WatchError, WatchList};
 use crate::clock::Mono;
 use crate::id::{ActorId, Epoch};
 use crate::protocol::reliable::MessageSource;
-use crate::rope::Rope;
+use crate::util::rope::Rope;
 
 /// The kind of the actor behind a topic, and the message that subscribes to it. They identify the subscriptions in a
 /// restored outbox.

@@ -1,5 +1,6 @@
 //! How messages reach the actors of this peer.
 
+use standin_core::ActorIdExt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;

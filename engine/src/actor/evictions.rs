@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::actor::later::CallId;
 use crate::clock::Mono;
-use crate::collections::{CollectMap, VecMap};
+use crate::util::collections::{CollectMap, VecMap};
 
 /// A first half below this is a log index. From here on, it identifies a client, and is the key of its watermark.
 const FIRST_CLIENT: u64 = 1 << 46;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hashbrown::{DefaultHashBuilder, HashMap};
+use standin_core::ActorIdExt;
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,12 +34,12 @@ use crate::actor::timers::Timers;
 use crate::actor::watches::WatchList;
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis};
-use crate::collections::{CollectMap, VecMap};
 use crate::id::{ActorId, ActorName, Epoch};
 use crate::limits::{CONDITION_POLL, HOST_SHARDS, NEWCOMERS_POLL};
 use crate::protocol::reliable::MessageSource;
 use crate::report::KindCounts;
 use crate::task::Spawner;
+use crate::util::collections::{CollectMap, VecMap};
 
 /// The dependencies of a [`Host`].
 #[cfg_attr(not(doc), doc(hidden))]

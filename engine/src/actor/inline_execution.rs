@@ -17,9 +17,9 @@ use tokio::task;
 
 use crate::actor::activation::ActivationState;
 use crate::actor::reply::dropping;
-use crate::channel::NO_POLL;
 use crate::limits::{QUICK_TURN, QUICK_TURNS, VISITS_WITHIN};
-use crate::lock::lock;
+use crate::util::channel::NO_POLL;
+use crate::util::lock::lock;
 
 /// An activation's loop, and whom it wakes.
 struct Loop {

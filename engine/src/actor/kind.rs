@@ -15,9 +15,9 @@ use crate::actor::mailbox::{Letter, Readers};
 use crate::actor::policy::{FailoverPolicy, Policy};
 use crate::actor::resources::ResourceType;
 use crate::actor::supervise::Revived;
-use crate::collections::VecMap;
 use crate::limits::{MAX_KIND_BYTES, MAX_KINDS, MAX_MAILBOX, MAX_MESSAGE_NAME_BYTES, MAX_MESSAGES_PER_KIND};
 use crate::protocol::values::VALUE_KIND;
+use crate::util::collections::VecMap;
 
 /// The reason why a kind could not be registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -28,17 +28,17 @@ use crate::actor::lease_gate::Gate;
 use crate::actor::mailbox::{After, keeps_none};
 use crate::actor::reply::{CallerReply, Withheld};
 use crate::actor::restored::{Cause, Restored};
-use crate::blob::Blob;
 use crate::clock::Mono;
 use crate::error::{CallError, Reason};
-use crate::extension::extension;
 use crate::id::ActorId;
 use crate::limits::{
     DEFAULT_CALL_DEADLINE, LATE_REPLIES_BYTES, LATE_REPLIES_KEPT, MAX_LATE_CALLERS, MAX_LATE_REPLIES,
 };
-use crate::lock::lock;
 use crate::protocol::actor_watch::Watching;
 use crate::protocol::reliable::Replied;
+use crate::util::blob::Blob;
+use crate::util::extension::extension;
+use crate::util::lock::lock;
 
 /// The number of a call: the same, however often it has to be made. Peers put their log index into the first half, so
 /// that an actor can tell recent calls from those whose replies it has evicted, and from those that were made to an
@@ -65,7 +65,7 @@ impl LateCall {
     /// Of somebody who will not ask again.
     pub(crate) fn once() -> Self {
         // States keep the number, so it must differ from those of other processes.
-        let number = crate::random::unique();
+        let number = crate::util::random::unique();
         Self { id: (NEVER_RETRIED, number), again: false, left: DEFAULT_CALL_DEADLINE }
     }
 }

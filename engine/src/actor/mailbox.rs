@@ -24,10 +24,10 @@ use crate::actor::msgpack::is_json_form;
 use crate::actor::read::read;
 use crate::actor::reliable::batch::{Ack, InboundBatch, Opened, ReplySlot};
 use crate::actor::reply::{CallerReply, WireReply, Withheld};
-use crate::channel::{NoPlace, Permit, Receiver, RetryingSender, Sender, channel};
 use crate::error::{CallError, Reason};
 use crate::limits::MAX_SPARE_LETTER_BYTES;
 use crate::protocol::reliable::{BatchExtension, ReliableBatch, ReliableMessage};
+use crate::util::channel::{NoPlace, Permit, Receiver, RetryingSender, Sender, channel};
 
 /// The event that a caller waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,6 +17,7 @@ mod activation;
 mod actor_ref;
 mod api;
 pub(crate) mod ask_all;
+pub(crate) mod call_head;
 mod catch_panic;
 mod checkpoint_tracker;
 mod codec;
@@ -33,7 +34,6 @@ mod later;
 mod lease_gate;
 mod location_cache;
 mod mailbox;
-mod msgpack;
 mod policy;
 mod read;
 mod read_back;
@@ -70,6 +70,7 @@ pub(crate) use msgpack::MARK;
 #[cfg(feature = "json")]
 pub(crate) use msgpack::{from_slice, to_json_form, to_vec};
 pub use policy::{CheckpointPolicy, FailoverPolicy, Outbox, Policy};
+use standin_core::codec::msgpack;
 // Names of earlier releases.
 #[doc(hidden)]
 pub use policy::{CheckpointPolicy as When, FailoverPolicy as Down};

@@ -13,8 +13,8 @@ use crate::actor::codec::{CodecError, read_back, snapshot_of, write_state};
 use crate::actor::msgpack::{Form, Notes, Shapes};
 use crate::clock::Mono;
 use crate::limits::{QUICK_READ, READ_AT_ONCE_BYTES, UNREAD_CHECKPOINTS};
-use crate::lock::lock;
 use crate::task::run_blocking;
+use crate::util::lock::lock;
 
 /// What gives a state's bytes, and may take long.
 pub(super) type EncodeWork = Box<dyn FnOnce() -> Result<Vec<u8>, CodecError> + Send>;

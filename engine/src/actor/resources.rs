@@ -3,7 +3,7 @@
 use std::any::{Any, TypeId, type_name};
 use std::sync::Arc;
 
-use crate::collections::VecMap;
+use crate::util::collections::VecMap;
 
 /// The error returned when a handler requests a resource that was not registered with the peer's builder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::backoff::backoff;
 use crate::clock::Mono;
 use crate::limits::{
     MAX_PANICS_PER_MESSAGE, MAX_SESSIONS, MAX_SUSPECTS, RESTART_BACKOFF, RESTART_BACKOFF_RESET,
 };
 use crate::protocol::reliable::MessageSource;
+use crate::util::backoff::backoff;
 
 /// An actor is in a restart loop after this many panics in a row, which is more than one bad message causes.
 const LOOP_PANICS: u32 = 2 * MAX_PANICS_PER_MESSAGE;

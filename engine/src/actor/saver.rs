@@ -4,7 +4,7 @@ use tokio::sync::oneshot;
 
 use crate::id::{ActorId, Epoch};
 use crate::limits::MAX_CHECKPOINT_BYTES;
-use crate::rope::Rope;
+use crate::util::rope::Rope;
 
 /// An encoded state that is ready to be stored as a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]

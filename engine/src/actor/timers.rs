@@ -5,9 +5,9 @@ use serde_bytes::ByteBuf;
 use std::time::Duration;
 
 use crate::clock::Mono;
-use crate::collections::VecMap;
-use crate::extension::extension;
 use crate::limits::{AGED_TIMERS, MAX_TIMER_BYTES, MAX_TIMERS, SHORTEST_PERIOD};
+use crate::util::collections::VecMap;
+use crate::util::extension::extension;
 
 /// Identifies one of an actor's timers. The id is valid while the timer is pending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

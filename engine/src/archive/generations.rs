@@ -9,9 +9,9 @@ use std::time::Duration;
 use crate::archive::{Archive, SavepointName, damaged, is_damage, no_conditional_writes};
 use crate::canary::{Mistake, made};
 use crate::id::ClusterId;
-use crate::lock::lock;
 use crate::protocol::constants::INDEXES_PER_GENERATION;
 use crate::protocol::fence::fence_lease;
+use crate::util::lock::lock;
 
 /// Bases stay far below the end of the range of indexes.
 const MAX_BASE: u64 = 1 << 60;

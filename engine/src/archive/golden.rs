@@ -6,7 +6,7 @@ use super::head::SharedList;
 use super::packs::{IndexEntry, PACK_BYTES};
 use super::shared::PartAddress;
 use super::*;
-use crate::golden::{LEVEL_5, LEVEL_7, Samples};
+use crate::golden::{LEVEL_5, LEVEL_7, SampleSink, Samples};
 use crate::id::ClusterId;
 
 const CLUSTER: ClusterId = ClusterId([0xc1; 16]);

@@ -51,7 +51,7 @@ impl Archive {
     }
 
     async fn write_marker(&self, name: SavepointName) -> io::Result<ReadHold> {
-        let id = crate::random::u64().map_err(|e| io::Error::other(e.to_string()))?;
+        let id = crate::util::random::u64().map_err(|e| io::Error::other(e.to_string()))?;
         let Some(head) = self.retrying(|| self.head(name)).await? else { return Ok(ReadHold(None)) };
         let file = format!("{READING}{id:016x}");
         let hold = ReadHold(Some(name.path(&file)));

@@ -174,7 +174,7 @@ impl Archive {
     async fn delete_all(&self, mut paths: Vec<String>) -> io::Result<()> {
         // Otherwise the same undeletable files would spend the budget every time.
         if paths.len() > REQUESTS_IN_FLIGHT {
-            let start = crate::random::u64().unwrap_or(0) % paths.len() as u64;
+            let start = crate::util::random::u64().unwrap_or(0) % paths.len() as u64;
             paths.rotate_left(start as usize);
         }
         let deletions = Vec::from_iter(paths.iter().map(|path| retrying_briefly(|| self.delete(path))));

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 /// In bytes per second.
 const FIRST_RATE: f64 = 512e3;

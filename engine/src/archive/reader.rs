@@ -15,9 +15,9 @@ use crate::archive::{
     Archive, PackCursor, SavepointHead, SavepointName, SavepointPart, damaged, is_damage, retrying_briefly,
     with_path, with_suffix,
 };
-use crate::lock::lock;
 use crate::protocol::state::State;
 use crate::task::run_blocking;
+use crate::util::lock::lock;
 
 /// The largest encoded state or index. The directory's own limit keeps both far below it.
 const MAX_TRAILER_BYTES: u64 = 4 << 30;

@@ -18,7 +18,7 @@ use crate::archive::{
 };
 use crate::canary::{Mistake, made};
 use crate::id::ClusterId;
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 /// How many usable savepoints are kept, in addition to those with markers and the one that was restored last.
 const KEPT: usize = 3;

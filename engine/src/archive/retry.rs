@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::archive::{Archive, is_permanent};
-use crate::backoff::backoff;
-use crate::lock::lock;
+use crate::util::backoff::backoff;
+use crate::util::lock::lock;
 
 /// The requests that a savepoint cannot do without are tried this often, with exponential backoff and jitter.
 const ATTEMPTS: u32 = 10;
@@ -41,7 +41,8 @@ impl Archive {
             if failures == ATTEMPTS / 2 || error.kind() == io::ErrorKind::TimedOut {
                 crate::warn!(location = %self, %error, "a request to the savepoint location has failed; retrying");
             }
-            let (pause, share) = (backoff(RETRY_PAUSE, failures), crate::random::u64().unwrap_or(0) % 1000);
+            let (pause, share) =
+                (backoff(RETRY_PAUSE, failures), crate::util::random::u64().unwrap_or(0) % 1000);
             sleep(pause / 2 + pause.mul_f64(share as f64 / 2000.0)).await;
         }
         request().await

@@ -16,8 +16,8 @@ use crate::archive::packs::IndexEntry;
 use crate::archive::reader::INDEXES_IN_FLIGHT;
 use crate::archive::shared::PartAddress;
 use crate::archive::{Archive, Catalog, SavepointName, SharedPart, is_damage};
-use crate::lock::lock;
 use crate::protocol::state::State;
+use crate::util::lock::lock;
 
 /// A checkpoint is uploaded in full again after this many deltas, or when they are as long as the full one.
 const MAX_DELTAS: usize = 32;

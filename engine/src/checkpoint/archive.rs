@@ -10,11 +10,11 @@ use crate::canary::{Mistake, made};
 use crate::checkpoint::records::{BaseChunks, write_copies};
 use crate::checkpoint::{Checkpoints, other};
 use crate::id::{ActorId, Incarnation};
-use crate::lock::lock;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::savepoint::SavepointCut;
 use crate::protocol::upload_plan::PartSizes;
 use crate::store::CopyKey;
+use crate::util::lock::lock;
 
 /// What a peer's checkpoints have to do with savepoints.
 #[derive(Default)]

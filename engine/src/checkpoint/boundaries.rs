@@ -56,7 +56,7 @@ pub(super) fn chunks<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::prng::Prng;
+    use crate::util::prng::Prng;
 
     const LENGTHS: (usize, usize, usize) = (256, 1024, 4096);
 

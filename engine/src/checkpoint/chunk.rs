@@ -89,7 +89,7 @@ fn shorter(bytes: &[u8], eighths: usize) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::prng::Prng;
+    use crate::util::prng::Prng;
 
     fn noise(length: usize) -> Bytes {
         let mut random = Prng::new(1);

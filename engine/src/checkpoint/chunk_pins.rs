@@ -9,9 +9,9 @@ use tokio::task::JoinHandle;
 
 use crate::id::ActorId;
 use crate::limits::{CHUNK_WRITE_BYTES, MAX_CHUNK_WRITES};
-use crate::lock::lock;
 use crate::store::{ChunkDigest, Store, durably};
 use crate::task::{run_blocking, spawn};
+use crate::util::lock::lock;
 
 /// The actors of which this disk may hold chunks. Whoever relies on some of them to be there, or adds some that no
 /// copy names yet, holds the actor's lock for as long; who removes those that no copy names holds it alone.

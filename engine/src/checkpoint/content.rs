@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::rope::Rope;
+use crate::util::rope::Rope;
 
 /// A checkpoint's content, encoded.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,9 +13,9 @@ use crate::checkpoint::chunk::{Chunk, pack};
 use crate::checkpoint::content::Content;
 use crate::checkpoint::manifest::{self, Manifest};
 use crate::limits::{CHUNK_BYTES, CHUNKED_BYTES, CUT_PART_BYTES, MAX_CHECKPOINT_BYTES, PARALLEL_CUTS};
-use crate::rope::Segment;
 use crate::store::ChunkDigest;
 use crate::task::run_blocking;
+use crate::util::rope::Segment;
 
 /// From which length on states are cut, and into what.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,9 +171,9 @@ fn cut_part(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::blob::Blob;
-    use crate::prng::Prng;
-    use crate::rope::Rope;
+    use crate::util::blob::Blob;
+    use crate::util::prng::Prng;
+    use crate::util::rope::Rope;
 
     fn content(state: Vec<u8>) -> Content {
         Content { kind_version: 1, state: state.into(), sessions: Bytes::from_static(b"sessions").into() }

@@ -25,13 +25,13 @@ use crate::checkpoint::space::is_no_space;
 use crate::checkpoint::{Checkpoints, other, write_deadline};
 use crate::id::{ActorId, Epoch, RaftId};
 use crate::limits::{MAX_PARALLEL_RESTORES, MAX_SHORT_COPY_BYTES, SAVE_DEADLINE, SHORT_RESTORES};
-use crate::lock::lock;
 use crate::protocol::command::{Checkpoint, Command, HeldCopy};
 use crate::protocol::savepoint::STORE;
 use crate::protocol::state::State;
 use crate::store::CopyKey;
-use crate::transfer_time::transfer_time;
 use crate::transport::{FramedRecv, RequestError};
+use crate::util::lock::lock;
+use crate::util::transfer_time::transfer_time;
 use crate::wire::{CopyHead, Rare, StreamHeader, decode};
 
 /// The most bytes of short copies that one peer requests concurrently.

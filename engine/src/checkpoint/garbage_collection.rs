@@ -9,13 +9,13 @@ use crate::checkpoint::local_copies::read_copy;
 use crate::checkpoint::manifest::Manifest;
 use crate::id::{ActorId, RaftId};
 use crate::limits::{COLLECT_INTERVAL, MAX_BATCH_ITEMS, SAVES_PER_LOOK};
-use crate::lock::lock;
-use crate::merge::merge_in_turns;
 use crate::protocol::command::Checkpoint;
 use crate::protocol::state::ActorRecord;
 use crate::raft::Saves;
 use crate::store::{ChunkDigest, CopyKey, Store};
 use crate::task::run_blocking;
+use crate::util::lock::lock;
+use crate::util::merge::merge_in_turns;
 
 /// Whether a copy can still become, or is, the one to restore from. One that was never committed may
 /// be, for as long as its epoch is the actor's own.

@@ -10,7 +10,7 @@ use crate::checkpoint::encoded::EncodedCheckpoint;
 use crate::checkpoint::holder::read_copies;
 use crate::checkpoint::manifest::{Layout, Manifest, WrittenManifest, digest, of_chunks, of_whole};
 use crate::checkpoint::replicate::CopyBatch;
-use crate::golden::{Samples, actor};
+use crate::golden::{SampleSink, Samples, actor};
 use crate::id::Epoch;
 use crate::store::CopyKey;
 

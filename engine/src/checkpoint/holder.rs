@@ -17,8 +17,8 @@ use crate::limits::{
     STREAM_IDLE_DEADLINE,
 };
 use crate::store::CopyKey;
-use crate::transfer_time::transfer_time;
 use crate::transport::{FramedRecv, FramedSend, FramedStream};
+use crate::util::transfer_time::transfer_time;
 use crate::wire::{CopiesStored, CopyHead, decode, encode};
 
 /// The copies in one frame of a [`CopyBatch`](super::replicate::CopyBatch), checked.

@@ -15,9 +15,9 @@ use crate::checkpoint::manifest::{Manifest, is_copy};
 use crate::checkpoint::space::is_no_space;
 use crate::id::ActorId;
 use crate::limits::{CHUNK_READ_BYTES, CHUNK_READS_AHEAD};
-use crate::lock::lock;
 use crate::store::{ChunkDigest, CopyKey, Store, Written, durably};
 use crate::task::run_blocking;
+use crate::util::lock::lock;
 
 /// What is kept of chunks of a copy that were read at once, by their places; none where this disk has no valid one.
 type ReadChunks<T> = Vec<(usize, Option<T>)>;

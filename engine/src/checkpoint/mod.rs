@@ -67,12 +67,12 @@ pub(crate) use replicate::MAX_NAMED_DISKS;
 pub(crate) use salvage::valid_copies;
 pub(crate) use value_reads::RAW_VALUE;
 
-use crate::collections::VecMap;
 use crate::id::{ActorId, NodeId, RaftId};
 use crate::limits::{PARALLEL_LARGE_SAVES, SAVE_DEADLINE, SLOWEST_COPY_BYTES_PER_SECOND};
 use crate::protocol::state::State;
 use crate::store::Store;
-use crate::transfer_time::transfer_time;
+use crate::util::collections::VecMap;
+use crate::util::transfer_time::transfer_time;
 use archive::ArchivedCopies;
 use chunk_pins::ChunkPins;
 pub(crate) use save::SaveOrder;

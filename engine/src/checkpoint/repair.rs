@@ -14,13 +14,11 @@ use crate::checkpoint::fetch::is_away;
 use crate::checkpoint::garbage_collection::newest;
 use crate::checkpoint::replicate::candidate;
 use crate::checkpoint::salvage::downloader;
-use crate::collections::VecMap;
 use crate::id::{ActorId, Epoch, NodeId, RaftId};
 use crate::limits::{
     MAX_LINES_PER_LOOK, MAX_REPAIRS_PER_ORDER, REPAIR_DEADLINE, REPAIR_ROUNDS, SAVE_BATCH_BYTES,
     SAVE_DEADLINE,
 };
-use crate::lock::lock;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::command::{Command, HeldCopy};
 use crate::protocol::copies::Living;
@@ -32,6 +30,8 @@ use crate::protocol::state::{Standing, State};
 use crate::raft::Applied;
 use crate::store::CopyKey;
 use crate::task::{join_all, run_blocking};
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 use crate::wire::{Answer, RepairOrder, Request};
 
 /// The limits on the checkpoints that one request downloads concurrently from a savepoint. A larger one is downloaded

@@ -16,7 +16,6 @@ use crate::checkpoint::fetch::is_away;
 use crate::checkpoint::save::SaveOrder;
 use crate::checkpoint::space::{is_no_space, no_space};
 use crate::checkpoint::{Checkpoints, chunk_negotiation, other, write_deadline};
-use crate::collections::VecMap;
 use crate::id::{NodeId, RaftId};
 use crate::limits::{HUNG_DISK, MAX_DEADLINE, MAX_REPAIRS_PER_ORDER, SAVE_BATCH_BYTES, WRITE_COALESCE_BYTES};
 use crate::protocol::command::HeldCopy;
@@ -26,8 +25,9 @@ use crate::protocol::placement::{self, Candidate, HolderRanking};
 use crate::protocol::state::{Member, Standing};
 use crate::protocol::values::VALUE_KIND;
 use crate::store::CopyKey;
-use crate::transfer_time::transfer_time;
 use crate::transport::{FramedRecv, FramedSend, ResetReason};
+use crate::util::collections::VecMap;
+use crate::util::transfer_time::transfer_time;
 use crate::wire::{Answer, CopiesStored, RepairOrder, Request, StreamHeader, decode, encode_around};
 
 /// Which checkpoints of a batch, by their places in it, go to which disk.
@@ -551,7 +551,7 @@ mod tests {
     use crate::checkpoint::Content;
     use crate::checkpoint::holder::read_copies;
     use crate::id::{ActorId, Epoch};
-    use crate::rope::Rope;
+    use crate::util::rope::Rope;
 
     fn copies(lengths: impl Iterator<Item = usize>) -> Vec<(CopyKey, EncodedCheckpoint)> {
         let copy = |(n, length): (u64, usize)| {

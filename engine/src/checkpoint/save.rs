@@ -5,7 +5,6 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::actor::SaveError;
-use crate::batch_window::BatchWindow;
 use crate::checkpoint::boundaries::Successors;
 use crate::checkpoint::chunk_pins::InUse;
 use crate::checkpoint::content::Content;
@@ -23,6 +22,7 @@ use crate::protocol::disk_set::Disks;
 use crate::protocol::values::VALUE_KIND;
 use crate::store::CopyKey;
 use crate::task::run_blocking;
+use crate::util::batch_window::BatchWindow;
 
 /// An encoded checkpoint on its way, and who waits for it.
 pub(crate) struct SaveOrder {
@@ -315,7 +315,7 @@ fn save_error(refused: CommandRefused) -> SaveError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rope::Rope;
+    use crate::util::rope::Rope;
 
     fn order(seq: u64, is_urgent: bool) -> SaveOrder {
         let content = Content { kind_version: 1, state: vec![7; 100].into(), sessions: Rope::default() };

@@ -17,11 +17,11 @@ use crate::checkpoint::manifest::Manifest;
 use crate::checkpoint::{Checkpoints, newest_copy, other};
 use crate::id::{ActorId, RaftId};
 use crate::limits::CHUNK_READ_BYTES;
-use crate::lock::lock;
 use crate::protocol::command::Checkpoint;
 use crate::protocol::state::State;
 use crate::store::CopyKey;
 use crate::task::run_blocking;
+use crate::util::lock::lock;
 
 /// The delay before a process's first pass. It leaves the disk to the restores that follow a start.
 const FIRST_DELAY: Duration = Duration::from_mins(5);

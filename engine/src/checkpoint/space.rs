@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use crate::checkpoint::Checkpoints;
 use crate::id::{ActorId, Epoch, NodeId};
 use crate::limits::CHUNK_WRITE_BYTES;
-use crate::lock::lock;
 use crate::store::{Condition, CopyKey};
+use crate::util::lock::lock;
 
 /// A shortage ends after this long without a refusal, because nothing needs the space any more.
 const SHORTAGE_EXPIRY: Duration = Duration::from_secs(60);

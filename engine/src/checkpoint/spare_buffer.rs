@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 /// glibc's allocator reuses smaller buffers itself.
 const MIN_BYTES: usize = 32 << 20;

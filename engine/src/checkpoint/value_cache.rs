@@ -9,7 +9,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use crate::id::RaftId;
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 const CACHE_BYTES: u64 = 64 << 20;
 /// What an entry counts as at least. This limits the cache to 1,024 entries.

@@ -14,11 +14,11 @@ use crate::checkpoint::value_cache::{MIN_CACHED_BYTES, Pieces, RangeId};
 use crate::checkpoint::{Checkpoints, invalid, newest_copy, other};
 use crate::id::{ActorId, Epoch, RaftId};
 use crate::limits::{CHUNK_READ_BYTES, STREAM_IDLE_DEADLINE};
-use crate::lock::lock;
 use crate::protocol::command::Checkpoint;
 use crate::protocol::state::State;
 use crate::store::CopyKey;
 use crate::transport::FramedStream;
+use crate::util::lock::lock;
 use crate::wire::{StreamHeader, ValueReply, ValueRequest, decode, encode};
 
 /// The `kind_version` of a value whose state is its bytes. In version 1, a MessagePack header precedes them.

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use standin_core::ActorIdExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use crate::actor::{Message, Mode, append_message};
-use crate::backoff::backoff;
 use crate::client::peers::{Peers, PortConnection};
 use crate::client::protocol::{ClientAnswer, Question, begin_call, decode, question, set_attempt};
 use crate::client::session::SessionCheck;
@@ -17,6 +17,7 @@ use crate::id::ActorId;
 use crate::limits::{CLIENT_LAST_ATTEMPT, CLIENT_REQUESTS, CLIENT_RETRY};
 use crate::task::at_once;
 use crate::transport::{Lane, RequestError, RequestGuard};
+use crate::util::backoff::backoff;
 
 /// The random low bits in the id of a deferred call. They make collisions unlikely between clones of a process.
 const RANDOM_BITS: u32 = 24;
@@ -76,7 +77,7 @@ impl<'a> Outgoing<'a> {
 pub(super) fn random() -> Result<(u64, u64), CallError> {
     let unavailable =
         |e| CallError::not_executed(Reason::Unavailable(format!("cannot generate random numbers: {e}")));
-    let both = crate::random::u64().and_then(|high| Ok((high, crate::random::u64()?)));
+    let both = crate::util::random::u64().and_then(|high| Ok((high, crate::util::random::u64()?)));
     both.map_err(unavailable)
 }
 
@@ -173,7 +174,7 @@ impl ClientCore {
         let answer = self.send(&port, what, end).await?;
         let ClientAnswer { outcome, host } =
             ClientAnswer::read(answer).map_err(|e| CallError::unknown(Reason::Codec(e.to_string())))?;
-        let outcome = outcome.map_err(CallError::for_remote_caller);
+        let outcome = outcome.map_err(crate::error::for_remote_caller);
         if let (Some(actor), Some(host)) = (what.actor, host) {
             let is_referral = outcome.as_ref().is_err_and(|why| why.reason == Reason::NotHere);
             self.peers.runs_at(actor, host.addr, is_referral);

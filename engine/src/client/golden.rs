@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use standin_core::ActorIdExt;
 use std::fmt::Debug;
 
 use crate::PhaseStatus;
@@ -11,13 +12,14 @@ use crate::client::protocol::{
     encode, question,
 };
 use crate::error::{CallError, Reason};
-use crate::golden::{LEVEL_3, R_2A3B924, R_CA39C9C, R_F4BC557, Samples, actor, blocker, node};
+use crate::golden::{LEVEL_3, R_2A3B924, R_CA39C9C, R_F4BC557, SampleSink, Samples, actor, blocker, node};
 use crate::id::Incarnation;
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::report::{
     ActorCounts, ActorReport, ActorState, BlockerKind, DeathCost, Durations, KindCounts, MemberReport,
     MemberState, PastEvent, ProcessCounts, Report, SavepointReport, SoftwareReport, UpgradeReport,
 };
+use crate::util::with_fields::with_fields;
 
 pub(crate) fn samples(to: &mut Samples) {
     to.since(R_2A3B924);
@@ -147,7 +149,9 @@ fn batch() -> ReliableBatch {
 
 fn reports(to: &mut Samples) {
     let states = [MemberState::Up, MemberState::Draining, MemberState::Down, MemberState::Left];
-    let if_it_dies = DeathCost { majority: true, lost: 1, waiting: 300, moving: 70_000, moved_after_ms: 2 };
+    let if_it_dies = with_fields!(
+        DeathCost::default(), majority: true, lost: 1, waiting: 300, moving: 70_000, moved_after_ms: 2
+    );
     let member = |(n, state): (u64, MemberState)| {
         let silent_ms = (state == MemberState::Down).then_some(70_000);
         let addr = "10.0.0.7:7001".parse().unwrap();
@@ -180,7 +184,7 @@ fn reports(to: &mut Samples) {
         leader: Some(node("worker-2")),
         applied: 300,
         members: (1..).zip(states).map(member).collect(),
-        actors: ActorCounts { all: 70_000, running: 300, ..ActorCounts::default() },
+        actors: with_fields!(ActorCounts::default(), all: 70_000, running: 300),
         spare_machines: Some(1),
         process: ProcessCounts {
             kinds: [("rank".to_owned(), busy)].into(),
@@ -205,7 +209,7 @@ fn reports(to: &mut Samples) {
     by_name(to, "member with a blocked link", &blocked);
     let impaired = MemberReport { problem: Some("is slow".to_owned()), ..member((1, MemberState::Up)).1 };
     by_name(to, "report of a member with a problem", &impaired);
-    by_name(to, "counts with unreadable actors", &ActorCounts { unreadable: 300, ..report.actors });
+    by_name(to, "counts with unreadable actors", &with_fields!(report.actors, unreadable: 300));
     let stale =
         Report { job: Some(Default::default()), job_is_stale: true, job_age_ms: Some(300), ..report.clone() };
     by_name(to, "report with stale progress", &stale);

@@ -2,6 +2,7 @@
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
+use standin_core::ActorIdExt;
 use std::fmt;
 use std::time::Duration;
 use tokio::time::Instant;

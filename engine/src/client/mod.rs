@@ -47,11 +47,11 @@ use crate::limits::{
     CLIENT_ANSWER_DEADLINE, CLIENT_CONNECT_DEADLINE, CLIENT_IDLE_TIMEOUT, CLIENT_NEXT_PEER,
     DEFAULT_CALL_DEADLINE,
 };
-use crate::lock::lock;
 use crate::task::Spawner;
 use crate::transport::{
     FramedStream, Hello, Lane, Network, Port, Refusal, Remote, Reply, Transport, TransportConfig,
 };
+use crate::util::lock::lock;
 
 pub use crate::actor::ask_all::{Answers, AskAll};
 pub use directory::Watcher;

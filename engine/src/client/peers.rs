@@ -14,17 +14,17 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::client::protocol::{ClientAnswer, PeerPort, Question, decode, question};
-use crate::collections::VecMap;
 use crate::id::{ActorId, Incarnation};
 use crate::limits::{
     CLIENT_ANSWER_DEADLINE, CLIENT_CONNECTIONS, CLIENT_FEW_PORTS_KEPT, CLIENT_HOSTS_KNOWN, CLIENT_IDLE_LOOK,
     CLIENT_NAME_DEADLINE, CLIENT_NEXT_PEER, CLIENT_PORTS_DOUBTED, CLIENT_PORTS_FEW, CLIENT_PORTS_KEPT,
     CLIENT_PORTS_TOLD, MAX_MEMBERS,
 };
-use crate::lock::lock;
 use crate::report::Report;
 use crate::task::Spawner;
 use crate::transport::{Dest, Lane, Transport, Way};
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 
 /// How long a client waits for the other contacts after a report from a peer without a lease. Some may be dead.
 const BETTER_REPORT_DEADLINE: Duration = Duration::from_millis(1500);
@@ -447,7 +447,7 @@ fn in_turns<T>(ones: Vec<T>, others: Vec<T>) -> Vec<T> {
 fn shuffle<T>(all: &mut [T]) {
     let mut draws = [0; 64];
     // Without random numbers they stay in their order.
-    if crate::random::fill(&mut draws).is_ok() {
+    if crate::util::random::fill(&mut draws).is_ok() {
         for (at, draw) in (1..all.len()).zip(draws.into_iter().cycle()) {
             all.swap(at, usize::from(draw) % (at + 1));
         }

@@ -17,16 +17,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::actor::call_head::{CallHead, HEAD_BYTES};
 use crate::actor::{FailoverPolicy, Mode};
-use crate::blob::Blob;
-use crate::call_head::{CallHead, HEAD_BYTES};
-use crate::collections::CollectMap;
 use crate::error::{CallError, Malformed, Outcome, Reason};
 use crate::id::{ActorId, ActorName, Incarnation, NodeId};
 use crate::limits::DELIVERY_DEADLINE;
 use crate::protocol::actor_watch::ObservedActor;
 use crate::protocol::reliable::{Receipt, ReliableBatch, Replied};
 use crate::report::PastEvent;
+use crate::util::blob::Blob;
+use crate::util::collections::CollectMap;
 
 /// Beside the [`Mode`].
 const LATE: u8 = 0x10;

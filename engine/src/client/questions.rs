@@ -11,9 +11,9 @@ use crate::clock::{millis, moment};
 use crate::error::{CallError, Outcome, Reason, unavailable};
 use crate::id::{ActorId, NodeId};
 use crate::limits::DEFAULT_CALL_DEADLINE;
-use crate::lock::lock;
 use crate::protocol::event::Event;
 use crate::report::{ActorReport, DeathCost, PastEvent, Report};
+use crate::util::lock::lock;
 
 /// Peers learn of one event at slightly different times. Within this time, an equal event from another peer is taken
 /// for the same one.

@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::client::peers::Peers;
 use crate::identity::{self, Identity};
 use crate::limits::IDENTITY_LOOK;
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 impl Client {
     /// Starts the task that renews the identity for as long as it is from a token.

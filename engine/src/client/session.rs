@@ -18,15 +18,15 @@ use crate::client::Client;
 use crate::client::call::{ClientCore, Outgoing, random};
 use crate::client::protocol::{Delivered, Question};
 use crate::clock::moment;
-use crate::collections::CollectMap;
 use crate::error::{CallError, Reason};
 use crate::id::ActorId;
 use crate::limits::{CLIENT_RETRY, DEFAULT_CALL_DEADLINE, DELIVERY_DEADLINE, SESSION_KEPT};
 use crate::protocol::actor_watch::ObservedActor;
 use crate::protocol::event::Event;
 use crate::protocol::reliable::{MessageSource, Receipt, ReliableBatch, Replied, SenderStanding};
-use crate::transfer_time::transfer_time;
-use crate::watch;
+use crate::util::collections::CollectMap;
+use crate::util::transfer_time::transfer_time;
+use crate::util::watch;
 
 /// The number of calls that one check of a session can serve. Further calls wait for the next check.
 const CALLS_PER_CHECK: usize = 1024;

@@ -46,12 +46,15 @@ struct Look<'a> {
     place: String,
 }
 
-/// The path of one of this crate's types, also where it is reached through a pointer.
+/// The path of a type of the engine or the core, also where it is reached through a pointer.
 fn own(mut of: &str) -> Option<&str> {
     while let Some(rest) = of.strip_prefix('&').or_else(|| of.strip_prefix("alloc::boxed::Box<")) {
         of = rest;
     }
-    of.strip_prefix("standin_engine::")?.split(['<', '>']).next()
+    of.strip_prefix("standin_engine::")
+        .or_else(|| of.strip_prefix("standin_core::"))?
+        .split(['<', '>'])
+        .next()
 }
 
 impl Look<'_> {

@@ -14,50 +14,19 @@
 //! 2. `STANDIN_GOLDEN=1 make test ONE=golden` writes the files that are missing.
 //! 3. At a release, rename the folder [`NEXT`] after it, and put its samples behind [`Samples::since`].
 
+mod limits;
 mod look;
 mod samples;
 mod source;
 
-use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
-use std::path::{Path, PathBuf};
-
 pub(crate) use samples::Samples;
+pub(crate) use standin_core::golden::{
+    LEVEL_3, LEVEL_5, LEVEL_7, NEXT, R_2A3B924, R_CA39C9C, R_F4BC557, RELEASES, SampleSink, WIDTHS, actor,
+    level_of, node, read, write,
+};
 
-use crate::id::{ActorId, NodeId};
 use crate::protocol::level::Level;
 use crate::report::{Blocker, BlockerKind};
-
-/// The folders, oldest first. The last one is for the release to come.
-pub(crate) const RELEASES: &[&str] =
-    &["c205d37", R_2A3B924, LEVEL_3, LEVEL_4, LEVEL_5, R_CA39C9C, LEVEL_6, LEVEL_7, R_F4BC557, NEXT];
-
-/// The second release.
-pub(crate) const R_2A3B924: &str = "2a3b924";
-
-/// The baseline of rolling upgrades.
-pub(crate) const LEVEL_3: &str = "level-3";
-
-/// Finalized programs.
-pub(crate) const LEVEL_4: &str = "level-4";
-
-/// Savepoints.
-pub(crate) const LEVEL_5: &str = "level-5";
-
-/// The third release.
-pub(crate) const R_CA39C9C: &str = "ca39c9c";
-
-/// Stops with preconditions.
-pub(crate) const LEVEL_6: &str = "level-6";
-
-/// Values on disk, and incremental savepoints.
-pub(crate) const LEVEL_7: &str = "level-7";
-
-/// The fourth release.
-pub(crate) const R_F4BC557: &str = "f4bc557";
-
-/// What has been added without a level since the last release.
-pub(crate) const NEXT: &str = "next";
 
 /// Types that serde can write and that no process sends or stores, and why.
 const STAY: [(&str, &str); 7] = [
@@ -70,47 +39,10 @@ const STAY: [(&str, &str); 7] = [
     ("http::answers::EventDocument", "JSON"),
 ];
 
-/// The level after which a folder is named.
-pub(crate) fn level_of(folder: &str) -> Option<u64> {
-    folder.strip_prefix("level-")?.parse().ok()
-}
-
-fn path(release: &str, file: &str) -> PathBuf {
-    Path::new("../raft-tests/data").join(release).join(file)
-}
-
-/// A file of a release; none if it is to be written.
-pub(crate) fn read(release: &str, file: &str) -> Option<Vec<u8>> {
-    let path = path(release, file);
-    match fs::read(&path) {
-        Ok(bytes) => Some(bytes),
-        Err(e) if e.kind() == ErrorKind::NotFound && std::env::var_os("STANDIN_GOLDEN").is_some() => None,
-        Err(e) => panic!("{}: {e}; src/golden/mod.rs says how a new one is made", path.display()),
-    }
-}
-
-/// Writes a file that is not there yet.
-pub(crate) fn write(release: &str, file: &str, bytes: &[u8]) {
-    let path = path(release, file);
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    File::create_new(&path).unwrap().write_all(bytes).unwrap();
-}
-
-pub(crate) fn node(name: &str) -> NodeId {
-    NodeId::new(name).unwrap()
-}
-
-pub(crate) fn actor(key: &str) -> ActorId {
-    ActorId::new("rank", key).unwrap()
-}
-
 pub(crate) fn blocker(kind: BlockerKind) -> Blocker {
     let (awaited, advice) = ("space".to_owned(), "Free some.".to_owned());
     Blocker { kind, node: node("worker-7"), other_nodes: 0, awaited, waited_ms: 70_000, advice }
 }
-
-/// A number for each width that MessagePack has.
-pub(crate) const WIDTHS: [u64; 5] = [7, 200, 40_000, 3_000_000_000, 1 << 40];
 
 /// For what the samples of a layer need a runtime for.
 pub(crate) fn wait<T>(work: impl Future<Output = T>) -> T {
@@ -119,6 +51,7 @@ pub(crate) fn wait<T>(work: impl Future<Output = T>) -> T {
 
 fn samples() -> Samples {
     let mut samples = Samples::new();
+    limits::samples(&mut samples);
     crate::protocol::golden::samples(&mut samples);
     crate::wire::golden::samples(&mut samples);
     crate::raft::golden::samples(&mut samples);

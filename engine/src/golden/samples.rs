@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use crate::golden::look::Seen;
-use crate::golden::{NEXT, RELEASES, read, write};
+use crate::golden::{NEXT, RELEASES, SampleSink, read, write};
 
 const FILE: &str = "values.txt";
 
@@ -27,78 +27,6 @@ impl Samples {
             made: BTreeMap::new(),
             seen: Seen::default(),
             faults: vec![],
-        }
-    }
-
-    /// What follows is new in that release. Each layer begins with the first one.
-    pub(crate) fn since(&mut self, release: &'static str) {
-        assert!(RELEASES.contains(&release), "{release} has no folder");
-        assert_ne!(release, NEXT, "a new value needs a new level, or a reason why it needs none");
-        self.release = release;
-    }
-
-    /// What follows is new and needs no level, for a reason that CONTRIBUTING.md allows.
-    pub(crate) fn without_level(&mut self, _reason: &str) {
-        self.release = NEXT;
-    }
-
-    /// A value that is written as MessagePack, by position.
-    pub(crate) fn value<T>(&mut self, name: &str, value: T)
-    where
-        T: Serialize + DeserializeOwned + PartialEq + Debug,
-    {
-        self.seen.note(&value);
-        let written = rmp_serde::to_vec(&value).unwrap();
-        self.bytes(name, written, |bytes| {
-            crate::msgpack::from_slice::<T>(bytes).is_ok_and(|read| read == value)
-        });
-    }
-
-    /// Several of them.
-    pub(crate) fn values<T>(&mut self, name: &str, values: impl IntoIterator<Item = T>)
-    where
-        T: Serialize + DeserializeOwned + PartialEq + Debug,
-    {
-        for (n, value) in (1..).zip(values) {
-            self.value(&format!("{name} {n}"), value);
-        }
-    }
-
-    /// Values that cannot be compared: what was read of them is written again.
-    pub(crate) fn frames<T: Serialize + DeserializeOwned>(
-        &mut self,
-        name: &str,
-        values: impl IntoIterator<Item = T>,
-    ) {
-        for (n, value) in (1..).zip(values) {
-            self.seen.note(&value);
-            let again = |bytes: &[u8]| {
-                let read = crate::msgpack::from_slice::<T>(bytes);
-                read.is_ok_and(|read| rmp_serde::to_vec(&read).unwrap() == bytes)
-            };
-            self.bytes(&format!("{name} {n}"), rmp_serde::to_vec(&value).unwrap(), again);
-        }
-    }
-
-    /// Values that users may put into messages and states: there all fields have names.
-    pub(crate) fn named<T>(&mut self, name: &str, values: impl IntoIterator<Item = T>)
-    where
-        T: Serialize + DeserializeOwned + PartialEq + Debug,
-    {
-        for (n, value) in (1..).zip(values) {
-            self.seen.note(&value);
-            let written = rmp_serde::to_vec_named(&value).unwrap();
-            let reads = |bytes: &[u8]| crate::msgpack::from_slice::<T>(bytes).is_ok_and(|read| read == value);
-            self.bytes(&format!("{name} {n}"), written, reads);
-        }
-    }
-
-    /// Something that is written by hand. `reads` tells whether it is read as what it was.
-    pub(crate) fn bytes(&mut self, name: &str, written: Vec<u8>, reads: impl FnOnce(&[u8]) -> bool) {
-        let kept = self.read_only(name, || written.clone(), reads);
-        if kept != written {
-            let (kept, written) = (hex(&kept), hex(&written));
-            self.fault(name, &format!("is written in another way:\n  before {kept}\n  now    {written}"));
         }
     }
 
@@ -139,11 +67,6 @@ impl Samples {
         }
     }
 
-    /// For a type that cannot be read by itself.
-    pub(crate) fn note(&mut self, value: &impl Serialize) {
-        self.seen.note(value);
-    }
-
     fn fault(&mut self, name: &str, what: &str) {
         self.faults.push(format!("{} of {}: {name} {what}", FILE, self.release));
     }
@@ -165,6 +88,73 @@ impl Samples {
             }
         }
         self.faults
+    }
+}
+
+impl SampleSink for Samples {
+    fn since(&mut self, release: &'static str) {
+        assert!(RELEASES.contains(&release), "{release} has no folder");
+        assert_ne!(release, NEXT, "a new value needs a new level, or a reason why it needs none");
+        self.release = release;
+    }
+
+    fn without_level(&mut self, _reason: &str) {
+        self.release = NEXT;
+    }
+
+    fn value<T>(&mut self, name: &str, value: T)
+    where
+        T: Serialize + DeserializeOwned + PartialEq + Debug,
+    {
+        self.seen.note(&value);
+        let written = rmp_serde::to_vec(&value).unwrap();
+        self.bytes(name, written, |bytes| {
+            crate::msgpack::from_slice::<T>(bytes).is_ok_and(|read| read == value)
+        });
+    }
+
+    fn values<T>(&mut self, name: &str, values: impl IntoIterator<Item = T>)
+    where
+        T: Serialize + DeserializeOwned + PartialEq + Debug,
+    {
+        for (n, value) in (1..).zip(values) {
+            self.value(&format!("{name} {n}"), value);
+        }
+    }
+
+    fn frames<T: Serialize + DeserializeOwned>(&mut self, name: &str, values: impl IntoIterator<Item = T>) {
+        for (n, value) in (1..).zip(values) {
+            self.seen.note(&value);
+            let again = |bytes: &[u8]| {
+                let read = crate::msgpack::from_slice::<T>(bytes);
+                read.is_ok_and(|read| rmp_serde::to_vec(&read).unwrap() == bytes)
+            };
+            self.bytes(&format!("{name} {n}"), rmp_serde::to_vec(&value).unwrap(), again);
+        }
+    }
+
+    fn named<T>(&mut self, name: &str, values: impl IntoIterator<Item = T>)
+    where
+        T: Serialize + DeserializeOwned + PartialEq + Debug,
+    {
+        for (n, value) in (1..).zip(values) {
+            self.seen.note(&value);
+            let written = rmp_serde::to_vec_named(&value).unwrap();
+            let reads = |bytes: &[u8]| crate::msgpack::from_slice::<T>(bytes).is_ok_and(|read| read == value);
+            self.bytes(&format!("{name} {n}"), written, reads);
+        }
+    }
+
+    fn bytes(&mut self, name: &str, written: Vec<u8>, reads: impl FnOnce(&[u8]) -> bool) {
+        let kept = self.read_only(name, || written.clone(), reads);
+        if kept != written {
+            let (kept, written) = (hex(&kept), hex(&written));
+            self.fault(name, &format!("is written in another way:\n  before {kept}\n  now    {written}"));
+        }
+    }
+
+    fn note(&mut self, value: &impl Serialize) {
+        self.seen.note(value);
     }
 }
 

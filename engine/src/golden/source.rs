@@ -8,7 +8,9 @@ use std::path::Path;
 /// tells which it is, `protocol::event::Event.event=peer_up`.
 pub(super) fn written() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    collect(Path::new("src"), "", &mut found);
+    for sources in ["src", "../core/src"] {
+        collect(Path::new(sources), "", &mut found);
+    }
     found
 }
 

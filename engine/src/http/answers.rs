@@ -19,8 +19,8 @@ use crate::http::health::HealthVerdict;
 use crate::http::stage_labels::StageLabels;
 use crate::http::{StatusSource, metrics, page};
 use crate::limits::{ACTORS_SHOWN, PULSE_DEADLINE};
-use crate::lock::lock;
 use crate::report::{ActorReport, PastEvent, Report};
+use crate::util::lock::lock;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";

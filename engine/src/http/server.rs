@@ -21,8 +21,8 @@ use crate::limits::{
     HTTP_CONNECTION_LIFETIME, HTTP_HEADER_DEADLINE, HTTP_SEND_DEADLINE, HTTP_STOP_DEADLINE,
     MAX_HTTP_CONNECTIONS, MAX_HTTP_HEADER_BYTES, MAX_HTTP_HEADERS, REFUSED_SOCKET_REST,
 };
-use crate::lock::lock;
 use crate::task::{self, PanicMonitor};
+use crate::util::lock::lock;
 
 /// Listens at an address, where nobody is answered yet.
 pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::answers::HttpService;
 use super::*;
 use crate::limits::{MAX_HTTP_CONNECTIONS, MAX_HTTP_HEADER_BYTES};
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 const NASTY: &str = "</script><b>\"a\\b\"\n{}&amp;";
 
@@ -226,7 +226,7 @@ async fn metrics_are_as_prometheus_wants_them() {
 }
 
 #[tokio::test]
-#[ignore = "make test: needs promtool"]
+#[ignore = "make test-all: needs promtool"]
 async fn needs_promtool_the_metrics_pass_its_check() {
     let (_, text) = get(&HttpService::new(MadeUp::new()), "/metrics").await;
     let mut promtool = Command::new("promtool")

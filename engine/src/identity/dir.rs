@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::identity::files::FILES;
 use crate::identity::{Identity, IdentityError};
 use crate::limits::MAX_PEM_BYTES;
-use crate::text;
+use crate::util::text;
 
 /// See the module.
 pub(crate) struct IdentityDir {

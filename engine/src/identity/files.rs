@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use crate::identity::pem::{self, Certificates, private_key};
 use crate::identity::{AUTHORITY, Authority, Identity, IdentityError, NODE, Token};
 use crate::limits::MAX_PEM_BYTES;
-use crate::text;
+use crate::util::text;
 
 const CA_CERTIFICATE: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";

@@ -2,7 +2,7 @@
 
 use rustls_pki_types::CertificateDer;
 
-use crate::golden::{LEVEL_3, R_2A3B924, Samples, node};
+use crate::golden::{LEVEL_3, R_2A3B924, SampleSink, Samples, node};
 use crate::identity::{CertificateName, DevAuthority, Identity, Role, Token, Validity};
 
 pub(crate) fn samples(to: &mut Samples) {

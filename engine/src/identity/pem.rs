@@ -7,7 +7,7 @@ use rustls_pki_types::pem::PemObject;
 use crate::identity::IdentityError;
 use crate::identity::issuer::parse_key;
 use crate::identity::validity::element;
-use crate::text;
+use crate::util::text;
 
 const CERTIFICATE: &str = "CERTIFICATE";
 const KEY: &str = "PRIVATE KEY";

@@ -9,11 +9,11 @@ use std::fmt::Write;
 use rcgen::SigningKey;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-use crate::collections::CollectMap;
 use crate::identity::crl::Crls;
 use crate::identity::verify::{has_signed, verify_chain};
 use crate::identity::{CertificateName, IdentityError, Validity};
 use crate::limits::MAX_PEM_BYTES;
+use crate::util::collections::CollectMap;
 
 /// Before what is signed, so that no signature for anything else is one of a list.
 const PURPOSE: &str = "standin revocations";
@@ -206,7 +206,7 @@ fn bytes(hex: &str) -> Option<Vec<u8>> {
 mod tests {
     use crate::id::NodeId;
     use crate::identity::{Authority, Identity, Role};
-    use crate::text::{as_saved, decode};
+    use crate::util::text::{as_saved, decode};
 
     fn node(name: &str) -> NodeId {
         NodeId::new(name).unwrap()

@@ -1,5 +1,5 @@
 use super::*;
-use crate::text::as_saved;
+use crate::util::text::as_saved;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, SystemTime};
 

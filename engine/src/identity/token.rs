@@ -18,7 +18,7 @@ use crate::identity::authority::{authority_params, common_name, issue};
 use crate::identity::pem::Certificates;
 use crate::identity::{AUTHORITY, Authority, CertificateName, Identity, IdentityError, Role, files, now};
 use crate::limits::CERTIFICATE_BACKDATE;
-use crate::text;
+use crate::util::text;
 
 const PREFIX: &str = "standin1_";
 const SECRET_DIGITS: usize = 64;

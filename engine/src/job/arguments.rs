@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::Standing;
 use crate::actor::{Context, Handler, Message};
-use crate::extension::extension;
 use crate::job::Worker;
 use crate::job::ending::{JobEnding, workers};
 use crate::peer::Peer;
+use crate::util::extension::extension;
 
 extension! {
     /// The arguments with which a job has run. An earlier release drops this record, so processes declare their

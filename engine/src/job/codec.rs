@@ -8,7 +8,7 @@ use crate::actor::{CodecError, MARK, decode_value, encode_unchecked_value, encod
 use crate::job::JobError;
 use crate::limits::MAX_PANIC_TEXT_BYTES;
 use crate::msgpack::{DecodeError, Input, MAX_DEPTH, MsgpackToken};
-use crate::text::{abridge, escape};
+use crate::util::text::{abridge, escape};
 
 /// The length at which the description of an input is cut off, in bytes.
 const DESCRIPTION_BYTES: usize = 200;

@@ -37,10 +37,10 @@ use crate::job::verdict::{
 };
 use crate::job::{Job, JobError, Worker};
 use crate::limits::{JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD, MAX_MESSAGE_BYTES};
-use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::job_host::{JobMember, WaitCause};
 use crate::report::BlockerKind;
+use crate::util::lock::lock;
 
 /// There is one job in a cluster.
 pub(super) const KEY: &str = "job";
@@ -238,7 +238,7 @@ impl Job {
     pub(super) async fn declare(&self, stance: ProcessStance) -> Result<RunVerdict, JobError> {
         let worker = loop {
             self.host().check_usable().map_err(|e| self.why(e))?;
-            match Worker::here(self.peer()) {
+            match crate::job::own_worker(self.peer()) {
                 Some(worker) => break worker,
                 None => sleep(JOB_POLL.0).await,
             }

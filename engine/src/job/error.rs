@@ -5,7 +5,7 @@ use std::fmt;
 use crate::error::CallError;
 use crate::id::InvalidName;
 use crate::peer::{StartError, WaitError};
-use crate::text::escape;
+use crate::util::text::escape;
 
 /// The reason why a job cannot continue in this process.
 ///

@@ -16,9 +16,9 @@ use crate::job::failure::VOTE_LEASES;
 use crate::job::record::RecordedOutcome;
 use crate::job::signals::CLEANUP_GRACE;
 use crate::job::{Job, JobError, progress_bar};
-use crate::lock::lock;
 use crate::peer::job_host::Departure;
 use crate::task::Spawner;
+use crate::util::lock::lock;
 
 /// Replaces [`VOTE_LEASES`] once the runtime has ended: other processes may be waiting for this peer's actors.
 const LATE_VOTE_LEASES: u32 = 3;

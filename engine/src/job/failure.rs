@@ -15,7 +15,7 @@ use crate::job::tasks::OUTDATED_FAILURE;
 use crate::job::verdict::{CheckFailure, ProcessStance, RunVerdict};
 use crate::job::{Job, JobError};
 use crate::limits::JOB_POLL;
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 /// A longer description of a failure is truncated.
 const MAX_FAILURE_BYTES: usize = 8 * 1024;

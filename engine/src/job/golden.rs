@@ -4,7 +4,7 @@ use serde_bytes::ByteBuf;
 use std::marker::PhantomData;
 
 use crate::actor::ActorRef;
-use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_F4BC557, Samples, actor, node};
+use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_F4BC557, SampleSink, Samples, actor, node};
 use crate::id::Incarnation;
 use crate::job::arguments::{ArgumentVerdict, DeclareArguments, JobArguments};
 use crate::job::cancel::CancelRun;
@@ -17,6 +17,7 @@ use crate::job::scheduler_actor::{
     CountDecisions, CurrentRound, FinishOrder, NextChores, ReportProgress, SchedulerActor, SchedulerTick,
 };
 use crate::job::stored_outcome::{FindOutcome, StoredOutcome};
+use crate::job::tasks::added_inputs::AddedInputs;
 use crate::job::topic::{Publish, Retry, Subscribers, SubscriptionChange, Topic, WaitingMessage};
 use crate::job::value_actors::{ReadPart, ValuePart};
 use crate::job::verdict::{AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
@@ -96,6 +97,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.named("run's failure is asked for", [CheckFailure(2)]);
 
     crate::job::scheduler::golden::samples(to, worker());
+    added_inputs(to);
     to.since(LEVEL_3);
     to.named("old results are listed", [ListResults]);
     to.named("value", [ValuePart(bytes())]);
@@ -138,4 +140,22 @@ pub(crate) fn samples(to: &mut Samples) {
     );
     let verdicts = [ArgumentVerdict::Same, ArgumentVerdict::Mixed, ArgumentVerdict::Unknown(vec![worker()])];
     to.named("verdict on arguments", verdicts);
+}
+
+fn added_inputs(to: &mut Samples) {
+    to.since(crate::golden::LEVEL_7);
+    for (name, has_read) in [("progress with added inputs", true), ("progress with ambiguous inputs", false)]
+    {
+        let mut added = AddedInputs::default();
+        if has_read {
+            added.note_progress_read();
+        }
+        added.add(vec![9; 3], false);
+        added.prepare_save();
+        added.mark_saved();
+        to.bytes(name, added.attach_to(vec![7].into()).into(), |bytes| {
+            AddedInputs::detach_from(bytes.to_vec().into())
+                .is_ok_and(|(added, progress)| progress == [7][..] && added.attach_to(progress) == bytes)
+        });
+    }
 }

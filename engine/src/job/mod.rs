@@ -73,7 +73,6 @@ mod references;
 mod restart;
 mod retry;
 mod revision;
-mod scheduler;
 mod scheduler_actor;
 #[cfg(feature = "job")]
 mod settings;
@@ -88,6 +87,7 @@ mod value_actors;
 mod values;
 mod verdict;
 
+use standin_core::scheduler::{self, Worker};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -107,7 +107,6 @@ pub use tasks::{ContextError, Map, Results, Stored, Task, TaskError};
 pub use topic::Topic;
 
 use crate::error::CallError;
-use crate::id::{Incarnation, NodeId};
 use crate::peer::job_host::JobHost;
 use crate::peer::{Builder, Peer};
 
@@ -293,16 +292,7 @@ impl Job {
     }
 }
 
-/// A process of the cluster, in one of its lives.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
-struct Worker {
-    node: NodeId,
-    incarnation: Incarnation,
-}
-
-impl Worker {
-    /// This process, once it is a member.
-    fn here(peer: &Peer) -> Option<Self> {
-        Some(Self { node: peer.node_id().clone(), incarnation: peer.job_host().incarnation()? })
-    }
+/// This process, once it is a member.
+fn own_worker(peer: &Peer) -> Option<Worker> {
+    Some(Worker { node: peer.node_id().clone(), incarnation: peer.job_host().incarnation()? })
 }

@@ -9,8 +9,8 @@ use tokio::runtime::Handle;
 use crate::error::unavailable;
 use crate::job::exit::exit;
 use crate::job::{Job, JobError};
-use crate::lock::lock;
 use crate::task::PanicMonitor;
+use crate::util::lock::lock;
 
 impl Job {
     /// Calls [`Job::exit_if_panicked`] on `thread` when the peer fails or stops.

@@ -15,10 +15,10 @@ use crate::job::ending::{self, JobEnding, is_missing};
 use crate::job::scheduler_actor::{self, ReportProgress};
 use crate::job::{Job, JobError};
 use crate::limits::DEFAULT_CALL_DEADLINE;
-use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::job_host::{KnownProgress, ProgressProvider};
 use crate::report::JobReport;
+use crate::util::lock::lock;
 
 /// How long a status request waits for the scheduler.
 const STATUS_DEADLINE: Duration = Duration::from_secs(1);

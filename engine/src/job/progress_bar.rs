@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use crate::lock::lock;
 use crate::log::STDERR;
 use crate::peer::Peer;
 use crate::peer::job_host::KnownProgress;
 use crate::report::StageReport;
-use crate::text::escape;
+use crate::util::lock::lock;
+use crate::util::text::escape;
 
 /// How often the process checks whether it still takes part in a stage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

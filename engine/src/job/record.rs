@@ -19,9 +19,9 @@ use crate::error::{CallError, Reason};
 use crate::job::cancel::is_cancellation;
 use crate::job::settings::host_name;
 use crate::job::{Job, JobError};
-use crate::lock::lock;
 use crate::peer::job_host::JobHost;
 use crate::peer::{Peer, StartError, WaitError};
+use crate::util::lock::lock;
 
 const LOCK: &str = "standin-job.lock";
 const DESCRIPTION: &str = "standin-job.json";

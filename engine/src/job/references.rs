@@ -13,8 +13,8 @@ use crate::job::retry::retrying;
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::scheduler::{LoopRounds, outermost_loop};
 use crate::job::{JobError, codec, values};
-use crate::lock::lock;
 use crate::peer::Peer;
+use crate::util::lock::lock;
 
 /// What the key of a reference list ends with. This is part of the stored format.
 const SUFFIX: &str = "-refs";

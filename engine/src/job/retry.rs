@@ -19,7 +19,7 @@ pub(super) const PROGRAM_CALL: &str = "a call in `Job::retry`";
 
 /// Whether the same call may succeed later.
 pub(super) fn may_retry(peer: &Peer, error: &CallError) -> bool {
-    error.reason.is_transient() && peer.job_host().is_usable()
+    crate::error::is_transient(&error.reason) && peer.job_host().is_usable()
 }
 
 /// Ends a call when its peer fails. It would otherwise wait for its deadline, and report only that.

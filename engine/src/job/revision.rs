@@ -6,8 +6,8 @@ use tokio::task;
 
 use crate::job::verdict::{ProcessStance, RunVerdict};
 use crate::job::{Job, JobError};
-use crate::lock::lock;
 use crate::task::SpawnMark;
+use crate::util::lock::lock;
 
 /// The version of the program that a process runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use crate::job::exit::exit;
 use crate::job::panic_exit::run_essential;
 use crate::job::{Job, JobError, JobState};
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 /// How long a program may continue after a signal if its peer had already stopped without a result. Supervisors send
 /// SIGTERM as soon as a drain has completed, while `main` is still cleaning up.

@@ -17,12 +17,12 @@ use crate::actor::{
     Actor, ActorRef, Context, FailoverPolicy, Handler, Kind, KindOf, Message, Policy, Resolved, Restored,
     SUBSCRIPTION_MESSAGE, SendError, TOPIC_KIND, Undelivered, encode_message,
 };
-use crate::backoff::backoff;
 use crate::error::CallError;
 use crate::id::ActorId;
 use crate::limits::{MAX_OUTBOX_BYTES, MAX_OUTBOX_MESSAGES, TOPIC_RETRY};
 use crate::peer::{Peer, Session};
 use crate::protocol::reliable::{MessageSource, SenderStanding};
+use crate::util::backoff::backoff;
 
 /// The longest interval between attempts to move waiting messages into a full outbox. Each attempt costs a checkpoint.
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);

@@ -15,13 +15,13 @@ use tokio::time::Instant;
 
 use crate::Standing;
 use crate::actor::{Context, Handler, Message};
-use crate::extension::extension;
 use crate::id::{Incarnation, NodeId};
 use crate::job::Worker;
 use crate::job::ending::{JobEnding, is_long_gone, workers};
 use crate::job::revision::ProgramVersion;
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
+use crate::util::extension::extension;
 
 /// A vote or a [`ResultWait`] expires unless its process repeats it within this time, plus two leases.
 const VOTE_LIFETIME: Duration = JOB_POLL.1.saturating_mul(2);

@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-use crate::protocol::constants::MAX_FRAME_BYTES;
 #[doc(inline)]
+pub use standin_core::limits::{
+    DEFAULT_MAILBOX, DOWN_LONG, MAX_MESSAGE_BYTES, MAX_OUTBOX_BYTES, MAX_OUTBOX_MESSAGES, MAX_REPLIES_BYTES,
+    MESSAGES_KEPT_PER_SENDER,
+};
+
 pub use crate::protocol::constants::{
     MAX_ACTOR_KEY_BYTES, MAX_CHECKPOINT_BYTES, MAX_CLIENT_SESSIONS, MAX_DIRECTORY_BYTES, MAX_KIND_BYTES,
     MAX_LABELS, MAX_LEASE, MAX_MEMBERS, MAX_NODE_ID_BYTES,
@@ -14,8 +18,6 @@ pub use crate::protocol::constants::{
 pub const MAX_REQUESTS_IN_FLIGHT: usize = 4096;
 /// The maximum number of actor kinds that one peer can register.
 pub const MAX_KINDS: usize = 1024;
-/// The default capacity of an actor's mailbox, in messages.
-pub const DEFAULT_MAILBOX: usize = 1024;
 /// The deadline from which a call within one peer uses a coarse timer, which can fire two [ticks](PATIENCE_TICK) late.
 pub const FAR_DEADLINE: Duration = Duration::from_secs(10);
 /// The interval at which a peer checks the [long deadlines](FAR_DEADLINE) of calls to its own actors.
@@ -38,8 +40,6 @@ pub const MAX_MAILBOX: usize = 1 << 20;
 pub const MAX_MESSAGES_PER_KIND: usize = 1024;
 /// The maximum length of a message type's name, in bytes.
 pub const MAX_MESSAGE_NAME_BYTES: usize = 128;
-/// The maximum size of an encoded message or reply, in bytes: the maximum frame size minus 64 KiB for headers.
-pub const MAX_MESSAGE_BYTES: usize = MAX_FRAME_BYTES - (64 << 10);
 /// The default delay between an actor's first unsaved change and its next checkpoint.
 pub const DEFAULT_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum and maximum delay before an actor restarts after a panic.
@@ -85,20 +85,8 @@ pub const SAVE_DEADLINE: Duration = Duration::from_secs(15);
 pub const CHUNKED_BYTES: usize = 256 << 10;
 /// How long the last peers to leave a cluster wait for a member that is down.
 pub const RETURN_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a voter can be unresponsive before another peer replaces it as a voter. A job waits only 5 seconds,
-/// unless it has stable machines.
-pub const DOWN_LONG: Duration = Duration::from_secs(60);
 /// The time until a node is forgotten after it left (first value) or died (second value), unless an actor needs it.
 pub const FORGOTTEN_AFTER: (Duration, Duration) = (Duration::from_secs(3600), Duration::from_secs(24 * 3600));
-/// The maximum number of undelivered reliable messages per sender. Backpressure starts at half this number.
-pub const MAX_OUTBOX_MESSAGES: usize = 65_536;
-/// The maximum total size of one sender's undelivered reliable messages, in bytes.
-pub const MAX_OUTBOX_BYTES: usize = 32 << 20;
-/// The maximum total size of the session replies that one actor stores, in bytes. The oldest are evicted first.
-pub const MAX_REPLIES_BYTES: usize = 24 << 20;
-/// The maximum number of acknowledged messages that an actor remembers per session, because a client that resumes the
-/// session may send them again.
-pub const MESSAGES_KEPT_PER_SENDER: usize = 16;
 /// How long an abandoned session stays open so that it can be resumed. A session is abandoned when its process is gone,
 /// or when a program drops it after reading its id.
 pub const SESSION_EXPIRY: Duration = Duration::from_secs(3600);

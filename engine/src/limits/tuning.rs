@@ -2,6 +2,13 @@
 
 use std::time::Duration;
 
+pub use standin_core::limits::{
+    ADMISSION_RETRY, BLOB_PIECE_BYTES, DELIVERY_DEADLINE, LINES_AT_ONCE, LINES_PER_GROUP, MAX_APPLY_LAG,
+    MAX_BATCHES_UNDER_WAY, MAX_GRANTS_PENDING, MAX_HEARTBEATS_OUTSTANDING, MAX_MESSAGES_KEPT, MAX_MOMENTS,
+    MAX_PANIC_TEXT_BYTES, MAX_PROBE_ROUNDS, MAX_PROPOSAL_BYTES, MAX_SESSIONS, MAX_SHAPES, MAX_TASK_LOSSES,
+    PARCELS_BYTES, REPLIES_BEFORE_SWEEP, REPLIES_KEPT_BYTES, SESSIONS_BEFORE_SWEEP,
+};
+
 pub use crate::protocol::constants::{
     MAX_BATCH_ITEMS, MAX_FRAME_BYTES, MAX_HELLO_BYTES, MAX_MANIFEST_BYTES, MAX_PARCELS,
     MAX_REPAIRS_PER_ORDER, MAX_SESSIONS_BYTES, MAX_SHORT_COPY_BYTES, MAX_STORED_VALUE_BYTES,
@@ -109,8 +116,6 @@ pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
 pub const STREAM_IDLE_DEADLINE: Duration = Duration::from_secs(10);
 /// The timeout for the reply to a Raft append. Detecting the timeout can take up to twice as long.
 pub const APPEND_REPLY_PATIENCE: Duration = Duration::from_secs(2);
-/// The maximum size of a Raft log entry, in bytes. The entry must fit into a frame together with its headers.
-pub const MAX_PROPOSAL_BYTES: usize = MAX_FRAME_BYTES - (64 << 10);
 /// The number of shards in the list of waiting callers, which reduces lock contention.
 pub const PATIENCE_SHARDS: usize = 16;
 /// The number of free slots in the list of waiting callers that each thread caches.
@@ -139,10 +144,6 @@ pub const MAX_RECENT_BYTES: usize = 4 << 20;
 pub const LOG_KEPT_BEHIND_SNAPSHOT: u64 = 2_000;
 /// The number of actor directory entries that a task processes between yields, during or after a snapshot.
 pub const LINES_PER_TURN: usize = 2_000;
-/// The average number of entries per hash bucket above which the actor directory doubles its number of buckets.
-pub const LINES_PER_GROUP: usize = 8;
-/// The number of actor directory entries that are looked up in one batch, chosen to fit into the CPU's L1 cache.
-pub const LINES_AT_ONCE: usize = 64;
 /// The number of applied Raft log entries between two snapshots.
 pub const ENTRIES_PER_SNAPSHOT: u64 = 20_000;
 /// The size in bytes from which a snapshot is large. A large snapshot is taken less often, and is stored in a separate
@@ -172,25 +173,12 @@ pub const VISITS_WITHIN: u8 = 4;
 pub const CHECKPOINT_RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// The time without a panic after which an actor's restart backoff is reset.
 pub const RESTART_BACKOFF_RESET: Duration = Duration::from_secs(60);
-/// The maximum length of a stored panic message, in bytes.
-pub const MAX_PANIC_TEXT_BYTES: usize = 1024;
 /// The number of local actors for which a shard reserves capacity in one batch.
 pub const LOCAL_ACTORS_GRANTED: usize = 1 << 10;
 /// The number of shards in the list of local actors, which reduces lock contention.
 pub const LOCAL_SHARDS: usize = 16;
 /// The number of separately locked shards in a host's map of actors.
 pub const HOST_SHARDS: usize = 32;
-/// The maximum number of heartbeats that await a reply. The oldest is dropped first.
-pub const MAX_HEARTBEATS_OUTSTANDING: usize = 64;
-/// The maximum number of lease grants that wait for the peer's state to catch up. The oldest is dropped first.
-pub const MAX_GRANTS_PENDING: usize = 64;
-/// How far a peer may lag behind the log, in lease durations, before it loses its lease. Detection can take up to twice
-/// as long.
-pub const MAX_APPLY_LAG: u32 = 5;
-/// The maximum number of probe rounds that wait for a quorum. A further round replaces the newest one.
-pub const MAX_PROBE_ROUNDS: usize = 64;
-/// The default delay before a joining peer asks for admission again.
-pub const ADMISSION_RETRY: Duration = Duration::from_millis(100);
 /// The maximum number of writes that wait for a disk sync. Further writes are refused, because the disk is hung.
 pub const MAX_UNSYNCED_WRITES: usize = 16_384;
 /// The size of each of the store's write buffers, for the log and for the copies, in bytes.
@@ -250,8 +238,6 @@ pub const TASKS_PER_PAGE: (usize, usize) = (128, 4096);
 pub const MAX_MAP_PAGES: usize = 4096;
 /// The default number of attempts of a task.
 pub const TASK_ATTEMPTS: u32 = 3;
-/// The number of processes that a task may lose without saving progress before it is reported as blocking its stage.
-pub const MAX_TASK_LOSSES: u32 = 10;
 /// Unused. It remains because release 2a3b924 exported it.
 pub const MAX_TASK_RESULT_BYTES: usize = 8 << 20;
 /// Unused. It remains because release 2a3b924 exported it.
@@ -302,9 +288,6 @@ pub const CREATE_DEADLINE: Duration = Duration::from_secs(10);
 pub const CREATE_AT_ONCE: (usize, usize) = (1024, 256 << 10);
 /// The minimum, typical and maximum size of a chunk, in bytes. The last chunk may be smaller.
 pub const CHUNK_BYTES: (usize, usize, usize) = (8 << 10, 16 << 10, MAX_CHUNK_BYTES);
-/// The size in bytes from which replies and messages are shared between checkpoints instead of copied. They are split
-/// at each multiple of this size.
-pub const BLOB_PIECE_BYTES: usize = MAX_CHUNK_BYTES;
 /// A chunk is stored and sent compressed if that reduces it to at most this many eighths of its size.
 pub const COMPRESSION_PAYS_EIGHTHS: usize = 6;
 /// The size of the sample from the middle of a large chunk that is compressed first as a test, in bytes.
@@ -387,32 +370,15 @@ pub const CONDITION_REST: u32 = 5;
 pub const SYNCS_PER_SETTLE: u32 = 32;
 /// The idle time after which the store syncs its marker of the last acknowledged write.
 pub const SETTLE_AFTER_QUIET: Duration = Duration::from_millis(50);
-/// The maximum size of one batch of reliable messages to one receiver, in bytes. A larger message is sent alone.
-pub const PARCELS_BYTES: usize = 1 << 20;
-/// The maximum number of unacknowledged batches of reliable messages in flight to one receiver.
-pub const MAX_BATCHES_UNDER_WAY: usize = 16;
 /// The maximum number of batches that one sender has in flight to all its receivers. Above half of this number, new
 /// batches do not wait for an unavailable receiver, so that they cannot block other batches.
 pub const MAX_DELIVERIES: usize = 2048;
-/// The maximum number of log timestamps that a peer keeps in order to estimate the age of a checkpoint.
-pub const MAX_MOMENTS: usize = 1024;
-/// The maximum number of senders that one receiver tracks.
-pub const MAX_SESSIONS: usize = 65_536;
-/// The number of tracked senders at which a receiver starts to remove those that no longer exist.
-pub const SESSIONS_BEFORE_SWEEP: usize = 64;
 /// The time after which an idle receiver removes senders that no longer exist. It doubles each time none is found.
 pub const IDLE_SWEEP: Duration = Duration::from_secs(60);
 /// The number of watched actors and sessions on a peer at which it removes those that no longer have a watcher.
 pub const WATCHED_BEFORE_SWEEP: usize = 1024;
-/// The total size of stored replies at which an actor removes those of closed sessions, in bytes.
-pub const REPLIES_BEFORE_SWEEP: usize = 1 << 20;
 /// The target size of one batch of replies to a session, in bytes. The last reply may exceed it.
 pub const REPLIES_AT_ONCE_BYTES: usize = 8 << 20;
-/// The maximum number of acknowledged messages that a receiver remembers across all sessions, in addition to one per
-/// session.
-pub const MAX_MESSAGES_KEPT: usize = 1024;
-/// The maximum total size of the stored replies to one session's acknowledged messages, in bytes.
-pub const REPLIES_KEPT_BYTES: usize = 4 << 10;
 /// A closing session explicitly acknowledges a receiver's last replies if they total at least this many bytes.
 pub const FAREWELL_BYTES: usize = 4 << 10;
 /// The maximum number of receivers to which a closing session sends a final acknowledgement.
@@ -423,8 +389,6 @@ pub const SESSIONS_CROWDED: usize = MAX_CLIENT_SESSIONS / 8 * 7;
 pub const SESSIONS_LOOK: Duration = Duration::from_secs(10);
 /// How long the closing of a dropped session is delayed in order to batch it with others.
 pub const GATHER_SESSION_ENDS: Duration = Duration::from_millis(50);
-/// The timeout of the first attempt to deliver reliable messages, including the receiver's checkpoint.
-pub const DELIVERY_DEADLINE: Duration = Duration::from_secs(30);
 /// The minimum and maximum delay before the delivery of reliable messages is retried.
 pub const DELIVERY_RETRY: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 /// How long a sender with a large outbox delays new messages after its outbox has grown. The delay is bounded, so that
@@ -438,8 +402,6 @@ pub const READ_AT_ONCE_BYTES: usize = 16 << 10;
 pub const QUICK_READ: Duration = Duration::from_millis(1);
 /// How many consecutive checkpoints of a large state can skip verification because they contain no new structure.
 pub const UNREAD_CHECKPOINTS: u32 = 72;
-/// The maximum number of distinct structures that are tracked in a large state.
-pub const MAX_SHAPES: usize = 4096;
 /// The minimum delay before a failed encoding of a state is retried, as a multiple of the failed attempt's duration.
 pub const FAILING_CHECKPOINTS_SHARE: u32 = 20;
 /// The interval at which a state that cannot be encoded is reported.

@@ -10,10 +10,10 @@ use tracing::field::Field;
 use tracing::metadata::Kind;
 use tracing::{Level, Metadata, Value};
 
-use crate::lock::lock;
 use crate::log::STDERR;
 use crate::log::forward::has_subscriber;
-use crate::text::escape;
+use crate::util::lock::lock;
+use crate::util::text::escape;
 
 /// The rate limit of each logging statement.
 const LINES_PER_WINDOW: u32 = 10;

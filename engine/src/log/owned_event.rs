@@ -6,7 +6,7 @@ use tracing::field::{Field, Visit, display};
 use tracing::span::Id;
 use tracing::{Dispatch, Event, Metadata, Value};
 
-use crate::text::escape;
+use crate::util::text::escape;
 
 /// Further fields are omitted.
 const MAX_FIELDS: usize = 32;

@@ -5,9 +5,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::lock::lock;
 use crate::log::{is_library_thread, mark_library_thread};
 use crate::task::is_simulated;
+use crate::util::lock::lock;
 
 /// Further writes are dropped while this much is queued.
 const CAPACITY_BYTES: usize = 8 << 20;

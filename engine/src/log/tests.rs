@@ -10,7 +10,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{EnvFilter, Layer, registry};
 
 use super::{EVENTS, OutputQueue, WarningSite, flush, forwarded};
-use crate::isolated::in_own_process;
+use crate::util::isolated::in_own_process;
 
 /// A log that blocks while it is locked, and panics at the word "unwritable".
 #[derive(Clone, Default)]

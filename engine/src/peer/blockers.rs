@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::clock::Mono;
-use crate::lock::lock;
 use crate::peer::own_process::shared_blockers::merged;
 use crate::peer::shared::Shared;
 use crate::report::{Blocker, BlockerKind};
+use crate::util::lock::lock;
 
 /// A blocker is logged again after this time, or after [`REPEAT_CHANGED`] if its cause has changed.
 const REPEAT: Duration = Duration::from_secs(600);

@@ -47,7 +47,7 @@ use crate::raft::SnapshotSchedule;
 use crate::store::{Closable, RocksStore, Store, StoreError};
 use crate::task::{PanicMonitor, Spawner};
 use crate::transport::{Network, Transport, TransportError};
-use crate::watch;
+use crate::util::watch;
 
 /// The error returned when a peer cannot start. The cluster is unchanged.
 #[derive(Debug, thiserror::Error)]

@@ -8,7 +8,6 @@ use std::time::Duration;
 use crate::actor::{Gate, Kinds};
 use crate::checkpoint::ClusterView;
 use crate::id::{ActorId, NodeId, RaftId};
-use crate::lock::lock;
 use crate::peer::hosting::restores::RestoreRunner;
 use crate::peer::own_process::OwnProcess;
 use crate::peer::own_process::disk_health::DiskHealth;
@@ -16,6 +15,7 @@ use crate::peer::rpc::client::RpcClient;
 use crate::protocol::command::{Admission, Command, Response};
 use crate::raft::Applied;
 use crate::transport::{FramedStream, Lane, RequestError};
+use crate::util::lock::lock;
 use crate::wire::{Answer, Rare, Request, StreamHeader};
 
 /// The peer as its checkpoints see it.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::id::NodeId;
-use crate::lock::lock;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::shared::Shared;
 use crate::report::BlockerKind;
+use crate::util::lock::lock;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A creation that times out is cancelled and tried again. The wait must continue across that gap.

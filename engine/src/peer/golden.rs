@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::disk_identity::DiskRecord;
-use crate::golden::{LEVEL_5, Samples, actor, node};
+use crate::golden::{LEVEL_5, SampleSink, Samples, actor, node};
 use crate::id::{ClusterId, Epoch, Incarnation, RaftId};
 use crate::peer::savepoints::declared_settings;
 use crate::peer::{ActorStatus, MemberStatus, Status};

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::collections::CollectMap;
 use crate::id::{ActorId, Incarnation, NodeId};
 use crate::limits::LINES_PER_TURN;
 use crate::peer::shared::Shared;
@@ -11,6 +10,7 @@ use crate::protocol::event::Event;
 use crate::protocol::lease::PeerInput;
 use crate::protocol::state::{Standing, State};
 use crate::raft::{Consensus, View};
+use crate::util::collections::CollectMap;
 
 impl Shared {
     /// Runs beside consensus for as long as that does.

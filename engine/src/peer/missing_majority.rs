@@ -6,11 +6,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use crate::actor::GateState;
-use crate::collections::{CollectMap, VecMap};
 use crate::error::{CallError, Reason};
 use crate::id::{NodeId, RaftId};
 use crate::limits::{JOIN_DEADLINE, LOG_EVERY, MAX_OBSTACLE_BYTES};
-use crate::lock::lock;
 use crate::peer::own_process::Phase;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::shared::Shared;
@@ -19,6 +17,8 @@ use crate::raft::Consensus;
 use crate::report::{BRING_BACK, BlockerKind, RecoveryPath};
 use crate::task::join_all;
 use crate::transport::Lane;
+use crate::util::collections::{CollectMap, VecMap};
+use crate::util::lock::lock;
 use crate::wire::{Answer, Request};
 
 /// What each peer of this process lacks, only for the words of errors that hold nothing but its [`Status`], to which no

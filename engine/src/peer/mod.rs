@@ -77,9 +77,9 @@ use tokio::sync::broadcast;
 
 use crate::actor::{Actor, Context, MissingResource};
 use crate::id::NodeId;
-use crate::lock::lock;
 use crate::protocol::event::Event;
 use crate::report::PhaseStatus;
+use crate::util::lock::lock;
 
 /// A handle to a running peer, through which a program uses the cluster. Clones refer to the same peer.
 ///

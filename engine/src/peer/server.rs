@@ -5,8 +5,8 @@ use serde_bytes::ByteBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use crate::actor::call_head::CallHead;
 use crate::actor::{Refused as NotTaken, WireReply};
-use crate::call_head::CallHead;
 use crate::error::{CallError, Reason};
 use crate::id::{ActorId, Incarnation, NodeId};
 use crate::limits::{HUNG_DISK, MAX_BATCH_ITEMS, MAX_REPAIRS_PER_ORDER};

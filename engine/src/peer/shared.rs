@@ -19,7 +19,6 @@ use crate::http::HttpServer;
 use crate::id::Incarnation;
 use crate::identity::Identity;
 use crate::limits::{HUNG_DISK, SHUTDOWN_LINGER};
-use crate::lock::lock;
 use crate::peer::access::ClientPort;
 use crate::peer::calls::Calls;
 use crate::peer::hosting::Hosting;
@@ -49,7 +48,8 @@ use crate::raft::{Consensus, SnapshotSchedule};
 use crate::store::{Closable, Store};
 use crate::task::Spawner;
 use crate::transport::Refusal;
-use crate::watch;
+use crate::util::lock::lock;
+use crate::util::watch;
 use crate::wire::Probe;
 
 pub(crate) struct Shared {

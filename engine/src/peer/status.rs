@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::clock::moment;
-use crate::collections::{CollectMap, VecMap};
 use crate::id::{ActorId, Epoch, Incarnation, NodeId, RaftId};
 use crate::limits::{CONDITION_POLL, CONDITION_REST};
 use crate::peer::Peer;
@@ -18,7 +17,8 @@ use crate::protocol::actor_table::{ActorTable, PackedEntry};
 use crate::protocol::copy_rules::{self, CopyRules};
 use crate::protocol::state::{Standing, State};
 use crate::report::PhaseStatus;
-use crate::text::escape;
+use crate::util::collections::{CollectMap, VecMap};
+use crate::util::text::escape;
 
 impl From<Phase> for PhaseStatus {
     fn from(phase: Phase) -> Self {

@@ -2,6 +2,7 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use standin_core::NodeIdExt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout_at};

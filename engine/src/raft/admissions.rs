@@ -3,12 +3,12 @@
 use openraft::EntryPayload;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::collections::VecMap;
 use crate::id::{Incarnation, RaftId};
-use crate::lock::lock;
 use crate::protocol::command::Command;
 use crate::protocol::state::LastRun;
 use crate::raft::types::LogEntry;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 
 /// The admissions on a disk that was there before, by log index. Clones share them.
 ///

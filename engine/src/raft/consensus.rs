@@ -13,7 +13,6 @@ use tokio::sync::Semaphore;
 
 use crate::canary::{Mistake, made};
 use crate::clock::millis;
-use crate::collections::CollectMap;
 use crate::id::RaftId;
 use crate::limits::{ENTRIES_PER_SNAPSHOT, LOG_KEPT_BEHIND_SNAPSHOT, MAX_PROPOSAL_BYTES};
 use crate::protocol::command::{Command, Response};
@@ -32,6 +31,7 @@ use crate::raft::state_machine::{Applied, RaftMachine};
 use crate::raft::types::{LogEntry, LogId, Raft, TypeConfig, Vote};
 use crate::raft::write_batcher::WriteBatcher;
 use crate::store::Store;
+use crate::util::collections::CollectMap;
 
 /// Consensus could not start.
 #[derive(Debug, thiserror::Error)]

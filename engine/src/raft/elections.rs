@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::canary::{Mistake, made};
 use crate::clock::millis;
-use crate::lock::lock;
 use crate::raft::consensus::Consensus;
 use crate::raft::log_filter::quietly;
+use crate::util::lock::lock;
 
 /// After so many candidacies in vain the wait for the next one grows no more.
 const MOST_IN_VAIN: u32 = 4;

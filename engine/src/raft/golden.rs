@@ -9,7 +9,7 @@ use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership};
 use std::collections::BTreeSet;
 
-use crate::golden::{R_2A3B924, Samples, WIDTHS, wait};
+use crate::golden::{R_2A3B924, SampleSink, Samples, WIDTHS, wait};
 use crate::protocol::command::Command;
 use crate::protocol::golden::{extension, state};
 use crate::protocol::state::State;

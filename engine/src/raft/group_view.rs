@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::collections::{CollectMap, VecMap};
 use crate::id::RaftId;
 use crate::raft::types::{LogId, TypeConfig};
+use crate::util::collections::{CollectMap, VecMap};
 
 /// A copy of openraft's metrics in our words.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::canary::{Mistake, made};
-use crate::lock::lock;
 use crate::raft::admissions::Admissions;
 use crate::raft::codec::{decode, encode};
 use crate::raft::entry_cache::EntryCache;
@@ -17,6 +16,7 @@ use crate::raft::log_filter::store_callback;
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::types::{LogEntry, LogId, TypeConfig, Vote};
 use crate::store::{Slot, Store, durably};
+use crate::util::lock::lock;
 
 /// What one read hands out at most, in bytes: an append must fit one frame.
 pub(super) const READ_BYTES: usize = 2 << 20;

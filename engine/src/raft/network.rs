@@ -18,7 +18,6 @@ use tokio::time::{Instant, timeout};
 
 use crate::id::RaftId;
 use crate::limits::{APPEND_REPLY_PATIENCE, SLOWEST_INSTALL_BYTES_PER_SECOND, STREAM_IDLE_DEADLINE};
-use crate::lock::lock;
 use crate::raft::codec::{decode, encode};
 use crate::raft::commit_guard::guarded;
 use crate::raft::compression::compress;
@@ -29,7 +28,8 @@ use crate::raft::messages::{AppendReply, VoteMessage};
 use crate::raft::snapshot::EncodedState;
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::types::{RaftSnapshot, SnapshotMeta, TypeConfig, Vote};
-use crate::transfer_time::transfer_time;
+use crate::util::lock::lock;
+use crate::util::transfer_time::transfer_time;
 
 type Append = AppendEntriesRequest<TypeConfig>;
 type RpcError = RPCError<TypeConfig>;

@@ -8,7 +8,7 @@ use openraft::rt::deterministic_rng::DeterministicRng;
 use std::time::Duration;
 
 use crate::raft::log_filter::quietly;
-use crate::{random, watch};
+use crate::util::{random, watch};
 
 type Seeded = DeterministicRng<TokioRuntime>;
 
@@ -78,7 +78,7 @@ impl AsyncRuntime for Runtime {
     }
 }
 
-/// Makes openraft use [`crate::watch`].
+/// Makes openraft use [`crate::util::watch`].
 pub struct OrderedWatch;
 
 impl Watch for OrderedWatch {

@@ -6,12 +6,12 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use crate::id::RaftId;
-use crate::lock::lock;
 use crate::protocol::state::State;
 use crate::raft::codec::{decode, encode, encode_state};
 use crate::raft::types::{LogId, RaftSnapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::store::{Durable, Store, durably};
 use crate::task::run_blocking;
+use crate::util::lock::lock;
 
 /// A state as it is written and sent.
 #[derive(Clone)]

@@ -10,8 +10,6 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 
 use crate::id::{ActorId, RaftId};
 use crate::limits::{EVENT_BACKLOG, MAX_SAVES_NOTED};
-use crate::lock::lock;
-use crate::merge::merge_in_turns;
 use crate::protocol::apply::{At, Changes, SavedActor};
 use crate::protocol::command::{Command, Response};
 use crate::protocol::copy_rules::misses_voters;
@@ -30,7 +28,9 @@ use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::types::{LogId, RaftSnapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::store::Store;
 use crate::task::run_blocking;
-use crate::watch;
+use crate::util::lock::lock;
+use crate::util::merge::merge_in_turns;
+use crate::util::watch;
 
 /// The applied state, shared between consensus (which writes) and the peer (which reads).
 pub(crate) struct Applied {
@@ -336,7 +336,7 @@ impl Applied {
         drop(inner);
         let mut actors = std::mem::take(&mut changes.actors);
         self.note_all_but_actors(changes, index, !actors.is_empty());
-        while crate::merge::merge_some(&mut actors, &mut lock(&self.actors)) {}
+        while crate::util::merge::merge_some(&mut actors, &mut lock(&self.actors)) {}
         self.announce(index, command.may_place());
         response
     }

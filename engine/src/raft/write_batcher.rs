@@ -5,13 +5,13 @@ use futures_util::StreamExt;
 use openraft::raft::WriteOption;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::batch_window::{BatchUnderWay, BatchWindow, CROWD};
 use crate::limits::{GATHER_WRITES, MAX_BATCH_ITEMS, MAX_GATHERED_WRITES};
 use crate::protocol::command::{Command, Response};
 use crate::protocol::proposal::Proposal;
 use crate::raft::consensus::{ProposeError, refused};
 use crate::raft::log_filter::quietly;
 use crate::raft::types::Raft;
+use crate::util::batch_window::{BatchUnderWay, BatchWindow, CROWD};
 
 pub(super) type ProposalResult = Result<(u64, Response), ProposeError>;
 

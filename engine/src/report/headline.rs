@@ -266,6 +266,7 @@ fn names(nodes: &[&NodeId]) -> String {
 mod tests {
     use super::*;
     use crate::report::{ActorCounts, DeathCost, SavepointReport};
+    use crate::util::with_fields::with_fields;
 
     /// Members by name and state, each with what its death costs: a majority, and actors that are lost.
     fn report(spare: Option<u32>, members: &[(&str, MemberState, bool, u64)]) -> Report {
@@ -275,7 +276,7 @@ mod tests {
                 state: *state,
                 votes: true,
                 actors: 0,
-                if_it_dies: DeathCost { majority: *majority, lost: *lost, ..DeathCost::default() },
+                if_it_dies: with_fields!(DeathCost::default(), majority: *majority, lost: *lost),
                 silent_ms: None,
                 disk_is_full: false,
                 certificate_left_s: Some(400 * DAY),
@@ -357,7 +358,7 @@ mod tests {
     fn it_says_what_is_the_matter_already() {
         let all = [("w1", UP, false, 0), ("w2", UP, false, 0), ("w3", DOWN, false, 4)];
         let mut report = report(Some(1), &all);
-        report.actors = ActorCounts { lost: 1, waiting: 4, failed: 2, ..ActorCounts::default() };
+        report.actors = with_fields!(ActorCounts::default(), lost: 1, waiting: 4, failed: 2);
         assert_eq!(
             report.headline(),
             "Any one machine may die now, but not two at the same time. 1 actor is lost: no copy is left. There is no \

@@ -22,9 +22,9 @@ pub use self::crash_points::{Moment, WriteKind};
 use self::image::{Image, ImagePart, Write, shared};
 use crate::id::ActorId;
 use crate::limits::MAX_UNSYNCED_WRITES;
-use crate::lock::lock;
 use crate::store::error::{FirstFailure, backlog_full, corrupt};
 use crate::store::{ChunkDigest, Condition, CopyKey, Durable, Slot, Store};
+use crate::util::lock::lock;
 
 /// An in-memory [`Store`]. Clones share the same contents. Use [`MemoryStore::crash`] to simulate a disk that outlives
 /// its process.

@@ -15,9 +15,9 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 
 use crate::limits::ERRANDS_AT_ONCE;
-use crate::lock::lock;
 #[cfg(feature = "testing")]
 use crate::task::Process;
+use crate::util::lock::lock;
 
 /// A future that belongs to one task, and that others may poll on the way.
 ///

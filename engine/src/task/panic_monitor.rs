@@ -10,8 +10,8 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
-use crate::limits::MAX_PANIC_TEXT_BYTES;
 use crate::log::{ForwardScope, is_library_thread};
+pub(crate) use crate::util::text::{panic_text, whole_panic_text};
 
 thread_local! {
     static CURRENT: RefCell<PanicMonitor> = const { RefCell::new(PanicMonitor(None)) };
@@ -113,23 +113,8 @@ pub(crate) fn describe_library_panic(panic: &(dyn Any + Send)) -> String {
     let text = panic_text(panic);
     format!(
         "an internal task of standin panicked: {}; restart this process and report the bug",
-        crate::text::escape(&text)
+        crate::util::text::escape(&text)
     )
-}
-
-pub(crate) fn whole_panic_text(panic: &(dyn Any + Send)) -> &str {
-    match (panic.downcast_ref::<&'static str>(), panic.downcast_ref::<String>()) {
-        (Some(text), _) => text,
-        (_, Some(text)) => text.as_str(),
-        _ => "a panic without a message",
-    }
-}
-
-/// A panic's text, cut to its bound.
-pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
-    let text = whole_panic_text(panic);
-    let end = text.floor_char_boundary(MAX_PANIC_TEXT_BYTES);
-    text.get(..end).unwrap_or_default().to_owned()
 }
 
 // Each field is written once, so a panic leaves no partial state. Public types that contain a monitor rely on this.

@@ -1,6 +1,6 @@
 //! A process of a simulation: all tasks that were started by its tasks.
 
-use crate::lock::lock;
+use crate::util::lock::lock;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::cell::RefCell;

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use tokio::runtime::{Handle, Id, RuntimeFlavor};
 
-use crate::prng::Prng;
+use crate::util::prng::Prng;
 
 thread_local! {
     /// The last simulation that was started on this thread.

@@ -12,13 +12,13 @@ use crate::error::Failure;
 use crate::id::NodeId;
 use crate::identity::Token;
 use crate::limits::CONDITION_POLL;
-use crate::lock::lock;
 use crate::peer::{Builder, Peer};
 use crate::task::Process;
 use crate::testing::cluster::Setup;
 use crate::testing::watch::Watch;
 use crate::testing::world::{SimClock, World};
 use crate::testing::{PATIENCE, Violation};
+use crate::util::lock::lock;
 
 const PORT: u16 = 7400;
 

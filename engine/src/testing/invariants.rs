@@ -3,6 +3,7 @@
 //! What can be seen at one moment is looked at here; what must hold all the time is noted by the watch
 //! that every cluster has.
 
+use standin_core::NodeIdExt;
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 use tokio::time::Instant;

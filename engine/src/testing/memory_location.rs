@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::archive::Bucket;
-use crate::lock::lock;
 use crate::savepoint::Location;
+use crate::util::lock::lock;
 
 type Objects = BTreeMap<String, Bytes>;
 type FateChooser = dyn Fn(&str, bool) -> RequestFate + Send + Sync;

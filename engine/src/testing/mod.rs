@@ -52,10 +52,10 @@ mod trial;
 mod watch;
 mod world;
 
-#[doc(hidden)]
-pub use crate::prng::Prng;
 pub use crate::task::Process;
 pub use crate::transport::{HostTraffic, SimNetwork, Traffic, Weather};
+#[doc(hidden)]
+pub use crate::util::prng::Prng;
 pub use cluster::{Cluster, PATIENCE};
 #[doc(hidden)]
 pub use commits::commit_nothing;

@@ -7,15 +7,15 @@ use std::sync::{Arc, Mutex, Weak};
 
 use crate::actor::Observer;
 use crate::archive::Generation;
-use crate::collections::VecMap;
 use crate::id::{ActorId, ClusterId, Epoch, Incarnation, NodeId, RaftId};
 use crate::limits::{CONDITION_POLL, ENTRIES_PER_SNAPSHOT, MAX_VIOLATIONS};
-use crate::lock::lock;
 use crate::peer::{Peer, Shared};
 use crate::protocol::actor_table::{ActorTable, PackedEntry};
 use crate::protocol::state::State;
 use crate::raft::View;
 use crate::testing::invariants::Violation;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 
 /// Sees every poll of a handler and, every few milliseconds, every peer.
 #[derive(Default)]

@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::clock::{Clock, Mono};
-use crate::collections::VecMap;
-use crate::lock::lock;
-use crate::prng::Prng;
 use crate::store::MemoryStore;
 use crate::transport::SimNetwork;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
+use crate::util::prng::Prng;
 
 /// How long a disk takes to sync, if nothing else is said.
 const SYNC: Duration = Duration::from_micros(1500);

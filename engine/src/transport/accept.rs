@@ -7,11 +7,9 @@ use quinn::{Connection, ConnectionError, Incoming, SendStream, TransportErrorCod
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::collections::VecMap;
 use crate::id::NodeId;
 use crate::identity::{CertificateName, Role};
 use crate::limits::{HANDSHAKE_DEADLINE, MAX_HELLO_BYTES};
-use crate::lock::lock;
 use crate::task::join_all;
 use crate::transport::accepted_connection::{self, Lanes};
 use crate::transport::counters::bump;
@@ -22,6 +20,8 @@ use crate::transport::port::Port;
 use crate::transport::request::Remote;
 use crate::transport::tls::holder_name;
 use crate::transport::wire::{CLOSE_DONE, Hello, Refusal, TAG_HELLO};
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 
 /// The connections that were accepted and still stand.
 #[derive(Default)]

@@ -7,17 +7,17 @@ use std::time::Duration;
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-use crate::collections::VecMap;
 use crate::id::NodeId;
 use crate::identity::{Identity, Validity, is_renewed_automatically};
 use crate::limits::MAX_MEMBERS;
-use crate::lock::lock;
 use crate::transport::TransportError;
 use crate::transport::config::TransportConfig;
 use crate::transport::judge::Judge;
 use crate::transport::port::Port;
 use crate::transport::socket::Network;
 use crate::transport::tls;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 
 /// The wall clock may jump, so a wait for a date checks it this often.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);

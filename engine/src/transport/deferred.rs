@@ -10,7 +10,7 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use tokio::time::Instant;
 
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 /// How often expired requests are answered. It is also their grace period, so that the caller times out first.
 pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -14,7 +14,6 @@ use crate::clock::moment;
 use crate::id::{ClusterId, Incarnation, NodeId, RaftId};
 use crate::identity::{CertificateName, Identity};
 use crate::limits::{MAX_FRAME_BYTES, MAX_PACKET_BYTES, MAX_STREAM_HEADER_BYTES, SHUTDOWN_LINGER};
-use crate::lock::lock;
 use crate::task::Spawner;
 use crate::transport::accept::{self, Accepted};
 use crate::transport::config::TransportConfig;
@@ -37,6 +36,7 @@ use crate::transport::tls;
 #[cfg(unix)]
 use crate::transport::udp::Udp;
 use crate::transport::wire::{CLOSE_DONE, CLOSE_REFUSED, Hello, Lane, Refusal, TAG_BULK, encode_refusal};
+use crate::util::lock::lock;
 
 /// What one says that ends and has nothing else to say.
 pub(super) const SHUT_DOWN: &[u8] = b"shut down";

@@ -1,6 +1,6 @@
 //! Links that tests cut. Packets are lost, as on a real cut: nobody is told.
 
-use crate::lock::lock;
+use crate::util::lock::lock;
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::moment;
-use crate::golden::{LEVEL_3, R_2A3B924, R_F4BC557, Samples, node, wait};
+use crate::golden::{LEVEL_3, R_2A3B924, R_F4BC557, SampleSink, Samples, node, wait};
 use crate::id::{ClusterId, Incarnation, RaftId};
 use crate::limits::MAX_FRAME_BYTES;
 use crate::transport::frame::{Batch, FrameReader};

@@ -13,13 +13,13 @@ use tokio::time::{Instant, timeout};
 #[cfg(test)]
 use crate::limits::MAX_REQUESTS_IN_FLIGHT;
 use crate::limits::{MAX_FRAME_BYTES, SHUTDOWN_LINGER};
-use crate::lock::lock;
 use crate::task::InlineTask;
 use crate::transport::frame::{Batch, FrameError, FrameReader};
 use crate::transport::port::MAX_DEFERRED_REQUESTS;
 use crate::transport::request::{RequestError, RequestResult};
 use crate::transport::request_queue::{QueuedRequests, RequestQueue};
 use crate::transport::wire::{Lane, decode_refusal};
+use crate::util::lock::lock;
 
 /// The number in front of every request and reply.
 pub(super) const ID_BYTES: usize = 8;

@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use crate::backoff::backoff;
 use crate::id::{Incarnation, NodeId};
 use crate::limits::MAX_QUEUED_FRAMES;
-use crate::lock::lock;
 use crate::transport::dial;
 use crate::transport::dialed_connection::{DialedSession, Fit};
 use crate::transport::endpoint::EndpointState;
 use crate::transport::request::{Dest, QueuedRequest, Quota, RequestError};
 use crate::transport::wire::Lane;
+use crate::util::backoff::backoff;
+use crate::util::lock::lock;
 
 /// Two expectations of one address are two links: who answers must not depend on who asked first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

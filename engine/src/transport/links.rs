@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use crate::canary::{Mistake, made};
-use crate::collections::VecMap;
 use crate::id::{Incarnation, NodeId};
 use crate::limits::{MAX_LINKS, MAX_MEMBERS};
-use crate::lock::lock;
 use crate::transport::link::{LinkKey, PeerLink};
 use crate::transport::request::Dest;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 
 /// Ordered, so that a simulation visits links in the same order every time.
 #[derive(Default)]

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::limits::LOG_EVERY;
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 /// Lets one line through per [`LOG_EVERY`], and counts the others.
 #[derive(Debug, Default)]

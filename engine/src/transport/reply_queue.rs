@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep};
 
 #[cfg(test)]
 use crate::limits::MAX_REQUESTS_IN_FLIGHT;
-use crate::lock::lock;
 use crate::task::{Spawner, at_once};
 use crate::transport::accepted_connection::Lanes;
 use crate::transport::counters::{Counters, bump};
@@ -23,7 +22,8 @@ use crate::transport::port::Port;
 use crate::transport::reply::Reply;
 use crate::transport::request::Quota;
 use crate::transport::wire::Lane;
-use crate::watch;
+use crate::util::lock::lock;
+use crate::util::watch;
 
 /// Short replies are copied into one buffer at once, so that a handler's thread frees what it took. There is always
 /// room: a request keeps its slot until its reply is written.

@@ -9,9 +9,9 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use crate::limits::{KEPT_QUEUE_PLACES, MAX_QUEUED_FRAMES, WRITE_COALESCE_BYTES, ZERO_COPY_BYTES};
-use crate::lock::lock;
 use crate::transport::frame::Batch;
 use crate::transport::request::{QueuedRequest, RequestError, RequestResult, Ticket};
+use crate::util::lock::lock;
 
 /// Why a queue gave a request back.
 pub(super) enum NoRoom {

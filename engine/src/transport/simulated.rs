@@ -16,11 +16,11 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::collections::VecMap;
-use crate::lock::lock;
-use crate::prng::Prng;
 use crate::transport::runtime::LazyTimer;
 use crate::transport::socket::Network;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
+use crate::util::prng::Prng;
 
 /// Packets that wait in one socket; more are lost, as with a real one.
 const MAX_WAITING: usize = 4096;

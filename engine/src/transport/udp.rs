@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_full_socket_is_waited_for_without_another_number() {
-        crate::isolated::in_own_process(|| {
+        crate::util::isolated::in_own_process(|| {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             setrlimit(Resource::Nofile, Rlimit { current: Some(50), ..getrlimit(Resource::Nofile) }).unwrap();
             runtime.block_on(wait_without_a_free_descriptor());

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::time::Duration;
 
+use crate::actor::call_head::{CallHead, HEAD_BYTES};
 use crate::actor::{LateCall, Mode};
-use crate::call_head::{CallHead, HEAD_BYTES};
 use crate::clock::millis;
 use crate::error::{CallError, Malformed};
 use crate::id::{ActorId, ActorName, Incarnation, NodeId};

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use super::call::WireCall;
 use super::*;
+use crate::actor::call_head::CallHead;
 use crate::actor::{LateCall, Mode};
-use crate::call_head::CallHead;
 use crate::error::{Outcome, Reason};
-use crate::golden::{LEVEL_3, LEVEL_5, R_2A3B924, R_CA39C9C, R_F4BC557, Samples, actor, blocker, node};
+use crate::golden::{
+    LEVEL_3, LEVEL_5, R_2A3B924, R_CA39C9C, R_F4BC557, SampleSink, Samples, actor, blocker, node,
+};
 use crate::id::ActorName;
 use crate::protocol::charter::Charter;
 use crate::protocol::command::{Command, CommandRefused};

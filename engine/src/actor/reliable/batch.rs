@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use crate::actor::mailbox::BoxEnvelope;
 use crate::actor::reply::{WireReply, Withheld};
-use crate::blob::Blob;
 use crate::error::CallError;
-use crate::lock::lock;
 use crate::protocol::reliable::{Inbox, InboxVerdict, MessageSource, Receipt, ReliableMessage, Replied};
+use crate::util::blob::Blob;
+use crate::util::lock::lock;
 
 /// A callback that receives the receipt. It must not block or panic.
 #[doc(hidden)]

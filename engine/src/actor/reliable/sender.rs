@@ -10,7 +10,6 @@ use tokio::time::Instant;
 
 use crate::actor::reliable::link::{ReliableLink, Resolved};
 use crate::actor::side_tasks::SideTasks;
-use crate::backoff::backoff;
 use crate::clock::Mono;
 use crate::id::ActorId;
 use crate::limits::{DELIVERY_RETRY, MAX_DELIVERIES};
@@ -19,6 +18,7 @@ use crate::protocol::reliable::{
     BatchExtension, MessageSource, OutboxBatch, OutboxTask, OutgoingMessage, Receipt, ReliableBatch,
     ReliableOutbox, Replied, SenderStanding,
 };
+use crate::util::backoff::backoff;
 
 /// How a job ended.
 pub(crate) struct Returned {

@@ -10,7 +10,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::actor::reliable::link::ReliableLink;
 use crate::actor::reliable::sender::{Follow, ReliableSender};
-use crate::blob::Blob;
 use crate::clock::Mono;
 use crate::error::{CallError, Reason};
 use crate::id::ActorId;
@@ -19,6 +18,7 @@ use crate::protocol::reliable::{
     BatchExtension, MessageSource, OutgoingMessage, ReliableBatch, ReliableOutbox, Replied,
 };
 use crate::task::join_all;
+use crate::util::blob::Blob;
 
 /// A message for a session to bring.
 pub(crate) struct SessionMessage {

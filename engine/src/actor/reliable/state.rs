@@ -28,7 +28,7 @@ use crate::protocol::reliable::{
     Inbox, InboxVerdict, MessageSource, OutgoingMessage, ReliableMessage, ReliableOutbox, Replied,
     SenderStanding,
 };
-use crate::rope::Rope;
+use crate::util::rope::Rope;
 
 /// A reliable message that is no longer retried, because its handler panicked too often or it could not be decoded.
 ///

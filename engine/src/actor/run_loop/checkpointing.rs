@@ -15,8 +15,8 @@ use crate::limits::{
     DEFAULT_CHECKPOINT_INTERVAL, EAGER_CHECKPOINT_DELAY, FAILING_CHECKPOINTS_SHARE, FAILING_CHECKPOINTS_TOLD,
 };
 use crate::protocol::event::Event;
-use crate::rope::Rope;
 use crate::task::{self, run_blocking};
+use crate::util::rope::Rope;
 
 /// Encoding blocks the actor. Barriers then leave it this multiple of that time to handle messages.
 const BARRIER_PAUSE_FACTOR: u32 = 4;

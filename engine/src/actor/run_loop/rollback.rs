@@ -11,7 +11,7 @@ use crate::actor::read_back::WrittenState;
 use crate::actor::restart_backoff::RestartBackoff;
 use crate::actor::run_loop::{End, RunningActor};
 use crate::clock::Mono;
-use crate::rope::Rope;
+use crate::util::rope::Rope;
 
 /// The largest checkpoint that is encoded in advance, in bytes. This bounds the cost per message.
 const MAX_RESTORE_POINT_BYTES: usize = 64 << 10;

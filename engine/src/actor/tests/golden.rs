@@ -17,7 +17,7 @@ use crate::actor::{
 };
 use crate::clock::Mono;
 use crate::error::{CallError, Reason};
-use crate::golden::{LEVEL_3, R_2A3B924, R_F4BC557, Samples, actor};
+use crate::golden::{LEVEL_3, R_2A3B924, R_F4BC557, SampleSink, Samples, actor};
 use crate::protocol::event::Event;
 use crate::protocol::golden::{inbox, outbox, watching};
 use crate::protocol::reliable::MessageSource;

@@ -1,6 +1,7 @@
 //! What the tests stand on.
 
 use bytes::Bytes;
+use standin_core::ActorIdExt;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};

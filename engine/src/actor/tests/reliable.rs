@@ -23,7 +23,7 @@ use crate::protocol::reliable::{
     BatchExtension, Inbox, MessageSource, OutgoingMessage, Receipt, ReliableBatch, ReliableMessage,
     ReliableOutbox as CallFrame,
 };
-use crate::rope::Segment;
+use crate::util::rope::Segment;
 
 /// Passes on what it gets.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]

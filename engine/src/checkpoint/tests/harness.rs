@@ -13,15 +13,15 @@ use crate::checkpoint::*;
 use crate::id::{ActorId, ClusterId, Epoch, NodeId, RaftId};
 use crate::identity::DevAuthority;
 use crate::limits::MAX_QUEUED_SAVES;
-use crate::lock::lock;
 use crate::protocol::command::{Admission, Admit, Checkpoint, ClusterSettings, Command, Create, Response};
 use crate::raft::Applied;
-use crate::rope::Rope;
 use crate::store::{CopyKey, MemoryStore, Store, durably};
 use crate::transport::{
     Dest, FramedStream, Hello, Lane, Refusal, Remote, Reply, RequestError, RequestHandler, SimNetwork,
     Transport, TransportConfig,
 };
+use crate::util::lock::lock;
+use crate::util::rope::Rope;
 use crate::wire::{Answer, CallFrame, Rare, Request, StreamHeader, decode, encode};
 
 /// States of so many bytes are cut into chunks.

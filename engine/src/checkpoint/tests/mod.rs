@@ -13,10 +13,10 @@ use crate::actor::SaveError;
 use crate::checkpoint::tests::harness::{LARGE, Lab, STORE_TIMEOUT, content};
 use crate::checkpoint::{FetchError, Walk};
 use crate::limits::COLLECT_INTERVAL;
-use crate::lock::lock;
-use crate::prng::Prng;
 use crate::protocol::command::{Command, HeldCopy};
 use crate::store::Store;
+use crate::util::lock::lock;
+use crate::util::prng::Prng;
 use crate::wire::RepairOrder;
 
 /// Bytes that do not compress, and of which no two chunks are the same.

@@ -93,7 +93,7 @@ impl Job {
     }
 
     async fn declare_arguments(&self, may_differ: bool) -> Result<ArgumentVerdict, JobError> {
-        let Some((own, worker)) = self.inner.arguments.zip(Worker::here(self.peer())) else {
+        let Some((own, worker)) = self.inner.arguments.zip(crate::job::own_worker(self.peer())) else {
             return Ok(ArgumentVerdict::Same);
         };
         let message =

@@ -76,7 +76,7 @@ fn confirm(pid: Pid, number: u64) {
 fn with_own_limit<T>(value: u64, action: impl FnOnce() -> T) -> T {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let (_turn, original) = (crate::lock::lock(&TURN), getrlimit(Resource::Locks));
+    let (_turn, original) = (crate::util::lock::lock(&TURN), getrlimit(Resource::Locks));
     // If that fails, the variable remains.
     let _ = setrlimit(Resource::Locks, Rlimit { current: Some(value), ..original });
     let result = action();

@@ -295,7 +295,7 @@ ctypes.CDLL(None).pthread_exit(0)";
     }
 
     #[test]
-    #[ignore = "make test: needs unshare"]
+    #[ignore = "make test-all: needs unshare"]
     fn needs_unshare_a_child_of_another_thread_survives_in_process_1() {
         let mut command = Command::new("unshare");
         command.args(["--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc"]);

@@ -6,7 +6,7 @@ use std::process::Child;
 use std::sync::{Mutex, PoisonError, RwLock};
 
 use super::watchdog::ChildWatchdog;
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 struct GroupRegistry {
     groups: Vec<Pid>,

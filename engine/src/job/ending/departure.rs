@@ -47,7 +47,9 @@ impl Job {
     /// Waits until all other processes know the outcome, and then until all are about to end.
     async fn until_all_know(&self, failure: Option<String>) -> Departure {
         let (peer, node) = (self.peer(), self.peer().node_id());
-        let (Some(me), Ok(name)) = (Worker::here(peer), self.ending()) else { return Departure::End };
+        let (Some(me), Ok(name)) = (crate::job::own_worker(peer), self.ending()) else {
+            return Departure::End;
+        };
         let deadline = peer.job_host().timing().lease.max(JOB_POLL.1 * 2);
         let count_left = || workers(peer, |member| member.standing == Standing::Left).len();
         let (started, wait) = (Instant::now(), self.host().track_wait());

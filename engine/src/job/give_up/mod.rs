@@ -21,7 +21,7 @@ use crate::peer::job_host::{BLOCKED_AFTER, CpuMeter, Departure};
 use crate::peer::{Builder, Peer};
 use crate::report::{Blocker, BlockerKind};
 use crate::task::Spawner;
-use crate::watch::{WatchReceiver, WatchSender};
+use crate::util::watch::{WatchReceiver, WatchSender};
 
 /// The process is sampled this many times within the limit, as far as the two intervals allow.
 const SAMPLES: u32 = 20;

@@ -113,6 +113,7 @@ mod tests {
     use crate::golden::{blocker, node};
     use crate::report::BlockerKind::{Call, Disk, LostActor, Majority, Program, SlowTask};
     use crate::report::StageReport;
+    use crate::util::with_fields::with_fields;
 
     /// The second at which a process with a limit of 600 s gives up.
     fn end(sample_at: impl Fn(u64) -> JobSample) -> Option<u64> {
@@ -129,8 +130,9 @@ mod tests {
     }
 
     fn running(kind: BlockerKind, done: u64, unsaved_ms: u64) -> JobSample {
-        let stages = vec![StageReport { done, running: 1, ..StageReport::default() }];
-        let job = JobReport { stages, unsaved_ms: [(node("w1"), unsaved_ms)].into(), ..JobReport::default() };
+        let stages = vec![with_fields!(StageReport::default(), done: done, running: 1)];
+        let job =
+            with_fields!(JobReport::default(), stages: stages, unsaved_ms: [(node("w1"), unsaved_ms)].into());
         JobSample { job: Some(job), ..idle(kind) }
     }
 

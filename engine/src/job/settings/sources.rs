@@ -12,7 +12,7 @@ use super::values::{self, SettingValue, bare};
 use super::{Settings, paths, savepoints};
 use crate::identity::Token;
 use crate::limits::{MAX_KIND_BYTES, MAX_MEMBERS, MAX_SETTINGS_BYTES};
-use crate::text;
+use crate::util::text;
 
 /// The settings file that is read if it exists and no other is named.
 pub(super) const DEFAULT_FILE: &str = "standin.toml";

@@ -8,7 +8,7 @@ use super::sources::{own_arguments, parse_file};
 use super::*;
 use crate::id::NodeId;
 use crate::identity::{DevAuthority, Identity, Token};
-use crate::text;
+use crate::util::text;
 
 #[test]
 fn files_are_read_as_editors_and_shells_save_them() {

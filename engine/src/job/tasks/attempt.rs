@@ -16,9 +16,9 @@ use crate::job::tasks::grace::SaveActivity;
 use crate::job::tasks::resources::ResourceLease;
 use crate::job::tasks::runner::AttemptId;
 use crate::job::tasks::saves::ProgressValue;
-use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::job_host::CallScope;
+use crate::util::lock::lock;
 
 /// The runner checks its attempts several times a second, so a longer gap is a pause of the process.
 const MAX_CHECK_GAP: Duration = Duration::from_secs(1);

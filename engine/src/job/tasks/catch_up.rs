@@ -13,9 +13,9 @@ use crate::job::tasks::delegation::uses_for_steps;
 use crate::job::tasks::reader::{StageStanding, standing};
 use crate::job::tasks::scope::{StageName, StageScope, describe_name};
 use crate::job::tasks::starts::REUSED_WAIT;
-use crate::lock::lock;
 use crate::peer::Peer;
 use crate::task::SpawnMark;
+use crate::util::lock::lock;
 
 /// How long a process waits for another branch to start a stage.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(5);

@@ -15,7 +15,7 @@ use crate::job::tasks::saves;
 use crate::job::tasks::stored::{Stored, append_value, collect_handles};
 use crate::job::{JobError, codec};
 use crate::limits::MAX_CHECKPOINT_BYTES;
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 /// Encoding progress may take this much time, plus the given fraction of the attempt's time.
 const ENCODING_BUDGET: (Duration, u32) = (Duration::from_millis(20), 50);

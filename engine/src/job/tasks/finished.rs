@@ -9,7 +9,7 @@ use crate::job::tasks::plan::ActiveStage;
 use crate::job::tasks::reader::standing;
 use crate::peer::job_host::WaitCause;
 use crate::report::BlockerKind;
-use crate::watch;
+use crate::util::watch;
 
 /// After a restart of the cluster, dead processes count as up for fewer leases than this.
 const CERTAIN_AFTER_LEASES: u32 = 3;

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::tasks::stored::collect_handles;
 use crate::job::{JobError, codec};
-use crate::lock::lock;
 use crate::task::drop_caught;
+use crate::util::lock::lock;
 
 /// The maximum number of tasks in a stage.
 const MAX_TASKS: usize = 100_000_000;

@@ -19,10 +19,10 @@ use crate::job::tasks::scope::{InProgress, ROUND, RoundPhase, StageScope};
 use crate::job::tasks::stored::collect_handles;
 use crate::job::{Job, JobError, codec};
 use crate::limits::TASK_ATTEMPTS;
-use crate::lock::lock;
 use crate::peer::job_host::{LostCalls, WaitCause};
 use crate::report::BlockerKind;
 use crate::task::SpawnMark;
+use crate::util::lock::lock;
 
 /// How often a process that joins a loop checks that the outcome for which it waits still exists.
 const OUTCOME_CHECK_INTERVAL: Duration = Duration::from_secs(2);

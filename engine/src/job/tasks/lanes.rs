@@ -26,8 +26,8 @@ use crate::job::tasks::runner::{LaneLoad, ProcessLoad, RunningAttempt};
 use crate::job::tasks::scope::IN_TASK;
 use crate::job::tasks::stored::why_gone;
 use crate::job::values;
-use crate::lock::lock;
 use crate::task::{run_detached, whole_panic_text};
+use crate::util::lock::lock;
 
 /// The outcome of a task that ran for at least the first duration is held back for at most the second.
 const SETTLING: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(50));

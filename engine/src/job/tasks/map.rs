@@ -23,9 +23,9 @@ use crate::job::tasks::results::{OutcomeStream, Results, with_remedy};
 use crate::job::tasks::scope::InProgress;
 use crate::job::{Job, JobError, codec};
 use crate::limits::TASK_ATTEMPTS;
-use crate::lock::lock;
 use crate::peer::job_host::CallScope;
-use crate::text::abridge;
+use crate::util::lock::lock;
+use crate::util::text::abridge;
 
 /// The delay before a task's first retry, unless the stage sets another.
 const DEFAULT_BACKOFF: Duration = Duration::from_secs(2);

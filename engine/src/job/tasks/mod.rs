@@ -10,7 +10,6 @@
 //!   with both. `grace` says how long a cancelled task may continue, and `fraction` estimates a task's time left.
 
 pub(super) mod added_inputs;
-mod allocation;
 mod attempt;
 mod catch_up;
 mod claim;
@@ -37,6 +36,8 @@ mod scope;
 mod starts;
 mod stored;
 mod turns;
+
+use standin_core::allocation;
 
 #[cfg(feature = "job")]
 pub use command::CommandEvent;

@@ -18,10 +18,10 @@ use crate::job::tasks::inputs::AnyInputs;
 use crate::job::tasks::resources::{ResourceNeeds, ResourcePool};
 use crate::job::tasks::scope::StageName;
 use crate::job::tasks::turns::TurnTable;
-use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::job_host::CallScope;
 use crate::task::drop_caught;
+use crate::util::lock::lock;
 
 /// A task's encoded result.
 pub(super) type TaskOutput = Result<Vec<u8>, TaskError>;

@@ -19,9 +19,9 @@ use crate::job::tasks::runner::AttemptUpdate;
 use crate::job::tasks::saves;
 use crate::job::{JobError, codec, values};
 use crate::limits::DEFAULT_CALL_DEADLINE;
-use crate::lock::lock;
 use crate::peer::job_host::LostCalls;
-use crate::text::{abridge, escape};
+use crate::util::lock::lock;
+use crate::util::text::{abridge, escape};
 
 /// Results that end together stay inline up to this total size, in bytes.
 const INLINE_BATCH_BYTES: usize = 16 << 10;

@@ -23,9 +23,9 @@ use crate::job::tasks::plan::ActiveStage;
 use crate::job::tasks::runner;
 use crate::job::tasks::scope::skipped_errors::{InputMismatch, RevisableStage};
 use crate::job::{JobError, codec, values};
-use crate::lock::lock;
 use crate::peer::Peer;
-use crate::watch;
+use crate::util::lock::lock;
+use crate::util::watch;
 
 /// Neighbouring results are fetched together up to this size, in bytes.
 const FETCH_BYTES: u64 = 4 << 20;

@@ -8,9 +8,9 @@ use crate::clock::Mono;
 use crate::job::tasks::allocation::{
     LaneDemand, LaneSupply, NamedUnits, ShareId, TaskResource, UnitAllocator, UnitCounts, UnitLeaseId,
 };
-use crate::lock::lock;
 use crate::peer::{Builder, Peer};
 use crate::task::{cores, cpu_time};
+use crate::util::lock::lock;
 
 /// The number of broken units that a warning lists.
 const UNITS_SHOWN: usize = 16;

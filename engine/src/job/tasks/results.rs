@@ -20,9 +20,9 @@ use crate::job::tasks::plan::{ActiveStage, StagePlan};
 use crate::job::tasks::reader::{self, ReadOutcome, ReaderEvent};
 use crate::job::tasks::scope::{InProgress, StageScope};
 use crate::job::tasks::turns::Turn;
-use crate::job::{Job, JobError, Worker, codec};
-use crate::lock::lock;
+use crate::job::{Job, JobError, codec};
 use crate::peer::WaitError;
+use crate::util::lock::lock;
 
 /// Python users read it in the log too, so it has no Rust syntax.
 const FINAL_FAILURE: &str = "a restart does not retry this task, because the program started another stage after the \
@@ -194,7 +194,7 @@ impl OutcomeStream {
             // This process must neither define a stage for the others nor run its tasks. An empty one needs neither.
             return if plan.count == 0 { Ok(()) } else { Err(error) };
         }
-        let worker = Worker::here(&peer).ok_or(WaitError::NotMember)?;
+        let worker = crate::job::own_worker(&peer).ok_or(WaitError::NotMember)?;
         let (resources, inherited) = (job.inner.resources.clone(), TaskSet::default());
         let memory = job.inner.stages.clone();
         memory.started.fetch_add(1, Ordering::Relaxed);

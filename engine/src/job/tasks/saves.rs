@@ -17,8 +17,8 @@ use crate::job::tasks::publish::AttemptUpdates;
 use crate::job::tasks::runner::AttemptUpdate;
 use crate::job::{JobError, values};
 use crate::limits::{CHUNKED_BYTES, GATHER_ROUTINE_SAVES};
-use crate::lock::lock;
 use crate::peer::job_host::{ValueWrite, VersionWriter};
+use crate::util::lock::lock;
 
 /// Progress of up to this many bytes stays in the scheduler's state.
 const INLINE_BYTES: usize = 1 << 10;

@@ -23,9 +23,9 @@ use crate::job::tasks::catch_up::CatchUpBudget;
 use crate::job::tasks::claim::NameClaim;
 use crate::job::tasks::delegation::{StepObserver, delegated_uses};
 use crate::job::tasks::starts::{NameStart, StartHistory};
-use crate::lock::lock;
 use crate::task::SpawnMark;
-use crate::watch;
+use crate::util::lock::lock;
+use crate::util::watch;
 
 /// The maximum length of the name of a stage or loop, in bytes.
 const MAX_NAME_BYTES: usize = 128;

@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::job::JobError;
 use crate::job::tasks::reader::{StageStanding, standing};
-use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::job_host::ProgramTask;
+use crate::util::lock::lock;
 
 /// The interval at which a waiting stage checks that the program still polls the earlier ones.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

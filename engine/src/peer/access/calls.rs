@@ -3,13 +3,14 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use standin_core::ActorIdExt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use crate::actor::call_head::CallHead;
 use crate::actor::{Host, KnownActor, LateCall, Mode, Refused, WireReply};
-use crate::call_head::CallHead;
 use crate::client::protocol::{ClientCall, LateNumber, PeerPort, answer};
 use crate::clock::moment;
 use crate::error::{CallError, Reason};

@@ -28,7 +28,6 @@ use crate::error::{CallError, Reason};
 use crate::id::NodeId;
 use crate::identity::{Identity, Role};
 use crate::limits::DEFAULT_CALL_DEADLINE;
-use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::access::load::ClientLoad;
 use crate::peer::access::ports::OtherPorts;
@@ -39,6 +38,7 @@ use crate::transport::{
     FramedStream, Hello, Lane, Refusal, Remote, Reply, RequestHandler, Transport, TransportConfig,
     TransportError,
 };
+use crate::util::lock::lock;
 
 impl Peer {
     /// Returns the address on which this peer accepts [clients](crate::Client), or `None` if it accepts none. See

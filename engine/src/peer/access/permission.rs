@@ -1,6 +1,7 @@
 //! Decides whether a client may use an actor. Only a peer that registers a kind knows whether the kind is private, so
 //! every other peer denies access, refers the client to such a peer, or asks one.
 
+use standin_core::ActorIdExt;
 use std::sync::Arc;
 
 use crate::client::protocol::PeerPort;

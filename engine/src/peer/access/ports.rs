@@ -6,13 +6,13 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::client::protocol::PeerPort;
-use crate::collections::VecMap;
 use crate::id::{Incarnation, NodeId};
 use crate::limits::{CLIENT_PORTS_KEPT, CLIENT_PORTS_TOLD, MAX_MEMBERS};
-use crate::lock::lock;
 use crate::peer::shared::Shared;
 use crate::protocol::state::Member;
 use crate::transport::{Dest, Lane, RequestError};
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 use crate::wire::{Answer, Request};
 
 /// What was found out.

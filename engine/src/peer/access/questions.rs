@@ -13,7 +13,6 @@ use crate::error::{CallError, Reason, unavailable};
 use crate::id::{Incarnation, NodeId};
 use crate::identity::Role;
 use crate::limits::{ACTORS_TOLD, DEFAULT_CALL_DEADLINE, MAX_PATTERN_BYTES};
-use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::access::actors::CreateRequest;
 use crate::peer::access::{Asker, allow};
@@ -25,6 +24,7 @@ use crate::protocol::state::{Standing, State};
 use crate::report::PastEvent;
 use crate::task::run_blocking;
 use crate::transport::{Dest, Lane};
+use crate::util::lock::lock;
 use crate::wire::{Answer, Request};
 
 impl Shared {

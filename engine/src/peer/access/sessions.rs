@@ -1,5 +1,6 @@
 //! Sessions of programs outside the cluster. Their messages wait in the program, so every peer can bring them.
 
+use standin_core::ActorIdExt;
 use std::sync::{Arc, OnceLock};
 
 use crate::actor::{ReliableLink, Resolved};

@@ -5,6 +5,7 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use standin_core::NodeIdExt;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
@@ -12,7 +13,6 @@ use tokio::time::{Instant, sleep_until};
 use crate::disk_identity::DiskRecord;
 use crate::id::NodeId;
 use crate::identity::Token;
-use crate::lock::lock;
 use crate::peer::access::ClientPort;
 use crate::peer::membership::joining::{NameSource, Rename};
 use crate::peer::own_process::Phase;
@@ -20,6 +20,7 @@ use crate::peer::own_process::waits::{BLOCKED_AFTER, WaitCause};
 use crate::peer::{Builder, Peer, Shared, StartError};
 use crate::report::BlockerKind;
 use crate::transport::TransportConfig;
+use crate::util::lock::lock;
 
 /// The number of peers that a process starts if it loses its name three times.
 const USUAL_ATTEMPTS: u64 = 8;
@@ -121,7 +122,7 @@ impl Builder {
         match rename {
             Rename::To(node, source) => (builder.node, builder.joining.name) = (node, source),
             Rename::Taken => {
-                let random = crate::random::u64().map_err(|e| StartError::Machine(e.to_string()))?;
+                let random = crate::util::random::u64().map_err(|e| StartError::Machine(e.to_string()))?;
                 (builder.node, builder.clients) = (NodeId::provisional(random), None);
             }
         }

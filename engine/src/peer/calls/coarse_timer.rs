@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::limits::{PATIENCE_SHARDS, PATIENCE_TICK, PLACES_KEPT};
-use crate::lock::lock;
 use crate::task::own_number;
+use crate::util::lock::lock;
 
 const TICK_NANOS: u64 = PATIENCE_TICK.as_nanos() as u64;
 /// `until` of a place where nobody waits.

@@ -13,12 +13,9 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::actor::Mode;
-use crate::backoff::backoff;
-use crate::blob::Blob;
 use crate::error::CallError;
 use crate::id::{ActorId, Epoch, Incarnation};
 use crate::limits::{DEFAULT_CALL_DEADLINE, DEFAULT_CHECKPOINT_INTERVAL, DELIVERY_DEADLINE};
-use crate::lock::lock;
 use crate::peer::calls::Calls;
 use crate::peer::calls::escalation::EscalationCause;
 use crate::peer::calls::scope::{CallLog, CallLossCause, LostCalls};
@@ -28,7 +25,10 @@ use crate::protocol::reliable::{
 };
 use crate::protocol::state::State;
 use crate::report::BlockerKind;
-use crate::watch;
+use crate::util::backoff::backoff;
+use crate::util::blob::Blob;
+use crate::util::lock::lock;
+use crate::util::watch;
 
 /// Calls that no scope waits for yet are confirmed too, because a failure puts all unconfirmed calls in doubt. The
 /// delay is at least [`DEFAULT_CHECKPOINT_INTERVAL`], and this multiple of the previous confirmation's duration.

@@ -5,9 +5,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::id::{ActorId, Incarnation};
-use crate::lock::lock;
 use crate::protocol::event::Event;
-use crate::watch::WatchSender;
+use crate::util::lock::lock;
+use crate::util::watch::WatchSender;
 
 #[derive(Default)]
 struct NeededActors {

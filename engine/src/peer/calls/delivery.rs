@@ -6,7 +6,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::actor::{ReliableLink, Resolved, WireReceipt};
-use crate::backoff::backoff;
 use crate::error::Reason;
 use crate::id::ActorId;
 use crate::limits::{DELIVERY_DEADLINE, MAX_PANICS_PER_MESSAGE, MAX_PARCELS, RESTART_BACKOFF};
@@ -19,6 +18,7 @@ use crate::protocol::reliable::{MessageSource, Receipt, ReliableBatch, SenderSta
 use crate::protocol::savepoint::SETTINGS_LABEL;
 use crate::protocol::state::State;
 use crate::transport::{Dest, Lane, Refusal, Reply};
+use crate::util::backoff::backoff;
 use crate::wire::{decode, encode};
 
 /// What the actor runtime sees of this module.

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::id::ActorId;
-use crate::lock::lock;
 use crate::task::SpawnMark;
+use crate::util::lock::lock;
 
 /// Longer than an actor's restart backoff.
 const SHORTEST_ESCALATION: Duration = Duration::from_secs(10);

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
-use crate::collections::VecMap;
 use crate::id::{ActorId, Incarnation};
 use crate::limits::{MAX_MEMBERS, MAX_REQUESTS_IN_FLIGHT};
-use crate::lock::lock;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 
 /// While there are fewer, nobody counts whose they are.
 const PLENTY: usize = MAX_REQUESTS_IN_FLIGHT / 4;

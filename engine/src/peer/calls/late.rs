@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use standin_core::ActorIdExt;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use crate::clock::Mono;
 use crate::id::ActorId;
-use crate::lock::lock;
 use crate::peer::calls::Calls;
 use crate::peer::own_process::waits::WaitCause;
 use crate::protocol::event::Event;
 use crate::report::BlockerKind;
+use crate::util::lock::lock;
 
 /// Each reason is reported once within this time.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);

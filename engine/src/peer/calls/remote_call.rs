@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use standin_core::ActorIdExt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,7 +103,7 @@ impl Calls {
         match reply {
             Ok(frame) => match read_answer(frame) {
                 Ok(Ok(payload)) => Sent::Reply(payload),
-                Ok(Err(e)) => match e.for_remote_caller() {
+                Ok(Err(e)) => match crate::error::for_remote_caller(e) {
                     e if retried(&e) => again(e),
                     e => Sent::Failed(e),
                 },

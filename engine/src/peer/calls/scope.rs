@@ -18,10 +18,10 @@ use tokio::time::Instant;
 use crate::actor::{Actor, CheckpointPolicy, Mode, is_in_actor};
 use crate::error::{CallError, Outcome, Reason};
 use crate::id::{ActorId, Epoch};
-use crate::lock::lock;
 use crate::peer::calls::Calls;
 use crate::peer::calls::confirmation::CallGroup;
 use crate::peer::calls::escalation::{EscalationCause, Escalations};
+use crate::util::lock::lock;
 
 tokio::task_local! {
     static SCOPE: Arc<CallScope>;

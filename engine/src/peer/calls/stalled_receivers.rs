@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use crate::clock::Mono;
 use crate::id::ActorId;
-use crate::lock::lock;
 use crate::peer::calls::Calls;
 use crate::peer::own_process::waits::WaitCause;
 use crate::protocol::reliable::ReliableBatch;
 use crate::protocol::state::State;
 use crate::report::BlockerKind;
+use crate::util::lock::lock;
 
 /// After this time without a retry, no sender is assumed to wait.
 const RETRY_LIFETIME: Duration = Duration::from_secs(60);

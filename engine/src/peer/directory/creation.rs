@@ -14,7 +14,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::actor::create_options::{CreateOptions, Placement};
 use crate::actor::{ActivationError, Actor, ActorRef, Created, Kind, OnCall, encode_new};
-use crate::collections::VecMap;
 use crate::error::{CallError, Reason, unavailable};
 use crate::id::{ActorId, Epoch, NodeId};
 use crate::limits::{
@@ -29,6 +28,7 @@ use crate::protocol::on_call::{is_same, once};
 use crate::protocol::state::{ActorRecord, State};
 use crate::task::{join_all, run_blocking};
 use crate::transport::{Lane, RequestError};
+use crate::util::collections::VecMap;
 use crate::wire::{Answer, NewActor, Request};
 
 /// What came of each of several creations.

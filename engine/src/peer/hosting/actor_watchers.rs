@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use tokio::sync::mpsc;
 
 use crate::limits::WATCHED_BEFORE_SWEEP;
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 /// Who wants to be notified of which actor, or session.
 pub(crate) struct ActorWatchers<K>(Mutex<Subscriptions<K>>);

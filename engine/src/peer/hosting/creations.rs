@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 
 use crate::id::{ActorId, Epoch};
 use crate::limits::DEFAULT_CALL_DEADLINE;
-use crate::lock::lock;
 use crate::peer::hosting::Hosting;
 use crate::protocol::command::Command;
 use crate::protocol::state::State;
+use crate::util::lock::lock;
 
 /// The actors that calls are creating on this peer, each with the number of those calls.
 #[derive(Default)]

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::canary::{Mistake, made};
-use crate::collections::VecMap;
 use crate::id::{ActorId, Epoch, Incarnation};
 use crate::limits::{HAND_OVER_PATIENCE, MAX_HAND_OVERS};
 use crate::peer::hosting::Hosting;
@@ -18,6 +17,7 @@ use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::command::{Command, HandOver};
 use crate::protocol::state::State;
 use crate::task::{join_all, run_blocking};
+use crate::util::collections::VecMap;
 use crate::wire::{Answer, HandOverOrder, Request};
 
 /// An actor whose home is up and does not run it: under which activation, and by whom, it runs.

@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::backoff::backoff;
 use crate::clock::Mono;
 use crate::id::{ActorId, Epoch};
 use crate::limits::{MAX_PARALLEL_RESTORES, RESTORE_RETRY, SHORT_RESTORES};
-use crate::lock::lock;
 use crate::protocol::restore_queue::{Restore, Restores};
+use crate::util::backoff::backoff;
+use crate::util::lock::lock;
 
 /// A failed restore counts as failing for this long. An attempt that lasts longer is probably transferring data.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(7);

@@ -9,7 +9,6 @@ use crate::checkpoint::{Content, FetchError};
 use crate::clock::{Mono, millis};
 use crate::id::{ActorId, Epoch};
 use crate::limits::{CHUNKED_BYTES, LINES_AT_ONCE, LINES_PER_TURN};
-use crate::lock::lock;
 use crate::peer::hosting::Hosting;
 use crate::peer::hosting::restores::Restorer;
 use crate::protocol::command::{Activation, Checkpoint, Command};
@@ -17,6 +16,7 @@ use crate::protocol::event::Event;
 use crate::protocol::restore_queue::Restore;
 use crate::protocol::state::{ActorRecord, State};
 use crate::task::run_blocking;
+use crate::util::lock::lock;
 
 /// The peer as it restores actors.
 pub(crate) struct PeerRestorer(pub(crate) Weak<Hosting>);

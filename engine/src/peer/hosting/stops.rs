@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::actor::{DetachedOutbox, WireReceipt, on_own_task};
 use crate::id::{ActorId, Epoch};
 use crate::limits::{CONDITION_POLL, STOP_DRAIN_DEADLINE};
-use crate::lock::lock;
 use crate::peer::hosting::Hosting;
 use crate::protocol::command::Checkpoint;
 use crate::protocol::reliable::{MessageSource, Receipt, ReliableBatch};
 use crate::protocol::state::State;
 use crate::transport::Lane;
+use crate::util::lock::lock;
 use crate::wire::Request;
 
 /// How many checkpoints are read concurrently for their outboxes. Each is held in memory with its state.

@@ -36,7 +36,7 @@ pub(crate) use crate::peer::own_process::waits::{LONG_HANDLER_ADVICE, TrackedWai
 pub(crate) use crate::peer::own_process::{cpu_meter::CpuMeter, waits::BLOCKED_AFTER};
 use crate::peer::{Peer, Session, Shared, Timing, WaitError};
 pub(crate) use crate::protocol::values::VALUE_KIND;
-use crate::watch::WatchReceiver;
+use crate::util::watch::WatchReceiver;
 
 #[derive(Clone, Copy)]
 pub(crate) struct JobHost<'a> {

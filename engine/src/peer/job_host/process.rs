@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use tokio::runtime::Handle;
 
 use crate::id::{ActorId, NodeId};
-use crate::lock::lock;
 use crate::peer::health::{ACTORS_BLOCKED, RUNTIME_BLOCKED};
 use crate::peer::job_host::JobHost;
 use crate::peer::own_process::Phase;
@@ -13,6 +12,7 @@ use crate::peer::{Builder, Peer};
 use crate::report::Blocker;
 use crate::task::Spawner;
 use crate::transport::Lane;
+use crate::util::lock::lock;
 use crate::wire::{Answer, Request};
 
 impl Builder {

@@ -12,7 +12,6 @@ use crate::clock::moment;
 use crate::error::{CallError, Reason, unavailable};
 use crate::id::{ActorId, Epoch};
 use crate::limits::{CREATE_AT_ONCE, CREATE_DEADLINE, DEFAULT_CALL_DEADLINE};
-use crate::lock::lock;
 use crate::peer::Shared;
 use crate::peer::job_host::JobHost;
 use crate::peer::own_process::fresh_nonce;
@@ -20,8 +19,9 @@ use crate::peer::rpc::propose::{undecided, undecided_read};
 use crate::protocol::command::{Checkpoint, Command, CommandRefused, Create, Response};
 use crate::protocol::state::State;
 use crate::protocol::values::VALUE_KIND;
-use crate::rope::Rope;
 use crate::task::run_blocking;
+use crate::util::lock::lock;
+use crate::util::rope::Rope;
 
 /// The number of values that one log entry deletes.
 const DELETIONS_PER_ENTRY: usize = 512;

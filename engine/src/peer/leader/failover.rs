@@ -4,14 +4,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::clock::{Mono, millis};
-use crate::collections::VecMap;
 use crate::id::NodeId;
 use crate::limits::{MAX_LINES_PER_LOOK, TAKE_OVER_LOOK, TAKE_OVER_LOOK_SHARE};
-use crate::lock::lock;
 use crate::peer::leader::Leader;
 use crate::protocol::command::Command;
 use crate::protocol::failover_delay::Vacancies;
 use crate::raft::Consensus;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 
 /// What one leader knows of them.
 #[derive(Default)]

@@ -11,9 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::clock::{Clock, Mono, millis};
-use crate::collections::{CollectMap, VecMap};
 use crate::id::{NodeId, RaftId};
-use crate::lock::lock;
 use crate::protocol::command::{Command, Response};
 use crate::protocol::lease::{
     AdmissionDecision, Effect, Flight, GrantRefusal, Granter, LeaseInput, MemberView,
@@ -21,6 +19,8 @@ use crate::protocol::lease::{
 use crate::protocol::quorum_probe::is_quorum;
 use crate::protocol::state::State;
 use crate::raft::{Applied, Consensus, ProposeError, View};
+use crate::util::collections::{CollectMap, VecMap};
+use crate::util::lock::lock;
 use crate::wire::{Heartbeat, HeartbeatAnswer, Probe};
 
 /// What a leader needs of its Raft group. Unit tests have one of their own.

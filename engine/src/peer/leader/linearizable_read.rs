@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::clock::moment;
-use crate::lock::lock;
 use crate::peer::leader::{Leader, NotLeading};
 use crate::peer::own_process::OwnProcess;
-use crate::watch;
+use crate::util::lock::lock;
+use crate::util::watch;
 use crate::wire::{Answer, Request};
 
 /// The index up to which a leader had applied the log when a round began that a quorum answered; none before an entry

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use crate::checkpoint::Walk;
 use crate::clock::Mono;
-use crate::collections::{CollectMap, VecMap};
 use crate::id::{Incarnation, NodeId, RaftId};
 use crate::limits::{
     DOWN_LONG, FORGOTTEN_AFTER, HUNG_COMMIT, MAX_BATCH_ITEMS, REPAIR_REST, RETURN_PATIENCE, SESSION_EXPIRY,
@@ -24,6 +23,7 @@ use crate::protocol::state::{Member, SessionRecord, Standing, State};
 use crate::protocol::voters::{self, Config, FAULT_TOLERANT_VOTERS, Situation, VoterHealth, VoterStep};
 use crate::raft::{Consensus, View};
 use crate::task::run_blocking;
+use crate::util::collections::{CollectMap, VecMap};
 
 /// For how many lease durations a cluster waits for a machine that it expects: a new member, or the next one after a
 /// restore.

@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::channel::{NoPlace, Sender};
 use crate::error::{CallError, Reason};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::peer::Peer;
 use crate::peer::local::envelope::{BoxLocalEnvelope, LocalLetter, LocalResult};
 use crate::peer::local::{LocalActor, LocalHandler};
+use crate::util::channel::{NoPlace, Sender};
 
 /// A reference to a [local actor](LocalActor). When the last reference is dropped, the actor handles its queued
 /// messages and then stops.

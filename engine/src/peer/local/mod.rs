@@ -14,11 +14,11 @@ pub(super) use registry::LocalRegistry;
 pub use run_loop::LocalContext;
 
 use crate::actor::GateState;
-use crate::channel::channel;
 use crate::error::Reason;
 use crate::limits::{DEFAULT_MAILBOX, MAX_LOCAL_ACTORS, MAX_MAILBOX};
 use crate::peer::Peer;
 use crate::peer::shared::Shared;
+use crate::util::channel::channel;
 use run_loop::run;
 
 /// An in-memory actor that handles one message at a time and runs as long as it is referenced.

@@ -7,9 +7,9 @@ use tokio::task::AbortHandle;
 
 use crate::error::Reason;
 use crate::limits::{LOCAL_ACTORS_GRANTED, LOCAL_SHARDS, MAX_LOCAL_ACTORS};
-use crate::lock::lock;
 use crate::peer::local::SpawnError;
 use crate::task::own_number;
+use crate::util::lock::lock;
 
 /// Their tasks, in parts that threads do not share.
 pub(crate) struct LocalRegistry {

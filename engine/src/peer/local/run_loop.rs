@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::task::{Poll, ready};
 
 use crate::actor::Gate;
-use crate::channel::{Receiver, WeakSender};
 use crate::peer::Peer;
 use crate::peer::local::envelope::BoxLocalEnvelope;
 use crate::peer::local::registry::LocalSlot;
 use crate::peer::local::{LocalActor, LocalRef};
+use crate::util::channel::{Receiver, WeakSender};
 
 /// The context that is passed to a local actor's handlers.
 pub struct LocalContext<A> {

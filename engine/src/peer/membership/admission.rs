@@ -9,7 +9,6 @@ use crate::clock::millis;
 use crate::disk_identity::DiskRecord;
 use crate::id::{Incarnation, RaftId};
 use crate::limits::{ADMISSION_RETRY, JOIN_DEADLINE, MAX_LABELS, MAX_MEMBERS};
-use crate::lock::lock;
 use crate::peer::leader::leadership::LeaseVerdict;
 use crate::peer::membership::joining::LEASE_LABEL;
 use crate::peer::shared::Shared;
@@ -19,6 +18,7 @@ use crate::protocol::level::Level;
 use crate::protocol::state::{Member, Standing, State};
 use crate::protocol::upgrade::{RESERVED_LABELS, Software};
 use crate::raft::Consensus;
+use crate::util::lock::lock;
 use crate::wire::{Answer, Join, JoinAnswer, NameRequest};
 
 impl Shared {

@@ -8,7 +8,6 @@ use crate::disk_identity::DiskRecord;
 use crate::error::Failure;
 use crate::id::{ClusterId, Incarnation, RaftId};
 use crate::limits::{JOIN_DEADLINE, MAX_ASKED_AT_ONCE, MAX_MEMBERS};
-use crate::lock::lock;
 use crate::peer::shared::Shared;
 use crate::protocol::charter::Charter;
 use crate::protocol::naming::new_name;
@@ -16,6 +15,7 @@ use crate::protocol::pledge::{
     Ballot, BootstrapQuorum, FounderRequest, FounderStatus, Objection, PledgeStatus,
 };
 use crate::transport::{Dest, Lane, Refusal, RequestError};
+use crate::util::lock::lock;
 use crate::wire::{Answer, Request};
 
 /// What the candidate for bootstrapping has found among its contacts and theirs.
@@ -184,6 +184,6 @@ impl Shared {
 
 fn new_cluster_id() -> Result<ClusterId, Failure> {
     let mut id = [0; 16];
-    crate::random::fill(&mut id).map_err(|e| format!("cannot generate random numbers: {e}"))?;
+    crate::util::random::fill(&mut id).map_err(|e| format!("cannot generate random numbers: {e}"))?;
     Ok(ClusterId(id))
 }

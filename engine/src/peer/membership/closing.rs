@@ -13,13 +13,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::checkpoint::Walk;
 use crate::clock::{Mono, moment};
-use crate::collections::VecMap;
 use crate::id::{ActorId, RaftId};
-use crate::lock::lock;
 use crate::peer::membership::leave::{DEPARTING, Departure, LONGEST_PAUSE};
 use crate::peer::shared::Shared;
 use crate::raft::Consensus;
-use crate::watch;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
+use crate::util::watch;
 
 /// After this many repair walks without progress, the cluster closes with the copies that it has.
 const MAX_STUCK_WALKS: u32 = 3;

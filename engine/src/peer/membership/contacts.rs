@@ -10,16 +10,16 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::Notify;
 
-use crate::collections::VecMap;
 use crate::limits::{
     CONTACT_LOOK_UP, GREET_EVERY, JOIN_DEADLINE, MAX_ASKED_AT_ONCE, MAX_CONTACT_ADDRESSES, MAX_NAMES_AT_ONCE,
 };
-use crate::lock::lock;
 use crate::peer::rpc::address_hints::some;
 use crate::peer::shared::Shared;
 use crate::protocol::state::Standing;
 use crate::raft::Consensus;
 use crate::transport::{Dest, Lane, Refusal, RequestError};
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 use crate::wire::Request;
 
 /// Finds the addresses behind a `host:port`.

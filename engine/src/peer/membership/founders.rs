@@ -8,7 +8,6 @@ use crate::disk_identity::DiskRecord;
 use crate::error::Failure;
 use crate::id::{ClusterId, Incarnation};
 use crate::limits::MAX_ASKED_AT_ONCE;
-use crate::lock::lock;
 use crate::peer::membership::stale_disk::OwnDisk;
 use crate::peer::shared::Shared;
 use crate::protocol::charter::{CHARTER_INDEX, Charter, SeatOutcome};
@@ -16,6 +15,7 @@ use crate::protocol::pledge::FounderRequest;
 use crate::raft::{Consensus, write_first_snapshot};
 use crate::task::join_all;
 use crate::transport::{Refusal, RequestError};
+use crate::util::lock::lock;
 
 impl Shared {
     /// Signs the charter to which this empty process has pledged, once another founder has signed it. Withdraws the

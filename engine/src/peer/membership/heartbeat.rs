@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use crate::canary::{Mistake, made};
 use crate::clock::Mono;
 use crate::id::{Incarnation, NodeId};
-use crate::lock::lock;
 use crate::peer::hosting::start_summary::ToldStarts;
 use crate::peer::own_process::disk_health::DiskWatch;
 use crate::peer::own_process::problems::unreached;
@@ -19,6 +18,7 @@ use crate::protocol::level::Level;
 use crate::protocol::state::{Standing, State};
 use crate::raft::Consensus;
 use crate::transport::Lane;
+use crate::util::lock::lock;
 use crate::wire::{Answer, Heartbeat, HeartbeatAnswer, HeartbeatExtension, Probe, Request};
 
 /// Heartbeats to a new leader that do not wait for their turn, after the first.

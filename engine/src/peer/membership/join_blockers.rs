@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use crate::id::Incarnation;
 use crate::limits::{JOIN_DEADLINE, LOG_EVERY, MAX_ASKED_AT_ONCE};
-use crate::lock::lock;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::shared::Shared;
 use crate::protocol::event::Event;
@@ -16,6 +15,7 @@ use crate::protocol::pledge::Objection;
 use crate::raft::Consensus;
 use crate::report::{BRING_BACK, BlockerKind};
 use crate::transport::{Dest, Lane};
+use crate::util::lock::lock;
 use crate::wire::{Answer, Request};
 
 const CHECK_NETWORK: &str =

@@ -10,11 +10,9 @@ use std::time::Duration;
 
 use crate::canary::{Mistake, made};
 use crate::clock::millis;
-use crate::collections::{CollectMap, VecMap};
 use crate::disk_identity::DiskRecord;
 use crate::id::{ClusterId, NodeId, RaftId};
 use crate::limits::{JOIN_DEADLINE, MAX_ASKED_AT_ONCE, MAX_MEMBERS, MEMBERS_ASKED};
-use crate::lock::lock;
 use crate::peer::membership::bootstrap::Candidacy;
 use crate::peer::membership::joining::{LEASE_LABEL, NameSource, Rename};
 use crate::peer::rpc::address_hints::some;
@@ -26,6 +24,8 @@ use crate::protocol::restoration::NO_ADDRESS;
 use crate::protocol::savepoint::SETTINGS_LABEL;
 use crate::protocol::state::{Member, Standing};
 use crate::transport::{Dest, Lane, Refusal, RequestError};
+use crate::util::collections::{CollectMap, VecMap};
+use crate::util::lock::lock;
 use crate::wire::{Answer, Hints, Join, JoinAnswer, NameRequest, ProcessAddress, Request};
 
 /// What a round of asking came to.

@@ -5,13 +5,13 @@ use std::sync::Mutex;
 use tokio::sync::Notify;
 
 use crate::clock::Mono;
-use crate::collections::VecMap;
 use crate::id::NodeId;
 use crate::limits::LOG_EVERY;
-use crate::lock::lock;
 use crate::peer::own_process::OwnProcess;
 use crate::protocol::pledge::{Objection, Pledger};
-use crate::watch;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
+use crate::util::watch;
 
 /// The reserved label with the lease duration that a process requires, in milliseconds.
 pub(super) const LEASE_LABEL: &str = "standin.lease-ms";
@@ -62,7 +62,7 @@ impl JoinOptions {
             return Ok(nonce);
         }
         let mut nonce = [0; 16];
-        crate::random::fill(&mut nonce)?;
+        crate::util::random::fill(&mut nonce)?;
         Ok(u128::from_le_bytes(nonce))
     }
 }

@@ -16,11 +16,9 @@ use tokio::time::Instant;
 use crate::actor::on_own_task;
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, moment};
-use crate::collections::CollectMap;
 use crate::error::{CallError, Reason};
 use crate::id::{Incarnation, NodeId, RaftId};
 use crate::limits::{DEFAULT_CALL_DEADLINE, RETURN_PATIENCE};
-use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::rpc::propose::{undecided, undecided_read};
 use crate::peer::shared::Shared;
@@ -30,6 +28,8 @@ use crate::protocol::lease::PeerInput;
 use crate::protocol::state::{Member, Standing, State};
 use crate::task::join_all;
 use crate::transport::{Lane, RequestError};
+use crate::util::collections::CollectMap;
+use crate::util::lock::lock;
 use crate::wire::{Answer, Request};
 
 /// Who leaves asks whether it may end this often at least, in heartbeats.

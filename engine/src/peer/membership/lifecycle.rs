@@ -7,7 +7,6 @@ use crate::disk_identity::DiskRecord;
 use crate::error::Failure;
 use crate::id::{ClusterId, Incarnation};
 use crate::limits::{FOUNDING_DEADLINE, LOG_EVERY};
-use crate::lock::lock;
 use crate::peer::membership::bootstrap::Candidacy;
 use crate::peer::membership::join_blockers::node_id_in_use;
 use crate::peer::membership::join_client::JoinRound;
@@ -20,6 +19,7 @@ use crate::protocol::command::{Admission, Command};
 use crate::protocol::event::Event;
 use crate::protocol::state::State;
 use crate::raft::{Consensus, ConsensusConfig};
+use crate::util::lock::lock;
 
 impl Shared {
     /// Runs until this process is a member, or cannot become one.

@@ -7,12 +7,12 @@ use tokio::time::timeout;
 use crate::clock::millis;
 use crate::id::NodeId;
 use crate::limits::JOIN_DEADLINE;
-use crate::lock::lock;
 use crate::peer::leader::tasks::ARRIVAL_LEASES;
 use crate::peer::shared::Shared;
 use crate::protocol::lease::AdmissionDecision;
 use crate::protocol::naming::{Applicant, NameHolder, Tenure, choose_name};
 use crate::protocol::state::{Member, Standing, State};
+use crate::util::lock::lock;
 use crate::wire::{Join, JoinAnswer, NameRequest};
 
 impl Shared {

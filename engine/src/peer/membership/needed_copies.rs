@@ -5,14 +5,14 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::canary::{Mistake, made};
-use crate::collections::VecMap;
 use crate::id::{ActorId, NodeId, RaftId};
 use crate::limits::LINES_PER_TURN;
-use crate::lock::lock;
 use crate::peer::shared::Shared;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::copies::Living;
 use crate::protocol::state::State;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 
 /// For so long who has left waits until there are as many copies as there should be. Then one of each must do: the
 /// others may have no room for more.

@@ -15,11 +15,11 @@ use std::io;
 use crate::canary::{Mistake, made};
 use crate::disk_identity::DiskRecord;
 use crate::id::RaftId;
-use crate::lock::lock;
 use crate::peer::shared::Shared;
 use crate::protocol::event::Event;
 use crate::protocol::state::LastRun;
 use crate::raft::Consensus;
+use crate::util::lock::lock;
 use crate::wire::{DiskClaim, ToDisk};
 
 /// What this process's disk knows of who ran on it, and whether somebody knew more.

@@ -5,10 +5,10 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::clock::{Mono, millis};
-use crate::collections::{CollectMap, VecMap};
 use crate::id::{Incarnation, NodeId};
-use crate::lock::lock;
 use crate::protocol::apply_times::{ApplyAges, History};
+use crate::util::collections::{CollectMap, VecMap};
+use crate::util::lock::lock;
 
 /// When log entries were applied, and since when processes are gone.
 #[derive(Default)]

@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::clock::{Mono, millis};
 use crate::id::Incarnation;
 use crate::limits::EVENT_BACKLOG;
-use crate::lock::lock;
 use crate::protocol::event::Event;
 use crate::report::PastEvent;
+use crate::util::lock::lock;
 
 /// Events by number.
 #[derive(Default)]

@@ -28,7 +28,6 @@ use crate::clock::{Clock, Mono};
 use crate::error::{CallError, Reason};
 use crate::id::{ActorId, Incarnation, NodeId, RaftId};
 use crate::limits::EVENT_BACKLOG;
-use crate::lock::lock;
 use crate::peer::own_process::duration_counts::DurationCounts;
 use crate::peer::own_process::event_history::EventHistory;
 use crate::peer::own_process::own_time::OwnTime;
@@ -42,7 +41,8 @@ use crate::protocol::event::Event;
 use crate::protocol::state::State;
 use crate::raft::{Applied, Consensus};
 use crate::task::Spawner;
-use crate::watch;
+use crate::util::lock::lock;
+use crate::util::watch;
 
 /// Where a process is on its way through the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -300,7 +300,7 @@ impl OwnProcess {
 /// A number that no other call draws.
 pub(crate) fn fresh_nonce() -> Result<u128, CallError> {
     let mut nonce = [0; 16];
-    crate::random::fill(&mut nonce).map_err(|e| {
+    crate::util::random::fill(&mut nonce).map_err(|e| {
         CallError::not_executed(Reason::Unavailable(format!("cannot generate random numbers: {e}")))
     })?;
     Ok(u128::from_le_bytes(nonce))

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::collections::{CollectMap, VecMap};
 use crate::id::NodeId;
-use crate::lock::lock;
+use crate::util::collections::{CollectMap, VecMap};
+use crate::util::lock::lock;
 
 /// Problems travel in every heartbeat answer, so both their length and their number are small.
 const MAX_PROBLEM_BYTES: usize = 240;

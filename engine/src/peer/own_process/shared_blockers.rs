@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use crate::clock::Mono;
-use crate::collections::VecMap;
 use crate::id::NodeId;
 use crate::peer::own_process::waits::bounded;
 use crate::report::Blocker;
+use crate::util::collections::VecMap;
 
 /// Every heartbeat whose number is a multiple of this carries blockers, and so does its answer. Both sides rely on
 /// that to tell "no blockers" from "not sent", so this is part of the wire format.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use crate::canary::{self, Mistake};
 use crate::clock::{Clock, Mono, millis};
 use crate::id::NodeId;
-use crate::lock::lock;
 use crate::report::{Blocker, BlockerKind};
-use crate::text::escape;
+use crate::util::lock::lock;
+use crate::util::text::escape;
 
 /// An ordinary election or failover is shorter than this.
 pub(crate) const BLOCKED_AFTER: Duration = Duration::from_secs(10);

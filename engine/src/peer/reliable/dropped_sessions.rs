@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use crate::clock::Mono;
-use crate::collections::CollectMap;
 use crate::limits::{
     DEFAULT_CALL_DEADLINE, GATHER_SESSION_ENDS, MAX_BATCH_ITEMS, SESSION_EXPIRY, SESSION_KEPT,
     SESSIONS_CROWDED, SESSIONS_LOOK,
 };
-use crate::lock::lock;
 use crate::peer::shared::Shared;
 use crate::protocol::command::Command;
+use crate::util::collections::CollectMap;
+use crate::util::lock::lock;
 
 /// Sessions that nobody here uses any more, and that the log still has.
 #[derive(Default)]

@@ -13,7 +13,6 @@ use crate::actor::{
     encode_message, while_owned,
 };
 use crate::clock::moment;
-use crate::collections::CollectMap;
 use crate::error::{CallError, Reason, unavailable};
 use crate::id::{ActorId, Incarnation};
 use crate::limits::DEFAULT_CALL_DEADLINE;
@@ -24,6 +23,7 @@ use crate::peer::rpc::propose::{undecided, undecided_read};
 use crate::peer::shared::Shared;
 use crate::protocol::command::{Command, CommandRefused, Response};
 use crate::protocol::reliable::{MessageSource, Replied, SenderStanding};
+use crate::util::collections::CollectMap;
 
 /// Sends reliable messages from code outside an actor.
 ///

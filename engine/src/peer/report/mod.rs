@@ -3,14 +3,13 @@
 mod name_pattern;
 mod upgrade;
 
+use standin_core::NodeIdExt;
 use std::time::Duration;
 
 use crate::clock::{Mono, millis};
-use crate::collections::CollectMap;
 use crate::id::{ActorId, NodeId};
 use crate::identity;
 use crate::limits::{MAX_LINES_PER_LOOK, REPORT_KEPT, REPORT_SHARE};
-use crate::lock::lock;
 use crate::peer::Peer;
 use crate::peer::own_process::problems::{LAPSE_WINDOW, unreached, unstable};
 use crate::peer::report::name_pattern::NamePattern;
@@ -24,6 +23,8 @@ use crate::raft::View;
 use crate::report::{
     ActorReport, ActorState, DeathCost, MemberReport, MemberState, PastEvent, ProcessCounts, Report,
 };
+use crate::util::collections::CollectMap;
+use crate::util::lock::lock;
 
 /// The newest report.
 pub(crate) struct CachedReport {
@@ -69,7 +70,9 @@ impl Peer {
         let (shared, mut walk) = (&self.shared, WhatIf::die(nodes.iter().cloned()));
         while shared.own.state(|s| walk.look(s, MAX_LINES_PER_LOOK)) == Some(true) {}
         let Some(consensus) = shared.own.consensus() else {
-            return DeathCost { majority: true, ..DeathCost::default() };
+            let mut cost = DeathCost::default();
+            cost.majority = true;
+            return cost;
         };
         let voters = confirmed_voters(&consensus.view(), shared.gate.is_open());
         consensus.applied().read(|s| walk.cost(s, &voters))

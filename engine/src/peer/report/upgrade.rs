@@ -1,9 +1,9 @@
 //! The parts of a report that describe versions.
 
-use crate::collections::CollectMap;
 use crate::protocol::state::{Member, State};
 use crate::protocol::upgrade::{Finalization, Software};
 use crate::report::{SoftwareReport, UpgradeReport};
+use crate::util::collections::CollectMap;
 
 pub(super) fn software_report(member: &Member) -> SoftwareReport {
     let Software { release, level, program } = member.software();

@@ -4,10 +4,10 @@
 use std::net::SocketAddr;
 use std::sync::Mutex;
 
-use crate::collections::VecMap;
 use crate::id::{NodeId, RaftId};
 use crate::limits::{MAX_MEMBERS, MAX_PLACES_TOLD};
-use crate::lock::lock;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 use crate::wire::ProcessAddress;
 
 /// Where processes accept connections, and on which disks they run. Addresses to try, and no more: who is there shows

@@ -9,9 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::actor::Gate;
 use crate::clock::Mono;
-use crate::collections::VecMap;
 use crate::id::{Incarnation, NodeId, RaftId};
-use crate::lock::lock;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::forward::Detour;
@@ -19,8 +17,10 @@ use crate::protocol::reliable::{Receipt, ReliableBatch};
 use crate::protocol::state::Standing;
 use crate::report::BlockerKind;
 use crate::task::join_all;
-use crate::transfer_time::transfer_time;
 use crate::transport::{Dest, Lane, Reply, RequestError};
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
+use crate::util::transfer_time::transfer_time;
 use crate::wire::{Probe, Rare, Request, encode};
 
 /// A link is reported after failing for this many leases. A dead member is marked down well before that.

@@ -11,10 +11,10 @@ use crate::actor::Mode;
 use crate::clock::moment;
 use crate::id::{ActorId, ActorName, Incarnation};
 use crate::limits::{HEAVY_MESSAGE_BYTES, MAX_DEADLINE};
-use crate::lock::lock;
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::forward::Detour;
 use crate::transport::{Dest, Lane, Way};
+use crate::util::lock::lock;
 use crate::wire::begin_call;
 
 /// The connections and the lane that carry a call.

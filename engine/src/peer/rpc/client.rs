@@ -20,11 +20,11 @@ use crate::peer::rpc::relay::Relays;
 use crate::protocol::level::Level;
 use crate::protocol::state::{Standing, State};
 use crate::raft::{FrameSink, FrameSource, LinkError, RaftLink};
-use crate::transfer_time::transfer_time;
 use crate::transport::{
     Dest, FramedRecv, FramedSend, FramedStream, Lane, Refusal, RequestError, RequestGuard, Transport,
     Waiting, Way,
 };
+use crate::util::transfer_time::transfer_time;
 use crate::wire::{Answer, Request, StreamHeader, ToDisk, decode, encode};
 
 /// Talks to other peers, and knows the ways to them.

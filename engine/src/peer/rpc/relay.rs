@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::clock::Mono;
-use crate::collections::VecMap;
 use crate::id::NodeId;
 use crate::limits::MAX_MEMBERS;
-use crate::lock::lock;
+use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 
 #[derive(Debug, Default)]
 pub(crate) struct Relays {

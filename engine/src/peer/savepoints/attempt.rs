@@ -9,7 +9,6 @@ use crate::archive::{
     Catalog, Generation, GenerationKind, GenerationRecords, PartWriter, SavepointHead, SavepointName,
     SavepointPart, is_damage, retrying_briefly, wall_clock_ms,
 };
-use crate::backoff::backoff;
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis, moment};
 use crate::id::{ClusterId, Incarnation, NodeId};
@@ -22,6 +21,7 @@ use crate::protocol::savepoint::{SavepointCut, TakenSavepoint};
 use crate::protocol::state::{Member, Standing, State};
 use crate::raft::{Consensus, encode_state};
 use crate::task::run_blocking;
+use crate::util::backoff::backoff;
 use crate::wire::{Answer, PartProgress, Request};
 
 /// The part with the replicated state. The numbers of the others derive from incarnations or terms, which are not 0.

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lock::lock;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::savepoints::PeerSavepoints;
 use crate::peer::shared::Shared;
 use crate::report::BlockerKind;
+use crate::util::lock::lock;
 
 /// How long savepoints must have failed before the first warning, and the interval of further ones.
 const WARNING_DELAY: Duration = Duration::from_secs(60);

@@ -9,12 +9,12 @@ use crate::archive::{
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis};
 use crate::id::ClusterId;
-use crate::lock::lock;
 use crate::peer::savepoints::fencing::READING_POLLS;
 use crate::peer::savepoints::{CRASH_LOOP_RECOVERIES, PeerSavepoints};
 use crate::peer::shared::Shared;
 use crate::protocol::fence::{ClaimInput, ClaimStep, Claimant};
 use crate::protocol::state::State;
+use crate::util::lock::lock;
 
 /// What the task that follows the generations and the loop that joins the cluster tell each other.
 #[derive(Default)]
@@ -173,7 +173,7 @@ impl Shared {
         #[cfg(feature = "job")]
         savepoints.check_arguments().await?;
         let mut id = [0; 16];
-        crate::random::fill(&mut id)
+        crate::util::random::fill(&mut id)
             .map_err(|e| io::Error::other(format!("cannot generate random numbers: {e}")))?;
         let cluster_id = {
             // An earlier attempt for the same generation may still arrive at the store.

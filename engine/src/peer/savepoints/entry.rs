@@ -7,7 +7,6 @@ use crate::canary::{Mistake, made};
 use crate::disk_identity::DiskRecord;
 use crate::error::Failure;
 use crate::id::{ClusterId, RaftId};
-use crate::lock::lock;
 use crate::peer::membership::joining::NameSource;
 use crate::peer::savepoints::claim::LoadedSavepoint;
 use crate::peer::savepoints::{PeerSavepoints, age_by_date};
@@ -16,6 +15,7 @@ use crate::protocol::restoration::Restoration;
 use crate::protocol::savepoint::TakenSavepoint;
 use crate::raft::write_first_snapshot;
 use crate::task::run_blocking;
+use crate::util::lock::lock;
 
 /// For how many lease durations a starting process waits for a store that neither answers nor fails. An outage must not
 /// keep it out, but it should notice a wrong setting, or a restore, before it is a member.

@@ -8,13 +8,13 @@ use crate::archive::{GenerationRecords, SignOfLife, damaged, is_permanent, withi
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis};
 use crate::id::ClusterId;
-use crate::lock::lock;
 use crate::peer::membership::joining::NameSource;
 use crate::peer::savepoints::{EMPTIED, PeerSavepoints};
 use crate::peer::shared::Shared;
 use crate::protocol::fence::{Claimant, Fence, FenceReading, fence_lease};
 use crate::protocol::savepoint::describe_recovery;
 use crate::protocol::state::State;
+use crate::util::lock::lock;
 
 /// A reading of the store may take this many poll intervals. A slower one would leave no time for another.
 pub(super) const READING_POLLS: u32 = 5;

@@ -37,7 +37,6 @@ use crate::archive::{
     Archive, GenerationLog, IndexCache, LocationOwner, Retention, UploadPace, wall_clock_ms,
 };
 use crate::clock::millis;
-use crate::lock::lock;
 use crate::peer::savepoints::claim::ClaimProgress;
 use crate::peer::savepoints::fencing::StoreContact;
 use crate::peer::savepoints::prune::PruneQueue;
@@ -47,7 +46,8 @@ use crate::protocol::fence::poll_interval;
 use crate::protocol::savepoint::{TakenSavepoint, describe_recovery};
 use crate::protocol::state::State;
 use crate::report::SavepointReport;
-use crate::watch;
+use crate::util::lock::lock;
+use crate::util::watch;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(120);
 

@@ -9,12 +9,12 @@ use tokio::sync::oneshot;
 
 use crate::archive::{Catalog, NeededCheckpoints, PackSweep, SavepointName, within};
 use crate::id::ClusterId;
-use crate::lock::lock;
 use crate::peer::savepoints::PeerSavepoints;
 use crate::peer::savepoints::attempt::own_records;
 use crate::peer::shared::Shared;
 use crate::protocol::state::State;
 use crate::task::run_blocking;
+use crate::util::lock::lock;
 
 /// The next savepoint waits this long for the deletion of old ones, which may free the space that it needs.
 const PRUNE_WAIT: Duration = Duration::from_secs(2);

@@ -9,7 +9,6 @@ use crate::archive::{Generation, GenerationKind, is_damage};
 use crate::clock::{Mono, moment};
 use crate::id::{NodeId, RaftId};
 use crate::limits::DEFAULT_CALL_DEADLINE;
-use crate::lock::lock;
 use crate::peer::own_process::waits::TrackedWait;
 use crate::peer::savepoints::attempt::own_records;
 use crate::peer::savepoints::blocker::store_wait;
@@ -22,6 +21,7 @@ use crate::protocol::savepoint::TakenSavepoint;
 use crate::protocol::state::{Standing, State};
 use crate::raft::Consensus;
 use crate::task::run_blocking;
+use crate::util::lock::lock;
 
 /// Members of earlier generations are forgotten when no machine has arrived for this many lease durations.
 const SETTLED_LEASES: u32 = 3;

@@ -8,13 +8,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::archive::SavepointName;
-use crate::backoff::backoff;
 use crate::checkpoint::MAX_NAMED_DISKS;
 use crate::clock::moment;
 use crate::error::{CallError, Reason, unavailable};
 use crate::id::ActorId;
 use crate::limits::DEFAULT_CALL_DEADLINE;
-use crate::lock::lock;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::rpc::propose::undecided_read;
 use crate::peer::savepoints::blocker::store_wait;
@@ -24,6 +22,8 @@ use crate::peer::{Peer, disk_space};
 use crate::protocol::savepoint::{ACTOR_LOST, NOT_DOWNLOADED};
 use crate::protocol::state::State;
 use crate::report::BlockerKind;
+use crate::util::backoff::backoff;
+use crate::util::lock::lock;
 use crate::wire::{Answer, Request};
 
 /// A job's result has a blocker if one attempt to save it takes longer than this.

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::backoff::backoff;
 use crate::clock::Mono;
 use crate::limits::MAX_OBSTACLE_BYTES;
-use crate::lock::lock;
 use crate::peer::savepoints::attempt::{SavepointOccasion, unfinished_cut};
 use crate::peer::savepoints::{CRASH_LOOP_RECOVERIES, PeerSavepoints};
 use crate::peer::shared::Shared;
 use crate::protocol::command::{Command, Response};
 use crate::protocol::savepoint::NOT_DOWNLOADED;
 use crate::raft::Consensus;
+use crate::util::backoff::backoff;
+use crate::util::lock::lock;
 
 /// When the leader of one term takes its next savepoint.
 struct SavepointSchedule {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use crate::archive::{PartWriter, SavepointName, SharedPart};
 use crate::checkpoint::{BaseChunks, copies_at, share_of};
 use crate::clock::Mono;
-use crate::lock::lock;
 use crate::peer::savepoints::PeerSavepoints;
 use crate::peer::shared::Shared;
 use crate::protocol::savepoint::SavepointCut;
 use crate::protocol::state::State;
 use crate::task::run_blocking;
+use crate::util::lock::lock;
 use crate::wire::{PartProgress, UploadOrder, UploadStatus};
 
 /// A savepoint that no leader will continue is abandoned when none has asked about it for this many lease durations.

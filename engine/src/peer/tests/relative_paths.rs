@@ -6,8 +6,8 @@ use std::path::Path;
 use crate::golden::wait;
 use crate::id::NodeId;
 use crate::identity::{Identity, IdentityDir};
-use crate::isolated::in_own_process;
 use crate::store::{RocksStore, Store, durably};
+use crate::util::isolated::in_own_process;
 
 #[test]
 fn the_store_and_the_identity_survive_a_change_of_the_working_directory() {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::id::RaftId;
-use crate::lock::lock;
 use crate::raft::codec::{decode, encode};
 use crate::raft::log::Log;
 use crate::raft::network::{Networks, Rpc, StreamKind};
@@ -18,6 +17,7 @@ use crate::raft::tests::net::Net;
 use crate::raft::tests::stub_link::StubLink;
 use crate::raft::types::{LogEntry, LogId, TypeConfig, Vote};
 use crate::store::MemoryStore;
+use crate::util::lock::lock;
 
 type Append = AppendEntriesRequest<TypeConfig>;
 

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use crate::id::{ActorId, Incarnation, NodeId, RaftId};
 use crate::limits::MAX_RECENT_ENTRIES;
-use crate::prng::Prng;
 use crate::protocol::command::{Admit, Command, Create};
 use crate::protocol::state::LastRun;
 use crate::raft::codec::decode;
 use crate::raft::log::{Log, READ_BYTES};
 use crate::raft::types::{LogEntry, LogId};
 use crate::store::{MemoryStore, Store};
+use crate::util::prng::Prng;
 
 /// An entry of a bit more than a third of what is read at once.
 fn large(index: u64) -> LogEntry {

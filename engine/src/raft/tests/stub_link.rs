@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::id::RaftId;
-use crate::lock::lock;
 use crate::raft::link::{FrameSink, FrameSource, LinkError, RaftLink};
+use crate::util::lock::lock;
 
 /// Records what is sent. Calls fail, and streams accept every frame immediately.
 #[derive(Clone, Default)]

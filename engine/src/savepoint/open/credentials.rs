@@ -13,8 +13,8 @@ use object_store::gcp::GoogleConfigKey;
 
 use super::background::{RESPONSE_TIMEOUT, within};
 use super::provider::{OptionSource, Provider, StoreSettings};
-use crate::lock::lock;
 use crate::task::run_blocking;
+use crate::util::lock::lock;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
 const AMAZON_FILE: &str = "AWS_SHARED_CREDENTIALS_FILE";

@@ -100,7 +100,10 @@ pub(super) fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error 
 
 /// Shortens a text from outside, and makes it one line.
 pub(super) fn printable(text: &str) -> String {
-    text.chars().take(MAX_QUOTED_CHARS).map(|c| if crate::text::needs_escape(c) { ' ' } else { c }).collect()
+    text.chars()
+        .take(MAX_QUOTED_CHARS)
+        .map(|c| if crate::util::text::needs_escape(c) { ' ' } else { c })
+        .collect()
 }
 
 pub(super) fn explain(error: &object_store::Error) -> io::Error {

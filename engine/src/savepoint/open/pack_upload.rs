@@ -12,8 +12,8 @@ use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse, 
 use tokio::time::{Instant, sleep_until};
 
 use crate::archive::UploadPace;
-use crate::backoff::backoff;
-use crate::lock::lock;
+use crate::util::backoff::backoff;
+use crate::util::lock::lock;
 
 const PIECE_BYTES: usize = 16 << 10;
 /// How long a store may take no bytes, or not answer after the last one. It doubles with each stall, because a proxy

@@ -2,7 +2,7 @@
 
 use crate::archive::{Extent, SavepointPart};
 use crate::disk_identity::DiskRecord;
-use crate::golden::{LEVEL_5, Samples, node};
+use crate::golden::{LEVEL_5, SampleSink, Samples, node};
 use crate::id::{ClusterId, Incarnation, RaftId};
 use crate::savepoint::rescue::export::{ExportHead, ExportedLog};
 

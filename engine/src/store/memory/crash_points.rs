@@ -6,7 +6,7 @@ use crate::store::Slot;
 use crate::store::error::FirstFailure;
 use crate::store::memory::MemoryState;
 use crate::store::memory::image::Write;
-use crate::variants::variants;
+use crate::util::variants::variants;
 
 variants! {
     /// A kind of write.

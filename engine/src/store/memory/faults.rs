@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use crate::id::ActorId;
-use crate::lock::lock;
 use crate::store::Slot;
 use crate::store::memory::crash_points::CrashPoints;
 use crate::store::memory::image::ImagePart;
 use crate::store::memory::{MemoryStore, Moment, WriteKind};
+use crate::util::lock::lock;
 
 impl MemoryStore {
     /// Makes the next sync fail, which poisons the store.

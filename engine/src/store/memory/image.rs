@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
 
-use crate::collections::{CollectMap, VecMap};
 use crate::id::ActorId;
 use crate::store::error::corrupt;
 use crate::store::log_bounds::LogBounds;
 use crate::store::{ChunkDigest, CopyKey, Slot};
+use crate::util::collections::{CollectMap, VecMap};
 
 type ImageChunk = bytes::Bytes;
 type SharedBytes = Arc<[u8]>;

@@ -11,7 +11,6 @@ use std::sync::MutexGuard;
 
 use crate::id::ActorId;
 use crate::limits::{MAX_STORED_VALUE_BYTES, UNLOGGED_CHUNK_BYTES};
-use crate::lock::lock;
 use crate::store::error::{corrupt, refused};
 use crate::store::rocks::RocksStore;
 use crate::store::rocks::batch::StoreBatch;
@@ -21,6 +20,7 @@ use crate::store::rocks::database::{family, io_error, iterate};
 use crate::store::rocks::disk::Disk;
 use crate::store::rocks::options::Column;
 use crate::store::{ChunkDigest, Durable};
+use crate::util::lock::lock;
 
 /// A write of names that was made: the lock under which it was, its number, and the packs that nothing needs any more.
 type Named<'a> = (MutexGuard<'a, ()>, io::Result<u64>, Vec<u64>);

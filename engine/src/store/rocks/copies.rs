@@ -14,7 +14,6 @@ use self::index::CopyLocation;
 pub(super) use self::index::Index;
 use crate::id::ActorId;
 use crate::limits::{BUNDLES_PER_MOVE, COPY_APART_BYTES, TORN_BUNDLE_NUMBERS};
-use crate::lock::lock;
 use crate::store::error::corrupt;
 use crate::store::rocks::RocksStore;
 use crate::store::rocks::batch::StoreBatch;
@@ -25,6 +24,7 @@ use crate::store::rocks::database::{io_error, iterate};
 use crate::store::rocks::disk::Disk;
 use crate::store::rocks::options::Column;
 use crate::store::{CopyKey, Durable};
+use crate::util::lock::lock;
 
 impl RocksStore {
     pub(super) fn put_copies(&self, copies: Vec<(CopyKey, Bytes)>, done: Durable) {

@@ -9,7 +9,6 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use crate::limits::CHUNK_GARBAGE_EIGHTHS;
-use crate::lock::lock;
 use crate::store::error::{StoreError, corrupt};
 use crate::store::log_bounds::LogBounds;
 use crate::store::rocks::batch::StoreBatch;
@@ -19,6 +18,7 @@ use crate::store::rocks::directory_lock::DirectoryLock;
 use crate::store::rocks::flusher::FlushStep;
 use crate::store::rocks::options::{self, Column};
 use crate::store::rocks::sync_mark::Mark;
+use crate::util::lock::lock;
 
 /// Where the log starts, in the meta column: a missing first entry would otherwise look purged.
 pub(super) const LOG_START: &[u8] = b"log-start";

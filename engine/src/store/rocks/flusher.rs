@@ -6,11 +6,11 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use crate::limits::{MAX_UNSYNCED_WRITES, SETTLE_AFTER_QUIET, SYNCS_PER_SETTLE};
-use crate::lock::lock;
 use crate::store::error::{FirstFailure, backlog_full};
 use crate::store::rocks::stall_detector::StallDetector;
 use crate::store::{Condition, Durable};
 use crate::task::describe_library_panic;
+use crate::util::lock::lock;
 
 /// What the flusher asks of the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

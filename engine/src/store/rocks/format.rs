@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use crate::RELEASE;
-use crate::text::read_file;
+use crate::util::text::read_file;
 
 /// The newest layout that this release knows. No layout up to this one has the file that would name it.
 const NEWEST: u32 = 2;

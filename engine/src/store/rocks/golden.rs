@@ -4,7 +4,7 @@ use rocksdb::IteratorMode;
 use std::fs;
 use std::path::Path;
 
-use crate::golden::{R_2A3B924, Samples, actor, wait};
+use crate::golden::{R_2A3B924, SampleSink, Samples, actor, wait};
 use crate::id::Epoch;
 use crate::limits::COPY_APART_BYTES;
 use crate::store::rocks::chunk_packs::{ChunkLocation, ChunkPacks};

@@ -60,10 +60,10 @@ use self::snapshot_files::SnapshotFiles;
 use self::snapshots::{IN_FILE, WHOLE};
 use crate::id::ActorId;
 use crate::limits::OPEN_FILES;
-use crate::lock::lock;
 use crate::store::error::{StoreError, corrupt};
 use crate::store::log_bounds::LogBounds;
 use crate::store::{ChunkDigest, Condition, CopyKey, Durable, Slot, Store};
+use crate::util::lock::lock;
 
 /// The key of the scrub position in the meta column. Earlier releases ignore it.
 const SCRUB_POSITION: &[u8] = b"scrub-position";

@@ -3,7 +3,6 @@
 use std::io;
 
 use crate::limits::LARGE_SNAPSHOT_BYTES;
-use crate::lock::lock;
 use crate::store::Durable;
 use crate::store::error::corrupt;
 use crate::store::rocks::batch::StoreBatch;
@@ -12,6 +11,7 @@ use crate::store::rocks::disk::Disk;
 use crate::store::rocks::options::Column;
 use crate::store::rocks::snapshot_files::SnapshotRecord;
 use crate::store::rocks::{RocksStore, codec};
+use crate::util::lock::lock;
 
 /// What the database has of it: what it covers and its bytes, or what it covers and its file, never both.
 pub(super) const WHOLE: &[u8] = b"newest";

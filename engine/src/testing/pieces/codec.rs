@@ -9,9 +9,9 @@ use crate::actor::{Message, Mode, append_message, decode_message, decode_reply, 
 use crate::checkpoint::{Content, EncodedCheckpoint};
 use crate::id::ActorName;
 use crate::limits::MAX_FRAME_BYTES;
-use crate::rope::Rope;
 use crate::testing::pieces::{Failure, Piece, Round};
 use crate::transport::{Batch, FrameReader};
+use crate::util::rope::Rope;
 use crate::wire::{CallFrame, answer, begin_call, read_answer};
 
 /// Calls that one write carries.

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::clock::Mono;
-use crate::collections::VecMap;
 use crate::id::{ActorId, Epoch, Incarnation, NodeId, RaftId};
 use crate::protocol::apply::{At, Changes};
 use crate::protocol::command::{Checkpoint, Command, Commit, Response};
@@ -15,6 +14,7 @@ use crate::protocol::reliable::{
 };
 use crate::protocol::state::{ActorRecord, Member, Standing, State};
 use crate::testing::pieces::{Failure, Piece, Round};
+use crate::util::collections::VecMap;
 
 /// Messages that go to one receiver at once.
 const MESSAGES: u64 = 1000;

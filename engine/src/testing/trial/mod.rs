@@ -14,9 +14,9 @@ use self::run::{Run, RunFailure};
 use crate::error::Failure;
 use crate::job::{Job, JobError, kinds};
 use crate::peer::Builder;
-use crate::prng::Prng;
 use crate::testing::cluster::Setup;
 use crate::testing::{Cluster, MemoryLocation, PATIENCE, World};
+use crate::util::prng::Prng;
 
 type Program<R> = Arc<dyn Fn(Job) -> BoxFuture<'static, Result<R, JobError>> + Send + Sync>;
 

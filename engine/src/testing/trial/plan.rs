@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Trial;
-use crate::prng::Prng;
+use crate::util::prng::Prng;
 
 /// The percentage of faults that wait for a step of the protocol.
 const AT_A_STEP_PERCENT: u64 = 33;

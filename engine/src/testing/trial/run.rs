@@ -13,13 +13,13 @@ use super::plan::{Fault, PlannedFault, ProtocolStep, RunTimes};
 use crate::error::Failure;
 use crate::job::{Job, JobError, VOTE_LEASES};
 use crate::limits::{CONDITION_POLL, JOB_LINGER};
-use crate::lock::lock;
 use crate::peer::job_host::Departure;
 use crate::peer::{Peer, Shared, WaitError};
-use crate::prng::Prng;
 use crate::testing::cluster::Ground;
 use crate::testing::supervisor::Supervisor;
 use crate::testing::{Cluster, PATIENCE};
+use crate::util::lock::lock;
+use crate::util::prng::Prng;
 
 /// How long a machine stays down after the program has killed its process.
 const CRASH_DOWNTIME: Duration = Duration::from_secs(2);
@@ -56,7 +56,7 @@ impl<E: Into<Failure>> From<E> for RunFailure {
 /// Whether an error can be the consequence of a deadline that the program has chosen.
 fn may_follow_timeout(error: &JobError) -> bool {
     match error {
-        JobError::Call(error) => error.reason.is_transient(),
+        JobError::Call(error) => crate::error::is_transient(&error.reason),
         JobError::Wait(error) => matches!(error, WaitError::Deadline(_) | WaitError::Undecided(_)),
         other => matches!(other, JobError::Task { .. } | JobError::Failed(_)),
     }

@@ -1,6 +1,6 @@
 //! Connections that break, come back, and lead to another life than expected.
 
-use crate::lock::lock;
+use crate::util::lock::lock;
 use tokio::time::Instant;
 
 use super::*;

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::*;
 use crate::id::{Incarnation, NodeId};
 use crate::identity::{DevAuthority, Identity};
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 pub(super) const SOON: Duration = Duration::from_secs(10);
 

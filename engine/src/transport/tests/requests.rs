@@ -7,8 +7,8 @@ use tokio::time::{Instant, timeout};
 
 use super::*;
 use crate::limits::{MAX_FRAME_BYTES, MAX_PACKET_BYTES, MAX_REQUESTS_IN_FLIGHT};
-use crate::lock::lock;
 use crate::task::at_once;
+use crate::util::lock::lock;
 use futures_util::future::join_all;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,8 +9,8 @@ use super::*;
 use crate::id::ClusterId;
 use crate::identity::PEER_DNS_NAME;
 use crate::limits::{HANDSHAKE_DEADLINE, MAX_CONNECTIONS_PER_NODE, MAX_FRAME_BYTES, MAX_HELLO_BYTES};
-use crate::lock::lock;
 use crate::transport::{tls, wire};
+use crate::util::lock::lock;
 
 /// A peer's port, somebody honest who may come there, and the means to attack it.
 struct Target {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::limits::{MAX_FRAME_BYTES, MAX_STREAM_HEADER_BYTES};
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 async fn stream_between(one: &TestPeer, two: &TestPeer) -> (FramedStream, FramedStream) {
     let stream = one.transport.open_stream(&two.dest(), b"header".into(), SOON).await.unwrap();

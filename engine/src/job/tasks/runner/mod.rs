@@ -1,6 +1,6 @@
 //! Exchanges one stage's tasks with the scheduler. `state_machine` decides, and this adapter carries that out.
 
-mod state_machine;
+use standin_core::runner as state_machine;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;

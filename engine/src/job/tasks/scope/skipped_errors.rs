@@ -6,7 +6,7 @@ use tokio::task;
 
 use crate::job::JobError;
 use crate::job::tasks::scope::{RoundPhase, StageScope};
-use crate::lock::lock;
+use crate::util::lock::lock;
 
 /// The number of maps whose inputs are remembered. After a mismatch, a program cannot repeat more than these.
 const REMEMBERED_MAPS: usize = 1 << 16;

@@ -7,8 +7,8 @@ use crate::canary::{Mistake, made};
 use crate::job::scheduler::messages::SpecExtension;
 use crate::job::scheduler::{ConcurrentStarts, MAX_CONCURRENT_NAMES, NameUses, note_use};
 use crate::job::tasks::scope::{StageName, StageScope, UsedNames};
-use crate::lock::lock;
 use crate::task::SpawnMark;
+use crate::util::lock::lock;
 
 impl StageScope {
     /// Makes the scheduler tell the running stages of this scope's loops about a use of a name beside them.

@@ -65,7 +65,7 @@ fn append_through_a_shortage(store: &RocksStore, count: u64, end_it: impl FnOnce
 }
 
 #[test]
-#[ignore = "make test: needs mount"]
+#[ignore = "make test-all: needs mount"]
 fn needs_mount_a_disk_that_is_full_for_a_moment_delays_writes_and_loses_none() {
     let disk = SmallDisk::mount();
     let store = open(&disk.0).unwrap();
@@ -76,7 +76,7 @@ fn needs_mount_a_disk_that_is_full_for_a_moment_delays_writes_and_loses_none() {
 #[test]
 fn a_moment_without_a_free_file_delays_writes_and_loses_none() {
     // The limit is that of a process, and other tests need files.
-    crate::isolated::in_own_process(without_a_free_file);
+    crate::util::isolated::in_own_process(without_a_free_file);
 }
 
 fn without_a_free_file() {
@@ -92,7 +92,7 @@ fn without_a_free_file() {
 }
 
 #[tokio::test]
-#[ignore = "make test: needs mount"]
+#[ignore = "make test-all: needs mount"]
 async fn needs_mount_a_disk_that_stays_full_is_a_clear_error_and_loses_nothing_acknowledged() {
     let disk = SmallDisk::mount();
     let value = |index: u64| vec![index as u8; 64 << 10];
@@ -126,7 +126,7 @@ async fn needs_mount_a_disk_that_stays_full_is_a_clear_error_and_loses_nothing_a
 
 /// Copies are refused while there is still room for all that a peer cannot do without.
 #[tokio::test]
-#[ignore = "make test: needs mount"]
+#[ignore = "make test-all: needs mount"]
 async fn needs_mount_a_disk_that_fills_up_with_copies_goes_on_and_takes_them_again_once_there_is_room() {
     let disk = SmallDisk::mount();
     let store = open(&disk.0).unwrap();

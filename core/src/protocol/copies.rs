@@ -1,0 +1,80 @@
+//! Whether the copies of a checkpoint are as many as they should be.
+
+use std::collections::BTreeSet;
+
+use crate::id::{Incarnation, RaftId};
+use crate::protocol::copy_rules::{self, CopyRules};
+use crate::protocol::packed_entry::PackedEntry;
+use crate::protocol::state::State;
+use crate::util::collections::{CollectMap, VecMap};
+
+/// The disks that copies can be on.
+pub struct Living {
+    disks: BTreeSet<RaftId>,
+    by_process: VecMap<Incarnation, RaftId>,
+    rules: CopyRules,
+}
+
+impl Living {
+    /// Those of the members that are up, without regard to who votes.
+    pub fn of(state: &State) -> Self {
+        Self::with_voters(state, &[])
+    }
+
+    /// Those of the members that are up.
+    pub fn with_voters(state: &State, voters: &[BTreeSet<RaftId>]) -> Self {
+        Self {
+            disks: state.living().map(|(_, m)| m.raft_id).collect(),
+            by_process: state.living().map(|(_, m)| (m.incarnation, m.raft_id)).collect_map(),
+            rules: CopyRules::of(state, voters),
+        }
+    }
+
+    /// Which of these disks a checkpoint must be on.
+    pub fn rules(&self) -> &CopyRules {
+        &self.rules
+    }
+
+    /// Whether nothing is missing, or can be made again: so it is of all lines but a few.
+    pub fn are_enough(&self, line: &PackedEntry<'_>) -> bool {
+        let (wanted, holders) = line.copies();
+        match holders.clone().count() {
+            0 => true,
+            _ if line.is_value() => self.have_enough_for_value(wanted, holders),
+            _ => self.have_enough(line.host, wanted, holders),
+        }
+    }
+
+    /// A value has no host, so another disk has the copy that a host would keep.
+    pub(super) fn have_enough_for_value(
+        &self,
+        wanted: u8,
+        holders: impl Iterator<Item = RaftId> + Clone,
+    ) -> bool {
+        let held = holders.clone().filter(|disk| self.disks.contains(disk)).count();
+        held >= (copy_rules::count(wanted) + 1).min(self.disks.len())
+            && self.rules.shortfall(wanted, holders) == 0
+    }
+
+    /// Whether there is one at all.
+    pub fn have_one(&self, mut holders: impl Iterator<Item = RaftId>) -> bool {
+        holders.any(|disk| self.disks.contains(&disk))
+    }
+
+    /// Whether the host's own disk is among the holders, and so many others, or all there are, and whether they
+    /// include the required voters and a stable member.
+    pub fn have_enough(
+        &self,
+        host: Option<Incarnation>,
+        wanted: u8,
+        holders: impl Iterator<Item = RaftId> + Clone,
+    ) -> bool {
+        let own = host.and_then(|host| self.by_process.get(&host));
+        let most = self.disks.len() - usize::from(own.is_some());
+        let others = holders.clone().filter(|disk| self.disks.contains(disk) && Some(disk) != own).count();
+        let own_is_there = own.is_none_or(|own| holders.clone().any(|disk| disk == *own));
+        others >= copy_rules::count(wanted).min(most)
+            && own_is_there
+            && self.rules.shortfall(wanted, holders) == 0
+    }
+}

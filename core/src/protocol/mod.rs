@@ -1,0 +1,62 @@
+//! The pure core: every decision of the protocol as a value-in, value-out step.
+//!
+//! Nothing here does I/O, reads a clock, draws a random number or iterates a hash map, so that each
+//! rule can be tested in virtual time and every peer that applies the same log reaches the same state.
+
+pub mod actor_table;
+pub mod actor_watch;
+pub mod apply;
+pub mod apply_times;
+pub mod charter;
+mod client_sessions;
+pub mod command;
+pub mod constants;
+pub mod copies;
+pub mod copy_rules;
+pub mod death_cost;
+mod departures;
+pub mod disk_set;
+mod entry_summary;
+pub mod event;
+mod event_text;
+pub mod failover;
+pub mod failover_delay;
+pub mod fence;
+pub mod founding;
+pub mod lease;
+pub mod level;
+pub mod naming;
+pub mod on_call;
+mod orphans;
+mod packed_entry;
+pub mod placement;
+pub mod pledge;
+pub mod proposal;
+pub mod quorum_probe;
+pub mod reliable;
+pub mod restoration;
+pub mod restore_queue;
+pub mod savepoint;
+#[cfg(test)]
+mod savepoint_tests;
+mod spent_nonces;
+pub mod stable;
+pub mod stalled_actors;
+pub mod state;
+pub mod upgrade;
+pub mod upload_plan;
+pub mod values;
+pub mod voters;
+
+/// For the model, which feeds these rules.
+#[cfg(feature = "canary")]
+pub use crate::util::collections::VecMap;
+
+#[cfg(test)]
+mod apply_golden;
+#[cfg(test)]
+mod apply_random;
+#[cfg(feature = "golden")]
+pub mod golden;
+#[cfg(test)]
+mod scenarios;

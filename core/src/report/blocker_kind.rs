@@ -1,0 +1,44 @@
+//! The categories of waits that have no time limit.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The category of a `Blocker`. Causes sort before their symptoms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum BlockerKind {
+    /// The process cannot find, start or join a cluster, or too few machines have arrived to start the job.
+    Startup,
+    /// The process cannot reach a majority of the voters.
+    Majority,
+    /// The savepoint location cannot be used.
+    SavepointStore,
+    /// A disk is full or does not respond.
+    Disk,
+    /// A member that is up cannot be reached.
+    Link,
+    /// No copy of an actor's state is available.
+    LostActor,
+    /// An actor does not run: it waits for a machine, cannot be restored, or has panicked too often.
+    StalledActor,
+    /// No process can run a stage's waiting tasks.
+    Capacity,
+    /// The program does not reach a step that the job needs, or blocks all threads of its runtime.
+    Program,
+    /// The job waits only for tasks or actors that have shown no progress for unusually long, or a handler has not
+    /// returned for ten minutes, or the savepoint with the job's result takes long.
+    SlowTask,
+    /// A call keeps failing and is being retried.
+    Call,
+    /// A category that only a later release knows.
+    #[serde(other)]
+    Other,
+}
+
+/// Formats the name that JSON, metrics and the manual use, such as `lost_actor`.
+impl fmt::Display for BlockerKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
