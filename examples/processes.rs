@@ -1,7 +1,7 @@
 //! Runs an example as users do: one process for each machine, all with the same settings. For the examples' tests.
 #![allow(dead_code, reason = "not every example needs all of it")]
 
-#[path = "../raft-tests/tests/it/job_process.rs"]
+#[path = "../raft-tests/src/job_process.rs"]
 pub mod job_process;
 
 use job_process::{Process, Sandbox, take_first};

@@ -89,7 +89,7 @@ fn a_misplaced_or_damaged_token_is_explained_and_never_printed() {
 }
 
 #[test]
-#[ignore = "make test: needs openssl"]
+#[ignore = "make test-all: needs openssl"]
 fn needs_openssl_certificates_are_issued_and_revoked_with_a_ca_from_openssl() {
     let dir = tempfile::tempdir().unwrap();
     let create = "req -x509 -newkey rsa:2048 -nodes -subj /CN=example -keyout ca.key -out ca.crt";

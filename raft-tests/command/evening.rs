@@ -1,11 +1,11 @@
 //! An operator's evening: a cluster of real processes, and nothing but the `standin` command to look after it.
 
-#[path = "../tests/it/compatibility/archive.rs"]
+#[path = "../tests/compatibility/archive.rs"]
 #[expect(dead_code, reason = "the cluster tests read the other archives")]
 mod archive;
 mod credentials;
 mod deployment;
-#[path = "../tests/it/job_process.rs"]
+#[path = "../src/job_process.rs"]
 mod job_process;
 mod jobs;
 mod rescue;
@@ -285,7 +285,7 @@ fn check_counters(evening: &Evening) {
 }
 
 #[test]
-#[ignore = "make test: needs mount"]
+#[ignore = "make test-all: needs mount"]
 fn needs_mount_an_operator_drains_a_machine_whose_disk_is_full() {
     let mut evening = Evening::begin(4);
     let place = evening.path("worker-4-disk");

@@ -123,7 +123,7 @@ fn pids(run: &Launcher) -> [u32; 3] {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_job_survives_its_launcher_and_the_replacement_of_a_host() {
     let mut lab = Lab::new();
     let first = lab.start(&[]);
@@ -155,7 +155,7 @@ fn needs_sshd_a_job_survives_its_launcher_and_the_replacement_of_a_host() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_hosts_get_the_location_of_savepoints_and_secrets_that_are_on_no_command_line() {
     let lab = Lab::new();
     let (port, location) = (lab.port.to_string(), lab.desk.path("saved"));
@@ -183,7 +183,7 @@ fn needs_sshd_hosts_get_the_location_of_savepoints_and_secrets_that_are_on_no_co
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_job_that_cannot_start_is_explained_and_leaves_nothing_behind() {
     let mut lab = Lab::new();
     lab.servers[1] = None;

@@ -249,7 +249,7 @@ fn the_setup_can_build_the_program_and_does_not_run_for_a_refused_command() {
 }
 
 #[test]
-#[ignore = "make test: needs unshare"]
+#[ignore = "make test-all: needs unshare"]
 fn needs_unshare_a_missing_job_is_not_reported_as_a_missing_identity() {
     let desk = Desk::new();
     // The command also searches /var/tmp, where the developer may have jobs.

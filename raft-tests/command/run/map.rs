@@ -205,7 +205,7 @@ fn a_daemon_that_clears_its_environment_in_the_first_moment_still_belongs_to_its
 }
 
 #[test]
-#[ignore = "make test: needs unshare"]
+#[ignore = "make test-all: needs unshare"]
 fn needs_unshare_a_background_process_is_noticed_although_proc_shows_another_namespace() {
     let desk = Desk::new();
     let script = r#"(echo a; sleep "$1"; echo b) >"$TASK_OUT/$1" 2>&1 & sleep 0.1"#;
@@ -218,7 +218,7 @@ fn needs_unshare_a_background_process_is_noticed_although_proc_shows_another_nam
 }
 
 #[test]
-#[ignore = "make test: needs unshare"]
+#[ignore = "make test-all: needs unshare"]
 fn needs_unshare_process_1_reaps_the_orphans_of_its_tasks() {
     let desk = Desk::new();
     let script = r#"(: &); [ "$0" != 300 ] || cat /proc/[0-9]*/stat | grep -c ") Z " || :"#;
@@ -232,7 +232,7 @@ fn needs_unshare_process_1_reaps_the_orphans_of_its_tasks() {
 }
 
 #[test]
-#[ignore = "make test: needs unshare"]
+#[ignore = "make test-all: needs unshare"]
 fn needs_unshare_process_1_reaps_the_orphans_of_failed_tasks_although_proc_shows_another_namespace() {
     let desk = Desk::new();
     // A zombie still receives signals.

@@ -17,7 +17,7 @@ pub(super) fn wait_for_exit(lab: &Lab, at: usize) {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_an_early_return_does_not_end_the_job() {
     let lab = Lab::new();
     lab.desk.prepend_to_program("[ \"${HOME##* }\" != a ] || export TEST_RETURNS_EARLY=1");
@@ -34,7 +34,7 @@ fn needs_sshd_an_early_return_does_not_end_the_job() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_job_has_finished_when_every_process_has_returned() {
     let lab = Lab::new();
     lab.desk.write("no-finish", "");
@@ -62,7 +62,7 @@ pub(super) fn single_host() -> Lab {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_reboot_of_the_only_writer_is_no_success() {
     // A reboot can also lose the record of the outcome.
     for (script, options, why) in [
@@ -78,7 +78,7 @@ fn needs_sshd_a_reboot_of_the_only_writer_is_no_success() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_versions_of_a_file_need_the_user_unless_one_is_clearly_complete() {
     let lab = Lab::new();
     for (cases, status) in [
@@ -93,7 +93,7 @@ fn needs_sshd_versions_of_a_file_need_the_user_unless_one_is_clearly_complete() 
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_mistyped_output_directory_can_be_corrected() {
     let lab = single_host();
     imitate(&lab, "finished", "mkdir results; echo 1 >results/r");
@@ -103,7 +103,7 @@ fn needs_sshd_a_mistyped_output_directory_can_be_corrected() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_setup_runs_again_after_any_other_has_started() {
     let lab = single_host();
     imitate(&lab, "failed", "cat ~/lib >>used; echo \"<$(cat used)>\"");
@@ -120,7 +120,7 @@ fn needs_sshd_a_setup_runs_again_after_any_other_has_started() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_launcher_that_has_missed_a_resume_starts_no_process() {
     let lab = single_host();
     let old = lab.start(&["--env", "RUST_LOG=warn"]);
@@ -136,7 +136,7 @@ fn needs_sshd_a_launcher_that_has_missed_a_resume_starts_no_process() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_resume_repeats_only_the_output_that_was_not_written() {
     let lab = single_host();
     imitate(&lab, "failed", "printf x >>runs; echo \"<$(cat runs)>\"");
@@ -151,7 +151,7 @@ fn needs_sshd_a_resume_repeats_only_the_output_that_was_not_written() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_the_file_of_an_interrupted_process_replaces_no_local_file() {
     let lab = single_host();
     fs::create_dir(lab.desk.path("out")).unwrap();
@@ -165,7 +165,7 @@ fn needs_sshd_the_file_of_an_interrupted_process_replaces_no_local_file() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_successful_run_prints_one_command_that_deletes_its_kept_job() {
     let lab = single_host();
     imitate(&lab, "returned", "");
@@ -199,7 +199,7 @@ fn soak_needs_sshd_the_advice_after_a_deletion_with_a_dead_host_works_and_spares
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_repeated_output_follows_its_notice() {
     let lab = single_host();
     imitate(&lab, "failed", "echo result; echo warning >&2");
@@ -218,7 +218,7 @@ fn needs_sshd_repeated_output_follows_its_notice() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_resume_that_the_job_refuses_is_not_advised_again() {
     let lab = single_host();
     imitate(&lab, "failed", "");

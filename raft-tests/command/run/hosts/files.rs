@@ -9,7 +9,7 @@ use crate::job_process::{Signal, wait_until};
 use crate::run::{Desk, Launcher, PROGRAM};
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_files_reach_a_replaced_host_and_the_job_is_kept_until_its_output_has_arrived() {
     let lab = Lab::new();
     let read = |name: &str| lab.desk.read(name);
@@ -53,7 +53,7 @@ fn needs_sshd_files_reach_a_replaced_host_and_the_job_is_kept_until_its_output_h
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_deleted_files_are_sent_again_and_lost_output_is_reported() {
     let lab = Lab::new();
     lab.desk.write("input", "1");
@@ -81,7 +81,7 @@ fn needs_sshd_deleted_files_are_sent_again_and_lost_output_is_reported() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_deleted_output_is_reported_after_a_resume_with_other_files() {
     let lab = Lab::new();
     lab.desk.write("hosts", "a");
@@ -96,7 +96,7 @@ fn needs_sshd_deleted_output_is_reported_after_a_resume_with_other_files() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_resumed_job_gets_its_deleted_program_again() {
     let lab = Lab::new();
     lab.desk.write("hosts", "a");
@@ -108,7 +108,7 @@ fn needs_sshd_a_resumed_job_gets_its_deleted_program_again() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_output_that_is_deleted_under_a_running_process_is_reported() {
     let lab = Lab::new();
     lab.desk.write("hosts", "a");
@@ -126,7 +126,7 @@ fn kept_file(lab: &Lab, name: &str) -> bool {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_the_files_of_a_failed_run_arrive_after_a_resume_with_other_files() {
     let lab = Lab::new();
     let desk = &lab.desk;
@@ -158,7 +158,7 @@ fn needs_sshd_the_files_of_a_failed_run_arrive_after_a_resume_with_other_files()
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_the_error_log_is_rotated_without_a_launcher() {
     let lab = Lab::new();
     lab.desk.write("hosts", "a");
@@ -223,7 +223,7 @@ fn ctrl_c_does_not_wait_for_the_snapshot_of_the_sent_files() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_ctrl_c_during_the_setup_does_not_claim_that_the_job_continues() {
     let lab = Lab::new();
     let started = lab.desk.path("started");

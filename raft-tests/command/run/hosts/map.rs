@@ -51,7 +51,7 @@ impl Drop for StoppedAtEnd {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_map_survives_the_followed_host_and_its_launcher_and_repeats_only_a_failed_task() {
     let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
     let script = |bug: &str| {
@@ -149,7 +149,7 @@ fn soak_needs_sshd_map_recovers_from_a_savepoint_after_the_loss_of_all_hosts() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_output_files_arrive_in_a_subdirectory_on_another_file_system() {
     let (lab, elsewhere) = (Lab::new(), tempfile::tempdir_in("/dev/shm").unwrap());
     let desk = &lab.desk;
@@ -166,7 +166,7 @@ fn needs_sshd_output_files_arrive_in_a_subdirectory_on_another_file_system() {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_the_user_is_told_that_adding_or_removing_hosts_repeats_all_tasks() {
     let StoppedAtEnd(lab) = &StoppedAtEnd(Lab::new());
     let (desk, options) = (&lab.desk, "--each n=1 --attempts 1");

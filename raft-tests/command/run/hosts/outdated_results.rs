@@ -71,13 +71,13 @@ fn assert_refused_after_deletion_by_launcher(login: usize, failed_login: Option<
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_resume_does_not_report_the_result_of_a_job_that_is_deleted_meanwhile() {
     assert_refused_after_deletion_by_launcher(2, None);
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_resume_whose_announcement_fails_does_not_report_a_deleted_job() {
     assert_refused_after_deletion_by_launcher(3, Some(2));
 }
@@ -204,7 +204,7 @@ fn soak_needs_sshd_a_result_stays_outdated_when_the_hosts_of_the_resume_delete_t
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_launcher_that_reconnects_does_not_report_the_result_of_another_job() {
     let lab = single_host();
     let first = start_gated(&lab, &[], "old result");
@@ -218,7 +218,7 @@ fn needs_sshd_a_launcher_that_reconnects_does_not_report_the_result_of_another_j
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_resume_does_not_replay_the_result_of_a_process_that_has_returned() {
     let lab = single_host();
     finish_detached(&lab, &[], "old result");

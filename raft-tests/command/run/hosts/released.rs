@@ -281,7 +281,7 @@ fn the_local_jobs_of_every_release_are_listed_and_resume_without_repeating_a_fin
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_the_jobs_of_every_release_are_listed_and_resume_without_repeating_a_finished_task() {
     for release in releases(&ON_HOSTS) {
         let StoppedAtEnd(lab) = &StoppedAtEnd(Lab::new());

@@ -14,7 +14,7 @@ fn finish(lab: &Lab, run: Launcher) {
 
 /// Run it with `--nocapture` for a transcript.
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_fixed_program_repeats_only_the_failed_task_and_its_result_file_arrives() {
     let lab = Lab::new();
     let (desk, options) = (&lab.desk, ["--output", "results"]);
@@ -39,7 +39,7 @@ fn needs_sshd_a_fixed_program_repeats_only_the_failed_task_and_its_result_file_a
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_job_outlasts_the_cleaning_of_one_host_and_is_cancelled_without_flags() {
     let lab = Lab::new();
     let desk = &lab.desk;
@@ -68,7 +68,7 @@ fn needs_sshd_a_job_outlasts_the_cleaning_of_one_host_and_is_cancelled_without_f
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_job_of_the_released_launcher_keeps_its_arguments() {
     let lab = Lab::new();
     lab.desk.write("hosts", "a");
@@ -144,7 +144,7 @@ fn soak_needs_sshd_a_host_that_is_lost_before_the_cluster_forms_can_be_replaced(
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_program_that_records_no_outcome_can_run_again_and_loses_no_data() {
     let lab = Lab::new();
     lab.desk.write("hosts", "a");

@@ -50,7 +50,7 @@ impl Versions {
 }
 
 #[test]
-#[ignore = "make test: needs sshd"]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_new_program_is_rolled_through_a_running_job_one_host_at_a_time() {
     let (job, attached) = Versions::start();
     let before = pids(&attached);

@@ -1,0 +1,44 @@
+//! Hosts and calls the links of a [chain](super::chain).
+
+use standin::Builder;
+use standin::actor::ActorRef;
+use standin::testing::Cluster;
+use std::time::Duration;
+use tokio::time::Instant;
+
+use crate::support::chain::{self, Emit, Link, Show};
+use crate::support::{PATIENCE, other_than};
+
+pub fn links(builder: Builder) -> Builder {
+    builder.kind(chain::kind())
+}
+
+pub async fn show(cluster: &Cluster, link: &ActorRef<Link>) -> Link {
+    let end = Instant::now() + PATIENCE;
+    loop {
+        let asked = other_than(cluster, &[]);
+        match cluster.peer(asked).ask_within(link, Show, Duration::from_secs(5)).await {
+            Ok(state) => return state,
+            Err(e) => assert!(Instant::now() < end, "asking {link}: {e}"),
+        }
+    }
+}
+
+pub async fn arrived(cluster: &Cluster, link: &ActorRef<Link>, n: u64) -> Link {
+    let end = Instant::now() + PATIENCE * 4;
+    loop {
+        let state = show(cluster, link).await;
+        if state.newest >= n {
+            return state;
+        }
+        assert!(Instant::now() < end, "stuck at {state:?} of {n}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+pub async fn emit(cluster: &Cluster, link: &ActorRef<Link>, to: u64) {
+    let end = Instant::now() + PATIENCE;
+    while let Err(e) = cluster.peer(other_than(cluster, &[])).ask(link, Emit { to }).await {
+        assert!(Instant::now() < end, "{e}");
+    }
+}

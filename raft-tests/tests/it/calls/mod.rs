@@ -1,9 +1,0 @@
-//! Calls from peers: deadlines, errors, cancellation and fairness.
-
-mod cancellation;
-mod deadlines;
-mod errors;
-mod fairness;
-mod interrupted;
-pub mod leader_queries;
-mod reads;

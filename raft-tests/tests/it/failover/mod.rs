@@ -1,8 +1,0 @@
-//! Actors that run on another peer while their home is down.
-
-mod hand_backs;
-mod kill_pause;
-mod mixed_programs;
-mod reminders;
-mod roll_pause;
-mod stand_ins;

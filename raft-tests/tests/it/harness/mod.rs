@@ -1,4 +1,0 @@
-//! The library's test harness, `standin::testing`.
-
-mod seeds;
-mod simulation;

@@ -1,6 +1,0 @@
-//! Rolling a user's program forward and back.
-
-mod ledgers;
-mod placement;
-mod postponing;
-mod rollback;

@@ -1,0 +1,43 @@
+//! Jobs: tasks, topics and the shared result.
+
+mod actor_calls;
+mod actor_defaults;
+mod blocked_links;
+mod broken_actors;
+mod cancelling;
+mod checkpoint_cost;
+mod commands;
+mod crew;
+mod failures;
+mod finishing;
+mod full_disks;
+mod harmless_tasks;
+mod identity;
+mod large_clusters;
+mod large_progress;
+mod large_values;
+mod last_saves;
+mod left_stages;
+mod lifecycle;
+mod long_tasks;
+mod losses;
+mod progress;
+mod records;
+mod refusals;
+mod releasing;
+mod replays;
+mod resources;
+mod restarts;
+mod revisions;
+mod scheduling;
+mod skipped_errors;
+mod spread_values;
+mod stalled_stages;
+mod stalls;
+mod swaps;
+mod task_failures;
+mod topics;
+mod trial;
+mod values;
+
+use raft_tests::support;
