@@ -1,14 +1,18 @@
 # The one command surface. `make demo` and `make test` need nothing before them.
 #
-# Every target that builds the workspace enables the same features, so all of them share one build with a plain
-# `cargo test`. `--bin` leaves out what that program does not need.
+# Targets for development run through scripts/dev, which avoids compiling RocksDB. Those that measure, package or build
+# earlier releases depend on `setup`, and link the static library that users get.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup demo bank dist test test-python test-real test-long test-released test-upgrade test-dist golden chaos \
-	measure scale bench bench-quick bench-jobs bench-python bench-guard check check-format check-lints check-docs \
-	check-licences check-scripts check-api check-fresh check-platforms audit api fix
+.PHONY: help setup demo bank dist test test-all test-rust test-docs test-python test-real test-long test-long-soak \
+	test-long-campaigns test-long-command test-long-network test-long-autoscaling test-long-waves test-long-mission \
+	test-long-releases test-released test-upgrade test-dist mission golden chaos measure scale bench bench-quick \
+	bench-jobs bench-python bench-guard check check-format check-lints check-docs check-licences check-scripts check-api \
+	check-fresh check-platforms audit api fix
+# The tests must not compete with each other.
+.NOTPARALLEL:
 
 WHOLE := --workspace --all-features
 TARGET = $(shell bash -c 'source scripts/tools.sh; target_directory')
@@ -32,17 +36,18 @@ SAMPLES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/standin/bench-samples
 help: ## lists the commands
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):[^#]*## (.*)/make \1\t\2/'
 
-setup: ## installs missing packages (Debian, Ubuntu), or lists what to install; builds RocksDB once
+setup: ## installs or lists missing packages, and builds the static RocksDB for plain cargo and for installing
 	@scripts/setup
 	@scripts/rocksdb
 	@scripts/share-build
 
-demo: setup ## runs PageRank on eleven processes, and kills one of them (ARGS="--help" for its options)
-	cargo build --locked $(WHOLE) --bin pagerank --bin standin
+demo: ## runs PageRank on eleven processes, and kills one of them (ARGS="--help" for its options)
+	@scripts/dev cargo build --locked --config .config/demo.toml --package pagerank --package shared-features \
+		--no-default-features --bin pagerank
 	$(TARGET)/debug/pagerank $(or $(ARGS),--kill worker-7@20 --pace 200)
 
-bank: setup ## runs transfers between accounts while peers are killed at random (ARGS="--help" for its options)
-	cargo build --locked $(WHOLE) --bin bank
+bank: ## runs transfers between accounts while peers are killed at random (ARGS="--help" for its options)
+	scripts/dev cargo build --locked $(WHOLE) --bin bank
 	$(TARGET)/debug/bank $(ARGS)
 
 dist: ## writes a wheel and an archive of the command to dist/ (needs micromamba)
@@ -51,35 +56,74 @@ dist: ## writes a wheel and an archive of the command to dist/ (needs micromamba
 	@scripts/dist
 	@scripts/share-build
 
-test: setup ## runs all fast tests (ONE=text runs only those whose name contains the text)
-	@scripts/test $(if $(ONE),one $(ONE),default)
+test: ## runs the unit tests, quick simulations and four end-to-end tests (ONE=text: any Rust test with it in its name)
+	@scripts/dev scripts/test $(if $(ONE),one $(ONE),default)
 ifndef ONE
-	@scripts/test-python
+	@scripts/dev scripts/test-python --quick
 endif
 
-test-python: setup ## runs only the tests of the Python package (ONE=text as for test)
-	@scripts/test-python $(if $(ONE),-k $(ONE))
+test-all: ## runs every test and check of CI; some need root
+	@scripts/test-all
 
-test-real: setup ## runs the cluster tests with real networking and disks, the examples, and all regression plans
-	@STANDIN_REAL=1 scripts/test real $(ONE)
+test-rust: ## runs the Rust tests that take seconds each, including those of chaos and those that need a tool
+	@scripts/dev scripts/test full $(ONE)
+
+test-docs: ## runs the programs in the documentation (ONE=text selects them by file or item)
+	scripts/dev cargo test --locked --doc --quiet --no-fail-fast -- --test-threads 6 $(ONE)
+
+test-python: ## runs the tests of the Python package (ONE=text as for test)
+	@scripts/dev scripts/test-python $(if $(ONE),-k $(ONE))
+
+test-real: ## runs the cluster tests with real networking and disks, the examples, and all regression plans
+	@STANDIN_REAL=1 scripts/dev scripts/test real $(ONE)
 ifndef ONE
 	cargo test --locked --manifest-path examples/deploy/check/Cargo.toml
 endif
 
-test-long: setup ## runs the slow tests: soak tests, more seeds, and the test suites of all releases (several hours)
-	@scripts/test long $(ONE)
-ifndef ONE
-	@STANDIN_REAL=1 scripts/test campaigns
-	@TESTED_SEEDS=1..21 scripts/test-python -k random_faults
-	@scripts/released --tests $(RELEASES)
-	cargo test --locked --manifest-path benches/Cargo.toml --lib --bins
+test-released: ## runs the documented programs and examples of all releases against the current library
+	@scripts/dev scripts/released $(RELEASES)
+
+ifdef ONE
+test-long:
+	@scripts/dev scripts/test long $(ONE)
+else
+test-long: test-long-soak test-long-campaigns test-long-command test-long-network test-long-autoscaling test-long-waves
+test-long: test-long-mission test-long-releases test-upgrade
 endif
+test-long: ## runs test-upgrade and all test-long-... parts, each of which takes under an hour (ONE=text as for test)
 
-test-released: setup ## runs the documented programs and examples of all releases against the current library
-	@scripts/released $(RELEASES)
+test-long-soak: ## runs the soak tests of the library and the Python package, and the benchmarks' unit tests
+	@scripts/dev scripts/test long-soak soak_
+	@TESTED_SEEDS=1..21 scripts/dev scripts/test-python -k random_faults
+	scripts/dev cargo test --locked --manifest-path benches/Cargo.toml --lib --bins
 
-test-upgrade: setup ## upgrades real processes from the baseline and from earlier releases (part of test-long)
+test-long-campaigns: ## runs the simulations of chaos with more seeds and injected bugs
+	@STANDIN_REAL=1 scripts/dev scripts/test campaigns chaos::everyday
+
+test-long-command: ## runs the slow tests of the command: on ssh hosts, and under systemd, Slurm and Kubernetes
+	@scripts/dev scripts/test long standin::evening
+
+test-long-network: ## runs jobs in network namespaces, with outages, bad links and changing addresses
+	@scripts/dev scripts/test long-network proc::namespaces
+
+test-long-autoscaling: ## replaces one of eleven machines every minute, for half an hour
+	@scripts/dev scripts/test long one_of_eleven_identical_machines_is_replaced
+
+test-long-waves: ## destroys machines in random waves, for half an hour
+	@scripts/dev scripts/test long an_unattended_job_survives_random_waves
+
+test-long-mission: ## runs the job of "make mission" for 40 minutes
+	@STANDIN_MISSION_MINUTES=40 scripts/dev scripts/test long the_mission_succeeds
+
+test-long-releases: ## runs the cluster tests of all releases against the current library
+	@scripts/dev scripts/released --tests $(RELEASES)
+
+test-upgrade: setup ## upgrades real processes from the baseline and from earlier releases, and tests the static RocksDB
 	@scripts/test long compatibility::binaries
+	@scripts/test one store::rocks
+
+mission: ## runs a job of two hours on machines that live for ten minutes on average
+	@scripts/dev scripts/test long the_mission_succeeds
 
 test-dist: dist ## runs the tests of the Python package on the files in dist/, and installs it from a git URL
 	@scripts/test-python --dist
@@ -88,7 +132,7 @@ golden: setup ## records the data directories of a release (RELEASE=commit); see
 	$(if $(RELEASE),,$(error name the release: make golden RELEASE=commit))
 	$(if $(wildcard raft-tests/data/$(RELEASE)/*.tar.zst),$(error $(RELEASE) is recorded already))
 	@scripts/setup zstd /usr/sbin/sshd:openssh-server ssh:openssh-client
-	@STANDIN_GOLDEN=$(RELEASE) scripts/test golden
+	@STANDIN_GOLDEN=$(RELEASE) scripts/test golden record_
 	@STANDIN_GOLDEN=$(RELEASE) scripts/test-python tests/record_release.py
 
 chaos: setup ## injects faults into simulated and real clusters for 15 minutes (seeds: SEEDS=A..B, SEED=N)
@@ -108,10 +152,10 @@ chaos: setup ## injects faults into simulated and real clusters for 15 minutes (
 	$(TARGET)/release/chaos run --minutes 6 --seed $(or $(SEED),1) --out $(TARGET)/chaos-run-$$(date +%s)
 
 measure: setup ## measures idle CPU use, recovery times and the cost of reliability (ONE=name runs one measurement)
-	@scripts/test measure --release $(ONE)
+	@scripts/test measure --release $(or $(ONE),measure_)
 
 scale: setup ## measures 30 processes, 100,000 actors and a 1 GB state, and rewrites docs/reference/scale.md (8 minutes once built)
-	@STANDIN_REWRITE=1 scripts/test scale --release --test it $(ONE)
+	@STANDIN_REWRITE=1 scripts/test scale --release $(or $(ONE),proc::scale)
 
 bench: setup dist ## runs all benchmarks and writes benches/RESULTS.md (about 30 minutes; SAMPLES=dir for the raw samples)
 	@source scripts/tools.sh; use_unpacked etcd etcd-server || echo "bench: skipping the comparison with etcd" >&2
@@ -149,18 +193,18 @@ check-scripts: ## runs shellcheck, ruff, mypy and actionlint on the scripts and 
 check-licences: ## checks that all dependencies have permissive licences and come from allowed sources
 	@scripts/check licences
 
-check-lints: setup ## checks that clippy has no warnings, including in tests
-	cargo clippy --locked $(WHOLE) --all-targets -- -D warnings
-	for package in $(OTHERS); do cargo clippy --locked --manifest-path $$package/Cargo.toml --all-targets -- -D warnings; done
+check-lints: ## checks that clippy has no warnings, including in tests
+	scripts/dev cargo clippy --locked $(WHOLE) --all-targets -- -D warnings
+	for package in $(OTHERS); do scripts/dev cargo clippy --locked --manifest-path $$package/Cargo.toml --all-targets -- -D warnings; done
 
-check-docs: setup ## checks that rustdoc has no warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc --locked $(WHOLE) --no-deps
+check-docs: ## checks that rustdoc has no warnings
+	RUSTDOCFLAGS="-D warnings" scripts/dev cargo doc --locked $(WHOLE) --no-deps
 
-check-api: setup ## checks that the public API matches docs/api.txt and is compatible with the last release
-	@scripts/api check $(lastword $(RELEASES))
+check-api: ## checks that the public API matches docs/api.txt and is compatible with the last release
+	@scripts/dev scripts/api check $(lastword $(RELEASES))
 
-check-fresh: setup ## checks that the library compiles with the newest versions of its dependencies, as in a new project
-	@scripts/check fresh
+check-fresh: ## checks that the library compiles with the newest versions of its dependencies, as in a new project
+	@scripts/dev scripts/check fresh
 
 check-platforms: ## type-checks the library and command for macOS, and the client for Windows (TARGETS=... for others)
 	@scripts/setup
@@ -169,10 +213,10 @@ check-platforms: ## type-checks the library and command for macOS, and the clien
 audit: ## checks that no dependency has a security advisory (downloads the advisory database)
 	@scripts/check advisories
 
-api: setup ## writes docs/api.txt, after a deliberate change of the public API
-	@scripts/api write
+api: ## writes docs/api.txt, after a deliberate change of the public API
+	@scripts/dev scripts/api write
 
-fix: setup ## formats the code, and applies clippy's automatic fixes
-	cargo clippy --locked $(WHOLE) --all-targets --fix --allow-dirty --allow-staged
+fix: ## formats the code, and applies clippy's automatic fixes
+	scripts/dev cargo clippy --locked $(WHOLE) --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
 	for package in $(OTHERS); do cargo fmt --manifest-path $$package/Cargo.toml; done

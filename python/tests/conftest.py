@@ -19,7 +19,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 @pytest.fixture(scope="session")
 def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with the package, as its wheel would install it."""
-    command = os.environ.get("TESTED_COMMAND") or pytest.exit("run these tests with `make test`")
+    command = os.environ.get("TESTED_COMMAND") or pytest.exit("run these tests with `make test-python`")
     directory = tmp_path_factory.mktemp("packages")
     package = shutil.copytree(Path(__file__).parents[1] / "standin_jobs", directory / "standin_jobs")
     (package / "bin").mkdir()

@@ -1,0 +1,3 @@
+//! Cargo requires a target. The manifest explains the purpose of this package.
+
+fn main() {}
