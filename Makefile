@@ -8,7 +8,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .PHONY: help setup demo bank dist test test-all test-rust test-docs test-python test-real test-long test-long-soak \
 	test-long-campaigns test-long-command test-long-network test-long-autoscaling test-long-waves test-long-mission \
-	test-long-releases test-released test-upgrade test-dist mission golden chaos measure scale bench bench-quick \
+	test-released test-upgrade test-dist mission golden chaos measure scale bench bench-quick \
 	bench-jobs bench-python bench-guard check check-format check-lints check-docs check-licences check-scripts check-api \
 	check-fresh check-platforms audit api fix
 # The tests must not compete with each other.
@@ -34,7 +34,7 @@ BENCH_SHAPES := source scripts/tools.sh; cd benches && cargo bench --locked --be
 SAMPLES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/standin/bench-samples
 
 help: ## lists the commands
-	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):[^#]*## (.*)/make \1\t\2/'
+	@grep -E '^[a-z%-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z%-]+):[^#]*## (.*)/make \1\t\2/'
 
 setup: ## installs or lists missing packages, and builds the static RocksDB for plain cargo and for installing
 	@scripts/setup
@@ -88,7 +88,7 @@ test-long:
 	@scripts/dev scripts/test long $(ONE)
 else
 test-long: test-long-soak test-long-campaigns test-long-command test-long-network test-long-autoscaling test-long-waves
-test-long: test-long-mission test-long-releases test-upgrade
+test-long: test-long-mission $(RELEASES:%=test-long-release-%) test-upgrade
 endif
 test-long: ## runs test-upgrade and all test-long-... parts, each of which takes under an hour (ONE=text as for test)
 
@@ -115,8 +115,8 @@ test-long-waves: ## destroys machines in random waves, for half an hour
 test-long-mission: ## runs the job of "make mission" for 40 minutes
 	@STANDIN_MISSION_MINUTES=40 scripts/dev scripts/test long the_mission_succeeds
 
-test-long-releases: ## runs the cluster tests of all releases against the current library
-	@scripts/dev scripts/released --tests $(RELEASES)
+test-long-release-%: ## runs the cluster tests of the release with this commit against the current library
+	@scripts/dev scripts/released --tests $*
 
 test-upgrade: setup ## upgrades real processes from the baseline and from earlier releases, and tests the static RocksDB
 	@scripts/test long compatibility::binaries

@@ -4,7 +4,7 @@
 //! Depend on `standin` or `standin-client` instead of this crate. Only the items that they re-export are stable.
 #![forbid(unsafe_code)]
 
-#[cfg(feature = "tasks")]
+#[cfg(any(test, feature = "tasks"))]
 pub mod allocation;
 pub mod canary;
 pub mod clock;
@@ -17,9 +17,9 @@ pub mod limits;
 pub mod msgpack;
 pub mod protocol;
 pub mod report;
-#[cfg(feature = "tasks")]
+#[cfg(any(test, feature = "tasks"))]
 pub mod runner;
-#[cfg(feature = "tasks")]
+#[cfg(any(test, feature = "tasks"))]
 pub mod scheduler;
 pub mod util;
 

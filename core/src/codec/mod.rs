@@ -27,7 +27,7 @@ pub fn encode_value<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8
     append::<_, MAX_CHECKPOINT_BYTES>(Vec::new(), value, "value", Some(reads::<T>))
 }
 
-/// The same for a type that cannot be read back here. The long form is readable wherever the short one is.
+/// Encodes a value whose type cannot be read back here. The long form is readable wherever the short one is.
 pub fn encode_unchecked_value<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     let write = |notes: &mut Notes| guarded(|| msgpack::append(Vec::new(), value, notes));
     let mut notes = Notes::default();
