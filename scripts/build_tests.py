@@ -16,6 +16,7 @@ from typing import Any
 #: Simulations need these libraries optimised. Their own unit tests do not, and compile much faster without.
 UNOPTIMISED = ("standin-core", "standin-engine")
 TEST = re.compile(r"^\s*#\[(?:tokio::)?test\b.*?^\s*(?:async )?fn (\w+)", re.MULTILINE | re.DOTALL)
+FUNCTION = re.compile(r"\bfn (\w+)")
 MODULE = re.compile(r"^\s*(?:pub\S* )?mod (\w+) \{", re.MULTILINE)
 
 
@@ -66,7 +67,11 @@ def describe_tests(binary: Binary, binaries: list[Binary]) -> Iterator[str]:
     for path in find_sources(binary, binaries):
         source = path.read_text()
         modules = [str(path.relative_to(binary.directory).with_suffix("")), *MODULE.findall(source)]
-        for test in TEST.findall(source):
+        tests = TEST.findall(source)
+        if tests and "macro_rules!" in source:
+            # A macro may name its modules after the file's functions.
+            tests = [f"{function} {test}" for function in FUNCTION.findall(source) for test in tests]
+        for test in tests:
             yield " ".join([binary.id, *modules, test])
 
 
@@ -77,10 +82,10 @@ def may_contain(description: str, text: str) -> bool:
 def verify(listing: str, binaries: list[Binary]) -> None:
     """Fails if a test in the output of `cargo nextest list` cannot be found by its name."""
     tests = {binary.id: list(describe_tests(binary, binaries)) for binary in binaries}
-    for line in listing.splitlines():
-        binary, name = line.split()
-        if not any(may_contain(description, name) for description in tests[binary]):
-            sys.exit(f"{sys.argv[0]} cannot find {name} in the source of {binary}, so `make test ONE=` would miss it")
+    listed = (line.split() for line in listing.splitlines())
+    missed = [f"{binary}::{name}" for binary, name in listed if not any(may_contain(t, name) for t in tests[binary])]
+    if missed:
+        sys.exit(f"{sys.argv[0]} cannot find these tests, so `make test ONE=` would miss them: {' '.join(missed)}")
 
 
 def build(binaries: list[Binary], options: list[str]) -> Any:
