@@ -33,7 +33,7 @@ find_libraries() {
     local messages direct
     messages=$(target_directory)/libraries.json
     mkdir -p "${messages%/*}"
-    cargo build --locked --lib --bins --message-format=json-render-diagnostics >"$messages"
+    cargo build --locked --all-features --lib --bins --message-format=json-render-diagnostics >"$messages"
     direct=$(cargo metadata --locked --format-version 1 --filter-platform host-tuple |
         jq '[.workspace_members as $members | .resolve.nodes[] | select(.id | IN($members[])) | .dependencies[]]')
     # A crate that build scripts use, too, is built twice. Their copy is the one without optimisation.
