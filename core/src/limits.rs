@@ -4,7 +4,7 @@ use std::time::Duration;
 
 pub(crate) use crate::protocol::constants::{
     MAX_ACTOR_KEY_BYTES, MAX_CHECKPOINT_BYTES, MAX_CHUNK_BYTES, MAX_CLIENT_SESSIONS, MAX_FRAME_BYTES,
-    MAX_KIND_BYTES, MAX_LEASE, MAX_MEMBERS, MAX_NODE_ID_BYTES, MAX_PARCELS, SPENT_NONCES,
+    MAX_KIND_BYTES, MAX_LEASE, MAX_MEMBERS, MAX_NODE_ID_BYTES, MAX_PARCELS,
 };
 
 /// The default capacity of an actor's mailbox, in messages.

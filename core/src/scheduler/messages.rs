@@ -111,7 +111,7 @@ pub struct RetryPolicy {
 /// A stage as one process defines it. Every request carries this, so any request can open the stage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StageSpec {
-    /// Unique in the job: see [`rounds_in`](super::rounds::rounds_in).
+    /// Unique in the job: see `rounds_in` in `rounds.rs`.
     pub key: String,
     /// For display.
     pub name: String,

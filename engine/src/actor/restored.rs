@@ -18,7 +18,8 @@ pub enum Cause {
     Moved,
 }
 
-/// Describes a restore from a checkpoint. It is passed to [`Actor::on_restored`].
+/// Describes a restore from a checkpoint. It is passed to
+/// [`Actor::on_restored`](crate::actor::Actor::on_restored).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restored {
     /// The reason for the restore.

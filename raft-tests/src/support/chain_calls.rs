@@ -1,4 +1,4 @@
-//! Hosts and calls the links of a [chain](super::chain).
+//! Hosts and calls the links of a [chain].
 
 use standin::Builder;
 use standin::actor::ActorRef;

@@ -103,7 +103,7 @@ pub fn times(simulated: usize) -> usize {
 }
 
 /// Fails if something took longer than `most`. Real parts share their machine with other tests, so they get
-/// [`REAL_SLACK`] in addition.
+/// `REAL_SLACK` in addition.
 pub fn took_at_most(most: Duration, since: Instant, what: &str) {
     let most = if is_simulated() { most } else { most + REAL_SLACK };
     let took = since.elapsed();

@@ -45,7 +45,7 @@ pub fn samples(to: &mut impl SampleSink) {
     to.value("resume session", resume);
     to.value("end sessions", Command::EndSessions { sessions: [(90, 0), (300, 70_000)].into() });
     to.value("response refused to a client", Response::Refused(CommandRefused::SessionTaken));
-    to.value("SPENT_NONCES", crate::limits::SPENT_NONCES as u64);
+    to.value("SPENT_NONCES", crate::protocol::constants::SPENT_NONCES as u64);
     to.value("raise", Command::Raise { to: Level::DEPARTURES });
     let (home, by) = (node("worker-1"), Incarnation(300));
     let forget = |by_hand| Command::Forget { nodes: [(home.clone(), by)].into(), by_hand };

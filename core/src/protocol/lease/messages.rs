@@ -78,10 +78,6 @@ pub enum LeaseInput {
     /// A proposal about `node` is about to be handed to Raft, under `term`. `MarkDown` and `Admit`
     /// need none: [`Effect::Lapsed`] and [`Granter::admit`](super::Granter::admit) begin theirs themselves.
     /// The command carries that term, and `apply` rejects it under another.
-    #[cfg_attr(
-        not(any(test, feature = "canary")),
-        expect(dead_code, reason = "a leaver gives up its lease before it proposes")
-    )]
     Begin {
         /// Whom it is about.
         node: NodeId,
