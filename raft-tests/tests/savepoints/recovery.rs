@@ -80,6 +80,25 @@ fn survivors_of_a_lost_majority_fail_and_then_join_with_their_old_disks() {
 }
 
 #[test]
+fn survivors_do_not_take_their_former_names_from_slow_replacements() {
+    on_simulated_ground(async {
+        let mut site = Site::running(2, 5, Some(RECOVER_AFTER)).await;
+        site.destroy(0..3);
+        site.start(2..3).await;
+        until("the cluster is restored", || site.machines.peer(2).is_some()).await;
+        // These get all the other names, and their first leases expire while they write to their disks.
+        let slow = [5, 6, 7, 8].map(|machine| site.world.disk(format!("machine-{machine}/0").as_ref()));
+        slow.iter().for_each(|disk| disk.set_stalled(true));
+        site.start(5..9).await;
+        site.peer(2).wait_until(|s| s.members.values().all(|m| m.addr.port() != 0), PATIENCE).await.unwrap();
+        site.start(3..5).await;
+        sleep(Duration::from_secs(4)).await;
+        slow.iter().for_each(|disk| disk.set_stalled(false));
+        add_to_all(&site.formed(2..9).await, 0, 1).await;
+    });
+}
+
+#[test]
 fn a_power_failure_rolls_nothing_back_even_if_the_machines_return_slowly() {
     on_simulated_ground(async {
         let mut site = Site::running(3, 3, Some(RECOVER_AFTER)).await;

@@ -69,6 +69,10 @@ impl Shared {
             let step = self.entry_step(&mut disk, &mut greets_as).await?;
             let round = match (step, &disk) {
                 (EntryStep::AskToJoin, _) => self.ask_unless_seated(disk.as_ref()).await,
+                (EntryStep::DropName, _) => {
+                    self.joining.rename.send_replace(Some(Rename::Taken));
+                    return Ok(());
+                }
                 (EntryStep::Founded, Some(founder)) if self.joining.is_provisional() => {
                     JoinRound::Rename(Rename::To(founder.node.clone(), NameSource::Disk))
                 }

@@ -29,6 +29,8 @@ pub(crate) enum EntryStep {
     Wait,
     /// Its disk has just become the first one of a new generation.
     Founded,
+    /// Its disk belongs to an earlier generation, and so does the automatic name that it has read there.
+    DropName,
 }
 
 impl Shared {
@@ -78,6 +80,10 @@ impl Shared {
         if newest.is_none() || newest == own {
             self.set_obstacle(None);
             return Ok(EntryStep::Wait);
+        }
+        if self.joining.options.name == NameSource::Disk {
+            // The leader may have given that name to a process that is still starting.
+            return Ok(EntryStep::DropName);
         }
         if std::mem::replace(greets_as, newest) != newest
             && let Some(transport) = self.rpc.transport()
