@@ -39,6 +39,7 @@ help: ## lists the commands
 setup: ## installs or lists missing packages, and builds the static RocksDB for plain cargo and for installing
 	@scripts/setup
 	@scripts/rocksdb
+	@scripts/dev --clean
 	@scripts/share-build
 
 demo: ## runs PageRank on eleven processes, and kills one of them (ARGS="--help" for its options)
@@ -66,7 +67,7 @@ test-all: ## runs every test and check of CI; some need root
 	@scripts/test-all
 
 test-rust: ## runs the Rust tests that take seconds each, including those of chaos and those that need a tool
-	@scripts/dev scripts/test full $(ONE)
+	@scripts/dev scripts/test rust $(ONE)
 
 test-docs: ## runs the programs in the documentation (ONE=text selects them by file or item)
 	scripts/dev cargo test --locked --doc --quiet --no-fail-fast -- --test-threads 6 $(ONE)
