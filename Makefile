@@ -39,7 +39,6 @@ help: ## lists the commands
 setup: ## installs or lists missing packages, and builds the static RocksDB for plain cargo and for installing
 	@scripts/setup
 	@scripts/rocksdb
-	@scripts/dev --clean
 	@scripts/share-build
 
 demo: ## runs PageRank on eleven processes, and kills one of them (ARGS="--help" for its options)
@@ -57,7 +56,7 @@ dist: ## writes a wheel and an archive of the command to dist/ (needs micromamba
 	@scripts/dist
 	@scripts/share-build
 
-test: ## runs the unit tests, quick simulations and four end-to-end tests (ONE=text: any Rust test with it in its name)
+test: ## runs the library's unit tests, quick simulations and four end-to-end tests (ONE=text: any Rust test by name)
 	@scripts/dev scripts/test $(if $(ONE),one $(ONE),default)
 ifndef ONE
 	@scripts/dev scripts/test-python --quick
@@ -88,8 +87,8 @@ ifdef ONE
 test-long:
 	@scripts/dev scripts/test long $(ONE)
 else
-test-long: test-long-soak test-long-campaigns test-long-command test-long-network test-long-autoscaling test-long-waves
-test-long: test-long-mission $(RELEASES:%=test-long-release-%) test-upgrade
+test-long: setup test-long-soak test-long-campaigns test-long-command test-long-network test-long-autoscaling
+test-long: test-long-waves test-long-mission $(RELEASES:%=test-long-release-%) test-upgrade
 endif
 test-long: ## runs test-upgrade and all test-long-... parts, each of which takes under an hour (ONE=text as for test)
 
@@ -119,9 +118,8 @@ test-long-mission: ## runs the job of "make mission" for 40 minutes
 test-long-release-%: ## runs the cluster tests of the release with this commit against the current library
 	@scripts/dev scripts/released --tests $*
 
-test-upgrade: setup ## upgrades real processes from the baseline and from earlier releases, and tests the static RocksDB
+test-upgrade: setup ## upgrades real processes from the baseline and from earlier releases
 	@scripts/test long compatibility::binaries
-	@scripts/test one store::rocks
 
 mission: ## runs a job of two hours on machines that live for ten minutes on average
 	@scripts/dev scripts/test long the_mission_succeeds

@@ -15,9 +15,12 @@ from typing import Any
 
 #: Simulations need these libraries optimised. Their own unit tests do not, and compile much faster without.
 UNOPTIMISED = ("standin-core", "standin-engine")
-TEST = re.compile(r"^\s*#\[(?:tokio::)?test\b.*?^\s*(?:async )?fn (\w+)", re.MULTILINE | re.DOTALL)
+ITEM = re.compile(
+    r'^(?P<indent> *)(?:(?:#\[path = "(?P<path>[^"]+)"\]\s*)?(?:pub\S* )?mod (?P<module>\w+)(?:;|(?P<inline> \{))'
+    r"|#\[(?:tokio::)?test\b.*?^\s*(?:async )?fn (?P<test>\w+))",
+    re.MULTILINE | re.DOTALL,
+)
 FUNCTION = re.compile(r"\bfn (\w+)")
-MODULE = re.compile(r"^\s*(?:pub\S* )?mod (\w+) \{", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -36,8 +39,9 @@ class Binary:
         return self.package + suffix[self.kind]
 
     @property
-    def directory(self) -> Path:
-        return self.root.parent
+    def tests(self) -> set[str]:
+        """The full names of its tests, and some that only look like one."""
+        return set(find_tests(self.root, self.root.parent, self.id))
 
     def arguments(self) -> list[str]:
         return [f"--package={self.package}", "--lib" if self.kind == "lib" else f"--{self.kind}={self.name}"]
@@ -51,39 +55,33 @@ def find_binaries(metadata: dict[str, Any]) -> Iterator[Binary]:
                 yield Binary(package["name"], kind, target["name"], Path(target["src_path"]))
 
 
-def find_sources(binary: Binary, binaries: list[Binary]) -> Iterator[Path]:
-    """The files in a binary's directory, except those that evidently belong to another binary."""
-    others = [other for other in binaries if other != binary and other.root.is_relative_to(binary.directory)]
-    foreign = [
-        other.root.with_suffix("") if other.directory == binary.directory else other.directory for other in others
-    ]
-    for path in binary.directory.rglob("*.rs"):
-        if not any(path.with_suffix("").is_relative_to(directory) for directory in foreign):
-            yield path
-
-
-def describe_tests(binary: Binary, binaries: list[Binary]) -> Iterator[str]:
-    """For each test, a text that contains every component of its full name."""
-    for path in find_sources(binary, binaries):
-        source = path.read_text()
-        modules = [str(path.relative_to(binary.directory).with_suffix("")), *MODULE.findall(source)]
-        tests = TEST.findall(source)
-        if tests and "macro_rules!" in source:
-            # A macro may name its modules after the file's functions.
-            tests = [f"{function} {test}" for function in FUNCTION.findall(source) for test in tests]
-        for test in tests:
-            yield " ".join([binary.id, *modules, test])
-
-
-def may_contain(description: str, text: str) -> bool:
-    return all(component in description for component in text.split(":"))
+def find_tests(file: Path, directory: Path, prefix: str) -> Iterator[str]:
+    """Follows the modules of a formatted file, whose submodules are in `directory`."""
+    source = file.read_text()
+    enclosing: list[str] = []
+    for item in ITEM.finditer(source):
+        del enclosing[len(item["indent"]) // 4 :]
+        parent, name = "::".join([prefix, *enclosing]), item["module"]
+        if test := item["test"]:
+            yield f"{parent}::{test}"
+            if "macro_rules!" in source:
+                # A macro may name its modules after the file's functions.
+                yield from (f"{parent}::{function}::{test}" for function in FUNCTION.findall(source))
+        elif item["inline"]:
+            enclosing.append(name)
+        elif item["path"]:
+            child = file.parent / item["path"]
+            yield from find_tests(child, child.parent, f"{parent}::{name}")
+        else:
+            home = directory.joinpath(*enclosing, name)
+            for child in filter(Path.is_file, [home.with_suffix(".rs"), home / "mod.rs"]):
+                yield from find_tests(child, home, f"{parent}::{name}")
 
 
 def verify(listing: str, binaries: list[Binary]) -> None:
     """Fails if a test in the output of `cargo nextest list` cannot be found by its name."""
-    tests = {binary.id: list(describe_tests(binary, binaries)) for binary in binaries}
-    listed = (line.split() for line in listing.splitlines())
-    missed = [f"{binary}::{name}" for binary, name in listed if not any(may_contain(t, name) for t in tests[binary])]
+    listed = {"::".join(line.split()) for line in listing.splitlines()}
+    missed = sorted(listed.difference(*(binary.tests for binary in binaries)))
     if missed:
         sys.exit(f"{sys.argv[0]} cannot find these tests, so `make test ONE=` would miss them: {' '.join(missed)}")
 
@@ -98,20 +96,22 @@ def build(binaries: list[Binary], options: list[str]) -> Any:
 
 
 def build_all(binaries: list[Binary], options: list[str], *, optimised: bool) -> Any:
-    """Builds in up to two groups, because a profile cannot distinguish a library from its unit tests."""
+    """Builds in groups: a profile cannot tell a library from its unit tests, and `--lib` applies to all packages."""
     plain = [] if optimised else [binary for binary in binaries if binary.id in UNOPTIMISED]
-    others = [binary for binary in binaries if binary not in plain]
+    libraries = [binary for binary in binaries if binary.kind == "lib" and binary not in plain]
+    others = [binary for binary in binaries if binary.kind != "lib"]
     overrides = [f"--config=profile.dev.package.{package}.opt-level=0" for package in UNOPTIMISED]
-    groups = [build(group, options + extra) for group, extra in [(plain, overrides), (others, [])] if group]
-    merged = groups[-1]
-    merged["rust-binaries"] |= groups[0]["rust-binaries"]
+    groups = [(plain, overrides), (libraries, []), (others, [])]
+    *earlier, merged = (build(group, options + extra) for group, extra in groups if group)
+    for built in earlier:
+        merged["rust-binaries"] |= built["rust-binaries"]
     return merged
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("metadata", type=Path, help="a file with the output of `cargo metadata`")
-    parser.add_argument("--text", default="", help="build only the binaries with a test whose name may contain this")
+    parser.add_argument("--text", action="append", help="build only the binaries that have this in a test's name")
     parser.add_argument("--only", nargs="+", metavar="ID", help="build only these binaries")
     parser.add_argument("--optimised", action="store_true", help="optimise the unit tests like the libraries")
     parser.add_argument("--release", action="store_true")
@@ -124,10 +124,10 @@ def main() -> None:
     if unknown := set(arguments.only or []) - {binary.id for binary in binaries}:
         sys.exit(f"there is no test binary {', '.join(sorted(unknown))}")
     chosen = [binary for binary in binaries if arguments.only is None or binary.id in arguments.only]
-    if text := arguments.text:
-        chosen = [each for each in chosen if any(may_contain(test, text) for test in describe_tests(each, binaries))]
-    if not chosen:
-        sys.exit(f'no test has "{text}" in its name')
+    if texts := arguments.text:
+        chosen = [binary for binary in chosen if any(text in test for test in binary.tests for text in texts)]
+        if not chosen:
+            sys.exit(f"no test has this in its name: {' '.join(texts)}")
     json.dump(build_all(chosen, ["--release"] if arguments.release else [], optimised=arguments.optimised), sys.stdout)
 
 

@@ -5,6 +5,9 @@
 readonly tools=${XDG_CACHE_HOME:-$HOME/.cache}/standin/tools
 PATH=$PATH:$tools/bin
 
+# micromamba exits with status 0 after Ctrl-C, so bash would continue.
+trap 'exit 130' INT
+
 # An installed tool is used if it is at least this new.
 declare -rA tool_versions=(
     [nextest]=0.9.132

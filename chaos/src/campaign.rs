@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Mutex;
 
+use crate::COMMAND;
 use crate::fleet::{self, Summary, Terms};
 use crate::replay;
 use crate::report::Campaign;
@@ -84,7 +85,7 @@ pub fn campaign(wanted: Wanted, terms: &Terms) -> ExitCode {
     let begun = tokio::time::Instant::now();
     let late = || wanted.wall_minutes.is_some_and(|minutes| begun.elapsed().as_secs() >= minutes * 60);
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let page = Campaign::new(format!("cargo run -p chaos -- {}", arguments.join(" ")));
+    let page = Campaign::new(format!("{COMMAND} {}", arguments.join(" ")));
     let sums = Mutex::new(Sums { page, ..Sums::default() });
     fleet::run_all(wanted.seeds, wanted.jobs, terms, |run| {
         let Ok(mut sums) = sums.lock() else { return true };

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::COMMAND;
 use crate::plan::Plan;
 use crate::profile::Profile;
 use crate::sim::{self, Report, Violation};
@@ -47,7 +48,7 @@ impl Terms {
 
     /// The command that makes one run.
     pub fn command(&self, seed: u64) -> String {
-        format!("cargo run -p chaos -- {}", self.arguments(seed).join(" "))
+        format!("{COMMAND} {}", self.arguments(seed).join(" "))
     }
 }
 

@@ -38,6 +38,9 @@ use std::time::Duration;
 use fleet::Terms;
 use profile::Profile;
 
+/// How the printed hints start this program.
+const COMMAND: &str = "scripts/dev cargo run --bin chaos --";
+
 #[derive(Parser)]
 #[command(about = "Runs clusters under injected faults, and checks their invariants.")]
 struct Cli {

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::process::{Command, ExitCode};
 use std::sync::{Mutex, PoisonError};
 
+use crate::COMMAND;
 use crate::trace::Trace;
 
 /// The text of an error starts with the name of the violated invariant.
@@ -41,7 +42,7 @@ impl Scenario {
                 Ok(covered) => (covered, "seeds passed"),
                 Err(why) => {
                     let arguments = self.arguments(seed, mistake).join(" ");
-                    println!("seed {seed}: {why}\n  replay: cargo run -p chaos -- {arguments}");
+                    println!("seed {seed}: {why}\n  replay: {COMMAND} {arguments}");
                     (vec![], "seeds failed")
                 }
             };

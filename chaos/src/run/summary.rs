@@ -9,6 +9,7 @@ use super::Options;
 use super::clock;
 use super::record::{Recorder, Sums};
 use super::relay::Net;
+use crate::COMMAND;
 use crate::sim::Violation;
 
 /// How often a line tells how it goes.
@@ -125,7 +126,7 @@ impl Summary {
             last: if violation.is_some() { recorder.last() } else { vec![] },
             violation,
             repeat: format!(
-                "cargo run -p chaos -- run --minutes {minutes} --seed {seed} --nodes {nodes}{}{} --out NEW_DIR",
+                "{COMMAND} run --minutes {minutes} --seed {seed} --nodes {nodes}{}{} --out NEW_DIR",
                 net.map(|net| format!(" --net {}", net.get_name())).unwrap_or_default(),
                 mistake.as_ref().map(|name| format!(" --mistake {name}")).unwrap_or_default()
             ),

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use crate::COMMAND;
 use crate::fleet::{self, Summary, Terms};
 use crate::plan::Plan;
 use crate::plan_file;
@@ -57,7 +58,7 @@ pub fn shrink(seed: u64, terms: &Terms, bounds: Bounds, out: Option<PathBuf>) ->
 /// The command that plays a plan.
 pub fn command(path: &Path, mistake: Option<&str>) -> String {
     let mistake = mistake.map(|name| format!(" --mistake {name}")).unwrap_or_default();
-    format!("cargo run -p chaos -- replay --plan {}{mistake}", path.display())
+    format!("{COMMAND} replay --plan {}{mistake}", path.display())
 }
 
 fn size(plan: &Plan) -> String {
