@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-pub(crate) use standin_core::util::text::{abridge, escape, needs_escape, panic_text, whole_panic_text};
+pub(crate) use standin_core::util::text::{abridge, escape, panic_text, whole_panic_text};
 
 /// Reads a file of at most so many bytes.
 pub(crate) fn read_file(path: &Path, most: u64) -> io::Result<Vec<u8>> {

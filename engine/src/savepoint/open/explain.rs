@@ -102,7 +102,7 @@ pub(super) fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error 
 pub(super) fn printable(text: &str) -> String {
     text.chars()
         .take(MAX_QUOTED_CHARS)
-        .map(|c| if crate::util::text::needs_escape(c) { ' ' } else { c })
+        .map(|c| if standin_core::util::text::needs_escape(c) { ' ' } else { c })
         .collect()
 }
 
