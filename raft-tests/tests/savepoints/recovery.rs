@@ -99,6 +99,40 @@ fn survivors_do_not_take_their_former_names_from_slow_replacements() {
 }
 
 #[test]
+fn survivors_keep_their_names_if_those_are_vacant() {
+    on_simulated_ground(async {
+        let mut site = Site::running(2, 5, Some(RECOVER_AFTER)).await;
+        let names = |site: &Site| Vec::from_iter((1..5).map(|machine| site.peer(machine).node_id().clone()));
+        let before = names(&site);
+        (1..5).for_each(|machine| site.machines.kill(machine));
+        site.destroy(0..1);
+        site.start(0..1).await;
+        until("the cluster is restored", || site.machines.peer(0).is_some()).await;
+        site.start(1..5).await;
+        let founder = site.formed(0..5).await;
+        for (before, after) in before.iter().zip(names(&site)) {
+            assert!(*before == after || before == founder.node_id(), "{before} has become {after}");
+        }
+    });
+}
+
+#[test]
+fn a_survivor_with_a_new_name_joins_during_an_outage_of_the_store() {
+    on_simulated_ground(async {
+        let mut site = Site::running(2, 3, Some(RECOVER_AFTER)).await;
+        site.machines.kill(2);
+        site.destroy(0..2);
+        site.start(0..2).await;
+        site.start(3..4).await;
+        until("all names are taken", || [0, 1, 3].iter().all(|at| site.machines.peer(*at).is_some())).await;
+        site.start(2..3).await;
+        site.peer(0).wait_until(|s| s.members.len() == 4, PATIENCE).await.unwrap();
+        site.set_faults(2..3, Faults { reads: Some(ErrorKind::ConnectionReset), ..Faults::default() });
+        until("the survivor has joined", || site.machines.peer(2).is_some()).await;
+    });
+}
+
+#[test]
 fn a_power_failure_rolls_nothing_back_even_if_the_machines_return_slowly() {
     on_simulated_ground(async {
         let mut site = Site::running(3, 3, Some(RECOVER_AFTER)).await;

@@ -29,8 +29,7 @@ impl Peer {
     /// Returns a [`Builder`] for a peer that gets its node id from the cluster, so that all machines can run with the
     /// same configuration. The peer takes the first of these ids that is available:
     ///
-    /// 1. The id in its data directory, unless another machine has taken it in the meantime, or the cluster has been
-    ///    restored from a savepoint.
+    /// 1. The id in its data directory, unless another machine has taken it in the meantime.
     /// 2. The id of a member that is down or has left. The peer then takes over that member's actors.
     /// 3. A new id, such as `node-4`.
     ///

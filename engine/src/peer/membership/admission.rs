@@ -115,18 +115,14 @@ impl Shared {
         }
         if consensus.applied().read(|s| kept_disk(s, &join).is_some()) {
             self.note_restart(&join);
-        } else if join.disk.is_some()
-            && let Some(member) = consensus.applied().read(|s| s.members.get(&join.node).cloned())
-            && !member.is_unclaimed_seat()
-            && self.is_arriving(&join.node, &member)
-        {
-            // Otherwise a retired machine and its slow successor would keep taking the id from each other.
-            return Some(JoinAnswer::Wait { retry_after_ms: millis(self.own.timing.heartbeat) });
         }
         let LeaseVerdict { admission, was_heard, silent } = self.leader.leadership.admit(&join.node)?;
         let silent_ms = known.map_or(0, |down_ms| down_ms.max(millis(silent)));
         match admission {
-            AdmissionDecision::Free { term } if self.retires_needed_voter(&consensus, &join) => {
+            AdmissionDecision::Free { term }
+                if self.displaces_arrival(&consensus, &join)
+                    || self.retires_needed_voter(&consensus, &join) =>
+            {
                 self.leader.leadership.cancel_admission(join.node, term);
                 Some(JoinAnswer::Wait { retry_after_ms: millis(self.own.timing.heartbeat) })
             }
@@ -153,6 +149,15 @@ impl Shared {
                 Some(JoinAnswer::Wait { retry_after_ms: millis(retry_after).saturating_add(1) })
             }
         }
+    }
+
+    /// Whether a former disk of a node asks while its successor is starting. The two would keep taking the id from each
+    /// other, or the successor would fail.
+    fn displaces_arrival(&self, consensus: &Consensus, join: &Join) -> bool {
+        let is_former = |s: &State| join.disk.is_some() && kept_disk(s, join).is_none();
+        let member =
+            consensus.applied().read(|s| s.members.get(&join.node).filter(|_| is_former(s)).cloned());
+        member.is_some_and(|member| !member.is_unclaimed_seat() && self.is_arriving(&join.node, &member))
     }
 
     /// Whether an admission would cost the cluster its majority. A voter without a lease can help to commit its own

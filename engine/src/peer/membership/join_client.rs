@@ -116,7 +116,7 @@ impl Shared {
         Join {
             node: self.own.node.clone(),
             addr: self.own_addr(),
-            disk: disk.map(DiskRecord::claim),
+            disk: disk.map(DiskRecord::claim).or_else(|| lock(&self.joining.superseded_disk).clone()),
             nonce: disk.and_then(DiskRecord::asks_as).unwrap_or(self.nonce),
             kinds: self.own_kinds(),
             labels: self.with_reserved_labels(self.labels.clone()),
@@ -336,7 +336,8 @@ impl Shared {
     fn judge(&self, answer: JoinAnswer, uptime: Duration, founded: &mut bool) -> Option<JoinRound> {
         match answer {
             JoinAnswer::Named { node, leader } => {
-                let source = NameSource::Leader { addr: leader, nonce: self.nonce };
+                let cluster = self.newest_generation();
+                let source = NameSource::Leader { addr: leader, nonce: self.nonce, cluster };
                 self.joining.is_provisional().then_some(JoinRound::Rename(Rename::To(node, source)))
             }
             JoinAnswer::InUse { last_heard_ms, retry_after_ms, .. }

@@ -5,13 +5,14 @@ use std::sync::Mutex;
 use tokio::sync::Notify;
 
 use crate::clock::Mono;
-use crate::id::NodeId;
+use crate::id::{ClusterId, NodeId};
 use crate::limits::LOG_EVERY;
 use crate::peer::own_process::OwnProcess;
 use crate::protocol::pledge::{Objection, Pledger};
 use crate::util::collections::VecMap;
 use crate::util::lock::lock;
 use crate::util::watch;
+use crate::wire::DiskClaim;
 
 /// The reserved label with the lease duration that a process requires, in milliseconds.
 pub(super) const LEASE_LABEL: &str = "standin.lease-ms";
@@ -26,8 +27,8 @@ pub(crate) enum NameSource {
     Provisional,
     /// The data directory has it.
     Disk,
-    /// The leader at this address has admitted this process under it.
-    Leader { addr: SocketAddr, nonce: u128 },
+    /// The leader at this address has admitted this process under it. Only a savepoint location tells its cluster.
+    Leader { addr: SocketAddr, nonce: u128, cluster: Option<ClusterId> },
 }
 
 /// How a peer enters its cluster.
@@ -77,6 +78,9 @@ pub(crate) struct JoinState {
     pub(crate) last_decider: Mutex<Option<SocketAddr>>,
     /// The last contact that refused this process's wire protocol, and when.
     pub(crate) other_protocol: Mutex<Option<(SocketAddr, Mono)>>,
+    /// A disk of an earlier generation. It counts as empty, but requests name it, because a process without a disk
+    /// would take its node id from a replacement that is still starting.
+    pub(crate) superseded_disk: Mutex<Option<DiskClaim>>,
     /// Why no cluster is bootstrapped.
     pub(crate) objection: Mutex<Option<Objection>>,
     pub(crate) seat_offered: Notify,
@@ -106,6 +110,7 @@ impl JoinState {
             leaderless_at: Mutex::new(started),
             pledger: Mutex::new(pledger),
             other_protocol: Mutex::default(),
+            superseded_disk: Mutex::default(),
             objection: Mutex::default(),
             seat_offered: Notify::new(),
             rename: watch::WatchSender::new(None),

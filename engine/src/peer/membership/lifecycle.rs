@@ -37,7 +37,11 @@ impl Shared {
             && let Some(transport) = self.rpc.transport()
         {
             // Its log is of no use under another name. Its copies are, but only to the same cluster.
-            transport.set_hello(None, None, Some(lost.cluster_id));
+            let cluster = match self.joining.options.name {
+                NameSource::Leader { cluster: Some(admitted_by), .. } => admitted_by,
+                _ => lost.cluster_id,
+            };
+            transport.set_hello(None, None, Some(cluster));
         }
         if let Some(found) = disk.as_ref().filter(|d| d.node != self.own.node) {
             return Err(format!(
@@ -69,10 +73,6 @@ impl Shared {
             let step = self.entry_step(&mut disk, &mut greets_as).await?;
             let round = match (step, &disk) {
                 (EntryStep::AskToJoin, _) => self.ask_unless_seated(disk.as_ref()).await,
-                (EntryStep::DropName, _) => {
-                    self.joining.rename.send_replace(Some(Rename::Taken));
-                    return Ok(());
-                }
                 (EntryStep::Founded, Some(founder)) if self.joining.is_provisional() => {
                     JoinRound::Rename(Rename::To(founder.node.clone(), NameSource::Disk))
                 }

@@ -29,8 +29,6 @@ pub(crate) enum EntryStep {
     Wait,
     /// Its disk has just become the first one of a new generation.
     Founded,
-    /// Its disk belongs to an earlier generation, and so does the automatic name that it has read there.
-    DropName,
 }
 
 impl Shared {
@@ -58,7 +56,8 @@ impl Shared {
         greets_as: &mut Option<ClusterId>,
     ) -> Result<EntryStep, Failure> {
         let Some(savepoints) = &self.savepoints else { return Ok(EntryStep::AskToJoin) };
-        if disk.take_if(|_| self.is_superseded()).is_some() {
+        if let Some(old) = disk.take_if(|_| self.is_superseded()) {
+            *lock(&self.joining.superseded_disk) = Some(old.claim());
             // The disk is overwritten only once there is a new cluster. Until then, it is of use to a rescue.
             crate::info!(node = %self.own.node,
                 "the data directory belongs to an earlier generation, and is treated as empty");
@@ -81,10 +80,6 @@ impl Shared {
             self.set_obstacle(None);
             return Ok(EntryStep::Wait);
         }
-        if self.joining.options.name == NameSource::Disk {
-            // The leader may have given that name to a process that is still starting.
-            return Ok(EntryStep::DropName);
-        }
         if std::mem::replace(greets_as, newest) != newest
             && let Some(transport) = self.rpc.transport()
         {
@@ -92,6 +87,11 @@ impl Shared {
             transport.set_hello(None, None, newest);
         }
         Ok(EntryStep::AskToJoin)
+    }
+
+    /// The cluster of the newest generation that this process has seen in the location.
+    pub(crate) fn newest_generation(&self) -> Option<ClusterId> {
+        self.savepoints.as_ref()?.generations.known(|all| all.newest_cluster())
     }
 
     /// Makes this disk the first one of a new generation.
