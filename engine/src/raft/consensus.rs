@@ -167,7 +167,7 @@ impl Consensus {
         let log = Log::open(store.clone())?;
         let (vote, admissions) = (log.vote_cell(), log.admissions());
         let machine = RaftMachine::open(store, log.pace())?;
-        let networks = Networks { link, floor: log.floor(), pace: log.pace() };
+        let networks = Networks { link, pace: log.pace() };
         let applied = machine.applied.clone();
         let raft = quietly(Raft::new(config.id.0, openraft_config(config)?, networks, log, machine))
             .await

@@ -5,7 +5,6 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::canary::{Mistake, made};
@@ -28,23 +27,7 @@ pub(super) struct Log {
     vote: VoteCell,
     cache: Arc<Mutex<EntryCache>>,
     admissions: Admissions,
-    floor: Floor,
     pace: SnapshotPace,
-}
-
-/// The index up to which the log is purged, plus one. Clones share it.
-#[derive(Clone, Default)]
-pub(super) struct Floor(Arc<AtomicU64>);
-
-impl Floor {
-    fn raise(&self, purged: Option<LogId>) {
-        self.0.fetch_max(index_after(purged), Ordering::SeqCst);
-    }
-
-    /// Whether an entry is purged.
-    pub(super) fn is_above(&self, index: u64) -> bool {
-        index < self.0.load(Ordering::SeqCst)
-    }
 }
 
 /// The vote as of *before* it is saved, so that whoever reads it here never believes in a leader
@@ -71,10 +54,8 @@ impl Log {
             vote,
             cache: Arc::default(),
             admissions: Admissions::default(),
-            floor: Floor::default(),
             pace: SnapshotPace::default(),
         };
-        log.floor.raise(log.purged()?);
         log.note_admissions()?;
         Ok(log)
     }
@@ -88,10 +69,6 @@ impl Log {
             next = last.log_id.index.saturating_add(1);
             part.iter().for_each(|entry| self.admissions.note(entry));
         }
-    }
-
-    pub(super) fn floor(&self) -> Floor {
-        self.floor.clone()
     }
 
     pub(super) fn pace(&self) -> SnapshotPace {
@@ -180,12 +157,14 @@ impl RaftLogReader<TypeConfig> for Log {
         parts.try_flatten()
     }
 
-    /// Nothing if the first one is purged: openraft would send the later ones to a follower that lacks those
-    /// between, and takes an error for a broken disk. [`DiskNetwork`](super::network::DiskNetwork) notices.
+    /// openraft purges no entry that a replication stream may read, so a missing one means a damaged log.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
         let entries = self.read(start..end, READ_BYTES)?;
-        let whole = entries.first().is_none_or(|first| first.log_id.index == start);
-        Ok(if whole { entries } else { vec![] })
+        if start < end && entries.first().is_none_or(|first| first.log_id.index != start) {
+            let why = format!("entry {start} must be replicated, but is missing");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        Ok(entries)
     }
 }
 
@@ -257,7 +236,6 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        self.floor.raise(Some(log_id));
         self.cache().purge(log_id.index);
         self.admissions.purge(log_id.index);
         self.store.log_purge(log_id.index, Slot::Purged, encode(&log_id)?)

@@ -11,7 +11,6 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -22,7 +21,6 @@ use crate::raft::codec::{decode, encode};
 use crate::raft::commit_guard::guarded;
 use crate::raft::compression::compress;
 use crate::raft::link::{FrameSink, FrameSource, LinkError, RaftLink};
-use crate::raft::log::{Floor, index_after};
 use crate::raft::log_filter::quietly;
 use crate::raft::messages::{AppendReply, VoteMessage};
 use crate::raft::snapshot::EncodedState;
@@ -65,14 +63,13 @@ pub(super) enum StreamKind {
 #[derive(Clone)]
 pub(super) struct Networks {
     pub(super) link: Arc<dyn RaftLink>,
-    pub(super) floor: Floor,
     pub(super) pace: SnapshotPace,
 }
 
 impl Networks {
     fn to(&self, target: u64, streaming: bool) -> DiskNetwork {
-        let Self { link, floor, pace } = self.clone();
-        DiskNetwork { link, target: RaftId(target), streaming, floor, pace }
+        let Self { link, pace } = self.clone();
+        DiskNetwork { link, target: RaftId(target), streaming, pace }
     }
 }
 
@@ -94,20 +91,7 @@ pub(super) struct DiskNetwork {
     link: Arc<dyn RaftLink>,
     target: RaftId,
     streaming: bool,
-    floor: Floor,
     pace: SnapshotPace,
-}
-
-/// Whether a follower is to get entries that are purged. openraft keeps them only while it knows that they are under
-/// way; one that was cut off may still be sent some afterwards. An error lets it think again: it needs a snapshot.
-fn needs_purged(request: &Append, floor: &Floor) -> bool {
-    request.entries.is_empty() && floor.is_above(index_after(request.prev_log_id))
-}
-
-fn purged() -> RpcError {
-    RPCError::Network(NetworkError::new(&LinkError::Broken(
-        "the log entries that it needs have been purged".into(),
-    )))
 }
 
 impl From<LinkError> for RpcErrorFrom {
@@ -160,9 +144,6 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
         rpc: Append,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RpcError> {
-        if self.streaming && needs_purged(&rpc, &self.floor) {
-            return Err(purged());
-        }
         let (previous, last) = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
         let reply: AppendReply = self.call(&Rpc::Append(guarded(rpc)), &option).await?;
         reply.into_result(previous, last).map_err(|e| RpcErrorFrom::from(e).0)
@@ -179,7 +160,7 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
         if !self.streaming {
             return stream_append_sequential(self, input, option);
         }
-        let (link, target, floor) = (self.link.clone(), self.target, self.floor.clone());
+        let (link, target) = (self.link.clone(), self.target);
         let patience = option.hard_ttl() * 3;
         if link.is_relayed(target) {
             return Box::pin(async move {
@@ -197,7 +178,7 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
             let (sink, source) = self.open(&StreamKind::Append, patience).await?;
             // A cut link is noticed there long before a reply is overdue here.
             let cut = link.until_relayed(target);
-            Ok(pipelined(input, sink, source, floor, link).take_until(cut).boxed())
+            Ok(pipelined(input, sink, source, link).take_until(cut).boxed())
         };
         Box::pin(async { Ok(stream::once(first).try_flatten().boxed()) })
     }
@@ -278,21 +259,16 @@ fn pipelined<'s, S>(
     mut input: S,
     mut sink: Box<dyn FrameSink>,
     source: Box<dyn FrameSource>,
-    floor: Floor,
     link: Arc<dyn RaftLink>,
 ) -> BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>
 where
     S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
 {
-    let (owed, gap) = (Arc::new(AppendsInFlight::default()), Arc::new(AtomicBool::new(false)));
-    let (sent, found) = (owed.clone(), gap.clone());
+    let owed = Arc::new(AppendsInFlight::default());
+    let sent = owed.clone();
     let sender = crate::task::spawn(async move {
         // Polling `input` runs openraft's code, which logs.
         while let Some(request) = quietly(input.next()).await {
-            if needs_purged(&request, &floor) {
-                found.store(true, Ordering::SeqCst);
-                break;
-            }
             let Ok(frame) = encode(&guarded(request)) else { break };
             let frame = compress(frame, || link.compresses());
             lock(&sent).push_back(frame.len());
@@ -303,13 +279,13 @@ where
         drop(sink.finish().await);
     });
     let guard = AbortOnDrop(sender);
-    Box::pin(stream::unfold(Some((source, owed, gap, guard)), |state| async move {
-        let (mut source, owed, gap, guard) = state?;
+    Box::pin(stream::unfold(Some((source, owed, guard)), |state| async move {
+        let (mut source, owed, guard) = state?;
         match next_reply(source.as_mut(), &owed).await {
-            Ok(None) => gap.load(Ordering::SeqCst).then(|| (Err(purged()), None)),
+            Ok(None) => None,
             Ok(Some(result)) => {
                 let go_on = result.is_ok();
-                Some((Ok(result.map_err(Into::into)), go_on.then_some((source, owed, gap, guard))))
+                Some((Ok(result.map_err(Into::into)), go_on.then_some((source, owed, guard))))
             }
             Err(e) => Some((Err(e.0), None)),
         }

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use crate::id::RaftId;
 use crate::raft::codec::{decode, encode};
-use crate::raft::log::Log;
 use crate::raft::network::{Networks, Rpc, StreamKind};
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::tests::net::Net;
@@ -46,12 +45,11 @@ fn first_append(link: &StubLink) -> Append {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_sends_no_commit_index_from_a_later_term() {
-    let floor = Log::open(Arc::new(MemoryStore::new(Duration::ZERO))).unwrap().floor();
     for (is_heartbeat, is_relayed) in [(false, false), (false, true), (true, false)] {
         for term in [TERM - 1, TERM, TERM + 2] {
             let stub = StubLink { is_relayed, ..StubLink::default() };
             let link = Arc::new(stub.clone());
-            let mut networks = Networks { link, floor: floor.clone(), pace: SnapshotPace::default() };
+            let mut networks = Networks { link, pace: SnapshotPace::default() };
             let mut network = match is_heartbeat {
                 true => networks.new_heartbeat_client(2, &EmptyNode::new()).await,
                 false => networks.new_client(2, &EmptyNode::new()).await,

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use crate::id::RaftId;
 use crate::raft::codec::encode;
-use crate::raft::log::Log;
 use crate::raft::network::Networks;
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::tests::net::{Net, until};
@@ -38,12 +37,11 @@ fn vote() -> Vote {
 
 #[tokio::test(start_paused = true)]
 async fn the_longer_a_snapshot_is_the_longer_its_receiver_may_install_it() {
-    let floor = Log::open(Arc::new(MemoryStore::new(Duration::ZERO))).unwrap().floor();
     let install = async |megabytes: usize, seconds: u64| {
         let installed = encode(&SnapshotResponse::<TypeConfig>::new(vote())).unwrap();
         let reply = Some((installed, Duration::from_secs(seconds)));
         let link = Arc::new(StubLink { reply, ..StubLink::default() });
-        let mut networks = Networks { link, floor: floor.clone(), pace: SnapshotPace::default() };
+        let mut networks = Networks { link, pace: SnapshotPace::default() };
         let mut network = networks.new_client(2, &EmptyNode::new()).await;
         let snapshot =
             RaftSnapshot { meta: SnapshotMeta::default(), snapshot: vec![0; megabytes << 20].into() };
