@@ -7,7 +7,7 @@ use std::sync::Mutex;
 
 use crate::fleet::{Summary, Terms, run_all, run_one};
 use crate::scenario::Scenario;
-use crate::{directed, programs, renew, savepoints, upgrade};
+use crate::{directed, majority, programs, renew, savepoints, upgrade};
 
 /// Two hosts of one actor, or two processes of one node, for the blink of an eye, which a simulation hits once in
 /// very many runs: the model sees every state, and notices these.
@@ -33,6 +33,9 @@ fn own_scenario(mistake: Mistake) -> Option<(Scenario, &'static str, Candidates)
     }
     if let Some(invariant) = directed::detector_of(mistake) {
         return Some((directed::SCENARIO, invariant, Box::new(0_u64..)));
+    }
+    if let Some(invariant) = majority::detector_of(mistake) {
+        return Some((majority::SCENARIO, invariant, Box::new(0_u64..)));
     }
     let (invariant, candidates) = savepoints::detector_of(mistake)?;
     Some((savepoints::SCENARIO, invariant, Box::new(candidates)))

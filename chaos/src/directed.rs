@@ -1,5 +1,6 @@
 //! Sequences of faults that need more exact timing than a plan has. The seeds take turns among them.
 
+mod abandoned_calls;
 mod eager_router;
 mod restore_hook;
 mod survivors;
@@ -17,7 +18,7 @@ use crate::work::names::{self, Name, WhoMadeYou};
 pub const SCENARIO: Scenario =
     Scenario { command: "directed", play: |seed, trace| Box::pin(play(seed, trace)) };
 
-const CASES: u64 = 6;
+const CASES: u64 = 7;
 
 const ONE_LIFE: &str = "a_stop_ends_one_life";
 const SURVIVES: &str = "a_created_actor_is_not_cancelled";
@@ -32,6 +33,7 @@ pub fn detector_of(mistake: Mistake) -> Option<&'static str> {
         Mistake::StopHitsSuccessor => Some(ONE_LIFE),
         Mistake::ContactsAskedInTurn => Some(JOINS),
         Mistake::CreatedActorCancelled => Some(SURVIVES),
+        Mistake::AbandonedCallOvertaken => Some(abandoned_calls::IN_ORDER),
         _ => None,
     }
 }
@@ -41,6 +43,7 @@ async fn play(seed: u64, trace: Trace) -> Checked {
         3 => restore_hook::play(seed, trace).await,
         4 => survivors::play(seed, trace).await,
         5 => eager_router::play(seed, trace).await,
+        6 => abandoned_calls::play(seed, trace).await,
         _ => play_with_slow_disks(seed).await,
     }
 }

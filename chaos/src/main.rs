@@ -11,6 +11,7 @@ mod heap;
 mod hung_disk;
 mod jobs_plan;
 mod liveness;
+mod majority;
 mod operator;
 mod plan;
 mod plan_file;
@@ -98,6 +99,8 @@ enum What {
     Scripted(Seeds),
     /// Simulates fixed sequences of faults that need exact timing.
     Directed(Seeds),
+    /// Simulates the loss of any minority of the disks, also during restarts, reboots and growth.
+    Majority(Seeds),
     /// Injects each known bug in turn, and runs seeds until a check detects it.
     Canary {
         /// Inject only these bugs. Their plans are then used only with `--seeds 0`.
@@ -276,6 +279,9 @@ fn main() -> ExitCode {
         }
         What::Scripted(Seeds { seeds, jobs, mistake }) => {
             programs::SCRIPTED.campaign(seeds, jobs, mistake.as_deref())
+        }
+        What::Majority(Seeds { seeds, jobs, mistake }) => {
+            majority::SCENARIO.campaign(seeds, jobs, mistake.as_deref())
         }
         What::Directed(Seeds { seeds, jobs, mistake }) => {
             directed::SCENARIO.campaign(seeds, jobs, mistake.as_deref())

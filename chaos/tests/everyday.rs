@@ -212,9 +212,30 @@ fn injected_bugs_in_jobs_are_detected() {
 
 #[test]
 fn directed_faults_pass_and_detect_their_injected_bugs() {
-    assert_covers(&["directed", "--seeds", "0..6"], &["seeds passed"]);
-    for mistake in ["StopHitsSuccessor", "ContactsAskedInTurn", "CreatedActorCancelled"] {
-        assert_detected(mistake, "10");
+    assert_covers(&["directed", "--seeds", "0..7"], &["seeds passed"]);
+    for mistake in
+        ["StopHitsSuccessor", "ContactsAskedInTurn", "CreatedActorCancelled", "AbandonedCallOvertaken"]
+    {
+        assert_detected(mistake, "21");
+    }
+}
+
+#[test]
+fn any_surviving_majority_hands_the_actors_back() {
+    let situations = [
+        "3 peers",
+        "5 peers",
+        "11 peers",
+        "Restart",
+        "Drain",
+        "Reboot",
+        "PowerFailure",
+        "StopInTurn",
+        "Growth",
+    ];
+    assert_covers(&["majority", "--seeds", if is_thorough() { "0..300" } else { "0..9" }], &situations);
+    for mistake in ["CopiesOfThreeDisks", "RestartCostsVote", "VotesBeforeCopies"] {
+        assert_detected(mistake, "30");
     }
 }
 

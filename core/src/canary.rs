@@ -86,6 +86,10 @@ variants! {
         BlockerNeverCleared,
         ReachableValueDeleted,
         SharedPackDeleted,
+        VotesBeforeCopies,
+        CopiesOfThreeDisks,
+        RestartCostsVote,
+        AbandonedCallOvertaken,
     }
 
     /// All of them.

@@ -11,7 +11,7 @@ use crate::id::{ActorId, NodeId};
 
 /// The folders, oldest first. The last one is for the release to come.
 pub const RELEASES: &[&str] =
-    &["c205d37", R_2A3B924, LEVEL_3, LEVEL_4, LEVEL_5, R_CA39C9C, LEVEL_6, LEVEL_7, R_F4BC557, NEXT];
+    &["c205d37", R_2A3B924, LEVEL_3, LEVEL_4, LEVEL_5, R_CA39C9C, LEVEL_6, LEVEL_7, R_F4BC557, LEVEL_8, NEXT];
 
 /// The second release.
 pub const R_2A3B924: &str = "2a3b924";
@@ -36,6 +36,9 @@ pub const LEVEL_7: &str = "level-7";
 
 /// The fourth release.
 pub const R_F4BC557: &str = "f4bc557";
+
+/// Departures with an intent, and planned voters.
+pub const LEVEL_8: &str = "level-8";
 
 /// What has been added without a level since the last release.
 pub const NEXT: &str = "next";

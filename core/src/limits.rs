@@ -11,8 +11,7 @@ pub(crate) use crate::protocol::constants::{
 pub const DEFAULT_MAILBOX: usize = 1024;
 /// The maximum size of an encoded message or reply, in bytes: the maximum frame size minus 64 KiB for headers.
 pub const MAX_MESSAGE_BYTES: usize = MAX_FRAME_BYTES - (64 << 10);
-/// How long a voter can be unresponsive before another peer replaces it as a voter. A job waits only 5 seconds,
-/// unless it has stable machines.
+/// How long an absent voter keeps its vote if it is a stable machine, or if no further voter may fail.
 pub const DOWN_LONG: Duration = Duration::from_secs(60);
 /// The maximum number of undelivered reliable messages per sender. Backpressure starts at half this number.
 pub const MAX_OUTBOX_MESSAGES: usize = 65_536;

@@ -292,7 +292,7 @@ impl LivenessChecker {
             BlockerKind::Link => any(&[BlockedLink, CutOff]),
             // Every actor has at least three copies, unless disks have refused them.
             BlockerKind::LostActor => absent.len() >= if any(&[NoSpace]) { 1 } else { 3 },
-            BlockerKind::StalledActor | BlockerKind::Call => may_wait,
+            BlockerKind::StalledActor | BlockerKind::Call | BlockerKind::Checkpoint => may_wait,
             // A task whose machine has died waits for a replacement if the cluster cannot lose another one.
             BlockerKind::Capacity => may_wait || self.lacks_spare(faults) || delays_retries,
             BlockerKind::SlowTask => {

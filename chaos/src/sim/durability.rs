@@ -51,11 +51,11 @@ impl StableStarts {
     }
 
     pub(super) fn setup(&self, plan: &Plan) -> impl Fn(Builder) -> Builder + use<> {
-        let (starts, majority) = (self.0.clone(), plan.durability.is_some_and(|it| it.majority));
+        let (starts, has_three_disks) = (self.0.clone(), plan.durability.is_some_and(|it| !it.majority));
         move |peer| {
             let is_stable = starts.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
             let peer = peer.stable(is_stable.unwrap_or(false));
-            if majority { peer.default_copies(Copies::Majority) } else { peer }
+            if has_three_disks { peer.default_copies(Copies::Count(2)) } else { peer }
         }
     }
 }

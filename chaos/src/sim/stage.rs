@@ -155,7 +155,7 @@ pub(super) async fn play(
         let peer = if has_job { standin::job::kinds(peer) } else { peer };
         if has_alarms { alarms::with_clocks(peer) } else { peer }
     };
-    let cluster = match Cluster::simulated(world.clone(), peers, setup).await {
+    let cluster = match Cluster::simulated_unsettled(world.clone(), peers, setup).await {
         Ok(cluster) => cluster,
         Err(e) => {
             let violation = Violation::new("a_cluster_starts", e);

@@ -4,19 +4,17 @@ use std::collections::BTreeSet;
 
 use crate::canary::{Mistake, made};
 use crate::id::{ActorId, Epoch, Incarnation, NodeId, RaftId};
-use crate::limits::LINES_AT_ONCE;
 use crate::protocol::command::{
-    Admission, Admit, Checkpoint, Command, CommandRefused, Commit, Create, HeldCopy, Response,
+    Admission, Admit, Checkpoint, Command, CommandRefused, Create, HeldCopy, Response,
 };
 use crate::protocol::constants::{MAX_BATCH_ITEMS, MAX_MEMBERS};
-use crate::protocol::copies::Living;
 use crate::protocol::disk_set::Disks;
 use crate::protocol::event::Event;
+use crate::protocol::event_diff::member_events;
 use crate::protocol::level::Level;
-use crate::protocol::packed_entry::{NameHash, PackedEntry};
+use crate::protocol::packed_entry::PackedEntry;
 use crate::protocol::state::{ActorRecord, Member, Standing, State};
 use crate::protocol::upgrade::Software;
-use crate::protocol::values::VALUE_KIND;
 
 /// Where an entry stands in the log.
 #[derive(Debug, Clone, Copy)]
@@ -52,29 +50,45 @@ pub struct SavedActor {
 }
 
 impl State {
-    /// Applies one committed entry.
+    /// Applies one committed entry, without the rules that depend on who votes.
     pub fn apply(&mut self, at: At, command: &Command, changes: &mut Changes) -> Response {
+        self.apply_with_voters(at, command, &[], changes)
+    }
+
+    /// Applies one committed entry. `voters` are those of the last membership entry before it.
+    pub fn apply_with_voters(
+        &mut self,
+        at: At,
+        command: &Command,
+        voters: &[BTreeSet<RaftId>],
+        changes: &mut Changes,
+    ) -> Response {
         changes.thinned |= command.may_thin();
+        let members_before = command.may_change_many().then(|| self.members.clone());
         let result = match command {
             Command::Found { cluster_id, settings } => self.found(*cluster_id, settings, changes),
             Command::Admit(admit) => self.admit(at, admit, changes),
             Command::MarkDown { node, incarnation, term, silent_ms } => {
-                let (incarnation, silent_ms) = (*incarnation, *silent_ms);
-                let event = Event::PeerDown { node: node.clone(), incarnation, silent_ms };
-                self.mark(at, (node, incarnation, *term), (Standing::Up, Standing::Down), event, changes)
+                self.mark(at, (node, *incarnation, *term), Some(*silent_ms), changes)
             }
             Command::MarkUp { node, incarnation, term } => {
-                let incarnation = *incarnation;
-                let event = Event::PeerUp { node: node.clone(), incarnation };
-                self.mark(at, (node, incarnation, *term), (Standing::Down, Standing::Up), event, changes)
+                self.mark(at, (node, *incarnation, *term), None, changes)
             }
-            Command::Leave { node, incarnation } => self.leave(at, node, *incarnation, changes),
+            Command::Leave { node, incarnation } => self.leave(at, node, *incarnation, None, changes),
+            Command::Depart { node, incarnation, intent } => {
+                self.leave(at, node, *incarnation, Some(*intent), changes)
+            }
+            Command::PlanVoters { voters } => {
+                self.extension.planned_voters.clone_from(voters);
+                self.extension.planned_at = at.index;
+                Ok(Response::Done)
+            }
             Command::TakeOver { node, incarnation, term, away_ms } => {
                 self.stand_in(at, (node, *incarnation, *term), *away_ms, changes)
             }
             Command::HandOver { by, items } => self.hand_over(at, *by, items, changes),
             Command::Create { by, items } => self.create(at, *by, items, changes),
-            Command::Commit { by, items } => self.commit(at, *by, items, changes),
+            Command::Commit { by, items } => self.commit(at, *by, items, voters, changes),
             Command::Restart { by, actor, epoch, gives_up } => {
                 self.restart(at, *by, (actor, *epoch), *gives_up, changes)
             }
@@ -111,6 +125,12 @@ impl State {
             Command::DeleteValues { values } => Ok(self.delete_values(values, changes)),
             Command::SealValue { value } => Ok(self.seal_value(at, value, changes)),
         };
+        if let Some(before) = members_before {
+            // A failover is reported after its cause.
+            let is_failover = |event: &Event| matches!(event, Event::TakenOver { .. });
+            let end = changes.events.iter().position(is_failover).unwrap_or(changes.events.len());
+            changes.events.splice(end..end, member_events(&before, &self.members));
+        }
         result.unwrap_or_else(Response::Refused)
     }
 
@@ -180,16 +200,9 @@ impl State {
         }
         self.come_home(&node, at, changes);
         if let Some(retired) = &old {
-            self.extension.draining.remove(&retired.incarnation);
+            self.forget_departure(retired.incarnation);
         }
         self.offer_declined(at, changes);
-        changes.events.push(match old {
-            Some(m) if m.standing != Standing::Left && !m.is_unclaimed_seat() => {
-                let fresh_disk = m.raft_id != raft_id;
-                Event::PeerReplaced { node, old: m.incarnation, new: incarnation, fresh_disk, silent_ms }
-            }
-            _ => Event::PeerUp { node, incarnation },
-        });
         Ok(Response::Admitted(Admission { incarnation, raft_id }))
     }
 
@@ -231,12 +244,12 @@ impl State {
         }
     }
 
+    /// Marks a member as down after this silence, or as up if there is none.
     fn mark(
         &mut self,
         at: At,
         (node, incarnation, term): (&NodeId, Incarnation, u64),
-        (from, to): (Standing, Standing),
-        event: Event,
+        silent_ms: Option<u64>,
         changes: &mut Changes,
     ) -> Result<Response, CommandRefused> {
         if term != at.term {
@@ -244,17 +257,20 @@ impl State {
         }
         let member = self.members.get_mut(node).filter(|m| m.incarnation == incarnation);
         let member = member.ok_or(CommandRefused::NoSuchMember)?;
+        let (from, to) = match silent_ms {
+            Some(_) => (Standing::Up, Standing::Down),
+            None => (Standing::Down, Standing::Up),
+        };
         if member.standing == from {
             member.standing = to;
-            if let Event::PeerDown { silent_ms, .. } = &event {
-                member.silent_ms = *silent_ms;
+            if let Some(silent_ms) = silent_ms {
+                member.silent_ms = silent_ms;
                 // It runs nothing before it has applied that it is up again, and so this.
                 let ended =
                     self.actors.run_by(incarnation).filter(PackedEntry::stopping).map(|a| a.id()).collect();
                 self.remove_actors(ended, changes);
             }
             changes.members = true;
-            changes.events.push(event);
             match to {
                 Standing::Up => self.come_home(node, at, changes),
                 _ => self.take_over(node, 0, at, changes),
@@ -293,72 +309,6 @@ impl State {
             });
         }
         Ok(Response::Items(answers))
-    }
-
-    fn commit(
-        &mut self,
-        at: At,
-        by: Incarnation,
-        items: &[Commit],
-        changes: &mut Changes,
-    ) -> Result<Response, CommandRefused> {
-        let (_, host) = self.member_of(by).ok_or(CommandRefused::NewerIncarnation)?;
-        let host = CommittingHost {
-            by,
-            own_disk: host.raft_id,
-            current: self.members.values().map(|m| m.raft_id).collect(),
-            living: Living::of(self),
-            is_alone: self.is_alone(by),
-        };
-        let many = items.len().min(MAX_BATCH_ITEMS);
-        let mut answers = Vec::with_capacity(many);
-        changes.saved.reserve(many);
-        for some in items.chunks(LINES_AT_ONCE) {
-            let places = self.actors.find(some.iter().map(|item| &item.actor));
-            for (item, place) in some.iter().zip(places) {
-                answers.push(self.commit_one(at, &host, (item, place), changes));
-            }
-        }
-        Ok(Response::Items(answers))
-    }
-
-    fn commit_one(
-        &mut self,
-        at: At,
-        host: &CommittingHost,
-        (Commit { actor, epoch, checkpoint, required }, place): (&Commit, NameHash),
-        changes: &mut Changes,
-    ) -> Result<Epoch, CommandRefused> {
-        let (epoch, mut checkpoint) = (*epoch, checkpoint.clone());
-        // Nobody else may be living for a moment: a majority of processes is up, not yet admitted again. What would be
-        // acknowledged then must survive this disk all the same.
-        let required = (*required).max(u8::from(!host.is_alone).min(checkpoint.copies));
-        // A copy on a disk that was retired while this entry was under way does not count.
-        checkpoint.holders.retain(|disk| host.current.contains(&disk));
-        let others = checkpoint.holders.iter().filter(|disk| *disk != host.own_disk).count();
-        // One that nobody holds could not even be called lost.
-        let enough = others >= usize::from(required) || made(Mistake::TooFewCopiesAccepted);
-        let enough = enough && !checkpoint.holders.is_empty();
-        changes.thinned |= match actor.kind() == VALUE_KIND && self.keeps_values_on_disk() {
-            true => !host.living.have_enough_for_value(checkpoint.copies, checkpoint.holders.iter()),
-            false => !host.living.have_enough(Some(host.by), checkpoint.copies, checkpoint.holders.iter()),
-        };
-        let committed = self.actors.save(place, (epoch, &checkpoint), at.index, |line| {
-            may_commit(&line, host.by, epoch, &checkpoint, enough)
-        });
-        let committed = committed.unwrap_or(Err(CommandRefused::NoSuchActor));
-        let answer = committed.as_ref().map(|_| epoch).map_err(|refused| *refused);
-        match committed {
-            Ok(Some(Replaced { checkpoint: Some(before), was_lost: false })) => {
-                changes.saved.push(SavedActor { actor: actor.clone(), before, now: (epoch, checkpoint) });
-            }
-            // Its first one, one again, or none: somebody may have to act.
-            _ => drop(changes.actors.insert(actor.clone())),
-        }
-        if answer.is_ok() {
-            self.detach_value(actor, changes);
-        }
-        answer
     }
 
     fn restart(
@@ -509,50 +459,6 @@ impl State {
         }
         Ok(Response::Done)
     }
-}
-
-/// Who commits, and what counts for all that it commits at once.
-struct CommittingHost {
-    by: Incarnation,
-    own_disk: RaftId,
-    /// Of all members.
-    current: BTreeSet<RaftId>,
-    living: Living,
-    is_alone: bool,
-}
-
-/// What a checkpoint replaces.
-struct Replaced {
-    checkpoint: Option<(Epoch, Checkpoint)>,
-    was_lost: bool,
-}
-
-/// Invariants 4 and 5: only the present activation commits, and only forward. Nothing if it is committed already.
-fn may_commit(
-    actor: &PackedEntry<'_>,
-    by: Incarnation,
-    epoch: Epoch,
-    checkpoint: &Checkpoint,
-    enough: bool,
-) -> Result<Option<Replaced>, CommandRefused> {
-    let is_writer = actor.host == Some(by) || actor.is_value();
-    if (!is_writer || actor.epoch != epoch) && !made(Mistake::EpochUnchecked) {
-        return Err(CommandRefused::StaleEpoch);
-    }
-    let before = actor.checkpoint();
-    if let Some((written, newest)) = &before {
-        let same = *written == epoch && newest.seq == checkpoint.seq;
-        if same && newest.digest == checkpoint.digest {
-            return Ok(None); // the same proposal again, after an unknown outcome
-        }
-        if (*written, newest.seq) >= (epoch, checkpoint.seq) {
-            return Err(CommandRefused::OldSeq);
-        }
-    }
-    if !enough {
-        return Err(CommandRefused::TooFewCopies);
-    }
-    Ok(Some(Replaced { checkpoint: before, was_lost: actor.lost() }))
 }
 
 impl ActorRecord {

@@ -7,7 +7,8 @@ use crate::id::{ActorId, ClusterId, Epoch, Incarnation, NodeId, RaftId};
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::apply::{At, Changes};
 use crate::protocol::command::{
-    Activation, Admit, Checkpoint, ClusterSettings, Command, Commit, Create, HandOver, HeldCopy, Response,
+    Activation, Admit, Checkpoint, ClusterSettings, Command, Commit, Create, HandOver, HeldCopy, Intent,
+    Response,
 };
 use crate::protocol::copies::Living;
 use crate::protocol::disk_set::Disks;
@@ -216,6 +217,9 @@ impl Author {
                 Command::DeleteValues { values: vec![value] }
             };
         }
+        if level >= Level::MAJORITIES && self.rng.chance(1) {
+            return Command::PlanVoters { voters: self.disks(state, at).iter().collect() };
+        }
         if level >= Level::SAVEPOINTS && self.rng.chance(5) {
             return self.savepoint(term, at);
         }
@@ -235,7 +239,8 @@ impl Author {
             }
             20..22 => {
                 let (node, incarnation) = self.life(state, at);
-                Command::Leave { node, incarnation }
+                let intents = [None, Some(Intent::Restart), Some(Intent::Removal), Some(Intent::Suspension)];
+                state.departure(node, incarnation, intents[(at % 4) as usize])
             }
             22..34 => {
                 // Five nonces would soon all be spent.
@@ -427,6 +432,15 @@ fn thin(state: &State) -> BTreeSet<ActorId> {
     state.actors.iter().filter(|line| !living.are_enough(line)).map(|line| line.id()).collect()
 }
 
+/// Whether an event reports what was true before, or the loss of an actor that the same entry has stopped.
+fn is_moot(before: &State, after: &State, event: &Event) -> bool {
+    match event {
+        Event::ActorFailed { actor } => before.actors.line(actor).is_some_and(|line| line.failed()),
+        Event::ActorLost { actor } => after.actors.line(actor).is_none(),
+        _ => false,
+    }
+}
+
 fn after_snapshot(state: &State) -> State {
     crate::msgpack::from_slice(&rmp_serde::to_vec(state).unwrap()).unwrap()
 }
@@ -472,6 +486,25 @@ fn random_logs_lead_every_peer_to_the_same_state_also_from_a_snapshot() {
                 said.4 || one.members == before.members,
                 "seed {seed}, entry {i}: members changed unseen"
             );
+            let is_derived = |event: &&Event| {
+                !matches!(
+                    event,
+                    Event::TakenOver { .. } | Event::HandedOver { .. } | Event::CopiesRepaired { .. }
+                )
+            };
+            let derived = one.events_since(&before);
+            assert!(
+                derived.iter().all(|event| said.1.contains(event)),
+                "seed {seed}, entry {i}: {derived:?}"
+            );
+            assert!(
+                said.1
+                    .iter()
+                    .filter(is_derived)
+                    .all(|event| derived.contains(event) || is_moot(&before, &one, event)),
+                "seed {seed}, entry {i}: a snapshot would skip one of {:?}",
+                said.1
+            );
             let thin_now = (!said.5).then(|| thin(&one));
             let thin_then = std::mem::replace(&mut thin_before, thin_now);
             assert!(
@@ -504,6 +537,8 @@ fn random_logs_lead_every_peer_to_the_same_state_also_from_a_snapshot() {
         "DropSpareHolders",
         "DeleteValues",
         "SealValue",
+        "Depart",
+        "PlanVoters",
     ] {
         assert!(done.remove(rare) >= Some(10), "too few of {rare} have changed the state");
     }

@@ -84,6 +84,21 @@ pub enum Command {
     DeleteValues { values: Vec<ActorId> },
     /// Makes the log refuse further versions of a value.
     SealValue { value: ActorId },
+    /// Like `Leave`, for a member that says what its departure is for.
+    Depart { node: NodeId, incarnation: Incarnation, intent: Intent },
+    /// The leader is going to make these disks the voters. An empty set withdraws the plan.
+    PlanVoters { voters: BTreeSet<RaftId> },
+}
+
+/// What a member's departure is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Intent {
+    /// It is expected to return with its disk, so it keeps its vote like a member that is down.
+    Restart,
+    /// Its machine may be removed, so neither its actors nor a change of voters wait for it.
+    Removal,
+    /// All members may be stopping in turn. It does not leave, but goes down, and keeps its vote until it returns.
+    Suspension,
 }
 
 impl fmt::Display for Command {
@@ -120,6 +135,8 @@ impl fmt::Display for Command {
             Command::DropSpareHolders { items } => write!(f, "drop {} spare holders", items.len()),
             Command::DeleteValues { values } => write!(f, "delete {} values", values.len()),
             Command::SealValue { value } => write!(f, "seal {value}"),
+            Command::Depart { node, intent, .. } => write!(f, "{node} leaves ({intent:?})"),
+            Command::PlanVoters { voters } => write!(f, "plan {} voters", voters.len()),
         }
     }
 }
@@ -137,7 +154,7 @@ impl Command {
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
             C::Found { .. } | C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
             C::TakeOver { .. } | C::HandOver { .. } | C::AddHolders { .. } | C::DropHolders { .. } => true,
-            C::DropSpareHolders { .. } => true,
+            C::DropSpareHolders { .. } | C::Depart { .. } | C::PlanVoters { .. } => true,
             C::Forget { .. } | C::Drain { .. } | C::Decline { .. } | C::Assign { .. } => true,
         }
     }
@@ -147,7 +164,7 @@ impl Command {
         use Command as C;
         match self {
             C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
-            C::TakeOver { .. } | C::Forget { .. } => true,
+            C::TakeOver { .. } | C::Forget { .. } | C::Depart { .. } => true,
             C::Found { .. } | C::Create { .. } | C::Commit { .. } | C::Restart { .. } | C::Revive { .. } => {
                 false
             }
@@ -155,7 +172,7 @@ impl Command {
             C::Raise { to } => *to == Level::LARGE_DATA,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::HandOver { .. } => false,
             C::AddHolders { .. } | C::DropHolders { .. } | C::Drain { .. } => false,
-            C::DropSpareHolders { .. } => false,
+            C::DropSpareHolders { .. } | C::PlanVoters { .. } => false,
             C::Decline { .. } | C::Assign { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
             C::DeleteValues { .. } | C::SealValue { .. } => false,
@@ -168,7 +185,7 @@ impl Command {
         use Command as C;
         match self {
             C::Commit { .. } | C::AddHolders { .. } | C::DropHolders { .. } => false,
-            C::DropSpareHolders { .. } => false,
+            C::DropSpareHolders { .. } | C::PlanVoters { .. } => false,
             C::OpenSession { .. } | C::CloseSessions { .. } => false,
             C::Raise { to } => *to == Level::LARGE_DATA,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,
@@ -177,6 +194,7 @@ impl Command {
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
             C::Found { .. } | C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
             C::TakeOver { .. } | C::HandOver { .. } | C::Create { .. } | C::Restart { .. } => true,
+            C::Depart { .. } => true,
             C::Revive { .. } | C::Stop { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => true,
             C::Forget { .. } | C::Drain { .. } | C::Decline { .. } | C::Assign { .. } => true,
         }
@@ -246,7 +264,7 @@ pub struct Commit {
     pub epoch: Epoch,
     pub checkpoint: Checkpoint,
     /// How many holders other than the host's own disk it must have. At least one, whatever stands here, where the
-    /// cluster has other members and the kind wants copies at all.
+    /// cluster has other members and the kind wants copies at all, except for majority copies on a sole voter.
     pub required: u8,
 }
 

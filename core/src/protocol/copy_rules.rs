@@ -2,6 +2,7 @@
 //!
 //! - If there are stable members, one of them stores every checkpoint.
 //! - A checkpoint with [`MAJORITY`] is stored by at least half of each set of voters, so every majority has a copy.
+//!   That includes the voters that the leader has planned.
 //!
 //! Like the number of copies, each rule is satisfied by all available disks if there are too few of them.
 
@@ -9,7 +10,6 @@ use std::collections::BTreeSet;
 
 use crate::id::{ActorId, NodeId, RaftId};
 use crate::protocol::apply::Changes;
-use crate::protocol::command::Commit;
 use crate::protocol::level::Level;
 use crate::protocol::placement::{Candidate, HolderRanking};
 use crate::protocol::state::{Member, Standing, State};
@@ -31,7 +31,7 @@ pub fn count(copies: u8) -> usize {
 }
 
 /// Some available disks, and how many of them must have a copy.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct DiskQuota {
     disks: BTreeSet<RaftId>,
     wanted: usize,
@@ -45,7 +45,7 @@ impl DiskQuota {
 }
 
 /// The rules for one state of the cluster.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CopyRules {
     voters: Vec<DiskQuota>,
     stable: Option<DiskQuota>,
@@ -72,8 +72,10 @@ impl CopyRules {
             wanted: set.len().div_ceil(2),
         };
         let stable = disks(&Member::is_stable);
+        let planned = Some(&state.extension.planned_voters)
+            .filter(|planned| !planned.is_empty() && !voters.is_empty() && !voters.contains(planned));
         Self {
-            voters: voters.iter().map(half).collect(),
+            voters: voters.iter().chain(planned).map(half).collect(),
             stable: (!stable.is_empty()).then_some(DiskQuota { disks: stable, wanted: 1 }),
         }
     }
@@ -123,22 +125,23 @@ impl CopyRules {
     }
 }
 
-/// Whether a commit leaves a checkpoint on too few voters: its host may have chosen them before they changed.
-pub fn misses_voters(
-    state: &State,
-    items: &[Commit],
-    voters: impl FnOnce() -> Vec<BTreeSet<RaftId>>,
-) -> bool {
-    let mut checkpoints =
-        items.iter().map(|item| &item.checkpoint).filter(|c| c.copies == MAJORITY).peekable();
-    if checkpoints.peek().is_none() {
-        return false;
-    }
-    let rules = CopyRules::of(state, &voters());
-    checkpoints.any(|checkpoint| rules.shortfall(MAJORITY, checkpoint.holders.iter()) > 0)
-}
-
 impl State {
+    /// Whether the log depends on this disk alone, so that majority copies need no other.
+    pub fn is_sole_voter(&self, disk: RaftId, voters: &[BTreeSet<RaftId>]) -> bool {
+        let is_sole = |set: &BTreeSet<RaftId>| set.iter().eq([&disk]);
+        self.extension.level >= Level::MAJORITIES && !voters.is_empty() && voters.iter().all(is_sole)
+    }
+
+    /// Whether too many voters are down for majority copies. The log still commits then if restarted voters take part
+    /// in consensus before they are admitted, so the wait for them is short.
+    pub fn awaits_voters(&self, voters: &[BTreeSet<RaftId>]) -> bool {
+        let is_short = |set: &BTreeSet<RaftId>| {
+            let present = |m: &&Member| m.standing != Standing::Down && set.contains(&m.raft_id);
+            self.members.values().filter(present).count() < set.len().div_ceil(2)
+        };
+        self.extension.level >= Level::MAJORITIES && voters.iter().any(is_short)
+    }
+
     /// Below [`Level::GUARANTEES`], [`MAJORITY`] is an ordinary number. Such checkpoints must not get fewer copies.
     pub(super) fn convert_copy_counts(&mut self, changes: &mut Changes) {
         if self.extension.level != Level::GUARANTEES {

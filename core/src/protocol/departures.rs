@@ -6,13 +6,12 @@ use crate::NodeIdExt;
 use crate::canary::{Mistake, made};
 use crate::id::{ActorId, Epoch, Incarnation, NodeId, RaftId};
 use crate::protocol::apply::{At, Changes};
-use crate::protocol::command::{CommandRefused, Response};
+use crate::protocol::command::{Command, CommandRefused, Intent, Response};
 use crate::protocol::entry_summary::{Holders, ShortNodeId, Summary};
-use crate::protocol::event::Event;
 use crate::protocol::failover::FailoverTargets;
 use crate::protocol::level::Level;
 use crate::protocol::packed_entry::PackedEntry;
-use crate::protocol::state::{Standing, State};
+use crate::protocol::state::{Member, Standing, State};
 use crate::util::collections::{CollectMap, VecMap};
 
 /// What becomes of an actor whose home or host is forgotten.
@@ -40,7 +39,26 @@ impl State {
         living.next().filter(|first| living.next().is_none() && !self.is_alone(*first))
     }
 
-    /// See [`Command::Drain`](super::command::Command::Drain).
+    /// The command by which a member leaves. Its intent is recorded if the cluster's level permits that.
+    pub fn departure(&self, node: NodeId, incarnation: Incarnation, intent: Option<Intent>) -> Command {
+        match intent.filter(|_| self.extension.level >= Level::MAJORITIES) {
+            Some(intent) => Command::Depart { node, incarnation, intent },
+            None => Command::Leave { node, incarnation },
+        }
+    }
+
+    /// What a member has said about its departure. See [`absences`](super::absences) for the effect on its vote.
+    pub fn intent(&self, member: &Member) -> Option<Intent> {
+        self.extension.intents.get(&member.incarnation).copied()
+    }
+
+    /// Drops what is recorded about the departure of a process that is no longer in the member table.
+    pub(super) fn forget_departure(&mut self, process: Incarnation) {
+        self.extension.draining.remove(&process);
+        self.extension.intents.remove(&process);
+    }
+
+    /// See [`Command::Drain`].
     pub(super) fn drain(
         &mut self,
         node: &NodeId,
@@ -53,12 +71,13 @@ impl State {
         Ok(Response::Done)
     }
 
-    /// See [`Command::Leave`](super::command::Command::Leave).
+    /// See [`Command::Leave`].
     pub(super) fn leave(
         &mut self,
         at: At,
         node: &NodeId,
         incarnation: Incarnation,
+        intent: Option<Intent>,
         changes: &mut Changes,
     ) -> Result<Response, CommandRefused> {
         let member = self.members.get_mut(node).filter(|m| m.incarnation == incarnation);
@@ -66,9 +85,12 @@ impl State {
         if member.standing == Standing::Left {
             return Ok(Response::Done);
         }
+        self.extension.intents.extend(intent.map(|intent| (incarnation, intent)));
+        if intent == Some(Intent::Suspension) {
+            return Ok(Response::Done);
+        }
         member.standing = Standing::Left;
         changes.members = true;
-        changes.events.push(Event::PeerLeft { node: node.clone() });
         let ends = |a: &PackedEntry<'_>| a.is_unborn() || a.stopping();
         let ended = self.actors.run_by(incarnation).filter(ends).map(|a| a.id()).collect();
         self.remove_actors(ended, changes);
@@ -90,7 +112,7 @@ impl State {
         Ok(Response::Done)
     }
 
-    /// See [`Command::Forget`](super::command::Command::Forget).
+    /// See [`Command::Forget`].
     pub(super) fn forget(
         &mut self,
         at: At,
@@ -124,10 +146,9 @@ impl State {
         for (node, disk) in gone {
             self.strike(disk, changes);
             if let Some(member) = self.members.remove(&node) {
-                self.extension.draining.remove(&member.incarnation);
+                self.forget_departure(member.incarnation);
             }
             changes.members = true;
-            changes.events.push(Event::PeerForgotten { node });
         }
         Ok(Response::Done)
     }

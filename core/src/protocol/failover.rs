@@ -123,6 +123,11 @@ impl State {
         if self.is_homeless(actor, Some(node)) { Some(0) } else { actor.stand_in_ms }
     }
 
+    /// Whether an actor that ran on an absent node stays there until that node returns.
+    pub fn waits_for(&self, actor: &ActorId, node: &NodeId) -> bool {
+        self.actors.line(actor).is_some_and(|line| self.stands_in_after(&line, node).is_none())
+    }
+
     /// After how many milliseconds away, at the earliest, others may take over one of a node's actors that nobody
     /// has taken over yet.
     #[cfg(any(test, feature = "testing"))]

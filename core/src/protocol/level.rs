@@ -18,6 +18,9 @@
 //!   can stop its own actor. A late report of a missing copy cannot remove the last holder.
 //! - Level 7: a job's values have no host, and are read from disk. Savepoints share packs. A leader may
 //!   compress the entries that it sends. A new eager actor numbers its messages separately for each receiver.
+//! - Level 8: a member says whether it restarts, is drained or is suspended, and the actors of a drained member fail
+//!   over. Copies are placed for planned voters too. A checkpoint with majority copies needs no second disk if its own
+//!   is the only voter, and is refused while more than half of the voters are down.
 
 use serde::{Deserialize, Serialize};
 
@@ -46,8 +49,10 @@ impl Level {
     pub const PRECONDITIONS: Self = Self(6);
     /// The first one at which values stay on disk, and savepoints are incremental.
     pub const LARGE_DATA: Self = Self(7);
+    /// The first one at which a restarting member keeps its vote, and copies precede a change of voters.
+    pub const MAJORITIES: Self = Self(8);
     /// The highest that this program knows.
-    pub const NEWEST: Self = Self::LARGE_DATA;
+    pub const NEWEST: Self = Self::MAJORITIES;
 
     pub fn number(self) -> u64 {
         self.0
@@ -81,9 +86,9 @@ mod tests {
     #[test]
     fn a_level_that_this_program_does_not_know_is_not_read() {
         let read = |level: u64| crate::msgpack::from_slice::<Level>(&rmp_serde::to_vec(&level).unwrap());
-        assert_eq!(read(7).unwrap(), Level::NEWEST);
-        let why = read(8).unwrap_err().to_string();
-        assert!(why.contains("uses level 8, but this program supports only up to 7"), "{why}");
+        assert_eq!(read(8).unwrap(), Level::NEWEST);
+        let why = read(9).unwrap_err().to_string();
+        assert!(why.contains("uses level 9, but this program supports only up to 8"), "{why}");
         assert!(why.contains(&format!("(standin {RELEASE})")), "{why}");
         assert_eq!(Level::default().next(), Some(Level::DEPARTURES));
         assert_eq!(Level::NEWEST.next(), None);

@@ -3,13 +3,16 @@
 //! Nothing here does I/O, reads a clock, draws a random number or iterates a hash map, so that each
 //! rule can be tested in virtual time and every peer that applies the same log reaches the same state.
 
+pub mod absences;
 pub mod actor_table;
 pub mod actor_watch;
 pub mod apply;
 pub mod apply_times;
+pub mod call_order;
 pub mod charter;
 mod client_sessions;
 pub mod command;
+mod commits;
 pub mod constants;
 pub mod copies;
 pub mod copy_rules;
@@ -18,6 +21,7 @@ mod departures;
 pub mod disk_set;
 mod entry_summary;
 pub mod event;
+mod event_diff;
 mod event_text;
 pub mod failover;
 pub mod failover_delay;

@@ -3,6 +3,7 @@
 use crate::canary::{Mistake, made};
 use crate::id::{ActorId, Epoch, Incarnation, NodeId};
 use crate::protocol::apply::{At, Changes};
+use crate::protocol::command::Intent;
 use crate::protocol::command::{Activation, CommandRefused, Response};
 use crate::protocol::failover::FailoverTargets;
 use crate::protocol::level::Level;
@@ -10,12 +11,15 @@ use crate::protocol::packed_entry::PackedEntry;
 use crate::protocol::state::{Standing, State};
 
 impl State {
-    /// Whether an actor waits for nobody: its home has left, and it does not run there.
+    /// Whether an actor waits for nobody: its home or host was drained, or its home has left while it ran elsewhere.
     pub(super) fn is_homeless(&self, actor: &PackedEntry<'_>, host: Option<&NodeId>) -> bool {
-        self.extension.level >= Level::DEPARTURES
-            && !made(Mistake::OrphanWaitsForHome)
+        let home = self.members.get(actor.home);
+        let is_orphan = self.extension.level >= Level::DEPARTURES
             && host.is_none_or(|host| actor.home != host.as_str())
-            && self.members.get(actor.home).is_none_or(|home| home.standing == Standing::Left)
+            && home.is_none_or(|home| home.standing == Standing::Left);
+        let mut members = home.into_iter().chain(host.and_then(|host| self.members.get(host)));
+        let is_drained = members.any(|member| self.intent(member) == Some(Intent::Removal));
+        (is_orphan || is_drained) && !made(Mistake::OrphanWaitsForHome)
     }
 
     /// Whether a living process has an actor.

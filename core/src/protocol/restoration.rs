@@ -42,6 +42,8 @@ impl State {
             self.sessions = Default::default();
         }
         self.extension.draining.clear();
+        self.extension.intents.clear();
+        self.extension.planned_voters.clear();
         self.extension.declined.clear();
         self.restore_actors(is_stored);
         // Two members must not differ in letter case alone.

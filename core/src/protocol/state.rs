@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use crate::id::{ActorId, ClusterId, Epoch, Incarnation, NodeId, RaftId};
 pub use crate::protocol::actor_table::ActorTable;
 pub use crate::protocol::client_sessions::ClientSessions;
-use crate::protocol::command::{Checkpoint, ClusterSettings};
+use crate::protocol::command::{Checkpoint, ClusterSettings, Intent};
 pub use crate::protocol::lease::Standing;
 use crate::protocol::level::Level;
 use crate::protocol::savepoint::SavepointState;
@@ -49,6 +49,12 @@ extension! {
         pub oldest_program: u64,
         /// From level 5 on.
         pub savepoints: SavepointState,
+        /// From level 8 on: why members have left, if they said so.
+        pub intents: BTreeMap<Incarnation, Intent>,
+        /// From level 8 on: the voters that the leader is preparing, or an empty set.
+        pub planned_voters: BTreeSet<RaftId>,
+        /// The log index at which they were planned.
+        pub planned_at: u64,
     }
 }
 
@@ -175,6 +181,11 @@ impl Member {
     /// Its process.
     pub fn last_run(&self) -> LastRun {
         LastRun { incarnation: self.incarnation, nonce: self.nonce }
+    }
+
+    /// Whether it takes part in jobs.
+    pub fn is_worker(&self) -> bool {
+        self.kinds.contains("standin.scheduler")
     }
 
     /// The failure domain that this peer declared, if any.

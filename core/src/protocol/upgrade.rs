@@ -97,6 +97,7 @@ impl Command {
                 Some(Level::PRECONDITIONS)
             }
             C::DeleteValues { .. } | C::SealValue { .. } => Some(Level::LARGE_DATA),
+            C::Depart { .. } | C::PlanVoters { .. } => Some(Level::MAJORITIES),
         }
     }
 }
@@ -204,6 +205,9 @@ impl State {
             let why = match member.standing {
                 // It may be on its way back to the old version.
                 Standing::Down => "is down: start it with the new version, or forget it".to_owned(),
+                Standing::Left if gets_log(member.raft_id) && self.intent(member).is_some() => {
+                    "has left with its vote: start it with the new version, or forget it".to_owned()
+                }
                 Standing::Left if gets_log(member.raft_id) => "is still leaving".to_owned(),
                 Standing::Left => {
                     format!("has left with program {}: start it again, or forget it", own.program)

@@ -23,30 +23,14 @@
 //!    stable members a majority.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use crate::canary::{Mistake, made};
 use crate::id::{NodeId, RaftId};
-use crate::limits::DOWN_LONG;
 use crate::protocol::quorum_probe::Voters;
-use crate::protocol::state::State;
 use crate::util::collections::{CollectMap, VecMap};
 
 /// The smallest number of voters that tolerates the loss of one.
 pub const FAULT_TOLERANT_VOTERS: usize = 3;
-
-/// A job's machine that has been down for this long is presumed lost.
-const JOB_DOWN_LONG: Duration = Duration::from_secs(5);
-
-/// After how long a member that is down counts as [`VoterHealth::DownLong`].
-///
-/// The machines of a job tend to be lost permanently and in series, so the voters must shrink before the next loss.
-/// Stable members are expected to return. With fewer than three members up, as during a restart of all machines, haste
-/// would gain no fault tolerance and could leave a single voter.
-pub fn down_long_after(state: &State) -> Duration {
-    let workers = state.living().filter(|(_, member)| member.kinds.contains("standin.scheduler")).count();
-    if workers >= FAULT_TOLERANT_VOTERS && !state.has_stable_member() { JOB_DOWN_LONG } else { DOWN_LONG }
-}
 
 /// How a member is, as far as votes are concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,13 +40,23 @@ pub enum VoterHealth {
     /// It is `Up`, and has not shown that it works since the members last changed: it may have died just now, or its
     /// disk may be spoiled, and the process end in a moment.
     Coming,
-    /// It is `Down`, and may be back soon.
+    /// It is `Down` or has left, and may be back soon.
     Down,
-    /// It has been `Down` for so long that a learner should vote in its place.
+    /// It has been absent for so long that a learner should vote in its place.
+    Replaceable,
+    /// It has been absent for so long that the voters may shrink. [`absences`](super::absences) has the times.
     DownLong,
 }
 
-/// One member that has not left.
+const ABSENT: [VoterHealth; 3] = [VoterHealth::Down, VoterHealth::Replaceable, VoterHealth::DownLong];
+
+impl VoterHealth {
+    fn is_replaceable(self) -> bool {
+        matches!(self, Self::Replaceable | Self::DownLong)
+    }
+}
+
+/// One member that has not left, or that has left with its vote.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VotingMember {
     /// Its current disk.
@@ -111,7 +105,7 @@ pub enum VoterStep {
 /// What [`desired`] looks at.
 #[derive(Debug, Clone, Copy)]
 pub struct Situation<'a> {
-    /// All members that have not left.
+    /// All members that may vote.
     pub members: &'a VecMap<NodeId, VotingMember>,
     /// The configuration in effect.
     pub config: &'a Config,
@@ -176,6 +170,38 @@ pub fn desired_with_stable(situation: Situation<'_>, stable: &BTreeSet<RaftId>) 
     plan.stray_learner().map_or(VoterStep::Nothing, VoterStep::RemoveLearner)
 }
 
+/// The voters after a step, if the step should wait until every majority of them has the majority copies.
+///
+/// A change that reacts to a loss or a departure does not wait. Those copies are missing with or without the change,
+/// and the cluster would only tolerate fewer failures in the meantime.
+pub fn awaiting_copies(situation: Situation<'_>, step: &VoterStep) -> Option<BTreeSet<RaftId>> {
+    let ([voters], VoterStep::Swap { add, remove }) = (situation.config.voters.as_slice(), step) else {
+        return None;
+    };
+    let plan = VoterPlan::new(situation, voters);
+    let are_living = |disks: &BTreeSet<RaftId>| disks.iter().all(|id| plan.is_living(*id));
+    let has_time = are_living(remove) && (are_living(voters) || plan.spare(voters) > Some(0));
+    has_time.then(|| voters.difference(remove).chain(add).copied().collect())
+}
+
+/// The step by which a leader that has left passes its role to a voter that works.
+pub fn successor(situation: Situation<'_>) -> VoterStep {
+    let votes = |id: &RaftId| situation.config.voters.iter().all(|voters| voters.contains(id));
+    let working = situation.members.values().filter(|member| member.health == VoterHealth::Up);
+    working.map(|member| member.raft_id).find(votes).map_or(VoterStep::Nothing, VoterStep::HandOver)
+}
+
+/// The absent voters that keep their votes in this step, and whose processes the others do not need.
+pub fn dispensable(situation: Situation<'_>, step: &VoterStep) -> BTreeSet<RaftId> {
+    let [voters] = situation.config.voters.as_slice() else { return BTreeSet::new() };
+    let plan = VoterPlan::new(situation, voters);
+    let is_absent = |id: &RaftId| plan.disks.contains_key(id) && !plan.is_living(*id);
+    let stays = |id: &RaftId| !matches!(step, VoterStep::Swap { remove, .. } if remove.contains(id));
+    let others_work = plan.has_working_majority(voters);
+    let is_dispensable = |id: &RaftId| others_work && is_absent(id) && stays(id) && *id != situation.leader;
+    voters.iter().copied().filter(is_dispensable).collect()
+}
+
 /// The voters to be, while they are worked out.
 #[derive(Debug, Clone)]
 struct VoterPlan<'a> {
@@ -191,9 +217,7 @@ impl<'a> VoterPlan<'a> {
     }
 
     fn is_living(&self, id: RaftId) -> bool {
-        self.disks
-            .get(&id)
-            .is_some_and(|member| matches!(member.health, VoterHealth::Up | VoterHealth::Coming))
+        self.disks.get(&id).is_some_and(|member| !ABSENT.contains(&member.health))
     }
 
     /// Whether a majority of `voters` does not only live: a change that is begun cannot be taken back.
@@ -267,7 +291,7 @@ impl<'a> VoterPlan<'a> {
         if unchanged == self.voters {
             return Some(unchanged);
         }
-        self.stable_voters(stable, &[VoterHealth::DownLong, VoterHealth::Down])
+        self.stable_voters(stable, &ABSENT)
     }
 
     /// The stable members that should vote, except those with an `excluded` health, and a tie-breaker if one is needed.
@@ -315,7 +339,7 @@ impl<'a> VoterPlan<'a> {
     }
 
     fn is_awaited(&self, new: &VotingMember) -> bool {
-        new.health != VoterHealth::DownLong && !self.voters.contains(&new.raft_id)
+        !new.health.is_replaceable() && !self.voters.contains(&new.raft_id)
     }
 
     /// Too many: the gone go first, then the down, then those of the fullest zone.
@@ -362,7 +386,7 @@ impl<'a> VoterPlan<'a> {
             .disks
             .iter()
             .map(|(id, member)| (*id, *member))
-            .filter(|(id, member)| member.health == VoterHealth::DownLong && self.voters.contains(id))
+            .filter(|(id, member)| member.health.is_replaceable() && self.voters.contains(id))
             .collect();
         for (id, member) in down {
             let Some(better) = self.best_ready(Some(member)) else { return };
@@ -405,7 +429,7 @@ impl<'a> VoterPlan<'a> {
             self.voters.iter().copied().filter(|id| !is(id, healths)).collect()
         };
         let without_long_down = without(&[VoterHealth::DownLong]);
-        let without_down = without(&[VoterHealth::DownLong, VoterHealth::Down]);
+        let without_down = without(&ABSENT);
         if self.spare(&without_long_down) > self.spare(&self.voters) {
             self.voters = without_long_down;
         } else if self.spare(&self.voters).is_none() && self.situation.is_followed && self.dismisses() {

@@ -18,6 +18,8 @@ pub enum BlockerKind {
     Disk,
     /// A member that is up cannot be reached.
     Link,
+    /// An actor's checkpoints keep failing, so a failure would undo its changes since the last one.
+    Checkpoint,
     /// No copy of an actor's state is available.
     LostActor,
     /// An actor does not run: it waits for a machine, cannot be restored, or has panicked too often.

@@ -25,6 +25,8 @@ pub struct ProcessView {
     pub presence: Presence,
     pub votes: bool,
     pub program: u64,
+    /// Whether it takes part in jobs. Other members only vote, store copies and run actors.
+    pub is_worker: bool,
     /// Whether the cluster keeps its majority and all its data if this machine is lost now.
     pub is_expendable: bool,
 }
@@ -50,6 +52,11 @@ impl MemberViews {
             None if process.0 > self.index => Presence::Up,
             None => Presence::Gone,
         }
+    }
+
+    /// The processes that take part in the job. Only they belong to a run.
+    pub(super) fn workers(&self) -> impl Iterator<Item = &Incarnation> {
+        self.processes.iter().filter(|(_, known)| known.is_worker).map(|(process, _)| process)
     }
 
     pub(super) fn is_up(&self, process: Incarnation) -> bool {

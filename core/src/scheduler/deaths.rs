@@ -79,7 +79,7 @@ impl Scheduler {
                     worker: Worker { node: holder.node.clone(), incarnation: process },
                     program: holder.program,
                     load: loads.get(&process).copied().unwrap_or_default(),
-                    is_outage: !has_survivor && step.cluster.processes.len() > 1,
+                    is_outage: !has_survivor && step.cluster.workers().count() > 1,
                     leaves_one_spare: presence == Presence::Down && step.cluster.spares() == 1,
                     number: self.deaths,
                 };
@@ -106,7 +106,7 @@ impl Scheduler {
     pub(super) fn has_survivor(&self, index: u64, step: &Step<'_>) -> Option<bool> {
         let cluster = step.cluster;
         let is_survivor = |process: &Incarnation| process.0 <= index && cluster.is_up(*process);
-        let has_one = cluster.processes.keys().any(is_survivor);
+        let has_one = cluster.workers().any(is_survivor);
         // After a restart of the cluster, dead processes count as up until their leases expire.
         let is_certain = !has_one
             || is_survivor(&cluster.host)

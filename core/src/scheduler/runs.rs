@@ -75,7 +75,7 @@ impl Scheduler {
         };
         let waits = stage.extension.retry_wait_ms < millis(UNREACHABLE_WAIT)
             && stage.has_retryable_failures()
-            && cluster.processes.keys().any(may_return)
+            && cluster.workers().any(may_return)
             && self.has_survivor(run_end, step) == Some(false);
         (waits && !made(Mistake::OutdatedFailureAccepted)).then(|| {
             format!(
@@ -105,7 +105,8 @@ impl Scheduler {
     pub fn confirm_failures(&mut self, confirm: &ConfirmFailures, step: &mut Step<'_>) -> bool {
         let is_valid = !self.is_from_ended_run(confirm.process, &confirm.handled);
         // A newer program may still retry them, and then decides the job's outcome.
-        let is_newest = step.cluster.processes.values().all(|other| other.program <= confirm.program);
+        let is_newest =
+            step.cluster.processes.values().all(|other| !other.is_worker || other.program <= confirm.program);
         if is_valid && is_newest {
             confirm.handled.iter().for_each(|key| self.mark_handled(key));
         }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::actor::policy::{FailoverPolicy, Policy};
+use crate::canary::{Mistake, made};
 use crate::protocol::copy_rules;
 
 /// The disks that must store a checkpoint before it counts as durable.
@@ -17,7 +18,8 @@ pub enum Copies {
     /// simultaneous loss of this many machines.
     Count(u8),
     /// At least half of the voters, so that every majority of the voters includes a copy: 6 disks in a cluster of 11.
-    /// There are never fewer copies than with `Count(2)`. Copies are added when the set of voters changes.
+    /// There are never fewer copies than with `Count(2)`, except that a sole voter needs no second disk. This is the
+    /// default.
     Majority,
 }
 
@@ -85,14 +87,15 @@ impl PolicyChoices {
 pub(crate) struct PolicyDefaults {
     /// Set by the program or the operator.
     pub(crate) settings: PolicyChoices,
-    /// The library's choices for a peer that runs a job.
-    pub(crate) of_job: PolicyChoices,
+    /// The library's failover policy for a peer that runs a job.
+    pub(crate) job_failover: Option<FailoverPolicy>,
     /// The copies of a job's values, if they differ from those of actors.
     pub(crate) value_copies: Option<Copies>,
 }
 
 impl PolicyDefaults {
     pub(crate) fn fill(self, chosen: PolicyChoices) -> PolicyChoices {
-        chosen.or(self.settings).or(self.of_job)
+        let copies = if made(Mistake::CopiesOfThreeDisks) { Copies::Count(2) } else { Copies::Majority };
+        chosen.or(self.settings).or(PolicyChoices { copies: Some(copies), failover: self.job_failover })
     }
 }

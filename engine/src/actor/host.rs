@@ -358,6 +358,11 @@ impl Host {
         self.read(id.name()).get(id).filter(|slot| slot.runs()).map(|slot| slot.activation.epoch)
     }
 
+    /// The epoch of the actor's newest activation on this peer, even if that has ended.
+    pub(crate) fn newest_epoch(&self, id: ActorName<'_>) -> Option<Epoch> {
+        self.read(id).get(&id).map(|slot| slot.activation.epoch)
+    }
+
     /// Returns whether that activation or a later one was started on this peer, even if it has ended since.
     pub fn has_begun(&self, id: &ActorId, epoch: Epoch) -> bool {
         self.read(id.name()).get(id).is_some_and(|slot| slot.activation.epoch >= epoch)

@@ -366,7 +366,7 @@ impl Kinds {
     /// The copies of a kind's checkpoints.
     pub(crate) fn copies_of(&self, name: &str) -> Copies {
         let chosen = self.get(name).map_or(self.defaults.fill(PolicyChoices::default()), |kind| kind.chosen);
-        chosen.copies.unwrap_or(Copies::Count(Policy::default().copies))
+        chosen.copies.unwrap_or(Copies::Majority)
     }
 
     /// Registers a kind.

@@ -18,6 +18,7 @@ mod actor_ref;
 mod api;
 pub(crate) mod ask_all;
 pub(crate) mod call_head;
+pub(crate) mod call_stamps;
 mod catch_panic;
 mod checkpoint_tracker;
 mod codec;

@@ -91,10 +91,11 @@ impl FailoverPolicy {
 pub struct Policy {
     /// When checkpoints are taken. The default is one second after a change.
     pub checkpoint: CheckpointPolicy,
-    /// The number of other peers that store a copy of each checkpoint. The default is 2. A cluster with too few peers
-    /// stores fewer copies. If this field is left at 2, [`Builder::default_copies`](crate::Builder::default_copies)
-    /// overrides it. [`KindOf::copies`](super::KindOf::copies) overrides both settings, and also accepts
-    /// [`Copies::Majority`](super::Copies::Majority). In a job, a field that is left at 2 means majority copies.
+    /// The number of other peers that store a copy of each checkpoint. A small cluster stores fewer copies.
+    ///
+    /// The default of 2 selects [`Builder::default_copies`](crate::Builder::default_copies), which is
+    /// [majority copies](super::Copies::Majority) unless it is set. [`KindOf::copies`](super::KindOf::copies) overrides
+    /// both settings, and can ask for exactly two copies.
     pub copies: u8,
     /// When reliable messages are sent. By default they wait for a durable checkpoint.
     pub outbox: Outbox,
@@ -115,7 +116,7 @@ pub struct Policy {
 }
 
 impl Default for Policy {
-    /// Returns the default policy. A checkpoint is taken one second after a change and is copied to two other peers.
+    /// Returns the default policy. A checkpoint is taken one second after a change and is stored on half of the voters.
     /// Reliable messages trigger a checkpoint immediately and wait for it. The actor waits while its home node is
     /// unavailable.
     fn default() -> Self {

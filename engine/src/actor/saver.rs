@@ -61,6 +61,9 @@ pub trait Saver: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Called when a checkpoint fails, and with `None` when the next one has succeeded.
+    fn note_failure(&self, _actor: &ActorId, _epoch: Epoch, _why: Option<&str>) {}
+
     /// Called after a handler has panicked and the backoff has passed. The implementation must obtain a new epoch from
     /// the log, and call [`Host::start`](super::Host::start) with the restored state.
     fn restart(&self, actor: &ActorId, epoch: Epoch, panic: String);

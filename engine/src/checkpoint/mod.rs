@@ -48,7 +48,7 @@ mod value_reads;
 use futures_util::FutureExt;
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, mpsc};
@@ -101,6 +101,7 @@ pub(crate) struct Checkpoints {
     short_copy_arrivals: Mutex<VecMap<RaftId, Instant>>,
     /// On the leader: the disk of each repair order that continues in the background.
     slow_repairs: Mutex<Vec<RaftId>>,
+    restored_copies: AtomicU64,
     /// Which copies on this disk nothing can name any more.
     superseded: Mutex<SupersededCopies>,
     /// Actors of which older copies, or chunks that no copy names, may be on this disk.
@@ -148,6 +149,7 @@ impl Checkpoints {
             silent_holders: Mutex::default(),
             short_copy_arrivals: Mutex::default(),
             slow_repairs: Mutex::default(),
+            restored_copies: AtomicU64::default(),
             superseded: Mutex::default(),
             collectable: Mutex::default(),
             archived: ArchivedCopies::default(),

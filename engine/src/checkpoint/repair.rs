@@ -5,6 +5,7 @@ use futures_util::{FutureExt, StreamExt, future};
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::time::timeout;
 
 use crate::archive::SavepointReader;
@@ -209,6 +210,16 @@ impl Checkpoints {
         self.walk(None).await
     }
 
+    /// How many copies the repairs of this leader have restored.
+    pub(crate) fn restored_copies(&self) -> u64 {
+        self.restored_copies.load(Ordering::Relaxed)
+    }
+
+    /// Whether a long repair order is in flight. Its copies are recorded only at its end.
+    pub(crate) fn has_slow_repair(&self) -> bool {
+        !lock(&self.slow_repairs).is_empty()
+    }
+
     /// Like [`Checkpoints::repair_copies`] after all members have left: completes the copies on the given disks. The
     /// caller cancels it if one of their peers stops.
     pub(crate) async fn repair_final_copies(self: &Arc<Self>, disks: &BTreeSet<RaftId>) -> Walk {
@@ -247,6 +258,7 @@ impl Checkpoints {
             }
             let Some((copies, of)) = rounds.next().await else { break };
             (made, bytes) = (made + copies, bytes - of);
+            self.restored_copies.fetch_add(copies as u64, Ordering::Relaxed);
         }
         if made > 0 {
             crate::info!(copies = made, "restored lost copies");

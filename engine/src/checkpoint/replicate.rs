@@ -158,6 +158,11 @@ impl Destinations {
         earlier.others.iter().any(|candidate| !self.includes(candidate.raft_id))
     }
 
+    /// Whether copies must be on other disks than they had to be earlier.
+    pub(super) fn has_other_rules(&self, earlier: &Self) -> bool {
+        self.complete_rules != earlier.complete_rules
+    }
+
     /// How many copies a checkpoint lacks on particular disks, if these other disks have one.
     pub(super) fn shortfall(&self, order: &SaveOrder, has: &Disks) -> usize {
         self.rules.shortfall(order.copies, has.iter().chain(self.own))

@@ -11,6 +11,7 @@ use crate::checkpoint::content::Content;
 use crate::checkpoint::encoded::EncodedCheckpoint;
 use crate::checkpoint::local_copies::read_copy;
 use crate::checkpoint::manifest::Manifest;
+use crate::checkpoint::replicate::Destinations;
 use crate::checkpoint::space::is_no_space;
 use crate::checkpoint::{Checkpoints, save_deadline};
 use crate::id::{ActorId, Epoch};
@@ -232,10 +233,11 @@ impl Checkpoints {
         let own = batch.iter().map(|order| (&order.key, &order.encoded));
         let replicated = self.replicate(batch, &mut to, vec![Disks::new(); batch.len()]);
         let (stored, (mut holders, mut failure)) = tokio::join!(self.store_here(own), replicated);
-        if failure.is_some()
-            && let Some(now) = self.destinations(place.raft_id).filter(|now| now.lacks_any_of(&to))
-        {
-            // A holder has died. Continue as a new attempt would, without a refused commit and a backoff in between.
+        let is_outdated =
+            |now: &Destinations| (failure.is_some() && now.lacks_any_of(&to)) || now.has_other_rules(&to);
+        if let Some(now) = self.destinations(place.raft_id).filter(is_outdated) {
+            // A holder has died, or the voters have changed. Continue as a new attempt would, without a refused commit
+            // and a backoff in between.
             to = now;
             holders.iter_mut().for_each(|has| has.retain(|disk| to.includes(disk)));
             (holders, failure) = self.replicate(batch, &mut to, holders).await;

@@ -5,22 +5,29 @@ use serde::de::DeserializeOwned;
 use standin_core::ActorIdExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
+use crate::actor::call_stamps::{CallStamps, UnsettledCall, append_stamp};
 use crate::actor::{Message, Mode, append_message};
 use crate::client::peers::{Peers, PortConnection};
-use crate::client::protocol::{ClientAnswer, Question, begin_call, decode, question, set_attempt};
+use crate::client::protocol::{
+    ClientAnswer, Question, begin_call, decode, is_question, question, set_attempt,
+};
 use crate::client::session::SessionCheck;
 use crate::error::{CallError, Outcome, Reason};
 use crate::id::ActorId;
 use crate::limits::{CLIENT_LAST_ATTEMPT, CLIENT_REQUESTS, CLIENT_RETRY};
+use crate::protocol::call_order::{CLIENT, STAMP_BYTES, outdated};
 use crate::task::at_once;
 use crate::transport::{Lane, RequestError, RequestGuard};
 use crate::util::backoff::backoff;
 
 /// The random low bits in the id of a deferred call. They make collisions unlikely between clones of a process.
 const RANDOM_BITS: u32 = 24;
+
+type LaneFrame = (Lane, Vec<u8>);
 
 /// What all clones of a client share.
 pub(super) struct ClientCore {
@@ -30,9 +37,10 @@ pub(super) struct ClientCore {
     pub(super) deliveries: Semaphore,
     /// Set once a peer has counted a long poll as a call, as earlier releases do. This client then does the same.
     pub(super) counts_long_polls: AtomicBool,
-    /// The first half of the ids of this client's deferred calls.
+    /// Identifies this client in stamps, and is the first half of the ids of its deferred calls.
     id: OnceLock<u64>,
     deferred_calls: AtomicU64,
+    stamps: CallStamps,
 }
 
 /// What is sent to a peer, perhaps more than once.
@@ -98,15 +106,23 @@ impl ClientCore {
             counts_long_polls: AtomicBool::new(false),
             id: OnceLock::new(),
             deferred_calls: AtomicU64::new(0),
+            stamps: CallStamps::default(),
         }
+    }
+
+    /// It is above every log index, and below `u64::MAX`, which marks a call that is never retried.
+    fn id(&self) -> Result<u64, CallError> {
+        if let Some(id) = self.id.get() {
+            return Ok(*id);
+        }
+        let (random, _) = random()?;
+        Ok(*self.id.get_or_init(|| CLIENT | (random >> 2)))
     }
 
     /// The id of a deferred call. Ids increase, so that an actor can tell this call from those whose replies it has
     /// evicted. See `actor/evictions`.
     fn next_call_id(&self) -> Result<(u64, u64), CallError> {
-        let (high, low) = random()?;
-        // Above every log index, and below `u64::MAX`, which marks a call that is never retried.
-        let client = *self.id.get_or_init(|| (1 << 63) | (high >> 2));
+        let (client, (_, low)) = (self.id()?, random()?);
         let count = self.deferred_calls.fetch_add(1, Ordering::Relaxed);
         Ok((client, (count << RANDOM_BITS) | (low >> (u64::BITS - RANDOM_BITS))))
     }
@@ -150,7 +166,9 @@ impl ClientCore {
                 Err(AttemptError { why, .. }) if may_have_run => return Err(CallError::unknown(why.reason)),
                 Err(AttemptError { why, .. }) => return Err(why),
             };
-            let pause = backoff(CLIENT_RETRY, failures);
+            // The first call to a new activation is refused, and the answer has what the next attempt needs.
+            let is_new_activation = failures == 0 && why == outdated();
+            let pause = if is_new_activation { Duration::ZERO } else { backoff(CLIENT_RETRY, failures) };
             failures += 1;
             // What is sent just before the deadline is not answered by then: it would only make unknown what is known.
             let needed = (begin.elapsed() * 2).min(CLIENT_LAST_ATTEMPT);
@@ -171,9 +189,18 @@ impl ClientCore {
                 self.peers.find(end).await.map_err(unfound)?
             }
         };
-        let answer = self.send(&port, what, end).await?;
-        let ClientAnswer { outcome, host } =
-            ClientAnswer::read(answer).map_err(|e| CallError::unknown(Reason::Codec(e.to_string())))?;
+        let (request, unsettled) = self.request(&port, what)?;
+        let answer = self.send(&port, what, request, end).await;
+        let read =
+            |frame| ClientAnswer::read(frame).map_err(|e| CallError::unknown(Reason::Codec(e.to_string())));
+        let ClientAnswer { outcome, mut host } =
+            answer.and_then(read).unwrap_or_else(|why| ClientAnswer { outcome: Err(why), host: None });
+        if !outcome.as_ref().is_err_and(|why| why.outcome == Outcome::Unknown) {
+            unsettled.into_iter().for_each(UnsettledCall::settle);
+        }
+        if let Some(applied) = host.take_if(|named| named.applied.is_some()).and_then(|asked| asked.applied) {
+            self.peers.seen.fetch_max(applied, Ordering::Relaxed);
+        }
         let outcome = outcome.map_err(crate::error::for_remote_caller);
         if let (Some(actor), Some(host)) = (what.actor, host) {
             let is_referral = outcome.as_ref().is_err_and(|why| why.reason == Reason::NotHere);
@@ -193,10 +220,36 @@ impl ClientCore {
         Ok(outcome?)
     }
 
+    /// The lane and the frame of one attempt. On a peer that reads no stamps, only a single lane keeps calls in order.
+    fn request(
+        &self,
+        port: &PortConnection,
+        what: &Outgoing<'_>,
+    ) -> Result<(LaneFrame, Option<UnsettledCall<'_>>), CallError> {
+        let lane = Lane::of_message(what.frame.len());
+        let Some(actor) = what.actor.filter(|_| !is_question(&what.frame)) else {
+            return Ok(((lane, what.frame.clone()), None));
+        };
+        if !port.reads_stamps.load(Ordering::Relaxed) {
+            return Ok(((Lane::Call, what.frame.clone()), None));
+        }
+        let unsettled = self.stamps.next(
+            self.id()?,
+            self.peers.seen.load(Ordering::Relaxed),
+            actor.name(),
+            lane == Lane::Heavy,
+        );
+        let mut frame = Vec::with_capacity(what.frame.len() + STAMP_BYTES);
+        frame.extend_from_slice(&what.frame);
+        append_stamp(&mut frame, &unsettled.stamp);
+        Ok(((lane, frame), Some(unsettled)))
+    }
+
     async fn send(
         &self,
         port: &Arc<PortConnection>,
         what: &Outgoing<'_>,
+        (lane, frame): LaneFrame,
         end: Instant,
     ) -> Result<Bytes, CallError> {
         let is_alone = self.under_way.fetch_add(1, Ordering::Relaxed) == 0;
@@ -204,7 +257,7 @@ impl ClientCore {
         let needs_no_slot =
             what.is_deferred || (what.is_long_poll && !self.counts_long_polls.load(Ordering::Relaxed));
         let guard = needs_no_slot.then(|| Box::new(()) as RequestGuard);
-        let request = (Lane::of_message(what.frame.len()), what.frame.clone(), guard);
+        let request = (lane, frame, guard);
         let queue = || self.peers.transport.queue_call(&port.way, request, end);
         // Nothing else could go along: so it leaves from here, and no other thread is woken for it.
         let waiting = if is_alone { at_once(queue) } else { queue() };

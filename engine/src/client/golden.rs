@@ -7,13 +7,17 @@ use std::fmt::Debug;
 
 use crate::PhaseStatus;
 use crate::actor::Mode;
+use crate::actor::call_stamps::append_stamp;
 use crate::client::protocol::{
     Asked, Away, Delivered, EventCursor, Events, Home, PeerPort, Question, answer, begin_call, decode,
     encode, question,
 };
 use crate::error::{CallError, Reason};
-use crate::golden::{LEVEL_3, R_2A3B924, R_CA39C9C, R_F4BC557, SampleSink, Samples, actor, blocker, node};
+use crate::golden::{
+    LEVEL_3, LEVEL_8, R_2A3B924, R_CA39C9C, R_F4BC557, SampleSink, Samples, actor, blocker, node,
+};
 use crate::id::Incarnation;
+use crate::protocol::call_order::{CLIENT, Stamp, outdated};
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::report::{
     ActorCounts, ActorReport, ActorState, BlockerKind, DeathCost, Durations, KindCounts, MemberReport,
@@ -93,7 +97,7 @@ pub(crate) fn samples(to: &mut Samples) {
     call.extend(b"payload");
     to.bytes("call of a client", call, |frame| matches!(Asked::read(frame), Ok(Asked::Call(_))));
     let addr = "10.0.0.7:7401".parse().unwrap();
-    let port = PeerPort { node: node("worker-2"), addr, process: Some(Incarnation(70_000)) };
+    let port = PeerPort { node: node("worker-2"), addr, process: Some(Incarnation(70_000)), applied: None };
     by_name(to, "port for clients, told", &port);
     by_name(to, "port for clients of which nobody says more", &PeerPort { process: None, ..port.clone() });
     let failed = Err(CallError::not_executed(Reason::Full));
@@ -111,6 +115,15 @@ pub(crate) fn samples(to: &mut Samples) {
         "events, told",
         &Events { process: 7, events: vec![PastEvent { number: 3, age_ms: 5, event }] },
     );
+    to.since(LEVEL_8);
+    by_name(to, "port that reads stamps", &PeerPort { applied: Some(70_000), ..port });
+    let stamp = Stamp { caller: CLIENT | 300, number: 9, seen: 70_000, abandoned: [2, 5] };
+    let mut call = begin_call(actor("1").name(), "add", Mode::Ask, None).unwrap();
+    append_stamp(&mut call, &stamp);
+    let reads =
+        |frame: &[u8]| matches!(Asked::read(frame), Ok(Asked::Call(read)) if read.stamp == Some(stamp));
+    to.bytes("call with a stamp", call, reads);
+    to.value("refusal of an outdated stamp", outdated());
     to.since(LEVEL_3);
     let asked = Question::FinalizeUpgrade;
     to.note(&asked);
@@ -168,6 +181,7 @@ fn reports(to: &mut Samples) {
             cannot_reach: vec![],
             problem: None,
             software: None,
+            incarnation: None,
         };
         (node(&format!("worker-{n}")), member)
     };
@@ -244,6 +258,10 @@ fn reports(to: &mut Samples) {
     to.since(R_F4BC557);
     let blockers = vec![blocker(BlockerKind::Disk)];
     by_name(to, "report with a blocker", &Report { blockers, members: [].into(), ..report.clone() });
+    to.since(LEVEL_8);
+    let known = MemberReport { incarnation: Some(Incarnation(300)), ..member((1, MemberState::Up)).1 };
+    by_name(to, "member with its incarnation", &known);
+    by_name(to, "blocker of a checkpoint", &blocker(BlockerKind::Checkpoint));
     to.since(R_2A3B924);
     let obstacle = Some("no majority".to_owned());
     by_name(to, "report of trouble", &Report { obstacle, leader: None, spare_machines: None, ..report });

@@ -7,7 +7,7 @@ use hashbrown::HashMap;
 use serde::de::DeserializeOwned;
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
@@ -37,11 +37,14 @@ pub(super) struct PortConnection {
     process: OnceLock<Incarnation>,
     /// It has answered, and no connection to it has failed since.
     works: AtomicBool,
+    /// Whether its release reads the stamps of calls.
+    pub(super) reads_stamps: AtomicBool,
 }
 
 impl PortConnection {
     fn new(way: Way, addr: SocketAddr) -> Arc<Self> {
-        Arc::new(Self { way, addr, process: OnceLock::new(), works: AtomicBool::new(false) })
+        let (process, works, reads_stamps) = <_>::default();
+        Arc::new(Self { way, addr, process, works, reads_stamps })
     }
 
     fn works(&self) -> bool {
@@ -64,6 +67,8 @@ pub(super) struct Peers {
     search: tokio::sync::Mutex<()>,
     /// There are new [referrals](KnownPorts::referrals).
     referred: Notify,
+    /// The highest log index that a peer has reported.
+    pub(super) seen: AtomicU64,
     /// Ends what goes on until this is dropped.
     _is_there: oneshot::Sender<Infallible>,
 }
@@ -113,8 +118,8 @@ impl KnownPorts {
 impl Peers {
     pub(super) fn new(transport: Transport, runtime: Spawner, contacts: Vec<String>) -> Arc<Self> {
         let (_is_there, gone) = oneshot::channel();
-        let (known, search, referred) = <_>::default();
-        let peers = Arc::new(Self { transport, runtime, contacts, known, search, referred, _is_there });
+        let (known, search, referred, seen) = <_>::default();
+        let peers = Arc::new(Self { transport, runtime, contacts, known, search, referred, seen, _is_there });
         peers.runtime.spawn(refresh_when_idle(Arc::downgrade(&peers), gone));
         peers
     }
@@ -332,6 +337,9 @@ impl Peers {
         if let Some(process) = ports.first().and_then(|own| own.process) {
             port.process.get_or_init(|| process);
         }
+        let applied = ports.first().and_then(|own| own.applied);
+        self.seen.fetch_max(applied.unwrap_or(0), Ordering::Relaxed);
+        port.reads_stamps.store(applied.is_some(), Ordering::Relaxed);
         port.works.store(true, Ordering::Relaxed);
         Ok(ports.into_iter().take(CLIENT_PORTS_TOLD).map(|port| port.addr).collect())
     }

@@ -5,7 +5,7 @@
 //!
 //! - A call: the first part of its [`CallHead`], how many milliseconds its caller waits (four bytes), the second part,
 //!   and, to the end of the frame, the payload. With [`LATE`] in the first byte, the call's number and whether it was
-//!   made before come in front of the second part.
+//!   made before come in front of the second part. With [`STAMPED`], a [`Stamp`] follows the payload.
 //! - [`QUESTION`], and then a [`Question`].
 //! - An answer: the payload of the reply, or a [`CallFailure`]; perhaps where the actor is; a byte that tells which.
 
@@ -18,11 +18,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::actor::call_head::{CallHead, HEAD_BYTES};
+use crate::actor::call_stamps::{STAMPED, split_stamp};
 use crate::actor::{FailoverPolicy, Mode};
 use crate::error::{CallError, Malformed, Outcome, Reason};
 use crate::id::{ActorId, ActorName, Incarnation, NodeId};
 use crate::limits::DELIVERY_DEADLINE;
 use crate::protocol::actor_watch::ObservedActor;
+use crate::protocol::call_order::{CLIENT, Stamp};
 use crate::protocol::reliable::{Receipt, ReliableBatch, Replied};
 use crate::report::PastEvent;
 use crate::util::blob::Blob;
@@ -50,6 +52,9 @@ pub(crate) struct PeerPort {
     /// Which process of that node it is.
     #[serde(default)]
     pub(crate) process: Option<Incarnation>,
+    /// How much of the log it has applied, if it describes itself. Only a peer that says so reads the stamps of calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) applied: Option<u64>,
 }
 
 /// The number by which an actor knows a call again whose reply may come late, and whether it was made before.
@@ -66,6 +71,7 @@ pub(crate) struct ClientCall<'a> {
     pub(crate) late: Option<LateNumber>,
     pub(crate) left: Duration,
     pub(crate) payload: &'a [u8],
+    pub(crate) stamp: Option<Stamp>,
 }
 
 /// What a client may ask a peer, beside calls.
@@ -275,7 +281,7 @@ pub(crate) fn begin_call(
 
 /// Says in a call how long its caller waits, and whether it was made before. A question stays as it is.
 pub(crate) fn set_attempt(call: &mut [u8], left: Duration, again: bool) {
-    if call.first() == Some(&QUESTION) {
+    if is_question(call) {
         return;
     }
     let is_late = call.first().is_some_and(|form| form & LATE != 0);
@@ -286,6 +292,10 @@ pub(crate) fn set_attempt(call: &mut [u8], left: Duration, again: bool) {
     if let Some(place) = call.get_mut(LATE_AT + LATE_BYTES - 1).filter(|_| is_late) {
         *place = u8::from(again);
     }
+}
+
+pub(crate) fn is_question(frame: &[u8]) -> bool {
+    frame.first() == Some(&QUESTION)
 }
 
 pub(crate) fn question(question: &Question) -> Vec<u8> {
@@ -306,13 +316,17 @@ impl<'a> Asked<'a> {
 
 impl<'a> ClientCall<'a> {
     fn read(frame: &'a [u8]) -> Option<Self> {
+        let (frame, stamp) = split_stamp(frame)?;
         let ([form, lengths @ ..], rest) = frame.split_first_chunk::<HEAD_BYTES>()?;
         let (left, rest) = rest.split_first_chunk()?;
         let (late, names) = if form & LATE == 0 { (None, rest) } else { LateNumber::read(rest)? };
         let [kind, message, key_high, key_low] = *lengths;
-        let (head, payload) = CallHead::read([form & !LATE, kind, message, key_high, key_low], names)?;
+        let (head, payload) =
+            CallHead::read([form & !(LATE | STAMPED), kind, message, key_high, key_low], names)?;
         let left = Duration::from_millis(u32::from_be_bytes(*left).into());
-        Some(Self { head, late, left, payload })
+        // A client must not speak for a peer.
+        let stamp = stamp.map(|stamp| Stamp { caller: stamp.caller | CLIENT, ..stamp });
+        Some(Self { head, late, left, payload, stamp })
     }
 }
 
@@ -433,7 +447,7 @@ mod tests {
         let left = Duration::from_millis(70_000);
         let to = ActorName { kind: "kind", key: "schlüssel" };
         let head = CallHead { to, message: "m", mode: Mode::AskDurable };
-        let call = ClientCall { head, late, left, payload: b"payload" };
+        let call = ClientCall { head, late, left, payload: b"payload", stamp: None };
         let mut frame = begin_call(to, head.message, head.mode, late.map(|late| late.id)).unwrap();
         frame.extend(call.payload);
         set_attempt(&mut frame, left, late.is_some_and(|late| late.again));
@@ -462,7 +476,7 @@ mod tests {
     #[test]
     fn an_answer_is_read_as_it_was_written() {
         let addr = "[::1]:7401".parse().unwrap();
-        let host = PeerPort { node: NodeId::new("worker-7").unwrap(), addr, process: None };
+        let host = PeerPort { node: NodeId::new("worker-7").unwrap(), addr, process: None, applied: None };
         for outcome in [Ok(vec![]), Ok(vec![1, 2, 3]), Err(CallError::not_executed(Reason::Full))] {
             for host in [None, Some(host.clone())] {
                 let frame = answer(outcome.clone(), host.as_ref());

@@ -21,8 +21,8 @@ mod source;
 
 pub(crate) use samples::Samples;
 pub(crate) use standin_core::golden::{
-    LEVEL_3, LEVEL_5, LEVEL_7, NEXT, R_2A3B924, R_CA39C9C, R_F4BC557, RELEASES, SampleSink, WIDTHS, actor,
-    level_of, node, read, write,
+    LEVEL_3, LEVEL_5, LEVEL_7, LEVEL_8, NEXT, R_2A3B924, R_CA39C9C, R_F4BC557, RELEASES, SampleSink, WIDTHS,
+    actor, level_of, node, read, write,
 };
 
 use crate::protocol::level::Level;

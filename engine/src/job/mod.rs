@@ -130,6 +130,9 @@ struct JobState {
     end: ending::ProcessEnd,
     /// The deadline of a departure after a signal, if a setting overrides the default.
     leave_within: Option<std::time::Duration>,
+    /// The setting `keep-vote`.
+    #[cfg(any(feature = "job", feature = "testing"))]
+    keeps_vote: bool,
     /// The program's arguments, if the job was started with [`Job::start`].
     #[cfg(feature = "job")]
     arguments: Option<arguments::ProcessArguments>,
@@ -151,6 +154,8 @@ impl JobState {
             is_ending: AtomicBool::new(false),
             end: ending::ProcessEnd::default(),
             leave_within: None,
+            #[cfg(any(feature = "job", feature = "testing"))]
+            keeps_vote: false,
             #[cfg(feature = "job")]
             arguments: None,
             #[cfg(feature = "job")]

@@ -165,6 +165,7 @@ fn cluster_view(peer: &Peer, with_risks: bool) -> MemberViews {
                 presence,
                 votes: member.votes,
                 program: member.program,
+                is_worker: member.is_worker,
                 is_expendable,
             },
         )

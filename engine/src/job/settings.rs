@@ -226,6 +226,11 @@ pub struct Settings {
     #[arg(value_parser = or_variable::<Copies>("STANDIN_VALUE_COPIES"))]
     #[serde(deserialize_with = "values::in_file")]
     pub value_copies: Option<Copies>,
+    /// Never give up the vote on SIGTERM or SIGINT, so that machines can be stopped one by one; false by default
+    #[arg(id = "job_keep_vote", long = "job-keep-vote", env = unless_blank("STANDIN_KEEP_VOTE"))]
+    #[arg(value_name = "true|false", value_parser = or_variable::<bool>("STANDIN_KEEP_VOTE"))]
+    #[serde(deserialize_with = "values::in_file")]
+    pub keep_vote: Option<bool>,
     #[arg(skip)]
     #[serde(skip)]
     program_identity: Option<identity::ProgramIdentity>,

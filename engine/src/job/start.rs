@@ -133,6 +133,7 @@ fn begin(
             sets_exit_status,
             shows_progress,
             leave_within,
+            keeps_vote,
             give_up_after,
             arguments,
             credentials,
@@ -158,8 +159,14 @@ fn begin(
         if let Some(record) = &record {
             record.describe(&peer, program, &credentials);
         }
-        let state =
-            JobState { _slot: slot, record, leave_within, arguments: Some(arguments), ..JobState::new(peer) };
+        let state = JobState {
+            _slot: slot,
+            record,
+            leave_within,
+            keeps_vote,
+            arguments: Some(arguments),
+            ..JobState::new(peer)
+        };
         let job = Job::unowned(Arc::new(state));
         job.exit_on_panic(thread);
         signals::leave_on_signal(&job);

@@ -563,7 +563,7 @@ impl Builder {
         #[cfg(feature = "http")]
         shared.answer_http(http)?;
         shared.own.spawn(shared.checkpoints.clone().flush_saves(queue));
-        shared.own.spawn(shared.clone().watch_disk_space());
+        shared.own.spawn(shared.clone().watch_failing_saves());
         shared.own.spawn(shared.clone().report_lease());
         shared.own.spawn(shared.clone().keep_identity(identity_dir));
         shared.own.spawn(shared.clone().look_up_contacts());

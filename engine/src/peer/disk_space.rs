@@ -1,4 +1,4 @@
-//! Reports checkpoints that wait for disk space as a blocker.
+//! Reports checkpoints that keep failing as a blocker. A lack of disk space has its own kind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +20,22 @@ impl Shared {
         self.own.state(|s| s.living().any(|(node, _)| has_space(node))) == Some(true)
     }
 
-    pub(super) async fn watch_disk_space(self: Arc<Self>) {
+    pub(super) async fn watch_failing_saves(self: Arc<Self>) {
         let (wait, mut last_seen) = (self.own.waits.track(), self.own.now());
+        let mut without_lease = last_seen;
         while self.own.pause(CHECK_INTERVAL).await {
+            if !self.gate.is_open() {
+                without_lease = self.own.now();
+            }
             if let Some((actor, full_disks)) = self.checkpoints.waiting_for_space() {
                 last_seen = self.own.now();
                 wait.set(cause(&actor, &full_disks));
             } else if self.own.now().since(last_seen) >= RETRY_GAP {
-                wait.set(None);
+                // Without a lease, nothing is saved, and another blocker says why.
+                match self.hosting.failing_save().filter(|_| self.gate.is_open()) {
+                    Some((cause, since)) => wait.set_since(cause, since.max(without_lease)),
+                    None => wait.set(None),
+                }
             }
         }
     }

@@ -129,12 +129,23 @@ impl Shared {
                 continue;
             }
             self.forget_learned(&node);
+            self.resume_replication(&node, incarnation);
             if node == self.own.node && self.own.incarnation().is_some_and(|mine| mine < incarnation) {
                 self.retire(incarnation);
             } else if let Some(transport) = self.rpc.transport() {
                 // Of its own node too: this may be the newer one.
                 transport.close_older(&node, incarnation);
             }
+        }
+    }
+
+    /// A voter that has restarted gets its actors back soon, so it must not lag behind the log.
+    fn resume_replication(&self, node: &NodeId, admitted: Incarnation) {
+        let disk = self.own.state(|s| s.members.get(node).map(|m| m.raft_id)).flatten();
+        if let Some((disk, consensus)) = disk.zip(self.own.consensus().filter(|c| c.leader() == Some(c.id())))
+        {
+            let lease = self.own.timing.lease;
+            self.own.spawn(async move { consensus.resume_replication(disk, admitted.0, lease).await });
         }
     }
 

@@ -19,7 +19,7 @@ use crate::task::join_all;
 use crate::transport::Lane;
 use crate::util::collections::{CollectMap, VecMap};
 use crate::util::lock::lock;
-use crate::wire::{Answer, Request};
+use crate::wire::{Answer, Hints, Request};
 
 /// What each peer of this process lacks, only for the words of errors that hold nothing but its [`Status`], to which no
 /// release may add a field.
@@ -45,6 +45,13 @@ fn missing(voters: &VecMap<RaftId, String>, silent: &BTreeSet<RaftId>) -> Option
         _ => format!("{needed} of {} with their disks", names.join(", ")),
     };
     Some(format!("{answer} of {all} voters {verb}{BRING_BACK}{whom}"))
+}
+
+/// The voters that another peer has itself found to be missing. Hearsay would circulate after its cause is gone.
+fn missing_according_to(hints: Hints) -> Option<String> {
+    const HEARSAY: &str = "according to ";
+    let why = hints.obstacle.filter(|why| why.contains(BRING_BACK) && !why.starts_with(HEARSAY))?;
+    Some(format!("{HEARSAY}{}, {why}", hints.node))
 }
 
 impl Shared {
@@ -145,31 +152,33 @@ impl Shared {
         let view = consensus.view();
         let name =
             |id: &RaftId| self.own.node_of(*id).map_or_else(|| "a removed disk".into(), |n| n.to_string());
+        let mut reported = None;
         for voters in &view.configuration.voters {
             let others = voters.iter().filter(|id| **id != view.me);
-            let asked = others.map(|id| async move { (*id, self.runs(*id).await) });
-            let silent =
-                join_all(asked).await.into_iter().filter(|(_, runs)| !runs).map(|(id, _)| id).collect();
+            let answers = join_all(others.map(|id| async move { (*id, self.hints_of(*id).await) })).await;
+            let silent = answers.iter().filter(|(_, hints)| hints.is_none()).map(|(id, _)| *id).collect();
             let names = voters.iter().map(|id| (*id, name(id))).collect_map();
             let why = missing(&names, &silent);
             if why.is_some() {
                 return why;
             }
+            reported = reported.or(answers.into_iter().find_map(|(_, hints)| missing_according_to(hints?)));
         }
-        None
+        // The voters that this peer knows are a majority, but they may have changed while it was away.
+        reported
     }
 
-    /// Whether the process that answers where a disk was runs on that disk.
-    async fn runs(&self, disk: RaftId) -> bool {
+    /// The answer of the process that runs a disk.
+    async fn hints_of(&self, disk: RaftId) -> Option<Hints> {
         for dest in self.rpc.dests_of_disk(disk) {
             let answer = self.rpc.ask(&dest, &Request::Hints, Lane::Control, JOIN_DEADLINE).await;
             if let Ok(Answer::Hints(hints)) = answer
                 && hints.places.iter().any(|place| place.node == hints.node && place.disk == disk)
             {
-                return true;
+                return Some(hints);
             }
         }
-        false
+        None
     }
 }
 

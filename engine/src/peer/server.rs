@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::actor::call_head::CallHead;
+use crate::actor::call_stamps::split_stamp;
 use crate::actor::{Refused as NotTaken, WireReply};
 use crate::error::{CallError, Reason};
 use crate::id::{ActorId, Incarnation, NodeId};
@@ -249,7 +250,9 @@ impl Shared {
         let own = |by: Incarnation| Some(by) == speaker;
         let allowed = match &*command {
             Command::Create { by, .. } | Command::Commit { by, .. } | Command::Restart { by, .. } => own(*by),
-            Command::Leave { incarnation, .. } | Command::Drain { incarnation, .. } => own(*incarnation),
+            Command::Leave { incarnation, .. }
+            | Command::Depart { incarnation, .. }
+            | Command::Drain { incarnation, .. } => own(*incarnation),
             Command::AddHolders { repair, items } => {
                 let disk_of = |by| self.own.state(|s| s.member_of(by).map(|(_, m)| m.raft_id)).flatten();
                 let disk = speaker.and_then(disk_of);
@@ -283,6 +286,7 @@ impl Shared {
             | Command::MarkUp { .. }
             | Command::TakeOver { .. }
             | Command::Raise { .. }
+            | Command::PlanVoters { .. }
             | Command::FinalizeProgram { .. }
             | Command::BeginSavepoint { .. }
             | Command::EndSavepoint { .. } => false,
@@ -333,10 +337,11 @@ impl Shared {
         if from.hello.incarnation.is_none() {
             return reply.refuse(&Refusal::Malformed);
         }
+        let Some((body, stamp)) = split_stamp(body) else { return reply.refuse(&Refusal::Malformed) };
         let call = match CallFrame::read(body) {
             Ok(CallFrame::Call(call)) => call,
             Ok(CallFrame::Rare(Rare::Parcels(batch))) => return self.calls.on_reliable_batch(batch, reply),
-            Ok(CallFrame::Rare(Rare::Late(late))) => return self.calls.on_late_call(&late, reply),
+            Ok(CallFrame::Rare(Rare::Late(late))) => return self.calls.on_late_call(&late, stamp, reply),
             // This process may have been frozen, while later calls of the sender have taken another route.
             Ok(CallFrame::Rare(Rare::Forward(_))) if !self.gate.is_open() => {
                 return reply.refuse(&Refusal::Overloaded);
@@ -355,9 +360,14 @@ impl Shared {
             }
             Err(_) => return reply.refuse(&Refusal::Malformed),
         };
-        let sink: WireReply = Box::new(move |outcome| reply.send(answer(outcome)));
         let CallHead { to, message, mode } = call.head;
+        let admitted = match self.calls.admit(stamp, to) {
+            Ok(admitted) => admitted,
+            Err(why) => return reply.send(answer(Err(why))),
+        };
+        let sink: WireReply = Box::new(move |outcome| reply.send(answer(outcome)));
         let taken = self.hosting.host.deliver(to, message, call.payload, mode, sink);
+        drop(admitted);
         if let Err((why, sink)) = taken {
             if let (NotTaken::NotHere, Ok(actor)) = (why, ActorId::new(to.kind, to.key)) {
                 self.hosting.restores.prioritize(&actor);

@@ -11,7 +11,6 @@ use std::thread;
 use tokio::runtime::Runtime;
 
 use crate::actor::{Gate, Kinds, Resources};
-use crate::archive::Generation;
 use crate::checkpoint::Checkpoints;
 use crate::clock::Mono;
 #[cfg(feature = "http")]
@@ -171,21 +170,9 @@ impl Shared {
 
     /// What another peer says to this process may be its end.
     pub(super) fn on_refusal(&self, refusal: &Refusal) {
-        match refusal {
-            Refusal::Retired { by } => self.retire(*by),
-            // One of the two may have signed a charter that failed.
-            Refusal::WrongCluster if self.has_unclaimed_seat() => {}
-            Refusal::WrongCluster if self.own.admission().is_none() && !self.may_meet_other_generations() => {
-                self.fail("a contact belongs to another cluster; check the contacts and the data directory");
-            }
-            _ => {}
+        if let Refusal::Retired { by } = refusal {
+            self.retire(*by);
         }
-    }
-
-    /// Whether a contact may be a peer of another generation. A rescued cluster may run without savepoints.
-    fn may_meet_other_generations(&self) -> bool {
-        let disk = lock(&self.own_disk).claim().map(|claim| claim.raft_id);
-        self.savepoints.is_some() || disk.is_some_and(|disk| Generation::base_of(disk.0) > 0)
     }
 
     /// Stops the actors permanently: a grant that is in flight does not open the gate again.

@@ -144,6 +144,12 @@ pub enum WaitError {
         /// The reason why the first of these actors could not be saved.
         why: String,
     },
+    /// This peer has been drained, but some actors could not move in time, and wait for it to return.
+    #[error("{} could not move in time; restart the drained peer, or forget it", escape(&names(.actors)))]
+    Stranded {
+        /// The actors that do not run.
+        actors: Vec<ActorId>,
+    },
 }
 
 /// There may be thousands.

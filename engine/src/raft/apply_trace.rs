@@ -1,9 +1,11 @@
 //! What was applied, for tests to compare and to judge.
 
 use openraft::EntryPayload;
+use std::collections::BTreeSet;
 
 use crate::id::{ActorId, Epoch, Incarnation, RaftId};
 use crate::protocol::command::Command;
+use crate::protocol::copy_rules::MAJORITY;
 use crate::protocol::state::State;
 use crate::raft::codec::encode;
 use crate::raft::types::LogEntry;
@@ -39,13 +41,13 @@ struct WantedCheckpoint {
 }
 
 impl NextEntry {
-    pub(super) fn new(entry: &LogEntry, before: &State) -> Self {
+    pub(super) fn new(entry: &LogEntry, before: &State, voters: &[BTreeSet<RaftId>]) -> Self {
         let digest = *blake3::hash(&encode(entry).unwrap_or_default()).as_bytes();
         let command = match &entry.payload {
             EntryPayload::Normal(proposal) => Some(&**proposal),
             _ => None,
         };
-        let commits = command.map(|command| wanted(command, before)).unwrap_or_default();
+        let commits = command.map(|command| wanted(command, before, voters)).unwrap_or_default();
         let marked_up = match command {
             Some(Command::MarkUp { incarnation, .. }) => Some(*incarnation),
             _ => None,
@@ -62,10 +64,13 @@ impl NextEntry {
     }
 }
 
-fn wanted(command: &Command, before: &State) -> Vec<WantedCheckpoint> {
+fn wanted(command: &Command, before: &State, voters: &[BTreeSet<RaftId>]) -> Vec<WantedCheckpoint> {
     let Command::Commit { by, items } = command else { return vec![] };
     let Some((_, host)) = before.member_of(*by) else { return vec![] };
-    let elsewhere = u8::from(!before.is_alone(*by));
+    // The log of a sole voter is on one disk too.
+    let is_sole_voter = voters.iter().flatten().all(|disk| *disk == host.raft_id);
+    let elsewhere =
+        |copies: u8| u8::from(!(before.is_alone(*by) || (is_sole_voter && copies == MAJORITY))).min(copies);
     let counts = |actor: &ActorId, number| {
         let line = before.actors.get(actor).and_then(|a| a.checkpoint);
         line.is_some_and(|(epoch, c)| (epoch, c.seq) == number)
@@ -75,7 +80,7 @@ fn wanted(command: &Command, before: &State) -> Vec<WantedCheckpoint> {
     new.map(|(item, number)| WantedCheckpoint {
         actor: item.actor.clone(),
         number,
-        least: usize::from(item.required.max(elsewhere.min(item.checkpoint.copies))),
+        least: usize::from(item.required.max(elsewhere(item.checkpoint.copies))),
         own_disk: host.raft_id,
     })
     .collect()

@@ -12,7 +12,6 @@ use crate::id::{ActorId, RaftId};
 use crate::limits::{EVENT_BACKLOG, MAX_SAVES_NOTED};
 use crate::protocol::apply::{At, Changes, SavedActor};
 use crate::protocol::command::{Command, Response};
-use crate::protocol::copy_rules::misses_voters;
 use crate::protocol::event::Event;
 use crate::protocol::proposal::Proposal;
 use crate::protocol::quorum_probe::Voters;
@@ -69,6 +68,24 @@ pub(crate) struct Noted {
     pub(crate) sessions: BTreeSet<u64>,
 }
 
+impl Noted {
+    /// Drops the oldest events beyond the limit, those about single actors first: one entry can cause any number of
+    /// them.
+    fn limit_events(&mut self) {
+        let mut excess = self.events.len().saturating_sub(EVENT_BACKLOG);
+        if excess == 0 {
+            return;
+        }
+        self.events.retain(|(_, event)| {
+            let is_dropped =
+                excess > 0 && matches!(event, Event::ActorLost { .. } | Event::ActorFailed { .. });
+            excess -= usize::from(is_dropped);
+            !is_dropped
+        });
+        self.events.drain(..excess);
+    }
+}
+
 /// Which actors have newer checkpoints since somebody looked last.
 #[derive(Default)]
 pub(crate) struct Saves {
@@ -92,10 +109,8 @@ impl AppliedState {
     fn apply(&mut self, id: LogId, command: &Command) -> (Response, Changes) {
         let mut changes = Changes::default();
         self.last = Some(id);
-        let response = self.state.apply(At { index: id.index, term: *id.leader_id }, command, &mut changes);
-        if let Command::Commit { items, .. } = command {
-            changes.thinned |= misses_voters(&self.state, items, || self.voters());
-        }
+        let at = At { index: id.index, term: *id.leader_id };
+        let response = self.state.apply_with_voters(at, command, &self.voters(), &mut changes);
         self.hand_overs.note(command, &response);
         (response, changes)
     }
@@ -304,8 +319,7 @@ impl Applied {
         changes.members |= fresh.members;
         changes.sessions.append(&mut fresh.sessions);
         changes.events.extend(fresh.events.into_iter().map(|event| (index, event)));
-        let excess = changes.events.len().saturating_sub(EVENT_BACKLOG);
-        changes.events.drain(..excess);
+        changes.limit_events();
     }
 
     fn note_saved(&self, fresh: Vec<SavedActor>) {
@@ -391,8 +405,10 @@ impl RaftStateMachine<TypeConfig> for RaftMachine {
                 continue;
             }
             #[cfg(feature = "testing")]
-            let next =
-                self.applied.keeps_trail().then(|| NextEntry::new(&entry, &self.applied.inner().state));
+            let next = self.applied.keeps_trail().then(|| {
+                let before = self.applied.inner();
+                NextEntry::new(&entry, &before.state, &before.voters())
+            });
             let at = At { index: entry.log_id.index, term: *entry.log_id.leader_id };
             #[cfg(feature = "testing")]
             let saves =
@@ -469,13 +485,24 @@ impl RaftStateMachine<TypeConfig> for RaftMachine {
         self.snapshots.write(meta, bytes).await?;
         // The entries that the snapshot replaces may have ended the savepoint.
         *lock(&self.applied.cut) = None;
+        let state = restored.state.clone();
         let before = std::mem::replace(&mut *self.applied.write(), restored);
-        let actors = run_blocking(move || {
+        let (index, skipped_from) = (meta.last_log_id.map_or(0, |id| id.index), index_after(before.last));
+        let (actors, events) = run_blocking(move || {
             actors.extend(before.state.actors.ids());
-            actors
+            (actors, state.events_since(&before.state))
         })
         .await?;
-        let index = meta.last_log_id.map_or(0, |id| id.index);
+        // An incarnation is the index of its admission. The other events may be as recent as the snapshot.
+        let with_index = |event: Event| match event {
+            Event::PeerUp { incarnation: new, .. } | Event::PeerReplaced { new, .. }
+                if new.0 >= skipped_from =>
+            {
+                (new.0, event)
+            }
+            _ => (index, event),
+        };
+        lock(&self.applied.changes).events.extend(events.into_iter().map(with_index));
         self.applied
             .note(Changes { members: true, thinned: true, actors, ..Changes::default() }, index)
             .await;

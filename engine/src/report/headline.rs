@@ -283,6 +283,7 @@ mod tests {
                 cannot_reach: vec![],
                 problem: None,
                 software: None,
+                incarnation: None,
             };
             (NodeId::new(name).unwrap(), member)
         };

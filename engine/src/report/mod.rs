@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use crate::Event;
-use crate::id::{ActorId, NodeId};
+use crate::id::{ActorId, Incarnation, NodeId};
 
 pub use blocker::Blocker;
 pub use phase::PhaseStatus;
@@ -119,6 +119,9 @@ pub struct MemberReport {
     /// The member's release and program. `None` if the reporting peer's release does not support rolling upgrades.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub software: Option<SoftwareReport>,
+    /// The member's current process. `None` if the reporting peer runs 0.1.2 or an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<Incarnation>,
 }
 
 /// The state of a member.

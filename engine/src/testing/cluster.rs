@@ -1,5 +1,7 @@
 //! Starting, killing and replacing peers.
 
+mod machines;
+
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::net::SocketAddr;
@@ -117,12 +119,27 @@ impl Cluster {
         .boxed()
     }
 
-    /// Starts `n` simulated peers in a [`World`] and waits until all hold their leases. Some may not be voters yet, so
-    /// that a test can also inject faults during that phase.
+    /// Starts `n` simulated peers in a [`World`], and waits for their leases and votes. A minority of the voters may
+    /// then fail.
+    ///
+    /// # Errors
+    /// Fails if a peer does not join or become a voter within [`PATIENCE`] of simulated time.
+    pub async fn simulated(
+        world: World,
+        n: usize,
+        setup: impl Fn(Builder) -> Builder + Send + Sync + 'static,
+    ) -> Result<Self, Failure> {
+        let cluster = Self::simulated_unsettled(world, n, setup).await?;
+        cluster.all_vote().await?;
+        Ok(cluster)
+    }
+
+    /// Like [`Cluster::simulated`], but returns before all peers are voters, so that a test can inject faults during
+    /// that phase. The loss of a single peer may then cost the majority.
     ///
     /// # Errors
     /// Fails if a peer does not join within [`PATIENCE`] of simulated time.
-    pub async fn simulated(
+    pub async fn simulated_unsettled(
         world: World,
         n: usize,
         setup: impl Fn(Builder) -> Builder + Send + Sync + 'static,
@@ -317,6 +334,17 @@ impl Cluster {
         }
     }
 
+    /// Saves a peer's actors, and stops it without giving up its vote.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`Peer::suspend`], with [`PATIENCE`] as the deadline.
+    pub async fn suspend(&mut self, at: usize) -> Result<(), WaitError> {
+        match self.seats[at].peer.take() {
+            Some(peer) => peer.suspend(PATIENCE).await,
+            None => Ok(()),
+        }
+    }
+
     /// Moves a peer's actors to other peers, and then makes it leave the cluster.
     ///
     /// # Errors
@@ -494,81 +522,6 @@ impl Cluster {
         let started = machine.process.spawn(start).await;
         self.seats[at].machine = Some(machine);
         started.map_err(|e| StartError::Machine(e.to_string()))?
-    }
-
-    fn machine(&self, at: usize) -> &SimulatedMachine {
-        self.seats[at].machine.as_ref().expect("this peer is simulated, and was started")
-    }
-
-    /// Starts a second process with the node id of a running simulated peer, on another host and with an empty disk.
-    /// The original keeps running. This simulates an operator error, or a machine that was wrongly presumed dead.
-    ///
-    /// # Errors
-    /// Fails if the new process does not start.
-    pub async fn usurp(&mut self, at: usize) -> Result<(), Failure> {
-        let seat = &mut self.seats[at];
-        if let (Some(peer), Some(machine)) = (seat.peer.take(), seat.machine.take()) {
-            self.ghosts.push(Ghost { peer, machine, dir: seat.dir.clone() });
-        }
-        seat.host = self.more_hosts;
-        self.more_hosts += 1;
-        self.replace_unjoined(at).await
-    }
-
-    /// Returns the ghosts: the original processes that keep running after being [usurped](Cluster::usurp).
-    pub fn ghosts(&self) -> impl Iterator<Item = (&Peer, &Process)> {
-        self.ghosts.iter().map(|ghost| (&ghost.peer, &ghost.machine.process))
-    }
-
-    /// Returns whether any running peer knows of a newer incarnation that has permanently replaced `process`.
-    pub fn is_superseded(&self, process: &Peer) -> bool {
-        let newest = |peer: &Peer| peer.status().members.get(process.node_id()).map(|m| m.incarnation);
-        let mine = process.status().incarnation;
-        mine.is_some() && self.peers().filter_map(newest).max() > mine
-    }
-
-    /// Kills the ghosts that have not been superseded, so that their waiting replacements can join.
-    pub fn end_rightful_ghosts(&mut self) {
-        let (superseded, rightful) =
-            std::mem::take(&mut self.ghosts).into_iter().partition(|ghost| self.is_superseded(&ghost.peer));
-        self.ghosts = rightful;
-        self.end_ghosts();
-        self.ghosts = superseded;
-    }
-
-    /// Kills all ghosts.
-    pub fn end_ghosts(&mut self) {
-        for Ghost { peer, machine, dir } in std::mem::take(&mut self.ghosts) {
-            self.end(&peer, Some(&machine), &dir);
-        }
-    }
-
-    /// Makes a simulated peer propose a no-op log entry in the background, and ignores the result.
-    pub fn write_nothing(&self, at: usize) {
-        let shared = self.peer(at).shared.clone();
-        let nothing = crate::protocol::command::Command::DropHolders { items: vec![] };
-        drop(self.process(at).spawn(async move { drop(shared.rpc.propose(nothing, PATIENCE).await) }));
-    }
-
-    /// Returns the IP address of the host that a simulated peer runs on.
-    pub fn host(&self, at: usize) -> std::net::IpAddr {
-        World::host(self.seats[at].host)
-    }
-
-    /// Returns a simulated peer's process. Use it to freeze the peer, or to spawn tasks that die with it.
-    ///
-    /// # Panics
-    /// Panics if the peer is not simulated or was never started.
-    pub fn process(&self, at: usize) -> Process {
-        self.machine(at).process.clone()
-    }
-
-    /// Returns a simulated peer's clock.
-    ///
-    /// # Panics
-    /// Panics if the peer is not simulated or was never started.
-    pub fn clock(&self, at: usize) -> Arc<SimClock> {
-        self.machine(at).clock.clone()
     }
 
     /// Shuts all peers down cleanly.

@@ -254,7 +254,8 @@ fn voters_ailment(shared: &Shared, state: &State) -> Option<String> {
     let disks = |counts: fn(Standing) -> bool| -> BTreeSet<RaftId> {
         state.members.values().filter(|m| counts(m.standing)).map(|m| m.raft_id).collect()
     };
-    let present = disks(|standing| standing != Standing::Left);
+    let mut present = disks(|standing| standing != Standing::Left);
+    present.extend(state.members.values().filter(|m| state.intent(m).is_some()).map(|m| m.raft_id));
     if let Some(retired) = voters.iter().find(|id| !present.contains(id)) {
         return Some(format!("{retired} is retired but still a voter"));
     }

@@ -446,10 +446,6 @@ impl Transport {
         self.shared().links.get(to)?.dial_error()
     }
 
-    pub(crate) fn idle_timeout(&self) -> Duration {
-        self.shared().idle_timeout
-    }
-
     /// Closes every connection, in both directions, of lives of `node` before `newest`, which are told that they are
     /// retired, and accepts and uses none of them again.
     pub fn close_older(&self, node: &NodeId, newest: Incarnation) {

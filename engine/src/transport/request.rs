@@ -56,7 +56,7 @@ pub trait RequestHandler: Send + Sync + 'static {
     fn on_hello(&self, hello: &Hello) -> Result<(), Refusal>;
 
     /// Whether this process may yet give up its cluster. A peer of another cluster is then told to try again later,
-    /// because [`Refusal::WrongCluster`] would stop it.
+    /// because [`Refusal::WrongCluster`] would void its seat, or stop it if it runs 0.1.2 or an earlier release.
     fn is_cluster_tentative(&self) -> bool {
         false
     }

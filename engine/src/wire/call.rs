@@ -4,6 +4,8 @@
 //! - A call: its [`CallHead`], and, to the end of the frame, the payload.
 //! - Its answer: the payload, or an error in MessagePack, and then a byte that tells which.
 //! - Anything else: a byte that is no mode, and then [`Rare`].
+//!
+//! A call may end with a stamp, which is [split off](crate::actor::call_stamps::split_stamp) before the frame is read.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,6 +13,7 @@ use serde_bytes::ByteBuf;
 use std::time::Duration;
 
 use crate::actor::call_head::{CallHead, HEAD_BYTES};
+use crate::actor::call_stamps::STAMPED;
 use crate::actor::{LateCall, Mode};
 use crate::clock::millis;
 use crate::error::{CallError, Malformed};
@@ -104,7 +107,8 @@ pub(crate) fn begin_call(to: ActorName<'_>, message: &str, mode: Mode) -> Option
 impl<'a> WireCall<'a> {
     fn read(frame: &'a [u8]) -> Option<Self> {
         let (begin, rest) = frame.split_first_chunk::<HEAD_BYTES>()?;
-        let (head, payload) = CallHead::read(*begin, rest)?;
+        let [mode, kind, message, key_high, key_low] = *begin;
+        let (head, payload) = CallHead::read([mode & !STAMPED, kind, message, key_high, key_low], rest)?;
         Some(Self { head, payload })
     }
 }
@@ -113,7 +117,7 @@ impl<'a> CallFrame<'a> {
     /// Reads a frame that may be anything.
     pub(crate) fn read(frame: &'a [u8]) -> Result<Self, Malformed> {
         match frame.split_first() {
-            Some((&RARE, rare)) => decode(rare).map(CallFrame::Rare),
+            Some((first, rare)) if first & !STAMPED == RARE => decode(rare).map(CallFrame::Rare),
             _ => WireCall::read(frame).map(CallFrame::Call).ok_or_else(|| Malformed("not a call".into())),
         }
     }

@@ -2,10 +2,11 @@
 
 use futures_util::future::join_all;
 use standin::actor::{ActorRef, Copies, FailoverPolicy, Kind};
-use standin::testing::{Cluster, World};
-use standin::{Builder, Placement, Standing};
+use standin::limits::DOWN_LONG;
+use standin::testing::{Cluster, Prng, World};
+use standin::{Builder, Placement, Standing, Status};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::support::stable::{all_holders, voters};
 use crate::support::*;
@@ -13,7 +14,7 @@ use crate::support::*;
 const PROMPTLY: FailoverPolicy = FailoverPolicy::StandIn { after: Duration::ZERO };
 
 fn majority(peer: Builder) -> Builder {
-    counters(peer).default_copies(Copies::Majority).default_failover(PROMPTLY)
+    counters(peer).default_failover(PROMPTLY)
 }
 
 /// One counter on each of the first `n` peers, each at 1.
@@ -53,12 +54,30 @@ async fn actors_lost_with_five_of_eleven(setup: fn(Builder) -> Builder, round: u
 }
 
 #[test]
+fn all_462_losses_of_five_of_eleven_leave_a_copy_of_every_actor() {
+    on_either_ground(async {
+        let mut cluster = cluster(11).await;
+        one_counter_each(&cluster, 11).await;
+        cluster.checkpoints_are_on_their_holders().unwrap();
+        let holders = all_holders(&cluster, 0);
+        let losses = Vec::from_iter((0_u32..1 << 11).filter(|lost| lost.count_ones() == 5));
+        assert_eq!((losses.len(), holders.len()), (462, 11));
+        for lost in losses {
+            let survives = |disks: &Vec<usize>| disks.iter().any(|at| lost & (1 << at) == 0);
+            assert!(holders.iter().all(survives), "{lost:011b} destroys one of {holders:?}");
+        }
+        cluster.shutdown().await;
+    });
+}
+
+#[test]
 fn losing_five_of_eleven_machines_loses_no_actor() {
     on_simulated_ground(async {
         for round in 0..repeated(2, 22) as usize {
             assert_eq!(actors_lost_with_five_of_eleven(majority, round).await, 0, "round {round}");
         }
-        assert!(actors_lost_with_five_of_eleven(counters, 0).await > 0, "three copies are not enough");
+        let three_disks = |peer| counters(peer).default_copies(Copies::Count(2));
+        assert!(actors_lost_with_five_of_eleven(three_disks, 0).await > 0, "three copies are not enough");
     });
 }
 
@@ -102,6 +121,38 @@ fn idle_actors_get_more_copies_when_the_cluster_grows_and_keep_enough_when_it_sh
 }
 
 /// Until they are dismissed, voters that have left can restart the cluster without the member that stayed.
+#[test]
+fn new_voters_wait_for_copies_that_take_minutes_but_not_for_actors_that_keep_moving() {
+    on_simulated_ground(async {
+        let (world, mut random) = (World::new(1), Prng::new(1));
+        let mut cluster = Cluster::simulated(world.clone(), 3, counters).await.unwrap();
+        for n in 0..10 {
+            let journal = cluster.peer(0).create(n.to_string(), Journal::default(), Placement::Here).await;
+            let text = (0..300_000).map(|_| char::from(b' ' + random.below(95) as u8)).collect();
+            cluster.peer(0).ask_durable(&journal.unwrap(), Note(text, n), PATIENCE).await.unwrap();
+        }
+        let (peer, nodes) = (cluster.peer(0).clone(), [cluster.node(1), cluster.node(2)]);
+        let nomad = counter(&cluster, 0, "nomad", 0).await;
+        tokio::spawn(async move {
+            for node in nodes.iter().cycle() {
+                drop(peer.move_to(&nomad, node).await);
+                sleep(Duration::from_millis(50)).await;
+            }
+        });
+        for (from, to) in (0..3).flat_map(|from| (3..7).map(move |to| (from, to))) {
+            world.network().set_rate(World::host(from), World::host(to), Some(30_000));
+        }
+        for _ in 3..7 {
+            cluster.add_unjoined().await.unwrap();
+        }
+        let begun = Instant::now();
+        let all_vote = |status: &Status| status.members.values().filter(|m| m.votes).count() == 7;
+        cluster.peer(0).wait_until(all_vote, PATIENCE * 20).await.unwrap();
+        assert!(begun.elapsed() > DOWN_LONG, "the test must outlast that limit: {:?}", begun.elapsed());
+        assert_eq!(fewest_voting_holders(&cluster), 4);
+    });
+}
+
 #[test]
 fn a_checkpoint_reaches_a_majority_that_has_left_but_still_votes() {
     on_simulated_ground(async {

@@ -77,14 +77,22 @@ fn a_slow_process_gets_the_result_too() {
 fn who_is_killed_at_the_end_comes_back_and_gets_the_result() {
     logs();
     seed_from_name("who is killed at the end");
+    static PROPOSALS: AtomicUsize = AtomicUsize::new(0);
+    static RESULTS: Mutex<Vec<usize>> = Mutex::new(Vec::new());
     let program = async |job: Job| {
-        let node = job.peer().node_id().to_string();
         // It differs from run to run who is first; all must hear of the same one.
-        job.finish(node).await.map(|_| ())
+        let first = job.finish(PROPOSALS.fetch_add(1, Ordering::SeqCst)).await?;
+        RESULTS.lock().unwrap().push(first);
+        Ok(())
     };
     let program = move |job| program(job);
     for (peers, runs) in [(3, repeated(6, 20)), (5, repeated(4, 20)), (11, repeated(1, 20))] {
         Trial::of(peers).runs(runs).run(|peer| peer, program).unwrap();
+        let results = std::mem::take(&mut *RESULTS.lock().unwrap());
+        let by_run = Vec::from_iter(results.chunk_by(usize::eq).map(<[_]>::len));
+        // One more run has no faults.
+        assert_eq!(by_run.len() as u64, runs + 1, "{results:?}");
+        assert!(by_run.iter().all(|processes| *processes > peers / 2), "{results:?}");
     }
 }
 

@@ -363,3 +363,35 @@ fn a_finished_job_that_has_abandoned_a_stage_returns_its_result_again() {
         assert!(log.take().iter().any(|line| line.contains("waiting for the program to abandon it")));
     });
 }
+
+#[test]
+fn a_member_that_runs_no_job_does_not_keep_a_failure_alive() {
+    on_simulated_ground(async {
+        let (started, is_broken) = (AtomicU32::new(0), Arc::new(AtomicBool::new(true)));
+        let setup = move |peer| {
+            if started.fetch_add(1, Ordering::SeqCst) == 0 { peer } else { standin::job::kinds(peer) }
+        };
+        let shared = is_broken.clone();
+        let mut crew = Crew::start_on(start(4, setup).await, move |job, _| {
+            let is_broken = shared.clone();
+            async move {
+                let load = move |n: &u64, _: &_| match is_broken.load(Ordering::SeqCst) {
+                    true => Err("no such file".into()),
+                    false => Ok(*n),
+                };
+                match job.run("load", 0..4, load).await {
+                    Ok(all) => job.finish(all.iter().sum::<u64>()).await,
+                    Err(error) => Err(job.fail(error).await),
+                }
+            }
+        });
+        assert!(crew.outcomes().await.iter().all(Result::is_err));
+        is_broken.store(false, Ordering::SeqCst);
+        (1..4).for_each(|at| crew.kill(at));
+        sleep(Duration::from_secs(40)).await;
+        for at in 1..4 {
+            crew.restart(at).await.unwrap();
+        }
+        assert_eq!(crew.outcome(1).await.unwrap().unwrap().unwrap(), 6);
+    });
+}

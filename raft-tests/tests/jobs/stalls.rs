@@ -252,7 +252,8 @@ fn an_actor_that_runs_without_a_local_copy_does_not_wait_for_absent_ones() {
     on_simulated_ground(async {
         let world = World::new(1);
         // A majority must outlive the three holders.
-        let mut cluster = Cluster::simulated(world.clone(), 7, counters).await.unwrap();
+        let setup = |peer| counters(peer).default_copies(standin::actor::Copies::Count(2));
+        let mut cluster = Cluster::simulated(world.clone(), 7, setup).await.unwrap();
         cluster.everything_lives_again().await.unwrap();
         let name = counter(&cluster, 0, "c", 1).await;
         world.disk(cluster.dir(0)).set_short_of_room(true);
@@ -307,16 +308,21 @@ fn a_creation_on_demand_that_does_not_return_is_reported_as_a_slow_task() {
 }
 
 #[test]
-fn a_sole_survivor_says_that_it_needs_a_second_disk_and_both_remedies_work() {
+fn a_sole_survivor_at_level_7_says_that_it_needs_a_second_disk_and_both_remedies_work() {
     on_simulated_ground(async {
         for adds_machine in [true, false] {
             let stable = stable_starts(0..1);
-            let mut cluster = start(2, move |peer| stable(job::kinds(peer))).await;
+            let mut cluster = start(2, move |peer| stable(job::kinds(peer)).newest_level(7)).await;
             let job = Job::on(cluster.peer(0).clone()).await.unwrap();
             cluster.kill(1);
             let main = cluster.process(0).spawn(async move { job.finish(7).await });
-            expect_blocker(cluster.peer(0), Some((BlockerKind::Call, "keeps failing"))).await;
-            assert!(cluster.peer(0).report().blockers[0].advice.contains("second disk"));
+            expect_blocker(cluster.peer(0), Some((BlockerKind::Checkpoint, "no other member is up"))).await;
+            let is_advised =
+                || cluster.peer(0).report().blockers.iter().any(|it| it.advice.contains("second disk"));
+            while !is_advised() {
+                assert!(cluster.peer(0).report().blockers[0].waited_ms < 90_000, "no blocker has the advice");
+                sleep(Duration::from_secs(1)).await;
+            }
             if adds_machine {
                 cluster.replace(1).await.unwrap();
                 assert_eq!(outcome(run(&cluster, 1, async |job| job.finish(7).await)).await.unwrap(), 7);

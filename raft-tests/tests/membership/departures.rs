@@ -225,7 +225,7 @@ fn a_departure_goes_on_although_nobody_waits_for_it_any_more() {
         cluster.kill(leaves);
         let left = |status: &standin::Status| status.members[peer.node_id()].standing == Standing::Left;
         cluster.peer(stays).wait_until(left, PATIENCE).await.unwrap();
-        only_the_living_vote(&cluster, stays).await;
+        works(&cluster, stays, "pears").await;
         cluster.shutdown().await;
     });
 }

@@ -35,7 +35,7 @@ fn who_leaves_takes_nothing_along_and_finds_its_actors_when_it_comes_back() {
         cluster.leave(leaves).await.unwrap();
         event(&mut events, |e| matches!(e, Event::PeerLeft { .. })).await;
         let votes = || cluster.configuration(cluster_leader(&cluster)).0.concat().len();
-        until("two voters are left", || votes() == 2).await;
+        assert_eq!(votes(), 3, "it may return");
         let held =
             cluster.peer(from).ask_within(&name, crate::support::Add(1), Duration::from_millis(300)).await;
         assert!(held.unwrap_err().is_retry_safe(), "it waits for its home");

@@ -1,5 +1,6 @@
 //! Membership: joining, leaving, replacement and changes of voters.
 
+mod absences;
 mod departures;
 mod discovery;
 mod disk_identity;

@@ -201,11 +201,9 @@ fn a_call_that_timed_out_on_a_slow_path_is_not_overtaken() {
             caller.ask_within(&journal, Note(String::new(), 2), PATIENCE * 4).await.unwrap();
             sleep(PATIENCE * 2).await;
             let notes = cluster.peer(to).ask(&journal, Read).await.unwrap();
-            assert_eq!(
-                Vec::from_iter(notes.iter().map(|(_, number)| *number)),
-                [1, 2],
-                "{is_relayed} {bytes}"
-            );
+            // The first call is refused if it arrives late.
+            let numbers = Vec::from_iter(notes.iter().map(|(_, number)| *number));
+            assert!(matches!(numbers[..], [1, 2] | [2]), "{is_relayed} {bytes}: {numbers:?}");
         });
     }
 }

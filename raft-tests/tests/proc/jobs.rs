@@ -308,6 +308,23 @@ async fn a_drained_process_says_so_and_a_restart_does_not_wait_for_it_once_it_is
 }
 
 #[test]
+fn a_job_that_keeps_its_votes_is_stopped_host_by_host_and_resumes_without_the_last_disk() {
+    let site = Site::new(3, &format!("{JOB_EXIT_STATUS}\nkeep-vote = true\nleave-within = '5s'"));
+    let processes = site.start_all(["waits"; 3]);
+    for process in &processes {
+        process.wait_for_text("started as");
+    }
+    for process in processes {
+        process.signal(Signal::TERM);
+        process.exits_with(143);
+    }
+    fs::remove_dir_all(site.dir(2).join("data")).unwrap();
+    for process in site.start_all(["finishes"; 3]) {
+        process.exits_with(0);
+    }
+}
+
+#[test]
 fn main_decides_the_exit_status_by_default() {
     let site = Site::new(1, "");
     let process = site.start(0, "waits");

@@ -31,8 +31,8 @@ const REASONED: [(&str, &str, &str); 4] = [
         "a harness for tests: the panic is documented",
     ),
     (
-        "engine/src/testing/cluster.rs",
-        "this peer is simulated",
+        "engine/src/testing/cluster/machines.rs",
+        "only a simulated peer",
         "a harness for tests: the panic is documented",
     ),
     ("engine/src/peer/mod.rs", "outside the runtime's own tests", "every actor starts inside a peer"),

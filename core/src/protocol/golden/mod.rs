@@ -11,10 +11,12 @@ pub use told::{seen, watching};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::golden::{LEVEL_3, LEVEL_4, LEVEL_6, LEVEL_7, R_2A3B924, SampleSink, WIDTHS, actor, node};
+use crate::golden::{
+    LEVEL_3, LEVEL_4, LEVEL_6, LEVEL_7, LEVEL_8, R_2A3B924, SampleSink, WIDTHS, actor, node,
+};
 use crate::id::{ClusterId, Epoch, Incarnation, RaftId};
 use crate::protocol::command::{
-    Activation, Admission, Checkpoint, ClusterSettings, Command, CommandRefused, HeldCopy, Response,
+    Activation, Admission, Checkpoint, ClusterSettings, Command, CommandRefused, HeldCopy, Intent, Response,
 };
 use crate::protocol::event::Event;
 use crate::protocol::lease::{Grant, GrantRefusal};
@@ -90,6 +92,20 @@ pub fn samples(to: &mut impl SampleSink) {
     to.value("seal value", Command::SealValue { value: actor("1") });
     to.value("kind and home of values", [VALUE_KIND, VALUE_HOME].map(str::to_owned));
     sessions::eager_outbox(to);
+
+    to.since(LEVEL_8);
+    let depart = |intent| Command::Depart { node: node("worker-7"), incarnation: by, intent };
+    to.values("depart", [Intent::Restart, Intent::Removal, Intent::Suspension].map(depart));
+    let voters = BTreeSet::from([RaftId(0), RaftId(70_000)]);
+    to.value("plan voters", Command::PlanVoters { voters: voters.clone() });
+    let extension = StateExtension {
+        level: Level::MAJORITIES,
+        intents: [(by, Intent::Restart)].into(),
+        planned_voters: voters,
+        planned_at: 300,
+        ..StateExtension::default()
+    };
+    to.value("state with planned voters", State { extension, ..State::default() });
 }
 
 /// With all that it can have in release 2a3b924.

@@ -70,8 +70,15 @@ impl SchedulerBench {
     fn admit(&mut self) -> u64 {
         self.cluster.index += 1;
         let (node, disk) = (node(self.cluster.index), RaftId(self.cluster.index));
-        let view =
-            ProcessView { node, disk, presence: Presence::Up, votes: true, program: 0, is_expendable: true };
+        let view = ProcessView {
+            node,
+            disk,
+            presence: Presence::Up,
+            votes: true,
+            is_worker: true,
+            program: 0,
+            is_expendable: true,
+        };
         self.cluster.processes.insert(Incarnation(self.cluster.index), view);
         self.cluster.index
     }

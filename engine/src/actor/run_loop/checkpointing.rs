@@ -163,9 +163,14 @@ impl RunningActor {
         is_lasting.then(|| CallError::executed(Reason::Codec(why.to_string())))
     }
 
+    fn note_failure(&self, why: Option<&str>) {
+        self.saver.note_failure(&self.activation.id, self.activation.epoch, why);
+    }
+
     fn cannot_encode(&mut self, error: &str) {
         self.unwritable = Some((self.checkpoints.next_number(), error.into()));
         self.activation.note_encoding_error(Some(error));
+        self.note_failure(Some(&format!("its state cannot be encoded: {error}")));
         let now = self.activation.gate.now();
         self.checkpoints.failed(now);
         // What takes long in vain is not to take up the actor's time.
@@ -193,6 +198,9 @@ impl RunningActor {
                     self.barriers_wait_until = Mono(0);
                 }
                 self.activation.note_saved(self.checkpoints.is_dirty().then_some(self.taken_at));
+                if self.failing.is_some() || self.unsaved > 0 {
+                    self.note_failure(None);
+                }
                 (self.failing, self.unsaved) = (None, 0);
                 self.activation.note_encoding_error(None);
                 self.instance.ctx().reliable().mark_pending();
@@ -205,6 +213,7 @@ impl RunningActor {
             Err(SaveError::Codec(error)) => self.cannot_encode(&error),
             Err(SaveError::Failed(error)) => {
                 self.unsaved = self.unsaved.saturating_add(1);
+                self.note_failure(Some(&error));
                 let is_slow = self.activation.gate.now().since(self.taken_at) >= SLOW_FAILURE;
                 if self.unsaved.is_power_of_two() && (self.unsaved >= FAILURES_BEFORE_WARNING || is_slow) {
                     crate::warn!(actor = %self.activation.id, %error, "a checkpoint failed; retrying");

@@ -121,7 +121,7 @@ impl Job {
         }
         // Tasks learn of it first, because the same signal may have killed their subprocesses.
         self.host().announce_departure();
-        self.start_leaving(Departure::Leave);
+        self.start_leaving(if self.inner.keeps_vote { Departure::Suspend } else { Departure::Leave });
     }
 
     /// Returns this process's tasks and leaves, in the background. Only the first call has an effect.

@@ -29,6 +29,7 @@ pub(in crate::job) struct Described {
     pub(in crate::job) sets_exit_status: bool,
     pub(in crate::job) shows_progress: bool,
     pub(in crate::job) leave_within: Option<Duration>,
+    pub(in crate::job) keeps_vote: bool,
     pub(in crate::job) give_up_after: Option<Duration>,
     pub(in crate::job) arguments: ProcessArguments,
     pub(in crate::job) credentials: CredentialPaths,
@@ -43,6 +44,38 @@ struct PeerAddresses {
 }
 
 impl Settings {
+    /// Configures a peer that runs no job, from these settings, the environment and the settings file. A program that
+    /// starts its peer this way can be run by `standin chaos`.
+    ///
+    /// The settings that concern a job's process, such as `leave-within`, have no effect, and no signal is handled.
+    ///
+    /// ```no_run
+    /// # use standin_engine as standin;
+    /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
+    /// let peer = standin::job::Settings::default().peer_builder().await?.start().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`JobError::Settings`] if a setting is invalid, or if there is neither a token nor an identity.
+    pub async fn peer_builder(self) -> Result<Builder, JobError> {
+        sources::warn_of_unknown_variables();
+        let configure = async {
+            let (merged, network) = (self.merged()?, HostNetwork::system());
+            if merged.is_development() {
+                return Err(
+                    "this peer has no cluster. Set STANDIN_TOKEN to the output of `standin token new`, or \
+                            run the program with `standin chaos`"
+                        .to_owned(),
+                );
+            }
+            let (settings, http) = (&merged.settings, merged.http_address(&network).await?);
+            let builder = settings.apply_options(merged.cluster_peer(&network).await?);
+            with_http(settings.apply_savepoints(builder).await?, http)
+        };
+        configure.boxed().await.map_err(|why| JobError::Settings(Token::redact(&why)))
+    }
+
     /// Reads the remaining sources, and configures the peer.
     pub(in crate::job) fn describe(self) -> BoxFuture<'static, Result<Described, JobError>> {
         async move {
@@ -103,12 +136,7 @@ impl MergedSettings {
     async fn describe(self, digest: u64) -> Result<Described, String> {
         let (settings, network) = (&self.settings, HostNetwork::system());
         let arguments = ProcessArguments { digest, is_ignored: settings.ignore_arguments.unwrap_or(false) };
-        let mut http = match enabled(settings.http.as_deref()) {
-            Some(text) => {
-                Some(network.local("http", &HostPort::parse("http", text, PEER_PORT)?, false).await?)
-            }
-            None => None,
-        };
+        let mut http = self.http_address(&network).await?;
         let (builder, slot) = if !self.is_development() {
             (self.cluster_peer(&network).await?, None)
         } else if let (Some(file), Some(_)) = (&self.empty_file, &settings.settings) {
@@ -137,11 +165,17 @@ impl MergedSettings {
             sets_exit_status: settings.job_exit_status.unwrap_or(false),
             shows_progress: settings.job_progress.unwrap_or(true),
             leave_within: settings.leave_within,
+            keeps_vote: settings.keep_vote.unwrap_or(false),
             give_up_after: settings.give_up_limit(),
             arguments,
             credentials: self.credential_paths(),
             program: settings.identifying_program().map(PathBuf::from),
         })
+    }
+
+    async fn http_address(&self, network: &HostNetwork) -> Result<Option<SocketAddr>, String> {
+        let Some(text) = enabled(self.settings.http.as_deref()) else { return Ok(None) };
+        network.local("http", &HostPort::parse("http", text, PEER_PORT)?, false).await.map(Some)
     }
 
     fn credential_paths(&self) -> CredentialPaths {

@@ -55,6 +55,7 @@ impl Settings {
             timing: variables.value(self.timing, "STANDIN_TIMING")?,
             copies: variables.value(self.copies, "STANDIN_COPIES")?,
             value_copies: variables.value(self.value_copies, "STANDIN_VALUE_COPIES")?,
+            keep_vote: variables.value(self.keep_vote, "STANDIN_KEEP_VOTE")?,
             failover_after: variables.value(self.failover_after, "STANDIN_FAILOVER_AFTER")?,
             leave_within: variables.value(self.leave_within, "STANDIN_LEAVE_WITHIN")?,
             stable: variables.value(self.stable, "STANDIN_STABLE")?,

@@ -166,7 +166,11 @@ impl Settings {
     }
 
     /// Adds the values of the environment, the file and the token, and checks the ranges of all values.
-    pub(super) fn merged(self) -> Result<MergedSettings, String> {
+    pub(super) fn merged(mut self) -> Result<MergedSettings, String> {
+        // `standin chaos` destroys data, so only the places that it has put into the environment may be used.
+        if env::var_os("_STANDIN_CHAOS").is_some() {
+            (self.data_dir, self.savepoints) = (None, None);
+        }
         // A field may hold its variable's value already. Any other value is a flag's or the program's.
         let overrides = |path: &Option<PathBuf>, variable: &str| {
             path.as_ref().is_some_and(|path| env::var_os(variable).is_none_or(|value| *path != value))
@@ -264,6 +268,7 @@ impl Settings {
             value_copies: self.value_copies.or(file.value_copies),
             failover_after: self.failover_after.or(file.failover_after),
             leave_within: self.leave_within.or(file.leave_within),
+            keep_vote: self.keep_vote.or(file.keep_vote),
             stable: self.stable.or(file.stable),
             program: self.program.or(file.program),
             savepoints: self.savepoints.or(file.savepoints),

@@ -20,6 +20,7 @@ use crate::peer::calls::attempts::Attempt;
 use crate::peer::calls::call::refused;
 use crate::peer::calls::remote_call::retried;
 use crate::peer::shared::Shared;
+use crate::protocol::call_order::{Stamp, outdated};
 use crate::transport::Reply;
 use crate::wire::{LateMessage, Rare, begin_call};
 
@@ -30,6 +31,7 @@ struct Passing {
     message: String,
     mode: Mode,
     late: Option<LateNumber>,
+    stamp: Option<Stamp>,
     payload: Vec<u8>,
     /// Who runs the actor, to be told with the answer: the next message goes there.
     host: Arc<OnceLock<PeerPort>>,
@@ -62,8 +64,13 @@ impl Shared {
             reply.send(answer(outcome, found.get()));
             drop(share);
         });
+        let admitted = match self.calls.admit(call.stamp, to) {
+            Ok(admitted) => admitted,
+            Err(why) => return self.answer_call(Err(why), &host, sink),
+        };
         let how = (mode, call.late);
         let taken = put_into_mailbox(&self.hosting.host, to, message, how, call.payload, call.left, sink);
+        drop(admitted);
         let Err((why, sink)) = taken else { return };
         let id = match ActorId::new(to.kind, to.key) {
             Ok(id) if why != Refused::OtherType => id,
@@ -76,8 +83,9 @@ impl Shared {
             message: message.to_owned(),
             mode,
             late: call.late,
+            stamp: call.stamp,
             payload: call.payload.to_vec(),
-            host,
+            host: host.clone(),
             port: None,
             outcome: Err(CallError::not_executed(Reason::Deadline)),
         };
@@ -87,11 +95,21 @@ impl Shared {
         port.tasks.spawn(async move {
             tokio::select! {
                 biased;
-                outcome = shared.pass(passing, end) => sink(outcome),
+                outcome = shared.pass(passing, end) => shared.answer_call(outcome, &host, sink),
                 // Nobody waits for an actor that may be away for long.
                 () = caller.gone() => {}
             }
         });
+    }
+
+    /// A client whose stamp is outdated learns this peer's log index from the answer.
+    fn answer_call(&self, outcome: Result<Vec<u8>, CallError>, named: &OnceLock<PeerPort>, sink: WireReply) {
+        if outcome.as_ref().is_err_and(|why| *why == outdated())
+            && let Some(own) = self.own_port()
+        {
+            drop(named.set(own));
+        }
+        sink(outcome);
     }
 
     /// Brings a message to its actor, wherever that is, however often that changes.
@@ -116,21 +134,26 @@ impl Attempt for Passing {
         self.late.is_some()
     }
 
+    fn client_stamp(&self) -> Option<Stamp> {
+        self.stamp
+    }
+
     fn here(&mut self, end: Instant) -> BoxFuture<'_, Result<(), CallError>> {
         async move {
             let (sink, reply) = oneshot::channel();
             let sink: WireReply = Box::new(move |replied| drop(sink.send(replied)));
             let (to, how) = (self.to.id(), (self.mode, self.late));
             let left = end.saturating_duration_since(Instant::now());
-            let taken = put_into_mailbox(
-                &self.peer.hosting.host,
-                to.name(),
-                &self.message,
-                how,
-                &self.payload,
-                left,
-                sink,
-            );
+            let host = &self.peer.hosting.host;
+            let taken = match self.peer.calls.admit(self.stamp, to.name()) {
+                Ok(_admitted) => {
+                    put_into_mailbox(host, to.name(), &self.message, how, &self.payload, left, sink)
+                }
+                Err(why) => {
+                    self.outcome = Err(why);
+                    return Ok(());
+                }
+            };
             if let Err((why, _)) = taken {
                 return Err(refused(why, to, &self.message));
             }

@@ -88,8 +88,17 @@ impl Shared {
         others.iter().for_each(|process| drop(self.port_of(*process)));
         // Many clients may ask at once, and who hears of this peer only is lost without it.
         drop(timeout(self.own.timing.heartbeat * 2, port.others.all_answered(&others)).await);
-        let own = PeerPort { node: self.own.node.clone(), addr: port.addr, process: me };
-        std::iter::once(own).chain(others.into_iter().filter_map(|process| self.port_of(process))).collect()
+        let others = others.into_iter().filter_map(|process| self.port_of(process));
+        self.own_port().into_iter().chain(others).collect()
+    }
+
+    pub(super) fn own_port(&self) -> Option<PeerPort> {
+        Some(PeerPort {
+            node: self.own.node.clone(),
+            addr: self.client_port.get()?.addr,
+            process: self.own.incarnation(),
+            applied: Some(self.own.applied_index()),
+        })
     }
 
     async fn ask_for_port(&self, process: Incarnation) {
@@ -111,7 +120,7 @@ impl Shared {
         let dest = Dest { node_id: Some(node.clone()), addr, incarnation: Some(process) };
         match self.rpc.ask(&dest, &Request::ClientPort, Lane::Control, self.own.timing.heartbeat * 2).await {
             Ok(Answer::ClientPort(Some(addr))) => {
-                Some(KnownPort::Port(PeerPort { node, addr, process: Some(process) }))
+                Some(KnownPort::Port(PeerPort { node, addr, process: Some(process), applied: None }))
             }
             // Those of an earlier release know no such request.
             Ok(_) | Err(RequestError::Refused(_)) => Some(KnownPort::Nothing(Instant::now())),

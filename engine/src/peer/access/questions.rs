@@ -273,7 +273,8 @@ impl Shared {
             }
         };
         let failed = |lost| CallError::executed(Reason::Unavailable(format!("{node} has left, but {lost}")));
-        unsaved.map(failed).map_or(Ok(()), Err)
+        let stranded = || self.check_drained(node, incarnation).err().map(|why| why.to_string());
+        unsaved.or_else(stranded).map(failed).map_or(Ok(()), Err)
     }
 
     /// What a departing peer could not save: `other`, or else this one.

@@ -30,7 +30,7 @@ impl Builder {
     /// A kind has its own setting if it calls [`KindOf::copies`](crate::actor::KindOf::copies), or if its
     /// [`Policy::copies`](crate::actor::Policy::copies) is not the default of 2.
     ///
-    /// In a job the default is [`Copies::Majority`], and the setting also applies to task results, saved progress and
+    /// The default is [`Copies::Majority`]. In a job, the setting also applies to task results, saved progress and
     /// topics. A job's scheduler and final result always use a majority.
     #[must_use]
     pub fn default_copies(mut self, copies: Copies) -> Self {

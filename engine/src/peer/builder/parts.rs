@@ -83,6 +83,7 @@ impl PeerParts {
             disks,
             checkpoints: Checkpoints::new(settings, store, cluster, saves),
             succession: Notify::new(),
+            released_voters: Default::default(),
         });
         let reads = Arc::new(LinearizableReads::new(leader.clone()));
         let (gate, program) = (actors.gate.clone(), actors.program);
@@ -98,6 +99,8 @@ impl PeerParts {
                 reads,
                 on_call: Box::new(PeerDirectory(peer.clone())),
                 flow_control: FlowControl::default(),
+                stamps: Default::default(),
+                order: Default::default(),
                 timer: CoarseTimer::default(),
                 held: Semaphore::new(MAX_HELD_CALLS),
                 program,

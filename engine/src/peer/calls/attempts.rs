@@ -11,7 +11,9 @@ use crate::error::{CallError, Reason, unavailable};
 use crate::id::{ActorId, Epoch, Incarnation};
 use crate::limits::MAX_HELD_CALLS;
 use crate::peer::calls::Calls;
+use crate::peer::calls::remote_call::OutgoingCall;
 use crate::peer::calls::route::Route;
+use crate::protocol::call_order::Stamp;
 use crate::protocol::state::State;
 
 /// Each held call adds this much to the interval between attempts at an actor that is being restored.
@@ -32,6 +34,11 @@ pub(crate) trait Attempt: Send {
     /// Whether the reply may come after the handler has returned.
     fn is_deferred(&self) -> bool {
         false
+    }
+
+    /// The stamp of the client that has sent the message.
+    fn client_stamp(&self) -> Option<Stamp> {
+        None
     }
 
     /// Whether the message may create its actor on call.
@@ -76,9 +83,9 @@ impl Calls {
                     Route::There(far) => {
                         message.note_epoch(far.epoch);
                         let frame = message.frame(far.process, end)?;
-                        let is_deferred = message.is_deferred();
-                        match self.call_there(&far, to.id(), frame, is_deferred, start.elapsed(), end).await?
-                        {
+                        let (is_deferred, client_stamp) = (message.is_deferred(), message.client_stamp());
+                        let call = OutgoingCall { frame, is_deferred, client_stamp };
+                        match self.call_there(&far, to.id(), call, start.elapsed(), end).await? {
                             Some(reply) => return Ok(Some(reply)),
                             None => continue,
                         }

@@ -54,7 +54,7 @@ impl Calls {
             let end = moment(deadline);
             self.own.check_usable()?;
             let call = encode_call::<M>(to.id(), &message, mode)?;
-            if let Some(payload) = self.call_there(&far, to.id(), call, false, Duration::ZERO, end).await? {
+            if let Some(payload) = self.call_there(&far, to.id(), call.into(), Duration::ZERO, end).await? {
                 return decode_reply::<M>(&payload);
             }
             let asked = TypedAttempt::ask(self, to, message, mode);
@@ -119,7 +119,7 @@ impl Calls {
             let end = moment(deadline);
             self.own.check_usable()?;
             let call = encode_call::<M>(to.id(), &message, Mode::Tell)?;
-            if self.call_there(&far, to.id(), call, false, Duration::ZERO, end).await?.is_some() {
+            if self.call_there(&far, to.id(), call.into(), Duration::ZERO, end).await?.is_some() {
                 return Ok(());
             }
             let told = TypedAttempt::tell(self, to, message);

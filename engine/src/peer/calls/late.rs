@@ -22,6 +22,7 @@ use crate::peer::calls::read::is_host_gone;
 use crate::peer::calls::remote_call::retried;
 use crate::peer::calls::scope::TrackedCall;
 use crate::peer::own_process::fresh_nonce;
+use crate::protocol::call_order::Stamp;
 use crate::transport::Reply;
 use crate::wire::{LateMessage, Rare, answer};
 
@@ -161,13 +162,18 @@ impl Calls {
     }
 
     /// One from another peer.
-    pub(crate) fn on_late_call(&self, late: &LateMessage, mut reply: Reply) {
+    pub(crate) fn on_late_call(&self, late: &LateMessage, stamp: Option<Stamp>, mut reply: Reply) {
+        let admitted = match self.admit(stamp, late.to.name()) {
+            Ok(admitted) => admitted,
+            Err(why) => return reply.send(answer(Err(why))),
+        };
         if !reply.defer(late.call().left, Box::new(())) {
             return reply.send(answer(Err(CallError::not_executed(Reason::Full))));
         }
         let sink: WireReply = Box::new(move |replied| reply.send(answer(replied)));
         let how = (late.mode, late.call());
         let taken = self.host.deliver_late(late.to.name(), &late.message, &late.payload, how, sink);
+        drop(admitted);
         if let Err((why, sink)) = taken {
             self.hosting.restores.prioritize(&late.to);
             sink(Err(refused(why, &late.to, &late.message)));

@@ -3,6 +3,7 @@
 //! - `call`: what users do, and the short way to an actor that runs here
 //! - `attempts`: the long way, for all kinds of messages: one attempt after the other, until one comes to something
 //! - `route`: where the next attempt goes; `remote_call`: one at another peer; `flow_control`: how many there may be
+//! - `order`: keeps abandoned calls from taking effect after later ones
 //! - `coarse_timer`: deadlines of those who wait for an actor of this peer
 //! - `delivery`: reliable messages, a batch at a time; `postponed`: those that need a newer program
 //! - `read`, `late`: messages that may run twice, and those whose reply may come late
@@ -19,6 +20,7 @@ pub(crate) mod delivery;
 mod escalation;
 pub(crate) mod flow_control;
 mod late;
+pub(crate) mod order;
 pub(crate) mod postponed;
 mod read;
 pub(crate) mod remote_call;
@@ -32,6 +34,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::actor::Host;
+use crate::actor::call_stamps::CallStamps;
 use crate::error::CallError;
 use crate::id::ActorId;
 use crate::limits::MAX_HELD_CALLS;
@@ -39,6 +42,7 @@ use crate::peer::calls::coarse_timer::CoarseTimer;
 use crate::peer::calls::confirmation::Confirmations;
 use crate::peer::calls::dead_actors::DeadActors;
 use crate::peer::calls::flow_control::FlowControl;
+use crate::peer::calls::order::CallOrder;
 use crate::peer::calls::postponed::PostponedReports;
 use crate::peer::calls::scope::CallScopes;
 use crate::peer::calls::stalled_receivers::StalledReceiver;
@@ -80,6 +84,8 @@ pub(crate) struct Calls {
     pub(crate) dead_actors: DeadActors,
     pub(crate) scopes: CallScopes,
     pub(crate) confirmations: Confirmations,
+    pub(crate) stamps: CallStamps,
+    pub(crate) order: CallOrder,
 }
 
 impl Calls {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
+use crate::actor::call_stamps::append_stamp;
 use crate::actor::{Message, Mode, append_message};
 use crate::canary::{Mistake, made};
 use crate::error::{CallError, Reason};
@@ -19,10 +20,26 @@ use crate::peer::calls::flow_control::{Credit, Flow};
 use crate::peer::calls::route::RemoteRoute;
 
 use crate::protocol::actor_table::PackedEntry;
+use crate::protocol::call_order::{Stamp, outdated};
 use crate::protocol::state::State;
 use crate::task::at_once;
-use crate::transport::{RequestError, RequestGuard};
+use crate::transport::{Lane, RequestError, RequestGuard};
 use crate::wire::{begin_call, read_answer};
+
+/// A call to another peer.
+pub(crate) struct OutgoingCall {
+    pub(crate) frame: Vec<u8>,
+    /// Whether the reply may come after the handler has returned.
+    pub(crate) is_deferred: bool,
+    /// The stamp of a client whose call this peer forwards.
+    pub(crate) client_stamp: Option<Stamp>,
+}
+
+impl From<Vec<u8>> for OutgoingCall {
+    fn from(frame: Vec<u8>) -> Self {
+        Self { frame, is_deferred: false, client_stamp: None }
+    }
+}
 
 /// What one attempt at another peer came to.
 enum Sent {
@@ -40,13 +57,12 @@ impl Calls {
         &'a self,
         far: &'a RemoteRoute,
         actor: &'a ActorId,
-        call: Vec<u8>,
-        is_deferred: bool,
+        call: OutgoingCall,
         waited: Duration,
         end: Instant,
     ) -> BoxFuture<'a, Result<Option<Bytes>, CallError>> {
         async move {
-            match self.call_once(far, actor, call, is_deferred, end).await {
+            match self.call_once(far, actor, call, end).await {
                 Sent::Reply(payload) => Ok(Some(payload)),
                 Sent::Failed(e) => Err(e),
                 Sent::Again(e, took) => {
@@ -57,14 +73,7 @@ impl Calls {
         .boxed()
     }
 
-    async fn call_once(
-        &self,
-        far: &RemoteRoute,
-        actor: &ActorId,
-        call: Vec<u8>,
-        is_deferred: bool,
-        end: Instant,
-    ) -> Sent {
+    async fn call_once(&self, far: &RemoteRoute, actor: &ActorId, call: OutgoingCall, end: Instant) -> Sent {
         let (host, epoch) = (far.process, far.epoch);
         let flow = far.flow.upgrade().unwrap_or_else(|| self.flow_control.to(host));
         let Some(credit) = self.credit(&flow, actor, end).await else {
@@ -73,16 +82,23 @@ impl Calls {
         let left = end.saturating_duration_since(Instant::now());
         let again =
             |why| Sent::Again(why, left.saturating_sub(end.saturating_duration_since(Instant::now())));
-        let Some(path) = self.rpc.route_call(far.way.dest(), actor, call.len()) else {
-            return again(CallError::not_executed(Reason::HostGone));
-        };
+        let OutgoingCall { mut frame, is_deferred, client_stamp } = call;
+        // On a host that reads no stamps, only a single lane keeps calls in order.
+        let lane = if far.reads_stamps { Lane::of_message(frame.len()) } else { Lane::Call };
+        let process = self.own.incarnation().map_or(0, |own| own.0);
+        let unsettled =
+            self.stamps.next(process, self.own.applied_index(), actor.name(), lane == Lane::Heavy);
+        if far.reads_stamps {
+            append_stamp(&mut frame, &client_stamp.unwrap_or(unsettled.stamp));
+        }
+        let detour = self.rpc.blocked_links.detour_for_call(far.way.dest());
         let is_alone = credit.is_alone();
         // A deferred call keeps its credit only until it is sent, because its reply may depend on later calls.
         let (guard, _credit) = match is_deferred {
             true => (Some(Box::new(credit) as RequestGuard), None),
             false => (None, Some(credit)),
         };
-        let queue = || self.rpc.queue_on(&far.way, path.detour.as_ref(), (path.lane, call, guard), end);
+        let queue = || self.rpc.queue_on(&far.way, detour.as_ref(), (lane, frame, guard), end);
         // Nothing else could go along: so it leaves from here, and no other thread is woken for it.
         let queued = if is_alone { at_once(queue) } else { queue() };
         let reply = match queued {
@@ -97,14 +113,17 @@ impl Calls {
             Err(e) => Err(e),
         };
         self.rpc.handle_refusal(&reply);
-        if reply.as_ref().is_err_and(|e| !e.is_not_handled()) {
-            self.rpc.note_unanswered(&far.way, actor, path);
+        if reply.as_ref().err().is_none_or(RequestError::is_not_handled) {
+            unsettled.settle();
         }
         match reply {
             Ok(frame) => match read_answer(frame) {
                 Ok(Ok(payload)) => Sent::Reply(payload),
                 Ok(Err(e)) => match crate::error::for_remote_caller(e) {
                     e if retried(&e) => again(e),
+                    e if client_stamp.is_none() && e == outdated() => {
+                        again(CallError::not_executed(Reason::NotHere))
+                    }
                     e => Sent::Failed(e),
                 },
                 Err(e) => Sent::Failed(CallError::unknown(Reason::Codec(e.to_string()))),

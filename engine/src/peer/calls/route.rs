@@ -10,6 +10,7 @@ use crate::peer::calls::Calls;
 use crate::peer::calls::flow_control::Flow;
 use crate::peer::rpc::propose::undecided_read;
 use crate::protocol::actor_table::PackedEntry;
+use crate::protocol::level::Level;
 use crate::protocol::state::{Standing, State};
 use crate::transport::{Dest, Way};
 
@@ -32,6 +33,8 @@ pub(crate) struct RemoteRoute {
     pub(crate) epoch: Epoch,
     pub(crate) way: Way,
     pub(crate) flow: Weak<Flow>,
+    /// Whether the host's release reads the stamps of calls.
+    pub(crate) reads_stamps: bool,
 }
 
 /// What the directory has of an actor.
@@ -113,7 +116,9 @@ impl Calls {
         let (dest, process) = obstacle.map_or(Ok(host), Err)?.ok_or(Route::Away)?;
         let way = self.rpc.transport().ok_or(Route::Away)?.way(dest);
         let flow = Arc::downgrade(&self.flow_control.to(process));
-        Ok(RemoteRoute { places, process, epoch, way, flow })
+        let level = self.own.state(|s| s.member_of(process).map(|(_, m)| m.software().level)).flatten();
+        let reads_stamps = level >= Some(Level::MAJORITIES.number());
+        Ok(RemoteRoute { places, process, epoch, way, flow, reads_stamps })
     }
 
     /// Where the reference found its actor last, if that is elsewhere and can be no other place by now. For messages

@@ -12,6 +12,7 @@ use crate::error::{CallError, Reason, unavailable};
 use crate::id::{ActorId, NodeId};
 use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::peer::Peer;
+use crate::peer::actor_blockers::{describe_stall, stall_check};
 use crate::peer::own_process::fresh_nonce;
 use crate::peer::rpc::propose::{undecided, undecided_read};
 use crate::peer::shared::Shared;
@@ -90,11 +91,12 @@ impl Peer {
     /// Restarts an actor that has failed because its panics exhausted its
     /// [restart limit](crate::actor::Policy::max_restarts).
     ///
-    /// The actor resumes from its newest checkpoint. This method has no effect on an actor that has not failed.
+    /// The actor resumes from its newest checkpoint. This method has no effect on an actor that is running.
     ///
     /// # Errors
-    /// Fails with [`Reason::NoSuchActor`] if the actor does not exist. Also fails if the cluster cannot commit the
-    /// request in time. It is safe to retry.
+    /// Fails with [`Reason::NoSuchActor`] if the actor does not exist, and with [`Reason::Unavailable`] if something
+    /// other than a failure keeps it from running. Also fails if the cluster cannot commit the request in time. It is
+    /// safe to retry.
     pub async fn revive<A: Actor>(&self, actor: &ActorRef<A>) -> Result<(), CallError> {
         let actor = actor.id().clone();
         self.shared.run_detached(|shared| shared.revive_actor(actor)).await
@@ -235,8 +237,9 @@ impl Shared {
         async move {
             let end = Instant::now() + DEFAULT_CALL_DEADLINE;
             self.reads.catch_up(end).await.map_err(undecided_read)?;
-            let line = self.own.state(|s| s.actors.line(&actor).map(|a| (a.life, a.epoch))).flatten();
-            let (life, before) = line.ok_or(CallError::not_executed(Reason::NoSuchActor))?;
+            let line =
+                self.own.state(|s| s.actors.line(&actor).map(|a| (a.life, a.epoch, a.failed()))).flatten();
+            let (life, before, has_failed) = line.ok_or(CallError::not_executed(Reason::NoSuchActor))?;
             let command = Command::Revive { actor: actor.clone(), life };
             let left = end.saturating_duration_since(Instant::now());
             if let Response::Refused(_) = self.rpc.propose(command, left).await.map_err(undecided)? {
@@ -246,7 +249,14 @@ impl Shared {
             let is_behind =
                 |s: &State| s.actors.line(&actor).is_some_and(|a| a.failed() && a.epoch == before);
             self.own.wait_while(end, is_behind).await;
-            Ok(())
+            let obstacle = |s: &State| {
+                let stall =
+                    stall_check(s).of(&s.actors.line(&actor).filter(|line| line.epoch == before)?)?;
+                let (awaited, advice) = describe_stall(&actor, &stall);
+                Some(format!("{actor} has not failed, and is waiting for {awaited}. {advice}"))
+            };
+            let obstacle = self.own.state(obstacle).flatten().filter(|_| !has_failed);
+            obstacle.map_or(Ok(()), |why| Err(CallError::not_executed(Reason::Unavailable(why))))
         }
         .boxed()
     }

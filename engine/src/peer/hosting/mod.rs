@@ -3,6 +3,7 @@
 pub(crate) mod actor_watchers;
 mod checked_stops;
 mod creations;
+mod failing_saves;
 pub(crate) mod hand_over;
 pub(crate) mod moves;
 pub(crate) mod restores;
@@ -20,6 +21,7 @@ use crate::id::ActorId;
 use crate::limits::STOPS_AT_ONCE;
 use crate::peer::hosting::actor_watchers::ActorWatchers;
 use crate::peer::hosting::creations::CreationsInProgress;
+use crate::peer::hosting::failing_saves::FailingSaves;
 use crate::peer::hosting::restores::RestoreRunner;
 use crate::peer::hosting::saver::PeerSaver;
 use crate::peer::hosting::start_summary::StartSummary;
@@ -52,6 +54,7 @@ pub(crate) struct Hosting {
     turn: Mutex<()>,
     pending_stops: PendingStops,
     creations: CreationsInProgress,
+    failing_saves: FailingSaves,
 }
 
 impl Hosting {
@@ -78,6 +81,7 @@ impl Hosting {
             turn: Mutex::default(),
             pending_stops: PendingStops::default(),
             creations: CreationsInProgress::default(),
+            failing_saves: FailingSaves::default(),
         })
     }
 }

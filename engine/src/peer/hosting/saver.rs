@@ -30,6 +30,12 @@ impl Saver for PeerSaver {
         self.0.upgrade().map_or_else(Vec::new, |hosting| hosting.checkpoints.spare_buffer.take(expected))
     }
 
+    fn note_failure(&self, actor: &ActorId, epoch: Epoch, why: Option<&str>) {
+        if let Some(hosting) = self.0.upgrade() {
+            hosting.failing_saves.note(actor, epoch, why, hosting.own.now());
+        }
+    }
+
     fn restart(&self, actor: &ActorId, epoch: Epoch, panic: String) {
         let Some(hosting) = self.0.upgrade() else { return };
         crate::warn!(%actor, %panic, "a handler panicked; the actor rolls back to its last checkpoint");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::actor::{Copies, FailoverPolicy};
+use crate::actor::FailoverPolicy;
 use crate::peer::Builder;
 use crate::peer::membership::joining::NameSource;
 
@@ -10,14 +10,13 @@ use crate::peer::membership::joining::NameSource;
 const VACANT_ID_FAILOVER: Duration = Duration::from_secs(10);
 
 impl Builder {
-    /// Makes the actors survive what a job survives, unless their kind or a setting says otherwise. Also lets a
+    /// Makes the actors of a vacant node id fail over, unless their kind or a setting says otherwise. Also lets a
     /// majority of the expected machines bootstrap a cluster if the others do not arrive.
     pub(crate) fn job_defaults(mut self) -> Self {
         self.joining.may_start_short = true;
-        self.defaults.of_job.copies = Some(Copies::Majority);
         // No machine may ever take an id that the cluster has chosen.
         let is_unnamed = self.joining.name != NameSource::Program;
-        self.defaults.of_job.failover =
+        self.defaults.job_failover =
             is_unnamed.then_some(FailoverPolicy::StandIn { after: VACANT_ID_FAILOVER });
         self
     }

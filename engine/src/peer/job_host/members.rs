@@ -18,6 +18,7 @@ pub(crate) struct JobMember {
     pub(crate) disk: RaftId,
     pub(crate) standing: Standing,
     pub(crate) is_draining: bool,
+    pub(crate) is_worker: bool,
     pub(crate) votes: bool,
     pub(crate) program: u64,
     /// The highest log level that its release supports.
@@ -53,6 +54,7 @@ impl JobHost<'_> {
                     disk: member.raft_id,
                     standing: member.standing,
                     is_draining: state.extension.draining.contains(&member.incarnation),
+                    is_worker: member.is_worker(),
                     votes: configuration.votes(member.raft_id),
                     program: software.program,
                     level: software.level,
@@ -66,9 +68,9 @@ impl JobHost<'_> {
         })
     }
 
-    /// Whether a process is still up that was a member at this log index. `None` if this peer follows no log.
+    /// Whether a process of the job is still up that was a member at this log index. `None` without a log.
     pub(crate) fn has_survivor_of(self, index: u64) -> Option<bool> {
-        self.is_any_up(|member| member.incarnation.0 <= index)
+        self.is_any_up(|member| member.is_worker() && member.incarnation.0 <= index)
     }
 
     /// Whether a process is up, and has the same program number as this one.

@@ -6,12 +6,14 @@ pub(crate) mod linearizable_read;
 mod reminders;
 pub(crate) mod tasks;
 pub(crate) mod term;
+pub(crate) mod voters;
 
 use std::sync::Arc;
 use tokio::sync::Notify;
 
 use crate::checkpoint::Checkpoints;
 use crate::peer::leader::leadership::Leadership;
+use crate::peer::leader::voters::ReleasedVoters;
 use crate::peer::own_process::OwnProcess;
 use crate::peer::own_process::disk_health::DiskHealth;
 use crate::peer::own_process::downtime::Downtime;
@@ -27,6 +29,7 @@ pub(crate) struct Leader {
     pub(crate) checkpoints: Arc<Checkpoints>,
     /// There is a new leader, which has granted nothing yet.
     pub(crate) succession: Notify,
+    pub(crate) released_voters: ReleasedVoters,
 }
 
 /// Leadership could not be confirmed in time.

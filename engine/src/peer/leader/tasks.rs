@@ -1,7 +1,7 @@
 //! A leader's slow duties, one step of each at a time: the voters, the copies, a hung disk.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,17 +10,16 @@ use crate::checkpoint::Walk;
 use crate::clock::Mono;
 use crate::id::{Incarnation, NodeId, RaftId};
 use crate::limits::{
-    DOWN_LONG, FORGOTTEN_AFTER, HUNG_COMMIT, MAX_BATCH_ITEMS, REPAIR_REST, RETURN_PATIENCE, SESSION_EXPIRY,
-    SESSIONS_CROWDED, SESSIONS_LOOK,
+    DOWN_LONG, FORGOTTEN_AFTER, HUNG_COMMIT, MAX_BATCH_ITEMS, REPAIR_REST, SESSION_EXPIRY, SESSIONS_CROWDED,
+    SESSIONS_LOOK,
 };
 use crate::peer::leader::Leader;
 use crate::peer::leader::failover::StandIns;
 use crate::peer::leader::reminders::Reminders;
-use crate::peer::own_process::downtime::Downtime;
+use crate::peer::leader::voters::VoterDuty;
 use crate::protocol::command::Command;
 use crate::protocol::level::Level;
 use crate::protocol::state::{Member, SessionRecord, Standing, State};
-use crate::protocol::voters::{self, Config, FAULT_TOLERANT_VOTERS, Situation, VoterHealth, VoterStep};
 use crate::raft::{Consensus, View};
 use crate::task::run_blocking;
 use crate::util::collections::{CollectMap, VecMap};
@@ -37,14 +36,7 @@ pub(crate) struct LeaderTasks {
     repairing: Arc<AtomicBool>,
     stand_ins: StandIns,
     reminders: Reminders,
-    /// Whose disk an id was: the member table forgets retired ones.
-    owners: VecMap<RaftId, NodeId>,
-    /// Each member's disk and standing at the last look.
-    standings: Vec<(RaftId, Standing)>,
-    /// How much of the log was applied when those were last seen to change.
-    standings_since: u64,
-    /// How the voters were changed last: it may take several attempts.
-    last_step: Option<VoterStep>,
+    voters: VoterDuty,
     /// When names were let go last: each time all actors are looked at.
     forgot_at: Option<Mono>,
     stuck_since: Option<(u64, Mono)>,
@@ -60,11 +52,11 @@ impl LeaderTasks {
     /// Looks what is due, and starts it.
     pub(crate) fn due(&mut self, leader: &Arc<Leader>, consensus: &Consensus, view: &View) {
         if self.term != view.term {
-            *self = Self { term: view.term, owners: std::mem::take(&mut self.owners), ..Self::default() };
+            *self = Self { term: view.term, voters: self.voters.for_next_term(), ..Self::default() };
             leader.leadership.begin_term();
         }
         self.level(leader, consensus);
-        self.voters(leader, consensus, view);
+        self.voters.due(leader, consensus, view, self.repaired.load(Ordering::SeqCst));
         if !self.awaits_members(leader, consensus) {
             self.copies(leader, consensus);
             self.stand_ins.due(leader, consensus, view.term);
@@ -100,126 +92,6 @@ impl LeaderTasks {
         }
     }
 
-    fn voters(&mut self, leader: &Arc<Leader>, consensus: &Consensus, view: &View) {
-        let (now, mut at_work) = (leader.own.now(), leader.leadership.at_work());
-        let (members, stable, max_voters) = consensus.applied().read_at(|s, index, _| {
-            // A machine that has died is not missed for a lease, and a change that counts on it would never commit. So
-            // only those count who have stored the entry that calls for the change.
-            let since = self.note_standings(s, index);
-            let has_stored = |m: &Member| view.matched.get(&m.raft_id) >= Some(&since);
-            at_work.retain(|node| s.members.get(node).is_some_and(has_stored));
-            (
-                self.members(s, &at_work, &leader.downtime, now),
-                s.stable_disks(),
-                s.cluster.as_ref().map_or(usize::MAX, |(_, settings)| settings.max_voters),
-            )
-        });
-        let config = Config {
-            voters: view.configuration.voters.clone(),
-            learners: view.configuration.learners.clone(),
-            owners: self.owners.clone(),
-        };
-        self.owners.retain(|id, _| view.configuration.has(*id) || members.values().any(|m| m.raft_id == *id));
-        let committed = view.committed.unwrap_or(0);
-        let caught_up: BTreeSet<RaftId> = view
-            .matched
-            .iter()
-            .filter(|(id, matched)| config.learners.contains(id) && **matched >= committed.saturating_sub(16))
-            .map(|(id, _)| *id)
-            .collect();
-        let situation = Situation {
-            members: &members,
-            config: &config,
-            caught_up: &caught_up,
-            leader: view.me,
-            max_voters,
-            is_followed: leader.leadership.is_followed_now(),
-        };
-        let step = voters::desired_with_stable(situation, &stable);
-        if step == VoterStep::Nothing || matches!(&step, VoterStep::HandOver(to) if !self.hears(leader, *to))
-        {
-            return;
-        }
-        if is_dismissal_deferred(leader, consensus, view, &step) {
-            return;
-        }
-        let Some(changing) = leader.leadership.begin_voter_change() else { return };
-        if self.last_step.as_ref() != Some(&step) {
-            crate::info!(step = self.in_words(&step), "changing the voters");
-            self.last_step = Some(step.clone());
-        }
-        let (consensus, seen) = (consensus.clone(), view.configuration.clone());
-        leader.own.spawn(async move {
-            let done = match &step {
-                VoterStep::FinishJoint => consensus.finish_joint(&seen).await,
-                VoterStep::AddLearner(id) => consensus.add_learner(*id).await,
-                VoterStep::Swap { add, remove } => consensus.swap_voters(add, remove, &seen).await,
-                VoterStep::HandOver(to) => {
-                    consensus.hand_over(*to).await;
-                    Ok(())
-                }
-                VoterStep::RemoveLearner(id) => consensus.remove_learner(*id, &seen).await,
-                VoterStep::Nothing => Ok(()),
-            };
-            if let Err(e) = done {
-                crate::debug!(%e, "the change of voters will be retried");
-            }
-            drop(changing);
-        });
-    }
-
-    /// An entry no older than the last one by which a member came, went or got another disk.
-    fn note_standings(&mut self, state: &State, applied: u64) -> u64 {
-        let standings = state.members.values().map(|m| (m.raft_id, m.standing));
-        if !standings.clone().eq(self.standings.iter().copied()) {
-            (self.standings, self.standings_since) = (standings.collect(), applied);
-        }
-        self.standings_since
-    }
-
-    /// Whether this leader has just heard of that peer. One that died a moment ago is not missed yet: who let it lead
-    /// would lead again soon, and never for long enough to miss it.
-    fn hears(&self, leader: &Arc<Leader>, disk: RaftId) -> bool {
-        self.owners.get(&disk).is_some_and(|node| leader.leadership.hears(node))
-    }
-
-    /// For people, who know nodes and no disks.
-    fn in_words(&self, step: &VoterStep) -> String {
-        let name = |id: &RaftId| self.owners.get(id).map_or("a removed disk", NodeId::as_str);
-        let names = |ids: &BTreeSet<RaftId>| ids.iter().map(name).collect::<Vec<_>>().join(", ");
-        match step {
-            VoterStep::Nothing => "none".into(),
-            VoterStep::FinishJoint => "complete the previous change".into(),
-            VoterStep::AddLearner(id) => format!("start replicating to {}", name(id)),
-            VoterStep::Swap { add, remove } => format!("add [{}], remove [{}]", names(add), names(remove)),
-            VoterStep::HandOver(to) => format!("transfer leadership to {}", name(to)),
-            VoterStep::RemoveLearner(id) => format!("stop replicating to {}", name(id)),
-        }
-    }
-
-    fn members(
-        &mut self,
-        state: &State,
-        at_work: &BTreeSet<NodeId>,
-        downtime: &Downtime,
-        now: Mono,
-    ) -> VecMap<NodeId, voters::VotingMember> {
-        let (mut members, down_long) = (VecMap::new(), voters::down_long_after(state));
-        for (node, m) in &state.members {
-            self.owners.insert(m.raft_id, node.clone());
-            let health = match m.standing {
-                Standing::Up if at_work.contains(node) => VoterHealth::Up,
-                Standing::Up => VoterHealth::Coming,
-                Standing::Left => continue,
-                Standing::Down if downtime.away_for(node, now) >= Some(down_long) => VoterHealth::DownLong,
-                Standing::Down => VoterHealth::Down,
-            };
-            let zone = m.zone().unwrap_or_default().to_owned();
-            members.insert(node.clone(), voters::VotingMember { raft_id: m.raft_id, zone, health });
-        }
-        members
-    }
-
     fn copies(&self, leader: &Arc<Leader>, consensus: &Consensus) {
         // Who lacks a copy is written in the log: nothing new there, nothing to look for.
         let is_whole = self.repaired.load(Ordering::SeqCst) >= consensus.applied().thinned();
@@ -251,7 +123,7 @@ impl LeaderTasks {
         // that died earlier would block its job for a day. Outside a job, nothing may restart a member that was only
         // cut off, so it must be able to return.
         let is_left_alone = consensus.applied().read(|s| {
-            if s.living().count() != 1 || !s.living().all(|(_, m)| m.kinds.contains("standin.scheduler")) {
+            if s.living().count() != 1 || !s.living().all(|(_, m)| m.is_worker()) {
                 return false;
             }
             let shortest_absence = |standing: Standing| {
@@ -353,7 +225,7 @@ impl LeaderTasks {
                     .filter(|(id, _)| **id != view.me && view.configuration.votes(**id))
                     .max_by_key(|(_, m)| **m);
                 if let Some((to, _)) = best {
-                    let node = self.owners.get(to).map(NodeId::as_str);
+                    let node = self.voters.owner(*to).map(NodeId::as_str);
                     crate::warn!(to = node, "the leader cannot commit; transferring leadership");
                     let (consensus, to) = (consensus.clone(), *to);
                     leader.own.spawn(async move { consensus.hand_over(to).await });
@@ -379,31 +251,4 @@ async fn forget_vacated_homes(consensus: &Consensus, mut nodes: BTreeMap<NodeId,
     if !nodes.is_empty() {
         drop(consensus.propose(Command::Forget { nodes, by_hand: true }).await);
     }
-}
-
-/// Whether voters that have just left keep their votes for now, because the other members may be leaving too. Peers
-/// that are stopped together never leave at the same instant. If each were dismissed immediately, only the last one's
-/// disk could restart the cluster.
-fn is_dismissal_deferred(leader: &Leader, consensus: &Consensus, view: &View, step: &VoterStep) -> bool {
-    let VoterStep::Swap { add, remove } = step else { return false };
-    let (now, timing) = (leader.own.now(), &leader.own.timing);
-    let (left_for, all_are_leaving) = consensus.applied().read(|s| {
-        // If the last stable members have left, their dismissal begins with adding all others. The stable disks alone
-        // could not restart the cluster after that.
-        let is_dismissed = |m: &Member| {
-            remove.contains(&m.raft_id)
-                || (m.is_stable() && view.configuration.votes(m.raft_id) && !s.has_stable_member())
-        };
-        let left = s.members.iter().filter(|(_, m)| m.standing == Standing::Left && is_dismissed(m));
-        let left_for: Vec<Duration> =
-            left.map(|(node, _)| leader.downtime.away_for(node, now).unwrap_or_default()).collect();
-        (left_for, s.living().all(|(_, m)| s.extension.draining.contains(&m.incarnation)))
-    });
-    let (Some(newest), Some(oldest)) = (left_for.iter().min(), left_for.iter().max()) else { return false };
-    let before = view.configuration.voters.first().map_or(0, BTreeSet::len);
-    let after = (before + add.len()).saturating_sub(remove.len());
-    let ends_tolerance = before >= FAULT_TOLERANT_VOTERS && after < FAULT_TOLERANT_VOTERS;
-    let grace = if ends_tolerance { timing.lease } else { timing.heartbeat * 3 };
-    // Both delays are bounded: a series of departures, or a slow one, must not block the first.
-    (*newest < grace && *oldest < timing.lease * 3) || (all_are_leaving && *oldest < RETURN_PATIENCE)
 }

@@ -60,6 +60,7 @@ impl Shared {
     /// bootstrap.
     pub(super) fn leaderless_wait(&self, awaits_location: bool) -> WaitCause {
         let why = self.obstacle().or_else(|| self.contacts.unknown());
+        let why = self.joining.with_foreign_contact(why, self.own.now());
         let lacks_majority = why.as_ref().is_some_and(|why| why.contains(BRING_BACK));
         let status = self.on_pledge(None);
         let is_pledged = matches!(*lock(&self.joining.objection), Some(Objection::OtherCandidate(_)));

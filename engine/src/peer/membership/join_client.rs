@@ -231,6 +231,10 @@ impl Shared {
                 Err(e) => Err(e.to_string()),
             },
             Ok(Answer::Join(answer)) => Ok((answer, None)),
+            Err(RequestError::Refused(Refusal::WrongCluster)) => {
+                *lock(&self.joining.foreign_contact) = Some((addr, self.own.now()));
+                Err(Refusal::WrongCluster.to_string())
+            }
             Err(RequestError::Refused(Refusal::Version)) => {
                 *lock(&self.joining.other_protocol) = Some((addr, self.own.now()));
                 Err(Refusal::Version.to_string())

@@ -78,6 +78,8 @@ pub(crate) struct JoinState {
     pub(crate) last_decider: Mutex<Option<SocketAddr>>,
     /// The last contact that refused this process's wire protocol, and when.
     pub(crate) other_protocol: Mutex<Option<(SocketAddr, Mono)>>,
+    /// The last contact that belonged to another cluster, and when.
+    pub(crate) foreign_contact: Mutex<Option<(SocketAddr, Mono)>>,
     /// A disk of an earlier generation. It counts as empty, but requests name it, because a process without a disk
     /// would take its node id from a replacement that is still starting.
     pub(crate) superseded_disk: Mutex<Option<DiskClaim>>,
@@ -110,6 +112,7 @@ impl JoinState {
             leaderless_at: Mutex::new(started),
             pledger: Mutex::new(pledger),
             other_protocol: Mutex::default(),
+            foreign_contact: Mutex::default(),
             superseded_disk: Mutex::default(),
             objection: Mutex::default(),
             seat_offered: Notify::new(),
@@ -133,6 +136,15 @@ impl JoinState {
             "the peer at {addr} runs a release that cannot share a cluster with this one: stop all peers of the older \
              release, and then start the newer one on their data directories"
         ))
+    }
+
+    /// Adds to the reason for a wait that a contact belongs to another cluster, if one has recently said so. That
+    /// contact may be the one that is wrong, so it is no reason to stop.
+    pub(crate) fn with_foreign_contact(&self, why: Option<String>, now: Mono) -> Option<String> {
+        let recent = lock(&self.foreign_contact).filter(|(_, refused)| now.since(*refused) < LOG_EVERY);
+        let Some((addr, _)) = recent else { return why };
+        let foreign = format!("the contact at {addr} belongs to another cluster");
+        Some(why.map_or(foreign.clone(), |why| format!("{foreign}, and {why}")))
     }
 
     pub(crate) fn is_provisional(&self) -> bool {

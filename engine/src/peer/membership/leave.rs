@@ -1,9 +1,8 @@
 //! How a peer leaves, and how a name is forgotten.
 //!
-//! Whoever leaves runs nothing more, and yet its vote may be needed: those that stay cannot agree to go on without it
-//! unless a majority of the voters before says so, and it may be one of that majority. So it takes part in consensus
-//! until a configuration without it is committed, and only then ends. When all members leave, they stop together
-//! and keep their votes: see `closing`.
+//! A peer that has left runs no actors, but takes part in consensus until the others do not need its vote. It
+//! keeps the vote as `protocol::absences` decides, or else waits until a configuration without it is committed. When
+//! all members leave, they stop together and keep their votes: see `closing`.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -17,13 +16,13 @@ use crate::actor::on_own_task;
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, moment};
 use crate::error::{CallError, Reason};
-use crate::id::{Incarnation, NodeId, RaftId};
+use crate::id::{ActorId, Incarnation, NodeId, RaftId};
 use crate::limits::{DEFAULT_CALL_DEADLINE, RETURN_PATIENCE};
 use crate::peer::Peer;
 use crate::peer::rpc::propose::{undecided, undecided_read};
 use crate::peer::shared::Shared;
 use crate::peer::status::WaitError;
-use crate::protocol::command::{Command, CommandRefused, Response};
+use crate::protocol::command::{Command, CommandRefused, Intent, Response};
 use crate::protocol::lease::PeerInput;
 use crate::protocol::state::{Member, Standing, State};
 use crate::task::join_all;
@@ -48,19 +47,31 @@ pub(crate) enum Departure {
     End,
     /// A drain that an operator requested, possibly through this peer.
     OperatorDrain,
-    /// The job is blocked, and all its processes may stop in turn. This peer saves its work but does not hand over
-    /// its vote, so that the job does not come to depend on the last one's disk.
-    #[cfg(feature = "job")]
+    /// All processes may stop in turn. This peer saves its work but never hands over its vote, so that the cluster does
+    /// not come to depend on the last one's disk.
     Suspend,
 }
 
+impl Departure {
+    fn intent(self) -> Option<Intent> {
+        match self {
+            Self::Leave => Some(Intent::Restart).filter(|_| !made(Mistake::RestartCostsVote)),
+            Self::Drain | Self::OperatorDrain => Some(Intent::Removal),
+            Self::Suspend => Some(Intent::Suspension),
+            Self::End => None,
+        }
+    }
+}
+
 impl Peer {
-    /// Leaves the cluster gracefully and stops the peer.
+    /// Leaves the cluster gracefully and stops the peer, for example to restart it.
     ///
-    /// Every actor on this peer writes a final checkpoint. The peer then records its departure, and gives up its vote
-    /// as soon as the other peers can continue without it. Its actors either wait for it to return or
-    /// [fail over](crate::actor::FailoverPolicy) to other peers. The peer stops even if the departure fails or the
-    /// future is dropped after the departure has started.
+    /// Every actor on this peer writes a final checkpoint, and the peer records its departure. Its actors either wait
+    /// for it to return or [fail over](crate::actor::FailoverPolicy) to other peers. The peer stops even if the
+    /// departure fails or the future is dropped after the departure has started.
+    ///
+    /// The peer keeps its vote as if it had crashed, unless the others would have no majority without it. To keep the
+    /// vote even then, use [`Peer::suspend`]. To remove a machine, use [`Peer::drain`].
     ///
     /// On success, a remaining peer has a copy of every actor state on this peer's disk, even with `copies: 0`. Any
     /// number of peers may leave concurrently, and a single remaining peer continues alone. If all leave together, they
@@ -84,6 +95,19 @@ impl Peer {
         self.leave_as(Departure::Leave, deadline).await
     }
 
+    /// Saves this peer's actors and stops it, without giving up its vote.
+    ///
+    /// The other peers treat it as down, but only a member that joins or leaves can cost it its vote. If they have no
+    /// majority without it, the cluster pauses until it returns. Use this to stop a cluster one peer at a time: any
+    /// majority of the voters' disks can then restart it. Do not use it on a machine that may not return.
+    ///
+    /// # Errors
+    /// Returns [`WaitError::Undone`] if the latest changes of an actor could not be saved within half of `deadline`,
+    /// for example because the cluster has already paused. Returns [`WaitError::OwnHandler`] like [`Peer::leave`].
+    pub async fn suspend(&self, deadline: Duration) -> Result<(), WaitError> {
+        self.leave_as(Departure::Suspend, deadline).await
+    }
+
     /// [`Peer::leave`], at the end of a job for example.
     pub(crate) async fn leave_as(&self, departure: Departure, deadline: Duration) -> Result<(), WaitError> {
         self.shared.check_no_handler_waits().await?;
@@ -98,12 +122,14 @@ impl Peer {
     /// runs the fewest actors among those that can host its kind. It moves back when this node returns, unless the node
     /// has been [forgotten](Peer::forget).
     ///
-    /// An actor stays behind and waits for this node to return if no other peer can run it, if its state cannot be
-    /// encoded, or if it is still handling a message at the deadline. As with [`Peer::leave`], the peer stops even if
-    /// the drain fails.
+    /// A busy actor has three quarters of `deadline` to finish its message. After that, or if its state cannot be
+    /// encoded, it resumes on another peer from its last checkpoint. An actor that no other peer can run waits for one
+    /// that can. The peer gives up its vote if the others need it or then tolerate more failures. It stops even if the
+    /// drain fails.
     ///
     /// # Errors
-    /// Fails for the same reasons as [`Peer::leave`].
+    /// Fails for the same reasons as [`Peer::leave`]. In a cluster whose upgrade from 0.1.2 has not been finalized,
+    /// returns [`WaitError::Stranded`] if an actor could not move in time.
     pub async fn drain(&self, deadline: Duration) -> Result<(), WaitError> {
         self.leave_as(Departure::Drain, deadline).await
     }
@@ -126,6 +152,12 @@ impl Peer {
         let node = node.clone();
         self.shared.run_detached(|shared| shared.forget(node)).await
     }
+}
+
+/// Fails if there are actors whose latest changes were not saved.
+fn undone(unsaved: Vec<(ActorId, String)>) -> Result<(), WaitError> {
+    let Some((_, why)) = unsaved.first().cloned() else { return Ok(()) };
+    Err(WaitError::Undone { actors: unsaved.into_iter().map(|(actor, _)| actor).collect(), why })
 }
 
 impl Shared {
@@ -181,8 +213,9 @@ impl Shared {
             drop(tokio::time::timeout_at(tasks_end, self.serve_remote_tasks()).await);
             self.savepoint_before_leaving(half()).await;
         }
-        let drains = matches!(departure, Departure::Drain | Departure::OperatorDrain);
-        if drains && tokio::time::timeout_at(half(), self.drain()).await.is_err() {
+        let drains = departure.intent() == Some(Intent::Removal);
+        let moved_by = end - end.saturating_duration_since(Instant::now()) / 4;
+        if drains && tokio::time::timeout_at(moved_by, self.drain()).await.is_err() {
             crate::warn!(node = %self.own.node, "leaving before every actor could move");
         }
         let saved_by = if made(Mistake::BusyActorBlocksDeparture) { end } else { half() };
@@ -195,17 +228,22 @@ impl Shared {
             crate::warn!(%node, count, %actor, why, "leaving without saving the latest changes of some actors");
         }
         let Some(incarnation) = self.own.incarnation() else { return Err(WaitError::NotMember) };
+        let had_lease = self.gate.is_open();
         // Its lease ends for good before others may count on that.
         lock(&self.lease).step(PeerInput::Retired);
         self.gate.retire();
         // They would wait for a lease that never comes.
         self.local_actors.end();
-        #[cfg(feature = "job")]
-        if departure == Departure::Suspend {
-            return Ok(());
-        }
         let left = end.saturating_duration_since(Instant::now());
-        let command = Command::Leave { node: self.own.node.clone(), incarnation };
+        let command = self.own.state(|s| s.departure(self.own.node.clone(), incarnation, departure.intent()));
+        let command = command.ok_or(WaitError::NotMember)?;
+        if departure == Departure::Suspend {
+            // Without a majority, this cannot be recorded, but neither can the vote be taken.
+            if had_lease && matches!(command, Command::Depart { .. }) {
+                drop(self.rpc.propose(command, left.min(self.own.timing.lease * 2)).await);
+            }
+            return undone(unsaved);
+        }
         let proposed = tokio::select! {
             biased;
             proposed = self.rpc.propose(command, left) => proposed,
@@ -231,12 +269,19 @@ impl Shared {
         }
         drop(tokio::time::timeout_at(half(), self.until_share_is_collected()).await);
         self.leavers.note_own_release();
-        let (actors, mut reasons): (Vec<_>, Vec<_>) = unsaved.into_iter().unzip();
-        if actors.is_empty() {
-            Ok(())
-        } else {
-            Err(WaitError::Undone { actors, why: reasons.swap_remove(0) })
-        }
+        undone(unsaved)?;
+        if drains { self.check_drained(&self.own.node, incarnation) } else { Ok(()) }
+    }
+
+    /// Fails if a process has left, and actors that other peers could run still wait for it.
+    pub(crate) fn check_drained(&self, node: &NodeId, process: Incarnation) -> Result<(), WaitError> {
+        let stranded = |s: &State| {
+            s.members.get(node).filter(|m| m.incarnation == process && m.standing == Standing::Left)?;
+            let waiting = s.evacuation(node).into_iter().map(|planned| planned.actor);
+            Some(Vec::from_iter(waiting.filter(|actor| s.waits_for(actor, node))))
+        };
+        let actors = self.own.state(stranded).flatten().filter(|actors| !actors.is_empty());
+        actors.map_or(Ok(()), |actors| Err(WaitError::Stranded { actors }))
     }
 
     /// Keeps the program's actors running while the tasks of other peers need them to make their progress durable.
@@ -244,7 +289,7 @@ impl Shared {
         let Some(me) = self.own.incarnation() else { return };
         let workers = self.own.state(|s| {
             let has_actors = s.actors.run_by(me).any(|line| !line.name.kind.starts_with("standin."));
-            let is_worker = |m: &Member| m.incarnation != me && m.kinds.contains("standin.scheduler");
+            let is_worker = |m: &Member| m.incarnation != me && m.is_worker();
             Vec::from_iter(
                 s.living().filter(|(_, m)| has_actors && is_worker(m)).map(|(node, _)| node.clone()),
             )
@@ -520,7 +565,8 @@ impl Shared {
             return Answer::NotLeader;
         }
         let votes = view.configuration.votes(disk) || view.configuration.voters.len() > 1;
-        let needs_no_vote = has_left && !is_changing && !votes && since <= view.committed;
+        let is_released = !votes || self.leader.released_voters.contains(view.term, disk);
+        let needs_no_vote = has_left && !is_changing && is_released && since <= view.committed;
         // Also if no member is up: one may still be admitted until the cluster is closed.
         Answer::MayStop(needs_no_vote && !self.is_second_disk(disk) && !self.has_needed_copies(disk).await)
     }

@@ -152,6 +152,11 @@ impl OwnProcess {
         self.consensus.load().as_deref().map(|c| c.applied().read(look))
     }
 
+    /// The index of the last log entry that is applied here, or 0.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.consensus.load().as_deref().map_or(0, |c| c.applied().read_at(|_, index, _| index))
+    }
+
     /// The number of who runs what there, to be asked for before it is read.
     pub(crate) fn places(&self) -> Option<u64> {
         self.consensus.load().as_deref().map(|c| c.applied().places())

@@ -224,6 +224,7 @@ impl Shared {
                     cannot_reach: self.rpc.blocked_links.of(node),
                     problem: problem(node, m.incarnation).filter(|_| m.standing == Standing::Up),
                     software: Some(software_report(m)),
+                    incarnation: Some(m.incarnation),
                 };
                 (node.clone(), member)
             };

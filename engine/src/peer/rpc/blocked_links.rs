@@ -65,7 +65,7 @@ impl BlockedLinks {
     }
 
     /// [`BlockedLinks::detour`] for a request that no other peer can answer.
-    pub(super) fn detour_for_call(&self, to: &Dest) -> Option<Detour> {
+    pub(crate) fn detour_for_call(&self, to: &Dest) -> Option<Detour> {
         self.with_failing(to, |link| {
             link.needed_for = NEEDED_FOR_CHECKS;
             link.detour.clone()

@@ -14,7 +14,6 @@ use crate::limits::{DEFAULT_MAX_VOTERS, MAX_DEADLINE};
 use crate::peer::own_process::OwnProcess;
 use crate::peer::rpc::address_hints::AddressHints;
 use crate::peer::rpc::blocked_links::BlockedLinks;
-use crate::peer::rpc::call_order::UnsettledCalls;
 use crate::peer::rpc::forward::{Detour, is_forwardable};
 use crate::peer::rpc::relay::Relays;
 use crate::protocol::level::Level;
@@ -37,15 +36,14 @@ pub(crate) struct RpcClient {
     /// Peers that are reached around a cut link.
     pub(crate) relays: Relays,
     pub(crate) blocked_links: BlockedLinks,
-    pub(super) unsettled: UnsettledCalls,
     /// Told of each refusal: one may mean that this process is retired.
     on_refusal: Box<dyn Fn(&Refusal) + Send + Sync>,
 }
 
 impl RpcClient {
     pub(crate) fn new(own: Arc<OwnProcess>, on_refusal: Box<dyn Fn(&Refusal) + Send + Sync>) -> Self {
-        let (transport, address_hints, relays, blocked_links, unsettled) = <_>::default();
-        Self { own, transport, address_hints, relays, blocked_links, unsettled, on_refusal }
+        let (transport, address_hints, relays, blocked_links) = <_>::default();
+        Self { own, transport, address_hints, relays, blocked_links, on_refusal }
     }
 
     pub(crate) fn transport(&self) -> Option<&Transport> {

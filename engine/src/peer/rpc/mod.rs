@@ -2,7 +2,6 @@
 
 pub(crate) mod address_hints;
 pub(crate) mod blocked_links;
-pub(crate) mod call_order;
 pub(crate) mod client;
 mod forward;
 pub(crate) mod propose;
