@@ -99,6 +99,14 @@ def test_a_uv_script_repeats_nothing_after_an_interruption(site: Site, wheels: P
     assert last_starts == {n: site.lines(f"steps-{n}")[-1] for n in "012"}
 
 
+def test_a_script_survives_chaos(site: Site, wheels: Path) -> None:
+    command = write_counting_script(site, "python", wheels)
+    run = site.spawn([site.command, "chaos", "--seed", "11", "--faults", "3", "--pause", "500ms", *command])
+    wait_until("the faults have ended", lambda: "no more faults" in run.err)
+    site.touch("go")
+    assert "[0, 1, 4]\n" in run.exits(0, ": kill node-", ": freeze node-", ": destroy node-", "passed: 3 faults")
+
+
 @pytest.mark.skipif(not os.path.exists(SSHD) and "CI" not in os.environ, reason="it needs sshd")
 @pytest.mark.parametrize("interpreter", ["python", "uv"])
 def test_a_script_on_hosts_survives_a_wiped_one(site: Site, wheels: Path, interpreter: str) -> None:

@@ -1,5 +1,6 @@
 //! `standin run`, with this test binary as the job. Files in the test's directory tell the job when to continue.
 
+mod chaos;
 mod hosts;
 mod local;
 mod map;

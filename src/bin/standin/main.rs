@@ -9,7 +9,7 @@
 //! - `upgrade`: shows and finalizes a rolling upgrade
 //! - `savepoint`: takes, lists, verifies and restores savepoints
 //! - `rescue`: rebuilds a cluster from surviving disks
-//! - `run`: starts and supervises a job
+//! - `run`: starts and supervises a job, also under injected faults
 //! - `map`: runs a command for each of many inputs
 //! - `python`: the peer of a Python job
 //! - `jobs`: finds, lists and deletes the jobs on this machine
@@ -78,6 +78,8 @@ enum Subcommands {
     Cert(cert::Cert),
     /// Run a job on this machine or over SSH, and supervise its processes.
     Run(run::RunArguments),
+    /// Run a program on this machine while its processes are killed, frozen and replaced.
+    Chaos(run::ChaosArguments),
     /// Run a command for each of many inputs, on this machine or on many.
     Map(map::MapArguments),
     #[command(hide = true)]
@@ -223,6 +225,7 @@ fn main() -> ExitCode {
 fn run(command: Subcommands) -> Result<ExitCode, String> {
     let finding = match command {
         Subcommands::Run(arguments) => return arguments.run().map(ExitCode::from),
+        Subcommands::Chaos(arguments) => return arguments.run().map(ExitCode::from),
         Subcommands::Map(arguments) => return arguments.run().map(ExitCode::from),
         Subcommands::MapHost(arguments) => return arguments.run().map(ExitCode::from),
         Subcommands::MapRecords(arguments) => return arguments.run().map(ExitCode::from),

@@ -30,13 +30,13 @@ pub trait ProcessLauncher: 'static {
     fn client_addresses(&self) -> Vec<SocketAddr>;
 }
 
-/// Runs until the supervisor has no process left. `next_signal` waits for a signal that should stop the job.
+/// Runs until the supervisor has no process left. `next_order` waits for an event that should stop the job.
 pub async fn supervise(
     supervisor: &mut JobSupervisor,
     launcher: &Rc<impl ProcessLauncher>,
     token: &Token,
     console: &Console,
-    mut next_signal: impl AsyncFnMut() -> u8,
+    mut next_order: impl AsyncFnMut() -> RunEvent,
 ) -> RunEnd {
     let (events, mut received) = mpsc::channel(EVENT_CAPACITY);
     let mut tasks = JoinSet::new();
@@ -56,7 +56,7 @@ pub async fn supervise(
             return end;
         }
         event = tokio::select! {
-            signal = next_signal() => RunEvent::Signal(signal),
+            order = next_order() => order,
             event = timeout(TICK, received.recv()) => event.ok().flatten().unwrap_or(RunEvent::Tick),
         };
     }

@@ -37,7 +37,7 @@ const PORTS: Range<u16> = 24_000..32_000;
 const PORT_ATTEMPTS: usize = 100;
 const READ_BYTES: usize = 64 * 1024;
 
-struct ChildSlot {
+pub struct ChildSlot {
     /// The addresses for peers and for clients.
     addresses: [SocketAddr; 2],
     /// Keeps the ports from other programs until the first start.
@@ -213,13 +213,15 @@ async fn open_job(
     Ok((job, token))
 }
 
-struct LocalLauncher {
+pub struct LocalLauncher {
     /// Contains the data directories.
     run_dir: PathBuf,
     program: JobProgram,
     token_file: PathBuf,
     settings_file: PathBuf,
     has_fixed_ports: bool,
+    /// Whether the process of each slot has the node id [`node_id`], instead of one that the cluster assigns.
+    pub has_fixed_ids: bool,
     slots: RefCell<Vec<ChildSlot>>,
     console: Console,
 }
@@ -233,33 +235,15 @@ pub async fn run(
     console: &Console,
     signals: &mut LauncherSignals,
 ) -> Result<RunEnd, String> {
-    if port.is_some_and(|port| port.checked_add(2 * processes - 1).is_none()) {
-        return Err(format!("--port is too high: the processes need {} consecutive ports", 2 * processes));
-    }
-    let slots =
-        (0..processes).map(|at| port.map_or_else(ChildSlot::anywhere, |port| ChildSlot::at(port + 2 * at)));
-    let slots = slots.collect::<io::Result<Vec<_>>>().map_err(|e| format!("{e}. Choose another --port"))?;
+    let slots = reserve_ports(processes, port)?;
     let (mut job, token) = open_job(&program, order, dir, processes, console).await?;
-    let (token_file, hint) =
-        program.save_token(&token, &Vec::from_iter(slots.iter().map(|slot| slot.addresses[1])))?;
-    let settings_file = program.dir().join("settings.toml");
-    fs::write(&settings_file, SETTINGS_FILE)
-        .map_err(|e| format!("cannot write {}: {e}", settings_file.display()))?;
-    console.notify(&format!("starting {}; {hint}", count(processes.into(), "process", "processes")));
-    local_resources::notice(&program, processes).inspect(|notice| console.notify(notice));
-    let (slots, has_fixed_ports) = (RefCell::new(slots), port.is_some());
-    let launcher = LocalLauncher {
-        run_dir: job.path.clone(),
-        program,
-        token_file,
-        settings_file,
-        has_fixed_ports,
-        slots,
-        console: console.clone(),
-    };
+    let launcher = LocalLauncher::new(program, &job.path, &token, slots, port.is_some(), console)?;
     let mut supervisor = JobSupervisor::new((0..processes.into()).map(label).collect(), false, None);
     let launcher = Rc::new(launcher);
-    let mut end = supervise(&mut supervisor, &launcher, &token, console, async || signals.next().await).await;
+    let mut end = supervise(&mut supervisor, &launcher, &token, console, async || {
+        RunEvent::Signal(signals.next().await)
+    })
+    .await;
     // Only a finished job waits for its output here, because a blocked output must not delay the reaction to a signal.
     let mut delivered = Ok(());
     if end == RunEnd::Finished {
@@ -296,12 +280,70 @@ pub async fn run(
     delivered.map(|()| end)
 }
 
-fn label(slot: usize) -> String {
+pub fn label(slot: usize) -> String {
     (slot + 1).to_string()
 }
 
+pub fn node_id(slot: usize) -> String {
+    format!("node-{}", label(slot))
+}
+
+/// Reserves two ports for each process: consecutive ones from `port`, or else any.
+pub fn reserve_ports(processes: u16, port: Option<u16>) -> Result<Vec<ChildSlot>, String> {
+    if port.is_some_and(|port| port.checked_add(2 * processes - 1).is_none()) {
+        return Err(format!("--port is too high: the processes need {} consecutive ports", 2 * processes));
+    }
+    let slots =
+        (0..processes).map(|at| port.map_or_else(ChildSlot::anywhere, |port| ChildSlot::at(port + 2 * at)));
+    slots.collect::<io::Result<Vec<_>>>().map_err(|e| format!("{e}. Choose another --port"))
+}
+
 impl LocalLauncher {
-    fn data_dir(&self, slot: usize) -> PathBuf {
+    /// Writes the files that the processes need, and says how to inspect them. `run_dir` gets the data directories.
+    pub fn new(
+        program: JobProgram,
+        run_dir: &Path,
+        token: &Token,
+        slots: Vec<ChildSlot>,
+        has_fixed_ports: bool,
+        console: &Console,
+    ) -> Result<Self, String> {
+        let (token_file, hint) =
+            program.save_token(token, &Vec::from_iter(slots.iter().map(|slot| slot.addresses[1])))?;
+        let settings_file = program.dir().join("settings.toml");
+        fs::write(&settings_file, SETTINGS_FILE)
+            .map_err(|e| format!("cannot write {}: {e}", settings_file.display()))?;
+        console.notify(&format!("starting {}; {hint}", count(slots.len() as u64, "process", "processes")));
+        local_resources::notice(&program, slots.len()).inspect(|notice| console.notify(notice));
+        Ok(Self {
+            run_dir: run_dir.into(),
+            program,
+            token_file,
+            settings_file,
+            has_fixed_ports,
+            has_fixed_ids: false,
+            slots: RefCell::new(slots),
+            console: console.clone(),
+        })
+    }
+
+    pub fn token_file(&self) -> &Path {
+        &self.token_file
+    }
+
+    /// Sends a signal to the slot's process and its children, if it is running.
+    pub fn signal(&self, slot: usize, signal: Signal) {
+        if let Some(groups) = &self.slots.borrow()[slot].groups {
+            groups.signal(signal);
+        }
+    }
+
+    /// The file in which the process of a job records how far it has come.
+    pub fn record_file(&self, slot: usize) -> PathBuf {
+        self.data_dir(slot).join("standin-outcome")
+    }
+
+    pub fn data_dir(&self, slot: usize) -> PathBuf {
         data_dir(&self.run_dir, slot)
     }
 
@@ -327,6 +369,7 @@ impl LocalLauncher {
         command
             .envs(http.map(|addr| ("STANDIN_HTTP", addr.to_string())))
             .envs(cluster_variables(listen, listen, clients, &contacts, contacts.len()))
+            .envs(self.has_fixed_ids.then(|| ("STANDIN_NODE", node_id(slot))))
             .env("STANDIN_TOKEN_FILE", &self.token_file)
             .env("STANDIN_SETTINGS", &self.settings_file)
             .env("STANDIN_DATA_DIR", self.data_dir(slot));
@@ -340,7 +383,7 @@ impl LocalLauncher {
 impl ProcessLauncher for LocalLauncher {
     async fn run(&self, slot: usize, _: &mpsc::Sender<RunEvent>) -> ProcessExit {
         // The record of an earlier process must not count for this one.
-        let record = self.data_dir(slot).join("standin-outcome");
+        let record = self.record_file(slot);
         if let Some(e) = fs::remove_file(&record).err().filter(|e| e.kind() != io::ErrorKind::NotFound) {
             return ProcessExit::Unstartable(format!("cannot remove {}: {e}", record.display()));
         }
@@ -373,9 +416,7 @@ impl ProcessLauncher for LocalLauncher {
     }
 
     async fn stop(&self, slot: usize, is_forced: bool) {
-        if let Some(groups) = &self.slots.borrow()[slot].groups {
-            groups.signal(if is_forced { Signal::KILL } else { Signal::TERM });
-        }
+        self.signal(slot, if is_forced { Signal::KILL } else { Signal::TERM });
     }
 
     async fn has_peer(&self, slot: usize) -> bool {

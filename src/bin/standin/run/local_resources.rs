@@ -13,7 +13,7 @@ const VARIABLE: &str = "STANDIN_RESOURCES";
 const IGNORE_VARIABLE: &str = "_STANDIN_NO_RESOURCES";
 const FLAG: &str = "--task-resources";
 
-pub fn notice(program: &JobProgram, processes: u16) -> Option<&'static str> {
+pub fn notice(program: &JobProgram, processes: usize) -> Option<&'static str> {
     let has_resources = program.variables.contains_key(VARIABLE)
         || without_flag(&program.arguments).len() < program.arguments.len();
     (has_resources && processes > 1)

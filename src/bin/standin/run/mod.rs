@@ -8,8 +8,10 @@
 //! - `files` sends the inputs to the hosts, and fetches the output.
 //! - `roll_plan` decides how `remote::roll` replaces the program of a running job.
 //! - `program` prepares the program and its environment, `console` prints, and `progress` polls the cluster.
+//! - `chaos` is `standin chaos`, which injects faults into a local run.
 //! - `for_map` runs the job of `standin map` on hosts.
 
+mod chaos;
 mod console;
 mod driver;
 mod files;
@@ -47,6 +49,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 
+pub use chaos::ChaosArguments;
 pub use console::Console;
 pub use for_map::{LaunchArguments, MapLaunch};
 pub use kept::{create_private, is_locked, write_atomically};

@@ -1,12 +1,14 @@
 //! Decides which processes to start, restart and stop, and how the run ends. It has no I/O and no clock: each call gets
 //! the time since the run started. A *slot* is a place for one process: a host, or a number on this machine.
 
+mod end;
 mod exit;
 
 use std::time::Duration;
 
 use standin::limits::MAX_TASK_LOSSES;
 
+pub use end::RunEnd;
 pub use exit::ProcessExit;
 
 /// The delay before the first restart, and the limit up to which it doubles.
@@ -39,49 +41,6 @@ const OTHER_ARGUMENTS: i32 = 78;
 /// The statuses for invalid arguments, and those of a shell that cannot execute a program.
 const UNUSABLE: [i32; 3] = [2, 126, 127];
 
-/// How a run ends.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RunEnd {
-    Finished,
-    Failed,
-    /// The job has finished, but a process failed afterwards, so its result may not have been saved.
-    FailedAfterFinish,
-    /// Some processes have returned without `job.finish`, and others were lost afterwards, so work may remain.
-    PartlyReturned,
-    /// Every process was drained.
-    Drained,
-    /// Processes were blocked for too long, and no other has finished the job.
-    GaveUp,
-    /// The launcher received this signal.
-    Interrupted(u8),
-    /// Another command stopped the job.
-    Stopped,
-    /// The job cannot continue, for this reason.
-    Aborted(String),
-}
-
-impl RunEnd {
-    pub fn exit_status(&self) -> u8 {
-        match self {
-            Self::Finished => 0,
-            Self::GaveUp => 69,
-            Self::Failed => 70,
-            Self::Drained => 75,
-            Self::Interrupted(signal) => 128 + signal,
-            Self::FailedAfterFinish | Self::PartlyReturned | Self::Stopped | Self::Aborted(_) => 1,
-        }
-    }
-
-    /// Whether the processes may have written the result, which must then be delivered.
-    pub fn has_output(&self) -> bool {
-        matches!(self, Self::Finished | Self::FailedAfterFinish | Self::PartlyReturned)
-    }
-
-    fn stops_processes(&self) -> bool {
-        matches!(self, Self::Interrupted(_) | Self::Aborted(_))
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunEvent {
     Tick,
@@ -103,6 +62,8 @@ pub enum RunEvent {
     /// A peer without a lease has reported why it waits, so the user needs no guess.
     SilenceExplained,
     Signal(u8),
+    /// The command has no more use for the processes, for this reason.
+    Abort(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -310,6 +271,10 @@ impl JobSupervisor {
                 self.is_cluster_down = true;
             }
             RunEvent::Signal(signal) => self.interrupt(signal),
+            RunEvent::Abort(why) if !self.end.as_ref().is_some_and(RunEnd::stops_processes) => {
+                self.end = Some(RunEnd::Aborted(why));
+            }
+            RunEvent::Abort(_) => {}
         }
         self.check_given_up(now);
         self.check_returned(now);

@@ -1,0 +1,44 @@
+//! The outcomes of a run, and their exit statuses.
+
+/// How a run ends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RunEnd {
+    Finished,
+    Failed,
+    /// The job has finished, but a process failed afterwards, so its result may not have been saved.
+    FailedAfterFinish,
+    /// Some processes have returned without `job.finish`, and others were lost afterwards, so work may remain.
+    PartlyReturned,
+    /// Every process was drained.
+    Drained,
+    /// Processes were blocked for too long, and no other has finished the job.
+    GaveUp,
+    /// The launcher received this signal.
+    Interrupted(u8),
+    /// Another command stopped the job.
+    Stopped,
+    /// The job cannot continue, for this reason.
+    Aborted(String),
+}
+
+impl RunEnd {
+    pub fn exit_status(&self) -> u8 {
+        match self {
+            Self::Finished => 0,
+            Self::GaveUp => 69,
+            Self::Failed => 70,
+            Self::Drained => 75,
+            Self::Interrupted(signal) => 128 + signal,
+            Self::FailedAfterFinish | Self::PartlyReturned | Self::Stopped | Self::Aborted(_) => 1,
+        }
+    }
+
+    /// Whether the processes may have written the result, which must then be delivered.
+    pub fn has_output(&self) -> bool {
+        matches!(self, Self::Finished | Self::FailedAfterFinish | Self::PartlyReturned)
+    }
+
+    pub(super) fn stops_processes(&self) -> bool {
+        matches!(self, Self::Interrupted(_) | Self::Aborted(_))
+    }
+}
