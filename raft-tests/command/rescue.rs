@@ -8,6 +8,7 @@ use standin::{Builder, Peer, Placement};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 use crate::credentials::run;
@@ -119,8 +120,15 @@ fn one_surviving_disk_is_rescued_and_the_old_cluster_cannot_disturb_the_new_one(
     assert_eq!(Vec::from_iter(lost.iter().map(|id| id.kind())), ["scratch"]);
 
     let intruder = site.runtime.block_on(site.describe("w2", "old-2", &[&first]).start()).unwrap();
-    let refusal = site.runtime.block_on(intruder.joined(PATIENCE)).unwrap_err().to_string();
-    assert!(refusal.contains("another cluster"), "{refusal}");
+    // It keeps waiting, because the contact could be the one that is wrong.
+    let (interval, end) = (Duration::from_secs(1), Instant::now() + PATIENCE);
+    loop {
+        let refusal = site.runtime.block_on(intruder.joined(interval)).unwrap_err().to_string();
+        if refusal.contains("another cluster") {
+            break;
+        }
+        assert!(Instant::now() < end, "{refusal}");
+    }
     assert_eq!(site.apples(&second), 7);
     for peer in [survivor, intruder, first, second, third] {
         site.runtime.block_on(peer.shutdown());

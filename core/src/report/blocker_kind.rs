@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The category of a `Blocker`. Causes sort before their symptoms.
+/// The category of a `Blocker`. Causes sort before their symptoms, except that `Checkpoint` is last.
+// Released variants keep their numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -18,8 +19,6 @@ pub enum BlockerKind {
     Disk,
     /// A member that is up cannot be reached.
     Link,
-    /// An actor's checkpoints keep failing, so a failure would undo its changes since the last one.
-    Checkpoint,
     /// No copy of an actor's state is available.
     LostActor,
     /// An actor does not run: it waits for a machine, cannot be restored, or has panicked too often.
@@ -33,9 +32,11 @@ pub enum BlockerKind {
     SlowTask,
     /// A call keeps failing and is being retried.
     Call,
+    /// An actor's checkpoints keep failing, so a failure would undo its changes since the last one.
+    Checkpoint = 12,
     /// A category that only a later release knows.
     #[serde(other)]
-    Other,
+    Other = 11,
 }
 
 /// Formats the name that JSON, metrics and the manual use, such as `lost_actor`.

@@ -136,6 +136,7 @@ impl Shared {
         while self.own.pause(LOG_EVERY).await && self.own.goes_by(&consensus) {
             // Who holds a lease has it from a leader that a majority follows.
             let why = if self.gate.is_open() { None } else { self.look_for_majority(&consensus).await };
+            let why = why.and_then(|why| self.joining.with_foreign_contact(Some(why), self.own.now()));
             // The voters take seconds to time out. A peer that leaves or stops meanwhile expects them to be gone.
             let is_affected = self.gate.state() == GateState::Shut && !self.own.phase.borrow().is_over();
             if self.set_obstacle(why.clone().or_else(|| self.fence_obstacle()))

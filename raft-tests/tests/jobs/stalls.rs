@@ -316,13 +316,8 @@ fn a_sole_survivor_at_level_7_says_that_it_needs_a_second_disk_and_both_remedies
             let job = Job::on(cluster.peer(0).clone()).await.unwrap();
             cluster.kill(1);
             let main = cluster.process(0).spawn(async move { job.finish(7).await });
-            expect_blocker(cluster.peer(0), Some((BlockerKind::Checkpoint, "no other member is up"))).await;
-            let is_advised =
-                || cluster.peer(0).report().blockers.iter().any(|it| it.advice.contains("second disk"));
-            while !is_advised() {
-                assert!(cluster.peer(0).report().blockers[0].waited_ms < 90_000, "no blocker has the advice");
-                sleep(Duration::from_secs(1)).await;
-            }
+            expect_blocker(cluster.peer(0), Some((BlockerKind::Call, "keeps failing"))).await;
+            assert!(cluster.peer(0).report().blockers[0].advice.contains("second disk"));
             if adds_machine {
                 cluster.replace(1).await.unwrap();
                 assert_eq!(outcome(run(&cluster, 1, async |job| job.finish(7).await)).await.unwrap(), 7);

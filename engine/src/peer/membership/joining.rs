@@ -141,9 +141,11 @@ impl JoinState {
     /// Adds to the reason for a wait that a contact belongs to another cluster, if one has recently said so. That
     /// contact may be the one that is wrong, so it is no reason to stop.
     pub(crate) fn with_foreign_contact(&self, why: Option<String>, now: Mono) -> Option<String> {
+        const FOREIGN: &str = "belongs to another cluster";
         let recent = lock(&self.foreign_contact).filter(|(_, refused)| now.since(*refused) < LOG_EVERY);
-        let Some((addr, _)) = recent else { return why };
-        let foreign = format!("the contact at {addr} belongs to another cluster");
+        let is_said = why.as_ref().is_some_and(|why| why.contains(FOREIGN));
+        let Some((addr, _)) = recent.filter(|_| !is_said) else { return why };
+        let foreign = format!("the contact at {addr} {FOREIGN}");
         Some(why.map_or(foreign.clone(), |why| format!("{foreign}, and {why}")))
     }
 
