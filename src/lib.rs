@@ -147,6 +147,9 @@ mod pages {
     mod local_actors {}
     #[doc = include_str!("../docs/operate/certificates.md")]
     mod certificates {}
+    #[cfg(feature = "job")]
+    #[doc = include_str!("../docs/operate/chaos.md")]
+    mod chaos {}
     #[cfg(feature = "testing")]
     #[doc = include_str!("../docs/write/clients.md")]
     mod clients {}
