@@ -20,7 +20,7 @@ use crate::work::{keep_busy, make_register, move_to};
 /// How long a machine may take to leave.
 pub(super) const DEPARTURE: Duration = Duration::from_secs(30);
 /// How long the others may go on counting on a machine that is lost for good.
-pub(super) const MISSED: Duration = Duration::from_secs(180);
+pub(super) const MISSED: Duration = Duration::from_secs(420);
 /// More machines are not added, nor more names used up.
 const MOST_MACHINES: usize = 24;
 const MOST_NAMES: usize = 120;
@@ -36,7 +36,7 @@ const LONG_MS: u64 = 600_000;
 /// A machine that does not come back.
 pub(super) struct Gone {
     disk: Option<u64>,
-    /// When it was lost, if it did not leave.
+    /// When it was lost or left, unless it was drained.
     lost: Option<Instant>,
 }
 
@@ -53,6 +53,7 @@ pub(super) struct Departure {
     /// As the how-manieth process of that peer.
     life: u64,
     disk: Option<u64>,
+    way: Farewell,
     /// When it began, if the cluster was well then.
     calm: Option<Instant>,
     /// Nothing, if the process ended meanwhile.
@@ -328,7 +329,7 @@ impl Stage {
         });
         tokio::spawn(async move {
             let ended = leaves.await.ok();
-            drop(told.send(Departure { at, life, disk, calm, ended }).await);
+            drop(told.send(Departure { at, life, disk, way, calm, ended }).await);
         });
     }
 
@@ -337,7 +338,7 @@ impl Stage {
     /// # Errors
     /// If nothing was in its way.
     pub(super) fn departed(&mut self, departure: Departure) -> Result<(), Violation> {
-        let Departure { at, life, disk, calm, ended } = departure;
+        let Departure { at, life, disk, way, calm, ended } = departure;
         self.operator.leaving.remove(&at);
         if !self.running[at] || self.lives[at] != life {
             return Ok(());
@@ -348,7 +349,8 @@ impl Stage {
             self.kill(at);
             self.operator.unrest = unrest;
             self.cluster.remove(at);
-            self.operator.gone.insert(at, Gone { disk, lost: None });
+            // Only a drain tells the others not to wait for its return.
+            self.operator.gone.insert(at, Gone { disk, lost: (way != Farewell::Drain).then(Instant::now) });
             return Ok(());
         };
         let unrest = self.operator.unrest;

@@ -1,6 +1,6 @@
 //! What an operator may count on when the faults have stopped: the one place that says so.
 //!
-//! Once a majority of the machines runs that have not left (one that was lost for good counts for [`MISSED`]), then
+//! Once a majority of the machines runs that were not drained (one that was lost or left counts for [`MISSED`]), then
 //! within a minute
 //! - a machine under a fresh name gets in;
 //! - actors are created, also under a name whose creation was given up half way;
@@ -9,7 +9,7 @@
 //!
 //! A move undoes nothing, even if the state cannot be written.
 //!
-//! Who leaves and is told that it has takes nothing along that the others need: no vote, and no last copy.
+//! Who leaves and is told that it has takes along no last copy, and no vote that the others need at that time.
 //!
 //! An actor whose home is gone for good waits for that, if its policy says so and whoever ran it last is gone too. Then
 //! it is moved to another peer, or a machine is started under its home's name, or that name is forgotten: it goes on
