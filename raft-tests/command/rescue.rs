@@ -8,8 +8,9 @@ use standin::{Builder, Peer, Placement};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Runtime;
+use tokio::time::Instant;
 
 use crate::credentials::run;
 use crate::{Add, Counter, PATIENCE};
