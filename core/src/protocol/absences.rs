@@ -37,7 +37,7 @@ pub struct Observation {
 }
 
 /// How long an absence may last before the voters shrink. `absences` has one entry per absent voter.
-fn patience(voters: usize, living: usize, absences: &[Duration]) -> Duration {
+fn absence_timeout(voters: usize, living: usize, absences: &[Duration]) -> Duration {
     let spread = absences.iter().max().zip(absences.iter().min()).map(|(first, last)| *first - *last);
     if living > voters / 2 + 1 {
         REBOOT
@@ -70,7 +70,7 @@ impl State {
         // Stable members are replaced as voters, not dropped, and are expected to return.
         let (replaceable, long) = match self.has_stable_member() {
             true => (DOWN_LONG, DOWN_LONG),
-            false => (PROCESS_RESTART, patience(voters.len(), living, &absences)),
+            false => (PROCESS_RESTART, absence_timeout(voters.len(), living, &absences)),
         };
         let describe = |(node, member): (&NodeId, &Member)| {
             let Observation { is_working, absence } = observe(node);
@@ -103,7 +103,7 @@ mod tests {
     fn the_wait_depends_on_the_margin_and_on_whether_losses_are_separate() {
         let wait = |voters: usize, absences: &[u64]| {
             let absences = Vec::from_iter(absences.iter().copied().map(Duration::from_secs));
-            patience(voters, voters - absences.len(), &absences).as_secs()
+            absence_timeout(voters, voters - absences.len(), &absences).as_secs()
         };
         assert_eq!([wait(5, &[8]), wait(11, &[90, 60, 30, 1])], [300; 2]);
         assert_eq!([wait(3, &[8]), wait(5, &[8, 7]), wait(11, &[30; 5])], [60; 3]);

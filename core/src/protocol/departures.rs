@@ -52,7 +52,7 @@ impl State {
         self.extension.intents.get(&member.incarnation).copied()
     }
 
-    /// Drops what is recorded about the departure of a process that is no longer in the member table.
+    /// Drops what is recorded about the departure of a process that is not in the member table.
     pub(super) fn forget_departure(&mut self, process: Incarnation) {
         self.extension.draining.remove(&process);
         self.extension.intents.remove(&process);

@@ -326,14 +326,14 @@ impl Consensus {
 
     /// Ends the leader's backoff for a disk that has returned, and again once it has stored an entry: openraft also
     /// delays the request that follows the first successful one.
-    pub(crate) async fn resume_replication(&self, disk: RaftId, index: u64, patience: Duration) {
+    pub(crate) async fn resume_replication(&self, disk: RaftId, index: u64, timeout: Duration) {
         let reset = async || drop(quietly(self.0.raft.trigger().reset_backoff([disk.0])).await);
         reset().await;
         let has_stored = |metrics: &Metrics| {
             let matched = metrics.replication.as_ref().and_then(|all| *all.get(&disk.0)?);
             matched.is_some_and(|id| id.index >= index)
         };
-        drop(quietly(self.0.raft.wait(Some(patience)).metrics(has_stored, "resumed")).await);
+        drop(quietly(self.0.raft.wait(Some(timeout)).metrics(has_stored, "resumed")).await);
         reset().await;
     }
 

@@ -118,11 +118,11 @@ fn peers_that_are_suspended_in_turn_restart_without_the_last_disks() {
 fn peers_and_jobs_keep_the_votes_of_rebooting_machines_for_the_same_time() {
     on_simulated_ground(async {
         for setup in [counters as fn(Builder) -> Builder, job_peer] {
-            for (peers, patience) in [(5, 60), (7, 300)] {
+            for (peers, timeout) in [(5, 60), (7, 300)] {
                 let mut cluster = start(peers, setup).await;
                 cluster.kill(1);
                 cluster.kill(2);
-                sleep(seconds(patience - 2)).await;
+                sleep(seconds(timeout - 2)).await;
                 assert_eq!(voters(&cluster, 0).len(), peers);
                 sleep(seconds(10)).await;
                 assert_eq!(voters(&cluster, 0).len(), peers - 2);

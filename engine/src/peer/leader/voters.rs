@@ -51,8 +51,9 @@ struct CopyWait {
     /// The end of the log when the copies were first complete. A second search finds the checkpoints up to there,
     /// which hosts may have placed before they knew of the plan.
     recheck: Option<u64>,
-    /// The number of missing copies that had been restored at the last progress, and its time.
-    progress: (u64, Mono),
+    /// The number of missing copies that had been restored at `progressed_at`.
+    restored: u64,
+    progressed_at: Mono,
 }
 
 impl VoterDuty {
@@ -109,9 +110,12 @@ impl VoterDuty {
         let must_wait = match &step {
             VoterStep::Nothing => return withdraw_plan(leader, consensus, view),
             VoterStep::HandOver(to) => !self.hears(leader, *to),
-            VoterStep::Swap { add, remove } => {
-                is_dismissal_deferred(leader, consensus, view, add, remove, due_for)
-            }
+            VoterStep::Swap { add, remove } => is_dismissal_deferred(
+                leader,
+                consensus,
+                view,
+                Dismissal { remove, added: add.len(), due_for },
+            ),
             _ => false,
         };
         if !must_wait {
@@ -171,14 +175,19 @@ impl VoterDuty {
         if self.copy_wait.is_none() && repaired < planned_at {
             crate::info!(voters = self.names(&voters), "copying checkpoints before the voters change");
         }
-        let wait =
-            self.copy_wait.get_or_insert(CopyWait { planned_at, recheck: None, progress: (restored, now) });
-        if restored != wait.progress.0 || leader.checkpoints.has_slow_repair() {
-            wait.progress = (restored, now);
+        let wait = self.copy_wait.get_or_insert(CopyWait {
+            planned_at,
+            recheck: None,
+            restored,
+            progressed_at: now,
+        });
+        if restored != wait.restored || leader.checkpoints.has_slow_repair() {
+            wait.restored = restored;
+            wait.progressed_at = now;
         }
         let is_complete =
             repaired >= planned_at && repaired >= *wait.recheck.get_or_insert(applied.thinned());
-        !is_complete && now.since(wait.progress.1) < DOWN_LONG
+        !is_complete && now.since(wait.progressed_at) < DOWN_LONG
     }
 
     fn start(&mut self, leader: &Arc<Leader>, consensus: &Consensus, view: &View, step: VoterStep) {
@@ -252,15 +261,8 @@ fn has_left(consensus: &Consensus, disk: RaftId) -> bool {
 /// Lets voters that have left stop with their votes. They wait like those that lose them, in case all are leaving.
 fn release_departed(leader: &Leader, consensus: &Consensus, view: &View, mut released: BTreeSet<RaftId>) {
     released.retain(|disk| {
-        has_left(consensus, *disk)
-            && !is_dismissal_deferred(
-                leader,
-                consensus,
-                view,
-                &BTreeSet::new(),
-                &[*disk].into(),
-                Duration::MAX,
-            )
+        let alone = Dismissal { remove: &[*disk].into(), added: 0, due_for: Duration::MAX };
+        has_left(consensus, *disk) && !is_dismissal_deferred(leader, consensus, view, alone)
     });
     *lock(&leader.released_voters.0) = (view.term, released);
 }
@@ -285,6 +287,16 @@ fn withdraw_plan(leader: &Arc<Leader>, consensus: &Consensus, view: &View) {
     }
 }
 
+/// A change of voters that takes votes away.
+#[derive(Clone, Copy)]
+struct Dismissal<'a> {
+    remove: &'a BTreeSet<RaftId>,
+    /// How many voters the same change adds.
+    added: usize,
+    /// How long the change has been due.
+    due_for: Duration,
+}
+
 /// Whether voters that have just left keep their votes for now, because the other members may be leaving too. Peers
 /// that are stopped together never leave at the same instant. If each were dismissed immediately, only the last one's
 /// disk could restart the cluster.
@@ -292,9 +304,7 @@ fn is_dismissal_deferred(
     leader: &Leader,
     consensus: &Consensus,
     view: &View,
-    add: &BTreeSet<RaftId>,
-    remove: &BTreeSet<RaftId>,
-    due_for: Duration,
+    Dismissal { remove, added, due_for }: Dismissal<'_>,
 ) -> bool {
     let (now, timing) = (leader.own.now(), &leader.own.timing);
     let (left_for, all_are_leaving) = consensus.applied().read(|s| {
@@ -313,7 +323,7 @@ fn is_dismissal_deferred(
     // A member that left long ago with its vote has not been waiting.
     let oldest = due_for.min(*oldest);
     let before = view.configuration.voters.first().map_or(0, BTreeSet::len);
-    let after = (before + add.len()).saturating_sub(remove.len());
+    let after = (before + added).saturating_sub(remove.len());
     let ends_tolerance = before >= FAULT_TOLERANT_VOTERS && after < FAULT_TOLERANT_VOTERS;
     let grace = if ends_tolerance { timing.lease } else { timing.heartbeat * 3 };
     // Both delays are bounded: a series of departures, or a slow one, must not block the first.
