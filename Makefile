@@ -145,6 +145,7 @@ chaos: setup ## injects faults into simulated and real clusters for 15 minutes (
 	$(TARGET)/release/chaos departures --seeds $(or $(SEEDS),0..50)
 	$(TARGET)/release/chaos directed --seeds $(or $(SEEDS),0..50)
 	$(TARGET)/release/chaos majority --seeds $(or $(SEEDS),0..300)
+	$(TARGET)/release/chaos slow --seeds $(or $(SEEDS),0..108)
 	$(TARGET)/release/chaos stalls --seeds $(or $(SEEDS),0..200)
 	$(TARGET)/release/chaos autoscale --seeds $(or $(SEEDS),0..500)
 	$(TARGET)/release/chaos upgrade --seeds $(or $(SEEDS),0..200)

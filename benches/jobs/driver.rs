@@ -7,13 +7,13 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use standin::identity::Token;
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use crate::Fallible;
 use crate::peer::Order;
-use crate::work::{COUNT, MACHINES, Record, Step, Work};
+use crate::work::{COUNT, MACHINES, PAUSE, Record, Step, Work};
 
 struct Machine {
     process: Child,
@@ -101,6 +101,8 @@ impl Cluster {
         let victim = if step.work.kills_leader() { leader } else { (leader + 1) % MACHINES };
         if step.work.is_recovery() {
             self.recover(name, step, victim, (leader + 2) % MACHINES).await
+        } else if matches!(step.work, Work::Long | Work::PauseWorker) {
+            self.long_task(name, step).await
         } else {
             let loses_machine = matches!(step.work, Work::LoseWorker | Work::LoseLeader);
             self.job(name, step, loses_machine.then_some(victim)).await
@@ -139,11 +141,41 @@ impl Cluster {
         if let Some(victim) = victim {
             results.push(self.machines[victim].answer().await?);
         }
-        results.dedup();
-        match results[..] {
-            [result] => Ok(Record { seconds, result: Some(result) }),
-            _ => Err(format!("the processes have different results: {results:?}").into()),
+        record(seconds, results)
+    }
+
+    async fn long_task(&mut self, name: String, step: Step) -> Fallible<Record> {
+        let pid_file = NamedTempFile::new()?;
+        let order = Order::RunLong { name, steps: step.size, pid_file: pid_file.path().into() };
+        let started = Instant::now();
+        for machine in &mut self.machines {
+            machine.send(&order).await?;
         }
+        if step.work == Work::PauseWorker {
+            tokio::time::sleep(step.pause_after()).await;
+            let pid = std::fs::read_to_string(&pid_file)?;
+            signal("STOP", &pid).await?;
+            tokio::time::sleep(PAUSE).await;
+            signal("CONT", &pid).await?;
+        }
+        let mut results = Vec::new();
+        for machine in &mut self.machines {
+            results.push(machine.answer().await?);
+        }
+        record(started.elapsed().as_secs_f64(), results)
+    }
+}
+
+async fn signal(name: &str, pid: &str) -> Fallible<()> {
+    let status = Command::new("sh").args(["-c", r#"kill -s "$0" "$1""#, name, pid]).status().await?;
+    status.success().then_some(()).ok_or_else(|| format!("cannot send SIG{name} to process {pid}").into())
+}
+
+fn record(seconds: f64, mut results: Vec<u64>) -> Fallible<Record> {
+    results.dedup();
+    match results[..] {
+        [result] => Ok(Record { seconds, result: Some(result) }),
+        _ => Err(format!("the processes have different results: {results:?}").into()),
     }
 }
 

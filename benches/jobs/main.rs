@@ -61,6 +61,7 @@ struct Sizes {
     rounds: u64,
     block_words: u64,
     slow_tasks: u64,
+    long_steps: u64,
     our_kills: u64,
     /// Fewer, because Ray needs many seconds for each.
     their_kills: u64,
@@ -74,6 +75,7 @@ impl Sizes {
         rounds: 100,
         block_words: 1 << 19,
         slow_tasks: 120,
+        long_steps: 90,
         our_kills: 20,
         their_kills: 3,
     };
@@ -84,6 +86,7 @@ impl Sizes {
         rounds: 5,
         block_words: 1 << 12,
         slow_tasks: 30,
+        long_steps: 30,
         our_kills: 2,
         their_kills: 1,
         ..Self::QUICK
@@ -117,6 +120,15 @@ impl Sizes {
             counted(Work::Slow, self.slow_tasks),
             counted(Work::LoseWorker, self.slow_tasks),
             counted(Work::LoseLeader, self.slow_tasks),
+        ]
+    }
+
+    /// These need a cluster of their own, because a pause makes standin wait longer for a machine that is lost later.
+    fn pauses(&self) -> Vec<Planned> {
+        vec![
+            warm_up(Work::Long, 1),
+            counted(Work::Long, self.long_steps),
+            counted(Work::PauseWorker, self.long_steps),
         ]
     }
 
@@ -186,7 +198,7 @@ async fn compare(cli: &Cli) -> Fallible<()> {
     }
     for turn in 1..=sizes.turns {
         eprintln!("jobs, turn {turn}");
-        for plan in [Sizes::jobs, Sizes::losses] {
+        for plan in [Sizes::jobs, Sizes::losses, Sizes::pauses] {
             for &contender in &contenders {
                 measure(&mut samples, contender, plan(&sizes), sizes.timeout).await;
             }

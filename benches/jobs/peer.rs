@@ -1,6 +1,7 @@
 //! One process of a standin cluster. It reads orders from its standard input, and prints a number for each.
 
 use std::ops::ControlFlow::{Break, Continue};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use benches::counter::{Add, Sum};
@@ -22,6 +23,8 @@ pub enum Order {
     Settle,
     /// Takes part in a job. The answer is its result.
     Run { name: String, step: Step },
+    /// Takes part in a job of one long task, which writes its process id to a file. The answer is its result.
+    RunLong { name: String, steps: u64, pid_file: PathBuf },
     /// Creates a counter and adds to it durably. The answer is its count.
     Create { name: String, home: String },
     /// The answer is the counter's count.
@@ -45,6 +48,14 @@ async fn obey(job: &Job, order: Order) -> Fallible<u64> {
             peer.status().leads.into()
         }
         Order::Run { name, step } => run(job, &name, step).await?,
+        Order::RunLong { name, steps, pid_file } => {
+            let stage = job.run(&name, [steps], move |&steps, _| {
+                std::fs::write(&pid_file, std::process::id().to_string())?;
+                (0..steps).for_each(|_| std::thread::sleep(TASK_TIME));
+                Ok(steps)
+            });
+            checksum(stage.await?)
+        }
         Order::Create { name, home } => {
             let counter = peer.create(name, Sum(0), Placement::On(NodeId::new(&home)?)).await?;
             peer.ask_durable(&counter, Add(COUNT), TIMEOUT).await?
@@ -77,7 +88,9 @@ async fn run(job: &Job, name: &str, Step { work, size }: Step) -> Fallible<u64> 
             });
             checksum(squares.concurrency(1).await?)
         }
-        Work::RecoverWorker | Work::RecoverLeader => return Err("a recovery is not a job".into()),
+        Work::Long | Work::PauseWorker | Work::RecoverWorker | Work::RecoverLeader => {
+            return Err(format!("{work:?} has its own order").into());
+        }
     })
 }
 

@@ -10,6 +10,8 @@ pub const MACHINES: usize = 3;
 pub const PARTS: u64 = 6;
 /// The duration of a slow task.
 pub const TASK_TIME: Duration = Duration::from_millis(100);
+/// For how long a machine is paused.
+pub const PAUSE: Duration = Duration::from_millis(2500);
 /// The state of an actor before its machine is killed.
 pub const COUNT: u64 = 7;
 const MODULUS: u64 = 1_000_000_007;
@@ -29,6 +31,10 @@ pub enum Work {
     LoseWorker,
     /// `Slow`, while the Raft leader is replaced.
     LoseLeader,
+    /// One task that sleeps `size` times, and saves nothing.
+    Long,
+    /// `Long`, while the task's machine is paused.
+    PauseWorker,
     /// A call to an actor whose machine is replaced, `size` milliseconds after the previous call.
     RecoverWorker,
     /// `RecoverWorker`, for an actor on the Raft leader.
@@ -73,6 +79,7 @@ impl Step {
             Work::Shuffle => checksum(
                 (0..PARTS).map(|target| merge((0..PARTS).map(|source| block(source, target, self.size)))),
             ),
+            Work::Long | Work::PauseWorker => self.size,
             Work::RecoverWorker | Work::RecoverLeader => COUNT,
         }
     }
@@ -80,6 +87,11 @@ impl Step {
     /// When a job loses its machine: after a third of its tasks, in the middle of the next ones.
     pub fn kill_after(self) -> Duration {
         TASK_TIME.mul_f64((self.size / MACHINES as u64 / 3) as f64 + 0.5)
+    }
+
+    /// When the machine of the long task is paused: after two thirds of that task.
+    pub fn pause_after(self) -> Duration {
+        TASK_TIME.mul_f64((self.size * 2 / 3) as f64)
     }
 }
 

@@ -95,6 +95,8 @@ part! { jobs:
     SLOW = cost("slow", "Sleeping tasks, without a failure (s)");
     LOSE_WORKER = cost("lose-worker", "Time added by a lost follower or worker (s)");
     LOSE_LEADER = cost("lose-leader", "Time added by a lost leader (s)");
+    LONG = cost("long", "One long task, without a failure (s)");
+    PAUSE_WORKER = cost("pause-worker", "Time added by a pause of 2.5 s (s)");
     RECOVER_WORKER = cost("recover-worker", "Recovery from a killed follower or worker (s)");
     WORKER_STATE = rate("worker-state", "State survived a killed follower or worker (1 = yes)");
     RECOVER_LEADER = cost("recover-leader", "Recovery from a killed leader (s)");

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 
 use crate::fleet::{Summary, Terms, run_all, run_one};
 use crate::scenario::Scenario;
-use crate::{directed, majority, programs, renew, savepoints, upgrade};
+use crate::{directed, majority, programs, renew, savepoints, slow, upgrade};
 
 /// Two hosts of one actor, or two processes of one node, for the blink of an eye, which a simulation hits once in
 /// very many runs: the model sees every state, and notices these.
@@ -18,8 +18,13 @@ const SEEN_BY_THE_MODEL: [Mistake; 4] = [
     Mistake::FenceLeaseFromReply,
 ];
 
-/// No known seed exposes these in a whole cluster. The library's unit tests inject and detect them.
-const LEFT_TO_UNIT_TESTS: [Mistake; 2] = [Mistake::LeaderVotesItselfOut, Mistake::SilentConnectionKept];
+/// No known seed exposes these in a whole cluster. Unit tests and the lease model inject and detect them.
+const LEFT_TO_UNIT_TESTS: [Mistake; 4] = [
+    Mistake::LeaderVotesItselfOut,
+    Mistake::SilentConnectionKept,
+    Mistake::LongerLeaseNotRecorded,
+    Mistake::ShorterLeaseRecordedEarly,
+];
 
 type Candidates = Box<dyn Iterator<Item = u64> + Send>;
 
@@ -36,6 +41,9 @@ fn own_scenario(mistake: Mistake) -> Option<(Scenario, &'static str, Candidates)
     }
     if let Some(invariant) = majority::detector_of(mistake) {
         return Some((majority::SCENARIO, invariant, Box::new(0_u64..)));
+    }
+    if let Some((invariant, candidates)) = slow::detector_of(mistake) {
+        return Some((slow::SCENARIO, invariant, Box::new(candidates)));
     }
     let (invariant, candidates) = savepoints::detector_of(mistake)?;
     Some((savepoints::SCENARIO, invariant, Box::new(candidates)))
@@ -69,7 +77,7 @@ pub fn catch_all(only: &[String], seeds: &Range<u64>, terms: &Terms, jobs: usize
             continue;
         }
         if only.is_empty() && LEFT_TO_UNIT_TESTS.contains(mistake) {
-            println!("{name:<30} skipped: a unit test of `make test` injects it");
+            println!("{name:<30} skipped: a unit test injects it");
             continue;
         }
         let plans = renew::plans_for(*mistake);

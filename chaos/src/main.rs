@@ -25,6 +25,7 @@ mod savepoints;
 mod scenario;
 mod shrink;
 mod sim;
+mod slow;
 mod trace;
 mod upgrade;
 mod wall_clock;
@@ -101,6 +102,8 @@ enum What {
     Directed(Seeds),
     /// Simulates the loss of any minority of the disks, also during restarts, reboots and growth.
     Majority(Seeds),
+    /// Simulates a job on machines that pause, sync slowly or are far away, and bounds the work that is wasted.
+    Slow(Seeds),
     /// Injects each known bug in turn, and runs seeds until a check detects it.
     Canary {
         /// Inject only these bugs. Their plans are then used only with `--seeds 0`.
@@ -282,6 +285,9 @@ fn main() -> ExitCode {
         }
         What::Majority(Seeds { seeds, jobs, mistake }) => {
             majority::SCENARIO.campaign(seeds, jobs, mistake.as_deref())
+        }
+        What::Slow(Seeds { seeds, jobs, mistake }) => {
+            slow::SCENARIO.campaign(seeds, jobs, mistake.as_deref())
         }
         What::Directed(Seeds { seeds, jobs, mistake }) => {
             directed::SCENARIO.campaign(seeds, jobs, mistake.as_deref())

@@ -238,6 +238,27 @@ fn any_surviving_majority_hands_the_actors_back() {
     }
 }
 
+#[test]
+fn a_slow_machine_costs_only_its_slowness() {
+    let situations = [
+        "pauses",
+        "slow syncs",
+        "long round trips",
+        "one machine",
+        "all machines",
+        "event MachineAdded",
+        "event LeaderDies",
+    ];
+    assert_covers(&["slow", "--seeds", if is_thorough() { "0..108" } else { "0..9" }], &situations);
+}
+
+#[test]
+fn the_checks_of_waste_detect_their_injected_bugs() {
+    for mistake in ["PausedAttemptRevoked", "DownCountsAsGone", "VoteTimeoutTooShort", "SlowClusterClaimed"] {
+        assert_detected(mistake, "8");
+    }
+}
+
 /// The search stops at the first seed that detects the injected bug.
 fn assert_detected(mistake: &str, max_seeds: &str) {
     let run = chaos(&["canary", "--only", mistake, "--seeds", max_seeds, "--jobs", "1"]);

@@ -90,6 +90,11 @@ variants! {
         CopiesOfThreeDisks,
         RestartCostsVote,
         AbandonedCallOvertaken,
+        LongerLeaseNotRecorded,
+        ShorterLeaseRecordedEarly,
+        PausedAttemptRevoked,
+        DownCountsAsGone,
+        SlowClusterClaimed,
     }
 
     /// All of them.

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import shutil
 import sys
 import tempfile
@@ -9,6 +10,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import numpy as np
 import psutil
@@ -17,6 +19,7 @@ MACHINES = 3
 PARTS = 6
 MODULUS = 1_000_000_007
 TASK_SECONDS = 0.1
+PAUSE_SECONDS = 2.5
 COUNT = 7
 # The machine that is killed.
 VICTIM = 1
@@ -29,6 +32,13 @@ def square(n: int) -> int:
 def slow_square(n: int) -> int:
     time.sleep(TASK_SECONDS)
     return n * n
+
+
+def long_task(pid_file: str, steps: int) -> int:
+    Path(pid_file).write_text(str(os.getpid()))
+    for _ in range(steps):
+        time.sleep(TASK_SECONDS)
+    return steps
 
 
 def advance(part: int, state: int) -> int:
@@ -76,10 +86,23 @@ class Machine:
         self.directory = tempfile.mkdtemp(prefix="")
         self.pids = start(self.directory)
 
+    def processes(self) -> list[psutil.Process]:
+        roots = [psutil.Process(pid) for pid in self.pids]
+        return roots + [child for root in roots for child in root.children(recursive=True)]
+
+    def pause(self) -> None:
+        processes = self.processes()
+        for process in processes:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.suspend()
+        time.sleep(PAUSE_SECONDS)
+        for process in processes:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.resume()
+
     def kill(self) -> float:
         """Sends SIGKILL to the processes and their descendants, removes the directory, and returns the time."""
-        roots = [psutil.Process(pid) for pid in self.pids]
-        processes = roots + [child for root in roots for child in root.children(recursive=True)]
+        processes = self.processes()
         killed = time.perf_counter()
         for process in processes:
             with contextlib.suppress(psutil.NoSuchProcess):
@@ -103,6 +126,9 @@ class Cluster(ABC):
 
     @abstractmethod
     def map(self, task: Callable[[int], int], inputs: range) -> list[int]: ...
+
+    @abstractmethod
+    def long_task(self, pid_file: str, steps: int) -> int: ...
 
     @abstractmethod
     def round(self, state: int) -> list[int]: ...
@@ -147,6 +173,17 @@ class Cluster(ABC):
             self.replace_victim()
             return job.result()
 
+    def long_job(self, steps: int, is_paused: bool) -> tuple[float, int]:
+        with ThreadPoolExecutor() as pool, tempfile.NamedTemporaryFile("r") as pid_file:
+            started = time.perf_counter()
+            job = pool.submit(self.long_task, pid_file.name, steps)
+            if is_paused:
+                time.sleep(steps * 2 // 3 * TASK_SECONDS)
+                busy = psutil.Process(int(pid_file.read()))
+                next(machine for machine in self.machines if busy in machine.processes()).pause()
+            result = job.result()
+            return time.perf_counter() - started, result
+
     def recover_worker(self, pause_milliseconds: int) -> tuple[float, int | None]:
         add = self.counter(VICTIM)
         if add(COUNT) != COUNT:
@@ -160,6 +197,8 @@ class Cluster(ABC):
         self.wait_for_machines()
         if work == "lose-worker":
             return self.lose_worker(size)
+        if work in ("long", "pause-worker"):
+            return self.long_job(size, is_paused=work == "pause-worker")
         if work == "recover-worker":
             return self.recover_worker(size)
         return self.timed_job(work, size)

@@ -36,6 +36,9 @@ class Dask(common.Cluster):
     def map(self, task: Callable[[int], int], inputs: range) -> list[int]:
         return list(self.client.gather(self.client.map(task, inputs, pure=False)))
 
+    def long_task(self, pid_file: str, steps: int) -> int:
+        return int(self.client.submit(common.long_task, pid_file, steps, pure=False).result())
+
     def round(self, state: int) -> list[int]:
         return list(self.client.gather(self.client.map(common.advance, range(common.PARTS), state=state, pure=False)))
 

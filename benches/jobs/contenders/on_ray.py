@@ -22,6 +22,7 @@ class Ray(common.Cluster):
         ray.init(address=self.cluster.address, log_to_driver=False)
         super().__init__()
         self.tasks = {task.__name__: ray.remote(task) for task in (common.square, common.slow_square)}
+        self.long = ray.remote(common.long_task)
         self.advance = ray.remote(common.advance)
         self.split = ray.remote(num_returns=common.PARTS)(common.split)
         self.merge = ray.remote(common.merge)
@@ -52,6 +53,9 @@ class Ray(common.Cluster):
 
     def map(self, task: Callable[[int], int], inputs: range) -> list[int]:
         return list(ray.get([self.tasks[task.__name__].remote(n) for n in inputs]))
+
+    def long_task(self, pid_file: str, steps: int) -> int:
+        return int(ray.get(self.long.remote(pid_file, steps)))
 
     def round(self, state: int) -> list[int]:
         return list(ray.get([self.advance.remote(part, state) for part in range(common.PARTS)]))

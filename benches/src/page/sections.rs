@@ -30,8 +30,15 @@ fn systems_row(
 }
 
 pub fn jobs(samples: &Samples) -> io::Result<String> {
-    let measures =
-        [jobs::TINY, jobs::ROUNDS, jobs::SHUFFLE, jobs::SLOW, jobs::LOSE_WORKER, jobs::LOSE_LEADER];
+    let measures = [
+        jobs::TINY,
+        jobs::ROUNDS,
+        jobs::SHUFFLE,
+        jobs::SLOW,
+        jobs::LOSE_WORKER,
+        jobs::LOSE_LEADER,
+        jobs::PAUSE_WORKER,
+    ];
     let rows = measures.map(|measure| {
         systems_row(samples, measure, |system| Some(number(samples.get(measure, system)?.median())))
     });
@@ -49,6 +56,7 @@ pub fn jobs(samples: &Samples) -> io::Result<String> {
          Each system has three workers. **The Ray and Dask tasks are written in Python**{versions}.\n\
          Only standin replicates results to disk. The jobs have {} tiny tasks, {} rounds of six tasks, a shuffle\n\
          of {} MiB, and {} tasks that sleep for 100 ms. The last job is repeated while a machine is lost.\n\
+         The pause stops the machine of a single long task that does not save its progress.\n\
          standin batches tiny tasks automatically. Ray and Dask leave that to the user, and run them unbatched.\n\n\
          {table}{failures}",
         parameter(samples, Parameter::TinyTasks)?,

@@ -78,6 +78,11 @@ impl State {
             Command::Depart { node, incarnation, intent } => {
                 self.leave(at, node, *incarnation, Some(*intent), changes)
             }
+            Command::DoubleLease { term, .. } if *term != at.term => Err(CommandRefused::OtherTerm),
+            Command::DoubleLease { doublings, .. } => {
+                self.extension.lease_doublings = *doublings;
+                Ok(Response::Done)
+            }
             Command::PlanVoters { voters } => {
                 self.extension.planned_voters.clone_from(voters);
                 self.extension.planned_at = at.index;

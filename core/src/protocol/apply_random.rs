@@ -21,7 +21,7 @@ use crate::util::prng::Prng;
 
 const SEEDS: u64 = 300;
 /// Few of those logs reach the newest level, so these further ones begin at it.
-const SEEDS_AT_NEWEST_LEVEL: u64 = 60;
+const SEEDS_AT_NEWEST_LEVEL: u64 = 90;
 const ENTRIES: u64 = 250;
 
 /// Whom a log is about.
@@ -219,6 +219,9 @@ impl Author {
         }
         if level >= Level::MAJORITIES && self.rng.chance(1) {
             return Command::PlanVoters { voters: self.disks(state, at).iter().collect() };
+        }
+        if level >= Level::MAJORITIES && self.rng.chance(1) {
+            return Command::DoubleLease { doublings: self.rng.below(5) as u8, term };
         }
         if level >= Level::SAVEPOINTS && self.rng.chance(5) {
             return self.savepoint(term, at);
@@ -539,6 +542,7 @@ fn random_logs_lead_every_peer_to_the_same_state_also_from_a_snapshot() {
         "SealValue",
         "Depart",
         "PlanVoters",
+        "DoubleLease",
     ] {
         assert!(done.remove(rare) >= Some(10), "too few of {rare} have changed the state");
     }

@@ -88,6 +88,8 @@ pub enum Command {
     Depart { node: NodeId, incarnation: Incarnation, intent: Intent },
     /// The leader is going to make these disks the voters. An empty set withdraws the plan.
     PlanVoters { voters: BTreeSet<RaftId> },
+    /// Records how often the cluster's original lease is doubled. It has no effect in another term.
+    DoubleLease { doublings: u8, term: u64 },
 }
 
 /// What a member's departure is for.
@@ -137,6 +139,7 @@ impl fmt::Display for Command {
             Command::SealValue { value } => write!(f, "seal {value}"),
             Command::Depart { node, intent, .. } => write!(f, "{node} leaves ({intent:?})"),
             Command::PlanVoters { voters } => write!(f, "plan {} voters", voters.len()),
+            Command::DoubleLease { doublings, .. } => write!(f, "double the lease {doublings} times"),
         }
     }
 }
@@ -150,7 +153,7 @@ impl Command {
             C::Stop { .. } | C::OpenSession { .. } | C::CloseSessions { .. } | C::Raise { .. } => false,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
-            C::DeleteValues { .. } | C::SealValue { .. } => false,
+            C::DeleteValues { .. } | C::SealValue { .. } | C::DoubleLease { .. } => false,
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
             C::Found { .. } | C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
             C::TakeOver { .. } | C::HandOver { .. } | C::AddHolders { .. } | C::DropHolders { .. } => true,
@@ -172,7 +175,7 @@ impl Command {
             C::Raise { to } => *to == Level::LARGE_DATA,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::HandOver { .. } => false,
             C::AddHolders { .. } | C::DropHolders { .. } | C::Drain { .. } => false,
-            C::DropSpareHolders { .. } | C::PlanVoters { .. } => false,
+            C::DropSpareHolders { .. } | C::PlanVoters { .. } | C::DoubleLease { .. } => false,
             C::Decline { .. } | C::Assign { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
             C::DeleteValues { .. } | C::SealValue { .. } => false,
@@ -185,7 +188,7 @@ impl Command {
         use Command as C;
         match self {
             C::Commit { .. } | C::AddHolders { .. } | C::DropHolders { .. } => false,
-            C::DropSpareHolders { .. } | C::PlanVoters { .. } => false,
+            C::DropSpareHolders { .. } | C::PlanVoters { .. } | C::DoubleLease { .. } => false,
             C::OpenSession { .. } | C::CloseSessions { .. } => false,
             C::Raise { to } => *to == Level::LARGE_DATA,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,

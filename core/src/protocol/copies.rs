@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::id::{Incarnation, RaftId};
+use crate::id::{Incarnation, NodeId, RaftId};
 use crate::protocol::copy_rules::{self, CopyRules};
 use crate::protocol::packed_entry::PackedEntry;
-use crate::protocol::state::State;
+use crate::protocol::state::{Member, Standing, State};
 use crate::util::collections::{CollectMap, VecMap};
 
 /// The disks that copies can be on.
@@ -23,11 +23,23 @@ impl Living {
 
     /// Those of the members that are up.
     pub fn with_voters(state: &State, voters: &[BTreeSet<RaftId>]) -> Self {
+        Self::including(state, voters, &[])
+    }
+
+    /// Those of the members that are up, and of the `awaited` ones.
+    pub fn including(state: &State, voters: &[BTreeSet<RaftId>], awaited: &[NodeId]) -> Self {
+        let counts = |node: &NodeId, m: &Member| m.standing == Standing::Up || awaited.contains(node);
+        let members = || state.members.iter().filter(|(node, m)| counts(node, m));
         Self {
-            disks: state.living().map(|(_, m)| m.raft_id).collect(),
-            by_process: state.living().map(|(_, m)| (m.incarnation, m.raft_id)).collect_map(),
-            rules: CopyRules::of(state, voters),
+            disks: members().map(|(_, m)| m.raft_id).collect(),
+            by_process: members().map(|(_, m)| (m.incarnation, m.raft_id)).collect_map(),
+            rules: CopyRules::among(state, voters, counts),
         }
+    }
+
+    /// How many of the holders are among these disks.
+    pub fn count(&self, holders: impl Iterator<Item = RaftId>) -> usize {
+        holders.filter(|disk| self.disks.contains(disk)).count()
     }
 
     /// Which of these disks a checkpoint must be on.

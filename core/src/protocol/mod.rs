@@ -17,8 +17,10 @@ pub mod constants;
 pub mod copies;
 pub mod copy_rules;
 pub mod death_cost;
+pub mod delays;
 mod departures;
 pub mod disk_set;
+pub mod election_timer;
 mod entry_summary;
 pub mod event;
 mod event_diff;
@@ -43,6 +45,7 @@ pub mod restore_queue;
 pub mod savepoint;
 #[cfg(test)]
 mod savepoint_tests;
+pub mod silences;
 mod spent_nonces;
 pub mod stable;
 pub mod stalled_actors;

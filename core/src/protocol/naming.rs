@@ -19,7 +19,7 @@ pub const MAX_NAME_WAIT: Duration = Duration::from_secs(180);
 pub enum Tenure {
     /// It renews its lease.
     Active,
-    /// It has missed heartbeats, but its lease has not expired yet.
+    /// It has missed heartbeats, but is not [gone](super::silences) yet.
     Silent,
     /// It is draining, or has left and is still handing over its vote or its copies.
     Departing,
@@ -104,6 +104,11 @@ fn suitability(applicant: &Applicant<'_>, holder: &NameHolder) -> impl Ord + use
         member.labels == *applicant.labels,
         Reverse(holder.absence),
     )
+}
+
+/// Whether a node id has the form of those that the leader chooses.
+pub fn is_automatic(node: &NodeId) -> bool {
+    node.as_str().strip_prefix("node-").is_some_and(|number| number.parse::<usize>().is_ok())
 }
 
 /// The first of `node-1`, `node-2` and so on that no member has.

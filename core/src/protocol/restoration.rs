@@ -44,6 +44,7 @@ impl State {
         self.extension.draining.clear();
         self.extension.intents.clear();
         self.extension.planned_voters.clear();
+        self.extension.lease_doublings = 0;
         self.extension.declined.clear();
         self.restore_actors(is_stored);
         // Two members must not differ in letter case alone.

@@ -55,6 +55,8 @@ extension! {
         pub planned_voters: BTreeSet<RaftId>,
         /// The log index at which they were planned.
         pub planned_at: u64,
+        /// From level 8 on: how often the lease is doubled, because most members are slow.
+        pub lease_doublings: u8,
     }
 }
 

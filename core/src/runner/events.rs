@@ -46,6 +46,7 @@ pub struct LaneLoad {
 #[derive(Debug, Clone, Copy)]
 pub struct RunningAttempt {
     pub id: AttemptId,
+    /// Later by the time for which the process has been paused since.
     pub started: Mono,
     /// The start of the work that this process's death would lose.
     pub unsaved_since: Mono,

@@ -29,6 +29,8 @@ pub struct ProcessView {
     pub is_worker: bool,
     /// Whether the cluster keeps its majority and all its data if this machine is lost now.
     pub is_expendable: bool,
+    /// Whether it is known to be alive, but its round trips are too long for a lease.
+    pub is_distant: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +40,8 @@ pub struct MemberViews {
     /// The process that runs the scheduler.
     pub host: Incarnation,
     pub lease: Duration,
+    /// For how long a process that is down may only be paused.
+    pub grace_period: Duration,
     /// The newest process of each member.
     pub processes: BTreeMap<Incarnation, ProcessView>,
     /// The log index at which the cluster was last restored from a savepoint, or 0.
@@ -65,6 +69,11 @@ impl MemberViews {
 
     pub(super) fn is_lost(&self, process: Incarnation) -> bool {
         matches!(self.presence(process), Presence::Down | Presence::Gone)
+    }
+
+    /// Whether a process is lost, and may have died.
+    pub(super) fn may_be_dead(&self, process: Incarnation) -> bool {
+        self.is_lost(process) && self.processes.get(&process).is_none_or(|known| !known.is_distant)
     }
 
     /// Whether a process's node still has the same data directory. A directory's id is its first incarnation.

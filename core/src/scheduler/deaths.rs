@@ -26,10 +26,12 @@ const SUSPICIOUS_LOSSES: u32 = 4;
 impl Scheduler {
     /// Counts the new deaths, including those of idle processes. Returns how many tasks each lost process has.
     pub(super) fn note_deaths(&mut self, step: &Step<'_>) -> BTreeMap<Incarnation, u32> {
+        let distant = step.cluster.processes.iter().filter(|(_, known)| known.is_distant);
+        distant.for_each(|(process, _)| self.acquit(*process));
         let busy = self.stages.values().flat_map(|stage| &stage.holders).filter(|(_, h)| !h.is_leaving);
         let able = self.stages.values().flat_map(|stage| &stage.offers).filter(|(_, o)| o.demand.is_able);
         let processes = busy.map(|(process, _)| *process).chain(able.map(|(process, _)| *process));
-        let lost = processes.filter(|process| step.cluster.is_lost(*process));
+        let lost = processes.filter(|process| step.cluster.may_be_dead(*process));
         let loads = BTreeMap::from_iter(lost.map(|process| (process, self.load(process))));
         self.presumed_dead.retain(|p| loads.contains_key(p) || step.cluster.presence(*p) != Presence::Gone);
         for _ in loads.keys().filter(|process| self.presumed_dead.insert(**process)) {
@@ -72,7 +74,10 @@ impl Scheduler {
             let presence = step.cluster.presence(process);
             holder.is_leaving |= presence == Presence::Leaving;
             let is_lost = step.cluster.is_lost(process);
-            if is_lost && !holder.is_leaving && process.0 >= step.cluster.restored_at {
+            if step.cluster.may_be_dead(process)
+                && !holder.is_leaving
+                && process.0 >= step.cluster.restored_at
+            {
                 let Some(has_survivor) = self.has_survivor(holder.seen_at, step) else { continue };
                 let Some(holder) = stage.holders.remove(&process) else { continue };
                 let death = DeathEvidence {
@@ -176,7 +181,8 @@ impl Scheduler {
         // Without a report, the stage's limit is unknown.
         let is_culprit = |task: &u32| !stage.offers.is_empty() && self.is_culprit(stage, *task, step);
         for task in Vec::from_iter(stage.again.iter().filter(is_culprit)) {
-            let history = stage.history.get(&task).filter(|h| step.now.since(h.died_at) >= EVIDENCE_WAIT);
+            let wait = EVIDENCE_WAIT.max(step.cluster.grace_period);
+            let history = stage.history.get(&task).filter(|h| step.now.since(h.died_at) >= wait);
             let Some(suspicion) = history.and_then(|history| history.suspicion.clone()) else { continue };
             let why = format!(
                 "{} processes died while they ran it ({}); the task may be aborting or running out of memory",

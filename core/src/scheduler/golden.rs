@@ -13,6 +13,7 @@ use super::messages::{
     ValueRef, archive_key, parked_name,
 };
 use super::programs::{RetriedFailures, RetryExtension};
+use super::reclaim::InterruptedAttempt;
 use super::runs::RestoredWork;
 use super::stage::{FailureSeries, Stage, StageTimes};
 use super::{
@@ -186,6 +187,10 @@ pub fn samples(to: &mut impl SampleSink, worker: Worker) {
     to.since(R_F4BC557);
     to.named("failures are confirmed", [ConfirmFailures { process, program: 300, handled: vec![key] }]);
     large_data(to, log);
+    to.since(crate::golden::LEVEL_8);
+    let interrupted = vec![InterruptedAttempt { process, fence: 7, saved_at_ms: 1500 }];
+    let reclaimed = HistoryExtension { interrupted, reclaimed_fence: Some(3), ..HistoryExtension::default() };
+    to.named("history of a reclaimed task", [reclaimed]);
 }
 
 fn start_beside_loop(to: &mut impl SampleSink, spec: &StageSpec) {

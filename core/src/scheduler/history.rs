@@ -3,11 +3,12 @@
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-use crate::clock::Mono;
+use crate::clock::{Mono, millis};
 use crate::id::{Incarnation, NodeId};
 use crate::scheduler::Worker;
 use crate::scheduler::cluster::MemberViews;
 use crate::scheduler::messages::Payload;
+use crate::scheduler::reclaim::InterruptedAttempt;
 use crate::util::extension::extension;
 
 /// The number of machines that a task remembers having failed or died on.
@@ -49,6 +50,9 @@ pub(crate) struct TaskHistory {
     /// The end of the backoff.
     #[serde(skip)]
     pub(super) not_before: Mono,
+    /// The age of the latest attempt at its last save.
+    #[serde(skip)]
+    pub(super) saved_at_ms: u64,
 }
 
 extension! {
@@ -62,6 +66,10 @@ extension! {
         pub(super) futile_deaths: u32,
         /// The age of the last such attempt at its death.
         pub(super) futile_age_ms: u64,
+        /// The attempts that may take the task back, oldest first.
+        pub(super) interrupted: Vec<InterruptedAttempt>,
+        /// The fence of an attempt that has done so, if later ones were assigned.
+        pub(super) reclaimed_fence: Option<u32>,
     }
 }
 
@@ -216,6 +224,8 @@ impl TaskHistory {
         self.last = Some(process);
         self.has_advanced = true;
         self.suspicion = None;
+        self.saved_at_ms = millis(age);
+        self.extension.interrupted.clear();
         if age >= Duration::from_millis(self.extension.futile_age_ms / 2) {
             self.extension.futile_deaths = 0;
             self.extension.futile_age_ms = 0;

@@ -19,6 +19,7 @@ mod obstacles;
 mod parking;
 mod programs;
 mod progress;
+mod reclaim;
 mod rounds;
 mod runs;
 mod stage;

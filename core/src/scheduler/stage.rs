@@ -209,7 +209,8 @@ impl Stage {
         self.extension.failing = None;
         for history in self.history.values_mut() {
             (history.errors, history.failed_on, history.not_before) = (0, vec![], Mono(0));
-            history.extension = HistoryExtension::default();
+            let reclaimed_fence = history.extension.reclaimed_fence;
+            history.extension = HistoryExtension { reclaimed_fence, ..HistoryExtension::default() };
         }
         let failed = std::mem::take(&mut self.failed);
         (self.failures, self.log.retried_before) = (0, self.log.end());
@@ -248,7 +249,7 @@ impl Stage {
     }
 
     /// Removes tasks from the waiting sets and from their holders.
-    fn withdraw(&mut self, tasks: &TaskSet) {
+    pub(super) fn withdraw(&mut self, tasks: &TaskSet) {
         self.fresh.remove_all(tasks);
         self.again.remove_all(tasks);
         self.holders.retain(|_, holder| {
@@ -282,6 +283,7 @@ impl Stage {
     pub(super) fn resume(&mut self, task: u32, worker: &Worker, deaths: u64) -> Assignment {
         self.grant(worker, &TaskSet::from_iter([task]));
         let history = self.history.entry(task).or_default();
+        history.interrupt();
         history.fence = history.fence.wrapping_add(1);
         (history.last, history.has_advanced) = (Some(worker.incarnation), false);
         if let Some(suspicion) = &mut history.suspicion {
@@ -295,7 +297,9 @@ impl Stage {
         let (worker, fences) = (&sync.spec.worker, BTreeMap::from_iter(sync.fences.iter().copied()));
         let is_stale = |task: &u32| {
             let fence = fences.get(task).copied().unwrap_or_default();
-            self.history.get(task).is_some_and(|h| h.fence != fence || h.last != Some(worker.incarnation))
+            self.history
+                .get(task)
+                .is_some_and(|h| h.current_fence() != fence || h.last != Some(worker.incarnation))
         };
         let claimed = sync.held.without(&sync.held.iter().filter(is_stale).collect());
         // Assignments whose reply was lost.
@@ -305,6 +309,10 @@ impl Stage {
         // Assignments that were rolled back, or withdrawn while the process seemed dead, and that no other took over.
         self.grant(worker, &claimed.common(&self.fresh));
         self.grant(worker, &claimed.common(&self.again));
+        let lost = sync.held.without(&self.held_by(worker.incarnation));
+        if !lost.is_empty() {
+            self.reclaim(sync, &lost);
+        }
         self.held_by(worker.incarnation)
     }
 

@@ -16,7 +16,7 @@ pub(crate) fn append_stamp(frame: &mut Vec<u8>, stamp: &Stamp) {
         *first |= STAMPED;
     }
     frame.reserve_exact(STAMP_BYTES);
-    frame.extend(stamp.encode());
+    frame.extend_from_slice(&stamp.encode());
 }
 
 /// Separates a frame from its stamp, if it has one. Returns `None` if the stamp is truncated.

@@ -165,13 +165,15 @@ pub struct Host {
     environment: HostEnvironment,
     hasher: DefaultHashBuilder,
     shards: Vec<HostShard>,
+    /// The highest epoch of any activation that has started here.
+    highest_epoch: AtomicU64,
 }
 
 impl Host {
     /// Creates a host without actors.
     pub fn new(environment: HostEnvironment) -> Self {
         let shards = (0..HOST_SHARDS).map(|_| HostShard::default()).collect();
-        Self { environment, hasher: DefaultHashBuilder::default(), shards }
+        Self { environment, hasher: DefaultHashBuilder::default(), shards, highest_epoch: AtomicU64::new(0) }
     }
 
     /// Decodes the state, migrating it if it is older, and runs the actor under `epoch`.
@@ -271,6 +273,7 @@ impl Host {
         let begin = ActivationStart { seq: start.seq, reliable, timers, watches, callers, first };
         let launched = launch(revived, &self.environment, Arc::clone(&activation), begin, inherited);
         let Launched { door, task, ended } = launched;
+        self.highest_epoch.fetch_max(activation.epoch.0, Ordering::AcqRel);
         shard.insert(id, ActivationSlot { activation, life: start.life, hosted_since, door, task, ended });
         Ok(())
     }
@@ -358,9 +361,12 @@ impl Host {
         self.read(id.name()).get(id).filter(|slot| slot.runs()).map(|slot| slot.activation.epoch)
     }
 
-    /// The epoch of the actor's newest activation on this peer, even if that has ended.
-    pub(crate) fn newest_epoch(&self, id: ActorName<'_>) -> Option<Epoch> {
-        self.read(id).get(&id).map(|slot| slot.activation.epoch)
+    /// The epoch of the actor's newest activation on this peer, even if that has ended, if it is above a log index.
+    pub(crate) fn epoch_above(&self, id: ActorName<'_>, index: u64) -> Option<Epoch> {
+        if self.highest_epoch.load(Ordering::Acquire) <= index {
+            return None;
+        }
+        self.read(id).get(&id).map(|slot| slot.activation.epoch).filter(|epoch| epoch.0 > index)
     }
 
     /// Returns whether that activation or a later one was started on this peer, even if it has ended since.

@@ -37,7 +37,7 @@ pub(crate) use generations::{
     Generation, GenerationKind, GenerationLog, GenerationRecords, LocationOwner, SignOfLife,
 };
 pub(crate) use head::{Extent, SavepointHead, SavepointName, SavepointPart};
-pub(crate) use pace::UploadPace;
+pub(crate) use pace::{Renewals, UploadPace};
 pub(crate) use packs::{PackCursor, PartWriter};
 pub(crate) use reader::{RecordCursor, SavepointReader};
 pub(crate) use retention::{PackSweep, Retention};

@@ -1,6 +1,7 @@
 //! Limits the rate of uploads, so that they do not delay the heartbeats that share their link.
 //!
-//! The rate grows while it is the bottleneck, and is halved when lease renewals arrive late.
+//! The rate grows while it is the bottleneck. Uploads pause while lease renewals are late, and the rate is halved if
+//! a queue on the link is the cause.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -20,6 +21,16 @@ const SAFE_SHARE: f64 = 0.75;
 /// Unused time is saved up to this, because timers are not exact.
 const BURST: Duration = Duration::from_millis(10);
 
+/// How lease renewals arrive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Renewals {
+    OnTime,
+    /// A pause or an election may be the cause.
+    Late,
+    /// They are late because they wait in a queue.
+    Queued,
+}
+
 #[derive(Debug)]
 pub(crate) struct UploadPace(Mutex<PaceState>);
 
@@ -29,6 +40,8 @@ struct PaceState {
     safe_rate: f64,
     /// While this is set, only [`MIN_RATE`] is sent, so that the link's queue drains.
     is_congested: bool,
+    /// Whether the rate has been halved since that was set.
+    is_reduced: bool,
     /// Whether bytes were sent since the last step, and whether any had to wait.
     has_sent: bool,
     has_waited: bool,
@@ -41,6 +54,7 @@ impl Default for UploadPace {
             rate: FIRST_RATE,
             safe_rate: f64::INFINITY,
             is_congested: false,
+            is_reduced: false,
             has_sent: false,
             has_waited: false,
             next_at: Instant::now(),
@@ -69,18 +83,21 @@ impl UploadPace {
     }
 
     /// Adjusts the rate. Call it once per heartbeat. Returns the rate if it has been reduced below the initial one.
-    pub(crate) fn step(&self, are_renewals_late: bool, is_hurried: bool) -> Option<f64> {
+    pub(crate) fn step(&self, renewals: Renewals, is_hurried: bool) -> Option<f64> {
         let state = &mut *lock(&self.0);
         let (has_sent, has_waited) =
             (std::mem::take(&mut state.has_sent), std::mem::take(&mut state.has_waited));
-        if !are_renewals_late {
+        if renewals == Renewals::OnTime {
             if has_waited && !state.is_congested {
                 let growth = if state.rate < state.safe_rate { FAST_GROWTH } else { GROWTH };
                 state.rate *= if is_hurried { HURRIED_GROWTH } else { growth };
             }
-            state.is_congested = false;
-        } else if has_sent && !state.is_congested {
-            (state.safe_rate, state.is_congested) = (state.rate * SAFE_SHARE, true);
+            (state.is_congested, state.is_reduced) = (false, false);
+            return None;
+        }
+        state.is_congested |= has_sent;
+        if renewals == Renewals::Queued && state.is_congested && !state.is_reduced {
+            (state.safe_rate, state.is_reduced) = (state.rate * SAFE_SHARE, true);
             state.rate = (state.rate / 2.0).max(MIN_RATE);
             return Some(state.rate).filter(|rate| *rate < FIRST_RATE);
         }
@@ -106,7 +123,10 @@ mod tests {
             queue = (queue - link_rate * HEARTBEAT.as_secs_f64()).max(0.0);
             delays.push(queue / link_rate);
             // A delay becomes known only when the delayed renewal is overdue.
-            pace.step(delays[delays.len() - 3] > 0.15, false);
+            pace.step(
+                if delays[delays.len() - 3] > 0.15 { Renewals::Queued } else { Renewals::OnTime },
+                false,
+            );
         }
         (sent / link_rate / started.elapsed().as_secs_f64(), delays.into_iter().fold(0.0, f64::max))
     }
@@ -114,11 +134,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_rate_below_the_initial_one_is_reported_once_per_reduction() {
         let pace = UploadPace::default();
-        assert_eq!(pace.step(true, false), None, "no upload has caused this delay");
+        assert_eq!(pace.step(Renewals::Queued, false), None, "no upload has caused this delay");
         for expected in [Some(FIRST_RATE / 2.0), None] {
             pace.admit(1).await;
-            assert_eq!(pace.step(true, false), expected);
+            assert_eq!(pace.step(Renewals::Queued, false), expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lateness_without_a_queue_does_not_reduce_the_rate() {
+        let pace = UploadPace::default();
+        for renewals in [Renewals::Late, Renewals::OnTime].repeat(10) {
+            pace.admit(1).await;
+            pace.step(renewals, false);
+        }
+        assert!(lock(&pace.0).rate >= FIRST_RATE);
     }
 
     #[tokio::test(start_paused = true)]

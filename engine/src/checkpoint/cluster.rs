@@ -38,6 +38,21 @@ pub(crate) trait ClusterView: Send + Sync {
         false
     }
 
+    /// Whether a member is much slower than most.
+    fn is_outlier(&self, _node: &NodeId) -> bool {
+        false
+    }
+
+    /// How long the slowest disk takes to sync.
+    fn longest_sync(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Whether a member that is down may return soon. This must not read the directory.
+    fn is_awaited(&self, _node: &NodeId) -> bool {
+        false
+    }
+
     /// Whether the process that runs a disk is reached through a third peer for now.
     fn is_relayed(&self, disk: RaftId) -> bool;
 

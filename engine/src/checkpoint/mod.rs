@@ -40,6 +40,7 @@ mod scrub;
 mod space;
 mod spare_buffer;
 mod superseded;
+mod targets;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 mod value_cache;

@@ -2,6 +2,7 @@
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, future};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -59,6 +60,8 @@ struct Shortages {
     bytes: u64,
     /// The last of these actors; none if there are no others behind it.
     last: Option<ActorId>,
+    /// Whether some copies are missing only because their members are awaited.
+    is_deferred: bool,
 }
 
 impl Shortages {
@@ -69,13 +72,17 @@ impl Shortages {
         voters: &Voters,
         after: Option<&ActorId>,
         is_full: impl Fn(&NodeId) -> bool,
+        is_awaited: impl Fn(&NodeId) -> bool,
     ) -> Self {
+        let down = state.members.iter().filter(|(_, m)| m.standing == Standing::Down);
+        let awaited = &Vec::from_iter(down.map(|(node, _)| node).filter(|node| is_awaited(node)).cloned());
         let living = Living::with_voters(state, voters);
+        let (with_awaited, is_deferred) = (Living::including(state, voters, awaited), Cell::new(false));
         let candidates: Vec<Candidate> = state.living().map(candidate).collect();
         let with_space: Vec<Candidate> = candidates.iter().filter(|c| !is_full(&c.node)).cloned().collect();
         let left = state.members.values().filter(|m| m.standing == Standing::Left);
         let left: BTreeSet<RaftId> = left.map(|m| m.raft_id).collect();
-        Self::collect(state, after, |line| {
+        let found = Self::collect(state, after, |line| {
             // Even with `copies: 0`, a state must not stay only on the disk of a member that has left, or
             // in a savepoint: no newer one can be taken until a member has it.
             let (wanted, mut holders) = line.copies();
@@ -83,6 +90,10 @@ impl Shortages {
                 && !living.have_one(holders.clone())
                 && holders.any(|disk| disk == STORE || left.contains(&disk));
             if living.are_enough(line) && !is_stranded {
+                return vec![];
+            }
+            if !awaited.is_empty() && with_awaited.are_enough(line) && living.count(line.copies().1) > 1 {
+                is_deferred.set(true);
                 return vec![];
             }
             let missing_among = |spare| missing(state, line, living.rules(), &candidates, spare);
@@ -96,7 +107,8 @@ impl Shortages {
                 disks.sort_by_key(|disk| with_space.iter().all(|c| c.raft_id != *disk));
             }
             disks
-        })
+        });
+        Self { is_deferred: is_deferred.get(), ..found }
     }
 
     /// Like [`Shortages::find`] after all members have left: copies belong on the given disks, whose peers still run.
@@ -243,11 +255,15 @@ impl Checkpoints {
             let has_room =
                 rounds.is_empty() || (rounds.len() < REPAIR_ROUNDS && bytes < SAVE_BATCH_BYTES as u64);
             if !is_over && has_room {
+                let is_awaited = |node: &NodeId| self.cluster.is_awaited(node);
                 let some = applied.read_with_voters(|state, voters| match final_disks {
                     Some(disks) => Shortages::find_final(state, voters, after.as_ref(), disks),
-                    None => Shortages::find(state, voters, after.as_ref(), |node| full.contains(node)),
+                    None => {
+                        Shortages::find(state, voters, after.as_ref(), |node| full.contains(node), is_awaited)
+                    }
                 });
                 after = some.last;
+                found |= some.is_deferred;
                 is_over = after.is_none() || is_replaced();
                 if !some.orders.is_empty() {
                     (found, bytes) = (true, bytes + some.bytes);
@@ -506,10 +522,10 @@ mod tests {
             };
             some.orders.iter().flat_map(keys).collect()
         };
-        let some = Shortages::find(&state, &vec![], None, |_| false);
+        let some = Shortages::find(&state, &vec![], None, |_| false, |_| false);
         assert_eq!(found(&some), [(RaftId(3), format!("{first:08}"))]);
         let after = some.last.expect("there are more");
-        let some = Shortages::find(&state, &vec![], Some(&after), |_| false);
+        let some = Shortages::find(&state, &vec![], Some(&after), |_| false, |_| false);
         assert_eq!((found(&some), some.last), (vec![(RaftId(3), format!("{last:08}"))], None));
     }
 
@@ -519,7 +535,7 @@ mod tests {
         let state = state(actors, &(0..actors).collect::<Vec<_>>());
         let (mut after, mut lengths) = (None, vec![]);
         loop {
-            let some = Shortages::find(&state, &vec![], after.as_ref(), |_| false);
+            let some = Shortages::find(&state, &vec![], after.as_ref(), |_| false, |_| false);
             lengths.extend(some.orders.values().map(Vec::len));
             after = some.last;
             if after.is_none() {

@@ -21,9 +21,8 @@ use crate::limits::{HUNG_DISK, MAX_DEADLINE, MAX_REPAIRS_PER_ORDER, SAVE_BATCH_B
 use crate::protocol::command::HeldCopy;
 use crate::protocol::copy_rules::{self, CopyRules};
 use crate::protocol::disk_set::Disks;
-use crate::protocol::placement::{self, Candidate, HolderRanking};
+use crate::protocol::placement::Candidate;
 use crate::protocol::state::{Member, Standing};
-use crate::protocol::values::VALUE_KIND;
 use crate::store::CopyKey;
 use crate::transport::{FramedRecv, FramedSend, ResetReason};
 use crate::util::collections::VecMap;
@@ -31,7 +30,7 @@ use crate::util::transfer_time::transfer_time;
 use crate::wire::{Answer, CopiesStored, RepairOrder, Request, StreamHeader, decode, encode_around};
 
 /// Which checkpoints of a batch, by their places in it, go to which disk.
-type Targets = VecMap<RaftId, Vec<usize>>;
+pub(super) type Targets = VecMap<RaftId, Vec<usize>>;
 
 /// The disk of a transfer, its checkpoints' places in the batch, and its result.
 type TransferOutcome<'a> = (RaftId, &'a [usize], io::Result<()>);
@@ -100,12 +99,12 @@ pub(super) struct Destinations {
     /// The other peers that are up and lack space.
     full: Vec<Candidate>,
     /// This peer's disk, unless it turned out to be full.
-    own: Option<RaftId>,
-    rules: CopyRules,
+    pub(super) own: Option<RaftId>,
+    pub(super) rules: CopyRules,
     /// The rules before any full disk was excluded.
     complete_rules: CopyRules,
     /// Longer checkpoints are not sent.
-    max_length: u64,
+    pub(super) max_length: u64,
 }
 
 impl Destinations {
@@ -175,11 +174,11 @@ impl Destinations {
 }
 
 /// What the transfers of one batch have achieved so far.
-struct Replication<'a> {
-    to: &'a Destinations,
-    own_zone: &'a str,
+pub(super) struct Replication<'a> {
+    pub(super) to: &'a Destinations,
+    pub(super) own_zone: &'a str,
     /// For each checkpoint, the disks that acknowledged it.
-    holders: Vec<Disks>,
+    pub(super) holders: Vec<Disks>,
     failed: BTreeSet<RaftId>,
     /// The disks that failed for lack of space.
     full: BTreeSet<RaftId>,
@@ -203,7 +202,7 @@ impl Replication<'_> {
     }
 
     /// The peers that have not failed and are not in `excluded`.
-    fn usable(&self, excluded: &[RaftId]) -> Vec<Candidate> {
+    pub(super) fn usable(&self, excluded: &[RaftId]) -> Vec<Candidate> {
         let is_usable = |c: &&Candidate| !self.failed.contains(&c.raft_id) && !excluded.contains(&c.raft_id);
         self.to.others.iter().filter(is_usable).cloned().collect()
     }
@@ -298,7 +297,8 @@ impl Checkpoints {
         let (failed, full) = <_>::default();
         let mut done = Replication { to, own_zone, holders, failed, full, last_failure: None };
         for _attempt in 0..2 {
-            let targets = self.targets(batch, &done, &[]);
+            let targets =
+                self.healthy_targets(batch, &done).unwrap_or_else(|| self.targets(batch, &done, &[]));
             if targets.is_empty() {
                 break;
             }
@@ -351,55 +351,6 @@ impl Checkpoints {
     /// How long a holder on a good link may take to store this many bytes.
     fn holder_timeout(&self, bytes: u64) -> Duration {
         if bytes > SAVE_BATCH_BYTES as u64 / 4 { write_deadline(bytes) } else { self.settings.store_timeout }
-    }
-
-    /// Where copies go that are still missing. Mostly all go to the same disks.
-    fn targets(&self, batch: &[SaveOrder], done: &Replication<'_>, excluded: &[RaftId]) -> Targets {
-        let usable = done.usable(excluded);
-        let most = batch.iter().map(|order| done.to.wanted(order.copies)).max().unwrap_or(0);
-        // Unless values are spread, a peer's checkpoints share their holders, so that fewer losses destroy any.
-        let is_new_value = |key: &CopyKey| key.actor.kind() == VALUE_KIND && key.seq == 0;
-        let is_spread = self.settings.spreads_values && batch.iter().all(|order| is_new_value(&order.key));
-        let first_value = batch.first().filter(|_| is_spread);
-        let seed = first_value.map_or(self.settings.node.as_str(), |order| order.key.actor.key());
-        let best = placement::holders(seed, &usable, &self.settings.zone, most);
-        let (mut targets, mut by_rules) = (Targets::new(), VecMap::new());
-        for (at, (order, has)) in batch.iter().zip(&done.holders).enumerate() {
-            if order.encoded.length > done.to.max_length {
-                continue;
-            }
-            if done.to.rules.apply_to(order.copies) {
-                let choose = || self.choose_by_rules(seed, order.copies, has, done.to, &usable);
-                for disk in by_rules.entry((order.copies, has)).or_insert_with(choose).iter() {
-                    targets.entry(*disk).or_default().push(at);
-                }
-                continue;
-            }
-            let copies = done.to.wanted(order.copies);
-            for chosen in best.iter().take(copies) {
-                if !has.contains(chosen.raft_id) && has.len() < copies {
-                    targets.entry(chosen.raft_id).or_default().push(at);
-                }
-            }
-        }
-        targets
-    }
-
-    /// The disks that a checkpoint still needs, where it matters which ones store it.
-    fn choose_by_rules(
-        &self,
-        seed: &str,
-        copies: u8,
-        has: &Disks,
-        to: &Destinations,
-        usable: &[Candidate],
-    ) -> Vec<RaftId> {
-        // When many machines die together, a second attempt would otherwise choose some of them again.
-        let mut usable = usable.to_vec();
-        self.state(|s| usable.retain(|c| s.members.get(&c.node).is_some_and(|m| m.standing == Standing::Up)));
-        let ranking = HolderRanking::new(seed, &usable, &self.settings.zone);
-        let at_least = to.wanted(copies).saturating_sub(has.len());
-        to.rules.choose(copies, has.iter().chain(to.own), at_least, ranking)
     }
 
     /// Sends copies to all targets concurrently.

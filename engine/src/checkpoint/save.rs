@@ -25,6 +25,9 @@ use crate::store::CopyKey;
 use crate::task::run_blocking;
 use crate::util::batch_window::BatchWindow;
 
+/// Chunks, manifests and the log entry are synced in turn, and each may wait for a sync that is in progress.
+const SYNCS_PER_SAVE: u32 = 6;
+
 /// An encoded checkpoint on its way, and who waits for it.
 pub(crate) struct SaveOrder {
     pub(super) key: CopyKey,
@@ -204,7 +207,8 @@ impl Checkpoints {
 
     async fn flush(self: Arc<Self>, batch: Vec<SaveOrder>) {
         let limit = save_deadline(batch.iter().map(|order| order.encoded.length).sum());
-        let outcome = timeout(limit, self.try_flush(&batch)).await;
+        let outcome =
+            timeout(limit + self.cluster.longest_sync() * SYNCS_PER_SAVE, self.try_flush(&batch)).await;
         let outcome = outcome.unwrap_or_else(|_| Err(SaveError::Failed("no quorum in time".into())));
         match outcome {
             Ok(answers) => {

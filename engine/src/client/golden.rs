@@ -21,7 +21,8 @@ use crate::protocol::call_order::{CLIENT, Stamp, outdated};
 use crate::protocol::reliable::{BatchExtension, MessageSource, Receipt, ReliableBatch, ReliableMessage};
 use crate::report::{
     ActorCounts, ActorReport, ActorState, BlockerKind, DeathCost, Durations, KindCounts, MemberReport,
-    MemberState, PastEvent, ProcessCounts, Report, SavepointReport, SoftwareReport, UpgradeReport,
+    MemberState, PastEvent, ProcessCounts, Report, SavepointReport, SlownessReport, SoftwareReport,
+    UpgradeReport,
 };
 use crate::util::with_fields::with_fields;
 
@@ -182,6 +183,7 @@ fn reports(to: &mut Samples) {
             problem: None,
             software: None,
             incarnation: None,
+            slowness: None,
         };
         (node(&format!("worker-{n}")), member)
     };
@@ -261,6 +263,15 @@ fn reports(to: &mut Samples) {
     to.since(LEVEL_8);
     let known = MemberReport { incarnation: Some(Incarnation(300)), ..member((1, MemberState::Up)).1 };
     by_name(to, "member with its incarnation", &known);
+    let slowness = SlownessReport {
+        summary: "its disk takes 1.5 s to sync".into(),
+        is_outlier: true,
+        sync_ms: 1500,
+        pause_ms: 300,
+        round_trip_ms: 7,
+        without_lease_percent: 40,
+    };
+    by_name(to, "slow member", &MemberReport { slowness: Some(slowness), ..known });
     by_name(to, "blocker of a checkpoint", &blocker(BlockerKind::Checkpoint));
     to.since(R_2A3B924);
     let obstacle = Some("no majority".to_owned());

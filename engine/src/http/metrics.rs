@@ -7,7 +7,7 @@ use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::report::{Durations, KindCounts, MemberState, Report, StageReport};
+use crate::report::{Durations, KindCounts, MemberState, Report, SlownessReport, StageReport};
 
 pub(super) use prometheus_text::CONTENT_TYPE;
 
@@ -98,6 +98,7 @@ impl Scrape {
         out.gauges("members", "Members of the cluster, by state", "state", numbers)?;
         let impaired = members.values().filter(|member| member.problem.is_some()).count() as u64;
         out.gauge("members_impaired", "Members that are up but do not work properly", impaired)?;
+        self.slow_members(out)?;
         let blocked: u64 = members.values().map(|member| member.cannot_reach.len() as u64).sum();
         out.gauge("links_blocked", "Links on which a member cannot connect to another that is up", blocked)?;
         let blockers = &self.report.blockers;
@@ -119,6 +120,23 @@ impl Scrape {
         ];
         out.gauges("actors", "Actors in the cluster, by state", "state", states)?;
         out.gauge("copies_missing", "Actors that have fewer copies than required", actors.short_of_copies)
+    }
+
+    fn slow_members(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {
+        let slow =
+            || self.report.members.iter().filter_map(|(node, m)| Some((node.as_str(), m.slowness.as_ref()?)));
+        let seconds =
+            |ms: fn(&SlownessReport) -> u64| slow().map(move |(node, it)| (node, ms(it) as f64 / 1e3));
+        out.gauges(
+            "slow_sync_seconds",
+            "Disk sync time of each slow member",
+            "member",
+            seconds(|it| it.sync_ms),
+        )?;
+        let pauses = seconds(|it| it.pause_ms);
+        out.gauges("slow_pause_seconds", "Length of the pauses of each slow member", "member", pauses)?;
+        let round_trips = seconds(|it| it.round_trip_ms);
+        out.gauges("slow_round_trip_seconds", "Round-trip time of each slow member", "member", round_trips)
     }
 
     fn process(&self, out: &mut MetricsWriter<'_>) -> fmt::Result {

@@ -385,9 +385,7 @@ impl Job {
                     self.announce_versions(by);
                     // This only logs a warning, which must not hold back the result if the cluster is gone.
                     #[cfg(feature = "job")]
-                    drop(
-                        tokio::time::timeout(self.host().timing().lease * 2, self.announce_arguments()).await,
-                    );
+                    drop(tokio::time::timeout(self.host().lease() * 2, self.announce_arguments()).await);
                     return Ok(agreed);
                 }
                 RunVerdict::Failed { why, .. } | RunVerdict::Superseded(why) => {

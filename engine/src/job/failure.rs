@@ -103,8 +103,7 @@ impl Job {
                 sleep(host.timing().heartbeat).await;
             }
             // The scheduler does not answer if its host's program has ended too, or runs an earlier release.
-            self.peer().ask_within(&scheduler, AreFailuresCurrent(received), host.timing().lease).await
-                == Ok(false)
+            self.peer().ask_within(&scheduler, AreFailuresCurrent(received), host.lease()).await == Ok(false)
         }
         .boxed()
     }
@@ -136,7 +135,7 @@ impl Job {
         let failure = match (self.ended_by(), noted.map(|why| (why, leases)).or(dead_actor)) {
             (Some(JobError::Failed(why)), _) => Some(why),
             (None, Some((why, leases))) if !self.is_finished() => {
-                let wait = self.host().timing().lease * leases;
+                let wait = self.host().lease() * leases;
                 tokio::time::timeout(wait + self.leave_deadline(), self.vote(why, wait)).await.ok().flatten()
             }
             _ => None,

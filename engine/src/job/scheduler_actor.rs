@@ -52,6 +52,8 @@ pub(super) struct SchedulerActivation {
     cluster: Option<(MemberViews, Mono)>,
     is_ticking: bool,
     has_janitor: bool,
+    /// Until when an attempt to move the scheduler to a healthier member lasts.
+    moving_until: Mono,
     reference_lists: KnownLists,
     waits: StageWaits,
 }
@@ -160,6 +162,7 @@ fn cluster_view(peer: &Peer, with_risks: bool) -> MemberViews {
         (
             member.incarnation,
             ProcessView {
+                is_distant: presence == Presence::Down && own.is_distant(&member.node),
                 node: member.node,
                 disk: member.disk,
                 presence,
@@ -173,9 +176,23 @@ fn cluster_view(peer: &Peer, with_risks: bool) -> MemberViews {
     MemberViews {
         index: snapshot.index,
         host: own.incarnation().unwrap_or(Incarnation(0)),
-        lease: own.timing().lease,
+        lease: own.lease(),
+        grace_period: own.grace_period(),
         processes: processes.collect(),
         restored_at: snapshot.restored_at,
+    }
+}
+
+/// Every task waits for the scheduler's checkpoints and replies, so it must not stay on a slow machine.
+fn leave_slow_host(peer: &Peer, moving_until: &mut Mono, now: Mono) {
+    let Ok(name) = name() else { return };
+    if now >= *moving_until
+        && let Some(to) = peer.job_host().healthier_host(name.id())
+    {
+        crate::info!(%to, "this machine is slow; moving the task scheduler");
+        *moving_until = now + LONGEST_WAIT;
+        let mover = peer.clone();
+        peer.job_host().spawn(async move { drop(mover.move_to(&name, &to).await) });
     }
 }
 
@@ -250,6 +267,7 @@ impl SchedulerActor {
         }
         if is_tick {
             activation.waits.update(&peer, scheduler, &step);
+            leave_slow_host(&peer, &mut activation.moving_until, now);
         }
         step.notices.into_iter().for_each(log);
         let has_callers = !activation.readers.is_empty() || !activation.workers.is_empty();

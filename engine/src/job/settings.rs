@@ -231,6 +231,11 @@ pub struct Settings {
     #[arg(value_name = "true|false", value_parser = or_variable::<bool>("STANDIN_KEEP_VOTE"))]
     #[serde(deserialize_with = "values::in_file")]
     pub keep_vote: Option<bool>,
+    /// Run tasks at a lower CPU priority than the process that coordinates them; true by default
+    #[arg(id = "job_nice_tasks", long = "job-nice-tasks", env = unless_blank("STANDIN_NICE_TASKS"))]
+    #[arg(value_name = "true|false", value_parser = or_variable::<bool>("STANDIN_NICE_TASKS"))]
+    #[serde(deserialize_with = "values::in_file")]
+    pub nice_tasks: Option<bool>,
     #[arg(skip)]
     #[serde(skip)]
     program_identity: Option<identity::ProgramIdentity>,

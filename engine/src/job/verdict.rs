@@ -131,7 +131,7 @@ impl Handler<DeclareStance> for JobEnding {
         if !up.contains(worker) {
             up.push(worker.clone());
         }
-        let lifetime = VOTE_LIFETIME + ctx.peer().job_host().timing().lease * 2;
+        let lifetime = VOTE_LIFETIME + ctx.peer().job_host().lease() * 2;
         self.votes.retain(|(voter, at)| voter != worker && up.contains(voter) && at.elapsed() < lifetime);
         self.waiting.retain(|other, wait| up.contains(other) && wait.reported_at.elapsed() < lifetime);
         if matches!(stance, ProcessStance::Waits { .. }) {

@@ -114,7 +114,7 @@ pub const KEPT_QUEUE_PLACES: usize = 256;
 pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
 /// The time without progress after which a bulk stream is abandoned.
 pub const STREAM_IDLE_DEADLINE: Duration = Duration::from_secs(10);
-/// The timeout for the reply to a Raft append. Detecting the timeout can take up to twice as long.
+/// How long the connection to a Raft follower may be silent before the leader opens a new stream of appends.
 pub const APPEND_REPLY_PATIENCE: Duration = Duration::from_secs(2);
 /// The number of shards in the list of waiting callers, which reduces lock contention.
 pub const PATIENCE_SHARDS: usize = 16;
@@ -356,7 +356,7 @@ pub const TAKE_OVER_LOOK: Duration = Duration::from_secs(1);
 pub const TAKE_OVER_LOOK_SHARE: u32 = 20;
 /// The minimum and maximum delay before a restore is retried.
 pub const RESTORE_RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// The time without a commit after which a leader transfers its leadership.
+/// The minimum interval between two attempts of a slow leader to transfer its leadership.
 pub const HUNG_COMMIT: Duration = Duration::from_secs(2);
 /// How long a disk with pending operations may make no progress before its peer gives up its lease.
 pub const HUNG_DISK: Duration = Duration::from_secs(5);

@@ -67,7 +67,12 @@ impl Shared {
             // A returning member sends this before it regains its lease. This peer's lease proves a majority.
             all.retain(|blocker| blocker.kind != BlockerKind::Majority);
         }
-        merged(all)
+        let mut all = merged(all);
+        if !all.is_empty() {
+            let slow = self.own.describe_slow_members();
+            all.iter_mut().for_each(|blocker| blocker.advice.push_str(&slow));
+        }
+        all
     }
 
     pub(super) fn log_blockers(&self, log: &mut BlockerLog) {

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use crate::actor::{Gate, Kinds};
+use crate::canary::{Mistake, made};
 use crate::checkpoint::ClusterView;
 use crate::id::{ActorId, NodeId, RaftId};
 use crate::peer::hosting::restores::RestoreRunner;
@@ -56,6 +57,19 @@ impl ClusterView for CheckpointCluster {
 
     fn has_full_disk(&self, node: &NodeId) -> bool {
         lock(&self.disks.full).contains(node)
+    }
+
+    fn is_outlier(&self, node: &NodeId) -> bool {
+        self.own.slowness.is_outlier(node)
+    }
+
+    fn longest_sync(&self) -> Duration {
+        self.own.slowness.longest_sync()
+    }
+
+    fn is_awaited(&self, node: &NodeId) -> bool {
+        !lock(&self.own.slowness.silences).needs_repair(node, self.own.now())
+            && !made(Mistake::DownCountsAsGone)
     }
 
     fn is_relayed(&self, disk: RaftId) -> bool {

@@ -11,6 +11,7 @@ use crate::protocol::lease::PeerInput;
 use crate::protocol::state::{Standing, State};
 use crate::raft::{Consensus, View};
 use crate::util::collections::CollectMap;
+use crate::util::lock::lock;
 
 impl Shared {
     /// Runs beside consensus for as long as that does.
@@ -116,6 +117,10 @@ impl Shared {
             self.downtime.note_running(up);
         }
         self.downtime.note_gone(away, others, self.own.now());
+        let now = self.own.now();
+        let down_for = |node: &NodeId| self.downtime.away_for(node, now).unwrap_or_default();
+        let observed_at = self.gate.is_open().then_some(now);
+        self.own.state(|s| lock(&self.own.slowness.silences).note_members(s, down_for, observed_at));
     }
 
     /// Invariant 2: once a newer process of a node is admitted, the older one's connections end.

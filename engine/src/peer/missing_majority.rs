@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use crate::actor::GateState;
 use crate::error::{CallError, Reason};
@@ -13,6 +14,7 @@ use crate::peer::own_process::Phase;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::shared::Shared;
 use crate::peer::status::Status;
+use crate::protocol::delays::unusable_round_trip;
 use crate::raft::Consensus;
 use crate::report::{BRING_BACK, BlockerKind, RecoveryPath};
 use crate::task::join_all;
@@ -76,6 +78,14 @@ impl Shared {
                 BlockerKind::Disk,
                 awaited,
                 "Repair the disk, or replace the machine.",
+            ));
+        }
+        let round_trip = Duration::from_millis(self.own.slowness.own().leader_ms);
+        if round_trip >= unusable_round_trip(self.own.lease()) {
+            return Some(WaitCause::new(
+                BlockerKind::Link,
+                "a lease: its round trips to the leader are too long to keep one",
+                "Reduce the other traffic of this machine, or replace it. For distant machines, set `timing` to `wan`.",
             ));
         }
         let (awaited, advice) = match self.obstacle() {
@@ -149,6 +159,14 @@ impl Shared {
         }
     }
 
+    /// Whether a majority of the voters is running, so that the cluster may only be slow to elect a leader.
+    pub(super) async fn does_majority_answer(&self, consensus: &Consensus) -> bool {
+        let view = consensus.view();
+        view.configuration.votes(view.me)
+            && !self.disks.hangs.load(Ordering::Relaxed)
+            && self.look_for_majority(consensus).await.is_none()
+    }
+
     async fn look_for_majority(&self, consensus: &Consensus) -> Option<String> {
         let view = consensus.view();
         let name =
@@ -172,7 +190,10 @@ impl Shared {
     /// The answer of the process that runs a disk.
     async fn hints_of(&self, disk: RaftId) -> Option<Hints> {
         for dest in self.rpc.dests_of_disk(disk) {
-            let answer = self.rpc.ask(&dest, &Request::Hints, Lane::Control, JOIN_DEADLINE).await;
+            let answer = self
+                .rpc
+                .ask(&dest, &Request::Hints, Lane::Control, JOIN_DEADLINE.max(self.own.lease()))
+                .await;
             if let Ok(Answer::Hints(hints)) = answer
                 && hints.places.iter().any(|place| place.node == hints.node && place.disk == disk)
             {

@@ -17,7 +17,7 @@ use crate::peer::shared::Shared;
 use crate::protocol::command::Command;
 use crate::protocol::proposal::Proposal;
 use crate::protocol::state::{Standing, State};
-use crate::raft::ProposeError;
+use crate::raft::{ProposeError, SLOWEST_REPLY};
 use crate::transport::{FramedStream, Hello, Lane, Refusal, Remote, Reply, RequestHandler};
 use crate::wire::{Answer, CallFrame, Rare, RepairOrder, Request, StreamHeader, answer, decode, encode};
 
@@ -211,11 +211,11 @@ impl Shared {
         };
         let Some(dest) = self.rpc.dest_of(&to) else { return Answer::Refused("no such member".into()) };
         let patience = match &*request {
-            Request::Propose(_) | Request::ReadIndex => self.own.timing.lease * 2,
+            Request::Propose(_) | Request::Raft { .. } => SLOWEST_REPLY,
             Request::Repair(orders) => {
                 self.own.timing.store.max(HUNG_DISK * 2) + RepairOrder::transfer_time(orders)
             }
-            _ => self.own.timing.heartbeat * 2,
+            _ => self.own.lease() * 2,
         };
         let relayed = Request::Relayed { from: from.hello.node_id.clone(), incarnation, request };
         match self.rpc.ask(&dest, &relayed, Lane::Control, patience).await {
@@ -240,8 +240,6 @@ impl Shared {
         {
             return Answer::Refused("a heartbeat for another process".into());
         }
-        // A relayed request is how the leader, too, learns that the link between them is cut.
-        self.rpc.relays.heard_around(node, self.own.now(), self.own.timing.heartbeat * 3);
         self.answer_any_way(Some(incarnation), request).await
     }
 
@@ -287,6 +285,7 @@ impl Shared {
             | Command::TakeOver { .. }
             | Command::Raise { .. }
             | Command::PlanVoters { .. }
+            | Command::DoubleLease { .. }
             | Command::FinalizeProgram { .. }
             | Command::BeginSavepoint { .. }
             | Command::EndSavepoint { .. } => false,

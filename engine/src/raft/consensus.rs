@@ -12,7 +12,6 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 use crate::canary::{Mistake, made};
-use crate::clock::millis;
 use crate::id::RaftId;
 use crate::limits::{ENTRIES_PER_SNAPSHOT, LOG_KEPT_BEHIND_SNAPSHOT, MAX_PROPOSAL_BYTES};
 use crate::protocol::command::{Command, Response};
@@ -20,7 +19,7 @@ use crate::protocol::proposal::Proposal;
 use crate::protocol::state::{LastRun, State};
 use crate::raft::admissions::Admissions;
 use crate::raft::codec::decode;
-use crate::raft::elections::{LeaderContact, Pace};
+use crate::raft::elections::{Pace, SharedTimer};
 use crate::raft::group_view::View;
 use crate::raft::link::RaftLink;
 use crate::raft::log::{Log, READ_BYTES, VoteCell};
@@ -121,7 +120,7 @@ struct RaftMember {
     vote: VoteCell,
     admissions: Admissions,
     batcher: WriteBatcher,
-    heard: LeaderContact,
+    timer: SharedTimer,
     request_permits: Semaphore,
 }
 
@@ -135,7 +134,6 @@ fn openraft_config(c: &ConsensusConfig) -> Result<Arc<Config>, ConsensusError> {
         enable_pre_vote: Some(true),
         // A leader that comes back after a restart must win an election, and wait a lease, again.
         enable_leader_restore: Some(false),
-        quorum_loss_probe_interval: Some(millis(c.election_max) * 4),
         install_snapshot_timeout: 10_000,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(c.snapshots.every),
         max_in_snapshot_log_to_keep: c.snapshots.kept,
@@ -164,27 +162,26 @@ impl Consensus {
         store: Arc<dyn Store>,
         link: Arc<dyn RaftLink>,
     ) -> Result<Self, ConsensusError> {
-        let log = Log::open(store.clone())?;
+        let timer = SharedTimer::new(config);
+        let log = Log::open(store.clone())?.with_timer(timer.clone());
         let (vote, admissions) = (log.vote_cell(), log.admissions());
         let machine = RaftMachine::open(store, log.pace())?;
-        let networks = Networks { link, pace: log.pace() };
+        let networks = Networks { link, pace: log.pace(), timer: Some(timer.clone()) };
         let applied = machine.applied.clone();
         let raft = quietly(Raft::new(config.id.0, openraft_config(config)?, networks, log, machine))
             .await
             .map_err(|e| ConsensusError::Raft(e.to_string()))?;
         let batcher = WriteBatcher::start(raft.clone());
-        let heard = LeaderContact::default();
         let request_permits = Semaphore::new(MAX_PENDING_REQUESTS);
-        Ok(Self(Arc::new(RaftMember { raft, applied, vote, admissions, batcher, heard, request_permits })))
+        Ok(Self(Arc::new(RaftMember { raft, applied, vote, admissions, batcher, timer, request_permits })))
     }
 
     pub(super) fn raft(&self) -> &Raft {
         &self.0.raft
     }
 
-    /// When this voter's leader was heard last.
-    pub(super) fn heard(&self) -> &LeaderContact {
-        &self.0.heard
+    pub(super) fn timer(&self) -> &SharedTimer {
+        &self.0.timer
     }
 
     pub(super) fn request_permits(&self) -> &Semaphore {

@@ -1,24 +1,22 @@
-//! When a voter campaigns.
+//! Runs elections by the rules of `protocol::election_timer`.
 //!
-//! Healthy peers keep their leases while a leader dies only if the next one is there soon: after the 300 to 600 ms of
-//! the timing. openraft adds up two time outs, that of the leader's lease and one that it draws, and goes by the
-//! shorter one also for how long a vote may take; on a slow disk that must not be short. So it is told long ones, and
-//! its voters are told here when to campaign. It does so by itself only where that came to nothing.
+//! openraft's timeouts are fixed, so it campaigns by itself only where no other voter matters. It is given the shortest
+//! timeouts, and this module applies the longer ones.
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 
-use crate::canary::{Mistake, made};
-use crate::clock::millis;
-use crate::raft::consensus::Consensus;
+use crate::clock::{Mono, millis};
+use crate::id::RaftId;
+use crate::protocol::election_timer::{ElectionTimeouts, ElectionTimer};
+use crate::raft::consensus::{Consensus, ConsensusConfig};
 use crate::raft::log_filter::quietly;
+use crate::raft::types::{LogId, TypeConfig};
 use crate::util::lock::lock;
-
-/// After so many candidacies in vain the wait for the next one grows no more.
-const MOST_IN_VAIN: u32 = 4;
 
 /// What openraft is told, in milliseconds.
 #[derive(Debug, PartialEq)]
@@ -32,102 +30,106 @@ pub(super) struct Pace {
 impl Pace {
     pub(super) fn of(shortest: Duration, longest: Duration) -> Self {
         let (min, max) = (millis(shortest), millis(longest));
-        if made(Mistake::VoteTimeoutTooShort) {
-            return Self { heartbeat: max / 4, timeout_min: max / 4 + 1, timeout_max: max / 2 };
-        }
         let timeout_max = (max / 3 * 2).max(min.saturating_add(1));
         Self { heartbeat: (max / 4).min(min / 2).max(1), timeout_min: min, timeout_max }
     }
 }
 
-/// When a voter heard its leader last. Clones share it.
+/// A voter's timer with its clock. Clones share it.
 #[derive(Clone)]
-pub(super) struct LeaderContact(Arc<Mutex<Instant>>);
+pub(super) struct SharedTimer {
+    timer: Arc<Mutex<ElectionTimer>>,
+    /// The highest term in which a leader was heard, and that leader.
+    heard: Arc<Mutex<Option<(u64, RaftId)>>>,
+    started: Instant,
+    heartbeat: Duration,
+}
 
-impl Default for LeaderContact {
-    fn default() -> Self {
-        Self(Arc::new(Mutex::new(Instant::now())))
+impl SharedTimer {
+    pub(super) fn new(config: &ConsensusConfig) -> Self {
+        let (shortest, longest) = (config.election_min, config.election_max);
+        let pace = Pace::of(shortest, longest);
+        let timeouts =
+            ElectionTimeouts { shortest, after_leader: Duration::from_millis(pace.timeout_max), longest };
+        Self {
+            timer: Arc::new(Mutex::new(ElectionTimer::new(timeouts, config.id.0, Mono(0)))),
+            heard: Arc::default(),
+            started: Instant::now(),
+            heartbeat: Duration::from_millis(pace.heartbeat),
+        }
+    }
+
+    pub(super) fn with<T>(&self, step: impl FnOnce(&mut ElectionTimer, Mono) -> T) -> T {
+        step(&mut lock(&self.timer), Mono(0) + self.started.elapsed())
     }
 }
 
-impl LeaderContact {
-    /// Now.
-    pub(super) fn note(&self) {
-        *lock(&self.0) = Instant::now();
-    }
-
-    fn last(&self) -> Instant {
-        *lock(&self.0)
-    }
+/// The term of an entry, or 0.
+fn term_of(entry: Option<LogId>) -> u64 {
+    entry.map_or(0, |id| *id.leader_id)
 }
 
 impl Consensus {
-    /// Campaigns when the leader has been silent for that long. Runs beside consensus for as long as that does.
-    pub(crate) async fn campaign(self, shortest: Duration, longest: Duration) {
-        // Before, nobody would vote.
-        let lease = Duration::from_millis(Pace::of(shortest, longest).timeout_max);
+    /// A request counts when it arrives: the time that this voter's disk takes is not the leader's silence.
+    pub(super) fn hear_leader(&self, request: &AppendEntriesRequest<TypeConfig>) {
+        let (leader, timer) = (request.vote.leader_id, self.timer());
+        timer.with(|timer, now| timer.hear_leader(leader.term, term_of(request.leader_commit), now));
+        let mut heard = lock(&timer.heard);
+        *heard = (*heard).max(Some((leader.term, RaftId(leader.voted_for))));
+    }
+
+    /// Like [`Consensus::leader`], but includes a new leader while this voter's disk is still storing its term.
+    pub(crate) fn newest_leader(&self) -> Option<RaftId> {
+        let heard = *lock(&self.timer().heard);
+        let metrics = self.raft().metrics();
+        let seen = metrics.borrow_watched();
+        let newer = heard.filter(|(term, _)| *term >= seen.current_term).map(|(_, leader)| leader);
+        newer.or(seen.current_leader.map(RaftId))
+    }
+
+    /// Campaigns when the leader is silent, and pauses the heartbeats of a leader that no quorum answers. Runs beside
+    /// consensus for as long as that does.
+    pub(crate) async fn run_elections(self) {
+        let (timer, switches) = (self.timer(), self.raft().runtime_config());
+        let (mut server, mut acked_before) = (self.raft().server_metrics(), None);
+        let mut slept = Duration::ZERO;
         loop {
-            let (is_due, id, term) = {
-                let metrics = self.raft().server_metrics();
+            let (leads, is_sole, term, committed, acked) = {
+                let metrics = self.raft().metrics();
                 let seen = metrics.borrow_watched();
-                let votes = seen.membership_config.voter_ids().any(|voter| voter == seen.id);
-                let follows = seen.state == ServerState::Follower && seen.current_leader.is_some();
-                (votes && follows, seen.id, seen.vote.leader_id.term)
+                let is_sole = seen.membership_config.voter_ids().eq([seen.id]);
+                let acked = seen.last_quorum_acked.map(|at| at.into_inner());
+                (seen.state == ServerState::Leader, is_sole, seen.current_term, seen.local_committed, acked)
             };
-            let due = self.heard().last() + lease + longest.saturating_sub(lease).mul_f64(share(id, term));
-            if Instant::now() < due {
-                sleep_until(due).await;
-                continue;
-            }
+            // A leader campaigns after a transfer has failed.
+            switches.elect(leads || is_sole);
+            let doublings = self.applied().read(|s| s.extension.lease_doublings);
+            let is_answered =
+                is_sole || (std::mem::replace(&mut acked_before, acked) != acked && acked.is_some());
+            let (is_due, wait) = timer.with(|it, now| {
+                it.note_lease(doublings);
+                if leads && is_answered {
+                    it.hear_leader(term, term_of(committed), now);
+                }
+                switches.heartbeat(
+                    !leads || it.sends_heartbeats(term, if is_answered { None } else { Some(slept) }),
+                );
+                let is_due = !leads && !is_sole && it.take_campaign(now);
+                (is_due, if leads || is_sole { timer.heartbeat } else { it.next_check(now) })
+            });
             if is_due && quietly(self.raft().trigger().elect(true)).await.is_err() {
                 return;
             }
-            // The next attempt is another wait away.
-            self.heard().note();
-        }
-    }
-
-    /// Gives a candidate the time that votes take on slow disks, and more each time, before it campaigns again. Runs
-    /// beside consensus for as long as that does.
-    pub(crate) async fn pace_candidates(self, shortest: Duration, longest: Duration) {
-        let mut metrics = self.raft().server_metrics();
-        let (mut in_vain, mut last) = (0, None);
-        loop {
-            let (candidate, leader, id) = {
-                let seen = metrics.borrow_watched();
-                let term = seen.vote.leader_id.term;
-                ((seen.state == ServerState::Candidate).then_some(term), seen.current_leader, seen.id)
-            };
-            if leader.is_some() {
-                in_vain = 0;
-            }
-            if let Some(term) = candidate.filter(|_| candidate != last) {
-                last = candidate;
-                in_vain = (in_vain + 1).min(MOST_IN_VAIN);
-                self.raft().runtime_config().elect(false);
-                let wait = shortest + longest.saturating_sub(shortest).mul_f64(share(id, term));
-                let is_decided = async {
-                    while metrics.borrow_watched().state == ServerState::Candidate {
-                        if metrics.changed().await.is_err() {
-                            return;
-                        }
-                    }
-                };
-                drop(timeout(wait * in_vain, is_decided).await);
-                self.raft().runtime_config().elect(true);
-                continue;
-            }
-            if metrics.changed().await.is_err() {
+            let began = Instant::now();
+            if matches!(timeout(wait, server.changed()).await, Ok(Err(_))) {
                 return;
             }
+            slept = began.elapsed().min(wait);
+            if began.elapsed() > wait + timer.heartbeat {
+                timer.with(ElectionTimer::note_stall);
+            }
         }
     }
-}
-
-/// From 0 to 1, another one for each voter and term: two that campaign at the same moment do so once.
-fn share(id: u64, term: u64) -> f64 {
-    let mixed = (id ^ term.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    (mixed >> 40) as f64 / f64::from(1 << 24)
 }
 
 #[cfg(test)]
@@ -140,16 +142,6 @@ mod tests {
             let pace = Pace::of(Duration::from_millis(min), Duration::from_millis(max));
             assert!(pace.timeout_min == min && pace.timeout_max <= max, "{min}, {max}: {pace:?}");
             assert!(pace.heartbeat * 2 <= pace.timeout_max, "{min}, {max}: one may be lost: {pace:?}");
-        }
-    }
-
-    #[test]
-    fn voters_wait_for_different_times() {
-        for term in 1..200 {
-            let shares = [0, 5, 7, 300].map(|id| share(id, term));
-            assert!(shares.iter().all(|share| (0.0..=1.0).contains(share)), "{shares:?}");
-            let differ = |a: f64, b: f64| (a - b).abs() > 0.001;
-            assert!(differ(shares[0], shares[1]) && differ(shares[1], shares[2]), "term {term}: {shares:?}");
         }
     }
 }

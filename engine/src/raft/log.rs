@@ -6,10 +6,12 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use crate::canary::{Mistake, made};
 use crate::raft::admissions::Admissions;
 use crate::raft::codec::{decode, encode};
+use crate::raft::elections::SharedTimer;
 use crate::raft::entry_cache::EntryCache;
 use crate::raft::log_filter::store_callback;
 use crate::raft::snapshot_pace::SnapshotPace;
@@ -25,6 +27,8 @@ pub(super) const READ_BYTES: usize = 2 << 20;
 pub(super) struct Log {
     store: Arc<dyn Store>,
     vote: VoteCell,
+    /// It is told how long votes take to store.
+    timer: Option<SharedTimer>,
     cache: Arc<Mutex<EntryCache>>,
     admissions: Admissions,
     pace: SnapshotPace,
@@ -52,6 +56,7 @@ impl Log {
         let log = Self {
             store,
             vote,
+            timer: None,
             cache: Arc::default(),
             admissions: Admissions::default(),
             pace: SnapshotPace::default(),
@@ -77,6 +82,10 @@ impl Log {
 
     pub(super) fn admissions(&self) -> Admissions {
         self.admissions.clone()
+    }
+
+    pub(super) fn with_timer(self, timer: SharedTimer) -> Self {
+        Self { timer: Some(timer), ..self }
     }
 
     pub(super) fn vote_cell(&self) -> VoteCell {
@@ -192,7 +201,11 @@ impl RaftLogStorage<TypeConfig> for Log {
         if made(Mistake::VoteNotSynced) {
             return self.store.put_unsynced(Slot::Vote, bytes);
         }
-        durably(|done| self.store.put(Slot::Vote, bytes, done)).await
+        let began = Instant::now();
+        self.timer.iter().for_each(|timer| timer.with(|it, now| it.begin_vote(vote.leader_id.term, now)));
+        let stored = durably(|done| self.store.put(Slot::Vote, bytes, done)).await;
+        self.timer.iter().for_each(|timer| timer.with(|it, now| it.end_vote(began.elapsed(), now)));
+        stored
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

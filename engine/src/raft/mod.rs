@@ -17,6 +17,7 @@ mod entry_cache;
 pub(crate) mod golden;
 mod group_view;
 mod hand_overs;
+mod heartbeats;
 mod link;
 mod log;
 mod log_filter;
@@ -40,6 +41,7 @@ pub(crate) use codec::encode_state;
 pub(crate) use consensus::{Consensus, ConsensusConfig, ProposeError, SnapshotSchedule};
 pub(crate) use group_view::View;
 pub(crate) use link::{FrameSink, FrameSource, LinkError, RaftLink};
+pub(crate) use network::SLOWEST_REPLY;
 pub(crate) use snapshot::write_first_snapshot;
 #[cfg(feature = "testing")]
 pub(crate) use standalone::{Standalone, TakenSnapshot};

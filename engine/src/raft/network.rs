@@ -15,17 +15,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
+use crate::canary::{Mistake, made};
 use crate::id::RaftId;
-use crate::limits::{APPEND_REPLY_PATIENCE, SLOWEST_INSTALL_BYTES_PER_SECOND, STREAM_IDLE_DEADLINE};
+use crate::limits::{HUNG_DISK, SLOWEST_INSTALL_BYTES_PER_SECOND, STREAM_IDLE_DEADLINE};
 use crate::raft::codec::{decode, encode};
 use crate::raft::commit_guard::guarded;
 use crate::raft::compression::compress;
+use crate::raft::elections::SharedTimer;
+use crate::raft::heartbeats::Heartbeats;
 use crate::raft::link::{FrameSink, FrameSource, LinkError, RaftLink};
 use crate::raft::log_filter::quietly;
 use crate::raft::messages::{AppendReply, VoteMessage};
 use crate::raft::snapshot::EncodedState;
 use crate::raft::snapshot_pace::SnapshotPace;
 use crate::raft::types::{RaftSnapshot, SnapshotMeta, TypeConfig, Vote};
+use crate::util::backoff::backoff;
 use crate::util::lock::lock;
 use crate::util::transfer_time::transfer_time;
 
@@ -35,6 +39,9 @@ type BoxStream<'s, T> = futures_util::stream::BoxStream<'s, T>;
 
 /// A snapshot travels in frames of this many bytes. Both ends measure progress in frames, so they are small.
 const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
+
+/// A reply may wait for a sync in progress and then for its own, on a disk that is slow but does not count as hung.
+pub(crate) const SLOWEST_REPLY: Duration = HUNG_DISK.saturating_mul(3);
 
 /// The lengths of the appends on a stream that have no reply yet, oldest first.
 type AppendsInFlight = Mutex<VecDeque<usize>>;
@@ -64,12 +71,14 @@ pub(super) enum StreamKind {
 pub(super) struct Networks {
     pub(super) link: Arc<dyn RaftLink>,
     pub(super) pace: SnapshotPace,
+    /// Without it, a late answer to a heartbeat does not count.
+    pub(super) timer: Option<SharedTimer>,
 }
 
 impl Networks {
     fn to(&self, target: u64, streaming: bool) -> DiskNetwork {
-        let Self { link, pace } = self.clone();
-        DiskNetwork { link, target: RaftId(target), streaming, pace }
+        let (Self { link, pace, timer }, target) = (self.clone(), RaftId(target));
+        DiskNetwork { link, target, streaming, pace, timer, heartbeats: Heartbeats::default(), timeouts: 0 }
     }
 }
 
@@ -92,6 +101,10 @@ pub(super) struct DiskNetwork {
     target: RaftId,
     streaming: bool,
     pace: SnapshotPace,
+    timer: Option<SharedTimer>,
+    heartbeats: Heartbeats,
+    /// How often the timeout of a relayed append is doubled.
+    timeouts: u32,
 }
 
 impl From<LinkError> for RpcErrorFrom {
@@ -113,12 +126,39 @@ impl From<std::io::Error> for RpcErrorFrom {
 }
 
 impl DiskNetwork {
+    fn request<T: DeserializeOwned>(
+        &self,
+        rpc: &Rpc,
+        deadline: Duration,
+    ) -> BoxFuture<'static, Result<T, LinkError>> {
+        let broken = |e: std::io::Error| LinkError::Broken(e.to_string());
+        let reply = encode(rpc).map(|body| self.link.call(self.target, body, deadline));
+        Box::pin(async move { decode(&reply.map_err(broken)?.await?).map_err(broken) })
+    }
+
+    /// Makes a call that stays open after openraft's timeout, because openraft accepts a late answer.
     async fn call<T: DeserializeOwned>(&self, rpc: &Rpc, option: &RPCOption) -> Result<T, RpcError> {
-        let attempt = async {
-            let reply = self.link.call(self.target, encode(rpc)?, option.soft_ttl()).await?;
-            Ok::<T, RpcErrorFrom>(decode(&reply)?)
-        };
-        attempt.await.map_err(|e| e.0)
+        let is_dropped = made(Mistake::VoteTimeoutTooShort);
+        let reply = self.request(rpc, if is_dropped { option.soft_ttl() } else { SLOWEST_REPLY });
+        reply.await.map_err(|e| RpcErrorFrom::from(e).0)
+    }
+
+    async fn heartbeat(&mut self, rpc: &Rpc, option: &RPCOption) -> Result<AppendReply, LinkError> {
+        let lifetime = self.timer.as_ref().map_or(Duration::ZERO, |it| it.with(|it, _| it.answer_lifetime()));
+        let heartbeat = self.request(rpc, SLOWEST_REPLY);
+        self.heartbeats.send(heartbeat, option.soft_ttl(), lifetime).await
+    }
+
+    /// The relay may be the wrong one, so the timeout starts short.
+    async fn relayed_append(&mut self, rpc: &Rpc, option: &RPCOption) -> Result<AppendReply, LinkError> {
+        let (began, limit) = (Instant::now(), backoff((option.soft_ttl(), SLOWEST_REPLY), self.timeouts));
+        let reply = self.request(rpc, limit).await;
+        if began.elapsed() >= limit && limit < SLOWEST_REPLY {
+            self.timeouts += 1;
+        } else if reply.is_ok() && began.elapsed() < limit / 4 {
+            self.timeouts = self.timeouts.saturating_sub(1);
+        }
+        reply
     }
 
     async fn open(
@@ -145,7 +185,12 @@ impl RaftNetworkV2<TypeConfig> for DiskNetwork {
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RpcError> {
         let (previous, last) = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
-        let reply: AppendReply = self.call(&Rpc::Append(guarded(rpc)), &option).await?;
+        let rpc = Rpc::Append(guarded(rpc));
+        let reply = match self.streaming {
+            true => self.relayed_append(&rpc, &option).await,
+            false => self.heartbeat(&rpc, &option).await,
+        };
+        let reply = reply.map_err(|e| RpcErrorFrom::from(e).0)?;
         reply.into_result(previous, last).map_err(|e| RpcErrorFrom::from(e).0)
     }
 
@@ -321,7 +366,7 @@ async fn next_reply(
     let mut frame = source.recv();
     let mut arrives_by = None;
     let reply = loop {
-        match timeout(APPEND_REPLY_PATIENCE, &mut frame).await {
+        match timeout(SLOWEST_REPLY, &mut frame).await {
             Ok(reply) => break reply?,
             // One that is owed since a moment ago, after a long quiet, is not late yet.
             Err(_) if arrives_by.is_none() => {

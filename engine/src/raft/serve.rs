@@ -1,19 +1,20 @@
 //! The receiving half of Raft's network.
 
 use futures_util::{StreamExt, stream};
-use openraft::raft::{AppendEntriesRequest, SnapshotResponse, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, StreamAppendError, VoteResponse};
 use std::io;
 use std::time::Duration;
 use tokio::sync::SemaphorePermit;
 
 use crate::limits::STREAM_IDLE_DEADLINE;
+use crate::protocol::election_timer::ElectionTimer;
 use crate::raft::codec::{decode, encode};
 use crate::raft::commit_guard::guarded;
 use crate::raft::compression::decompress;
 use crate::raft::consensus::Consensus;
 use crate::raft::link::{FrameSink, FrameSource, LinkError};
 use crate::raft::log_filter::quietly;
-use crate::raft::messages::AppendReply;
+use crate::raft::messages::{AppendReply, VoteMessage};
 use crate::raft::network::{Rpc, StreamKind};
 use crate::raft::snapshot::EncodedState;
 use crate::raft::types::{Raft, RaftSnapshot, SnapshotMeta, TypeConfig, Vote};
@@ -40,18 +41,25 @@ impl Consensus {
         let (raft, _pending) = (self.raft(), self.admit().await?);
         match decode(body)? {
             Rpc::Append(rpc) => {
-                let answer = AppendReply::of(&raft.append_entries(guarded(rpc)).await.map_err(refused)?);
-                if !matches!(answer, AppendReply::HigherVote(_)) {
-                    self.heard().note();
-                }
-                encode(&answer)
+                self.hear_leader(&rpc);
+                encode(&AppendReply::of(&raft.append_entries(guarded(rpc)).await.map_err(refused)?))
             }
             Rpc::Vote(rpc) => encode(&raft.vote(rpc.into_request(self.vote())).await.map_err(refused)?),
-            Rpc::PreVote(rpc) => {
-                encode(&raft.pre_vote(rpc.into_request(self.vote())).await.map_err(refused)?)
-            }
+            Rpc::PreVote(rpc) => encode(&self.pre_vote(rpc).await?),
             Rpc::TransferLeader(rpc) => encode(&raft.handle_transfer_leader(rpc).await.map_err(refused)?),
         }
+    }
+
+    async fn pre_vote(&self, request: VoteMessage) -> io::Result<VoteResponse<TypeConfig>> {
+        let own = self.vote();
+        if let Some(own) = own.filter(|_| self.timer().with(|timer, now| timer.refuses_campaigns(now))) {
+            return Ok(VoteResponse::new(own, None, false));
+        }
+        let response = self.raft().pre_vote(request.into_request(own)).await.map_err(refused)?;
+        if response.vote_granted {
+            self.timer().with(ElectionTimer::yield_to_other);
+        }
+        Ok(response)
     }
 
     /// Serves one stream of another peer's consensus until it ends.
@@ -82,20 +90,19 @@ impl Consensus {
 
     async fn append(&self, sink: &mut dyn FrameSink, source: Box<dyn FrameSource>) -> io::Result<()> {
         let _pending = self.admit().await?;
+        let this = self.clone();
         let requests = stream::unfold(source, |mut source| async move {
             let frame = source.recv().await.ok().flatten()?;
             let request: AppendEntriesRequest<TypeConfig> = decompress(&frame)
                 .and_then(|frame| decode(&frame))
                 .inspect_err(|e| crate::info!(%e, "cannot decode log entries"))
                 .ok()?;
-            Some((guarded(request), source))
+            Some((request, source))
         });
+        let requests = requests.inspect(move |request| this.hear_leader(request)).map(guarded);
         let mut replies = std::pin::pin!(self.raft().stream_append(requests));
         while let Some(reply) = replies.next().await {
             let reply = reply.map_err(refused)?.map_err(StreamAppendError::from);
-            if !matches!(reply, Err(StreamAppendError::HigherVote(_))) {
-                self.heard().note();
-            }
             sink.send(encode(&reply)?).await.map_err(refused)?;
         }
         Ok(())

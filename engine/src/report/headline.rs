@@ -284,6 +284,7 @@ mod tests {
                 problem: None,
                 software: None,
                 incarnation: None,
+                slowness: None,
             };
             (NodeId::new(name).unwrap(), member)
         };

@@ -8,6 +8,7 @@ mod blocker;
 mod headline;
 mod phase;
 mod savepoints;
+mod slowness;
 mod upgrade;
 
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ pub use blocker::Blocker;
 pub use phase::PhaseStatus;
 pub use savepoints::SavepointReport;
 pub(crate) use savepoints::{BRING_BACK, RecoveryPath};
+pub use slowness::SlownessReport;
 pub use standin_core::report::{
     ActorCounts, AttemptOutcome, AttemptReport, BlockerKind, DeathCost, JobReport, RunningTask, StageReport,
     TaskFailure, TaskReport,
@@ -112,8 +114,9 @@ pub struct MemberReport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cannot_reach: Vec<NodeId>,
     /// Why this member is impaired although it is up, as a phrase to print after its node id: its actor threads
-    /// are blocked, it cannot restore an actor, the leader cannot reach it, or it keeps losing its lease. If many
-    /// members are impaired, this field is set for only some of them.
+    /// are blocked, it cannot restore an actor, the leader cannot reach it, it keeps losing its lease, or it is much
+    /// slower than the others. It is also set for a member that is down because of its round trips. If many members
+    /// are impaired, this field is set for only some of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// The member's release and program. `None` if the reporting peer's release does not support rolling upgrades.
@@ -122,6 +125,10 @@ pub struct MemberReport {
     /// The member's current process. `None` if the reporting peer runs 0.1.2 or an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Incarnation>,
+    /// The member's delays, if its disk, process or network link is slow. If many members are slow, this field is set
+    /// for only the 16 slowest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slowness: Option<SlownessReport>,
 }
 
 /// The state of a member.

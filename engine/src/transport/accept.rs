@@ -150,6 +150,10 @@ async fn welcome(shared: Arc<EndpointState>, incoming: Incoming, permit: OwnedSe
                 // A client dials several peers, and may exit as soon as one of them has answered.
                 return crate::debug!(%from, "a client abandoned its handshake");
             }
+            if shared.links.all().iter().any(|link| link.key.addr == from) {
+                // A peer gives up its dial while either of the two is paused.
+                return crate::debug!(%from, "a known peer abandoned its handshake");
+            }
             return shared.complain(from, "it did not send its hello message in time");
         }
     };
@@ -207,11 +211,22 @@ fn turned(e: ConnectionError) -> Turned {
     }
 }
 
+/// A first packet that cannot be decrypted is usually a later packet of a handshake that this side has given up.
+/// Its keys do not depend on any credentials.
+fn not_accepted(e: ConnectionError) -> Turned {
+    match e {
+        ConnectionError::TransportError(e) if e.code == TransportErrorCode::PROTOCOL_VIOLATION => {
+            Turned::Done
+        }
+        e => turned(e),
+    }
+}
+
 async fn greet(
     shared: &EndpointState,
     incoming: Incoming,
 ) -> Result<(Connection, Arc<Remote>, Role), Turned> {
-    let connection = incoming.accept().map_err(turned)?.await.map_err(turned)?;
+    let connection = incoming.accept().map_err(not_accepted)?.await.map_err(turned)?;
     let (mut send, recv) = connection.accept_bi().await.map_err(turned)?;
     let name = holder_name(&connection);
     let read = read_hello(recv, shared).await;

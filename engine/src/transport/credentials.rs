@@ -9,6 +9,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use crate::id::NodeId;
 use crate::identity::{Identity, Validity, is_renewed_automatically};
+use crate::limits::HANDSHAKE_DEADLINE;
 use crate::limits::MAX_MEMBERS;
 use crate::transport::TransportError;
 use crate::transport::config::TransportConfig;
@@ -50,8 +51,8 @@ impl Credentials {
         let [accepting, dialing] = quic;
         let quic = [Arc::new(accepting?), Arc::new(dialing?)];
         let mut single_packet = tls::quic(config, network, Some(config.keep_alive))?;
-        // QUIC retransmits after three times this estimate, when the dial has timed out. The first reply replaces it.
-        single_packet.initial_rtt(config.initial_rtt.max(config.dial_timeout / 2));
+        // QUIC retransmits after three times this estimate, when even a late dial has ended. A reply replaces it.
+        single_packet.initial_rtt(config.initial_rtt.max((config.dial_timeout + HANDSHAKE_DEADLINE) * 2 / 5));
         let single_packet = Arc::new(single_packet);
         let (accepting, current) = read(config.port, &config.identity, &quic, 0)?;
         Ok((

@@ -1,12 +1,13 @@
 //! Reaching a peer: connection, certificates, hello, and the decision whether it is the one that was meant.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use quinn::{ConnectionError, TransportErrorCode};
 use tokio::time::{Instant, timeout};
 
 use crate::identity::PEER_DNS_NAME;
-use crate::limits::MAX_HELLO_BYTES;
+use crate::limits::{HANDSHAKE_DEADLINE, MAX_HELLO_BYTES};
 use crate::transport::congestion;
 use crate::transport::counters::bump;
 use crate::transport::dialed_connection::DialedSession;
@@ -23,10 +24,13 @@ use crate::transport::wire::{CLOSE_DONE, CLOSE_REFUSED, Hello, Refusal, TAG_HELL
 pub(super) async fn run(shared: Arc<EndpointState>, link: Arc<PeerLink>) {
     link.pause().await;
     let permit = shared.dial_budget.acquire(&link).await;
-    loop {
+    while link.session().is_none() {
         let (hello, version) = shared.hello();
-        let (begin, attempt) = (Instant::now(), connect(&shared, &link.key, &hello, permit.retransmits));
-        let error = match timeout(shared.dial_timeout, attempt).await {
+        let begin = Instant::now();
+        let mut attempt = pin!(connect(&shared, &link.key, &hello, permit.retransmits));
+        let outcome = timeout(shared.dial_timeout, &mut attempt).await;
+        let may_continue = outcome.is_err() && permit.is_redial;
+        let error = match outcome {
             Ok(Ok(made)) => match link.up(&shared, made, version) {
                 Ok(()) => return bump(&shared.counters.dialed),
                 // This peer was admitted meanwhile: say hello again, with the new name.
@@ -43,7 +47,33 @@ pub(super) async fn run(shared: Arc<EndpointState>, link: Arc<PeerLink>) {
             shared.handler.on_refused(link.key.addr, refusal);
         }
         let timed_out = begin.elapsed() >= shared.dial_timeout.min(shared.idle_timeout);
-        return link.down(&shared, &error, timed_out);
+        link.down(&shared, &error, timed_out);
+        drop(permit);
+        if may_continue {
+            accept_late(&shared, &link, version, attempt).await;
+        }
+        return;
+    }
+}
+
+/// Lets one attempt of a link continue after its requests have failed. If round trips are longer than the timeout, the
+/// next requests then find a connection.
+async fn accept_late(
+    shared: &Arc<EndpointState>,
+    link: &Arc<PeerLink>,
+    hello_version: u64,
+    attempt: impl Future<Output = Result<Arc<DialedSession>, RequestError>>,
+) {
+    let (Ok(_turn), Some(_permit)) = (link.late_dial.try_lock(), shared.dial_budget.try_continue()) else {
+        return;
+    };
+    match timeout(HANDSHAKE_DEADLINE, attempt).await {
+        Ok(Ok(session)) => match link.up(shared, session, hello_version) {
+            Ok(()) => bump(&shared.counters.dialed),
+            Err(session) => session.close(),
+        },
+        Ok(Err(RequestError::Refused(refusal))) => shared.handler.on_refused(link.key.addr, &refusal),
+        Ok(Err(_)) | Err(_) => {}
     }
 }
 

@@ -36,6 +36,8 @@ pub(super) struct PeerLink {
     /// The peer was heard of: a pause between two attempts can end.
     wake: Notify,
     queued_bytes: Arc<Quota>,
+    /// Held by the attempt that continues after its timeout.
+    pub(super) late_dial: tokio::sync::Mutex<()>,
 }
 
 struct LinkState {
@@ -103,7 +105,8 @@ impl PeerLink {
             is_silent: false,
             dial_error: None,
         };
-        Self { key, inner: Mutex::new(inner), wake: Notify::new(), queued_bytes: Arc::default() }
+        let (wake, queued_bytes, late_dial) = <_>::default();
+        Self { key, inner: Mutex::new(inner), wake, queued_bytes, late_dial }
     }
 
     /// Hands the job to the session, or keeps it for the next one. Never waits, so jobs keep the callers' order.
@@ -183,6 +186,11 @@ impl PeerLink {
         if shared.hello_version() != hello_version {
             return Err(session);
         }
+        if matches!(inner.state, LinkPhase::Up(_)) {
+            // A late attempt and a newer one have both succeeded.
+            session.close();
+            return Ok(());
+        }
         inner.failures = 0;
         inner.not_before = None;
         inner.is_silent = false;
@@ -207,6 +215,9 @@ impl PeerLink {
     pub(super) fn down(&self, shared: &EndpointState, error: &RequestError, timed_out: bool) {
         let waiting = {
             let inner = &mut *lock(&self.inner);
+            if matches!(inner.state, LinkPhase::Up(_)) {
+                return;
+            }
             let pause = backoff((shared.first_backoff, shared.longest_backoff), inner.failures);
             inner.failures = inner.failures.saturating_add(1);
             inner.not_before = Some(Instant::now() + pause);
@@ -262,6 +273,6 @@ impl PeerLink {
     }
 
     pub(super) fn is_unused(&self) -> bool {
-        matches!(lock(&self.inner).state, LinkPhase::Idle)
+        matches!(lock(&self.inner).state, LinkPhase::Idle) && self.late_dial.try_lock().is_ok()
     }
 }

@@ -26,4 +26,14 @@ impl Transport {
     pub(crate) async fn until_silent(&self, to: &Dest, period: Duration) {
         until_unchanged(period, || Some(self.shared().links.get(to)?.session()?.heard())).await;
     }
+
+    /// Completes after `period` if no packet has arrived in that time on the connection to `to`, and otherwise never.
+    pub(crate) async fn until_unacknowledged(&self, to: &Dest, period: Duration) {
+        let received = || Some(self.shared().links.get(to)?.session()?.heard());
+        let before = received();
+        sleep(period).await;
+        if received().is_some_and(|now| Some(now) != before) {
+            std::future::pending().await
+        }
+    }
 }

@@ -87,6 +87,7 @@ pub(crate) fn samples(to: &mut Samples) {
     problems(to);
     blockers(to);
     barriers(to);
+    delays(to);
     unnamed(to);
     to.frames("request to finalize", [Request::Finalize]);
     let extension = HeartbeatAnswerExtension { unsupported_level: Some(9), ..Default::default() };
@@ -202,6 +203,20 @@ fn blockers(to: &mut Samples) {
     let extension = HeartbeatAnswerExtension { blockers: vec![blocker(Disk)], ..Default::default() };
     let answer = HeartbeatAnswer { lease: Err(GrantRefusal::NotReady), probe: None, extension };
     to.frames("answer with a blocker", [Answer::Heartbeat(answer)]);
+}
+
+fn delays(to: &mut Samples) {
+    use crate::protocol::delays::{Delays, SlowMember};
+    to.since(crate::golden::LEVEL_8);
+    let [heartbeat, _] = heartbeats();
+    let delays = Delays { sync_ms: 1500, stall_ms: 300, link_ms: 7, leader_ms: 70_000, unleased_percent: 40 };
+    let extension = HeartbeatExtension { delays, ..Default::default() };
+    to.frames("heartbeat with delays", [Request::Heartbeat(Heartbeat { extension, ..heartbeat })]);
+    let slow =
+        [true, false].map(|is_outlier| SlowMember { node: node("worker-7"), delays, is_outlier }).into();
+    let extension = HeartbeatAnswerExtension { slow, ..Default::default() };
+    let answer = HeartbeatAnswer { lease: Err(GrantRefusal::NotReady), probe: None, extension };
+    to.frames("answer with slow members", [Answer::Heartbeat(answer)]);
 }
 
 fn barriers(to: &mut Samples) {

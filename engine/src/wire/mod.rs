@@ -17,6 +17,7 @@ use crate::error::{CallError, Malformed};
 use crate::id::{ActorId, ClusterId, Epoch, Incarnation, NodeId, RaftId};
 use crate::protocol::apply_times::ApplyAges;
 use crate::protocol::command::{Admission, Checkpoint, HeldCopy, Response};
+use crate::protocol::delays::{Delays, SlowMember};
 use crate::protocol::lease::{Grant, GrantRefusal};
 use crate::protocol::pledge::{Ballot, FounderRequest, FounderStatus, PledgeStatus};
 use crate::protocol::proposal::Proposal;
@@ -322,6 +323,8 @@ extension! {
         pub(crate) problem: Option<String>,
         /// This peer's blockers, in the heartbeats that carry any.
         pub(crate) blockers: Vec<Blocker>,
+        /// What this peer has measured, unless that is far from slow.
+        pub(crate) delays: Delays,
     }
 }
 
@@ -349,6 +352,8 @@ extension! {
         pub(crate) reaches_store: bool,
         /// The blockers of the other members, if the heartbeat is one that carries blockers.
         pub(crate) blockers: Vec<Blocker>,
+        /// The slowest members.
+        pub(crate) slow: Vec<SlowMember>,
     }
 }
 

@@ -127,7 +127,8 @@ fn a_job_runs_to_its_end_and_is_then_checked() {
 fn a_job_does_not_pass_while_a_process_hangs_in_its_restart() {
     let desk = Desk::new();
     desk.prepend_to_program(&format!("mkdir \"${GATES}/ran-$STANDIN_NODE\" || exec sleep 600"));
-    let run = chaos(&desk, &["--faults", "3", "--pause", "500ms", "--within", "15s"]);
+    // If the killed process had the last task, that task waits for a spare machine for 20 s.
+    let run = chaos(&desk, &["--faults", "3", "--pause", "500ms", "--within", "30s"]);
     run.expect(": kill node-", 1);
     desk.write("go", "");
     run.exits(70, &["has not started its job again"]);

@@ -234,6 +234,8 @@ fn a_peer_that_catches_up_by_snapshot_reports_what_it_has_missed() {
         for _ in 0..600 {
             add(&cluster, 0, &busy, 1).await;
         }
+        // Until its connections time out, they would deliver the entries that they have buffered.
+        sleep(seconds(10)).await;
         cluster.heal_all();
         event(&mut events, |e| matches!(e, Event::PeerDown { node, .. } if *node == cluster.node(4))).await;
         event(&mut events, |e| matches!(e, Event::PeerReplaced { fresh_disk: true, .. })).await;

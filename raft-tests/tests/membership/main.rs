@@ -12,6 +12,7 @@ mod joint_consensus;
 mod leader_failure;
 mod removed_voters;
 mod replacement;
+mod slow_members;
 mod spot;
 mod stable;
 mod unnamed;

@@ -23,7 +23,7 @@ fn node(name: &str) -> NodeId {
 }
 
 /// Machines whose contacts are the first `contacts` of them.
-fn machines(
+pub(super) fn machines(
     world: &World,
     contacts: usize,
     bootstrap: impl Fn(Builder) -> Builder + Send + Sync + 'static,
@@ -34,7 +34,7 @@ fn machines(
     IdenticalMachines::new(world.clone(), setup).unwrap()
 }
 
-async fn joined(machines: &IdenticalMachines, machine: usize) -> Peer {
+pub(super) async fn joined(machines: &IdenticalMachines, machine: usize) -> Peer {
     until("the machine has a name", || machines.peer(machine).is_some()).await;
     let peer = machines.peer(machine).unwrap();
     peer.joined(PATIENCE).await.unwrap();
@@ -48,7 +48,7 @@ async fn all_vote(peer: &Peer, count: usize) {
 }
 
 /// Starts a cluster of unnamed machines, and returns their peers.
-async fn cluster(seed: u64, count: usize) -> (IdenticalMachines, Vec<Peer>) {
+pub(super) async fn cluster(seed: u64, count: usize) -> (IdenticalMachines, Vec<Peer>) {
     let mut machines = machines(&World::new(seed), count, move |peer| peer.bootstrap_expect(count));
     for machine in 0..count {
         machines.start(machine, None).await.unwrap();

@@ -17,6 +17,7 @@ mod namespaces;
 mod power;
 mod process;
 mod reliable;
+mod saturation;
 mod scale;
 mod settings;
 mod stable;

@@ -26,6 +26,8 @@ pub(super) async fn program(job: &Job, name: &str) -> Result<(), JobError> {
             };
             job.map([()], hang).await?;
         }
+        "prints priorities" => super::saturation::print_priorities(job).await?,
+        "saturates" => super::saturation::saturate(job).await?,
         "measures" => measure(job).await?,
         _ => panic!("there is no program {name}"),
     }

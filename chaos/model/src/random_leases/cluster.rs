@@ -1,7 +1,6 @@
 //! Voters and peers whose lease rules are the library's own, in a world that is unkind to them.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use standin::clock::Mono;
 use standin::id::{Incarnation, NodeId, RaftId};
@@ -9,102 +8,10 @@ use standin::limits::MAX_PROBE_ROUNDS;
 use standin::protocol::lease::*;
 use standin::testing::Prng;
 
+use super::parts::*;
+
 const MS: u64 = 1_000_000;
-const LEASE: Duration = Duration::from_secs(1);
 const NODES: u64 = 3;
-
-/// A clock that is off by so many millionths.
-#[derive(Clone, Copy)]
-struct Skewed(i64);
-
-impl Skewed {
-    fn draw(rng: &mut Prng) -> Self {
-        Self(*rng.pick(&[-9_999, 0, 9_999]))
-    }
-
-    fn read(self, real: u64) -> Mono {
-        // Half a minute of nanoseconds leaves room for this.
-        let off = real as i64 * self.0 / 1_000_000;
-        Mono((real as i64 + off) as u64 + 7_000_000_000)
-    }
-}
-
-#[derive(Clone, Debug, PartialEq)]
-enum ModelCommand {
-    /// The first entry of a term.
-    Blank,
-    MarkDown(Incarnation),
-    MarkUp(Incarnation),
-    Leave(Incarnation),
-    /// The process that is admitted.
-    Admit(usize),
-}
-
-#[derive(Clone, Debug)]
-struct ModelEntry {
-    term: u64,
-    node: NodeId,
-    command: ModelCommand,
-}
-
-/// A committed member, and the index since which it has been as it is.
-#[derive(Clone, Copy, Debug)]
-struct ModelMember {
-    view: MemberView,
-    since: u64,
-}
-
-type Table = BTreeMap<NodeId, ModelMember>;
-
-/// What one peer has in its log beyond the committed part.
-struct Leading {
-    term: u64,
-    base: usize,
-    pending: Vec<ModelEntry>,
-}
-
-struct Voter {
-    clock: Skewed,
-    vote: (u64, usize),
-    votes: BTreeSet<usize>,
-    granter: Granter,
-    leading: Option<Leading>,
-    applied: usize,
-}
-
-struct ModelProcess {
-    node: NodeId,
-    clock: Skewed,
-    incarnation: Option<Incarnation>,
-    lease: PeerLease,
-    /// Until when its actors may act.
-    until: Option<Mono>,
-    seq: u64,
-    applied: usize,
-    cut_until: u64,
-    alive: bool,
-}
-
-#[derive(Clone)]
-enum ModelEvent {
-    Beat(usize),
-    Heartbeat { to: usize, from: usize, seq: u64 },
-    Granted { to: usize, seq: u64, grant: Grant },
-    PeerApplies(usize),
-    ProbeStart(usize),
-    Probe { to: usize, from: usize, term: u64, n: u64 },
-    Ack { to: usize, from: usize, term: u64, n: u64 },
-    Tick(usize),
-    Commit(usize),
-    Applies(usize),
-    Campaign,
-    Ask { to: usize, from: usize, term: u64 },
-    Vote { to: usize, from: usize, term: u64 },
-    Won { who: usize, term: u64 },
-    Lost { who: usize, term: u64 },
-    Trouble,
-    Joins(usize),
-}
 
 #[derive(Default, Debug)]
 pub struct LeaseCounts {
@@ -113,6 +20,7 @@ pub struct LeaseCounts {
     pub lapses: u64,
     pub admitted: u64,
     pub ups: u64,
+    pub lengths: u64,
 }
 
 struct ModelCluster {
@@ -125,10 +33,11 @@ struct ModelCluster {
     log: Vec<ModelEntry>,
     tables: Vec<Table>,
     counts: LeaseCounts,
+    changes_length: bool,
 }
 
 impl ModelCluster {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, changes_length: bool) -> Self {
         let mut rng = Prng::new(seed);
         let count = *rng.pick(&[1, 3, 5]);
         let voters: Vec<Voter> = (0..count).map(|who| Voter::new(who, Skewed::draw(&mut rng))).collect();
@@ -143,6 +52,7 @@ impl ModelCluster {
             log: Vec::new(),
             tables: vec![Table::new()],
             counts: LeaseCounts::default(),
+            changes_length,
         };
         for who in 0..count {
             world.start_raft(who);
@@ -197,6 +107,11 @@ impl ModelCluster {
     fn tell_members(&mut self, who: usize) {
         let applied = self.voters[who].applied;
         let members = self.tables[applied].iter().map(|(node, member)| (node.clone(), member.view)).collect();
+        let recorded = self.log[..applied].iter().rev().find_map(|entry| match entry.command {
+            ModelCommand::DoubleLease(doublings) => Some(doublings),
+            _ => None,
+        });
+        self.step(who, LeaseInput::LengthApplied(recorded.unwrap_or(0)));
         self.step(who, LeaseInput::MembersApplied { index: applied as u64, members });
     }
 
@@ -336,6 +251,9 @@ impl ModelCluster {
     fn tick(&mut self, who: usize) {
         let delay = self.rng.below(6 * MS);
         self.after(delay, ModelEvent::Tick(who));
+        if self.changes_length {
+            self.change_length(who);
+        }
         for effect in self.step(who, LeaseInput::Tick) {
             let Effect::Lapsed { node, incarnation, term, .. } = effect else { continue };
             self.counts.lapses += 1;
@@ -347,11 +265,25 @@ impl ModelCluster {
         }
     }
 
+    fn change_length(&mut self, who: usize) {
+        if self.rng.below(400) == 0 {
+            self.voters[who].wanted = *self.rng.pick(&[0, 0, 0, 1, 2]);
+        }
+        for effect in self.step(who, LeaseInput::LengthWanted(self.voters[who].wanted)) {
+            let Effect::RecordLength { doublings, term } = effect else { continue };
+            self.counts.lengths += 1;
+            let (node, command) = (NodeId::new("none").unwrap(), ModelCommand::DoubleLease(doublings));
+            self.propose(who, ModelEntry { term, node, command });
+        }
+    }
+
     fn propose(&mut self, who: usize, entry: ModelEntry) {
         let now = self.rng.chance(50);
         match &mut self.voters[who].leading {
             Some(leading) if leading.term == entry.term => {
-                if !leading.pending.iter().any(|other| other.command == entry.command) {
+                let is_same =
+                    |other: &ModelEntry| (other.term, &other.command) == (entry.term, &entry.command);
+                if !leading.pending.iter().any(is_same) {
                     leading.pending.push(entry);
                 }
             }
@@ -367,7 +299,10 @@ impl ModelCluster {
             ModelCommand::MarkDown(_) => Flight::MarkDown,
             ModelCommand::Admit(_) => Flight::Admit,
             ModelCommand::Leave(_) => Flight::Leave,
-            ModelCommand::Blank | ModelCommand::MarkUp(_) => return,
+            ModelCommand::DoubleLease(_) if at.is_none() => {
+                return drop(self.step(who, LeaseInput::LengthRefused { term: entry.term }));
+            }
+            ModelCommand::Blank | ModelCommand::MarkUp(_) | ModelCommand::DoubleLease(_) => return,
         };
         self.step(who, LeaseInput::End { node: entry.node.clone(), what, term: entry.term, at });
     }
@@ -550,28 +485,9 @@ impl ModelCluster {
     }
 }
 
-impl Voter {
-    fn new(who: usize, clock: Skewed) -> Self {
-        let granter = Granter::new(RaftId(who as u64), LEASE);
-        Self { clock, vote: (0, who), votes: BTreeSet::new(), granter, leading: None, applied: 0 }
-    }
-}
-
-impl ModelProcess {
-    fn step(&mut self, input: PeerInput) {
-        let is_retired = matches!(input, PeerInput::Retired);
-        let until = self.lease.step(input);
-        self.until = if is_retired { None } else { self.until.max(until) };
-    }
-
-    fn holds(&self, real: u64) -> bool {
-        self.until.is_some_and(|end| self.clock.read(real) < end)
-    }
-}
-
 /// Lets a cluster live for so long, and checks it after each event.
-pub fn run(seed: u64, seconds: u64) -> LeaseCounts {
-    let mut world = ModelCluster::new(seed);
+pub fn run(seed: u64, seconds: u64, changes_length: bool) -> LeaseCounts {
+    let mut world = ModelCluster::new(seed, changes_length);
     while let Some(((real, _), event)) = world.events.pop_first() {
         if real > seconds * 1_000 * MS {
             break;

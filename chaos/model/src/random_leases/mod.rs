@@ -9,6 +9,9 @@
 //! incarnation of its node, is `Up` there, and has itself applied the entry that made it so.
 
 mod cluster;
+mod parts;
+
+use standin::canary::{self, Mistake};
 
 use cluster::{LeaseCounts, run};
 
@@ -18,7 +21,8 @@ const SEEDS: u64 = 200;
 fn no_two_lives_of_a_node_ever_act_and_nobody_is_called_dead_that_may_act() {
     let mut total = LeaseCounts::default();
     for seed in 0..SEEDS {
-        let counts = std::panic::catch_unwind(|| run(seed, 30)).unwrap_or_else(|_| panic!("seed {seed}"));
+        let counts =
+            std::panic::catch_unwind(|| run(seed, 30, false)).unwrap_or_else(|_| panic!("seed {seed}"));
         total.reigns += counts.reigns;
         total.grants += counts.grants;
         total.lapses += counts.lapses;
@@ -30,4 +34,25 @@ fn no_two_lives_of_a_node_ever_act_and_nobody_is_called_dead_that_may_act() {
         enough && total.lapses > 5 * SEEDS && total.admitted > 5 * SEEDS,
         "it tests too little: {total:?}"
     );
+}
+
+#[test]
+fn the_same_holds_while_leaders_change_the_length_of_the_lease() {
+    let (mut lengths, mut lapses) = (0, 0);
+    for seed in 0..SEEDS {
+        let counts =
+            std::panic::catch_unwind(|| run(seed, 30, true)).unwrap_or_else(|_| panic!("seed {seed}"));
+        lengths += counts.lengths;
+        lapses += counts.lapses;
+    }
+    assert!(lengths > 3 * SEEDS && lapses > 2 * SEEDS, "it tests too little: {lengths}, {lapses}");
+}
+
+#[test]
+fn both_rules_for_changing_the_length_are_needed() {
+    for mistake in [Mistake::LongerLeaseNotRecorded, Mistake::ShorterLeaseRecordedEarly] {
+        canary::make(Some(mistake));
+        let fails = |seed| std::panic::catch_unwind(|| run(seed, 30, true)).is_err();
+        assert!((0..SEEDS).any(fails), "{mistake:?}");
+    }
 }

@@ -106,6 +106,9 @@ pub fn samples(to: &mut impl SampleSink) {
         ..StateExtension::default()
     };
     to.value("state with planned voters", State { extension, ..State::default() });
+    to.value("double lease", Command::DoubleLease { doublings: 3, term: 7 });
+    let extension = StateExtension { level: Level::MAJORITIES, lease_doublings: 3, ..Default::default() };
+    to.value("state with a doubled lease", State { extension, ..State::default() });
 }
 
 /// With all that it can have in release 2a3b924.

@@ -9,6 +9,7 @@ use crate::id::{Incarnation, NodeId, RaftId};
 use crate::limits::{ADMISSION_RETRY, MAX_APPLY_LAG, MAX_LEASE, MAX_MEMBERS};
 use crate::protocol::constants::granter_wait;
 use crate::protocol::lease::in_flight::Flights;
+use crate::protocol::lease::length::{LengthChange, doubled};
 use crate::protocol::lease::messages::{
     AdmissionDecision, Effect, GrantRefusal, LastHeartbeat, LeaseInput, MemberView, Standing,
 };
@@ -57,13 +58,16 @@ struct LeaderTerm {
     seen: VecMap<NodeId, MemberContact>,
     flights: Flights,
     apply_deadline: ApplyDeadline,
+    length: LengthChange,
 }
 
 /// The leader's side of all leases. It exists on every peer and idles where there is no leader.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Granter {
     own: RaftId,
-    lease: Duration,
+    /// The lease before any doubling, and how often the log has doubled it.
+    original: Duration,
+    doublings: u8,
     started: Option<Mono>,
     voters: Voters,
     members: VecMap<NodeId, MemberView>,
@@ -83,7 +87,8 @@ impl Granter {
     pub fn new(own: RaftId, lease: Duration) -> Self {
         Self {
             own,
-            lease: lease.min(MAX_LEASE),
+            original: lease.min(MAX_LEASE),
+            doublings: 0,
             started: None,
             voters: Voters::new(),
             members: VecMap::new(),
@@ -98,7 +103,31 @@ impl Granter {
 
     /// Whether it was created with this lease duration.
     pub fn has_lease(&self, lease: Duration) -> bool {
-        self.lease == lease.min(MAX_LEASE)
+        self.original == lease.min(MAX_LEASE)
+    }
+
+    /// The length of the leases that it grants now.
+    fn lease(&self) -> Duration {
+        let doublings = self.leading.as_ref().map_or(self.doublings, |it| it.length.granted(self.doublings));
+        doubled(self.original, doublings)
+    }
+
+    fn length_applied(&mut self, doublings: u8) {
+        self.doublings = doublings;
+        if let Some(leading) = &mut self.leading {
+            leading.length.note_recorded(doublings);
+            if !made(Mistake::NoWaitAfterElection) {
+                let wait = granter_wait(doubled(self.original, doublings));
+                leading.settled = leading.settled.max(leading.since + wait);
+            }
+        }
+    }
+
+    fn length_wanted(&mut self, wanted: u8, now: Mono) -> Option<Effect> {
+        let (term, expiry) = (self.ready()?.term, now + granter_wait(self.lease()));
+        let leading = self.leading.as_mut()?;
+        let doublings = leading.length.want(wanted, self.doublings, [now, expiry, leading.settled])?;
+        Some(Effect::RecordLength { doublings, term })
     }
 
     /// Takes one input. `now` is this peer's clock, read after the input arrived.
@@ -120,6 +149,11 @@ impl Granter {
             LeaseInput::Begin { node, what, term } => self.begin(&node, what, term),
             LeaseInput::End { node, what, term, at } => self.end(&node, what, term, at),
             LeaseInput::MembersApplied { index, members } => self.members_applied(index, members, now),
+            LeaseInput::LengthApplied(doublings) => self.length_applied(doublings),
+            LeaseInput::LengthWanted(wanted) => return self.length_wanted(wanted, now).into_iter().collect(),
+            LeaseInput::LengthRefused { term } => {
+                self.leading.iter_mut().filter(|it| it.term == term).for_each(|it| it.length.withdraw());
+            }
             LeaseInput::Tick => return self.tick(now),
         }
         Vec::new()
@@ -144,7 +178,8 @@ impl Granter {
             return;
         }
         self.probes.start_term(term);
-        let wait = if made(Mistake::NoWaitAfterElection) { Duration::ZERO } else { granter_wait(self.lease) };
+        let recorded = doubled(self.original, self.doublings);
+        let wait = if made(Mistake::NoWaitAfterElection) { Duration::ZERO } else { granter_wait(recorded) };
         self.leading = Some(LeaderTerm {
             term,
             since: now,
@@ -153,6 +188,7 @@ impl Granter {
             seen: VecMap::new(),
             flights: Flights::default(),
             apply_deadline: ApplyDeadline { due: 0, next: (0, now) },
+            length: LengthChange::default(),
         });
     }
 
@@ -178,9 +214,10 @@ impl Granter {
     }
 
     fn probe_ack(&mut self, from: RaftId, term: u64, n: u64, now: Mono) {
+        let lease = self.lease();
         let Some(leading) = &mut self.leading else { return };
         let base = self.probes.confirmed().unwrap_or(leading.since);
-        if self.probes.ack(from, term, n, &self.voters) && now.since(base) >= self.lease {
+        if self.probes.ack(from, term, n, &self.voters) && now.since(base) >= lease {
             leading.granting_since = now;
         }
     }
@@ -232,7 +269,7 @@ impl Granter {
         applied: u64,
         now: Mono,
     ) -> Result<Grant, GrantRefusal> {
-        let is_ready = self.ready().is_some();
+        let (is_ready, lease) = (self.ready().is_some(), self.lease());
         let leading = self.leading.as_mut().ok_or(GrantRefusal::NotLeader)?;
         if !is_ready {
             return Err(GrantRefusal::NotReady);
@@ -255,22 +292,22 @@ impl Granter {
         if leading.flights.any(node) && !made(Mistake::GrantedDuringMarkDown) {
             return Err(GrantRefusal::InFlight);
         }
-        let age = self.probes.age(self.own, &self.voters, now).filter(|age| *age < self.lease);
+        let age = self.probes.age(self.own, &self.voters, now).filter(|age| *age < lease);
         let stale = made(Mistake::StaleLeaderGrants).then_some(Duration::ZERO);
         let quorum_age = stale.or(age).ok_or(GrantRefusal::NoQuorum)?;
         // No later than one lease after the probe: the holder subtracts the quorum age.
-        let end = now - quorum_age + granter_wait(self.lease);
+        let end = now - quorum_age + granter_wait(lease);
         // Only in a gap between its leases can it have been down, and its actors given to others.
         if seen.granted_until.is_none_or(|until| now >= until) {
             seen.granted_from = self.members_at;
         }
         seen.granted_until = seen.granted_until.max(Some(end));
-        let due = leading.apply_deadline.due(self.members_at, now, self.lease * MAX_APPLY_LAG);
-        Ok(Grant { term: leading.term, quorum_age, lease: self.lease, applied: seen.granted_from.max(due) })
+        let due = leading.apply_deadline.due(self.members_at, now, lease * MAX_APPLY_LAG);
+        Ok(Grant { term: leading.term, quorum_age, lease, applied: seen.granted_from.max(due) })
     }
 
     fn tick(&mut self, now: Mono) -> Vec<Effect> {
-        let (is_able, lease) = (self.ready().is_some() && self.has_quorum(now), self.lease);
+        let (is_able, lease) = (self.ready().is_some() && self.has_quorum(now), self.lease());
         let Some(leading) = self.leading.as_mut().filter(|_| is_able) else { return Vec::new() };
         let mut effects = Vec::new();
         for (node, member) in &self.members {
@@ -287,7 +324,7 @@ impl Granter {
     }
 
     fn has_quorum(&self, now: Mono) -> bool {
-        self.probes.age(self.own, &self.voters, now).is_some_and(|age| age < self.lease)
+        self.probes.age(self.own, &self.voters, now).is_some_and(|age| age < self.lease())
     }
 
     /// Whether a process may be admitted under `node` now. [`Granter::admit`] decides it.
@@ -303,7 +340,7 @@ impl Granter {
         }
         let end = match self.members.get(node) {
             Some(_) if made(Mistake::NoWaitAfterElection) && last_heard.is_none() => now,
-            Some(member) if member.status == Standing::Up => leading.certain_end(node, self.lease),
+            Some(member) if member.status == Standing::Up => leading.certain_end(node, self.lease()),
             _ => return AdmissionDecision::Free { term: leading.term },
         };
         let retry_after = end.since(now);

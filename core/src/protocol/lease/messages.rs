@@ -105,6 +105,15 @@ pub enum LeaseInput {
         /// All members.
         members: VecMap<NodeId, MemberView>,
     },
+    /// How often the applied log has doubled the lease. It is told together with the members and the terms.
+    LengthApplied(u8),
+    /// The lease should be doubled this often. It is told until [`LeaseInput::LengthApplied`] says so.
+    LengthWanted(u8),
+    /// The [`Effect::RecordLength`] of this term will certainly have no effect.
+    LengthRefused {
+        /// The term that decided it.
+        term: u64,
+    },
     /// Time passes. Often enough: every heartbeat interval or oftener.
     Tick,
 }
@@ -155,6 +164,13 @@ pub enum Effect {
         term: u64,
         /// How long it has not been heard by this leader.
         silent: Duration,
+    },
+    /// Propose `DoubleLease { doublings, term }`, once.
+    RecordLength {
+        /// How often the cluster's original lease is doubled.
+        doublings: u8,
+        /// The term that decided it, for the command to carry.
+        term: u64,
     },
 }
 

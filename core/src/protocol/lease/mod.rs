@@ -9,7 +9,8 @@
 //!    `age`, from `s`: it ends by `s + lease - (g - p) <= p + lease`.
 //! 2. The same leader counts 101% of the lease from `p`: it ends later than 1.
 //! 3. A leader of a later term was elected after `p` (see [`quorum_probe`](super::quorum_probe)). It counts 101% of
-//!    the lease from its election: later than 1, whatever any earlier leader granted.
+//!    the lease from its election: later than 1, whatever any earlier leader granted. It takes the length from the
+//!    log, which covers all grants in force (see `length`).
 //!
 //! What follows from a lapse (`MarkDown`, and the `Admit` of a namesake) is decided only then, carries
 //! its term, and stops grants to the node from the decision until its outcome is applied. A leader
@@ -22,11 +23,13 @@
 
 mod granter;
 mod in_flight;
+mod length;
 mod messages;
 mod peer;
 
 pub use granter::Granter;
 pub use in_flight::Flight;
+pub use length::{MAX_LEASE_DOUBLINGS, doubled};
 pub use messages::{AdmissionDecision, Effect, GrantRefusal, LeaseInput, MemberView, Standing};
 pub use peer::{PeerInput, PeerLease};
 
@@ -40,7 +43,7 @@ pub struct Grant {
     pub term: u64,
     /// How old the leader's newest proof of its own leadership is. A codec may round it up only.
     pub quorum_age: Duration,
-    /// The length of a lease, the same for all.
+    /// The length of the lease.
     pub lease: Duration,
     /// The grant counts once the peer has applied this log index.
     pub applied: u64,

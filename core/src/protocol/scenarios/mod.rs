@@ -109,6 +109,9 @@ impl LeaseScenario {
             Effect::Lapsed { node, incarnation, term, silent } => {
                 format!("lapsed {node}/{incarnation} in term {term}, silent for {silent:?}\n")
             }
+            Effect::RecordLength { doublings, term } => {
+                format!("record {doublings} doublings in term {term}\n")
+            }
         }
     }
 

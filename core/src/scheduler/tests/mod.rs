@@ -3,6 +3,7 @@
 mod failures;
 mod fleet;
 mod parking;
+mod pauses;
 mod records;
 mod scenarios;
 mod ten_hours;
@@ -46,8 +47,14 @@ impl SchedulerBench {
     /// Processes are numbered from 1, and the first one hosts the scheduler.
     fn new(processes: u64, count: u32) -> Self {
         let lease = Duration::from_secs(1);
-        let cluster =
-            MemberViews { index: 0, host: Incarnation(1), lease, processes: BTreeMap::new(), restored_at: 0 };
+        let cluster = MemberViews {
+            index: 0,
+            host: Incarnation(1),
+            lease,
+            grace_period: Duration::ZERO,
+            processes: BTreeMap::new(),
+            restored_at: 0,
+        };
         let (scheduler, held) = (Scheduler::default(), BTreeMap::new());
         let checkpoint = rmp_serde::to_vec_named(&scheduler).unwrap();
         let mut bench = Self {
@@ -71,6 +78,7 @@ impl SchedulerBench {
         self.cluster.index += 1;
         let (node, disk) = (node(self.cluster.index), RaftId(self.cluster.index));
         let view = ProcessView {
+            is_distant: false,
             node,
             disk,
             presence: Presence::Up,

@@ -64,7 +64,7 @@ impl Job {
         if workers(self.peer(), |member| member.standing == Standing::Up).len() <= 1 {
             return false;
         }
-        let lease = self.host().timing().lease;
+        let lease = self.host().lease();
         sleep(lease * REFUSAL_LEASES).await;
         matches!(timeout(lease * 2, self.is_admitted()).await, Ok(Ok(true)))
     }

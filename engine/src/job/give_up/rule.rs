@@ -50,7 +50,7 @@ impl JobSample {
         match blocker.kind {
             SlowTask | Other => false,
             Startup | Majority | SavepointStore | Disk => true,
-            Call if blocker.advice == LONG_HANDLER_ADVICE => false,
+            Call if blocker.advice.starts_with(LONG_HANDLER_ADVICE) => false,
             // A member that computes on all its threads answers no calls. If it is idle, it has its own blocker.
             Call => !self.is_any_runtime_blocked,
             _ => !self.is_computing(),

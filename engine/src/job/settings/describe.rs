@@ -93,6 +93,9 @@ impl Settings {
         for (name, count) in self.resources.iter().flatten() {
             builder = builder.task_resource(name, *count);
         }
+        if let Some(is_enabled) = self.nice_tasks {
+            builder = builder.nice_tasks(is_enabled);
+        }
         if let Some(zone) = &self.zone {
             builder = builder.label("zone", zone);
         }

@@ -56,6 +56,7 @@ impl Settings {
             copies: variables.value(self.copies, "STANDIN_COPIES")?,
             value_copies: variables.value(self.value_copies, "STANDIN_VALUE_COPIES")?,
             keep_vote: variables.value(self.keep_vote, "STANDIN_KEEP_VOTE")?,
+            nice_tasks: variables.value(self.nice_tasks, "STANDIN_NICE_TASKS")?,
             failover_after: variables.value(self.failover_after, "STANDIN_FAILOVER_AFTER")?,
             leave_within: variables.value(self.leave_within, "STANDIN_LEAVE_WITHIN")?,
             stable: variables.value(self.stable, "STANDIN_STABLE")?,

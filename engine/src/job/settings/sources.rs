@@ -269,6 +269,7 @@ impl Settings {
             failover_after: self.failover_after.or(file.failover_after),
             leave_within: self.leave_within.or(file.leave_within),
             keep_vote: self.keep_vote.or(file.keep_vote),
+            nice_tasks: self.nice_tasks.or(file.nice_tasks),
             stable: self.stable.or(file.stable),
             program: self.program.or(file.program),
             savepoints: self.savepoints.or(file.savepoints),

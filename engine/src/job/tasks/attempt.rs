@@ -44,6 +44,8 @@ pub(super) struct TaskAttempt {
     /// What the keys of this attempt's stored values start with, apart from the task's number.
     pub(super) key_prefix: Arc<str>,
     pub(super) started: Mono,
+    /// For how long this process had been paused in total at that time.
+    pub(super) stalled_before: Duration,
     pub(super) slots: Arc<BTreeMap<String, Vec<u16>>>,
     /// Keeps those units reserved after the attempt was abandoned, for as long as its function runs.
     pub(super) abandoned_lease: OnceLock<ResourceLease>,

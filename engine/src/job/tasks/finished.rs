@@ -29,7 +29,7 @@ pub(super) async fn permit_tasks(
     mut opened_at: watch::WatchReceiver<Option<u64>>,
 ) -> Result<(), JobError> {
     let host = stage.peer.job_host();
-    let interval = host.timing().lease * CERTAIN_AFTER_LEASES;
+    let interval = host.lease() * CERTAIN_AFTER_LEASES;
     loop {
         if stays_idle(&mut is_waiting, interval).await {
             // During an outage, the reader waits for results that exist. An answer shows that there is none.

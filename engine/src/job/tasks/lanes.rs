@@ -21,6 +21,7 @@ use crate::job::tasks::allocation::{LaneDemand, LaneSupply};
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::context::TaskError;
 use crate::job::tasks::plan::{ActiveStage, TaskBody, TaskOutput};
+use crate::job::tasks::priority;
 use crate::job::tasks::resources::{ResourceLease, ResourceShare};
 use crate::job::tasks::runner::{LaneLoad, ProcessLoad, RunningAttempt};
 use crate::job::tasks::scope::IN_TASK;
@@ -139,10 +140,10 @@ impl TaskLanes {
     }
 
     pub(super) fn process_load(&self) -> ProcessLoad {
-        let table = self.table();
+        let (table, stalled) = (self.table(), self.stage.peer.job_host().stalled());
         let running = table.running().map(|attempt| RunningAttempt {
             id: attempt.id(),
-            started: attempt.started,
+            started: attempt.started + stalled.saturating_sub(attempt.stalled_before),
             unsaved_since: lock(&attempt.data).sent.unwrap_or(attempt.started),
         });
         ProcessLoad {
@@ -229,6 +230,7 @@ impl TaskLanes {
             grant,
             key_prefix: self.key_prefix.clone(),
             started: self.now(),
+            stalled_before: self.stage.peer.job_host().stalled(),
             slots: lane.resources.slots.clone(),
             abandoned_lease: Default::default(),
             cancelled: Default::default(),
@@ -317,6 +319,7 @@ impl TaskLanes {
                 (Some(Ok(())), TaskBody::Blocking(_)) => {
                     let lanes = self.clone();
                     match run_detached(Box::new(move || {
+                        priority::lower_for_thread(&attempt.peer);
                         IN_TASK.sync_scope((), || lanes.run_blocking(id, attempt))
                     }))
                     .await

@@ -26,6 +26,7 @@ mod iterate;
 mod lanes;
 mod map;
 mod plan;
+mod priority;
 mod publish;
 mod reader;
 mod resources;

@@ -146,7 +146,7 @@ fn announce_reuse(stage: &ActiveStage) {
     };
     if !warn_if_oldest() {
         // The processes of the earlier run count as up until their leases have expired.
-        let expiry = stage.peer.job_host().timing().lease * 3;
+        let expiry = stage.peer.job_host().lease() * 3;
         stage.peer.job_host().spawn_control(async move {
             tokio::time::sleep(expiry).await;
             warn_if_oldest();

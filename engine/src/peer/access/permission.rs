@@ -91,7 +91,7 @@ impl Shared {
         let request = Request::IsKindPrivate(actor.kind().to_owned());
         for node in peers {
             let Ok(dest) = self.rpc.member(&node) else { continue };
-            let answer = self.rpc.ask(&dest, &request, Lane::Control, self.own.timing.lease).await;
+            let answer = self.rpc.ask(&dest, &request, Lane::Control, self.own.lease()).await;
             if let Ok(Answer::IsKindPrivate(is_private @ Some(_))) = answer {
                 return require_public(actor.kind(), is_private);
             }
@@ -127,7 +127,7 @@ impl Shared {
         let request = Request::KindPolicy(actor.kind().to_owned());
         for node in peers() {
             let Ok(dest) = self.rpc.member(&node) else { continue };
-            let answer = self.rpc.ask(&dest, &request, Lane::Control, self.own.timing.lease).await;
+            let answer = self.rpc.ask(&dest, &request, Lane::Control, self.own.lease()).await;
             if let Ok(Answer::KindPolicy(Some(policy))) = answer {
                 return Ok(policy);
             }

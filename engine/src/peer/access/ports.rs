@@ -118,7 +118,7 @@ impl Shared {
         let member = |(node, m): (&NodeId, &Member)| (node.clone(), m.addr);
         let (node, addr) = self.own.state(|s| s.member_of(process).map(member)).flatten()?;
         let dest = Dest { node_id: Some(node.clone()), addr, incarnation: Some(process) };
-        match self.rpc.ask(&dest, &Request::ClientPort, Lane::Control, self.own.timing.heartbeat * 2).await {
+        match self.rpc.ask(&dest, &Request::ClientPort, Lane::Control, self.own.answer_timeout()).await {
             Ok(Answer::ClientPort(Some(addr))) => {
                 Some(KnownPort::Port(PeerPort { node, addr, process: Some(process), applied: None }))
             }

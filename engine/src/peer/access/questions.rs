@@ -164,14 +164,14 @@ impl Shared {
             self.own.state(|s| nodes.iter().find(|node| !s.members.contains_key(*node)).cloned()).flatten()
         };
         let is_stale =
-            unknown().is_some() && self.reads.catch_up(moment(self.own.timing.lease * 4)).await.is_err();
+            unknown().is_some() && self.reads.catch_up(moment(self.own.lease() * 4)).await.is_err();
         let doubt = if is_stale { ", according to a peer that cannot reach a leader" } else { "" };
         unknown().map_or(Ok(()), |node| Err(unavailable(format!("no member is called {node}{doubt}"))))
     }
 
     /// Waits briefly for a lease, so that an election does not look like the loss of the majority.
     async fn wait_for_lease(&self) {
-        let end = moment(self.own.timing.lease * 2);
+        let end = moment(self.own.lease() * 2);
         while self.gate.state() == GateState::Shut && Instant::now() < end {
             sleep(self.own.timing.heartbeat / 2).await;
         }
@@ -250,7 +250,7 @@ impl Shared {
         } else {
             let dest = self.rpc.member(node)?;
             let asked = Request::Drain { within_ms: millis(within), by: by.clone() };
-            match self.rpc.ask(&dest, &asked, Lane::Control, self.own.timing.lease * 2).await {
+            match self.rpc.ask(&dest, &asked, Lane::Control, self.own.lease() * 2).await {
                 Ok(Answer::Ordered) => {}
                 Ok(_) => {
                     return Err(unavailable(format!(
@@ -269,7 +269,7 @@ impl Shared {
             gone = &mut gone => {
                 gone?;
                 // The answer was sent before the departure was proposed, so it is at most delayed.
-                timeout(self.own.timing.lease, unsaved).await.ok().flatten()
+                timeout(self.own.lease(), unsaved).await.ok().flatten()
             }
         };
         let failed = |lost| CallError::executed(Reason::Unavailable(format!("{node} has left, but {lost}")));

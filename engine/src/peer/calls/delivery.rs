@@ -146,7 +146,7 @@ impl ReliableLink for ReliableDelivery {
         let calls = self.0.upgrade();
         async move {
             let Some(calls) = calls else { return false };
-            calls.reads.catch_up(Instant::now() + calls.own.timing.lease).await.is_ok()
+            calls.reads.catch_up(Instant::now() + calls.own.lease()).await.is_ok()
         }
         .boxed()
     }

@@ -41,7 +41,7 @@ impl Calls {
             }
             fences = read();
         }
-        let epoch = self.host.newest_epoch(to).unwrap_or(Epoch(0));
+        let epoch = self.host.epoch_above(to, stamp.seen).unwrap_or(Epoch(0));
         if fences.admits(&stamp, epoch) { Ok(Some(fences)) } else { Err(outdated()) }
     }
 }

@@ -217,7 +217,7 @@ impl Shared {
                 self.own.spawn(self.clone().take_back(given_up));
             }
             // A reliable message that the caller sends next is bound to the life that this peer's directory shows.
-            let shown_by = Instant::now() + self.own.timing.lease;
+            let shown_by = Instant::now() + self.own.lease();
             for ((actor, nonce), _) in names.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
                 let is_shown = |s: &State| {
                     let is_born =
@@ -258,7 +258,7 @@ impl Shared {
                 return;
             }
             for cancel in some {
-                drop(self.rpc.propose(cancel, self.own.timing.lease).await);
+                drop(self.rpc.propose(cancel, self.own.lease()).await);
             }
             if !self.own.pause(self.own.timing.heartbeat).await {
                 return;

@@ -29,7 +29,7 @@ impl Hosting {
                     let record = own.state(|s| s.actors.get(&actor)).flatten();
                     let Some(ActorRecord { life, .. }) = record.filter(&precondition) else { return };
                     let stop = Command::Stop { actor: actor.clone(), life, by: own.incarnation() };
-                    if rpc.propose(stop, own.timing.lease / 2).await.is_ok() {
+                    if rpc.propose(stop, own.lease() / 2).await.is_ok() {
                         return;
                     }
                 }

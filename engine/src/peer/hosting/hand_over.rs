@@ -90,7 +90,7 @@ impl Hosting {
         } else {
             let node = self.own.state(|s| s.member_of(host).map(|(node, _)| node.clone())).flatten();
             let Some(dest) = node.and_then(|node| self.rpc.dest_of(&node)) else { return Ok(()) };
-            self.rpc.ask_around(&dest, Request::HandOver(order), self.own.timing.lease * 2).await
+            self.rpc.ask_around(&dest, Request::HandOver(order), self.own.lease() * 2).await
         };
         // Whatever else it is, another try may help.
         if let Ok(Answer::Stays(why)) = answer { Err(why) } else { Ok(()) }

@@ -149,7 +149,7 @@ impl Hosting {
         // A dead host counts as up until its lease has expired. Any answer to any request shows that it is alive.
         let Some(dest) = self.rpc.dest_of(&node) else { return false };
         let _turn = self.stops.acquire().await;
-        self.rpc.ask(&dest, &Request::ClientPort, Lane::Control, self.own.timing.lease).await.is_ok()
+        self.rpc.ask(&dest, &Request::ClientPort, Lane::Control, self.own.lease()).await.is_ok()
     }
 
     /// Delivers the messages in an actor's newest checkpoint, for up to [`STOP_DRAIN_DEADLINE`]. Returns what is left.

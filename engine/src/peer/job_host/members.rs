@@ -126,6 +126,6 @@ impl JobHost<'_> {
 
     /// Waits for up to a lease until this peer has applied everything that is committed. Returns whether it has.
     pub(crate) async fn catch_up(self) -> bool {
-        self.shared.reads.catch_up(moment(self.timing().lease)).await.is_ok()
+        self.shared.reads.catch_up(moment(self.lease())).await.is_ok()
     }
 }

@@ -3,6 +3,7 @@
 //! - This file: the clock, spawning, the signals for stopping and leaving, labels, and the savepoint barrier.
 //! - `defaults`: the policy that a job gives to its actors.
 //! - `members`: the cluster as a job sees it.
+//! - `slow`: delays, and the timeouts that follow from them.
 //! - `stalled`: actors that do not run.
 //! - `values`: bytes that are stored as checkpoints without an actor.
 //! - `process`: what only `Job::start` needs, because it owns the whole process.
@@ -13,6 +14,7 @@ mod members;
 #[cfg(feature = "job")]
 mod process;
 mod progress;
+mod slow;
 mod stalled;
 mod values;
 

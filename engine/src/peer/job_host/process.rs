@@ -113,8 +113,7 @@ impl JobHost<'_> {
     pub(crate) async fn ping(self, node: &NodeId) -> bool {
         let Some(dest) = self.shared.rpc.dest_of(node) else { return false };
         // Any request without an effect would do.
-        let answer =
-            self.shared.rpc.ask(&dest, &Request::ClientPort, Lane::Control, self.timing().lease).await;
+        let answer = self.shared.rpc.ask(&dest, &Request::ClientPort, Lane::Control, self.lease()).await;
         matches!(answer, Ok(Answer::ClientPort(_)))
     }
 

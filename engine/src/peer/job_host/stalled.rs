@@ -41,7 +41,7 @@ impl JobHost<'_> {
     #[cfg_attr(not(feature = "job"), allow(dead_code, reason = "only `Job::start` ends its process"))]
     pub(crate) async fn unrepaired_actor(self) -> Option<String> {
         let called = self.shared.calls.dead_actors.called_after_restart();
-        self.describe_first_dead(&tokio::time::timeout(self.timing().lease, called).await.ok()??)
+        self.describe_first_dead(&tokio::time::timeout(self.lease(), called).await.ok()??)
     }
 
     /// Whether the only actors that do not run are lost or failed ones of the program, and this process has sent them
@@ -92,7 +92,7 @@ impl JobHost<'_> {
             cursor = next.flatten();
             has_more = cursor.is_some();
             // The caller repeats this, so a failed proposal needs no handling.
-            join_all(moves.into_iter().map(|assign| self.shared.rpc.propose(assign, own.timing.lease))).await;
+            join_all(moves.into_iter().map(|assign| self.shared.rpc.propose(assign, own.lease()))).await;
             tokio::task::yield_now().await;
         }
     }

@@ -5,7 +5,7 @@
 
 use futures_util::future::{BoxFuture, FutureExt};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -13,8 +13,9 @@ use tokio::sync::Notify;
 use crate::clock::{Clock, Mono, millis};
 use crate::id::{NodeId, RaftId};
 use crate::protocol::command::{Command, Response};
+use crate::protocol::delays::DelayRoster;
 use crate::protocol::lease::{
-    AdmissionDecision, Effect, Flight, GrantRefusal, Granter, LeaseInput, MemberView,
+    AdmissionDecision, Effect, Flight, GrantRefusal, Granter, LeaseInput, MemberView, doubled,
 };
 use crate::protocol::quorum_probe::is_quorum;
 use crate::protocol::state::State;
@@ -66,6 +67,14 @@ pub(crate) struct Leadership {
     marking_up: Mutex<BTreeSet<NodeId>>,
     /// Whether a change of the voters is under way. Another term has another one.
     changes_voters: Mutex<Arc<AtomicBool>>,
+    pub(super) roster: Mutex<DelayRoster>,
+    lease_doublings: AtomicU8,
+}
+
+/// Another length of the lease, which the log is to record.
+pub(super) struct LeaseChange {
+    doublings: u8,
+    term: u64,
 }
 
 /// A lease has ended, and the log is to say so.
@@ -105,7 +114,14 @@ impl Leadership {
             answered: Mutex::new(VecMap::new()),
             marking_up: Mutex::default(),
             changes_voters: Mutex::default(),
+            roster: Mutex::default(),
+            lease_doublings: AtomicU8::new(0),
         }
+    }
+
+    /// A working member has been heard within this time.
+    fn recently(&self) -> Duration {
+        doubled(self.heartbeat * 3, self.lease_doublings.load(Ordering::Relaxed))
     }
 
     /// Forgets all: this peer has another log, or none.
@@ -134,12 +150,14 @@ impl Leadership {
             return view;
         }
         let now = self.clock.now();
-        let (settled, members, index, term) = group.applied().read_at(|s, index, term| {
+        let (settled, doublings, members, index, term) = group.applied().read_at(|s, index, term| {
             let lease = s.cluster.as_ref().map(|(_, settings)| Duration::from_millis(settings.lease_ms));
-            (lease, view.leads().then(|| members_of(s)), index, term)
+            (lease, s.extension.lease_doublings, view.leads().then(|| members_of(s)), index, term)
         });
+        self.lease_doublings.store(doublings, Ordering::Relaxed);
         if !view.leads() {
             *lock(&self.probe) = None;
+            *lock(&self.roster) = DelayRoster::default();
             if let Some(granter) = slot.as_mut() {
                 granter.step(LeaseInput::LostLeadership, now);
             }
@@ -153,11 +171,13 @@ impl Leadership {
             granter
         });
         granter.step(LeaseInput::Voters(view.configuration.voters.clone()), now);
+        granter.step(LeaseInput::LengthApplied(doublings), now);
         granter.step(LeaseInput::BecameLeader { term: view.term }, now);
         if let Some(members) = members {
             granter.step(LeaseInput::MembersApplied { index, members }, now);
         }
-        if term == view.term {
+        // A later term ends the grants, because its entries may have changed the length of the lease.
+        if term >= view.term {
             granter.step(LeaseInput::AppliedTerm { term, index }, now);
         }
         view
@@ -186,6 +206,36 @@ impl Leadership {
     pub(crate) async fn mark_down(&self, group: &dyn Group, Lapse { node, term, command }: Lapse) {
         let outcome = group.propose(command).await;
         self.end_flight(node, Flight::MarkDown, term, &outcome);
+    }
+
+    /// The lease should be doubled this often. Returns what to [tell the log](Leadership::change_lease) now.
+    pub(super) fn want_lease(&self, doublings: u8) -> Option<LeaseChange> {
+        match lock(&self.granter)
+            .as_mut()?
+            .step(LeaseInput::LengthWanted(doublings), self.clock.now())
+            .pop()?
+        {
+            Effect::RecordLength { doublings, term } => Some(LeaseChange { doublings, term }),
+            _ => None,
+        }
+    }
+
+    pub(super) async fn change_lease(&self, group: &dyn Group, LeaseChange { doublings, term }: LeaseChange) {
+        match group.propose(Command::DoubleLease { doublings, term }).await {
+            Ok((_, Response::Done)) => {
+                crate::info!(factor = 1 << doublings, "the lease has been adapted to the members' delays");
+            }
+            Err(ProposeError::Unknown | ProposeError::Stopped(_)) => {}
+            Ok(_) | Err(_) => {
+                let refused = LeaseInput::LengthRefused { term };
+                drop(lock(&self.granter).as_mut().map(|granter| granter.step(refused, self.clock.now())));
+            }
+        }
+    }
+
+    /// Whether a member is alive, but gets no grants because they would arrive too late.
+    pub(crate) fn refuses(&self, node: &NodeId) -> bool {
+        lock(&self.roster).refuses(node)
     }
 
     /// A proposal about a node has come to an end. If its outcome is unknown, that node gets no grant for as long as
@@ -239,7 +289,7 @@ impl Leadership {
     /// Whether a node's process was heard within the last few heartbeats.
     pub(crate) fn hears(&self, node: &NodeId) -> bool {
         let heard = lock(&self.granter).as_ref().and_then(|granter| granter.heard(node));
-        heard.is_some_and(|heard| self.clock.now().since(heard.at) < self.heartbeat * 3)
+        heard.is_some_and(|heard| self.clock.now().since(heard.at) < self.recently())
     }
 
     /// Whether a heartbeat of a node's process has arrived at this moment or later.
@@ -265,7 +315,7 @@ impl Leadership {
         heartbeat: Heartbeat,
         follows: impl Fn(u64, RaftId) -> bool,
     ) -> HeartbeatAnswer {
-        let Heartbeat { node, incarnation, raft_id, seq, applied, ack, .. } = heartbeat;
+        let Heartbeat { node, incarnation, raft_id, seq, applied, ack, extension, .. } = heartbeat;
         let now = self.clock.now();
         let mut granter = lock(&self.granter);
         let Some(granter) = granter.as_mut() else {
@@ -276,7 +326,10 @@ impl Leadership {
             lock(&self.answered).insert(raft_id, now);
             granter.step(LeaseInput::ProbeAck { from: raft_id, term, n }, now);
         }
-        let effects = granter.step(LeaseInput::Heartbeat { node, incarnation, seq, applied }, now);
+        let effects = match lock(&self.roster).hear(&node, extension.delays, now) {
+            true => granter.step(LeaseInput::Heartbeat { node, incarnation, seq, applied }, now),
+            false => vec![],
+        };
         let lease = effects.into_iter().find_map(|effect| match effect {
             Effect::Grant { grant, .. } => Some(Ok(grant)),
             Effect::Refuse { reason, .. } => Some(Err(reason)),
@@ -302,7 +355,7 @@ impl Leadership {
 
     /// Whether one did within the last few heartbeats.
     pub(crate) fn is_followed_now(&self) -> bool {
-        self.is_followed(self.clock.now() - self.heartbeat * 3)
+        self.is_followed(self.clock.now() - self.recently())
     }
 
     /// Whether `disk` votes, and the other voters that answered within the last few heartbeats are not a quorum.
@@ -310,7 +363,7 @@ impl Leadership {
         let now = self.clock.now();
         let mut others = BTreeSet::from([view.me]);
         for (voter, at) in lock(&self.answered).iter() {
-            if now.since(*at) < self.heartbeat * 3 {
+            if now.since(*at) < self.recently() {
                 others.insert(*voter);
             }
         }

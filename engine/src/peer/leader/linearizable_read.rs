@@ -86,7 +86,7 @@ impl LinearizableReads {
     }
 
     async fn confirm(self: Arc<Self>) -> Confirmed {
-        let (asked, end) = (self.own.now(), moment(self.own.timing.lease));
+        let (asked, end) = (self.own.now(), moment(self.own.lease()));
         let consensus = self.own.consensus().ok_or(NotLeading)?;
         // What is applied *now* on the leader, once a quorum has confirmed it, covers every write that was acknowledged
         // before the question.
@@ -104,7 +104,7 @@ impl LinearizableReads {
 
     /// The index that a linearizable read must have applied.
     pub(crate) async fn on_read_index(self: &Arc<Self>) -> Answer {
-        match self.confirm_leadership(self.own.timing.lease).await {
+        match self.confirm_leadership(self.own.lease()).await {
             Ok(Some(index)) => Answer::ReadIndex(index),
             _ => Answer::NotLeader,
         }
@@ -138,7 +138,7 @@ impl LinearizableReads {
         let answer = match view.leads() {
             true => self.on_read_index().await,
             false => {
-                let limit = self.own.timing.lease * 2;
+                let limit = self.own.lease() * 2;
                 self.leader
                     .rpc
                     .ask_disk(leader, Request::ReadIndex, limit)
@@ -151,7 +151,7 @@ impl LinearizableReads {
         };
         let mut applied = consensus.applied().watch();
         loop {
-            match timeout(self.own.timing.lease, applied.wait_for(|applied| *applied >= index)).await {
+            match timeout(self.own.lease(), applied.wait_for(|applied| *applied >= index)).await {
                 Ok(Ok(_)) => return Ok(()),
                 Err(_) if self.own.goes_by(&consensus) => {}
                 _ => return Err("the log of this peer was discarded".into()),

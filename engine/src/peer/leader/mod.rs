@@ -4,6 +4,7 @@ pub(crate) mod failover;
 pub(crate) mod leadership;
 pub(crate) mod linearizable_read;
 mod reminders;
+mod slow_members;
 pub(crate) mod tasks;
 pub(crate) mod term;
 pub(crate) mod voters;

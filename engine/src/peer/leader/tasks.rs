@@ -1,4 +1,4 @@
-//! A leader's slow duties, one step of each at a time: the voters, the copies, a hung disk.
+//! A leader's slow duties, one step of each at a time: the voters, the copies, slow members.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,12 +10,12 @@ use crate::checkpoint::Walk;
 use crate::clock::Mono;
 use crate::id::{Incarnation, NodeId, RaftId};
 use crate::limits::{
-    DOWN_LONG, FORGOTTEN_AFTER, HUNG_COMMIT, MAX_BATCH_ITEMS, REPAIR_REST, SESSION_EXPIRY, SESSIONS_CROWDED,
-    SESSIONS_LOOK,
+    DOWN_LONG, FORGOTTEN_AFTER, MAX_BATCH_ITEMS, REPAIR_REST, SESSION_EXPIRY, SESSIONS_CROWDED, SESSIONS_LOOK,
 };
 use crate::peer::leader::Leader;
 use crate::peer::leader::failover::StandIns;
 use crate::peer::leader::reminders::Reminders;
+use crate::peer::leader::slow_members::DelayDuty;
 use crate::peer::leader::voters::VoterDuty;
 use crate::protocol::command::Command;
 use crate::protocol::level::Level;
@@ -39,7 +39,7 @@ pub(crate) struct LeaderTasks {
     voters: VoterDuty,
     /// When names were let go last: each time all actors are looked at.
     forgot_at: Option<Mono>,
-    stuck_since: Option<(u64, Mono)>,
+    delays: DelayDuty,
     /// When it looked for sessions last whose process is gone: each time all are looked at.
     looked_at: Option<Mono>,
     /// Up to which entry no actor is short of copies.
@@ -61,7 +61,7 @@ impl LeaderTasks {
             self.copies(leader, consensus);
             self.stand_ins.due(leader, consensus, view.term);
         }
-        self.hung(leader, consensus, view);
+        self.delays.due(leader, consensus, view);
         self.sessions(leader, consensus);
         self.forget(leader, consensus);
         self.reminders.due(leader, consensus, view);
@@ -202,37 +202,6 @@ impl LeaderTasks {
         if !sessions.is_empty() {
             let consensus = consensus.clone();
             leader.own.spawn(async move { drop(consensus.propose(Command::EndSessions { sessions }).await) });
-        }
-    }
-
-    /// A leader whose own disk hangs can hear everybody and commit nothing: somebody else should lead.
-    fn hung(&mut self, leader: &Arc<Leader>, consensus: &Consensus, view: &View) {
-        let (Some(last), committed) = (view.last_log, view.committed.unwrap_or(0)) else { return };
-        let now = leader.own.now();
-        // The others may commit without this disk. But who leads writes most, and is to be dead.
-        let hangs = leader.disks.hangs.load(Ordering::Relaxed);
-        // Who hears no majority cannot commit either, and has nobody to hand over to.
-        if (last <= committed && !hangs) || !leader.leadership.is_followed_now() {
-            self.stuck_since = None;
-            return;
-        }
-        match self.stuck_since {
-            Some((at, since)) if (at == committed || hangs) && now.since(since) >= HUNG_COMMIT => {
-                self.stuck_since = None;
-                let best = view
-                    .matched
-                    .iter()
-                    .filter(|(id, _)| **id != view.me && view.configuration.votes(**id))
-                    .max_by_key(|(_, m)| **m);
-                if let Some((to, _)) = best {
-                    let node = self.voters.owner(*to).map(NodeId::as_str);
-                    crate::warn!(to = node, "the leader cannot commit; transferring leadership");
-                    let (consensus, to) = (consensus.clone(), *to);
-                    leader.own.spawn(async move { consensus.hand_over(to).await });
-                }
-            }
-            Some((at, _)) if at == committed || hangs => {}
-            _ => self.stuck_since = Some((committed, now)),
         }
     }
 }

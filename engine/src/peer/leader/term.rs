@@ -74,7 +74,7 @@ impl Leader {
             return;
         };
         let view = consensus.view();
-        if !view.leads() || !self.leadership.begin_mark_up(&node) {
+        if !view.leads() || self.leadership.refuses(&node) || !self.leadership.begin_mark_up(&node) {
             return;
         }
         let leader = self.clone();
@@ -94,7 +94,7 @@ impl Leader {
     }
 
     async fn probe_voter(self: Arc<Self>, voter: RaftId, probe: Probe) {
-        let answer = self.rpc.ask_disk(voter, Request::Probe(probe), self.own.timing.heartbeat * 3).await;
+        let answer = self.rpc.ask_disk(voter, Request::Probe(probe), self.own.lease() * 2).await;
         if matches!(answer, Ok(Answer::Probe(true))) {
             self.leadership.credit_probe(voter, probe);
         }

@@ -61,10 +61,6 @@ impl VoterDuty {
         Self { owners: std::mem::take(&mut self.owners), ..Self::default() }
     }
 
-    pub(super) fn owner(&self, disk: RaftId) -> Option<&NodeId> {
-        self.owners.get(&disk)
-    }
-
     /// Starts the next step, if one is due. No copy was missing at the log index `repaired`.
     pub(super) fn due(&mut self, leader: &Arc<Leader>, consensus: &Consensus, view: &View, repaired: u64) {
         let (members, stable, max_voters) = consensus.applied().read_at(|s, index, _| {
@@ -232,7 +228,7 @@ impl VoterDuty {
     }
 
     fn name(&self, disk: RaftId) -> &str {
-        self.owner(disk).map_or("a removed disk", NodeId::as_str)
+        self.owners.get(&disk).map_or("a removed disk", NodeId::as_str)
     }
 
     fn names(&self, disks: &BTreeSet<RaftId>) -> String {

@@ -2,19 +2,21 @@
 
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::canary::{Mistake, made};
 use crate::clock::millis;
 use crate::disk_identity::DiskRecord;
 use crate::id::{Incarnation, RaftId};
-use crate::limits::{ADMISSION_RETRY, JOIN_DEADLINE, MAX_LABELS, MAX_MEMBERS};
+use crate::limits::{ADMISSION_RETRY, MAX_LABELS, MAX_MEMBERS};
 use crate::peer::leader::leadership::LeaseVerdict;
 use crate::peer::membership::joining::LEASE_LABEL;
 use crate::peer::shared::Shared;
 use crate::protocol::command::{Admission, Admit, Command, Response};
 use crate::protocol::lease::{AdmissionDecision, Flight};
 use crate::protocol::level::Level;
+use crate::protocol::naming::is_automatic;
 use crate::protocol::state::{Member, Standing, State};
 use crate::protocol::upgrade::{RESERVED_LABELS, Software};
 use crate::raft::Consensus;
@@ -53,7 +55,7 @@ impl Shared {
         let request = Join { forwarded: true, ..join }.into_request(unnamed);
         let answer = tokio::select! {
             biased;
-            answer = self.rpc.ask_disk(leader, request, JOIN_DEADLINE / 2) => answer,
+            answer = self.rpc.ask_disk(leader, request, self.own.commit_timeout() * 2) => answer,
             // The replacement of a dead leader must not wait for that leader's timeout.
             () = self.own.another_leader(Some(leader)) => return no_leader(),
         };
@@ -86,14 +88,21 @@ impl Shared {
             )));
         }
         // Only a leader that a quorum follows *after* the question may answer it.
-        self.reads.confirm_leadership(JOIN_DEADLINE / 4).await.ok()?;
+        self.reads.confirm_leadership(self.own.commit_timeout()).await.ok()?;
         let consensus = self.own.consensus()?;
         // Voters whose disks hang still follow. The log may then wait for the very disk that asks, which takes part in
         // consensus only once it hears that nobody can decide.
-        if !commits_within(&consensus, JOIN_DEADLINE / 4).await {
+        if !commits_within(&consensus, self.own.commit_timeout()).await {
             return None;
         }
-        let _no_finalizing = timeout(JOIN_DEADLINE / 4, self.joining.admissions.read()).await.ok()?;
+        // The decision outlasts the wait for it, because the node gets no lease until the leader has seen its outcome.
+        let (shared, (answer, answered)) = (self.clone(), oneshot::channel());
+        self.own.spawn(async move { drop(answer.send(shared.decide(join, unnamed).await)) });
+        timeout(self.own.commit_timeout() * 2, answered).await.ok()?.ok()?
+    }
+
+    async fn decide(self: &Arc<Self>, join: Join, unnamed: Option<NameRequest>) -> Option<JoinAnswer> {
+        let _no_finalizing = timeout(self.own.commit_timeout(), self.joining.admissions.read()).await.ok()?;
         match unnamed {
             Some(request) => self.admit_unnamed(join, request).await,
             None => self.admit_as(join).await,
@@ -115,12 +124,14 @@ impl Shared {
         }
         if consensus.applied().read(|s| kept_disk(s, &join).is_some()) {
             self.note_restart(&join);
+        } else {
+            self.note_if_displaced(&join);
         }
         let LeaseVerdict { admission, was_heard, silent } = self.leader.leadership.admit(&join.node)?;
         let silent_ms = known.map_or(0, |down_ms| down_ms.max(millis(silent)));
         match admission {
             AdmissionDecision::Free { term }
-                if self.displaces_arrival(&consensus, &join)
+                if self.displaces_successor(&consensus, &join)
                     || self.retires_needed_voter(&consensus, &join) =>
             {
                 self.leader.leadership.cancel_admission(join.node, term);
@@ -151,13 +162,14 @@ impl Shared {
         }
     }
 
-    /// Whether a former disk of a node asks while its successor is starting. The two would keep taking the id from each
-    /// other, or the successor would fail.
-    fn displaces_arrival(&self, consensus: &Consensus, join: &Join) -> bool {
+    /// Whether a former disk of a node asks while its successor is starting or may only be paused. The two would keep
+    /// taking the id from each other, or the successor would fail.
+    fn displaces_successor(&self, consensus: &Consensus, join: &Join) -> bool {
         let is_former = |s: &State| join.disk.is_some() && kept_disk(s, join).is_none();
         let member =
             consensus.applied().read(|s| s.members.get(&join.node).filter(|_| is_former(s)).cloned());
-        member.is_some_and(|member| !member.is_unclaimed_seat() && self.is_arriving(&join.node, &member))
+        let grace = if is_automatic(&join.node) { self.own.grace_period() } else { Duration::ZERO };
+        member.is_some_and(|member| !member.is_unclaimed_seat() && !self.is_gone(&join.node, &member, grace))
     }
 
     /// Whether an admission would cost the cluster its majority. A voter without a lease can help to commit its own

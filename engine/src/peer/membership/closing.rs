@@ -190,7 +190,7 @@ impl Shared {
             crate::warn!(node = %self.own.node, "the cluster stops with fewer copies of some states than configured");
         };
         let changes = async {
-            let is_followed = || self.leader.leadership.is_followed(self.own.now() - self.own.timing.lease);
+            let is_followed = || self.leader.leadership.is_followed(self.own.now() - self.own.lease());
             while self.is_last() && is_followed() && waiting.is_subset(&self.waiting_leavers()) {
                 sleep(self.own.timing.heartbeat).await;
             }

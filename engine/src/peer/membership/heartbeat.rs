@@ -1,8 +1,10 @@
 //! Keeps this peer's lease: a heartbeat per interval, and some at once to a new leader; around a cut link if need be.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use tokio::time::timeout;
 
 use crate::canary::{Mistake, made};
 use crate::clock::Mono;
@@ -13,6 +15,7 @@ use crate::peer::own_process::problems::unreached;
 use crate::peer::own_process::shared_blockers::carries_blockers;
 use crate::peer::rpc::client::in_turn;
 use crate::peer::shared::Shared;
+use crate::protocol::delays::Delays;
 use crate::protocol::lease::{GrantRefusal, PeerInput};
 use crate::protocol::level::Level;
 use crate::protocol::state::{Standing, State};
@@ -34,13 +37,20 @@ impl Shared {
         let mut early = 0;
         let (mut disk, mut told) = (DiskWatch::default(), ToldStarts::default());
         for seq in 1.. {
-            tokio::select! {
+            let is_tick = tokio::select! {
                 biased;
-                _ = ticks.tick() => {}
+                _ = ticks.tick() => true,
                 // A new leader cannot grant at once, and what the old one granted runs out meanwhile.
-                () = self.leader.succession.notified() => early = EARLY_HEARTBEATS,
-                () = tokio::time::sleep(self.own.timing.heartbeat / 8), if early > 0 => early -= 1,
-            }
+                () = self.leader.succession.notified() => {
+                    lock(&self.own.slowness.meter).forget_leader();
+                    early = EARLY_HEARTBEATS;
+                    false
+                }
+                () = tokio::time::sleep(self.own.timing.heartbeat / 8), if early > 0 => {
+                    early -= 1;
+                    false
+                }
+            };
             if self.own.is_stopped() || self.own.phase.borrow().is_over() {
                 return;
             }
@@ -48,8 +58,12 @@ impl Shared {
                 crate::info!(node = %self.own.node, recovered, moved, "started more actors on this peer");
             }
             self.gate.note();
+            let can_save = self.can_save(&mut disk);
+            if is_tick {
+                self.measure(&disk);
+            }
             // What an actor does here could not be saved: better another peer runs it, and another disk has the copies.
-            if !self.can_save(&mut disk) || self.is_cut_off_from_store() {
+            if !can_save || self.is_cut_off_from_store() {
                 continue;
             }
             // One that hangs must not hold up the next one.
@@ -60,7 +74,12 @@ impl Shared {
 
     async fn beat(self: Arc<Self>, seq: u64) {
         let (Some(consensus), Some(admission)) = (self.own.consensus(), self.own.admission()) else { return };
-        let (applied, level) = consensus.applied().read_at(|s, index, _| (index, s.extension.level));
+        let (applied, level) = consensus.applied().read_at(|s, index, _| {
+            self.own.slowness.set_lease_doublings(s.extension.lease_doublings);
+            (index, s.extension.level)
+        });
+        let is_sent = |it: &Delays| level >= Level::DEPARTURES && it.are_relevant(self.own.timing.heartbeat);
+        let delays = Some(self.own.slowness.own()).filter(is_sent).unwrap_or_default();
         let disk_is_full = level >= Level::DEPARTURES && self.disks.is_full.load(Ordering::Relaxed);
         let unreachable = if level >= Level::DEPARTURES { self.rpc.blocked_links.own() } else { vec![] };
         let problem = self.own.problems.own().filter(|_| level >= Level::DEPARTURES);
@@ -75,7 +94,7 @@ impl Shared {
             applied,
             ack: self.standing_probe(&consensus),
             load: self.hosting.host.places().try_into().unwrap_or(u32::MAX),
-            extension: HeartbeatExtension { disk_is_full, unreachable, problem, blockers },
+            extension: HeartbeatExtension { disk_is_full, unreachable, problem, blockers, delays },
         };
         // The lease counts from here: before the first byte leaves.
         lock(&self.lease).step(PeerInput::Sent { seq, now: self.own.now() });
@@ -97,7 +116,8 @@ impl Shared {
         heartbeat: Heartbeat,
     ) -> Option<HeartbeatAnswer> {
         let seq = heartbeat.seq;
-        if consensus.leads() {
+        // A leader with a slow disk hears of its successor long before it has stored that term.
+        if consensus.leads() && consensus.newest_leader().is_none_or(|leader| leader == consensus.id()) {
             let answer = self.on_heartbeat(heartbeat.clone());
             self.leader.mark_up(heartbeat.node.clone(), heartbeat.incarnation);
             // It hears of a successor from those whom it sends the log. They may be gone, or it may send none any more
@@ -109,34 +129,44 @@ impl Shared {
             return Some(answer);
         }
         let request = Request::Heartbeat(heartbeat);
-        let Some(leader) = consensus.leader() else {
+        let Some(leader) = consensus.newest_leader() else {
             // Nobody leads; or this process was replaced before it ever heard of a leader. Whoever knows that
             // refuses to talk to it, and says so.
             self.look_for_leader(seq, &request).await;
             return None;
         };
-        let answer = match self.rpc.ask_disk(leader, request.clone(), self.own.timing.heartbeat * 2).await {
-            Ok(Answer::Heartbeat(answer)) => Some(answer),
-            Ok(_) => None,
-            Err(e) => {
-                crate::debug!(node = %self.own.node, %e, "no answer to a heartbeat");
-                None
-            }
-        };
+        let sent = self.own.running_time();
+        // A grant counts from the sending, so a late one is safe. Even an expired one measures the round trip.
+        let mut asked = pin!(self.rpc.ask_disk(leader, request.clone(), self.own.lease() * 2));
+        let early = timeout(self.own.answer_timeout(), &mut asked).await.ok();
+        let is_leader = |answer: &HeartbeatAnswer| !matches!(answer.lease, Err(GrantRefusal::NotLeader));
         // The next leader makes itself known with the log, and sends none to who is down and outside the configuration.
         // This peer cannot tell whether it is: it may have been voted out while it was cut off.
-        let is_gone = answer.as_ref().is_none_or(|it| matches!(it.lease, Err(GrantRefusal::NotLeader)));
-        if is_gone && !self.gate.is_open() {
-            self.look_for_leader(seq, &request).await;
+        if !matches!(&early, Some(Ok(Answer::Heartbeat(answer))) if is_leader(answer)) && !self.gate.is_open()
+        {
+            let shared = self.clone();
+            self.own.spawn(async move { shared.look_for_leader(seq, &request).await });
         }
-        answer
+        let answer = match early {
+            Some(answer) => answer,
+            None => asked.await,
+        };
+        let answer =
+            answer.inspect_err(|e| crate::debug!(node = %self.own.node, %e, "no answer to a heartbeat"));
+        let Ok(Answer::Heartbeat(mut answer)) = answer else { return None };
+        if is_leader(&answer) && consensus.newest_leader() == Some(leader) {
+            let took = self.own.running_time().since(sent);
+            lock(&self.own.slowness.meter).note_round_trip(took, true);
+            self.own.slowness.set_slow_members(std::mem::take(&mut answer.extension.slow));
+        }
+        Some(answer)
     }
 
     /// Sends a heartbeat to another peer each time. If need be, that one passes it on to the leader, which marks this
     /// peer up and sends it the log.
     async fn look_for_leader(&self, seq: u64, heartbeat: &Request) {
         if let Some(dest) = in_turn(&self.whom_to_ask(), seq) {
-            drop(self.rpc.ask(dest, heartbeat, Lane::Control, self.own.timing.heartbeat * 2).await);
+            drop(self.rpc.ask(dest, heartbeat, Lane::Control, self.own.answer_timeout()).await);
         }
     }
 
@@ -165,7 +195,7 @@ impl Shared {
         match answer.lease {
             // A leader that is new may not have applied its admission yet.
             Err(GrantRefusal::Unknown)
-                if since.is_some_and(|since| self.own.now().since(since) > self.own.timing.lease * 5) =>
+                if since.is_some_and(|since| self.own.now().since(since) > self.own.lease() * 5) =>
             {
                 self.fail("the cluster has forgotten this node; restart it to join as a new member");
             }
@@ -220,6 +250,9 @@ impl Shared {
         let mut answer = self.leader.leadership.answer(heartbeat, follows);
         answer.extension.unsupported_level = unsupported_level;
         answer.extension.reaches_store = self.reaches_store();
+        if self.own.state(|s| s.extension.level >= Level::DEPARTURES) == Some(true) {
+            answer.extension.slow = self.own.slowness.slow_members();
+        }
         if answer.lease.is_ok() {
             answer.extension.blocked_links = self.rpc.note_blocked_links(&node, unreachable);
             let is_up =
@@ -246,7 +279,7 @@ impl Shared {
             return heartbeat.extension.problem.clone();
         }
         let age = self.downtime.age(admitted_at, self.own.now());
-        if age.is_some_and(|age| age < self.own.timing.lease * UNREACHED_LEASES) {
+        if age.is_some_and(|age| age < self.own.lease() * UNREACHED_LEASES) {
             return None;
         }
         let addr = |s: &State| {

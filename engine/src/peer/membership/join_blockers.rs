@@ -5,9 +5,10 @@ use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use crate::clock::Mono;
 use crate::id::Incarnation;
 use crate::limits::{JOIN_DEADLINE, LOG_EVERY, MAX_ASKED_AT_ONCE};
-use crate::peer::own_process::waits::WaitCause;
+use crate::peer::own_process::waits::{BLOCKED_AFTER, WaitCause};
 use crate::peer::shared::Shared;
 use crate::protocol::event::Event;
 use crate::protocol::naming::MAX_NAME_WAIT;
@@ -22,6 +23,9 @@ const CHECK_NETWORK: &str =
     "If the machines are running, check `contacts`, the token or certificates, and the firewall.";
 const MAY_HAVE_FINISHED: &str = "The job may have finished without this machine: if the other machines have exited \
     with its result, stop this process.";
+
+/// An ordinary bootstrap takes fewer lease durations than this, and so does the replacement of a dead member.
+const USUAL_START_LEASES: u32 = 6;
 
 fn startup(awaited: impl Into<String>, advice: impl Into<String>) -> WaitCause {
     WaitCause::new(BlockerKind::Startup, awaited, advice)
@@ -54,6 +58,24 @@ impl Shared {
                 "it is listening for an existing cluster before it bootstraps one".into()
             }
         })
+    }
+
+    /// Whether a wait that starts now would be reported before an ordinary bootstrap has ended.
+    pub(super) fn may_be_listening(&self, began: Mono) -> bool {
+        let reported_after = self.own.now().since(began) + BLOCKED_AFTER;
+        lock(&self.own_disk).id().is_none() && reported_after < self.own.timing.lease * USUAL_START_LEASES
+    }
+
+    /// Logs why the leader assigns no node id yet, if that takes unusually long. Returns whether it has done so.
+    pub(super) fn explain_wait_for_name(&self) -> bool {
+        let waited = self.own.now().since(*lock(&self.joining.leaderless_at));
+        let usual = BLOCKED_AFTER.max(self.own.timing.lease * USUAL_START_LEASES);
+        let is_due = self.joining.is_provisional() && waited >= usual;
+        if is_due {
+            crate::warn!(node = %self.own.node, longest = ?MAX_NAME_WAIT,
+                "waiting for the node id of a member that is leaving, or is silent and may only be paused");
+        }
+        is_due
     }
 
     /// The wait of a process that has found no leader. `awaits_location` is whether its savepoint location forbids a

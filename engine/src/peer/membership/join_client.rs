@@ -1,11 +1,11 @@
 //! The way into the cluster: whom a process asks to let it in, and what it makes of the answers.
 
-use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::canary::{Mistake, made};
@@ -23,7 +23,7 @@ use crate::protocol::founding::{Founders, is_founder};
 use crate::protocol::restoration::NO_ADDRESS;
 use crate::protocol::savepoint::SETTINGS_LABEL;
 use crate::protocol::state::{Member, Standing};
-use crate::transport::{Dest, Lane, Refusal, RequestError};
+use crate::transport::{Dest, Refusal, RequestError};
 use crate::util::collections::{CollectMap, VecMap};
 use crate::util::lock::lock;
 use crate::wire::{Answer, Hints, Join, JoinAnswer, NameRequest, ProcessAddress, Request};
@@ -208,20 +208,13 @@ impl Shared {
     /// This peer's own answer, if it has one as soon as others must. A leader that is voted out while it admits itself
     /// is sent no more of the log, and so never learns what came of that entry.
     async fn ask_itself(self: &Arc<Self>, join: Join) -> Option<JoinAnswer> {
-        let shared = self.clone();
-        let mut deciding = async move { shared.on_join(join, None).await }.boxed();
-        let answer = tokio::time::timeout(JOIN_DEADLINE, &mut deciding).await.ok();
-        if answer.is_none() {
-            // The commit may only be slow, and this node gets no lease until the leader has seen its outcome.
-            self.own.spawn(deciding.map(drop));
-        }
-        answer
+        tokio::time::timeout(self.own.commit_timeout() * 4, self.on_join(join, None)).await.ok()
     }
 
     /// Asks one process to let this one in; if it knows of no leader, also what else it knows. None if it is silent.
     async fn ask_one(&self, addr: SocketAddr, join: &Request) -> (SocketAddr, Option<ContactAnswer>) {
         let dest = Dest { node_id: None, addr, incarnation: None };
-        let ask = async |request| self.rpc.ask(&dest, &request, Lane::Control, JOIN_DEADLINE).await;
+        let ask = async |request| self.rpc.ask_patiently(&dest, &request, JOIN_DEADLINE).await;
         let answer = match ask(join.clone()).await {
             Ok(Answer::Join(answer @ JoinAnswer::NoLeader { .. })) => match ask(Request::Hints).await {
                 Ok(Answer::Hints(hints)) => Ok((answer, Some(hints))),
@@ -287,7 +280,12 @@ impl Shared {
             node: self.own.node.clone(),
             founded,
             founds_after: may_found.then(|| self.contacts.addrs()),
-            places: own.into_iter().chain(self.rpc.address_hints.tell(self.own.now().0)).collect(),
+            // A disk that hangs cannot vote.
+            places: own
+                .filter(|_| !self.disks.hangs.load(Ordering::Relaxed))
+                .into_iter()
+                .chain(self.rpc.address_hints.tell(self.own.now().0))
+                .collect(),
             // Only first-hand knowledge: hearsay would circulate among joining peers long after its cause is gone.
             obstacle: match self.own.consensus() {
                 Some(_) => self.obstacle(),

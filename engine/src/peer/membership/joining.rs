@@ -90,6 +90,8 @@ pub(crate) struct JoinState {
     /// Until when the leader reserves the names of members that are restarting on their disks, and the nonces
     /// of the new processes.
     pub(crate) restarts: Mutex<VecMap<NodeId, (Mono, u128)>>,
+    /// The addresses of the processes that have returned after their names were given away, and when that happened.
+    pub(crate) displaced: Mutex<VecMap<SocketAddr, Mono>>,
     /// The leader assigns one name at a time, so that a process that asks through two contacts gets only one.
     pub(crate) assigning: tokio::sync::Mutex<()>,
     /// Each admission that the leader decides shares this lock, and finalizing an upgrade takes it exclusively.
@@ -118,6 +120,7 @@ impl JoinState {
             seat_offered: Notify::new(),
             rename: watch::WatchSender::new(None),
             restarts: Mutex::default(),
+            displaced: Mutex::default(),
             assigning: tokio::sync::Mutex::default(),
             admissions: tokio::sync::RwLock::default(),
         }

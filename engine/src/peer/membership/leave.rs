@@ -240,7 +240,7 @@ impl Shared {
         if departure == Departure::Suspend {
             // Without a majority, this cannot be recorded, but neither can the vote be taken.
             if had_lease && matches!(command, Command::Depart { .. }) {
-                drop(self.rpc.propose(command, left.min(self.own.timing.lease * 2)).await);
+                drop(self.rpc.propose(command, left.min(self.own.lease() * 2)).await);
             }
             return undone(unsaved);
         }
@@ -312,7 +312,7 @@ impl Shared {
     pub(crate) async fn on_may_stop_actors(&self, host: Option<Incarnation>) -> bool {
         let has_stopping_tasks = || *self.is_leaving.borrow() && self.is_leaving.receiver_count() > 0;
         if let Some(host) = host.filter(|_| !has_stopping_tasks()) {
-            drop(tokio::time::timeout(self.own.timing.lease / 2, self.calls.confirm_calls_to(host)).await);
+            drop(tokio::time::timeout(self.own.lease() / 2, self.calls.confirm_calls_to(host)).await);
         }
         !has_stopping_tasks()
     }
@@ -362,7 +362,7 @@ impl Shared {
             let is_leaving = s.extension.draining.contains(&s.sole_survivor()?);
             let away = |node: &NodeId| self.downtime.away_for(node, now).unwrap_or_default();
             let mut absent = s.members.iter().filter(|(_, m)| m.standing != Standing::Up);
-            let is_recent = absent.any(|(node, _)| away(node) < self.own.timing.lease / 2);
+            let is_recent = absent.any(|(node, _)| away(node) < self.own.lease() / 2);
             Some((is_leaving || is_recent) && away(s.disk(disk)?.0) < RETURN_PATIENCE)
         };
         self.own.state(is_needed) == Some(Some(true))
@@ -399,7 +399,7 @@ impl Shared {
                 return;
             }
             // Too few of the last peers still run to close the cluster, or to admit a member.
-            if leaderless_since.is_some_and(|start| start.elapsed() >= self.own.timing.lease * 4) {
+            if leaderless_since.is_some_and(|start| start.elapsed() >= self.own.lease() * 4) {
                 return;
             }
             // It may take a while to copy what only this disk has.
@@ -411,7 +411,7 @@ impl Shared {
     /// is removed from the configuration, and may never receive the outcome of its proposal.
     async fn until_dismissed(&self) {
         loop {
-            tokio::time::sleep(self.own.timing.lease).await;
+            tokio::time::sleep(self.own.lease()).await;
             if let Some(admission) = self.own.admission()
                 && self.may_stop(admission.raft_id).await == Some(true)
             {
@@ -509,7 +509,7 @@ impl Shared {
     async fn may_stop(&self, disk: RaftId) -> Option<bool> {
         let consensus = self.own.consensus()?;
         let (me, leader) = (consensus.id(), consensus.leader());
-        let (request, patience) = (Request::MayStop(disk), self.own.timing.heartbeat * 2);
+        let (request, patience) = (Request::MayStop(disk), self.own.answer_timeout());
         let verdict = |answer| if let Ok(Answer::MayStop(may_stop)) = answer { Some(may_stop) } else { None };
         let answer = match leader {
             Some(leader) if leader == me => verdict(Ok(self.on_may_stop(None, disk).await)),
@@ -533,9 +533,8 @@ impl Shared {
     /// Asks the processes that run these disks, all at once.
     async fn ask_each(&self, disks: Vec<RaftId>, request: &Request) -> Vec<Result<Answer, RequestError>> {
         let dests = disks.into_iter().flat_map(|disk| self.rpc.dests_of_disk(disk).into_iter().next());
-        let ask = |to| async move {
-            self.rpc.ask(&to, request, Lane::Control, self.own.timing.heartbeat * 2).await
-        };
+        let ask =
+            |to| async move { self.rpc.ask(&to, request, Lane::Control, self.own.answer_timeout()).await };
         join_all(dests.map(ask)).await
     }
 

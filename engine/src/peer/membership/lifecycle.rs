@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::canary::{Mistake, made};
 use crate::disk_identity::DiskRecord;
 use crate::error::Failure;
 use crate::id::{ClusterId, Incarnation};
@@ -65,7 +64,7 @@ impl Shared {
     /// Asks for admission until it is granted. Meanwhile, this process takes part in elections or in a bootstrap.
     async fn join(self: &Arc<Self>, mut disk: Option<DiskRecord>) -> Result<(), Failure> {
         let (mut told, mut greets_as) = (self.own.now(), None);
-        let wait = self.own.waits.track();
+        let (wait, began, mut has_explained) = (self.own.waits.track(), self.own.now(), false);
         loop {
             if self.own.phase.borrow().is_over() && self.savepoints.is_some() {
                 return Ok(());
@@ -100,6 +99,7 @@ impl Shared {
                     told = self.own.now();
                     self.note_leader_answered();
                     self.note_cluster(true);
+                    has_explained = has_explained || self.explain_wait_for_name();
                     wait.set(match round {
                         JoinRound::InUse(addr, _) => Some(node_id_in_use(addr)),
                         _ => self.postponed_wait(),
@@ -114,7 +114,7 @@ impl Shared {
                     self.explain_recovery();
                     // In the other steps, a savepoint is being restored.
                     wait.set(
-                        (step == EntryStep::AskToJoin)
+                        (step == EntryStep::AskToJoin && !self.may_be_listening(began))
                             .then(|| self.leaderless_wait(self.obstacle() != before)),
                     );
                     if let Some(rename) = self.advance_bootstrap(&mut disk, candidacy).await? {
@@ -243,11 +243,7 @@ impl Shared {
                 shared.fail(why);
             }
         });
-        let (shortest, longest) = (self.own.timing.election_min, self.own.timing.election_max);
-        if !made(Mistake::VoteTimeoutTooShort) {
-            self.own.spawn(consensus.clone().campaign(shortest, longest));
-            self.own.spawn(consensus.clone().pace_candidates(shortest, longest));
-        }
+        self.own.spawn(consensus.clone().run_elections());
         Ok(consensus)
     }
 

@@ -11,6 +11,7 @@ pub(crate) mod join_client;
 pub(crate) mod joining;
 pub(crate) mod leave;
 pub(crate) mod lifecycle;
+mod measuring;
 mod naming;
 pub(crate) mod needed_copies;
 pub(crate) mod stale_disk;

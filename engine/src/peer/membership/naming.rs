@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
+use crate::canary::{Mistake, made};
 use crate::clock::millis;
 use crate::id::NodeId;
-use crate::limits::JOIN_DEADLINE;
+use crate::limits::MAX_MEMBERS;
 use crate::peer::leader::tasks::ARRIVAL_LEASES;
 use crate::peer::shared::Shared;
 use crate::protocol::lease::AdmissionDecision;
-use crate::protocol::naming::{Applicant, NameHolder, Tenure, choose_name};
+use crate::protocol::naming::{Applicant, MAX_NAME_WAIT, NameHolder, Tenure, choose_name, is_automatic};
+use crate::protocol::silences::MAX_GRACE;
 use crate::protocol::state::{Member, Standing, State};
 use crate::util::lock::lock;
 use crate::wire::{Join, JoinAnswer, NameRequest};
@@ -23,14 +25,14 @@ impl Shared {
         request: NameRequest,
     ) -> Option<JoinAnswer> {
         let wait = |time: Duration| Some(JoinAnswer::Wait { retry_after_ms: millis(time).saturating_add(1) });
-        let Ok(_turn) = timeout(JOIN_DEADLINE / 4, self.joining.assigning.lock()).await else {
+        let Ok(_turn) = timeout(self.own.commit_timeout(), self.joining.assigning.lock()).await else {
             return wait(self.own.timing.heartbeat);
         };
         // Until the leader is ready, its member table may lack an earlier admission of this very process.
         if let AdmissionDecision::NotReady { retry_after } = self.leader.leadership.admission(&join.node)? {
             return wait(retry_after);
         }
-        let (holders, next_expiry) = self.name_holders()?;
+        let (holders, next_expiry) = self.name_holders(self.grace_for(&join))?;
         let applicant = Applicant {
             nonce: join.nonce,
             addr: join.addr,
@@ -38,7 +40,7 @@ impl Shared {
             peers: usize::try_from(request.peers).unwrap_or(usize::MAX),
             waited: Duration::from_millis(request.waited_ms),
         };
-        let Some(node) = choose_name(&applicant, &holders, self.own.timing.lease) else {
+        let Some(node) = choose_name(&applicant, &holders, self.own.lease()) else {
             return wait(next_expiry);
         };
         match self.admit_as(Join { node: node.clone(), disk: None, ..join }).await? {
@@ -49,7 +51,7 @@ impl Shared {
     }
 
     /// Describes all members, and returns the time until the next lease may expire, which is at most a heartbeat.
-    fn name_holders(&self) -> Option<(Vec<NameHolder>, Duration)> {
+    fn name_holders(&self, grace: Duration) -> Option<(Vec<NameHolder>, Duration)> {
         let mut holders: Vec<NameHolder> = self.own.state(|s| {
             let holder = |(node, member): (&NodeId, &Member)| {
                 let is_host = s.actors.run_by(member.incarnation).next().is_some();
@@ -78,7 +80,8 @@ impl Shared {
             *tenure = match leadership.admission(node)? {
                 _ if is_handing_over => Tenure::Departing,
                 _ if self.is_restarting(node, member) => Tenure::Silent,
-                AdmissionDecision::Free { .. } if self.is_arriving(node, member) => Tenure::Silent,
+                _ if leadership.refuses(node) => *tenure,
+                AdmissionDecision::Free { .. } if !self.is_gone(node, member, grace) => Tenure::Silent,
                 AdmissionDecision::Free { .. } if *node != self.own.node => Tenure::Vacant,
                 AdmissionDecision::Wait { retry_after, .. } | AdmissionDecision::NotReady { retry_after }
                     if !leadership.hears(node) =>
@@ -92,18 +95,53 @@ impl Shared {
         Some((holders, next_expiry))
     }
 
+    /// Whether a member without a lease has been silent for so long that its node id may be given away.
+    pub(super) fn is_gone(&self, node: &NodeId, member: &Member, grace: Duration) -> bool {
+        let silence = lock(&self.own.slowness.silences).of(node).unwrap_or_default();
+        let is_over =
+            member.standing == Standing::Left || silence >= grace || made(Mistake::DownCountsAsGone);
+        is_over && !self.is_arriving(node, member)
+    }
+
+    /// A displaced process takes only an id that was vacant before its displacement, or for the longest grace period.
+    /// One mistake therefore cannot start a chain.
+    fn grace_for(&self, join: &Join) -> Duration {
+        let displaced_at = lock(&self.joining.displaced).get(&join.addr).copied();
+        let own = displaced_at.map_or(Duration::ZERO, |at| self.own.now().since(at));
+        self.own.grace_period().max(own.min(MAX_GRACE))
+    }
+
+    /// Records that a process asks for an automatic id that another disk has taken from its own.
+    pub(super) fn note_if_displaced(&self, join: &Join) {
+        let is_former = |s: &State| {
+            let (cluster, _) = s.cluster.as_ref()?;
+            join.disk.as_ref().filter(|disk| disk.cluster_id == *cluster && is_automatic(&join.node))?;
+            s.members.get(&join.node).map(|m| (m.incarnation, Duration::from_millis(m.silent_ms)))
+        };
+        let (now, successor) = (self.own.now(), self.own.state(is_former).flatten());
+        let Some((successor, silence)) = successor else { return };
+        let Some(age) = self.downtime.age(successor.0, now).filter(|age| *age < MAX_GRACE) else { return };
+        let mut displaced = lock(&self.joining.displaced);
+        displaced.retain(|_, at| now.since(*at) < MAX_GRACE + MAX_NAME_WAIT);
+        if !displaced.contains_key(&join.addr) && displaced.len() < MAX_MEMBERS {
+            displaced.insert(join.addr, now - age);
+            lock(&self.own.slowness.silences).note_return(silence + age, now);
+        }
+    }
+
     /// Records that a member's own disk waits for the lease of its previous process to expire.
     pub(super) fn note_restart(&self, join: &Join) {
         let (mut restarts, now) = (lock(&self.joining.restarts), self.own.now());
         restarts.retain(|_, (until, _)| now < *until);
-        restarts.insert(join.node.clone(), (now + self.own.timing.lease * 2, join.nonce));
+        restarts.insert(join.node.clone(), (now + self.own.lease() * 2, join.nonce));
     }
 
     /// Whether a member has just been given its name, and has not shown yet that it works. Before its first heartbeat
     /// it must start a peer, write to its disk and receive the log, which can take longer than a lease.
-    pub(super) fn is_arriving(&self, node: &NodeId, member: &Member) -> bool {
-        let is_recent =
-            |age: Option<Duration>| age.is_some_and(|age| age < self.own.timing.lease * ARRIVAL_LEASES);
+    fn is_arriving(&self, node: &NodeId, member: &Member) -> bool {
+        let is_recent = |age: Option<Duration>| {
+            age.is_some_and(|age| age < self.own.commit_timeout() * 2 * ARRIVAL_LEASES)
+        };
         if member.is_unclaimed_seat() {
             return is_recent(self.downtime.away_for(node, self.own.now()));
         }
@@ -127,6 +165,6 @@ impl Shared {
 
     /// Whether a member has left so recently that it may not have asked for permission to stop yet.
     fn may_not_have_asked(&self, node: &NodeId) -> bool {
-        self.downtime.away_for(node, self.own.now()).is_some_and(|time| time < self.own.timing.lease)
+        self.downtime.away_for(node, self.own.now()).is_some_and(|time| time < self.own.lease())
     }
 }

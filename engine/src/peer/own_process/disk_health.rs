@@ -30,6 +30,7 @@ pub(crate) struct DiskWatch {
     pub(crate) silent: Duration,
     /// After it hung: for how long it has to answer before it counts as well, or dying disks would come and go.
     probation: Duration,
+    sync_time: Option<Duration>,
 }
 
 impl DiskWatch {
@@ -46,8 +47,16 @@ impl DiskWatch {
         if self.silent >= patience + much {
             self.probation = HUNG_DISK;
         }
+        let is_used = condition.is_awaited || condition.done != self.last.done;
+        // The wait may have begun just before the first look at it.
+        self.sync_time = is_used.then(|| self.silent.saturating_sub(between + much));
         self.last = condition;
         !self.probation.is_zero()
+    }
+
+    /// For how long the current sync has lasted at least, beyond what its size explains. None if the disk is idle.
+    pub(crate) fn sync_time(&self) -> Option<Duration> {
+        self.sync_time
     }
 }
 

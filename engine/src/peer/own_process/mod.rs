@@ -11,6 +11,7 @@ pub(crate) mod event_history;
 pub(crate) mod own_time;
 pub(crate) mod problems;
 pub(crate) mod shared_blockers;
+pub(crate) mod slowness;
 pub(crate) mod timing;
 pub(crate) mod waits;
 
@@ -33,6 +34,7 @@ use crate::peer::own_process::event_history::EventHistory;
 use crate::peer::own_process::own_time::OwnTime;
 use crate::peer::own_process::problems::Problems;
 use crate::peer::own_process::shared_blockers::SharedBlockers;
+use crate::peer::own_process::slowness::Slowness;
 use crate::peer::own_process::timing::Timing;
 use crate::peer::own_process::waits::WaitRegistry;
 use crate::protocol::actor_watch::ObservedActor;
@@ -91,6 +93,7 @@ pub(crate) struct OwnProcess {
     pub(crate) time: OwnTime,
     pub(crate) stop: watch::WatchSender<bool>,
     pub(crate) problems: Problems,
+    pub(crate) slowness: Slowness,
     pub(crate) waits: Arc<WaitRegistry>,
     pub(crate) shared_blockers: Mutex<SharedBlockers>,
 }
@@ -101,6 +104,7 @@ impl OwnProcess {
         Self {
             node,
             shared_blockers: Mutex::new(SharedBlockers::new(timing.heartbeat)),
+            slowness: Slowness::new(timing.heartbeat),
             timing,
             waits: WaitRegistry::new(clock.clone()),
             clock,

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::id::NodeId;
+use crate::protocol::delays::SlowMember;
 use crate::util::collections::{CollectMap, VecMap};
 use crate::util::lock::lock;
 
@@ -103,13 +104,14 @@ pub(crate) fn unreached(addr: SocketAddr) -> String {
     )
 }
 
-/// The problem of a process that was marked down this many times within [`LAPSE_WINDOW`], if that is one.
-pub(crate) fn unstable(lapses: usize) -> Option<String> {
-    (lapses >= UNSTABLE_LAPSES).then(|| {
-        format!(
-            "lost its lease {lapses} times in the last {} s: the machine or the network is overloaded, or round \
-             trips are too long for the `timing` setting",
-            LAPSE_WINDOW.as_secs()
-        )
-    })
+/// The problem of a process that was marked down this many times within [`LAPSE_WINDOW`], or that is an outlier.
+pub(crate) fn slowness(lapses: usize, slow: Option<&SlowMember>, heartbeat: Duration) -> Option<String> {
+    let why = slow.map(|member| member.delays.describe(heartbeat));
+    if lapses >= UNSTABLE_LAPSES {
+        let why = why.map_or_else(String::new, |why| format!(": {why}"));
+        return Some(format!("lost its lease {lapses} times in the last {} s{why}", LAPSE_WINDOW.as_secs()));
+    }
+    slow.filter(|member| member.is_outlier)
+        .and(why)
+        .map(|why| format!("is much slower than the others: {why}"))
 }

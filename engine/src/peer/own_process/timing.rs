@@ -5,11 +5,12 @@ use std::time::Duration;
 /// The heartbeat interval, lease duration and timeouts of a cluster.
 ///
 /// All peers of a cluster must use the same values. The peer that bootstraps the cluster sets the lease duration, which
-/// cannot be changed later.
+/// cannot be changed later. On slow machines, the cluster temporarily multiplies the election timeouts by up to 16, and
+/// the lease duration by up to 8.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
-    /// The interval between heartbeats. The round-trip time between any two peers must not exceed half of it. The
-    /// default is 100 ms.
+    /// The interval between heartbeats. The round-trip time between any two peers should not exceed half of it.
+    /// The default is 100 ms.
     pub heartbeat: Duration,
     /// The minimum time that a peer waits for a silent leader before it starts an election. It must be at least twice
     /// `heartbeat`. The default is 300 ms.

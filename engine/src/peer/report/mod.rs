@@ -11,17 +11,19 @@ use crate::id::{ActorId, NodeId};
 use crate::identity;
 use crate::limits::{MAX_LINES_PER_LOOK, REPORT_KEPT, REPORT_SHARE};
 use crate::peer::Peer;
-use crate::peer::own_process::problems::{LAPSE_WINDOW, unreached, unstable};
+use crate::peer::own_process::problems::{LAPSE_WINDOW, slowness, unreached};
 use crate::peer::report::name_pattern::NamePattern;
 use crate::peer::report::upgrade::{software_report, upgrade_report};
 use crate::peer::shared::Shared;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::death_cost::{DirectorySurvey, WhatIf};
+use crate::protocol::delays::unusable_round_trip;
 use crate::protocol::quorum_probe::Voters;
 use crate::protocol::state::{Standing, State};
 use crate::raft::View;
 use crate::report::{
     ActorReport, ActorState, DeathCost, MemberReport, MemberState, PastEvent, ProcessCounts, Report,
+    SlownessReport,
 };
 use crate::util::collections::CollectMap;
 use crate::util::lock::lock;
@@ -189,9 +191,13 @@ impl Shared {
             self.own.problems.of_members(),
             self.own.history.lapses(now, LAPSE_WINDOW, self.own.incarnation()),
         );
+        let slow = self.own.slowness.slow_members();
+        let slow = |node: &NodeId| slow.iter().find(|member| member.node == *node);
+        let too_far = millis(unusable_round_trip(self.own.lease()));
+        let is_refused = |node: &NodeId| slow(node).is_some_and(|member| member.delays.leader_ms >= too_far);
         let problem = |node: &NodeId, process| {
             let lapses = lapses.iter().filter(|lapsed| **lapsed == process).count();
-            problems.get(node).cloned().or_else(|| unstable(lapses))
+            problems.get(node).cloned().or_else(|| slowness(lapses, slow(node), self.own.timing.heartbeat))
         };
         applied.read_at(|s, index, _| {
             report.applied = index;
@@ -222,9 +228,11 @@ impl Shared {
                     disk_is_full: full_disks.contains(node),
                     certificate_left_s: self.certificate_end(node).map(|end| end.saturating_sub(today)),
                     cannot_reach: self.rpc.blocked_links.of(node),
-                    problem: problem(node, m.incarnation).filter(|_| m.standing == Standing::Up),
+                    problem: problem(node, m.incarnation)
+                        .filter(|_| m.standing == Standing::Up || is_refused(node)),
                     software: Some(software_report(m)),
                     incarnation: Some(m.incarnation),
+                    slowness: slow(node).map(|it| SlownessReport::of(it, self.own.timing.heartbeat)),
                 };
                 (node.clone(), member)
             };

@@ -122,7 +122,12 @@ impl RpcClient {
             let suspects = if gate.is_open() { self.suspects() } else { vec![] };
             // The request has no effect. It dials again, and finds out whether a third peer can relay.
             let probe = || Request::Probe(Probe { term: 0, n: 0, leader: RaftId(0) });
-            join_all(suspects.iter().map(|dest| self.ask_around(dest, probe(), timing.heartbeat * 4))).await;
+            join_all(
+                suspects
+                    .iter()
+                    .map(|dest| self.ask_around(dest, probe(), self.own.answer_timeout() + timing.heartbeat)),
+            )
+            .await;
             self.note_failing(&suspects);
             round = round.wrapping_add(1);
             join_all(suspects.iter().map(|dest| self.update_detour(dest, round))).await;

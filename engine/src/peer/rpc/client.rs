@@ -1,8 +1,9 @@
 //! How this peer reaches others: by node, by disk, and around a cut link.
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, Fuse, FusedFuture, FutureExt, pending};
 use serde_bytes::ByteBuf;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -10,7 +11,7 @@ use tokio::time::Instant;
 use crate::clock::moment;
 use crate::error::{CallError, unavailable};
 use crate::id::{NodeId, RaftId};
-use crate::limits::{DEFAULT_MAX_VOTERS, MAX_DEADLINE};
+use crate::limits::{APPEND_REPLY_PATIENCE, DEFAULT_MAX_VOTERS, MAX_DEADLINE};
 use crate::peer::own_process::OwnProcess;
 use crate::peer::rpc::address_hints::AddressHints;
 use crate::peer::rpc::blocked_links::BlockedLinks;
@@ -18,7 +19,7 @@ use crate::peer::rpc::forward::{Detour, is_forwardable};
 use crate::peer::rpc::relay::Relays;
 use crate::protocol::level::Level;
 use crate::protocol::state::{Standing, State};
-use crate::raft::{FrameSink, FrameSource, LinkError, RaftLink};
+use crate::raft::{FrameSink, FrameSource, LinkError, RaftLink, SLOWEST_REPLY};
 use crate::transport::{
     Dest, FramedRecv, FramedSend, FramedStream, Lane, Refusal, RequestError, RequestGuard, Transport,
     Waiting, Way,
@@ -143,41 +144,70 @@ impl RpcClient {
         decode(&reply).map_err(|e| RequestError::Unknown(e.to_string()))
     }
 
-    /// Like [`RpcClient::ask`], and around a cut link through any third peer.
+    /// Like [`RpcClient::ask`]. If the link seems to be cut, the request also goes through a third peer, and the first
+    /// answer counts. It may therefore be handled twice.
     pub(crate) async fn ask_around(
         &self,
         to: &Dest,
         request: Request,
         deadline: Duration,
     ) -> Result<Answer, RequestError> {
-        let Some(node) = to.node_id.clone() else {
-            return self.ask(to, &request, Lane::Control, deadline).await;
+        let mut direct = pin!(self.ask(to, &request, Lane::Control, deadline).fuse());
+        let Some(node) = &to.node_id else { return direct.await };
+        let is_cut = async {
+            if !self.relays.has(node) {
+                self.started()?.until_unacknowledged(to, self.own.answer_timeout() * 2 / 3).await;
+            }
+            Ok::<_, RequestError>(())
         };
-        let known = self.relays.goes_around(&node, self.own.now(), self.own.timing.lease);
-        if known && let Some(answer) = self.ask_relay(&node, &request, deadline).await {
-            return answer;
+        let mut is_cut = pin!(is_cut.fuse());
+        let mut relayed = pin!(self.ask_relay(node, &request, deadline).fuse());
+        let (began, mut failure, mut unclear) = (self.own.now(), None, None);
+        loop {
+            let is_relaying = is_cut.is_terminated() || failure.is_some();
+            tokio::select! {
+                biased;
+                answer = &mut direct, if !direct.is_terminated() => match answer {
+                    // The request has arrived, and the answer is only late.
+                    late @ Err(RequestError::Deadline { sent: true }) if !is_relaying => return late,
+                    Err(e) if !matches!(e, RequestError::Refused(_)) => failure = Some(e),
+                    answer => {
+                        self.relays.works(node);
+                        return answer;
+                    }
+                },
+                _ = &mut is_cut, if !is_relaying => {}
+                answer = &mut relayed, if is_relaying && !relayed.is_terminated() => match answer {
+                    // It may have got through, or the relay could not tell.
+                    None | Some(Err(_) | Ok(Answer::Unknown)) => unclear = answer,
+                    Some(answer) => {
+                        let why = failure.map_or_else(|| "it does not answer".to_owned(), |e| e.to_string());
+                        self.relays.note(node, self.own.now(), why);
+                        return answer;
+                    }
+                },
+            }
+            if relayed.is_terminated()
+                && let Some(failure) = failure.take()
+            {
+                self.relays.end_if_unused(node, began);
+                return unclear.unwrap_or(Err(failure));
+            }
         }
-        let direct = match self.ask(to, &request, Lane::Control, deadline).await {
-            Err(e) if !matches!(e, RequestError::Refused(_)) => e,
-            answer => {
-                self.relays.works(&node, self.own.now());
-                return answer;
-            }
-        };
-        match if known { None } else { self.ask_relay(&node, &request, deadline).await } {
-            // It may have got through, or the relay could not tell.
-            Some(unclear @ (Err(_) | Ok(Answer::Unknown))) => {
-                self.relays.end(&node);
-                unclear
-            }
-            Some(answer) => {
-                self.relays.note(&node, self.own.now(), &direct);
-                answer
-            }
-            None => {
-                self.relays.end(&node);
-                Err(direct)
-            }
+    }
+
+    /// Like [`RpcClient::ask`], for an answer that may wait for slow disks. It fails after `silence` without a packet.
+    pub(crate) async fn ask_patiently(
+        &self,
+        to: &Dest,
+        request: &Request,
+        silence: Duration,
+    ) -> Result<Answer, RequestError> {
+        let transport = self.started()?;
+        tokio::select! {
+            biased;
+            answer = self.ask(to, request, Lane::Control, SLOWEST_REPLY * 2) => answer,
+            () = transport.until_silent(to, silence) => Err(RequestError::Deadline { sent: true }),
         }
     }
 
@@ -418,7 +448,12 @@ impl RaftLink for RaftRpc {
             let lane = if urgent { Lane::Control } else { Lane::Heavy };
             let stream = rpc.open_beside(lane, to, &header, deadline).await.map_err(unreachable)?;
             // Consensus knows how long a reply may take, which depends on what it has sent.
-            Ok(halves(stream.with_idle_deadline(MAX_DEADLINE)))
+            let limit = APPEND_REPLY_PATIENCE.max(rpc.own.lease());
+            let silent = if urgent { stream.until_silent(limit).boxed() } else { pending().boxed() };
+            let (send, recv) = stream.with_idle_deadline(MAX_DEADLINE).split();
+            let halves: (Box<dyn FrameSink>, Box<dyn FrameSource>) =
+                (Box::new(RaftFrameSink(send)), Box::new(RaftFrameSource { recv, silent: silent.fuse() }));
+            Ok(halves)
         }
         .boxed()
     }
@@ -427,11 +462,15 @@ impl RaftLink for RaftRpc {
 /// A transport stream as consensus wants it.
 pub(crate) fn halves(stream: FramedStream) -> (Box<dyn FrameSink>, Box<dyn FrameSource>) {
     let (send, recv) = stream.split();
-    (Box::new(RaftFrameSink(send)), Box::new(RaftFrameSource(recv)))
+    (Box::new(RaftFrameSink(send)), Box::new(RaftFrameSource { recv, silent: Fuse::terminated() }))
 }
 
 struct RaftFrameSink(FramedSend);
-struct RaftFrameSource(FramedRecv);
+struct RaftFrameSource {
+    recv: FramedRecv,
+    /// Completes when the other end seems to be dead, unlike one that waits for its disk.
+    silent: Fuse<BoxFuture<'static, ()>>,
+}
 
 fn broken(e: impl std::fmt::Display) -> LinkError {
     LinkError::Broken(e.to_string())
@@ -453,6 +492,13 @@ impl FrameSink for RaftFrameSink {
 
 impl FrameSource for RaftFrameSource {
     fn recv(&mut self) -> BoxFuture<'_, Result<Option<Vec<u8>>, LinkError>> {
-        async move { self.0.recv().await.map(|frame| frame.map(Vec::from)).map_err(broken) }.boxed()
+        async move {
+            tokio::select! {
+                biased;
+                frame = self.recv.recv() => frame.map(|frame| frame.map(Vec::from)).map_err(broken),
+                () = &mut self.silent => Err(unreachable("the connection is silent")),
+            }
+        }
+        .boxed()
     }
 }

@@ -102,7 +102,7 @@ impl RpcClient {
     /// Returns the route if it works. A relay with an earlier release refuses the request, which has no effect.
     async fn probe_detour(&self, detour: Detour) -> Option<Detour> {
         let request = (Lane::Control, encode(&Request::ClientPort), None);
-        let answer = detour.queue(self.transport()?, request, moment(self.own.timing.lease * 2));
+        let answer = detour.queue(self.transport()?, request, moment(self.own.lease() * 2));
         answer.in_time().await.ok().map(|_| detour)
     }
 

@@ -112,7 +112,7 @@ impl RpcClient {
             return ProposeOutcome::NotDone("no leader is known".into());
         };
         // A leader that hangs must not eat the whole deadline.
-        let left = end.saturating_duration_since(Instant::now()).min(self.own.timing.lease * 2);
+        let left = end.saturating_duration_since(Instant::now()).min(self.own.commit_timeout() * 4);
         match self.ask_disk(leader, Request::Propose(command.clone()), left).await {
             Ok(Answer::Proposed(response)) => ProposeOutcome::Done(response),
             Ok(Answer::NotLeader) => ProposeOutcome::NotDone("the leader has changed".into()),

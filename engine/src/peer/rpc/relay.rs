@@ -5,7 +5,6 @@
 
 use std::fmt::Display;
 use std::sync::Mutex;
-use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::clock::Mono;
@@ -16,65 +15,36 @@ use crate::util::lock::lock;
 
 #[derive(Debug, Default)]
 pub(crate) struct Relays {
-    /// When the direct way was last tried.
-    tried: Mutex<VecMap<NodeId, Mono>>,
-    /// When the direct way last worked.
-    worked: Mutex<VecMap<NodeId, Mono>>,
+    /// When a request last went around.
+    used: Mutex<VecMap<NodeId, Mono>>,
     found: Notify,
 }
 
 impl Relays {
     /// The direct way to a peer fails, and the way around works.
     pub(crate) fn note(&self, node: &NodeId, now: Mono, why: impl Display) {
-        let mut tried = lock(&self.tried);
-        if tried.contains_key(node) || tried.len() >= MAX_MEMBERS {
-            return;
-        }
-        crate::info!(%node, %why, "relaying through other peers for now");
-        tried.insert(node.clone(), now);
-        self.found.notify_waiters();
-    }
-
-    /// A peer reaches this one through others. Then this one should not wait for the direct way
-    /// either, unless it has just worked: else two peers could keep each other on a detour for ever.
-    pub(crate) fn heard_around(&self, node: &NodeId, now: Mono, just: Duration) {
-        let worked = lock(&self.worked).get(node).copied();
-        if worked.is_none_or(|worked| now.since(worked) >= just) {
-            self.note(node, now, "the peer is relaying its messages through other peers");
+        let mut used = lock(&self.used);
+        if let Some(at) = used.get_mut(node) {
+            *at = now;
+        } else if used.len() < MAX_MEMBERS {
+            crate::info!(%node, %why, "relaying through other peers for now");
+            used.insert(node.clone(), now);
+            self.found.notify_waiters();
         }
     }
 
     /// The direct way works.
-    pub(crate) fn works(&self, node: &NodeId, now: Mono) {
-        let mut worked = lock(&self.worked);
-        if let Some(worked) = worked.get_mut(node) {
-            *worked = now;
-        } else if worked.len() < MAX_MEMBERS {
-            worked.insert(node.clone(), now);
-        }
-        drop(worked);
-        self.end(node);
+    pub(crate) fn works(&self, node: &NodeId) {
+        lock(&self.used).remove(node);
     }
 
-    /// The direct way works again, or no way does.
-    pub(crate) fn end(&self, node: &NodeId) {
-        lock(&self.tried).remove(node);
+    /// No way has worked for a request that began at this time. A later one may have found a way.
+    pub(crate) fn end_if_unused(&self, node: &NodeId, since: Mono) {
+        lock(&self.used).retain(|other, at| other != node || *at > since);
     }
 
     pub(crate) fn has(&self, node: &NodeId) -> bool {
-        lock(&self.tried).contains_key(node)
-    }
-
-    /// Whether a request should go around first. One in every `pause` is to try the direct way instead.
-    pub(crate) fn goes_around(&self, node: &NodeId, now: Mono, pause: Duration) -> bool {
-        match lock(&self.tried).get_mut(node) {
-            Some(tried) if now.since(*tried) < pause => true,
-            Some(tried) => {
-                *tried = now;
-                false
-            }
-            None => false,
-        }
+        lock(&self.used).contains_key(node)
     }
 
     /// Completes once a peer is reached around a cut link.
@@ -96,32 +66,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_detour_is_used_until_the_direct_way_works_which_is_tried_now_and_then() {
+    fn a_detour_outlasts_the_failure_of_an_older_request() {
         let (relays, node) = (Relays::default(), NodeId::new("a").unwrap());
-        let (start, pause) = (Mono(0), Duration::from_secs(1));
-        assert!(!relays.goes_around(&node, start, pause));
-        relays.note(&node, start, "test");
-        assert!(relays.goes_around(&node, start, pause));
-        let later = start + pause;
-        assert!(!relays.goes_around(&node, later, pause), "time to try the direct way");
-        assert!(relays.goes_around(&node, later, pause), "others need not wait for that");
-        relays.note(&node, later + pause, "test");
-        assert!(!relays.goes_around(&node, later + pause, pause), "a note does not put the trial off");
-        relays.end(&node);
-        assert!(!relays.has(&node));
-    }
-
-    #[test]
-    fn who_is_heard_around_is_reached_around_unless_the_direct_way_has_just_worked() {
-        let (relays, node) = (Relays::default(), NodeId::new("a").unwrap());
-        let (start, just) = (Mono(0), Duration::from_millis(300));
-        relays.heard_around(&node, start, just);
-        assert!(relays.has(&node), "nothing is known of the direct way");
-        relays.works(&node, start);
-        assert!(!relays.has(&node));
-        relays.heard_around(&node, start + just / 2, just);
-        assert!(!relays.has(&node), "the other has yet to try the direct way again");
-        relays.heard_around(&node, start + just, just);
+        relays.note(&node, Mono(5), "test");
+        relays.end_if_unused(&node, Mono(4));
         assert!(relays.has(&node));
+        relays.end_if_unused(&node, Mono(5));
+        assert!(!relays.has(&node));
     }
 }

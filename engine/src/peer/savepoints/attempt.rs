@@ -57,7 +57,7 @@ pub(super) struct UploaderPoll<'a> {
 
 impl UploaderPoll<'_> {
     pub(super) async fn ask(&self, request: Request) -> Option<Answer> {
-        self.shared.rpc.ask_disk(self.member?.1.raft_id, request, self.shared.own.timing.lease).await.ok()
+        self.shared.rpc.ask_disk(self.member?.1.raft_id, request, self.shared.own.lease()).await.ok()
     }
 
     pub(super) fn note_progress(&mut self) {

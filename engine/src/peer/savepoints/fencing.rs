@@ -231,15 +231,16 @@ let own = describe_recovery(&savepoints.settings);
         self.fail("the cluster is being restored from a savepoint: start this process again to join the new cluster");
     }
 
-    /// Tells waiting machines that the newest generation has a leader or a founder, and where it is.
+    /// Tells waiting machines that the newest generation has a leader, a founder or a majority that can elect a
+    /// leader, and where to ask.
     pub(super) async fn give_signs_of_life(self: Arc<Self>, savepoints: Arc<PeerSavepoints>) {
         for count in 0u64.. {
             let began = self.own.now();
             let newest = savepoints
                 .generations
                 .known(|all| Some((all.count(), all.newest_cluster()?, all.newest()?.base)));
-            if let Some((number, ..)) =
-                newest.filter(|(_, cluster, base)| self.speaks_for(&savepoints, *cluster, *base))
+            if let Some((number, cluster, base)) = newest
+                && self.speaks_for(&savepoints, cluster, base).await
             {
                 let value = (self.nonce as u64).wrapping_add(count);
                 let sign = SignOfLife { addr: self.own_addr(), value, owner: self.location_owner() };
@@ -258,14 +259,23 @@ let own = describe_recovery(&savepoints.settings);
         }
     }
 
-    fn speaks_for(&self, savepoints: &PeerSavepoints, cluster: ClusterId, base: u64) -> bool {
+    async fn speaks_for(&self, savepoints: &PeerSavepoints, cluster: ClusterId, base: u64) -> bool {
         let disk = lock(&self.own_disk).claim().filter(|disk| disk.cluster_id == cluster).cloned();
         let Some(disk) = disk else { return lock(&savepoints.claim).cluster == Some(cluster) };
         // A founder that died before its first snapshot was durable never votes, so its generation never starts.
         let votes = lock(&self.own_disk).id().is_some();
         let is_founding = votes && disk.raft_id.0 == base && disk.incarnation.0 <= base;
-        let leads = self.own.consensus().is_some_and(|consensus| consensus.leads());
-        is_founding || (leads && self.leader.leadership.is_followed_now())
+        let Some(consensus) = self.own.consensus().filter(|_| !is_founding) else { return is_founding };
+        match consensus.leads() {
+            true if self.leader.leadership.is_followed_now() => true,
+            // Its lease shows that there is a leader to speak.
+            false if self.gate.is_open() => false,
+            _ => {
+                savepoints.recover_after.is_some()
+                    && !made(Mistake::SlowClusterClaimed)
+                    && self.does_majority_answer(&consensus).await
+            }
+        }
     }
 }
 

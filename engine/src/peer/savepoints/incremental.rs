@@ -89,8 +89,8 @@ impl Shared {
                 uploads.push(collect(*peer, Some(UploadOrder { number, positions, is_shared, owner, base })));
                 false
             });
-            let Ok(next) = timeout(self.own.timing.lease, uploads.next()).await else {
-                for (peer, took) in plan.offer_overdue(self.own.now(), self.own.timing.lease) {
+            let Ok(next) = timeout(self.own.lease(), uploads.next()).await else {
+                for (peer, took) in plan.offer_overdue(self.own.now(), self.own.lease()) {
                     let why =
                         self.poll_uploader(cut, peer).describe(&format!("not finished after {took:.0?}"));
                     crate::warn!(why, "an upload for a savepoint is slow; other holders may take it over");

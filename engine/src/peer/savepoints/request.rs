@@ -76,7 +76,7 @@ impl Peer {
         let unset = || unavailable("this peer has no savepoint location: set `savepoints` on all peers");
         let savepoints = shared.savepoints.as_ref().ok_or_else(unset)?;
         shared.reads.catch_up(end).await.map_err(undecided_read)?;
-        let (index, lease) = (shared.applied_index() + 1, shared.own.timing.lease);
+        let (index, lease) = (shared.applied_index() + 1, shared.own.lease());
         let (mut download, mut retries) = (DownloadWatch::default(), 0);
         let wait = shared.own.waits.track();
         loop {
@@ -155,7 +155,7 @@ impl Shared {
                     }
                     Some((leader, _)) => {
                         let request = Request::Savepoint { index, is_for_departure };
-                        drop(self.rpc.ask_disk(leader, request, heartbeat * 2).await);
+                        drop(self.rpc.ask_disk(leader, request, self.own.answer_timeout()).await);
                     }
                     None => {}
                 }
@@ -236,7 +236,7 @@ impl Shared {
                     retried.is_none() && !shows_failure && self.gate.is_open() && Instant::now() >= slow_at;
                 slow_wait.set(is_slow.then(slow_upload_wait));
                 retry_wait.set(retried.map(|error| result_wait(&savepoints.describe(error))));
-                match timeout(self.own.timing.lease, &mut attempt).await {
+                match timeout(self.own.lease(), &mut attempt).await {
                     Ok(Ok(_)) => return Ok(()),
                     Ok(Err(NoSavepoint::Impossible(why))) => return Err(why),
                     Ok(Err(NoSavepoint::AttemptFailed(why))) => break why,

@@ -151,7 +151,7 @@ impl Shared {
     /// Unpins the copies of savepoints whose leader is gone.
     pub(super) async fn expire_cuts(self: Arc<Self>, savepoints: Arc<PeerSavepoints>) {
         let mut first_seen: Option<(u64, Mono)> = None;
-        while self.own.pause(self.own.timing.lease * 2).await {
+        while self.own.pause(self.own.lease() * 2).await {
             let Some(applied) = self.own.applied() else { continue };
             let (Some(index), now) = (applied.savepoint_cut().map(|cut| cut.index), self.own.now()) else {
                 continue;
@@ -164,7 +164,7 @@ impl Shared {
                 .map(|upload| upload.asked_at);
             let is_continued =
                 |s: &State| s.continues_savepoints() && s.savepoint_obstacle(&savepoints.settings).is_none();
-            if now.since(asked_at.unwrap_or(seen_at)) >= self.own.timing.lease * ABANDONED_LEASES
+            if now.since(asked_at.unwrap_or(seen_at)) >= self.own.lease() * ABANDONED_LEASES
                 && !applied.read(is_continued)
             {
                 applied.release_savepoint_cut(index);
@@ -176,7 +176,7 @@ impl Shared {
     pub(crate) async fn until_share_is_collected(&self) {
         let Some(savepoints) = &self.savepoints else { return };
         let is_awaited = |upload: &PartUpload| {
-            !upload.is_collected && self.own.now().since(upload.asked_at) < self.own.timing.lease * 2
+            !upload.is_collected && self.own.now().since(upload.asked_at) < self.own.lease() * 2
         };
         while lock(&savepoints.upload).as_ref().is_some_and(is_awaited) {
             tokio::time::sleep(self.own.timing.heartbeat).await;

@@ -49,7 +49,7 @@ async fn a_leader_sends_no_commit_index_from_a_later_term() {
         for term in [TERM - 1, TERM, TERM + 2] {
             let stub = StubLink { is_relayed, ..StubLink::default() };
             let link = Arc::new(stub.clone());
-            let mut networks = Networks { link, pace: SnapshotPace::default() };
+            let mut networks = Networks { link, pace: SnapshotPace::default(), timer: None };
             let mut network = match is_heartbeat {
                 true => networks.new_heartbeat_client(2, &EmptyNode::new()).await,
                 false => networks.new_client(2, &EmptyNode::new()).await,

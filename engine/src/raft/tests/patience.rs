@@ -41,7 +41,7 @@ async fn the_longer_a_snapshot_is_the_longer_its_receiver_may_install_it() {
         let installed = encode(&SnapshotResponse::<TypeConfig>::new(vote())).unwrap();
         let reply = Some((installed, Duration::from_secs(seconds)));
         let link = Arc::new(StubLink { reply, ..StubLink::default() });
-        let mut networks = Networks { link, pace: SnapshotPace::default() };
+        let mut networks = Networks { link, pace: SnapshotPace::default(), timer: None };
         let mut network = networks.new_client(2, &EmptyNode::new()).await;
         let snapshot =
             RaftSnapshot { meta: SnapshotMeta::default(), snapshot: vec![0; megabytes << 20].into() };

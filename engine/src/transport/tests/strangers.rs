@@ -116,6 +116,27 @@ async fn is_turned_away(target: &Target, tls: rustls::ClientConfig) {
     target.lives_on().await;
 }
 
+/// A client addresses its later packets to an id that the server has chosen, but keeps the keys of its first one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_packet_of_an_abandoned_handshake_is_not_reported_as_a_stranger() {
+    let (target, socket) = (Target::new(), tokio::net::UdpSocket::bind(loopback()).await.unwrap());
+    let crypto = QuicClientConfig::try_from(tls::client_tls(&target.mallory()).unwrap()).unwrap();
+    let (client, config) =
+        (Endpoint::client(loopback()).unwrap(), quinn::ClientConfig::new(Arc::new(crypto)));
+    let _connecting = client.connect_with(config, socket.local_addr().unwrap(), PEER_DNS_NAME).unwrap();
+    let mut packet = vec![0; 2048];
+    let length = socket.recv(&mut packet).await.unwrap();
+    // The first byte of the destination's connection id.
+    packet[6] ^= 1;
+    // Other keys give the header's reserved bits random values, and a packet with wrong ones is dropped earlier.
+    for last in 0..64 {
+        packet[7] = last;
+        socket.send_to(&packet[..length], target.peer.addr()).await.unwrap();
+    }
+    target.lives_on().await;
+    assert_eq!(target.peer.transport.counters().strangers, 0);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_without_a_certificate_is_turned_away() {
     let target = Target::new();

@@ -52,13 +52,14 @@ pub const OWNED_VARIABLES: [&str; 15] = [
 ];
 
 /// The settings that are passed from the launcher's environment and settings file to the processes.
-pub const FORWARDED_VARIABLES: [&str; 15] = [
+pub const FORWARDED_VARIABLES: [&str; 16] = [
     "STANDIN_TIMING",
     "STANDIN_COPIES",
     "STANDIN_VALUE_COPIES",
     "STANDIN_FAILOVER_AFTER",
     "STANDIN_LEAVE_WITHIN",
     "STANDIN_KEEP_VOTE",
+    "STANDIN_NICE_TASKS",
     "STANDIN_STABLE",
     "STANDIN_ZONE",
     "STANDIN_RESOURCES",

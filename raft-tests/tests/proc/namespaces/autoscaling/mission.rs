@@ -23,14 +23,23 @@ pub const END_US: &str = "MISSION_END_US";
 const SAVEPOINTS: &str = "savepoints";
 const MACHINES: usize = 11;
 const TASKS_PER_ROUND: u64 = 22;
+const SLOTS: usize = 3;
 const STEPS: u64 = 180;
 const PROGRESS_BYTES: usize = 16 << 10;
 const VALUE_BYTES: usize = 2 << 20;
 const MEAN_LIFE_S: u64 = 600;
 const LATEST_REPLACEMENT_S: u64 = 60;
+const WARM_UP_S: u64 = 15;
 const OUTAGE: Duration = Duration::from_secs(300);
 /// Enough for a round, the outage, a recovery, and the work since the last savepoint.
 const LONGEST_ROUND: Duration = Duration::from_secs(1200);
+
+/// Precedes the task and the number of a step that has been computed.
+const STEP: &str = "computed step ";
+/// The default of `savepoint-every`, and the time that a savepoint may take.
+const ROLLBACK_STEPS: u64 = 120 + 30;
+/// The steps that may be unsaved when a machine is lost, or when the network fails.
+const UNSAVED_STEPS: u64 = 5;
 
 type StoredSum = Stored<(u64, ByteBuf)>;
 
@@ -49,6 +58,7 @@ async fn long_task(job: Job, n: u64, task: Task<u64>) -> Result<StoredSum, TaskE
     for step in done..STEPS {
         sleep(TASK_TIME).await;
         sum += n * n;
+        println!("{STEP}{n} {step}");
         task.save(&(step + 1, sum, noise(sum, PROGRESS_BYTES)))?;
     }
     record(&job, &(n % REGISTERS).to_string(), Some(n)).await?;
@@ -69,7 +79,8 @@ pub async fn program(disk: &Path, end_us: u64) -> Result<(), JobError> {
         println!("{ROUND}{round}");
         let (in_task, tasks) = (job.clone(), (round + 1) * TASKS_PER_ROUND);
         let compute = move |n, task| long_task(in_task.clone(), n, task);
-        let values = job.run_async("compute", tasks - TASKS_PER_ROUND..tasks, compute).concurrency(3).await?;
+        let values =
+            job.run_async("compute", tasks - TASKS_PER_ROUND..tasks, compute).concurrency(SLOTS).await?;
         let total = total + job.run("read", values, read_sum).await?.iter().sum::<u64>();
         let is_last = job.once("is last", move || Ok(monotonic_us() >= end_us)).await?;
         Ok(if is_last { Break((tasks, total)) } else { Continue(total) })
@@ -111,6 +122,42 @@ fn assert_flat(samples: &[[u64; 3]]) {
     }
 }
 
+/// What the test has done to the machines.
+#[derive(Default)]
+struct Injected {
+    lost: u64,
+    /// How often a majority was missing or new, including the outage and the total loss.
+    lost_majorities: u64,
+    /// When the recently lost machines have been replaced and have their copies, in seconds.
+    replaced_at: Vec<u64>,
+}
+
+impl Injected {
+    fn lose(&mut self, now: u64, replaced_at: u64) {
+        self.replaced_at.retain(|at| *at > now);
+        self.replaced_at.push(replaced_at + WARM_UP_S);
+        self.lost += 1;
+        self.lost_majorities += u64::from(self.replaced_at.len() == MACHINES / 2 + 1);
+    }
+
+    /// A recovery restarts the survivors, and repeats the work since the last savepoint. Apart from that, a process
+    /// restarts only if a replacement took its node id while it was cut off.
+    fn assert_waste_is_bounded(&self, group: &ScalingGroup, failed: &[Process], tasks: u64) {
+        let count = |text: &str| -> u64 {
+            let all = group.processes.values().chain(failed);
+            all.map(|process| process.output().matches(text).count() as u64).sum()
+        };
+        let (recoveries, restarts) = (count("claimed the next generation"), failed.len() as u64);
+        let repeated = count(STEP).checked_sub(tasks * STEPS).expect("every step is computed");
+        println!("{recoveries} recoveries, {restarts} restarts, {repeated} repeated steps");
+        assert!((1..=self.lost_majorities).contains(&recoveries), "of {}", self.lost_majorities);
+        assert!(restarts <= (self.lost_majorities - 1) * MACHINES as u64 + 1);
+        // During the outage, tasks continue without saving, and a recovery discards that work too.
+        let rollbacks = self.lost_majorities * ROLLBACK_STEPS + STEPS.min(OUTAGE.as_secs());
+        assert!(repeated <= self.lost * SLOTS as u64 * UNSAVED_STEPS + rollbacks * TASKS_PER_ROUND);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-long"]
 async fn soak_needs_netns_the_mission_succeeds_without_an_operator() {
@@ -125,18 +172,21 @@ async fn soak_needs_netns_the_mission_succeeds_without_an_operator() {
     let mut group = ScalingGroup::launch_all(MACHINES, (END_US, end_us.to_string())).await;
     let mut random = Prng::new(number("STANDIN_SEED").unwrap_or(0));
     let (mut launches, mut samples, mut failed) = (vec![], vec![], vec![]);
-    let (mut round, mut round_began) = (0, begin);
+    let (mut round, mut round_began, mut injected) = (0, begin, Injected::default());
     for second in 1.. {
         tokio::time::sleep_until(begin + Duration::from_secs(second)).await;
         if second == outage.start || second == outage.end {
             group.switch.set_forwarding(second == outage.end);
+            injected.lost_majorities += u64::from(second == outage.start);
         }
         // The last replacement must arrive while the job still runs.
         let hosts = group.instances.keys().filter(|_| second + 2 * LATEST_REPLACEMENT_S < seconds);
         for host in Vec::from_iter(hosts.copied()) {
             if second == total_loss || random.below(MEAN_LIFE_S) == 0 {
                 group.destroy(host);
-                launches.push(Instant::now() + Duration::from_secs(random.below(LATEST_REPLACEMENT_S + 1)));
+                let delay = random.below(LATEST_REPLACEMENT_S + 1);
+                launches.push(Instant::now() + Duration::from_secs(delay));
+                injected.lose(second, second + delay);
             }
         }
         failed.extend(group.supervise(&mut launches).await);
@@ -160,7 +210,7 @@ async fn soak_needs_netns_the_mission_succeeds_without_an_operator() {
     }
     assert!(begin.elapsed().as_secs() >= seconds && group.instances.len() == MACHINES);
     group.check_result((round + 1) * TASKS_PER_ROUND, STEPS);
-    let lost = usize::from(group.launched) - MACHINES;
-    println!("{} rounds; {lost} machines lost, {} processes restarted", round + 1, failed.len());
+    println!("{} rounds; {} machines lost", round + 1, injected.lost);
+    injected.assert_waste_is_bounded(&group, &failed, (round + 1) * TASKS_PER_ROUND);
     assert_flat(&samples);
 }

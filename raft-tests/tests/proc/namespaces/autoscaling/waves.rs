@@ -112,6 +112,8 @@ impl SpotMarket {
         self.group.check_result(tasks, STEPS);
         let logs: String = self.group.processes.values().chain(&self.failed).map(Process::stderr).collect();
         assert_eq!(logs.matches(" bootstrapped a cluster").count(), 1);
+        // A slow process can lose its node id only if no member has returned from a pause for ten minutes.
+        assert!(self.failed.len() <= 1 + self.begin.elapsed().as_secs() as usize / 600, "too many restarts");
         println!(
             "{tasks} tasks in {:.0?}; {} machines lost, {} processes restarted; longest round {:.0?}",
             self.begin.elapsed(),

@@ -1,0 +1,79 @@
+//! The leader's duties about delays: it names the slow members, adapts the lease, and hands over if it is slow itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::clock::Mono;
+use crate::id::{NodeId, RaftId};
+use crate::limits::HUNG_COMMIT;
+use crate::peer::leader::Leader;
+use crate::protocol::delays::{DelayAssessment, SlowMember, healthier};
+use crate::protocol::level::Level;
+use crate::protocol::state::State;
+use crate::raft::{Consensus, View};
+use crate::util::lock::lock;
+
+#[derive(Default)]
+pub(super) struct DelayDuty {
+    next_transfer: Mono,
+}
+
+impl DelayDuty {
+    pub(super) fn due(&mut self, leader: &Arc<Leader>, consensus: &Consensus, view: &View) {
+        let (own, now) = (&leader.own, leader.own.now());
+        let (level, doublings, lease) = consensus.applied().read(|s| {
+            let lease = s.cluster.as_ref().map(|(_, settings)| Duration::from_millis(settings.lease_ms));
+            (s.extension.level, s.extension.lease_doublings, lease.unwrap_or(own.timing.lease))
+        });
+        let DelayAssessment { slow, lease_doublings } = {
+            let mut roster = lock(&leader.leadership.roster);
+            roster.hear(&own.node, own.slowness.own(), now);
+            roster.assess(&own.node, (own.timing.heartbeat, lease), doublings, now)
+        };
+        for SlowMember { node, delays, .. } in slow.iter().filter(|it| it.is_outlier) {
+            if !own.slowness.is_outlier(node) {
+                let why = delays.describe(own.timing.heartbeat);
+                crate::warn!(%node, why, "a member is much slower than the others");
+            }
+        }
+        if now >= self.next_transfer
+            && let Some((to, disk)) = successor(leader, consensus, view, &slow)
+        {
+            crate::info!(%to, "the leader is slow; transferring leadership");
+            self.next_transfer = now + HUNG_COMMIT;
+            let consensus = consensus.clone();
+            own.spawn(async move { consensus.hand_over(disk).await });
+        }
+        own.slowness.set_slow_members(slow);
+        if level >= Level::MAJORITIES
+            && let Some(change) = leader.leadership.want_lease(lease_doublings)
+        {
+            let (leader, consensus) = (leader.clone(), consensus.clone());
+            own.spawn(async move { leader.leadership.change_lease(&consensus, change).await });
+        }
+    }
+}
+
+/// A clearly healthier voter, if this leader is an outlier. Among equals, the one with the longest log.
+fn successor(
+    leader: &Leader,
+    consensus: &Consensus,
+    view: &View,
+    slow: &[SlowMember],
+) -> Option<(NodeId, RaftId)> {
+    if !slow.iter().any(|member| member.node == leader.own.node) || !leader.leadership.is_followed_now() {
+        return None;
+    }
+    let voters = |s: &State| -> Vec<(NodeId, RaftId)> {
+        let staying = s.living().filter(|(_, m)| !s.extension.draining.contains(&m.incarnation));
+        let voters =
+            staying.filter(|(_, m)| view.configuration.voters.iter().all(|it| it.contains(&m.raft_id)));
+        voters.map(|(node, m)| (node.clone(), m.raft_id)).collect()
+    };
+    let mut voters = consensus.applied().read(voters);
+    voters.retain(|(node, _)| leader.leadership.hears(node));
+    voters.sort_by_key(|(_, disk)| std::cmp::Reverse(view.matched.get(disk).copied()));
+    let best =
+        healthier(slow, &leader.own.node, voters.iter().map(|(node, _)| node), leader.own.timing.heartbeat)?;
+    voters.iter().find(|(node, _)| node == best).cloned()
+}
