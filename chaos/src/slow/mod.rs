@@ -8,10 +8,11 @@ mod plan;
 mod program;
 
 use standin::canary::Mistake;
-use standin::store::MemoryStore;
+use standin::id::ActorId;
+use standin::store::{MemoryStore, Store};
 use standin::testing::{IdenticalMachines, MemoryLocation, Prng, Weather, World};
 use standin::{PhaseStatus, job};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -20,10 +21,11 @@ use crate::scenario::{COVERED, Checked, Scenario};
 use crate::trace::Trace;
 use crate::work::lock;
 use plan::{Delay, EVENT_AT, Event, FAULT_TIME, LEADER_PAUSE, REPLACED_AFTER, SlowPlan, Waste};
-use program::{BALLAST_BYTES, WorkLog};
+use program::WorkLog;
 
 pub const SCENARIO: Scenario = Scenario { command: "slow", play: |seed, trace| Box::pin(play(seed, trace)) };
 
+const VALUE_KIND: &str = "standin.value";
 const TICK: Duration = Duration::from_millis(20);
 const START_WITHIN: Duration = Duration::from_secs(60);
 const FINISH_WITHIN: Duration = Duration::from_secs(400);
@@ -134,7 +136,7 @@ impl Run {
             self.group.start(machine, None).await?;
         }
         let end = Instant::now() + START_WITHIN;
-        while !self.work.is_under_way() {
+        while !self.work.has_head_start() {
             if Instant::now() >= end {
                 return Err("the_job_starts: no task has advanced".into());
             }
@@ -208,13 +210,19 @@ impl Run {
         Ok(())
     }
 
-    fn stored_bytes(&self) -> BTreeMap<usize, u64> {
-        self.machines().into_iter().map(|machine| (machine, self.disk(machine).stored_bytes())).collect()
+    /// The copies of stored values, each as its machine and its value.
+    fn value_copies(&self) -> Checked<BTreeSet<(usize, ActorId)>> {
+        let mut copies = BTreeSet::new();
+        for machine in self.machines() {
+            let actors = self.disk(machine).copies_of(None)?.into_iter().map(|copy| copy.actor);
+            copies.extend(actors.filter(|actor| actor.kind() == VALUE_KIND).map(|value| (machine, value)));
+        }
+        Ok(copies)
     }
 
     async fn inject_and_measure(&mut self) -> Checked {
         let first_leader = self.leader().ok_or("the_job_starts: there is no leader")?;
-        let (began, stored, mut leader) = (Instant::now(), self.stored_bytes(), first_leader);
+        let (began, stored, mut leader) = (Instant::now(), self.value_copies()?, first_leader);
         self.set_delays(true);
         let mut is_slow = true;
         let is_right = loop {
@@ -228,16 +236,14 @@ impl Run {
             if is_slow && time >= FAULT_TIME {
                 is_slow = false;
                 self.set_delays(false);
-                let growth = self
-                    .stored_bytes()
-                    .into_iter()
-                    .map(|(machine, now)| now.saturating_sub(stored.get(&machine).copied().unwrap_or(0)));
-                let growth = Vec::from_iter(growth);
-                self.trace.say(format_args!("the disks have grown by {growth:?} bytes"));
-                self.waste.copied_percent = growth.iter().sum::<u64>() * 100 / BALLAST_BYTES;
-                let healthy = |machine: &usize| *machine < self.plan.machines && !self.slow.contains(machine);
-                self.waste.healthy_percent =
-                    self.work.recent_throughput(self.machines().into_iter().filter(healthy));
+                let values = BTreeSet::from_iter(stored.iter().map(|(_, value)| value));
+                let added = self.value_copies()?;
+                let added = added.difference(&stored).filter(|(_, value)| values.contains(value)).count();
+                self.waste.copied_percent = (added * 100 / values.len()) as u64;
+                let mut healthy = self.machines();
+                healthy.retain(|machine| *machine < self.plan.machines && !self.slow.contains(machine));
+                self.waste.healthy_percent = self.work.recent_throughput(&healthy);
+                self.waste.standstill = self.work.longest_standstill(&healthy, began);
             }
             self.inject_event(time, leader).await?;
             self.set_pauses(time);

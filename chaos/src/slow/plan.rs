@@ -16,14 +16,15 @@ const RESTARTS: &str = "restarts_are_bounded";
 pub(super) const REPEATED_WORK: &str = "repeated_work_is_bounded";
 pub(super) const COPIED_BYTES: &str = "copied_bytes_are_bounded";
 const ELECTIONS: &str = "elections_are_bounded";
+const STANDSTILL: &str = "healthy_machines_do_not_stand_still";
 const THROUGHPUT: &str = "healthy_machines_keep_their_pace";
 
+/// How long it takes to find a slow machine.
+const MEASURING_TIME: Duration = Duration::from_secs(8);
 /// With longer round trips, a machine that is alone in having them cannot keep a lease, and counts as down.
 const USABLE_ROUND_TRIP: Duration = Duration::from_millis(600);
 /// With longer syncs, a disk may count as hung.
 const USABLE_SYNC: Duration = Duration::from_millis(4800);
-/// The scheduler's own checkpoints grow with the records of interrupted tasks, and old ones are deleted with a delay.
-const SCHEDULER_PERCENT: u64 = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Delay {
@@ -64,18 +65,23 @@ pub(super) struct Waste {
     pub(super) restarts: u64,
     /// Of the long tasks.
     pub(super) repeated_seconds: u64,
-    /// The growth of all disks, in percent of one copy of the job's data.
+    /// The new copies of the job's values, in percent of one copy of each.
     pub(super) copied_percent: u64,
     pub(super) elections: u64,
     /// The throughput of the machines that are not slow, if there are any.
     pub(super) healthy_percent: Option<u64>,
+    /// The longest time in which none of those machines has finished a task.
+    pub(super) standstill: Duration,
 }
 
 impl SlowPlan {
     /// Any 27 consecutive seeds have all combinations of a delay, an extent and an event.
     pub(super) fn draw(seed: u64) -> Self {
         let mut random = Prng::new(seed);
-        let machines = *random.pick(&[5, 5, 7]);
+        let event = [Event::None, Event::MachineAdded, Event::LeaderDies]
+            [((seed + seed / 3 + seed / 9) % 3) as usize];
+        // Three machines do not survive an event while one of them is unusable.
+        let machines = *random.pick(&[if event == Event::None { 3 } else { 5 }, 5, 7]);
         let slow = [1, machines / 2, machines][(seed / 3 % 3) as usize];
         let mut between =
             |least: u64, most: u64| Duration::from_millis(least + random.below(most - least + 1));
@@ -87,8 +93,6 @@ impl SlowPlan {
             1 => Delay::Syncs(between(300, 1000).max(between(0, 5000).min(between(0, 9000)))),
             _ => Delay::RoundTrips(between(200, 1000)),
         };
-        let event = [Event::None, Event::MachineAdded, Event::LeaderDies]
-            [((seed + seed / 3 + seed / 9) % 3) as usize];
         Self { machines, slow, delay, event }
     }
 
@@ -170,21 +174,19 @@ impl SlowPlan {
         let ended = deaths + waste.restarts + unusable;
         let silent = paused.as_secs() + pauses + events * self.election_time().as_secs();
         at_most(REPEATED_WORK, waste.repeated_seconds, (ended * LONG_STEPS + silent) * LONG_SLOTS)?;
-        // A disk that is added or lost can need a copy of everything, and a pause of five seconds counts as a loss.
-        let is_long = self.election_time() > Duration::from_secs(12);
-        let copies = (events + waste.restarts + unusable) * 2 + events * u64::from(is_long);
-        // If all round trips become too long, members are down until the lease has grown.
-        let copies =
-            copies + u64::from(matches!(self.delay, Delay::RoundTrips(time) if time > USABLE_ROUND_TRIP));
-        at_most(COPIED_BYTES, waste.copied_percent, SCHEDULER_PERCENT + copies * 100)?;
+        // A disk that is added, lost or unusable can need a copy of everything. So can one that pauses during a loss,
+        // because repair does not wait if only one live copy remains.
+        let copies = events + waste.restarts + unusable + u64::from(self.is_paused() && ended > 0);
+        at_most(COPIED_BYTES, waste.copied_percent, copies * 100)?;
         // A slow leader hands over, and the onset of long round trips silences every leader.
         at_most(ELECTIONS, waste.elections, pauses + (events + 1) * 4)?;
-        let shortfall = 100_u64.saturating_sub(waste.healthy_percent.unwrap_or(100));
-        // After the end of a process, its tasks are suspects, for which the scheduler keeps a machine free.
-        if self.is_paused() || deaths + waste.restarts > 0 {
-            Ok(())
-        } else {
-            at_most(THROUGHPUT, shortfall, 10)
+        if self.is_paused() {
+            return Ok(());
         }
+        // The scheduler must first leave a slow machine. That takes about as many steps as an election, and an event
+        // can interrupt it once.
+        let moving = MEASURING_TIME + self.election_time() * (1 + events as u32);
+        at_most(STANDSTILL, waste.standstill.as_millis() as u64, moving.as_millis() as u64)?;
+        at_most(THROUGHPUT, 100_u64.saturating_sub(waste.healthy_percent.unwrap_or(100)), 10)
     }
 }

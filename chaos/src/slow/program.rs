@@ -16,15 +16,15 @@ use crate::work::lock;
 
 const VALUES: u64 = 10;
 const VALUE_BYTES: u64 = 400_000;
-pub(super) const BALLAST_BYTES: u64 = VALUES * VALUE_BYTES;
 const STEP: Duration = Duration::from_secs(1);
 /// The steps that the long tasks have done when the faults begin, and in total.
 const HEAD_START: u64 = 25;
 pub(super) const LONG_STEPS: u64 = HEAD_START + FAULT_TIME.as_secs() + 10;
 /// Each machine has room for this many long tasks, and there are fewer tasks than machines.
 pub(super) const LONG_SLOTS: u64 = 2;
-/// Throughput is measured over this time.
-const WINDOW: Duration = Duration::from_secs(30);
+/// Throughput is measured over this time. For 30 seconds after a process has ended, its tasks are suspected of that,
+/// and share their machines with fewer others.
+const WINDOW: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 struct Work {
@@ -41,7 +41,7 @@ struct Work {
 pub(super) struct WorkLog(Arc<Mutex<Work>>);
 
 impl WorkLog {
-    pub(super) fn is_under_way(&self) -> bool {
+    pub(super) fn has_head_start(&self) -> bool {
         lock(&self.0).long_steps.contains(&(0, HEAD_START))
     }
 
@@ -54,9 +54,18 @@ impl WorkLog {
         lock(&self.0).repeated
     }
 
+    /// The longest time since `began` in which none of these machines has finished a short task.
+    pub(super) fn longest_standstill(&self, machines: &[usize], began: Instant) -> Duration {
+        let work = lock(&self.0);
+        let ends = work.short_tasks.iter().filter(|(machine, at)| machines.contains(machine) && *at > began);
+        let last = (!machines.is_empty()).then(Instant::now);
+        let times = Vec::from_iter([began].into_iter().chain(ends.map(|(_, at)| *at)).chain(last));
+        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
+    }
+
     /// The recent short tasks of these machines, in percent of what they could have run.
-    pub(super) fn recent_throughput(&self, machines: impl Iterator<Item = usize>) -> Option<u64> {
-        let (machines, work) = (BTreeSet::from_iter(machines), lock(&self.0));
+    pub(super) fn recent_throughput(&self, machines: &[usize]) -> Option<u64> {
+        let work = lock(&self.0);
         let is_recent =
             |(machine, at): &&(usize, Instant)| machines.contains(machine) && at.elapsed() < WINDOW;
         let done = work.short_tasks.iter().filter(is_recent).count() as u64;

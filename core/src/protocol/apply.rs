@@ -78,8 +78,8 @@ impl State {
             Command::Depart { node, incarnation, intent } => {
                 self.leave(at, node, *incarnation, Some(*intent), changes)
             }
-            Command::DoubleLease { term, .. } if *term != at.term => Err(CommandRefused::OtherTerm),
-            Command::DoubleLease { doublings, .. } => {
+            Command::ScaleLease { term, .. } if *term != at.term => Err(CommandRefused::OtherTerm),
+            Command::ScaleLease { doublings, .. } => {
                 self.extension.lease_doublings = *doublings;
                 Ok(Response::Done)
             }

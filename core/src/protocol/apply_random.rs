@@ -221,7 +221,7 @@ impl Author {
             return Command::PlanVoters { voters: self.disks(state, at).iter().collect() };
         }
         if level >= Level::MAJORITIES && self.rng.chance(1) {
-            return Command::DoubleLease { doublings: self.rng.below(5) as u8, term };
+            return Command::ScaleLease { doublings: self.rng.below(5) as u8, term };
         }
         if level >= Level::SAVEPOINTS && self.rng.chance(5) {
             return self.savepoint(term, at);
@@ -542,7 +542,7 @@ fn random_logs_lead_every_peer_to_the_same_state_also_from_a_snapshot() {
         "SealValue",
         "Depart",
         "PlanVoters",
-        "DoubleLease",
+        "ScaleLease",
     ] {
         assert!(done.remove(rare) >= Some(10), "too few of {rare} have changed the state");
     }

@@ -89,7 +89,7 @@ pub enum Command {
     /// The leader is going to make these disks the voters. An empty set withdraws the plan.
     PlanVoters { voters: BTreeSet<RaftId> },
     /// Records how often the cluster's original lease is doubled. It has no effect in another term.
-    DoubleLease { doublings: u8, term: u64 },
+    ScaleLease { doublings: u8, term: u64 },
 }
 
 /// What a member's departure is for.
@@ -139,7 +139,7 @@ impl fmt::Display for Command {
             Command::SealValue { value } => write!(f, "seal {value}"),
             Command::Depart { node, intent, .. } => write!(f, "{node} leaves ({intent:?})"),
             Command::PlanVoters { voters } => write!(f, "plan {} voters", voters.len()),
-            Command::DoubleLease { doublings, .. } => write!(f, "double the lease {doublings} times"),
+            Command::ScaleLease { doublings, .. } => write!(f, "double the lease {doublings} times"),
         }
     }
 }
@@ -153,7 +153,7 @@ impl Command {
             C::Stop { .. } | C::OpenSession { .. } | C::CloseSessions { .. } | C::Raise { .. } => false,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
-            C::DeleteValues { .. } | C::SealValue { .. } | C::DoubleLease { .. } => false,
+            C::DeleteValues { .. } | C::SealValue { .. } | C::ScaleLease { .. } => false,
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
             C::Found { .. } | C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
             C::TakeOver { .. } | C::HandOver { .. } | C::AddHolders { .. } | C::DropHolders { .. } => true,
@@ -175,7 +175,7 @@ impl Command {
             C::Raise { to } => *to == Level::LARGE_DATA,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::HandOver { .. } => false,
             C::AddHolders { .. } | C::DropHolders { .. } | C::Drain { .. } => false,
-            C::DropSpareHolders { .. } | C::PlanVoters { .. } | C::DoubleLease { .. } => false,
+            C::DropSpareHolders { .. } | C::PlanVoters { .. } | C::ScaleLease { .. } => false,
             C::Decline { .. } | C::Assign { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
             C::DeleteValues { .. } | C::SealValue { .. } => false,
@@ -188,7 +188,7 @@ impl Command {
         use Command as C;
         match self {
             C::Commit { .. } | C::AddHolders { .. } | C::DropHolders { .. } => false,
-            C::DropSpareHolders { .. } | C::PlanVoters { .. } | C::DoubleLease { .. } => false,
+            C::DropSpareHolders { .. } | C::PlanVoters { .. } | C::ScaleLease { .. } => false,
             C::OpenSession { .. } | C::CloseSessions { .. } => false,
             C::Raise { to } => *to == Level::LARGE_DATA,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,

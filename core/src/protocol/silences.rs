@@ -26,6 +26,8 @@ const REPAIR_DELAY: Duration = Duration::from_secs(5);
 struct Silence {
     process: Incarnation,
     length: Duration,
+    /// Whether its heartbeats have been arriving too late for a lease. It was then not paused.
+    is_distant: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -37,15 +39,20 @@ pub struct Silences {
 
 impl Silences {
     /// This much time has passed in which a leader granted leases.
-    pub fn advance(&mut self, passed: Duration) {
-        self.down.iter_mut().for_each(|(_, silence)| silence.length += passed);
+    pub fn advance(&mut self, passed: Duration, is_distant: impl Fn(&NodeId) -> bool) {
+        for (node, silence) in self.down.iter_mut() {
+            silence.length += passed;
+            silence.is_distant |= is_distant(node);
+        }
     }
 
     /// The members have changed. `down_for` says how long ago a member was marked down. A peer that is catching up
     /// with the log has no `now`, because it cannot tell how long a silence was.
     pub fn note_members(&mut self, state: &State, down_for: impl Fn(&NodeId) -> Duration, now: Option<Mono>) {
         let before = std::mem::take(&mut self.down);
-        for (_, silence) in before.iter().filter(|(_, silence)| state.is_up(silence.process)) {
+        for (_, silence) in
+            before.iter().filter(|(_, silence)| state.is_up(silence.process) && !silence.is_distant)
+        {
             now.inspect(|now| self.note_return(silence.length, *now));
         }
         let down = state.members.iter().filter(|(_, member)| member.standing == Standing::Down);
@@ -53,7 +60,14 @@ impl Silences {
             .map(|(node, member)| {
                 let length = Duration::from_millis(member.silent_ms).saturating_add(down_for(node));
                 let known = before.get(node).filter(|known| known.process == member.incarnation);
-                (node.clone(), known.copied().unwrap_or(Silence { process: member.incarnation, length }))
+                (
+                    node.clone(),
+                    known.copied().unwrap_or(Silence {
+                        process: member.incarnation,
+                        length,
+                        is_distant: false,
+                    }),
+                )
             })
             .collect_map();
     }

@@ -97,7 +97,7 @@ impl Command {
                 Some(Level::PRECONDITIONS)
             }
             C::DeleteValues { .. } | C::SealValue { .. } => Some(Level::LARGE_DATA),
-            C::Depart { .. } | C::PlanVoters { .. } | C::DoubleLease { .. } => Some(Level::MAJORITIES),
+            C::Depart { .. } | C::PlanVoters { .. } | C::ScaleLease { .. } => Some(Level::MAJORITIES),
         }
     }
 }

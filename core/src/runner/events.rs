@@ -112,6 +112,7 @@ pub struct RunnerReport {
     pub held: TaskSet,
     pub fences: Vec<(u32, u32)>,
     pub running: Vec<(u32, u64)>,
+    pub saved_at: Vec<(u32, u64)>,
     pub unsaved_ms: u64,
     pub updates: TaskUpdates,
     pub demand: TaskDemand,

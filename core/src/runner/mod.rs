@@ -47,9 +47,13 @@ enum RunnerPhase {
 struct HeldTask {
     fence: u32,
     grant: u64,
+    /// The attempt's age in the last acknowledged report that had progress of it.
+    saved_at_ms: Option<u64>,
 }
 
 struct ReportInFlight {
+    /// The ages of the attempts whose progress it has.
+    saving: Vec<(u32, u64)>,
     updates: TaskUpdates,
     sent_at: Mono,
     asks_for_tasks: bool,
@@ -267,18 +271,28 @@ impl<A> StageRunner<A> {
         let updates = self.reports.take_updates();
         // Based on the clock, so that it also exceeds those of an earlier runner of this stage in this process.
         self.reports.sequence = now.0.max(self.reports.sequence + 1);
-        self.reports.in_flight =
-            Some(ReportInFlight { updates: updates.clone(), sent_at: now, asks_for_tasks: demand.idle > 0 });
+        let running = Vec::from_iter(load.running.iter().filter(|attempt| self.holds(attempt.id)));
+        let ages = Vec::from_iter(
+            running.iter().map(|attempt| (attempt.id.task, millis(now.since(attempt.started)))),
+        );
+        let saved = BTreeSet::from_iter(updates.saves.iter().map(|(task, _)| *task));
+        let saving = ages.iter().copied().filter(|(task, _)| saved.contains(task)).collect();
+        self.reports.in_flight = Some(ReportInFlight {
+            saving,
+            updates: updates.clone(),
+            sent_at: now,
+            asks_for_tasks: demand.idle > 0,
+        });
         self.reports.last = Some(ReportedDemand { demand, at: now });
         self.prefetch.start_batch();
-        let running = || load.running.iter().filter(|attempt| self.holds(attempt.id));
         let fences = self.held.iter().filter(|(_, held)| held.fence > 0);
         RunnerReport {
             sequence: self.reports.sequence,
             held: self.held.keys().copied().collect(),
             fences: fences.map(|(task, held)| (*task, held.fence)).collect(),
-            running: running().map(|attempt| (attempt.id.task, millis(now.since(attempt.started)))).collect(),
-            unsaved_ms: millis(running().map(|attempt| now.since(attempt.unsaved_since)).sum()),
+            running: ages,
+            saved_at: self.held.iter().filter_map(|(task, held)| Some((*task, held.saved_at_ms?))).collect(),
+            unsaved_ms: millis(running.iter().map(|attempt| now.since(attempt.unsaved_since)).sum()),
             updates,
             demand,
         }
@@ -302,6 +316,9 @@ impl<A> StageRunner<A> {
         let TaskOrders { revoked, resumed: mut assigned, fresh, is_over } = orders;
         let ReportState { unsent, in_flight, sequence: grant, last, recheck_at, .. } = &mut self.reports;
         if let Some(report) = in_flight.take() {
+            for (task, age_ms) in &report.saving {
+                self.held.get_mut(task).into_iter().for_each(|held| held.saved_at_ms = Some(*age_ms));
+            }
             self.prefetch.note_round_trip(now.since(report.sent_at));
             self.returned_at.take_if(|_| is_over || (report.asks_for_tasks && unsent.released.is_empty()));
         }
@@ -316,7 +333,11 @@ impl<A> StageRunner<A> {
         effects.extend(obsolete.filter_map(|(_, progress)| discard(progress)));
 
         assigned.extend(fresh.iter().map(|task| Assignment { task, ..Assignment::default() }));
-        self.held.extend(assigned.iter().map(|new| (new.task, HeldTask { fence: new.fence, grant: *grant })));
+        self.held.extend(
+            assigned
+                .iter()
+                .map(|new| (new.task, HeldTask { fence: new.fence, grant: *grant, saved_at_ms: None })),
+        );
         if let Some(ReportedDemand { demand, .. }) = last {
             demand.idle = demand.idle.saturating_sub(assigned.len() as u32);
         }

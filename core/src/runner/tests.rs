@@ -128,6 +128,18 @@ fn an_idle_runner_waits_for_a_call_new_inputs_or_its_interval() {
 }
 
 #[test]
+fn reports_say_when_progress_was_last_acknowledged() {
+    let (mut it, [first, _]) = Scenario::running([3, 4]);
+    let update = AttemptUpdate::Saved(Payload::Inline(vec![1].into()));
+    it.runner.queue_update(first, update, &mut Default::default());
+    assert_eq!(it.after(1000).report().saved_at, []);
+    it.step(Replied(None));
+    assert_eq!(it.after(1000).report().saved_at, []);
+    it.reply(TaskOrders::default());
+    assert_eq!(it.after(1000).report().saved_at, [(3, 2000)]);
+}
+
+#[test]
 fn a_busy_runner_reports_every_second_and_when_a_lane_becomes_free() {
     let (mut it, [first, _]) = Scenario::running([3, 4]);
     assert_eq!(it.runner.next_check(it.now, it.now), it.now + MS * 250);

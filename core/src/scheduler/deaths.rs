@@ -242,6 +242,7 @@ impl Stage {
             if !suspicion.extension.is_presumed {
                 continue;
             }
+            suspicion.extension.presumed_ms = millis(step.now.since(history.died_at));
             let has_restarted = suspicion.deaths.last().is_some_and(|last| step.cluster.has_restarted(last));
             if has_restarted || step.now.since(history.died_at) >= EVIDENCE_WAIT {
                 suspicion.settle(has_restarted);

@@ -65,8 +65,9 @@ pub fn samples(to: &mut impl SampleSink, worker: Worker) {
         unsaved_ms: 500,
         updates: TaskUpdates { saves, results, errors: vec![error], released: vec![300], notes: vec![] },
         demand: TaskDemand { is_able: true, known: 400, idle: 2, ahead: 9 },
+        saved_at: vec![],
     };
-    to.named("tasks reported", [sync]);
+    to.named("tasks reported", [sync.clone()]);
     let resumed =
         vec![Assignment { task: 1, fence: 2, errors: 1, progress: Some(stored) }, Assignment::default()];
     to.named(
@@ -188,9 +189,19 @@ pub fn samples(to: &mut impl SampleSink, worker: Worker) {
     to.named("failures are confirmed", [ConfirmFailures { process, program: 300, handled: vec![key] }]);
     large_data(to, log);
     to.since(crate::golden::LEVEL_8);
-    let interrupted = vec![InterruptedAttempt { process, fence: 7, saved_at_ms: 1500 }];
-    let reclaimed = HistoryExtension { interrupted, reclaimed_fence: Some(3), ..HistoryExtension::default() };
+    let interrupted = vec![InterruptedAttempt { process, fence: 7 }];
+    let reclaimed = HistoryExtension {
+        interrupted,
+        reclaimed_fence: Some(3),
+        displaced_ms: Some((process, 1500)),
+        ..HistoryExtension::default()
+    };
     to.named("history of a reclaimed task", [reclaimed]);
+    to.named("tasks reported with the ages of their saves", [SyncTasks { saved_at: vec![(1, 900)], ..sync }]);
+    to.named(
+        "presumed crash",
+        [CrashRecord { is_presumed: true, presumed_ms: 1500, ..CrashRecord::default() }],
+    );
 }
 
 fn start_beside_loop(to: &mut impl SampleSink, spec: &StageSpec) {
@@ -215,6 +226,7 @@ fn failure_records(to: &mut impl SampleSink, spec: &StageSpec) {
         max_load: 1,
         strikes: 2,
         is_presumed: true,
+        presumed_ms: 0,
         was_quick: true,
         program: 300,
         deaths_at_start: 7,

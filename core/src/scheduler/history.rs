@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-use crate::clock::{Mono, millis};
+use crate::clock::Mono;
 use crate::id::{Incarnation, NodeId};
 use crate::scheduler::Worker;
 use crate::scheduler::cluster::MemberViews;
@@ -50,9 +50,6 @@ pub(crate) struct TaskHistory {
     /// The end of the backoff.
     #[serde(skip)]
     pub(super) not_before: Mono,
-    /// The age of the latest attempt at its last save.
-    #[serde(skip)]
-    pub(super) saved_at_ms: u64,
 }
 
 extension! {
@@ -70,6 +67,8 @@ extension! {
         pub(super) interrupted: Vec<InterruptedAttempt>,
         /// The fence of an attempt that has done so, if later ones were assigned.
         pub(super) reclaimed_fence: Option<u32>,
+        /// Its process, and the total age of the attempts that it has displaced since the last save.
+        pub(super) displaced_ms: Option<(Incarnation, u64)>,
     }
 }
 
@@ -100,6 +99,8 @@ extension! {
         pub(super) strikes: u32,
         /// Whether the last death may still turn out not to be a crash.
         pub(super) is_presumed: bool,
+        /// For how long that has been so.
+        pub(super) presumed_ms: u64,
         pub(super) was_quick: bool,
         /// The program number of the process that died last.
         pub(super) program: u64,
@@ -160,6 +161,7 @@ impl Suspicion {
     /// Stops presuming that the last death was a crash. Without evidence, it does not count until there is some.
     pub(super) fn settle(&mut self, has_restarted: bool) {
         let record = &mut self.extension;
+        record.presumed_ms = 0;
         if std::mem::take(&mut record.is_presumed) && !has_restarted && !record.was_quick {
             record.crashes = record.crashes.saturating_sub(1);
             record.strikes = record.strikes.saturating_sub(1);
@@ -224,8 +226,8 @@ impl TaskHistory {
         self.last = Some(process);
         self.has_advanced = true;
         self.suspicion = None;
-        self.saved_at_ms = millis(age);
         self.extension.interrupted.clear();
+        self.extension.displaced_ms = None;
         if age >= Duration::from_millis(self.extension.futile_age_ms / 2) {
             self.extension.futile_deaths = 0;
             self.extension.futile_age_ms = 0;

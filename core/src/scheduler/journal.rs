@@ -197,6 +197,20 @@ impl TaskJournal {
         }
     }
 
+    /// An attempt that was recorded as lost continues.
+    pub(super) fn retract_loss(&mut self, key: &str, task: u32, node: &NodeId) {
+        self.entries.retain_mut(|entry| {
+            let is_loss = |it: &JournaledAttempt| it.outcome == AttemptOutcome::Lost && it.node == *node;
+            if entry.task == task
+                && entry.key == key
+                && let Some(at) = entry.attempts.iter().rposition(is_loss)
+            {
+                entry.attempts.remove(at);
+            }
+            !entry.attempts.is_empty() || entry.is_failed
+        });
+    }
+
     /// Records the results from log position `from` on whose tasks have a note or an entry.
     pub(super) fn record_results(
         &mut self,

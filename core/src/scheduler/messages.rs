@@ -278,6 +278,9 @@ pub struct SyncTasks {
     pub unsaved_ms: u64,
     pub updates: TaskUpdates,
     pub demand: TaskDemand,
+    /// The ages in `running` at which tasks last had progress acknowledged. Releases up to 0.1.2 ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub saved_at: Vec<(u32, u64)>,
 }
 
 /// A task that has run before.

@@ -170,7 +170,8 @@ impl Stage {
     /// Completes a stage that was decoded.
     fn restore(&mut self, key: &str, now: Mono) {
         for history in self.history.values_mut() {
-            history.died_at = now;
+            let waited_ms = history.suspicion.as_ref().map_or(0, |s| s.extension.presumed_ms);
+            history.died_at = now - Duration::from_millis(waited_ms);
             // Release ca39c9c records no evidence, so the task needs a spare machine, but has no strikes.
             if let Some(suspicion) = history.suspicion.as_mut().filter(|s| s.extension.is_empty()) {
                 suspicion.extension.losses = suspicion.deaths.len() as u32;
@@ -352,7 +353,7 @@ impl Scheduler {
 
     fn apply(&mut self, sync: SyncTasks, step: &mut Step<'_>) {
         let Some(stage) = self.stages.get_mut(&sync.spec.key) else { return };
-        let mut held = stage.reconcile(&sync);
+        let mut held = stage.reconcile(&sync, &mut self.extension.journal);
         let SyncTasks {
             spec: StageSpec { worker, key, program, extension, .. },
             sequence,

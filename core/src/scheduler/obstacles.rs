@@ -73,7 +73,8 @@ impl Scheduler {
         stage.again.iter().find_map(|task| {
             let history = stage.history.get(&task)?;
             let suspicion = history.suspicion.as_ref()?;
-            let why = |rest: &str| format!("task {task} was running when {} died, and {rest}", suspicion.machines());
+            let machines = suspicion.machines();
+            let why = |rest: &str| format!("task {task} was running when {machines} died or fell silent, and {rest}");
             if self.is_culprit(stage, task, step) {
                 let why = why("it is about to fail unless another cause appears");
                 stage.blocked(why, "Check whether the task aborts or runs out of memory.")

@@ -11,6 +11,7 @@ use crate::id::{Incarnation, NodeId};
 use crate::report::TaskFailure;
 use crate::scheduler::Worker;
 use crate::scheduler::history::{HistoryExtension, TaskHistory};
+use crate::scheduler::journal::TaskJournal;
 use crate::scheduler::log::ResultLog;
 use crate::scheduler::messages::{
     Assignment, FailedAttempt, Payload, RetryPolicy, StageHeader, StageSpec, SyncTasks, TaskDemand,
@@ -293,7 +294,7 @@ impl Stage {
     }
 
     /// Brings the scheduler's record of a process's tasks in line with its report. Returns the tasks that it keeps.
-    pub(super) fn reconcile(&mut self, sync: &SyncTasks) -> TaskSet {
+    pub(super) fn reconcile(&mut self, sync: &SyncTasks, journal: &mut TaskJournal) -> TaskSet {
         let (worker, fences) = (&sync.spec.worker, BTreeMap::from_iter(sync.fences.iter().copied()));
         let is_stale = |task: &u32| {
             let fence = fences.get(task).copied().unwrap_or_default();
@@ -311,7 +312,7 @@ impl Stage {
         self.grant(worker, &claimed.common(&self.again));
         let lost = sync.held.without(&self.held_by(worker.incarnation));
         if !lost.is_empty() {
-            self.reclaim(sync, &lost);
+            self.reclaim(sync, &lost, journal);
         }
         self.held_by(worker.incarnation)
     }

@@ -48,6 +48,11 @@ pub(crate) trait ClusterView: Send + Sync {
         Duration::ZERO
     }
 
+    /// A timeout that has grown with the cluster's lease.
+    fn stretched(&self, timeout: Duration) -> Duration {
+        timeout
+    }
+
     /// Whether a member that is down may return soon. This must not read the directory.
     fn is_awaited(&self, _node: &NodeId) -> bool {
         false

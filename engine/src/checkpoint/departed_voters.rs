@@ -107,7 +107,7 @@ impl Checkpoints {
             }
         }
         let copies = &CopyBatch::new(copies);
-        let end = Instant::now() + self.settings.store_timeout;
+        let end = Instant::now() + self.store_timeout();
         let mut transfers = FuturesUnordered::new();
         loop {
             let missing = short.iter().map(|it| missing_copies(it, &voters)).max().unwrap_or(0);

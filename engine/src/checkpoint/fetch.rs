@@ -347,7 +347,7 @@ impl Checkpoints {
 
     /// What one holder has of a copy.
     async fn read_other<S: Sink>(&self, disk: RaftId, fetch: &mut Fetch<S>) -> io::Result<()> {
-        let until = Instant::now() + self.settings.store_timeout;
+        let until = Instant::now() + self.store_timeout();
         if fetch.found.is_none() && fetch.is_short {
             match self.ask_for_copy(disk, &fetch.key).await {
                 Ok(None) => return Ok(()),
@@ -369,7 +369,7 @@ impl Checkpoints {
     /// A short copy, in one frame: where many come back at once, a stream for each would be most of the work.
     async fn ask_for_copy(&self, disk: RaftId, key: &CopyKey) -> Result<Option<Bytes>, RequestError> {
         let request = Rare::Copy(key.clone());
-        let limit = self.settings.store_timeout;
+        let limit = self.store_timeout();
         let mut asked =
             self.cluster.ask_briefly(disk, request, limit + transfer_time(QUEUED_SHORT_COPY_BYTES));
         // The reply may be queued behind those to other restores, so each of them counts as progress.

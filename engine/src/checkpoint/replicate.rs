@@ -19,7 +19,7 @@ use crate::checkpoint::{Checkpoints, chunk_negotiation, other, write_deadline};
 use crate::id::{NodeId, RaftId};
 use crate::limits::{HUNG_DISK, MAX_DEADLINE, MAX_REPAIRS_PER_ORDER, SAVE_BATCH_BYTES, WRITE_COALESCE_BYTES};
 use crate::protocol::command::HeldCopy;
-use crate::protocol::copy_rules::{self, CopyRules};
+use crate::protocol::copy_rules::{self, CopyRules, MAJORITY};
 use crate::protocol::disk_set::Disks;
 use crate::protocol::placement::Candidate;
 use crate::protocol::state::{Member, Standing};
@@ -105,11 +105,13 @@ pub(super) struct Destinations {
     complete_rules: CopyRules,
     /// Longer checkpoints are not sent.
     pub(super) max_length: u64,
+    /// The other peers that are much slower than most, unless a zone depends on them.
+    pub(super) outliers: Vec<RaftId>,
 }
 
 impl Destinations {
     fn new(others: Vec<Candidate>, own: Option<RaftId>, rules: CopyRules, max_length: u64) -> Self {
-        Self { others, full: vec![], own, complete_rules: rules.clone(), rules, max_length }
+        Self { others, full: vec![], own, complete_rules: rules.clone(), rules, max_length, outliers: vec![] }
     }
 
     /// Records that this peer's disk did not store the batch.
@@ -131,7 +133,13 @@ impl Destinations {
 
     /// How many other disks should store a checkpoint. One more takes the place of a full own disk.
     pub(super) fn wanted(&self, copies: u8) -> usize {
-        copy_rules::count(copies) + usize::from(self.own.is_none())
+        let mut count = copy_rules::count(copies);
+        if copies == MAJORITY && !self.outliers.is_empty() {
+            // Half of the voters suffice, as if the outliers were down. The leader adds their copies.
+            let healthy = self.others.iter().filter(|other| !self.outliers.contains(&other.raft_id));
+            count = count.min(healthy.count().max(1));
+        }
+        count + usize::from(self.own.is_none())
     }
 
     /// Whether a checkpoint needs another disk, and none with space is left.
@@ -176,7 +184,7 @@ impl Destinations {
 /// What the transfers of one batch have achieved so far.
 pub(super) struct Replication<'a> {
     pub(super) to: &'a Destinations,
-    pub(super) own_zone: &'a str,
+    own_zone: &'a str,
     /// For each checkpoint, the disks that acknowledged it.
     pub(super) holders: Vec<Disks>,
     failed: BTreeSet<RaftId>,
@@ -241,6 +249,7 @@ impl Checkpoints {
         });
         let mut to = Destinations::new(others, Some(own), rules, u64::MAX);
         to.exclude_full(|candidate| self.cluster.has_full_disk(&candidate.node));
+        to.outliers = self.avoidable_outliers(&to.others);
         Some(to)
     }
 
@@ -350,7 +359,16 @@ impl Checkpoints {
 
     /// How long a holder on a good link may take to store this many bytes.
     fn holder_timeout(&self, bytes: u64) -> Duration {
-        if bytes > SAVE_BATCH_BYTES as u64 / 4 { write_deadline(bytes) } else { self.settings.store_timeout }
+        if bytes > SAVE_BATCH_BYTES as u64 / 4 {
+            self.cluster.stretched(write_deadline(bytes))
+        } else {
+            self.store_timeout()
+        }
+    }
+
+    /// How long a holder may take to answer.
+    pub(super) fn store_timeout(&self) -> Duration {
+        self.cluster.stretched(self.settings.store_timeout)
     }
 
     /// Sends copies to all targets concurrently.
@@ -428,7 +446,7 @@ impl Checkpoints {
         for some in orders.chunks(MAX_REPAIRS_PER_ORDER) {
             let request = Request::Repair(some.to_vec());
             // The holder may have to wait for a sync that is in progress, and then for its own.
-            let within = self.settings.store_timeout.max(HUNG_DISK * 2) + RepairOrder::transfer_time(some);
+            let within = self.store_timeout().max(HUNG_DISK * 2) + RepairOrder::transfer_time(some);
             let answer = tokio::select! {
                 biased;
                 answer = self.cluster.ask(disk, request, within) => answer,
@@ -448,7 +466,7 @@ impl Checkpoints {
 
     /// Has another disk store copies; they are durable there when this returns.
     pub(super) async fn send_to(&self, disk: RaftId, batch: &CopyBatch<'_>) -> io::Result<()> {
-        let store_timeout = self.settings.store_timeout;
+        let store_timeout = self.store_timeout();
         let stream =
             self.cluster.open_stream(disk, StreamHeader::PutCopies, store_timeout).await.map_err(other)?;
         let bytes: u64 = batch.copies.iter().map(|(_, copy)| copy.length).sum();

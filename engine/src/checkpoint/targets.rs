@@ -12,16 +12,22 @@ use crate::store::CopyKey;
 use crate::util::collections::VecMap;
 
 impl Checkpoints {
-    /// Targets without the members that are much slower than most, if there are any, and neither a copy nor a zone
-    /// depends on them.
-    pub(super) fn healthy_targets(&self, batch: &[SaveOrder], done: &Replication<'_>) -> Option<Targets> {
+    /// The disks of those peers that are much slower than most, unless a zone depends on them.
+    pub(super) fn avoidable_outliers(&self, others: &[Candidate]) -> Vec<RaftId> {
         let is_slow = |candidate: &Candidate| self.cluster.is_outlier(&candidate.node);
-        let has_zone = |zone: &str| {
-            zone == done.own_zone || done.to.others.iter().any(|c| c.zone == zone && !is_slow(c))
-        };
-        let slow = done.to.others.iter().filter(|candidate| is_slow(candidate) && has_zone(&candidate.zone));
-        let slow = Vec::from_iter(slow.map(|candidate| candidate.raft_id));
-        let targets = (!slow.is_empty()).then(|| self.targets(batch, done, &slow))?;
+        let has_zone =
+            |zone: &str| zone == self.settings.zone || others.iter().any(|c| c.zone == zone && !is_slow(c));
+        others
+            .iter()
+            .filter(|other| is_slow(other) && has_zone(&other.zone))
+            .map(|other| other.raft_id)
+            .collect()
+    }
+
+    /// Targets without the outliers, if there are any and no copy depends on them.
+    pub(super) fn healthy_targets(&self, batch: &[SaveOrder], done: &Replication<'_>) -> Option<Targets> {
+        let slow = &done.to.outliers;
+        let targets = (!slow.is_empty()).then(|| self.targets(batch, done, slow))?;
         let mut holders = done.holders.clone();
         for (disk, items) in &targets {
             items.iter().for_each(|at| _ = holders[*at].insert(*disk));

@@ -136,8 +136,7 @@ impl Checkpoints {
             return Ok(RemoteRange::Missing);
         }
         let exchange = async {
-            let open =
-                self.cluster.open_stream(disk, StreamHeader::GetValue(request), self.settings.store_timeout);
+            let open = self.cluster.open_stream(disk, StreamHeader::GetValue(request), self.store_timeout());
             let mut stream = open.await.map_err(other)?;
             let reply = stream.recv().await.map_err(other)?.ok_or_else(|| other("no answer"))?;
             match decode(&reply).map_err(other)? {

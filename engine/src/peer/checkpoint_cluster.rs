@@ -67,6 +67,10 @@ impl ClusterView for CheckpointCluster {
         self.own.slowness.longest_sync()
     }
 
+    fn stretched(&self, timeout: Duration) -> Duration {
+        self.own.slowness.stretched(timeout)
+    }
+
     fn is_awaited(&self, node: &NodeId) -> bool {
         !lock(&self.own.slowness.silences).needs_repair(node, self.own.now())
             && !made(Mistake::DownCountsAsGone)

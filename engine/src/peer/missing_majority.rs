@@ -14,7 +14,6 @@ use crate::peer::own_process::Phase;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::shared::Shared;
 use crate::peer::status::Status;
-use crate::protocol::delays::unusable_round_trip;
 use crate::raft::Consensus;
 use crate::report::{BRING_BACK, BlockerKind, RecoveryPath};
 use crate::task::join_all;
@@ -22,6 +21,9 @@ use crate::transport::Lane;
 use crate::util::collections::{CollectMap, VecMap};
 use crate::util::lock::lock;
 use crate::wire::{Answer, Hints, Request};
+
+/// A dial that has timed out is repeated, and then needs a handshake and a hello message.
+const CONNECTION_ROUND_TRIPS: u32 = 8;
 
 /// What each peer of this process lacks, only for the words of errors that hold nothing but its [`Status`], to which no
 /// release may add a field.
@@ -80,12 +82,18 @@ impl Shared {
                 "Repair the disk, or replace the machine.",
             ));
         }
-        let round_trip = Duration::from_millis(self.own.slowness.own().leader_ms);
-        if round_trip >= unusable_round_trip(self.own.lease()) {
+        if self.own.is_distant(&self.own.slowness.own()) {
             return Some(WaitCause::new(
                 BlockerKind::Link,
                 "a lease: its round trips to the leader are too long to keep one",
                 "Reduce the other traffic of this machine, or replace it. For distant machines, set `timing` to `wan`.",
+            ));
+        }
+        if lock(&self.lease).awaits_log(self.own.now()) && self.own.is_disk_slow() {
+            return Some(WaitCause::new(
+                BlockerKind::Disk,
+                "a lease: its slow disk must first store the leader's log",
+                "Reduce the other load on this disk, or replace the machine.",
             ));
         }
         let (awaited, advice) = match self.obstacle() {
@@ -143,9 +151,21 @@ impl Shared {
 
     /// Looks now and then whether there is a majority, for as long as this consensus runs.
     pub(super) async fn watch_majority(self: Arc<Self>, consensus: Consensus) {
+        let (stalled, mut was_excused) = (|| self.own.now().since(self.own.running_time()), false);
+        let mut stalled_before = stalled();
         while self.own.pause(LOG_EVERY).await && self.own.goes_by(&consensus) {
             // Who holds a lease has it from a leader that a majority follows.
-            let why = if self.gate.is_open() { None } else { self.look_for_majority(&consensus).await };
+            let why = if self.gate.is_open() {
+                None
+            } else {
+                self.look_for_majority(&consensus, JOIN_DEADLINE).await
+            };
+            // After a long pause of this process, its connections have expired. The next look decides.
+            let pause = stalled().saturating_sub(std::mem::replace(&mut stalled_before, stalled()));
+            was_excused = why.is_some() && pause >= self.own.lease() && !was_excused;
+            if was_excused {
+                continue;
+            }
             let why = why.and_then(|why| self.joining.with_foreign_contact(Some(why), self.own.now()));
             // The voters take seconds to time out. A peer that leaves or stops meanwhile expects them to be gone.
             let is_affected = self.gate.state() == GateState::Shut && !self.own.phase.borrow().is_over();
@@ -160,21 +180,22 @@ impl Shared {
     }
 
     /// Whether a majority of the voters is running, so that the cluster may only be slow to elect a leader.
-    pub(super) async fn does_majority_answer(&self, consensus: &Consensus) -> bool {
+    pub(super) async fn does_majority_answer(&self, consensus: &Consensus, within: Duration) -> bool {
         let view = consensus.view();
         view.configuration.votes(view.me)
             && !self.disks.hangs.load(Ordering::Relaxed)
-            && self.look_for_majority(consensus).await.is_none()
+            && self.look_for_majority(consensus, within.max(JOIN_DEADLINE)).await.is_none()
     }
 
-    async fn look_for_majority(&self, consensus: &Consensus) -> Option<String> {
+    async fn look_for_majority(&self, consensus: &Consensus, within: Duration) -> Option<String> {
         let view = consensus.view();
         let name =
             |id: &RaftId| self.own.node_of(*id).map_or_else(|| "a removed disk".into(), |n| n.to_string());
         let mut reported = None;
         for voters in &view.configuration.voters {
             let others = voters.iter().filter(|id| **id != view.me);
-            let answers = join_all(others.map(|id| async move { (*id, self.hints_of(*id).await) })).await;
+            let answers =
+                join_all(others.map(|id| async move { (*id, self.hints_of(*id, within).await) })).await;
             let silent = answers.iter().filter(|(_, hints)| hints.is_none()).map(|(id, _)| *id).collect();
             let names = voters.iter().map(|id| (*id, name(id))).collect_map();
             let why = missing(&names, &silent);
@@ -187,13 +208,22 @@ impl Shared {
         reported
     }
 
-    /// The answer of the process that runs a disk.
-    async fn hints_of(&self, disk: RaftId) -> Option<Hints> {
+    /// The answer of the process that runs a disk. With long round trips, the first dials time out.
+    async fn hints_of(&self, disk: RaftId, within: Duration) -> Option<Hints> {
+        let round_trip = lock(&self.own.slowness.meter).last_round_trip().unwrap_or_default();
+        let connected_by = self.own.now() + round_trip * CONNECTION_ROUND_TRIPS;
+        loop {
+            let hints = self.ask_for_hints(disk, within.max(self.own.lease()) + round_trip).await;
+            let may_connect = self.own.now() + self.own.timing.heartbeat < connected_by;
+            if hints.is_some() || !may_connect || !self.own.pause(self.own.timing.heartbeat).await {
+                return hints;
+            }
+        }
+    }
+
+    async fn ask_for_hints(&self, disk: RaftId, within: Duration) -> Option<Hints> {
         for dest in self.rpc.dests_of_disk(disk) {
-            let answer = self
-                .rpc
-                .ask(&dest, &Request::Hints, Lane::Control, JOIN_DEADLINE.max(self.own.lease()))
-                .await;
+            let answer = self.rpc.ask(&dest, &Request::Hints, Lane::Control, within).await;
             if let Ok(Answer::Hints(hints)) = answer
                 && hints.places.iter().any(|place| place.node == hints.node && place.disk == disk)
             {

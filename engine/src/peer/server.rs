@@ -285,7 +285,7 @@ impl Shared {
             | Command::TakeOver { .. }
             | Command::Raise { .. }
             | Command::PlanVoters { .. }
-            | Command::DoubleLease { .. }
+            | Command::ScaleLease { .. }
             | Command::FinalizeProgram { .. }
             | Command::BeginSavepoint { .. }
             | Command::EndSavepoint { .. } => false,

@@ -87,6 +87,11 @@ impl Consensus {
         newer.or(seen.current_leader.map(RaftId))
     }
 
+    /// Whether another leader was heard. A leader with a slow disk hears it long before it has stored that term.
+    pub(crate) fn knows_other_leader(&self) -> bool {
+        self.newest_leader().is_some_and(|leader| leader != self.id())
+    }
+
     /// Campaigns when the leader is silent, and pauses the heartbeats of a leader that no quorum answers. Runs beside
     /// consensus for as long as that does.
     pub(crate) async fn run_elections(self) {

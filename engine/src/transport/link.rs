@@ -1,6 +1,7 @@
 //! The way to one peer: dialed when somebody wants something, forgotten when nobody does.
 
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Notify, oneshot};
@@ -36,8 +37,8 @@ pub(super) struct PeerLink {
     /// The peer was heard of: a pause between two attempts can end.
     wake: Notify,
     queued_bytes: Arc<Quota>,
-    /// Held by the attempt that continues after its timeout.
-    pub(super) late_dial: tokio::sync::Mutex<()>,
+    /// Held by the attempt that continues after its timeout. It guards no data that a panic could leave inconsistent.
+    pub(super) late_dial: AssertUnwindSafe<tokio::sync::Mutex<()>>,
 }
 
 struct LinkState {

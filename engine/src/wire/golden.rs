@@ -209,7 +209,14 @@ fn delays(to: &mut Samples) {
     use crate::protocol::delays::{Delays, SlowMember};
     to.since(crate::golden::LEVEL_8);
     let [heartbeat, _] = heartbeats();
-    let delays = Delays { sync_ms: 1500, stall_ms: 300, link_ms: 7, leader_ms: 70_000, unleased_percent: 40 };
+    let delays = Delays {
+        sync_ms: 1500,
+        stall_ms: 300,
+        link_ms: 7,
+        leader_ms: 70_000,
+        unleased_percent: 40,
+        is_new: true,
+    };
     let extension = HeartbeatExtension { delays, ..Default::default() };
     to.frames("heartbeat with delays", [Request::Heartbeat(Heartbeat { extension, ..heartbeat })]);
     let slow =

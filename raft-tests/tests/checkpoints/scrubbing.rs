@@ -123,7 +123,7 @@ fn a_copy_that_cannot_be_repaired_is_kept_and_repaired_within_an_hour() {
         advance(WEEK).await;
         sleep(PATIENCE).await;
         cluster.heal_all();
-        // A jump of the clocks would end a handshake that is still under way, and with it the next attempt.
+        // A jump of the clocks would end a handshake that is still in progress, and with it the next attempt.
         until("both have leases", || cluster.peers().all(|peer| peer.status().holds_lease)).await;
         assert_eq!(line(&cluster, 1, &large).await.holders.len(), 3);
         cluster.checkpoints_are_on_their_holders().unwrap_err();

@@ -31,6 +31,7 @@ mod restarts;
 mod revisions;
 mod scheduling;
 mod skipped_errors;
+mod slow_machines;
 mod spread_values;
 mod stalled_stages;
 mod stalls;

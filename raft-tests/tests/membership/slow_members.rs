@@ -1,8 +1,9 @@
 //! Members that pause or are slow: they keep their node ids, and the reports say what is slow.
 
 use standin::report::BlockerKind;
-use standin::testing::{IdenticalMachines, World};
-use standin::{Placement, Timing};
+use standin::testing::{IdenticalMachines, Weather, World};
+use standin::{Peer, Placement, Timing};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -12,6 +13,19 @@ use crate::support::{Counter, PATIENCE, on_simulated_ground, until};
 
 fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
+}
+
+/// A cluster whose members have had the time to measure themselves.
+async fn cluster_in(world: &World, size: usize) -> (IdenticalMachines, Vec<Peer>) {
+    let (mut machines, mut peers) = (machines(world, size, move |peer| peer.bootstrap_expect(size)), vec![]);
+    for machine in 0..size {
+        machines.start(machine, None).await.unwrap();
+    }
+    for machine in 0..size {
+        peers.push(joined(&machines, machine).await);
+    }
+    sleep(secs(10)).await;
+    (machines, peers)
 }
 
 async fn pause(machines: &IdenticalMachines, machine: usize, time: Duration) {
@@ -73,6 +87,45 @@ fn a_replacement_waits_for_the_grace_period_and_says_so() {
 }
 
 #[test]
+fn a_replacement_that_the_majority_needs_does_not_wait_for_the_grace_period() {
+    on_simulated_ground(async {
+        let (mut machines, peers) = cluster(8, 3).await;
+        let lost = peers.iter().position(|peer| !peer.status().leads).unwrap();
+        pause(&machines, lost, secs(15)).await;
+        sleep(secs(5)).await;
+        machines.destroy(lost);
+        let began = Instant::now();
+        machines.start(3, None).await.unwrap();
+        assert_eq!(joined(&machines, 3).await.node_id(), peers[lost].node_id());
+        assert!(began.elapsed() < secs(4), "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn a_distant_member_does_not_delay_the_replacement_of_a_dead_leader() {
+    on_simulated_ground(async {
+        let world = World::new(7);
+        let (mut machines, peers) = cluster_in(&world, 5).await;
+        let leader = peers.iter().position(|peer| peer.status().leads).unwrap();
+        let distant = (leader + 1) % 5;
+        let set_weather = |weather| {
+            for other in (0..6).filter(|other| *other != distant) {
+                world.network().set_link(World::host(distant), World::host(other), weather);
+                world.network().set_link(World::host(other), World::host(distant), weather);
+            }
+        };
+        set_weather(Some(Weather { delay: Duration::from_millis(450), ..Weather::fair() }));
+        sleep(secs(28)).await;
+        machines.destroy(leader);
+        sleep(secs(5)).await;
+        let began = Instant::now();
+        machines.start(5, None).await.unwrap();
+        assert_eq!(joined(&machines, 5).await.node_id(), peers[leader].node_id());
+        assert!(began.elapsed() < secs(5), "{:?}", began.elapsed());
+    });
+}
+
+#[test]
 fn reports_and_blockers_name_a_slow_disk_until_it_is_fast_again() {
     on_simulated_ground(async {
         let world = World::new(4);
@@ -110,6 +163,36 @@ fn reports_and_blockers_name_a_slow_disk_until_it_is_fast_again() {
         let blocker = other.report().blockers.remove(0);
         assert_eq!(blocker.kind, BlockerKind::StalledActor);
         assert!(blocker.advice.contains(&format!("{} is slow: its disk", slow.node_id())), "{blocker}");
+    });
+}
+
+#[test]
+fn a_leader_with_a_very_slow_disk_is_named_once_by_each_leader_and_says_why_it_has_no_lease() {
+    on_simulated_ground(async {
+        let (log, _guard) = Log::begin_at("warn");
+        let world = World::new(6);
+        let (mut machines, peers) = cluster_in(&world, 5).await;
+        let leader = |except| (0..5).find(|at| Some(*at) != except && peers[*at].status().leads).unwrap();
+        let slow = leader(None);
+        world.disk(format!("machine-{slow}/0").as_ref()).set_sync_delay(Some(secs(4)));
+        let mut reasons = BTreeSet::new();
+        for second in 0..60 {
+            if second == 20 {
+                machines.kill(leader(Some(slow)));
+            }
+            let writer = peers[slow].clone();
+            machines.process(slow).unwrap().spawn(async move {
+                drop(writer.create(second.to_string(), Counter { n: 0 }, Placement::Here).await);
+            });
+            sleep(secs(1)).await;
+            let blockers = peers[slow].report().blockers;
+            reasons.extend(blockers.iter().filter(|it| it.to_string().contains("a lease")).map(|it| it.kind));
+        }
+        assert_eq!(reasons, BTreeSet::from([BlockerKind::Disk]));
+        let lines = log.take();
+        let count = |text| lines.iter().filter(|line| line.contains(text)).count();
+        assert!((1..=3).contains(&count("a member is much slower")), "{lines:#?}");
+        assert_eq!(count("marking it down"), 1, "{lines:#?}");
     });
 }
 

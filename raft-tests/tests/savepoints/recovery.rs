@@ -2,7 +2,7 @@
 
 use standin::actor::ActorRef;
 use standin::savepoint::{OldCluster, SavepointError};
-use standin::testing::{MemoryLocation, World};
+use standin::testing::{MemoryLocation, Weather, World};
 use standin::{Peer, Placement, Reason, Status};
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -76,6 +76,47 @@ fn survivors_of_a_lost_majority_fail_and_then_join_with_their_old_disks() {
         }
         add_to_all(&site.formed(0..5).await, 0, 1).await;
         assert_eq!(site.generations(), 2);
+    });
+}
+
+#[test]
+fn a_leader_whose_followers_have_hung_disks_does_not_prevent_a_recovery() {
+    on_simulated_ground(async {
+        let mut site = Site::running(2, 3, Some(RECOVER_AFTER)).await;
+        let leader = (0..3).find(|machine| site.peer(*machine).status().leads).unwrap();
+        for follower in (0..3).filter(|machine| *machine != leader) {
+            site.world.disk(format!("machine-{follower}/0").as_ref()).set_stalled(true);
+        }
+        let peer = site.peer(leader);
+        tokio::spawn(async move { peer.create("late", Counter { n: 0 }, Placement::Here).await });
+        site.start(3..6).await;
+        assert!(site.failure(leader).await.contains(SUPERSEDED));
+        add_to_all(&site.formed(3..6).await, 0, 1).await;
+    });
+}
+
+#[test]
+fn round_trips_of_seconds_neither_stop_checkpoints_nor_cause_a_recovery() {
+    on_simulated_ground(async {
+        let mut site = Site::running(2, 3, Some(Duration::from_secs(60))).await;
+        let set_round_trip = |site: &Site, ms: u64| {
+            let weather = Weather { delay: Duration::from_millis(ms / 2), ..Weather::fair() };
+            for (one, other) in (0..4).flat_map(|one| (0..4).map(move |other| (one, other))) {
+                site.world.network().set_link(World::host(one), World::host(other), Some(weather));
+            }
+        };
+        set_round_trip(&site, 1500);
+        sleep(Duration::from_secs(60)).await;
+        let (peer, within) = (site.peer(0), Duration::from_secs(60));
+        let counter = peer.create("late", Counter { n: 0 }, Placement::Here);
+        tokio::time::timeout(within, counter).await.unwrap().unwrap();
+
+        set_round_trip(&site, 0);
+        sleep(Duration::from_secs(90)).await;
+        set_round_trip(&site, 2000);
+        site.start(3..4).await;
+        sleep(Duration::from_secs(150)).await;
+        assert_eq!(site.generations(), 1);
     });
 }
 

@@ -1,6 +1,7 @@
 //! Which machine must not die now, and how all are.
 
 use serde::Serialize;
+use standin::id::NodeId;
 use standin::report::{ActorCounts, DeathCost, MemberReport, MemberState, Report, SavepointReport};
 
 use crate::Finding;
@@ -40,8 +41,9 @@ pub fn verdict(report: &Report) -> Finding {
 pub fn as_text(report: &Report, screen: &Screen) -> String {
     let (headline, members) = (headline(report, screen), members(report, screen));
     format!(
-        "{headline}\n{members}\n{}\n{}{}{}",
+        "{headline}\n{members}\n{}\n{}{}{}{}",
         actors(report),
+        slow_members(report),
         savepoints(report),
         crate::upgrade::hint(report),
         tasks::summary(report)
@@ -74,6 +76,15 @@ pub fn members(report: &Report, screen: &Screen) -> String {
         ]
     });
     screen.table(["NODE", "ADDRESS", "STATE", "VOTES", "ACTORS", "IF IT DIES NOW"], &[4], rows.collect())
+}
+
+/// One line for each slow member that the headline does not name, as when all are slow.
+fn slow_members(report: &Report) -> String {
+    let line = |(node, member): (&NodeId, &MemberReport)| {
+        let slowness = member.slowness.as_ref().filter(|_| member.problem.is_none())?;
+        Some(format!("{node} is slow: {}.\n", plain(&slowness.summary)))
+    };
+    report.members.iter().filter_map(line).collect()
 }
 
 pub fn state(member: &MemberReport) -> String {
@@ -194,6 +205,14 @@ Cluster demo, as seen by worker-1 (release 0.1.0). 13 actors: 13 running, 3 with
         assert_eq!(verdict(&report), Finding::Fine);
         report.spare_machines = None;
         assert_eq!(verdict(&report), Finding::SomethingWaits);
+    }
+
+    #[test]
+    fn a_slow_member_is_named_even_if_it_is_no_outlier() {
+        let (mut report, mut slowness) = (sample(), standin::report::SlownessReport::default());
+        slowness.summary = "its disk takes 1.5 s to sync".into();
+        report.members.values_mut().next().unwrap().slowness = Some(slowness);
+        assert!(as_text(&report, &FILE).contains("\nworker-1 is slow: its disk takes 1.5 s to sync.\n"));
     }
 
     #[test]

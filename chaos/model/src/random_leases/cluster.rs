@@ -108,7 +108,7 @@ impl ModelCluster {
         let applied = self.voters[who].applied;
         let members = self.tables[applied].iter().map(|(node, member)| (node.clone(), member.view)).collect();
         let recorded = self.log[..applied].iter().rev().find_map(|entry| match entry.command {
-            ModelCommand::DoubleLease(doublings) => Some(doublings),
+            ModelCommand::ScaleLease(doublings) => Some(doublings),
             _ => None,
         });
         self.step(who, LeaseInput::LengthApplied(recorded.unwrap_or(0)));
@@ -272,7 +272,7 @@ impl ModelCluster {
         for effect in self.step(who, LeaseInput::LengthWanted(self.voters[who].wanted)) {
             let Effect::RecordLength { doublings, term } = effect else { continue };
             self.counts.lengths += 1;
-            let (node, command) = (NodeId::new("none").unwrap(), ModelCommand::DoubleLease(doublings));
+            let (node, command) = (NodeId::new("none").unwrap(), ModelCommand::ScaleLease(doublings));
             self.propose(who, ModelEntry { term, node, command });
         }
     }
@@ -299,10 +299,10 @@ impl ModelCluster {
             ModelCommand::MarkDown(_) => Flight::MarkDown,
             ModelCommand::Admit(_) => Flight::Admit,
             ModelCommand::Leave(_) => Flight::Leave,
-            ModelCommand::DoubleLease(_) if at.is_none() => {
+            ModelCommand::ScaleLease(_) if at.is_none() => {
                 return drop(self.step(who, LeaseInput::LengthRefused { term: entry.term }));
             }
-            ModelCommand::Blank | ModelCommand::MarkUp(_) | ModelCommand::DoubleLease(_) => return,
+            ModelCommand::Blank | ModelCommand::MarkUp(_) | ModelCommand::ScaleLease(_) => return,
         };
         self.step(who, LeaseInput::End { node: entry.node.clone(), what, term: entry.term, at });
     }

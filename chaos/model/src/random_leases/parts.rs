@@ -35,7 +35,7 @@ pub(super) enum ModelCommand {
     Leave(Incarnation),
     /// The process that is admitted.
     Admit(usize),
-    DoubleLease(u8),
+    ScaleLease(u8),
 }
 
 #[derive(Clone, Debug)]

@@ -12,26 +12,31 @@ use crate::clock::{Mono, millis};
 /// The number of heartbeats in a period.
 const PERIOD_TICKS: u32 = 20;
 const PERIODS_KEPT: usize = 15;
+/// Three periods give a median, and the first may be incomplete.
+const PERIODS_UNTIL_MEASURED: u32 = 4;
 
+/// The values of the last periods. A period has none if there was nothing to measure.
 #[derive(Debug, Clone, Default)]
-struct Series(VecDeque<Duration>);
+struct Series(VecDeque<Option<Duration>>);
 
 impl Series {
-    /// A period without a value changes nothing, so an idle disk keeps its figure.
     fn push(&mut self, value: Option<Duration>) {
-        if self.0.is_empty() {
-            self.0.extend([Duration::ZERO; 2]);
-        }
-        self.0.extend(value);
+        self.0.push_back(value);
         self.0.drain(..self.0.len().saturating_sub(PERIODS_KEPT));
     }
 
-    fn medians(&self) -> impl DoubleEndedIterator<Item = u64> {
-        (2..self.0.len()).map(|last| {
-            let mut three = [self.0[last - 2], self.0[last - 1], self.0[last]];
+    /// The missing predecessors of the first values count as zero.
+    fn medians(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().flatten().scan([0; 3], |last, value| {
+            *last = [last[1], last[2], millis(*value)];
+            let mut three = *last;
             three.sort_unstable();
-            millis(three[1])
+            Some(three[1])
         })
+    }
+
+    fn latest(&self) -> u64 {
+        self.medians().last().unwrap_or(0)
     }
 
     fn highest(&self) -> u64 {
@@ -62,6 +67,8 @@ pub struct DelayMeter {
     current_sync: Duration,
     last_round_trip: Option<Duration>,
     period: Period,
+    /// The periods that have ended since this process first had a lease.
+    periods_as_member: u32,
     syncs: Series,
     stalls: Series,
     links: Series,
@@ -71,7 +78,7 @@ pub struct DelayMeter {
 
 impl DelayMeter {
     pub fn new(heartbeat: Duration) -> Self {
-        let (period, syncs, stalls, links, to_leader, delays) = <_>::default();
+        let (period, syncs, stalls, links, to_leader) = <_>::default();
         let (ticked_at, stalled, current_sync, last_round_trip) = <_>::default();
         Self {
             heartbeat,
@@ -84,7 +91,8 @@ impl DelayMeter {
             stalls,
             links,
             to_leader,
-            delays,
+            periods_as_member: 0,
+            delays: Delays { is_new: true, ..Delays::default() },
         }
     }
 
@@ -118,6 +126,9 @@ impl DelayMeter {
 
     fn end_period(&mut self) {
         let period = std::mem::take(&mut self.period);
+        if self.periods_as_member > 0 || period.unleased_ticks < PERIOD_TICKS {
+            self.periods_as_member = self.periods_as_member.saturating_add(1);
+        }
         self.syncs.push(period.longest_sync);
         self.stalls.push(Some(period.longest_stall));
         self.links.push(period.to_any);
@@ -126,8 +137,9 @@ impl DelayMeter {
             sync_ms: self.syncs.highest(),
             stall_ms: self.stalls.highest(),
             link_ms: self.links.highest(),
-            leader_ms: self.to_leader.medians().next_back().unwrap_or(0),
+            leader_ms: self.to_leader.latest(),
             unleased_percent: (period.unleased_ticks * 100 / PERIOD_TICKS) as u8,
+            is_new: self.periods_as_member < PERIODS_UNTIL_MEASURED,
         };
     }
 
@@ -140,12 +152,13 @@ impl DelayMeter {
         }
     }
 
-    /// The round trips to the former leader say nothing about the new one.
-    pub fn forget_leader(&mut self) {
-        self.to_leader = Series::default();
+    /// Another leader is assumed to be as far away as the nearest member, unless this peer `leads`.
+    pub fn change_leader(&mut self, leads: bool) {
+        self.delays.leader_ms = if leads { 0 } else { self.links.latest() };
+        let assumed = Some(Duration::from_millis(self.delays.leader_ms));
+        self.to_leader = Series([assumed; 2].into());
         self.period.to_leader = None;
         self.last_round_trip = None;
-        self.delays.leader_ms = 0;
     }
 
     /// Whether to ask other members now, in order to tell a slow link here from one at the leader.
@@ -157,6 +170,13 @@ impl DelayMeter {
     /// A sync that never ends does not repeat, so it counts while it lasts.
     pub fn delays(&self) -> Delays {
         Delays { sync_ms: self.delays.sync_ms.max(millis(self.current_sync)), ..self.delays }
+    }
+
+    /// Whether the last period has had a delay. The figures remember one for much longer.
+    pub fn is_still_slow(&self) -> bool {
+        let last = |series: &Series| series.0.back().copied().flatten().map_or(0, millis);
+        let (sync_ms, stall_ms, link_ms) = (last(&self.syncs), last(&self.stalls), last(&self.links));
+        Delays { sync_ms, stall_ms, link_ms, ..Delays::default() }.severity(self.heartbeat) >= SLOW
     }
 
     /// The newest round trip to the leader.

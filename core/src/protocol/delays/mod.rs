@@ -33,6 +33,8 @@ extension! {
         /// The round trip to the current leader. Unlike the others, this figure falls as soon as the delay does.
         pub leader_ms: u64,
         pub unleased_percent: u8,
+        /// Whether it has been a member for so short a time that low figures mean nothing.
+        pub is_new: bool,
     }
 }
 
@@ -60,10 +62,18 @@ impl Delays {
         self.shares(heartbeat).into_iter().max().unwrap_or(0)
     }
 
-    /// Whether another member could become an outlier because these figures are unknown.
+    pub fn longest(&self) -> Duration {
+        Duration::from_millis(self.sync_ms.max(self.stall_ms).max(self.link_ms))
+    }
+
+    pub fn is_disk_slow(&self, heartbeat: Duration) -> bool {
+        percent_of(self.sync_ms, SLOW_SYNC, heartbeat) >= SLOW
+    }
+
+    /// Whether another member could wrongly become an outlier if these figures were not sent.
     pub fn are_relevant(&self, heartbeat: Duration) -> bool {
         let link = percent_of(self.leader_ms, SLOW_LINK, heartbeat);
-        self.severity(heartbeat).max(link) >= SLOW / OUTLIER_RATIO
+        self.is_new || self.severity(heartbeat).max(link) >= SLOW / OUTLIER_RATIO
     }
 
     /// Says what is slow, such as "its disk takes 2.0 s to sync".

@@ -8,6 +8,7 @@ use crate::clock::{Mono, millis};
 use crate::id::NodeId;
 use crate::limits::MAX_MEMBERS;
 use crate::protocol::lease::{MAX_LEASE_DOUBLINGS, doubled};
+use crate::protocol::silences::MAX_GRACE;
 use crate::util::collections::VecMap;
 
 /// The slow members travel in every answer to a heartbeat, so only the slowest are listed.
@@ -83,7 +84,9 @@ impl DelayRoster {
         now: Mono,
     ) -> DelayAssessment {
         let current = doubled(lease, doublings);
-        self.heard.retain(|_, (_, at)| now.since(*at) < current * 2);
+        // A member that keeps pausing stays listed during its pauses.
+        self.heard
+            .retain(|_, (delays, at)| now.since(*at) < (current + delays.longest().min(MAX_GRACE / 2)) * 2);
         let followers = || self.heard.iter().filter(|(node, _)| *node != leader).map(|(_, (it, _))| it);
         let round_trip = of_majority(followers().map(|delays| delays.leader_ms));
         let leader_link = followers().map(|delays| delays.leader_ms).min().unwrap_or(0);
@@ -116,10 +119,11 @@ impl DelayRoster {
                 (node, Delays { link_ms, ..*delays })
             })
         };
-        let mut severities = Vec::from_iter(all().map(|(_, delays)| delays.severity(heartbeat)));
+        let measured = all().filter(|(_, delays)| !delays.is_new);
+        let mut severities = Vec::from_iter(measured.map(|(_, delays)| delays.severity(heartbeat)));
         severities.sort_unstable();
         // At least half of the others are as healthy as this, for any member that is slower.
-        let usual = severities.get(severities.len().saturating_sub(2) / 2).copied().unwrap_or(0);
+        let usual = severities.get(severities.len().saturating_sub(2) / 2).copied().unwrap_or(u64::MAX);
         let mut slow = Vec::from_iter(all().filter(|(_, delays)| delays.severity(heartbeat) >= SLOW));
         slow.sort_by_key(|(_, delays)| Reverse(delays.severity(heartbeat)));
         let member = |(node, delays): (&NodeId, Delays)| SlowMember {

@@ -65,6 +65,45 @@ fn only_a_member_that_is_much_slower_than_half_of_the_others_is_an_outlier() {
 }
 
 #[test]
+fn a_new_member_is_no_reason_to_call_the_others_outliers() {
+    let new = DelayMeter::new(HEARTBEAT).delays();
+    assert!(new.are_relevant(HEARTBEAT));
+    assert!(outliers(&[disk(2000), disk(2000), new]).is_empty());
+    assert_eq!(outliers(&[disk(2000), disk(0), new]), ["w0"]);
+}
+
+#[test]
+fn a_disk_that_has_been_idle_for_a_while_is_not_slow() {
+    let (mut meter, mut now) = (DelayMeter::new(HEARTBEAT), Mono(0));
+    let mut run = |sync: Option<Duration>, seconds: u32| {
+        for _ in 0..seconds * 10 {
+            now = now + HEARTBEAT;
+            meter.tick(now, sync, true);
+        }
+        (meter.delays().sync_ms, meter.delays().is_new)
+    };
+    assert_eq!(
+        [run(Some(LEASE), 6), run(None, 20), run(None, 10)],
+        [(1000, true), (1000, false), (0, false)]
+    );
+}
+
+#[test]
+fn a_distant_member_is_distant_from_the_next_leader_too() {
+    let (mut meter, mut now) = (DelayMeter::new(HEARTBEAT), Mono(0));
+    for _ in 0..100 {
+        now = now + HEARTBEAT;
+        meter.note_round_trip(LEASE, true);
+        meter.tick(now, None, false);
+    }
+    let after_change = [false, true].map(|leads| {
+        meter.change_leader(leads);
+        meter.delays().leader_ms
+    });
+    assert_eq!(after_change, [1000, 0]);
+}
+
+#[test]
 fn a_slow_link_is_attributed_to_the_machine_that_has_it() {
     assert_eq!(outliers(&[link(0, 0), link(400, 400), link(1, 1)]), ["w1"]);
     assert_eq!(outliers(&[link(0, 0), link(1, 400), link(1, 400)]), ["w0"]);

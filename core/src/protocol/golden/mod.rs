@@ -106,7 +106,7 @@ pub fn samples(to: &mut impl SampleSink) {
         ..StateExtension::default()
     };
     to.value("state with planned voters", State { extension, ..State::default() });
-    to.value("double lease", Command::DoubleLease { doublings: 3, term: 7 });
+    to.value("scale lease", Command::ScaleLease { doublings: 3, term: 7 });
     let extension = StateExtension { level: Level::MAJORITIES, lease_doublings: 3, ..Default::default() };
     to.value("state with a doubled lease", State { extension, ..State::default() });
 }

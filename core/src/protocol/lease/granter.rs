@@ -112,14 +112,18 @@ impl Granter {
         doubled(self.original, doublings)
     }
 
+    /// How long after an election the leases of earlier leaders can last.
+    fn wait_after_election(&self) -> Duration {
+        let recorded = doubled(self.original, self.doublings);
+        if made(Mistake::NoWaitAfterElection) { Duration::ZERO } else { granter_wait(recorded) }
+    }
+
     fn length_applied(&mut self, doublings: u8) {
         self.doublings = doublings;
+        let wait = self.wait_after_election();
         if let Some(leading) = &mut self.leading {
             leading.length.note_recorded(doublings);
-            if !made(Mistake::NoWaitAfterElection) {
-                let wait = granter_wait(doubled(self.original, doublings));
-                leading.settled = leading.settled.max(leading.since + wait);
-            }
+            leading.settled = leading.settled.max(leading.since + wait);
         }
     }
 
@@ -178,8 +182,7 @@ impl Granter {
             return;
         }
         self.probes.start_term(term);
-        let recorded = doubled(self.original, self.doublings);
-        let wait = if made(Mistake::NoWaitAfterElection) { Duration::ZERO } else { granter_wait(recorded) };
+        let wait = self.wait_after_election();
         self.leading = Some(LeaderTerm {
             term,
             since: now,

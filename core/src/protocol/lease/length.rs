@@ -13,8 +13,12 @@ use crate::limits::MAX_LEASE;
 /// How often the lease can be doubled.
 pub const MAX_LEASE_DOUBLINGS: u8 = 3;
 
-pub fn doubled(lease: Duration, doublings: u8) -> Duration {
-    lease.saturating_mul(1 << doublings.min(MAX_LEASE_DOUBLINGS)).min(MAX_LEASE)
+/// A lease or a timeout after the doublings. It does not grow beyond the longest lease.
+pub fn doubled(time: Duration, doublings: u8) -> Duration {
+    if doublings == 0 || time >= MAX_LEASE {
+        return time;
+    }
+    time.saturating_mul(1 << doublings.min(MAX_LEASE_DOUBLINGS)).min(MAX_LEASE)
 }
 
 /// The change that a leader is making in its term. All values are numbers of doublings.
@@ -33,7 +37,7 @@ impl LengthChange {
         if made(Mistake::LongerLeaseNotRecorded) {
             return self.wanted.unwrap_or(recorded);
         }
-        [self.wanted, self.proposed].into_iter().flatten().fold(recorded, u8::min)
+        recorded.min(self.wanted.unwrap_or(recorded)).min(self.proposed.unwrap_or(recorded))
     }
 
     /// Returns the length to propose, if any. A grant that is made `now` would expire by `expiry`, and those of other

@@ -165,7 +165,7 @@ pub enum Effect {
         /// How long it has not been heard by this leader.
         silent: Duration,
     },
-    /// Propose `DoubleLease { doublings, term }`, once.
+    /// Propose `ScaleLease { doublings, term }`, once.
     RecordLength {
         /// How often the cluster's original lease is doubled.
         doublings: u8,

@@ -59,6 +59,11 @@ impl PeerLease {
         self.until
     }
 
+    /// Whether a valid grant waits until this peer has applied more of the log.
+    pub fn awaits_log(&self, now: Mono) -> bool {
+        self.pending.iter().any(|(_, end)| *end > now)
+    }
+
     /// Takes one input, and returns the new end of the lease if it moved (forward, always).
     pub fn step(&mut self, input: PeerInput) -> Option<Mono> {
         if self.retired {

@@ -32,6 +32,8 @@ struct SchedulerBench {
     held: BTreeMap<u64, BTreeMap<u32, u32>>,
     /// When each process received each task.
     started: BTreeMap<(u64, u32), Mono>,
+    /// The ages at which running tasks last saved.
+    saved_at: BTreeMap<(u64, u32), u64>,
     extension: SpecExtension,
 }
 
@@ -66,6 +68,7 @@ impl SchedulerBench {
             sequence: 0,
             held,
             started: BTreeMap::new(),
+            saved_at: BTreeMap::new(),
             extension: SpecExtension::default(),
         };
         for _ in 0..processes {
@@ -164,6 +167,10 @@ impl SchedulerBench {
                 .keys()
                 .map(|task| (*task, millis(self.now.since(self.started[&(process, *task)]))))
                 .collect(),
+            saved_at: held
+                .keys()
+                .filter_map(|task| Some((*task, *self.saved_at.get(&(process, *task))?)))
+                .collect(),
             unsaved_ms: 0,
             updates,
             demand: TaskDemand { is_able: true, known: self.count, idle, ahead: 0 },
@@ -183,7 +190,11 @@ impl SchedulerBench {
         updates: TaskUpdates,
     ) -> Option<(TaskSet, Vec<Assignment>)> {
         let message = self.message(process, idle, updates);
+        let is_saving = |task: &u32| message.updates.saves.iter().any(|(saved, _)| saved == task);
+        let saving = Vec::from_iter(message.running.iter().copied().filter(|(task, _)| is_saving(task)));
         let TaskOrders { revoked, mut resumed, fresh, .. } = self.step(|s, step| s.sync(message, step))?;
+        self.saved_at.extend(saving.into_iter().map(|(task, age_ms)| ((process, task), age_ms)));
+        self.saved_at.retain(|(by, task), _| *by != process || !revoked.contains(*task));
         resumed.extend(fresh.iter().map(|task| Assignment { task, ..Assignment::default() }));
         let held = self.held.entry(process).or_default();
         held.retain(|task, _| !revoked.contains(*task));

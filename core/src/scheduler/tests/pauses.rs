@@ -2,6 +2,7 @@
 
 use super::scenarios::saved;
 use super::{Presence, SchedulerBench, TaskUpdates, number};
+use crate::report::AttemptOutcome;
 
 /// Process 2 has run the only task for `age` seconds and is down. Process 3 has just started the second attempt.
 fn interrupted(age: u64, saves: bool) -> SchedulerBench {
@@ -54,6 +55,74 @@ fn a_second_attempt_that_is_further_along_continues() {
         assert!(!keeps(&mut bench, 2, TaskUpdates::default()));
         assert!(keeps(&mut bench, 3, TaskUpdates::default()));
     }
+}
+
+#[test]
+fn an_attempt_that_keeps_pausing_yields_once_it_has_cost_as_much_as_its_lead() {
+    let mut bench = SchedulerBench::new(4, 1);
+    assert_eq!(bench.take(2, 1), [0]);
+    bench.attend(2, 15);
+    let wins = (0..).take_while(|_| {
+        bench.lose(2);
+        assert_eq!(bench.take(3, 1), [0]);
+        bench.attend(3, 4);
+        bench.view(2).presence = Presence::Up;
+        *bench.started.get_mut(&(2, 0)).unwrap() = bench.now - std::time::Duration::from_secs(15);
+        let wins = keeps(&mut bench, 2, TaskUpdates::default());
+        assert_eq!(keeps(&mut bench, 3, TaskUpdates::default()), !wins);
+        wins
+    });
+    assert_eq!(wins.take(10).count(), 4, "each rival last reported an age of 3 s");
+}
+
+#[test]
+fn the_journal_shows_the_displaced_attempt_instead_of_a_loss() {
+    let mut bench = interrupted(100, false);
+    bench.attend(3, 30);
+    assert!(keeps(&mut bench, 2, TaskUpdates::default()));
+    let attempts = bench.scheduler.extension.journal.entries.iter().flat_map(|entry| &entry.attempts);
+    let attempts = Vec::from_iter(attempts.map(|attempt| (attempt.outcome, attempt.took_ms / 1000)));
+    assert_eq!(attempts, [(AttemptOutcome::Stopped, 29)]);
+}
+
+#[test]
+fn a_new_scheduler_counts_an_attempts_lead_from_its_last_save() {
+    let mut bench = SchedulerBench::new(4, 1);
+    assert_eq!(bench.take(2, 1), [0]);
+    bench.attend(2, 100);
+    bench.sync(2, 0, saved(0, 1));
+    bench.fail_over(4);
+    bench.lose(2);
+    assert_eq!(bench.take(3, 1), [0]);
+    bench.attend(3, 20);
+    bench.view(2).presence = Presence::Up;
+    *bench.started.get_mut(&(2, 0)).unwrap() = bench.now - std::time::Duration::from_secs(103);
+    assert!(!keeps(&mut bench, 2, TaskUpdates::default()));
+    assert!(keeps(&mut bench, 3, TaskUpdates::default()));
+}
+
+#[test]
+fn a_new_scheduler_does_not_repeat_the_wait_for_evidence() {
+    let mut bench = SchedulerBench::new(4, 1);
+    assert_eq!(bench.take(2, 1), [0]);
+    bench.attend(2, 100);
+    bench.lose(2);
+    assert_eq!(bench.take(3, 1), [0]);
+    bench.attend(3, 20);
+    bench.checkpoint = rmp_serde::to_vec_named(&bench.scheduler).unwrap();
+    bench.fail_over(4);
+    let is_suspect = |bench: &SchedulerBench| {
+        bench
+            .scheduler
+            .stages
+            .values()
+            .flat_map(|stage| stage.history.values())
+            .any(|it| it.crashed().is_some())
+    };
+    bench.attend(3, 5);
+    assert!(is_suspect(&bench));
+    bench.attend(3, 7);
+    assert!(!is_suspect(&bench));
 }
 
 #[test]

@@ -100,6 +100,8 @@ pub(super) struct TaskLanes {
     pub(super) concurrency: usize,
     pub(super) share: ResourceShare,
     key_prefix: Arc<str>,
+    /// When this process begins to ask for tasks.
+    opens_at: Mono,
     table: Mutex<LaneTable>,
     /// Wakes the runner.
     pub(super) changed: Arc<Notify>,
@@ -111,7 +113,8 @@ impl TaskLanes {
         let concurrency = stage.concurrency();
         let share =
             stage.resources.join(&stage.plan.needs, stage.plan.needs_core(), concurrency, changed.clone());
-        Arc::new(Self { concurrency, share, stage, key_prefix, table: Mutex::default(), changed })
+        let opens_at = stage.peer.job_host().now() + stage.peer.job_host().start_delay();
+        Arc::new(Self { concurrency, share, stage, key_prefix, opens_at, table: Mutex::default(), changed })
     }
 
     pub(super) fn table(&self) -> MutexGuard<'_, LaneTable> {
@@ -146,8 +149,13 @@ impl TaskLanes {
             started: attempt.started + stalled.saturating_sub(attempt.stalled_before),
             unsaved_since: lock(&attempt.data).sent.unwrap_or(attempt.started),
         });
+        let lanes = self.load_of(&table);
         ProcessLoad {
-            lanes: self.load_of(&table),
+            lanes: if self.now() < self.opens_at {
+                LaneLoad { available: 0, is_contended: false, ..lanes }
+            } else {
+                lanes
+            },
             running: running.collect(),
             abandoned: self.share.abandoned().len(),
             known: self.stage.plan.inputs.count(),

@@ -18,6 +18,7 @@ use crate::protocol::command::{Command, HandOver};
 use crate::protocol::state::State;
 use crate::task::{join_all, run_blocking};
 use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 use crate::wire::{Answer, HandOverOrder, Request};
 
 /// An actor whose home is up and does not run it: under which activation, and by whom, it runs.
@@ -100,6 +101,14 @@ impl Hosting {
     pub(crate) async fn call_home(self: Arc<Self>) {
         let mut told = false;
         while self.gate.wait_open().await.is_ok() {
+            // They are better off where they are.
+            if self.own.slowness.is_outlier(&self.own.node) && lock(&self.own.slowness.meter).is_still_slow()
+            {
+                if !self.own.pause(self.own.timing.lease).await {
+                    return;
+                }
+                continue;
+            }
             let away = self.displaced_hosts().await;
             if away.is_empty() {
                 told = false;

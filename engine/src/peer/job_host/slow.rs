@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
-use crate::clock::millis;
 use crate::id::{ActorId, NodeId};
 use crate::peer::job_host::JobHost;
-use crate::protocol::delays::{healthier, unusable_round_trip};
+use crate::protocol::delays::healthier;
 use crate::protocol::state::State;
 use crate::util::lock::lock;
+
+/// About how many of an outlier's delays lie between the assignment of a task and the report of its result.
+const DELAYS_PER_TASK: u32 = 4;
+/// Shorter than a wait that needs a blocker.
+const MAX_START_DELAY: Duration = Duration::from_secs(8);
 
 impl JobHost<'_> {
     /// The current length of the cluster's lease.
@@ -27,9 +31,14 @@ impl JobHost<'_> {
 
     /// Whether the leader hears a member, but with round trips that are too long for a lease.
     pub(crate) fn is_distant(self, node: &NodeId) -> bool {
-        let limit_ms = millis(unusable_round_trip(self.lease()));
-        let slow = self.shared.own.slowness.slow_members();
-        slow.iter().any(|member| member.node == *node && member.delays.leader_ms >= limit_ms)
+        self.shared.own.is_member_distant(node)
+    }
+
+    /// For how long an outlier leaves the tasks of a new stage to the others. A short stage would wait for it.
+    pub(crate) fn start_delay(self) -> Duration {
+        let own = &self.shared.own;
+        let longest = own.slowness.is_outlier(&own.node).then(|| own.slowness.own().longest());
+        (longest.unwrap_or_default() * DELAYS_PER_TASK).min(MAX_START_DELAY)
     }
 
     /// A clearly healthier member that can run an actor, if this one is much slower than most.

@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::clock::{Clock, Mono, millis};
-use crate::id::{NodeId, RaftId};
+use crate::id::{Incarnation, NodeId, RaftId};
 use crate::protocol::command::{Command, Response};
-use crate::protocol::delays::DelayRoster;
+use crate::protocol::delays::{DelayRoster, Delays};
 use crate::protocol::lease::{
     AdmissionDecision, Effect, Flight, GrantRefusal, Granter, LeaseInput, MemberView, doubled,
 };
@@ -81,8 +81,9 @@ pub(super) struct LeaseChange {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Lapse {
     node: NodeId,
+    incarnation: Incarnation,
     term: u64,
-    command: Command,
+    silent_ms: u64,
 }
 
 /// What the lease rules say of a process that asks for a node id.
@@ -191,11 +192,7 @@ impl Leadership {
         };
         let lapse = |effect| match effect {
             Effect::Lapsed { node, incarnation, term, silent } => {
-                let silent_ms = millis(silent);
-                crate::warn!(%node, incarnation = incarnation.0, silent_ms,
-                    "a peer's lease has expired: marking it down");
-                let command = Command::MarkDown { node: node.clone(), incarnation, term, silent_ms };
-                Some(Lapse { node, term, command })
+                Some(Lapse { node, incarnation, term, silent_ms: millis(silent) })
             }
             _ => None,
         };
@@ -203,8 +200,14 @@ impl Leadership {
     }
 
     /// Tells the log that a lease has ended. That peer gets no grant meanwhile.
-    pub(crate) async fn mark_down(&self, group: &dyn Group, Lapse { node, term, command }: Lapse) {
-        let outcome = group.propose(command).await;
+    pub(crate) async fn mark_down(&self, group: &dyn Group, lapse: Lapse) {
+        let Lapse { node, incarnation, term, silent_ms } = lapse;
+        let outcome =
+            group.propose(Command::MarkDown { node: node.clone(), incarnation, term, silent_ms }).await;
+        // A leader that has been deposed hears nobody, and its proposals fail.
+        if outcome.is_ok() {
+            crate::warn!(%node, incarnation = incarnation.0, silent_ms, "a peer's lease has expired: marking it down");
+        }
         self.end_flight(node, Flight::MarkDown, term, &outcome);
     }
 
@@ -221,7 +224,7 @@ impl Leadership {
     }
 
     pub(super) async fn change_lease(&self, group: &dyn Group, LeaseChange { doublings, term }: LeaseChange) {
-        match group.propose(Command::DoubleLease { doublings, term }).await {
+        match group.propose(Command::ScaleLease { doublings, term }).await {
             Ok((_, Response::Done)) => {
                 crate::info!(factor = 1 << doublings, "the lease has been adapted to the members' delays");
             }
@@ -326,7 +329,10 @@ impl Leadership {
             lock(&self.answered).insert(raft_id, now);
             granter.step(LeaseInput::ProbeAck { from: raft_id, term, n }, now);
         }
-        let effects = match lock(&self.roster).hear(&node, extension.delays, now) {
+        // A peer without the log cannot know whether it may send its figures.
+        let delays =
+            Delays { is_new: extension.delays.is_new || applied < incarnation.0, ..extension.delays };
+        let effects = match lock(&self.roster).hear(&node, delays, now) {
             true => granter.step(LeaseInput::Heartbeat { node, incarnation, seq, applied }, now),
             false => vec![],
         };

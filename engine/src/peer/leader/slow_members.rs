@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use crate::clock::Mono;
 use crate::id::{NodeId, RaftId};
-use crate::limits::HUNG_COMMIT;
 use crate::peer::leader::Leader;
 use crate::protocol::delays::{DelayAssessment, SlowMember, healthier};
 use crate::protocol::level::Level;
 use crate::protocol::state::State;
 use crate::raft::{Consensus, View};
 use crate::util::lock::lock;
+
+/// The minimum interval between two attempts of a slow leader to transfer its leadership.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct DelayDuty {
@@ -40,7 +42,7 @@ impl DelayDuty {
             && let Some((to, disk)) = successor(leader, consensus, view, &slow)
         {
             crate::info!(%to, "the leader is slow; transferring leadership");
-            self.next_transfer = now + HUNG_COMMIT;
+            self.next_transfer = now + TRANSFER_INTERVAL;
             let consensus = consensus.clone();
             own.spawn(async move { consensus.hand_over(disk).await });
         }

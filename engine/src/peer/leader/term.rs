@@ -7,6 +7,7 @@ use crate::id::{Incarnation, NodeId, RaftId};
 use crate::peer::leader::tasks::LeaderTasks;
 use crate::peer::leader::{Leader, NotLeading};
 use crate::protocol::command::Command;
+use crate::protocol::quorum_probe::is_quorum;
 use crate::protocol::state::Standing;
 use crate::raft::{Consensus, View};
 use crate::wire::{Answer, Probe, Request};
@@ -47,7 +48,7 @@ impl Leader {
             if leader.is_some() && leader != before {
                 self.succession.notify_one();
             }
-            if tick && leads {
+            if tick && leads && !consensus.knows_other_leader() {
                 // Voters answer with their next heartbeats. If the proof of leadership is getting old (or there is none
                 // yet), they are asked at once.
                 self.start_probe(&consensus, !self.leadership.is_followed_now());
@@ -98,6 +99,14 @@ impl Leader {
         if matches!(answer, Ok(Answer::Probe(true))) {
             self.leadership.credit_probe(voter, probe);
         }
+    }
+
+    /// Whether a quorum has recently sent heartbeats.
+    pub(crate) fn hears_quorum(&self, view: &View) -> bool {
+        let voters = view.configuration.voters.iter().flatten().copied();
+        let heard =
+            voters.filter(|disk| self.own.node_of(*disk).is_some_and(|node| self.leadership.hears(&node)));
+        is_quorum(&view.configuration.voters, &heard.collect())
     }
 
     /// Asks all voters whether they follow this leader.

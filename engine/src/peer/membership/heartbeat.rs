@@ -42,7 +42,8 @@ impl Shared {
                 _ = ticks.tick() => true,
                 // A new leader cannot grant at once, and what the old one granted runs out meanwhile.
                 () = self.leader.succession.notified() => {
-                    lock(&self.own.slowness.meter).forget_leader();
+                    let leads = self.own.consensus().is_some_and(|consensus| consensus.leads());
+                    lock(&self.own.slowness.meter).change_leader(leads);
                     early = EARLY_HEARTBEATS;
                     false
                 }
@@ -116,8 +117,7 @@ impl Shared {
         heartbeat: Heartbeat,
     ) -> Option<HeartbeatAnswer> {
         let seq = heartbeat.seq;
-        // A leader with a slow disk hears of its successor long before it has stored that term.
-        if consensus.leads() && consensus.newest_leader().is_none_or(|leader| leader == consensus.id()) {
+        if consensus.leads() && !consensus.knows_other_leader() {
             let answer = self.on_heartbeat(heartbeat.clone());
             self.leader.mark_up(heartbeat.node.clone(), heartbeat.incarnation);
             // It hears of a successor from those whom it sends the log. They may be gone, or it may send none any more
@@ -137,7 +137,7 @@ impl Shared {
         };
         let sent = self.own.running_time();
         // A grant counts from the sending, so a late one is safe. Even an expired one measures the round trip.
-        let mut asked = pin!(self.rpc.ask_disk(leader, request.clone(), self.own.lease() * 2));
+        let mut asked = pin!(self.rpc.ask_disk(leader, request.clone(), self.own.longest_round_trip()));
         let early = timeout(self.own.answer_timeout(), &mut asked).await.ok();
         let is_leader = |answer: &HeartbeatAnswer| !matches!(answer.lease, Err(GrantRefusal::NotLeader));
         // The next leader makes itself known with the log, and sends none to who is down and outside the configuration.

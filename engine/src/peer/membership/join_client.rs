@@ -214,7 +214,7 @@ impl Shared {
     /// Asks one process to let this one in; if it knows of no leader, also what else it knows. None if it is silent.
     async fn ask_one(&self, addr: SocketAddr, join: &Request) -> (SocketAddr, Option<ContactAnswer>) {
         let dest = Dest { node_id: None, addr, incarnation: None };
-        let ask = async |request| self.rpc.ask_patiently(&dest, &request, JOIN_DEADLINE).await;
+        let ask = async |request| self.rpc.ask_until_silent(&dest, &request, JOIN_DEADLINE).await;
         let answer = match ask(join.clone()).await {
             Ok(Answer::Join(answer @ JoinAnswer::NoLeader { .. })) => match ask(Request::Hints).await {
                 Ok(Answer::Hints(hints)) => Ok((answer, Some(hints))),

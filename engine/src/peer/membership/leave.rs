@@ -509,11 +509,11 @@ impl Shared {
     async fn may_stop(&self, disk: RaftId) -> Option<bool> {
         let consensus = self.own.consensus()?;
         let (me, leader) = (consensus.id(), consensus.leader());
-        let (request, patience) = (Request::MayStop(disk), self.own.answer_timeout());
+        let (request, deadline) = (Request::MayStop(disk), self.own.answer_timeout());
         let verdict = |answer| if let Ok(Answer::MayStop(may_stop)) = answer { Some(may_stop) } else { None };
         let answer = match leader {
             Some(leader) if leader == me => verdict(Ok(self.on_may_stop(None, disk).await)),
-            Some(leader) => verdict(self.rpc.ask_disk(leader, request.clone(), patience).await),
+            Some(leader) => verdict(self.rpc.ask_disk(leader, request.clone(), deadline).await),
             None => None,
         };
         if answer.is_some() {

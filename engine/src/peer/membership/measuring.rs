@@ -20,7 +20,7 @@ impl Shared {
             (meter.tick(self.own.now(), disk.sync_time(), has_lease), meter.needs_comparison())
         };
         if has_lease {
-            lock(&slowness.silences).advance(passed);
+            lock(&slowness.silences).advance(passed, |node| self.own.is_member_distant(node));
         }
         if needs_comparison {
             self.neighbors()

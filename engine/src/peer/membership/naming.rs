@@ -1,12 +1,13 @@
 //! How the leader admits a process that has no node id. `protocol/naming` chooses the id.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::canary::{Mistake, made};
 use crate::clock::millis;
-use crate::id::NodeId;
+use crate::id::{NodeId, RaftId};
 use crate::limits::MAX_MEMBERS;
 use crate::peer::leader::tasks::ARRIVAL_LEASES;
 use crate::peer::shared::Shared;
@@ -32,7 +33,7 @@ impl Shared {
         if let AdmissionDecision::NotReady { retry_after } = self.leader.leadership.admission(&join.node)? {
             return wait(retry_after);
         }
-        let (holders, next_expiry) = self.name_holders(self.grace_for(&join))?;
+        let (holders, next_expiry) = self.name_holders(self.time_since_displacement(&join))?;
         let applicant = Applicant {
             nonce: join.nonce,
             addr: join.addr,
@@ -51,7 +52,8 @@ impl Shared {
     }
 
     /// Describes all members, and returns the time until the next lease may expire, which is at most a heartbeat.
-    fn name_holders(&self, grace: Duration) -> Option<(Vec<NameHolder>, Duration)> {
+    /// Only an id that has been silent for `least_silence` is vacant.
+    fn name_holders(&self, least_silence: Duration) -> Option<(Vec<NameHolder>, Duration)> {
         let mut holders: Vec<NameHolder> = self.own.state(|s| {
             let holder = |(node, member): (&NodeId, &Member)| {
                 let is_host = s.actors.run_by(member.incarnation).next().is_some();
@@ -71,7 +73,10 @@ impl Shared {
         })?;
         let (leadership, leavers) = (&self.leader.leadership, self.waiting_leavers());
         let mut next_expiry = self.own.timing.heartbeat;
+        let needed = self.needed_voter(&holders);
         for NameHolder { node, member, tenure, .. } in &mut holders {
+            let is_needed = needed == Some(member.raft_id);
+            let grace = if is_needed { least_silence } else { least_silence.max(self.own.grace_period()) };
             // Taking the name now would retire a disk that may still have the only copy of a checkpoint.
             let is_handing_over = member.standing == Standing::Left
                 && (leavers.contains(&member.raft_id)
@@ -95,6 +100,19 @@ impl Shared {
         Some((holders, next_expiry))
     }
 
+    /// The voter that has been down longest, if one more loss would cost the majority. Its replacement cannot wait.
+    fn needed_voter(&self, holders: &[NameHolder]) -> Option<RaftId> {
+        let configuration = self.own.consensus()?.view().configuration;
+        let with = |standing| holders.iter().filter(move |holder| holder.member.standing == standing);
+        let is_bare = |voters: &BTreeSet<RaftId>| {
+            with(Standing::Up).filter(|up| voters.contains(&up.member.raft_id)).count()
+                <= voters.len() / 2 + 1
+        };
+        let down = with(Standing::Down).filter(|down| configuration.votes(down.member.raft_id));
+        let longest = down.max_by_key(|down| down.absence).map(|down| down.member.raft_id);
+        longest.filter(|_| configuration.voters.iter().any(is_bare))
+    }
+
     /// Whether a member without a lease has been silent for so long that its node id may be given away.
     pub(super) fn is_gone(&self, node: &NodeId, member: &Member, grace: Duration) -> bool {
         let silence = lock(&self.own.slowness.silences).of(node).unwrap_or_default();
@@ -105,10 +123,9 @@ impl Shared {
 
     /// A displaced process takes only an id that was vacant before its displacement, or for the longest grace period.
     /// One mistake therefore cannot start a chain.
-    fn grace_for(&self, join: &Join) -> Duration {
+    fn time_since_displacement(&self, join: &Join) -> Duration {
         let displaced_at = lock(&self.joining.displaced).get(&join.addr).copied();
-        let own = displaced_at.map_or(Duration::ZERO, |at| self.own.now().since(at));
-        self.own.grace_period().max(own.min(MAX_GRACE))
+        displaced_at.map_or(Duration::ZERO, |at| self.own.now().since(at).min(MAX_GRACE))
     }
 
     /// Records that a process asks for an automatic id that another disk has taken from its own.
@@ -145,16 +162,19 @@ impl Shared {
         if member.is_unclaimed_seat() {
             return is_recent(self.downtime.away_for(node, self.own.now()));
         }
-        // A vote shows that it worked under an earlier leader.
+        let age = self.downtime.age(member.incarnation.0, self.own.now());
+        let away = self.downtime.away_for(node, self.own.now());
+        let was_up_for = age.zip(away).map(|(age, away)| age.saturating_sub(away));
+        // A vote shows that it worked under an earlier leader, and so does a long time without being marked down.
         let has_worked = || {
             member.standing == Standing::Left
+                || was_up_for >= Some(self.own.timing.lease * ARRIVAL_LEASES)
                 || self.leader.leadership.at_work().contains(node)
                 || self.own.consensus().is_some_and(|it| it.view().configuration.votes(member.raft_id))
         };
         // All members of a restored cluster queue for its first snapshot.
         let is_restored = |s: &State| s.extension.savepoints.origin.is_some();
-        is_recent(self.downtime.age(member.incarnation.0, self.own.now()))
-            && (!has_worked() || self.own.state(is_restored) == Some(true))
+        is_recent(age) && (!has_worked() || self.own.state(is_restored) == Some(true))
     }
 
     fn is_restarting(&self, node: &NodeId, member: &Member) -> bool {

@@ -8,8 +8,8 @@ use crate::clock::Mono;
 use crate::id::NodeId;
 use crate::limits::HUNG_DISK;
 use crate::peer::own_process::OwnProcess;
-use crate::protocol::delays::{DelayMeter, Delays, MAX_SLOW_MEMBERS, SlowMember};
-use crate::protocol::lease::doubled;
+use crate::protocol::delays::{DelayMeter, Delays, MAX_SLOW_MEMBERS, SlowMember, unusable_round_trip};
+use crate::protocol::lease::{MAX_LEASE_DOUBLINGS, doubled};
 use crate::protocol::silences::Silences;
 use crate::util::lock::lock;
 
@@ -58,7 +58,7 @@ impl Slowness {
         self.lease_doublings.store(doublings, Ordering::Relaxed);
     }
 
-    fn stretched(&self, time: Duration) -> Duration {
+    pub(crate) fn stretched(&self, time: Duration) -> Duration {
         doubled(time, self.lease_doublings.load(Ordering::Relaxed))
     }
 }
@@ -75,9 +75,28 @@ impl OwnProcess {
         self.slowness.stretched(self.timing.heartbeat * 3).max(round_trip * 2)
     }
 
+    /// The longest round trip that is measured. The lease grows only after such a measurement.
+    pub(crate) fn longest_round_trip(&self) -> Duration {
+        (doubled(self.timing.lease, MAX_LEASE_DOUBLINGS) / 2).max(self.lease() * 2)
+    }
+
     /// How long a working leader may take to commit an entry.
     pub(crate) fn commit_timeout(&self) -> Duration {
         self.lease() / 2 + self.slowness.longest_sync() * 2
+    }
+
+    /// Whether a member's round trips to the leader are too long for a lease.
+    pub(crate) fn is_distant(&self, delays: &Delays) -> bool {
+        Duration::from_millis(delays.leader_ms) >= unusable_round_trip(self.lease())
+    }
+
+    /// Like [`Self::is_distant`], as the leader last reported it.
+    pub(crate) fn is_member_distant(&self, node: &NodeId) -> bool {
+        lock(&self.slowness.slow).iter().any(|member| member.node == *node && self.is_distant(&member.delays))
+    }
+
+    pub(crate) fn is_disk_slow(&self) -> bool {
+        self.slowness.own().is_disk_slow(self.timing.heartbeat)
     }
 
     /// A clock that stops while this process is paused.

@@ -17,7 +17,6 @@ use crate::peer::report::upgrade::{software_report, upgrade_report};
 use crate::peer::shared::Shared;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::death_cost::{DirectorySurvey, WhatIf};
-use crate::protocol::delays::unusable_round_trip;
 use crate::protocol::quorum_probe::Voters;
 use crate::protocol::state::{Standing, State};
 use crate::raft::View;
@@ -193,8 +192,7 @@ impl Shared {
         );
         let slow = self.own.slowness.slow_members();
         let slow = |node: &NodeId| slow.iter().find(|member| member.node == *node);
-        let too_far = millis(unusable_round_trip(self.own.lease()));
-        let is_refused = |node: &NodeId| slow(node).is_some_and(|member| member.delays.leader_ms >= too_far);
+        let is_distant = |node: &NodeId| slow(node).is_some_and(|member| self.own.is_distant(&member.delays));
         let problem = |node: &NodeId, process| {
             let lapses = lapses.iter().filter(|lapsed| **lapsed == process).count();
             problems.get(node).cloned().or_else(|| slowness(lapses, slow(node), self.own.timing.heartbeat))
@@ -229,7 +227,7 @@ impl Shared {
                     certificate_left_s: self.certificate_end(node).map(|end| end.saturating_sub(today)),
                     cannot_reach: self.rpc.blocked_links.of(node),
                     problem: problem(node, m.incarnation)
-                        .filter(|_| m.standing == Standing::Up || is_refused(node)),
+                        .filter(|_| m.standing == Standing::Up || is_distant(node)),
                     software: Some(software_report(m)),
                     incarnation: Some(m.incarnation),
                     slowness: slow(node).map(|it| SlownessReport::of(it, self.own.timing.heartbeat)),

@@ -197,7 +197,7 @@ impl RpcClient {
     }
 
     /// Like [`RpcClient::ask`], for an answer that may wait for slow disks. It fails after `silence` without a packet.
-    pub(crate) async fn ask_patiently(
+    pub(crate) async fn ask_until_silent(
         &self,
         to: &Dest,
         request: &Request,

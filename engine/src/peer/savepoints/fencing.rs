@@ -266,15 +266,17 @@ let own = describe_recovery(&savepoints.settings);
         let votes = lock(&self.own_disk).id().is_some();
         let is_founding = votes && disk.raft_id.0 == base && disk.incarnation.0 <= base;
         let Some(consensus) = self.own.consensus().filter(|_| !is_founding) else { return is_founding };
+        let is_followed = consensus.leads() && self.leader.leadership.is_followed_now();
+        let Some(recover_after) = savepoints.recover_after.filter(|_| !made(Mistake::SlowClusterClaimed))
+        else {
+            return is_followed;
+        };
         match consensus.leads() {
-            true if self.leader.leadership.is_followed_now() => true,
+            // Voters whose disks hang still follow, but send no heartbeats.
+            true if is_followed && self.leader.hears_quorum(&consensus.view()) => true,
             // Its lease shows that there is a leader to speak.
             false if self.gate.is_open() => false,
-            _ => {
-                savepoints.recover_after.is_some()
-                    && !made(Mistake::SlowClusterClaimed)
-                    && self.does_majority_answer(&consensus).await
-            }
+            _ => self.does_majority_answer(&consensus, recover_after / 8).await,
         }
     }
 }

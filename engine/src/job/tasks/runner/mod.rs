@@ -183,6 +183,7 @@ impl RunnerAdapter {
         let stage = self.stage.clone();
         match effect {
             RunnerEffect::Report(RunnerReport {
+                saved_at,
                 sequence,
                 held,
                 fences,
@@ -198,7 +199,17 @@ impl RunnerAdapter {
                 if !stage.plan.needs.is_empty() {
                     spec.extension.hung = self.lanes.share.abandoned().into_iter().collect();
                 }
-                let sync = SyncTasks { spec, sequence, held, fences, running, unsaved_ms, updates, demand };
+                let sync = SyncTasks {
+                    spec,
+                    sequence,
+                    held,
+                    fences,
+                    running,
+                    unsaved_ms,
+                    updates,
+                    demand,
+                    saved_at,
+                };
                 self.start(async move {
                     let orders = ask(&stage.peer, &sync).await?;
                     if orders.is_none() {
