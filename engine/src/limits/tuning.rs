@@ -356,7 +356,7 @@ pub const TAKE_OVER_LOOK: Duration = Duration::from_secs(1);
 pub const TAKE_OVER_LOOK_SHARE: u32 = 20;
 /// The minimum and maximum delay before a restore is retried.
 pub const RESTORE_RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// No longer used: a leader hands over when it is much slower than the other members.
+/// Has no effect, and exists for compatibility. A leader hands over when it is much slower than the other members.
 pub const HUNG_COMMIT: Duration = Duration::from_secs(2);
 /// How long a disk with pending operations may make no progress before its peer gives up its lease.
 pub const HUNG_DISK: Duration = Duration::from_secs(5);
