@@ -252,6 +252,16 @@ fn a_slow_machine_costs_only_its_slowness() {
     assert_covers(&["slow", "--seeds", if is_thorough() { "0..108" } else { "0..9" }], &situations);
 }
 
+/// The leader dies beside distant members (23, 77), slow disks (31, 58, 247) or a slow scheduler (91), or becomes
+/// distant (92).
+#[test]
+fn seeds_that_have_found_waste_around_a_leader_pass() {
+    for seed in [23, 31, 58, 77, 91, 92, 247] {
+        let run = unlimited(&["slow", "--seeds", &format!("{seed}..{}", seed + 1)]);
+        assert!(run.status.success(), "{seed}: {}", text(&run));
+    }
+}
+
 #[test]
 fn the_checks_of_waste_detect_their_injected_bugs() {
     for mistake in ["PausedAttemptRevoked", "DownCountsAsGone", "VoteTimeoutTooShort", "SlowClusterClaimed"] {

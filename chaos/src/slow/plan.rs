@@ -3,7 +3,7 @@
 use standin::testing::Prng;
 use std::time::Duration;
 
-use super::program::{LONG_SLOTS, LONG_STEPS};
+use super::program::{LONG_SLOTS, LONG_STEPS, VALUES, WINDOW};
 
 pub(super) const FAULT_TIME: Duration = Duration::from_secs(70);
 pub(super) const EVENT_AT: Duration = Duration::from_secs(15);
@@ -25,6 +25,8 @@ const MEASURING_TIME: Duration = Duration::from_secs(8);
 const USABLE_ROUND_TRIP: Duration = Duration::from_millis(600);
 /// With longer syncs, a disk may count as hung.
 const USABLE_SYNC: Duration = Duration::from_millis(4800);
+/// A repair that takes longer is also given to another disk.
+const REPAIR_PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Delay {
@@ -158,6 +160,16 @@ impl SlowPlan {
         Duration::from_secs(4) + steps
     }
 
+    /// For how long every commit needs a slow disk after the leader's death: an election, and then four commits that
+    /// admit the replacement and give it its vote.
+    fn time_without_healthy_majority(&self) -> Duration {
+        let is_lost = self.event == Event::LeaderDies && self.machines - self.slow <= self.machines / 2 + 1;
+        match self.delay {
+            Delay::Syncs(time) if is_lost => self.election_time() + time * 4,
+            _ => Duration::ZERO,
+        }
+    }
+
     pub(super) fn judge(&self, waste: &Waste) -> Result<(), String> {
         let at_most = |invariant: &str, found: u64, most: u64| match found <= most {
             true => Ok(()),
@@ -175,8 +187,10 @@ impl SlowPlan {
         let silent = paused.as_secs() + pauses + events * self.election_time().as_secs();
         at_most(REPEATED_WORK, waste.repeated_seconds, (ended * LONG_STEPS + silent) * LONG_SLOTS)?;
         // A disk that is added, lost or unusable can need a copy of everything. So can one that pauses during a loss,
-        // because repair does not wait if only one live copy remains.
-        let copies = events + waste.restarts + unusable + u64::from(self.is_paused() && ended > 0);
+        // because repair does not wait if only one live copy remains, and so can a repair that is overdue.
+        let is_overdue = matches!(self.delay, Delay::Syncs(time) if time * VALUES as u32 > REPAIR_PATIENCE);
+        let copies =
+            events + waste.restarts + unusable + u64::from((self.is_paused() || is_overdue) && ended > 0);
         at_most(COPIED_BYTES, waste.copied_percent, copies * 100)?;
         // A slow leader hands over, and the onset of long round trips silences every leader.
         at_most(ELECTIONS, waste.elections, pauses + (events + 1) * 4)?;
@@ -187,6 +201,9 @@ impl SlowPlan {
         // can interrupt it once.
         let moving = MEASURING_TIME + self.election_time() * (1 + events as u32);
         at_most(STANDSTILL, waste.standstill.as_millis() as u64, moving.as_millis() as u64)?;
+        if EVENT_AT + self.time_without_healthy_majority() > FAULT_TIME - WINDOW {
+            return Ok(());
+        }
         at_most(THROUGHPUT, 100_u64.saturating_sub(waste.healthy_percent.unwrap_or(100)), 10)
     }
 }

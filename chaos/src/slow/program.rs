@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::plan::FAULT_TIME;
 use crate::work::lock;
 
-const VALUES: u64 = 10;
+pub(super) const VALUES: u64 = 10;
 const VALUE_BYTES: u64 = 400_000;
 const STEP: Duration = Duration::from_secs(1);
 /// The steps that the long tasks have done when the faults begin, and in total.
@@ -22,9 +22,8 @@ const HEAD_START: u64 = 25;
 pub(super) const LONG_STEPS: u64 = HEAD_START + FAULT_TIME.as_secs() + 10;
 /// Each machine has room for this many long tasks, and there are fewer tasks than machines.
 pub(super) const LONG_SLOTS: u64 = 2;
-/// Throughput is measured over this time. For 30 seconds after a process has ended, its tasks are suspected of that,
-/// and share their machines with fewer others.
-const WINDOW: Duration = Duration::from_secs(20);
+/// Throughput is measured over this time, which begins when the cluster has had time to recover from the event.
+pub(super) const WINDOW: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 struct Work {

@@ -78,7 +78,13 @@ impl State {
             Command::Depart { node, incarnation, intent } => {
                 self.leave(at, node, *incarnation, Some(*intent), changes)
             }
-            Command::ScaleLease { term, .. } if *term != at.term => Err(CommandRefused::OtherTerm),
+            Command::ScaleLease { term, .. } | Command::MarkOutliers { term, .. } if *term != at.term => {
+                Err(CommandRefused::OtherTerm)
+            }
+            Command::MarkOutliers { processes, .. } => {
+                self.extension.outliers.clone_from(processes);
+                Ok(Response::Done)
+            }
             Command::ScaleLease { doublings, .. } => {
                 self.extension.lease_doublings = *doublings;
                 Ok(Response::Done)

@@ -223,6 +223,13 @@ impl Author {
         if level >= Level::MAJORITIES && self.rng.chance(1) {
             return Command::ScaleLease { doublings: self.rng.below(5) as u8, term };
         }
+        if level >= Level::MAJORITIES && self.rng.chance(1) {
+            let processes = state.members.values().map(|member| member.incarnation);
+            return Command::MarkOutliers {
+                processes: processes.filter(|_| self.rng.chance(30)).collect(),
+                term,
+            };
+        }
         if level >= Level::SAVEPOINTS && self.rng.chance(5) {
             return self.savepoint(term, at);
         }
@@ -543,6 +550,7 @@ fn random_logs_lead_every_peer_to_the_same_state_also_from_a_snapshot() {
         "Depart",
         "PlanVoters",
         "ScaleLease",
+        "MarkOutliers",
     ] {
         assert!(done.remove(rare) >= Some(10), "too few of {rare} have changed the state");
     }

@@ -90,6 +90,8 @@ pub enum Command {
     PlanVoters { voters: BTreeSet<RaftId> },
     /// Records how often the cluster's original lease is doubled. It has no effect in another term.
     ScaleLease { doublings: u8, term: u64 },
+    /// Records which processes are much slower than most. It has no effect in another term.
+    MarkOutliers { processes: BTreeSet<Incarnation>, term: u64 },
 }
 
 /// What a member's departure is for.
@@ -140,6 +142,7 @@ impl fmt::Display for Command {
             Command::Depart { node, intent, .. } => write!(f, "{node} leaves ({intent:?})"),
             Command::PlanVoters { voters } => write!(f, "plan {} voters", voters.len()),
             Command::ScaleLease { doublings, .. } => write!(f, "double the lease {doublings} times"),
+            Command::MarkOutliers { processes, .. } => write!(f, "mark {} outliers", processes.len()),
         }
     }
 }
@@ -154,6 +157,7 @@ impl Command {
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
             C::DeleteValues { .. } | C::SealValue { .. } | C::ScaleLease { .. } => false,
+            C::MarkOutliers { .. } => false,
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
             C::Found { .. } | C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
             C::TakeOver { .. } | C::HandOver { .. } | C::AddHolders { .. } | C::DropHolders { .. } => true,
@@ -176,6 +180,7 @@ impl Command {
             C::ResumeSession { .. } | C::EndSessions { .. } | C::HandOver { .. } => false,
             C::AddHolders { .. } | C::DropHolders { .. } | C::Drain { .. } => false,
             C::DropSpareHolders { .. } | C::PlanVoters { .. } | C::ScaleLease { .. } => false,
+            C::MarkOutliers { .. } => false,
             C::Decline { .. } | C::Assign { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
             C::DeleteValues { .. } | C::SealValue { .. } => false,
@@ -189,6 +194,7 @@ impl Command {
         match self {
             C::Commit { .. } | C::AddHolders { .. } | C::DropHolders { .. } => false,
             C::DropSpareHolders { .. } | C::PlanVoters { .. } | C::ScaleLease { .. } => false,
+            C::MarkOutliers { .. } => false,
             C::OpenSession { .. } | C::CloseSessions { .. } => false,
             C::Raise { to } => *to == Level::LARGE_DATA,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,

@@ -29,7 +29,7 @@ pub struct ElectionTimeouts {
 enum VoteSync {
     Idle,
     Running,
-    /// It took this long, and no leader has been heard since.
+    /// It took this long, and no leader of its term has been heard.
     Done(Duration),
 }
 
@@ -43,6 +43,8 @@ pub struct ElectionTimer {
     /// The current term, unless that is still the one that was read from the disk.
     term: Option<u64>,
     committed_term: u64,
+    /// The last term in which a leader was heard.
+    led_term: Option<u64>,
     /// Since when the current doublings have had a leader.
     steady_since: Option<Mono>,
     /// When a leader was last heard or a vote was last stored.
@@ -70,6 +72,7 @@ impl ElectionTimer {
             least_doublings: 0,
             term: None,
             committed_term: 0,
+            led_term: None,
             steady_since: None,
             contact_at: now,
             sync: VoteSync::Idle,
@@ -118,6 +121,7 @@ impl ElectionTimer {
             return;
         }
         self.enter(term, now);
+        self.led_term = Some(term);
         self.contact_at = now;
         self.has_excused_stall = false;
         if self.sync != VoteSync::Running {
@@ -138,7 +142,7 @@ impl ElectionTimer {
     }
 
     pub fn end_vote(&mut self, took: Duration, now: Mono) {
-        self.sync = VoteSync::Done(took);
+        self.sync = if self.led_term == self.term { VoteSync::Idle } else { VoteSync::Done(took) };
         self.contact_at = now;
     }
 
@@ -279,6 +283,15 @@ mod tests {
         assert!(timer.refuses_campaigns(at(18_000)) && !timer.refuses_campaigns(at(19_000)));
         timer.hear_leader(2, 1, at(10_000));
         assert!((at(10_400)..=at(10_600)).contains(&timer.deadline(at(10_000))));
+    }
+
+    #[test]
+    fn an_election_that_has_ended_during_the_sync_is_not_awaited() {
+        let mut timer = follower();
+        timer.begin_vote(2, at(500));
+        timer.hear_leader(2, 2, at(600));
+        timer.end_vote(ms(4500), at(5000));
+        assert!(!timer.refuses_campaigns(at(5400)));
     }
 
     #[test]

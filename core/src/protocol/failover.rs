@@ -20,6 +20,7 @@ use crate::util::collections::VecMap;
 /// The living members that may stand in, with what each runs; better ones first.
 pub(super) struct FailoverTargets<'a> {
     members: Vec<(&'a NodeId, &'a Member, u64)>,
+    outliers: &'a BTreeSet<Incarnation>,
     by_kind: VecMap<String, Vec<usize>>,
 }
 
@@ -37,16 +38,17 @@ impl<'a> FailoverTargets<'a> {
         let living = placement::stand_ins(node.map_or("", NodeId::as_str), others);
         let members = living.into_iter().filter_map(|n| Some((n, state.members.get(n)?)));
         let members = members.map(|(n, m)| (n, m, runs.get(&m.incarnation).copied().unwrap_or(0))).collect();
-        Self { members, by_kind: VecMap::new() }
+        Self { members, outliers: &state.extension.outliers, by_kind: VecMap::new() }
     }
 
     /// Only the members that run this program or a newer one.
     fn running_at_least(&self, program: u64) -> Self {
         let members = self.members.iter().filter(|(_, m, _)| m.runs_at_least(program)).copied().collect();
-        Self { members, by_kind: VecMap::new() }
+        Self { members, outliers: self.outliers, by_kind: VecMap::new() }
     }
 
-    /// The one that runs the fewest actors of those that know the kind and did not decline this one.
+    /// The one that runs the fewest actors of those that know the kind and did not decline this one. Outliers come
+    /// last.
     pub(super) fn next(&mut self, kind: &str, declined: &[Incarnation]) -> Option<(&'a NodeId, Incarnation)> {
         if !self.by_kind.contains_key(kind) {
             let knows = |(at, (_, m, _)): (usize, &(_, &Member, _))| m.kinds.contains(kind).then_some(at);
@@ -55,7 +57,9 @@ impl<'a> FailoverTargets<'a> {
         }
         let fits = |at: &usize| self.members.get(*at).is_some_and(|m| !declined.contains(&m.1.incarnation));
         let able = self.by_kind.get(kind)?.iter().copied().filter(fits);
-        let best = able.min_by_key(|at| self.members.get(*at).map(|m| m.2))?;
+        let best = able.min_by_key(|at| {
+            self.members.get(*at).map(|m| (self.outliers.contains(&m.1.incarnation), m.2))
+        })?;
         let (node, member, runs) = self.members.get_mut(best)?;
         *runs += 1;
         Some((*node, member.incarnation))
@@ -82,8 +86,11 @@ impl State {
         let ended = self.placed_at(old, node).filter(ends).map(|a| a.id()).collect();
         self.remove_actors(ended, changes);
         let Some(new) = self.members.get(node).map(|m| m.incarnation) else { return };
-        let left = self.actors.run_by(old);
-        let left = left.map(|a| (a.id(), self.home_of(&a).unwrap_or(new))).collect();
+        let home = |a: &PackedEntry<'_>| match self.able_host(&a.id(), node) {
+            Some(_) => self.healthy_home_of(a),
+            None => self.home_of(a),
+        };
+        let left = self.actors.run_by(old).map(|a| (a.id(), home(&a).unwrap_or(new))).collect();
         self.begin_anew(left, at, changes);
     }
 
@@ -94,10 +101,11 @@ impl State {
         let mut left: Vec<_> = self
             .left_at(node)
             .filter_map(|actor| {
-                let home = self.home_of(&actor).filter(|_| actor.home != node.as_str());
                 let after = self.stands_in_after(&actor, node).filter(|_| !actor.lost());
-                let may_go = home.is_some() || after.is_some_and(|after| u64::from(after) <= away_ms);
-                may_go.then_some((actor, home))
+                let is_due = after.is_some_and(|after| u64::from(after) <= away_ms);
+                let home = if is_due { self.healthy_home_of(&actor) } else { self.home_of(&actor) };
+                let home = home.filter(|_| actor.home != node.as_str());
+                (home.is_some() || is_due).then_some((actor, home))
             })
             .collect();
         // By name, whatever order the directory is in: who gets what is decided by every peer for itself.
@@ -276,6 +284,10 @@ impl State {
         let is_able =
             self.may_host(home, actor.name.kind) && !self.declined_by(actor).contains(&home.incarnation);
         is_able.then_some(home.incarnation)
+    }
+
+    fn healthy_home_of(&self, actor: &PackedEntry<'_>) -> Option<Incarnation> {
+        self.home_of(actor).filter(|home| !self.extension.outliers.contains(home))
     }
 
     pub(super) fn begin_anew(&mut self, moves: Vec<(ActorId, Incarnation)>, at: At, changes: &mut Changes) {

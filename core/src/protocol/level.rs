@@ -20,7 +20,8 @@
 //!   compress the entries that it sends. A new eager actor numbers its messages separately for each receiver.
 //! - Level 8: a member says whether it restarts, is drained or is suspended, and the actors of a drained member fail
 //!   over. Copies are placed for planned voters too. A checkpoint with majority copies needs no second disk if its own
-//!   is the only voter, and is refused while more than half of the voters are down. The lease can be doubled.
+//!   is the only voter, and is refused while more than half of the voters are down. The lease can be doubled, and
+//!   failover avoids the members that are marked as outliers.
 
 use serde::{Deserialize, Serialize};
 

@@ -45,6 +45,7 @@ impl State {
         self.extension.intents.clear();
         self.extension.planned_voters.clear();
         self.extension.lease_doublings = 0;
+        self.extension.outliers.clear();
         self.extension.declined.clear();
         self.restore_actors(is_stored);
         // Two members must not differ in letter case alone.

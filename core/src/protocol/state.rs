@@ -57,6 +57,8 @@ extension! {
         pub planned_at: u64,
         /// From level 8 on: how often the lease is doubled, because most members are slow.
         pub lease_doublings: u8,
+        /// From level 8 on: the processes that are much slower than most. Actors fail over to them last.
+        pub outliers: BTreeSet<Incarnation>,
     }
 }
 

@@ -97,7 +97,9 @@ impl Command {
                 Some(Level::PRECONDITIONS)
             }
             C::DeleteValues { .. } | C::SealValue { .. } => Some(Level::LARGE_DATA),
-            C::Depart { .. } | C::PlanVoters { .. } | C::ScaleLease { .. } => Some(Level::MAJORITIES),
+            C::Depart { .. } | C::PlanVoters { .. } | C::ScaleLease { .. } | C::MarkOutliers { .. } => {
+                Some(Level::MAJORITIES)
+            }
         }
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::clock::Mono;
 use crate::scheduler::TaskSet;
 use crate::scheduler::messages::{
-    Assignment, AttemptNote, FailedAttempt, Payload, TaskDemand, TaskOrders, TaskRecord, TaskUpdates,
-    ValueRef,
+    Assignment, AttemptNote, FailedAttempt, Payload, StageSpec, SyncTasks, TaskDemand, TaskOrders,
+    TaskRecord, TaskUpdates, ValueRef,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,6 +116,13 @@ pub struct RunnerReport {
     pub unsaved_ms: u64,
     pub updates: TaskUpdates,
     pub demand: TaskDemand,
+}
+
+impl RunnerReport {
+    pub fn into_message(self, spec: StageSpec) -> SyncTasks {
+        let Self { sequence, held, fences, running, saved_at, unsaved_ms, updates, demand } = self;
+        SyncTasks { spec, sequence, held, fences, running, unsaved_ms, updates, demand, saved_at }
+    }
 }
 
 #[derive(Debug, PartialEq)]

@@ -94,6 +94,7 @@ impl Scheduler {
                 && let Some(holder) = stage.holders.remove(&process)
             {
                 self.extension.journal.record_loss(key, stage, &holder);
+                stage.clear_outlived(&holder);
                 stage.requeue(&holder.tasks);
             }
             if !stage.holders.contains_key(&process) {
@@ -210,6 +211,13 @@ impl Scheduler {
 }
 
 impl Stage {
+    /// An attempt that ends without a death clears its task, if it got well past the earlier deaths.
+    fn clear_outlived(&mut self, holder: &TaskHolder) {
+        for (task, history) in self.history.iter_mut().filter(|(task, _)| holder.tasks.contains(**task)) {
+            history.suspicion.take_if(|suspicion| suspicion.is_outlived(holder.age(*task)));
+        }
+    }
+
     /// The process in which an earlier attempt of a task still holds resources.
     pub(super) fn hangs_in(&self, task: u32) -> Option<&Offer> {
         self.offers.values().find(|offer| offer.hung.contains(task))
@@ -233,7 +241,8 @@ impl Stage {
         }
     }
 
-    /// A death is presumed to be a crash until its machine has had time to restart the process.
+    /// A death is presumed to be a crash until its machine has had time to restart the process. A replacement ends
+    /// that only after a task's first death, because crashing processes may return with empty disks too.
     fn confirm_crashes(&mut self, step: &mut Step<'_>) {
         let mut crowded = TaskSet::default();
         for (task, history) in &mut self.history {
@@ -244,7 +253,8 @@ impl Stage {
             }
             suspicion.extension.presumed_ms = millis(step.now.since(history.died_at));
             let has_restarted = suspicion.deaths.last().is_some_and(|last| step.cluster.has_restarted(last));
-            if has_restarted || step.now.since(history.died_at) >= EVIDENCE_WAIT {
+            let is_replaced = matches!(&suspicion.deaths[..], [only] if !step.cluster.has_disk_of(only));
+            if has_restarted || is_replaced || step.now.since(history.died_at) >= EVIDENCE_WAIT {
                 suspicion.settle(has_restarted);
                 if suspicion.extension.strikes >= 2 {
                     let (stage, machines) = (self.name.clone(), suspicion.machines());

@@ -52,8 +52,7 @@ pub(super) struct SchedulerActivation {
     cluster: Option<(MemberViews, Mono)>,
     is_ticking: bool,
     has_janitor: bool,
-    /// Until when an attempt to move the scheduler to a healthier member lasts.
-    moving_until: Mono,
+    avoids_slow_host: bool,
     reference_lists: KnownLists,
     waits: StageWaits,
 }
@@ -183,19 +182,6 @@ fn cluster_view(peer: &Peer, with_risks: bool) -> MemberViews {
     }
 }
 
-/// Every task waits for the scheduler's checkpoints and replies, so it must not stay on a slow machine.
-fn leave_slow_host(peer: &Peer, moving_until: &mut Mono, now: Mono) {
-    let Ok(name) = name() else { return };
-    if now >= *moving_until
-        && let Some(to) = peer.job_host().healthier_host(name.id())
-    {
-        crate::info!(%to, "this machine is slow; moving the task scheduler");
-        *moving_until = now + LONGEST_WAIT;
-        let mover = peer.clone();
-        peer.job_host().spawn(async move { drop(mover.move_to(&name, &to).await) });
-    }
-}
-
 fn log(notice: Notice) {
     match notice {
         Notice::Interrupted { stage, tasks, node } => {
@@ -267,7 +253,10 @@ impl SchedulerActor {
         }
         if is_tick {
             activation.waits.update(&peer, scheduler, &step);
-            leave_slow_host(&peer, &mut activation.moving_until, now);
+        }
+        // Every task waits for the scheduler's checkpoints and replies.
+        if !std::mem::replace(&mut activation.avoids_slow_host, true) {
+            peer.job_host().avoid_slow_host(ctx.me().id().clone());
         }
         step.notices.into_iter().for_each(log);
         let has_callers = !activation.readers.is_empty() || !activation.workers.is_empty();

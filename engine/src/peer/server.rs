@@ -286,6 +286,7 @@ impl Shared {
             | Command::Raise { .. }
             | Command::PlanVoters { .. }
             | Command::ScaleLease { .. }
+            | Command::MarkOutliers { .. }
             | Command::FinalizeProgram { .. }
             | Command::BeginSavepoint { .. }
             | Command::EndSavepoint { .. } => false,

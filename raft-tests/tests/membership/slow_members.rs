@@ -126,6 +126,25 @@ fn a_distant_member_does_not_delay_the_replacement_of_a_dead_leader() {
 }
 
 #[test]
+fn a_replacement_is_not_marked_down_because_commits_are_slow() {
+    on_simulated_ground(async {
+        let world = World::new(3);
+        let (mut machines, peers) = cluster_in(&world, 3).await;
+        let leader = peers.iter().position(|peer| peer.status().leads).unwrap();
+        let (slow, lost) = ((leader + 1) % 3, (leader + 2) % 3);
+        world.disk(format!("machine-{slow}/0").as_ref()).set_sync_delay(Some(secs(3)));
+        machines.destroy(lost);
+        sleep(secs(15)).await;
+        let (log, _guard) = Log::begin_at("warn");
+        machines.start(3, None).await.unwrap();
+        assert_eq!(joined(&machines, 3).await.node_id(), peers[lost].node_id());
+        sleep(secs(15)).await;
+        let lines = log.take();
+        assert!(lines.iter().all(|line| !line.contains("marking it down")), "{lines:#?}");
+    });
+}
+
+#[test]
 fn reports_and_blockers_name_a_slow_disk_until_it_is_fast_again() {
     on_simulated_ground(async {
         let world = World::new(4);

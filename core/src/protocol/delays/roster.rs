@@ -75,12 +75,14 @@ impl DelayRoster {
         self.heard.get(node).is_some_and(|(delays, _)| self.is_unusable(delays))
     }
 
-    /// `lease` is the cluster's lease before its `doublings`.
+    /// `lease` is the cluster's lease before its `doublings`. A member that the log `has_marked` as an outlier needs no
+    /// time to become one again.
     pub fn assess(
         &mut self,
         leader: &NodeId,
         (heartbeat, lease): (Duration, Duration),
         doublings: u8,
+        has_marked: impl Fn(&NodeId) -> bool,
         now: Mono,
     ) -> DelayAssessment {
         let current = doubled(lease, doublings);
@@ -107,7 +109,7 @@ impl DelayRoster {
         for member in slow.iter_mut().filter(|member| member.is_outlier) {
             let since = earlier.get(&member.node).copied().unwrap_or(now);
             self.outliers.insert(member.node.clone(), since);
-            member.is_outlier = now.since(since) >= heartbeat * OUTLIER_AFTER;
+            member.is_outlier = has_marked(&member.node) || now.since(since) >= heartbeat * OUTLIER_AFTER;
         }
         DelayAssessment { slow, lease_doublings }
     }

@@ -12,7 +12,7 @@ fn node(n: usize) -> NodeId {
 fn assess(roster: &mut DelayRoster, all: &[Delays], time: u32) -> DelayAssessment {
     let now = Mono(0) + LEASE * time;
     all.iter().enumerate().for_each(|(n, delays)| _ = roster.hear(&node(n), *delays, now));
-    roster.assess(&node(0), (HEARTBEAT, LEASE), 0, now)
+    roster.assess(&node(0), (HEARTBEAT, LEASE), 0, |_| false, now)
 }
 
 fn slow_members(all: &[Delays]) -> Vec<SlowMember> {
@@ -62,6 +62,14 @@ fn only_a_member_that_is_much_slower_than_half_of_the_others_is_an_outlier() {
     for harmless in [&[0, 0, 190][..], &[600, 900, 2000], &[5000]] {
         assert!(outliers(&Vec::from_iter(harmless.iter().copied().map(disk))).is_empty(), "{harmless:?}");
     }
+}
+
+#[test]
+fn a_new_leader_knows_a_marked_outlier_immediately() {
+    let mut roster = DelayRoster::default();
+    assess(&mut roster, &[0, 0, 900, 900, 0].map(disk), 0);
+    let slow = roster.assess(&node(0), (HEARTBEAT, LEASE), 0, |marked| *marked == node(3), Mono(0)).slow;
+    assert_eq!(Vec::from_iter(slow.iter().map(|member| member.is_outlier)), [false, true]);
 }
 
 #[test]

@@ -109,6 +109,10 @@ pub fn samples(to: &mut impl SampleSink) {
     to.value("scale lease", Command::ScaleLease { doublings: 3, term: 7 });
     let extension = StateExtension { level: Level::MAJORITIES, lease_doublings: 3, ..Default::default() };
     to.value("state with a doubled lease", State { extension, ..State::default() });
+    let outliers = BTreeSet::from([Incarnation(9)]);
+    to.value("mark outliers", Command::MarkOutliers { processes: outliers.clone(), term: 7 });
+    let extension = StateExtension { level: Level::MAJORITIES, outliers, ..Default::default() };
+    to.value("state with outliers", State { extension, ..State::default() });
 }
 
 /// With all that it can have in release 2a3b924.

@@ -136,6 +136,11 @@ impl Granter {
 
     /// Takes one input. `now` is this peer's clock, read after the input arrived.
     pub fn step(&mut self, input: LeaseInput, now: Mono) -> Vec<Effect> {
+        // Nobody is heard before the term's first entry is applied, which takes seconds on slow disks.
+        let was_ready = self.ready().is_some();
+        if let Some(leading) = self.leading.as_mut().filter(|_| !was_ready) {
+            leading.granting_since = now;
+        }
         match input {
             LeaseInput::RaftStarted => self.raft_started(now),
             LeaseInput::BecameLeader { term } => self.became_leader(term, now),
@@ -272,7 +277,7 @@ impl Granter {
         applied: u64,
         now: Mono,
     ) -> Result<Grant, GrantRefusal> {
-        let (is_ready, lease) = (self.ready().is_some(), self.lease());
+        let (is_ready, lease, age) = (self.ready().is_some(), self.lease(), self.quorum_age(now));
         let leading = self.leading.as_mut().ok_or(GrantRefusal::NotLeader)?;
         if !is_ready {
             return Err(GrantRefusal::NotReady);
@@ -295,7 +300,6 @@ impl Granter {
         if leading.flights.any(node) && !made(Mistake::GrantedDuringMarkDown) {
             return Err(GrantRefusal::InFlight);
         }
-        let age = self.probes.age(self.own, &self.voters, now).filter(|age| *age < lease);
         let stale = made(Mistake::StaleLeaderGrants).then_some(Duration::ZERO);
         let quorum_age = stale.or(age).ok_or(GrantRefusal::NoQuorum)?;
         // No later than one lease after the probe: the holder subtracts the quorum age.
@@ -310,11 +314,11 @@ impl Granter {
     }
 
     fn tick(&mut self, now: Mono) -> Vec<Effect> {
-        let (is_able, lease) = (self.ready().is_some() && self.has_quorum(now), self.lease());
-        let Some(leading) = self.leading.as_mut().filter(|_| is_able) else { return Vec::new() };
+        let (age, lease) = (self.ready().and(self.quorum_age(now)), self.lease());
+        let Some((leading, age)) = self.leading.as_mut().zip(age) else { return Vec::new() };
         let mut effects = Vec::new();
         for (node, member) in &self.members {
-            let due = member.status == Standing::Up && now >= leading.certain_end(node, lease);
+            let due = member.status == Standing::Up && now >= leading.certain_end(node, lease, age);
             if !due || leading.flights.any(node) {
                 continue;
             }
@@ -326,24 +330,25 @@ impl Granter {
         effects
     }
 
-    fn has_quorum(&self, now: Mono) -> bool {
-        self.probes.age(self.own, &self.voters, now).is_some_and(|age| age < self.lease())
+    /// The age of the proof that a quorum follows, unless it is too old for a grant.
+    fn quorum_age(&self, now: Mono) -> Option<Duration> {
+        self.probes.age(self.own, &self.voters, now).filter(|age| *age < self.lease())
     }
 
     /// Whether a process may be admitted under `node` now. [`Granter::admit`] decides it.
     pub fn admission(&self, node: &NodeId, now: Mono) -> AdmissionDecision {
         let later = AdmissionDecision::NotReady { retry_after: ADMISSION_RETRY };
         let Some(leading) = self.ready().filter(|_| !self.is_closed) else { return later };
-        if !self.has_quorum(now) || leading.flights.len() >= MAX_MEMBERS {
+        let Some(age) = self.quorum_age(now).filter(|_| leading.flights.len() < MAX_MEMBERS) else {
             return later;
-        }
+        };
         let last_heard = leading.heard(node).map(|heard| now.since(heard.at));
         if leading.flights.has(node, Flight::Admit) {
             return AdmissionDecision::Wait { retry_after: ADMISSION_RETRY, last_heard };
         }
         let end = match self.members.get(node) {
             Some(_) if made(Mistake::NoWaitAfterElection) && last_heard.is_none() => now,
-            Some(member) if member.status == Standing::Up => leading.certain_end(node, self.lease()),
+            Some(member) if member.status == Standing::Up => leading.certain_end(node, self.lease(), age),
             _ => return AdmissionDecision::Free { term: leading.term },
         };
         let retry_after = end.since(now);
@@ -374,7 +379,7 @@ impl Granter {
             Some(
                 nobody_comes
                     && self.members.values().all(|m| m.status != Standing::Up)
-                    && self.has_quorum(now),
+                    && self.quorum_age(now).is_some(),
             )
         };
         self.is_closed = self.is_closed || is_over() == Some(true);
@@ -435,12 +440,13 @@ impl LeaderTerm {
     /// From here on the current incarnation of `node` certainly holds no lease, and has had its
     /// chance to ask for one. The first two lines of the maximum are safety; the rest keeps a leader
     /// that was itself away, or a peer that only just came, from being taken for a death.
-    fn certain_end(&self, node: &NodeId, lease: Duration) -> Mono {
+    fn certain_end(&self, node: &NodeId, lease: Duration, quorum_age: Duration) -> Mono {
         let seen = self.seen.get(node);
         let granted = seen.and_then(|seen| seen.granted_until).unwrap_or_default();
         let safe = self.settled.max(granted);
         let came = seen.and_then(|seen| seen.up_since).map_or(self.since, |up| up + granter_wait(lease));
-        let heard = seen.and_then(|seen| seen.heard).map_or(self.since, |heard| heard.at + lease / 2);
+        // Silence counts only up to the last proof of a quorum. After that, the leader's own link may be at fault.
+        let heard = self.heard(node).map_or(self.since, |heard| heard.at + lease / 2 + quorum_age);
         safe.max(self.granting_since + lease).max(came).max(heard)
     }
 }

@@ -150,6 +150,10 @@ impl ApplyScenario {
             ["lacks-spare", actor, options @ ..] => {
                 Command::DropSpareHolders { items: vec![held(actor, &Options::of(options))] }
             }
+            ["outliers", processes @ ..] => {
+                let processes = processes.iter().map(|process| Incarnation(number(process))).collect();
+                Command::MarkOutliers { processes, term: self.term }
+            }
             ["raise"] => Command::Raise { to: self.state.extension.level.next().unwrap() },
             ["forget", life, options @ ..] => {
                 let by_hand = Options::of(options).get("by-hand").is_some();

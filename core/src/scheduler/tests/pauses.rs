@@ -2,6 +2,7 @@
 
 use super::scenarios::saved;
 use super::{Presence, SchedulerBench, TaskUpdates, number};
+use crate::id::RaftId;
 use crate::report::AttemptOutcome;
 
 /// Process 2 has run the only task for `age` seconds and is down. Process 3 has just started the second attempt.
@@ -149,5 +150,33 @@ fn the_tasks_of_a_process_that_is_only_distant_are_not_suspects() {
         bench.attend(3, 1);
         assert!(!is_suspect(&bench));
         assert_eq!(bench.take(3, 1), [0]);
+    }
+}
+
+#[test]
+fn a_long_attempt_clears_its_task_even_if_its_process_then_becomes_distant() {
+    for (seconds, stays_suspect) in [(2, true), (15, false)] {
+        let mut bench = SchedulerBench::new(5, 1);
+        bench.take(2, 1);
+        bench.lose(2);
+        assert_eq!(bench.take(3, 1), [0]);
+        bench.attend(3, seconds);
+        bench.view(3).is_distant = true;
+        bench.lose(3);
+        assert_eq!(bench.scheduler.has_suspects(), stays_suspect, "after {seconds} s");
+    }
+}
+
+#[test]
+fn a_replacement_ends_the_isolation_of_a_task_only_after_its_first_death() {
+    let (mut bench, mut process) = (SchedulerBench::new(5, 2), 2);
+    assert_eq!(bench.take(process, 2), [0, 1]);
+    for expected in [&[0, 1][..], &[0]] {
+        bench.attend(process, 15);
+        bench.lose(process);
+        process = bench.restart(process);
+        bench.view(process).disk = RaftId(process);
+        bench.pass(1);
+        assert_eq!(bench.take(process, 2), expected);
     }
 }

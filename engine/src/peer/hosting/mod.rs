@@ -8,6 +8,7 @@ pub(crate) mod hand_over;
 pub(crate) mod moves;
 pub(crate) mod restores;
 pub(crate) mod saver;
+mod slow_host;
 pub(crate) mod start_summary;
 pub(crate) mod starts;
 mod stops;

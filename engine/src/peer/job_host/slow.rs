@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use crate::id::{ActorId, NodeId};
 use crate::peer::job_host::JobHost;
-use crate::protocol::delays::healthier;
-use crate::protocol::state::State;
 use crate::util::lock::lock;
 
 /// About how many of an outlier's delays lie between the assignment of a task and the report of its result.
@@ -41,16 +39,8 @@ impl JobHost<'_> {
         (longest.unwrap_or_default() * DELAYS_PER_TASK).min(MAX_START_DELAY)
     }
 
-    /// A clearly healthier member that can run an actor, if this one is much slower than most.
-    pub(crate) fn healthier_host(self, actor: &ActorId) -> Option<NodeId> {
-        let own = &self.shared.own;
-        let slow = own.slowness.is_outlier(&own.node).then(|| own.slowness.slow_members())?;
-        let choose = |s: &State| {
-            let able = s.living().filter(|(node, member)| {
-                s.able_host(actor, node).is_some() && member.software().program >= self.program()
-            });
-            healthier(&slow, &own.node, able.map(|(node, _)| node), own.timing.heartbeat).cloned()
-        };
-        own.state(choose)?
+    /// Lets an actor that runs here fail over as soon as this peer is much slower than most.
+    pub(crate) fn avoid_slow_host(self, actor: ActorId) {
+        self.shared.own.spawn(self.shared.hosting.clone().abandon_when_slow(actor));
     }
 }

@@ -1,4 +1,4 @@
-//! The leader's duties about delays: it names the slow members, adapts the lease, and hands over if it is slow itself.
+//! The leader's duties about delays: it marks the slow members, adapts the lease, and hands over if it is slow itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::clock::Mono;
 use crate::id::{NodeId, RaftId};
 use crate::peer::leader::Leader;
+use crate::protocol::command::Command;
 use crate::protocol::delays::{DelayAssessment, SlowMember, healthier};
 use crate::protocol::level::Level;
 use crate::protocol::state::State;
@@ -18,19 +19,29 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct DelayDuty {
     next_transfer: Mono,
+    /// Has another owner while the outliers are being recorded.
+    marking: Arc<()>,
 }
 
 impl DelayDuty {
     pub(super) fn due(&mut self, leader: &Arc<Leader>, consensus: &Consensus, view: &View) {
         let (own, now) = (&leader.own, leader.own.now());
-        let (level, doublings, lease) = consensus.applied().read(|s| {
+        let (level, doublings, lease, marked) = consensus.applied().read(|s| {
             let lease = s.cluster.as_ref().map(|(_, settings)| Duration::from_millis(settings.lease_ms));
-            (s.extension.level, s.extension.lease_doublings, lease.unwrap_or(own.timing.lease))
+            let marked = s.extension.outliers.iter().filter_map(|process| s.member_of(*process));
+            let marked = Vec::from_iter(marked.map(|(node, _)| node.clone()));
+            (s.extension.level, s.extension.lease_doublings, lease.unwrap_or(own.timing.lease), marked)
         });
         let DelayAssessment { slow, lease_doublings } = {
             let mut roster = lock(&leader.leadership.roster);
             roster.hear(&own.node, own.slowness.own(), now);
-            roster.assess(&own.node, (own.timing.heartbeat, lease), doublings, now)
+            roster.assess(
+                &own.node,
+                (own.timing.heartbeat, lease),
+                doublings,
+                |node| marked.contains(node),
+                now,
+            )
         };
         for SlowMember { node, delays, .. } in slow.iter().filter(|it| it.is_outlier) {
             if !own.slowness.is_outlier(node) {
@@ -46,12 +57,40 @@ impl DelayDuty {
             let consensus = consensus.clone();
             own.spawn(async move { consensus.hand_over(disk).await });
         }
+        if level >= Level::MAJORITIES {
+            self.mark_outliers(leader, consensus, view.term, (&slow, &marked));
+        }
         own.slowness.set_slow_members(slow);
         if level >= Level::MAJORITIES
             && let Some(change) = leader.leadership.want_lease(lease_doublings)
         {
             let (leader, consensus) = (leader.clone(), consensus.clone());
             own.spawn(async move { leader.leadership.change_lease(&consensus, change).await });
+        }
+    }
+
+    /// Keeps the outliers in the log, where failover avoids them, also right after a change of the leader. One that is
+    /// not heard stays marked.
+    fn mark_outliers(
+        &self,
+        leader: &Leader,
+        consensus: &Consensus,
+        term: u64,
+        (slow, marked): (&[SlowMember], &[NodeId]),
+    ) {
+        let outliers = slow.iter().filter(|member| member.is_outlier).map(|member| &member.node);
+        let unheard = marked.iter().filter(|node| !leader.leadership.hears(node));
+        let nodes = Vec::from_iter(outliers.chain(unheard));
+        let change = consensus.applied().read(|s| {
+            let members = nodes.iter().filter_map(|node| s.members.get(*node));
+            Some(members.map(|member| member.incarnation).collect())
+                .filter(|now| *now != s.extension.outliers)
+        });
+        if let Some(processes) = change.filter(|_| Arc::strong_count(&self.marking) == 1) {
+            let (consensus, marking) = (consensus.clone(), self.marking.clone());
+            leader.own.spawn(async move {
+                drop((consensus.propose(Command::MarkOutliers { processes, term }).await, marking));
+            });
         }
     }
 }

@@ -90,6 +90,10 @@ impl Shared {
         // Only a leader that a quorum follows *after* the question may answer it.
         self.reads.confirm_leadership(self.own.commit_timeout()).await.ok()?;
         let consensus = self.own.consensus()?;
+        // Its first lease is already running out, so it must not wait for another commit.
+        if let Some(first) = consensus.applied().read(|s| first_answer(s, &join)) {
+            return Some(first);
+        }
         // Voters whose disks hang still follow. The log may then wait for the very disk that asks, which takes part in
         // consensus only once it hears that nobody can decide.
         if !commits_within(&consensus, self.own.commit_timeout()).await {

@@ -97,7 +97,7 @@ impl RpcClient {
         let Some(consensus) = self.own.consensus() else {
             return ProposeOutcome::NotDone("not a member yet".into());
         };
-        if consensus.leads() {
+        if consensus.leads() && !consensus.knows_other_leader() {
             return match consensus.propose(command.clone()).await {
                 Ok((_, response)) => ProposeOutcome::Done(response),
                 Err(ProposeError::NotLeader) => ProposeOutcome::NotDone("leadership was lost".into()),
@@ -108,7 +108,7 @@ impl RpcClient {
                 Err(e @ ProposeError::Stopped(_)) => ProposeOutcome::Unknown(e.to_string()),
             };
         }
-        let Some(leader) = consensus.leader() else {
+        let Some(leader) = consensus.newest_leader().filter(|leader| *leader != consensus.id()) else {
             return ProposeOutcome::NotDone("no leader is known".into());
         };
         // A leader that hangs must not eat the whole deadline.

@@ -15,10 +15,10 @@ use self::state_machine::StageRunner;
 pub(super) use self::state_machine::events::{
     AttemptId, AttemptUpdate, LaneLoad, ProcessLoad, RunningAttempt,
 };
-use self::state_machine::events::{PendingOutcome, RunnerEffect, RunnerInput, RunnerReport};
+use self::state_machine::events::{PendingOutcome, RunnerEffect, RunnerInput};
 use crate::clock::Mono;
 use crate::job::scheduler::TICK;
-use crate::job::scheduler::messages::{AwaitTasks, SyncTasks};
+use crate::job::scheduler::messages::AwaitTasks;
 use crate::job::scheduler_actor::ask;
 use crate::job::tasks::lanes::{AttemptEnd, EndedAttempt, TaskLanes};
 use crate::job::tasks::plan::ActiveStage;
@@ -182,34 +182,15 @@ impl RunnerAdapter {
     fn perform(&mut self, effect: RunnerEffect<EndedAttempt>) {
         let stage = self.stage.clone();
         match effect {
-            RunnerEffect::Report(RunnerReport {
-                saved_at,
-                sequence,
-                held,
-                fences,
-                running,
-                unsaved_ms,
-                updates,
-                demand,
-            }) => {
+            RunnerEffect::Report(report) => {
                 let mut spec = stage.spec();
                 spec.extension.is_closing = self.runner.is_closing();
-                spec.extension.is_stuck = !demand.is_able && self.lanes.concurrency > 0;
+                spec.extension.is_stuck = !report.demand.is_able && self.lanes.concurrency > 0;
                 spec.extension.fractions = self.lanes.fractions();
                 if !stage.plan.needs.is_empty() {
                     spec.extension.hung = self.lanes.share.abandoned().into_iter().collect();
                 }
-                let sync = SyncTasks {
-                    spec,
-                    sequence,
-                    held,
-                    fences,
-                    running,
-                    unsaved_ms,
-                    updates,
-                    demand,
-                    saved_at,
-                };
+                let sync = report.into_message(spec);
                 self.start(async move {
                     let orders = ask(&stage.peer, &sync).await?;
                     if orders.is_none() {
