@@ -1,7 +1,49 @@
-//! Long jobs on machines that can fail, without an external database.
+//! Cluster membership and actors that survive the loss of their machines, without an external database.
 //!
-//! Every machine runs this same program, which needs the Cargo feature `job`. When a machine dies, its task continues
-//! elsewhere from its saved progress, and its replacement receives the results that are already complete.
+//! Each process embeds a [`Peer`]. The peers replicate the cluster's membership with Raft, and each other's actor state
+//! over QUIC. When a machine dies, a surviving majority admits an empty replacement under the old node id, and hands
+//! its actors back. Both programs below need the Cargo feature `job`.
+//!
+//! ```no_run
+//! use serde::{Deserialize, Serialize};
+//! use standin::job::Settings;
+//! use standin::prelude::*;
+//! use std::time::Duration;
+//!
+//! #[derive(Serialize, Deserialize)]
+//! struct Counter(u64);
+//! impl Actor for Counter { const KIND: &'static str = "counter"; }
+//!
+//! #[derive(Serialize, Deserialize)]
+//! struct Add(u64);
+//! impl Message for Add { const NAME: &'static str = "add"; type Reply = u64; }
+//!
+//! impl Handler<Add> for Counter {
+//!     async fn handle(&mut self, Add(n): Add, _: &mut Context<Self>) -> u64 {
+//!         self.0 += n;
+//!         self.0
+//!     }
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let builder = Settings::default().peer_builder().await?; // reads the cluster's token and contacts
+//!     let peer = builder.kind(Kind::of::<Counter>().handles::<Add>()).start().await?;
+//!     let deadline = Duration::from_secs(30);
+//!     peer.joined(deadline).await?;
+//!     let visits = peer.create_if_absent("visits", Counter(0), Placement::Spread).await?;
+//!     loop {
+//!         // This reply survives the loss of the counter's machine.
+//!         println!("{:?}", peer.ask_durable(&visits, Add(1), deadline).await);
+//!         tokio::time::sleep(Duration::from_secs(1)).await;
+//!     }
+//! }
+//! ```
+//!
+//! # Jobs
+//!
+//! A job is one program that runs on every machine. When a machine dies, its tasks continue elsewhere from their saved
+//! progress, and its replacement receives the results that are already complete.
 //!
 //! ```no_run
 //! use standin::job::{Job, JobError};
@@ -42,51 +84,6 @@
 //! - `testing` (behind the feature of that name) runs a whole cluster in one process, so that you can test your
 //!   program.
 //!
-//! # Actors
-//!
-//! Each process runs a [`Peer`]. The peers replicate a Raft log and store copies of each other's checkpoints, so an
-//! actor's state, name and pending reliable messages survive the loss of its machine.
-//!
-//! ```
-//! use serde::{Deserialize, Serialize};
-//! use standin::actor::{Actor, Context, Handler, Kind, Message};
-//! use standin::id::NodeId;
-//! use standin::identity::Identity;
-//! use standin::{Peer, Placement};
-//! use std::time::Duration;
-//!
-//! #[derive(Serialize, Deserialize)]
-//! struct Counter { n: u64 }
-//! impl Actor for Counter { const KIND: &'static str = "counter"; }
-//!
-//! #[derive(Serialize, Deserialize)]
-//! struct Add(u64);
-//! impl Message for Add { const NAME: &'static str = "add"; type Reply = u64; }
-//!
-//! impl Handler<Add> for Counter {
-//!     async fn handle(&mut self, Add(n): Add, _: &mut Context<Self>) -> u64 {
-//!         self.n += n;
-//!         self.n
-//!     }
-//! }
-//!
-//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-//! # let dir = tempfile::tempdir()?;
-//! let node = NodeId::new("worker-1")?;
-//! let peer = Peer::builder(node.clone())
-//!     .identity(Identity::development("try", &node)?)     // in production, load certificates from files
-//!     .data_dir(dir.path())
-//!     .bootstrap(true)                                    // creates a new cluster
-//!     .kind(Kind::of::<Counter>().handles::<Add>())
-//!     .start()
-//!     .await?;
-//! peer.joined(Duration::from_secs(30)).await?;
-//! let apples = peer.create("apples", Counter { n: 2 }, Placement::Here).await?;
-//! assert_eq!(peer.ask(&apples, Add(3)).await?, 5);
-//! peer.shutdown().await;
-//! # Ok(()) }
-//! ```
-//!
 //! The manual starts at `docs/README.md` in the repository and in this package.
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
@@ -120,6 +117,9 @@ pub use standin_engine::{canary, protocol};
 mod pages {
     #[doc = include_str!("../README.md")]
     mod readme {}
+    #[cfg(all(feature = "job", feature = "testing"))]
+    #[doc = include_str!("../docs/start/embed-a-peer.md")]
+    mod embed_a_peer {}
     #[cfg(feature = "job")]
     #[doc = include_str!("../docs/start/write-a-job.md")]
     mod write_a_job {}
@@ -147,9 +147,6 @@ mod pages {
     mod local_actors {}
     #[doc = include_str!("../docs/operate/certificates.md")]
     mod certificates {}
-    #[cfg(feature = "job")]
-    #[doc = include_str!("../docs/operate/chaos.md")]
-    mod chaos {}
     #[cfg(feature = "testing")]
     #[doc = include_str!("../docs/write/clients.md")]
     mod clients {}

@@ -127,15 +127,18 @@ fn programs_on_pages_are_compiled() {
 }
 
 #[test]
-fn the_readme_the_first_page_and_the_api_reference_start_with_the_same_program() {
-    let first_program = |path: &str| {
+fn the_readme_the_api_reference_and_the_page_on_jobs_show_the_same_programs() {
+    let programs = |path: &str| {
         let text = fs::read_to_string(root().join(path)).unwrap().replace("//! ", "").replace("//!", "");
-        text.split("no_run\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap().to_owned()
+        Vec::from_iter(
+            text.split("no_run\n").skip(1).filter_map(|rest| rest.split("```").next()).map(String::from),
+        )
     };
-    let program = first_program("README.md");
-    assert!(program.contains("job.run(") && program.contains("task.save("), "{program}");
-    assert_eq!(first_program("docs/start/write-a-job.md"), program);
-    assert_eq!(first_program("src/lib.rs"), program);
+    let [peer, job] = <[String; 2]>::try_from(programs("README.md")).unwrap();
+    assert!(peer.contains("peer.ask_durable("), "{peer}");
+    assert!(job.contains("job.run(") && job.contains("task.save("), "{job}");
+    assert_eq!(programs("docs/start/write-a-job.md")[0], job);
+    assert_eq!(programs("src/lib.rs"), [peer, job]);
 }
 
 #[test]
