@@ -100,7 +100,7 @@ test-long-soak: ## runs the soak tests of the library and the Python package, an
 test-long-campaigns: ## runs the simulations of chaos with more seeds and injected bugs
 	@STANDIN_REAL=1 scripts/dev scripts/test campaigns chaos::everyday
 
-test-long-command: ## runs the slow tests of the command: on ssh hosts, and under systemd, Slurm and Kubernetes
+test-long-command: setup ## runs the slow tests of the command: on ssh hosts, and under systemd, Slurm and Kubernetes
 	@scripts/dev scripts/test long standin::evening
 
 test-long-network: ## runs jobs in network namespaces, with outages, bad links and changing addresses
