@@ -67,6 +67,8 @@ pub struct Group {
     pub running: BTreeSet<usize>,
     /// The machines that the current wave has drained or destroyed.
     pub lost: BTreeSet<usize>,
+    /// For how long the injected silences so far may make the cluster wait for a lost machine's return.
+    pub grace_period: Duration,
     discovery: Discovery,
     /// The addresses behind the name.
     records: Arc<Mutex<BTreeSet<SocketAddr>>>,
@@ -92,9 +94,20 @@ impl Group {
             }
         };
         let supervisor = Supervisor::new(IdenticalMachines::new(world.clone(), setup)?, |_, _| async {});
-        let (running, lost, tallies) = Default::default();
+        let (running, lost, grace_period, tallies) = Default::default();
         let liveness = LivenessMonitor::new(peers, Failover::NotAllActors, world, trace.clone());
-        Ok(Self { supervisor, liveness, trace, peers, running, lost, discovery, records, tallies })
+        Ok(Self {
+            supervisor,
+            liveness,
+            trace,
+            peers,
+            running,
+            lost,
+            grace_period,
+            discovery,
+            records,
+            tallies,
+        })
     }
 
     pub fn covers(&self, situation: &str) {
@@ -167,14 +180,15 @@ impl Group {
 
     /// Waits until every machine is a member, every actor runs, and a minority may be lost again.
     pub async fn settle(&mut self) -> Checked {
-        self.lost.clear();
-        let end = Instant::now() + RECOVERY;
+        let replaceable_at = Instant::now() + self.grace_period;
         while let Some(shortfall) = self.running.iter().find_map(|machine| self.shortfall(*machine)) {
-            if Instant::now() >= end {
+            if Instant::now() >= replaceable_at + RECOVERY {
                 return Err(format!("the_group_recovers: {shortfall}").into());
             }
+            self.lost.retain(|_| Instant::now() < replaceable_at);
             self.supervise(Instant::now() + POLL).await?;
         }
+        self.lost.clear();
         Ok(())
     }
 

@@ -13,6 +13,7 @@ const WAVES: u64 = 3;
 /// No machine has this number or a higher one.
 const MAX_MACHINES: usize = 64;
 const LEAVE_DEADLINE: Duration = Duration::from_secs(20);
+const MAX_GRACE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy)]
 enum Action {
@@ -144,6 +145,7 @@ impl Autoscaler {
     /// Gives the next wave a fault of any length: it delays the machines, or cuts links while they are replaced.
     fn prolong_wave(&mut self, LongFault { ms, mut random }: LongFault) {
         let machine = *random.pick(&Vec::from_iter(self.group.running.iter().copied()));
+        self.group.grace_period = (Duration::from_millis(ms) * 2).min(MAX_GRACE);
         let cut = match random.below(4) {
             0 => Action::CutAll,
             1 => Action::Mute(machine),
@@ -282,7 +284,8 @@ impl Autoscaler {
             let Some(peer) = self.group.supervisor.cluster.peer(machine).filter(|_| is_surplus) else {
                 continue;
             };
-            peer.leave(LEAVE_DEADLINE).await?;
+            // A peer that only leaves keeps its vote, and would count among the losses of the next wave.
+            peer.drain(LEAVE_DEADLINE).await?;
             self.act(Action::Destroy(machine)).await?;
             if self.random.chance(50) {
                 self.group.any_peer()?.forget(peer.node_id()).await?;

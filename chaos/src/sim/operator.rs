@@ -349,7 +349,8 @@ impl Stage {
             self.kill(at);
             self.operator.unrest = unrest;
             self.cluster.remove(at);
-            // Only a drain tells the others not to wait for its return.
+            // Only a drain tells the others not to wait for its return. Otherwise its disk is that of a lost voter.
+            self.wiped[at] |= way != Farewell::Drain;
             self.operator.gone.insert(at, Gone { disk, lost: (way != Farewell::Drain).then(Instant::now) });
             return Ok(());
         };
