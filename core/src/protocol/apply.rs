@@ -203,6 +203,7 @@ impl State {
             },
         );
         changes.members = true;
+        self.admit_launch(&admit.labels);
         if let Some(retired) = old.as_ref().filter(|m| m.raft_id != raft_id) {
             self.strike(retired.raft_id, changes);
         }

@@ -21,7 +21,7 @@
 //! - Level 8: a member says whether it restarts, is drained or is suspended, and the actors of a drained member fail
 //!   over. Copies are placed for planned voters too. A checkpoint with majority copies needs no second disk if its own
 //!   is the only voter, and is refused while more than half of the voters are down. The lease can be doubled, and
-//!   failover avoids the members that are marked as outliers.
+//!   failover avoids the members that are marked as outliers. The state has the launcher's current run.
 
 use serde::{Deserialize, Serialize};
 

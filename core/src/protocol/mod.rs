@@ -29,6 +29,7 @@ pub mod failover;
 pub mod failover_delay;
 pub mod fence;
 pub mod founding;
+pub mod launches;
 pub mod lease;
 pub mod level;
 pub mod naming;

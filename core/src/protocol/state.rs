@@ -8,6 +8,7 @@ use crate::id::{ActorId, ClusterId, Epoch, Incarnation, NodeId, RaftId};
 pub use crate::protocol::actor_table::ActorTable;
 pub use crate::protocol::client_sessions::ClientSessions;
 use crate::protocol::command::{Checkpoint, ClusterSettings, Intent};
+use crate::protocol::launches::Launch;
 pub use crate::protocol::lease::Standing;
 use crate::protocol::level::Level;
 use crate::protocol::savepoint::SavepointState;
@@ -59,6 +60,8 @@ extension! {
         pub lease_doublings: u8,
         /// From level 8 on: the processes that are much slower than most. Actors fail over to them last.
         pub outliers: BTreeSet<Incarnation>,
+        /// From level 8 on: the highest run of `standin run` that a process has declared.
+        pub launch: Option<Launch>,
     }
 }
 

@@ -11,6 +11,7 @@ use crate::canary::{Mistake, made};
 use crate::id::{Incarnation, NodeId, RaftId};
 use crate::protocol::apply::Changes;
 use crate::protocol::command::{Command, HeldCopy, Response};
+use crate::protocol::launches::Launch;
 use crate::protocol::level::Level;
 use crate::protocol::state::{Member, Standing, State};
 
@@ -27,11 +28,13 @@ pub struct Software {
     pub release: Option<String>,
     pub level: u64,
     pub program: u64,
+    /// Set if `standin run` has started the process on a host.
+    pub launch: Option<Launch>,
 }
 
 impl Default for Software {
     fn default() -> Self {
-        Self { release: Some(RELEASE.to_owned()), level: Level::NEWEST.number(), program: 0 }
+        Self { release: Some(RELEASE.to_owned()), level: Level::NEWEST.number(), program: 0, launch: None }
     }
 }
 
@@ -45,6 +48,7 @@ impl Software {
             release: labels.get(RELEASE_LABEL).cloned(),
             level: declared_number(labels, LEVEL_LABEL).unwrap_or(Level::BASELINE.number()),
             program: declared_number(labels, PROGRAM_LABEL).unwrap_or(0),
+            launch: Launch::declared_in(labels),
         }
     }
 
@@ -52,6 +56,7 @@ impl Software {
         labels.extend(self.release.clone().map(|release| (RELEASE_LABEL.to_owned(), release)));
         labels.insert(LEVEL_LABEL.to_owned(), self.level.to_string());
         labels.insert(PROGRAM_LABEL.to_owned(), self.program.to_string());
+        self.launch.inspect(|launch| launch.declare_in(labels));
     }
 
     /// Why this software cannot be a member of a cluster at this level.

@@ -29,6 +29,7 @@
 // - `tasks` runs stages of tasks in one process. `scheduler` assigns tasks to processes, `scheduler_actor` and
 //   `janitor` connect it to the cluster, `values` stores large values, and `page` reads the maps of release 2a3b924.
 // - `cancel` fails a run for an operator. `record` describes the job in the data directory, for the command.
+// - `launcher` serves `standin run --hosts`: it relays clients through ssh, and ends the processes of a replaced run.
 // - `give_up` ends a process that has been blocked for too long.
 // - `stored_outcome` tells a new process that the job has already finished.
 // - `restart` starts the program again after a recovery from a savepoint.
@@ -59,6 +60,8 @@ mod give_up;
 pub(crate) mod golden;
 mod idle;
 mod janitor;
+#[cfg(feature = "job")]
+mod launcher;
 mod orphans;
 mod page;
 #[cfg(feature = "job")]

@@ -177,7 +177,11 @@ impl RecordFiles {
         self.write(OUTCOME, word);
     }
 
-    fn write(&self, name: &str, line: &str) {
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    pub(super) fn write(&self, name: &str, line: &str) {
         let _writing = lock(&self.in_use);
         let (path, staged) = (self.dir.join(name), self.dir.join(format!("{name}.new")));
         let text = format!("{line}\n");

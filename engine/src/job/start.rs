@@ -14,8 +14,10 @@ use crate::job::give_up::Watchdog;
 use crate::job::panic_exit::run_essential;
 use crate::job::record::{RecordFiles, RecordedOutcome, is_launcher_dir, is_refusal, refuse_second_job};
 use crate::job::settings::Described;
-use crate::job::{Job, JobError, JobState, Settings, progress_bar, restart, signals};
+use crate::job::{Job, JobError, JobState, Settings, launcher, progress_bar, restart, signals};
 use crate::peer::{Builder, StartError};
+use crate::protocol::launches::Launch;
+use crate::task::Spawner;
 
 impl Job {
     /// Starts this process's part in a job, with [`Settings`] from the command line, the environment or a file.
@@ -100,8 +102,12 @@ impl Job {
         } else {
             None
         };
+        let launch = dir.as_deref().and_then(launcher::own_launch);
         let record = dir.and_then(|dir| RecordFiles::open(&dir).ok()).map(Arc::new);
-        let begun = begin(described, record.clone(), thread).await;
+        if let Some(record) = record.as_ref().filter(|_| launch.is_some()) {
+            launcher::open_relay(record, thread);
+        }
+        let begun = begin(described, record.clone(), launch, thread).await;
         if let Some(earlier_outcome) = earlier_outcome.filter(|_| begun.is_ok()) {
             crate::alert!(
                 %earlier_outcome,
@@ -123,6 +129,7 @@ impl Job {
 fn begin(
     described: Described,
     record: Option<Arc<RecordFiles>>,
+    launch: Option<Launch>,
     thread: &'static Handle,
 ) -> BoxFuture<'static, Result<Job, JobError>> {
     async move {
@@ -139,6 +146,7 @@ fn begin(
             credentials,
             program,
         } = described;
+        builder.declare_launch(launch);
         let is_refused = builder.claim_with_arguments((!arguments.is_ignored).then_some(arguments.digest));
         let builder = builder.on_superseded(restart::prepare());
         let watchdog = run_essential(|| Watchdog::start(give_up_after, thread));
@@ -171,6 +179,9 @@ fn begin(
         job.exit_on_panic(thread);
         signals::leave_on_signal(&job);
         watchdog.watch_job(&job);
+        if let Some((launch, record)) = launch.zip(job.inner.record.clone()) {
+            Spawner::on(thread.clone()).spawn(job.clone().follow_launches(launch, record));
+        }
         let job = job.owned_by_program(thread, sets_exit_status);
         if let Err(why) = gather(&job, peers).await {
             if is_refused() {
@@ -178,6 +189,9 @@ fn begin(
             }
             job.peer().shutdown().await;
             return Err(job.ended_by().unwrap_or(JobError::Wait(why)));
+        }
+        if let Some(launch) = launch {
+            job.check_launch(launch).await?;
         }
         job.check_arguments().await?;
         job.begin_run().await?;

@@ -113,6 +113,9 @@ pub fn samples(to: &mut impl SampleSink) {
     to.value("mark outliers", Command::MarkOutliers { processes: outliers.clone(), term: 7 });
     let extension = StateExtension { level: Level::MAJORITIES, outliers, ..Default::default() };
     to.value("state with outliers", State { extension, ..State::default() });
+    let launch = Some(crate::protocol::launches::Launch { job: u64::MAX, run: 1 << 32 | 7 });
+    let extension = StateExtension { level: Level::MAJORITIES, launch, ..Default::default() };
+    to.value("state with a launch", State { extension, ..State::default() });
 }
 
 /// With all that it can have in release 2a3b924.

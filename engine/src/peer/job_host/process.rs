@@ -1,5 +1,7 @@
 //! What `Job::start` needs in addition: it starts the peer, checks the program's arguments, and handles the exit.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use tokio::runtime::Handle;
 
@@ -9,11 +11,34 @@ use crate::peer::job_host::JobHost;
 use crate::peer::own_process::Phase;
 use crate::peer::savepoints::{LOCATION_PROBLEM, OTHER_SETTINGS};
 use crate::peer::{Builder, Peer};
+use crate::protocol::command::Intent;
+use crate::protocol::launches::Launch;
 use crate::report::Blocker;
 use crate::task::Spawner;
 use crate::transport::Lane;
 use crate::util::lock::lock;
 use crate::wire::{Answer, Request};
+
+/// What the launcher cannot learn through ssh.
+pub(crate) struct LaunchView {
+    /// The log index of this view.
+    pub(crate) index: u64,
+    pub(crate) successor: Option<Launch>,
+    /// The addresses of the members, except for those that were drained.
+    pub(crate) hosts: BTreeSet<IpAddr>,
+}
+
+impl JobHost<'_> {
+    /// `None` if this peer follows no log.
+    pub(crate) fn launch_view(self, own: Launch) -> Option<LaunchView> {
+        Some(self.shared.own.consensus()?.applied().read_at(|state, index, _| {
+            let members =
+                state.members.values().filter(|member| state.intent(member) != Some(Intent::Removal));
+            let hosts = members.map(|member| member.addr.ip()).filter(|ip| !ip.is_unspecified());
+            LaunchView { index, successor: state.successor_of(own), hosts: hosts.collect() }
+        }))
+    }
+}
 
 impl Builder {
     pub(crate) fn chosen_data_dir(&self) -> Option<PathBuf> {

@@ -6,7 +6,7 @@ use crate::report::{SoftwareReport, UpgradeReport};
 use crate::util::collections::CollectMap;
 
 pub(super) fn software_report(member: &Member) -> SoftwareReport {
-    let Software { release, level, program } = member.software();
+    let Software { release, level, program, .. } = member.software();
     SoftwareReport { release, level, program }
 }
 
