@@ -1,5 +1,6 @@
 //! `standin run --hosts`, against one `sshd` for each host. Each has a loopback address and a home directory.
 
+mod connections;
 mod evidence;
 mod files;
 mod map;
@@ -7,6 +8,7 @@ mod outdated_results;
 mod released;
 mod resume;
 mod roll;
+mod unattended;
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
@@ -90,6 +92,14 @@ impl Lab {
     fn start(&self, options: &[&str]) -> Launcher {
         let port = self.port.to_string();
         self.desk.start(&[&["--hosts", "hosts", "-F", "ssh-config", "--port", &port], options].concat())
+    }
+
+    /// Kills a process so that its host does not restart it, as when the host shuts down.
+    fn shut_down_process(&self, at: usize, process: u32) {
+        let runner = fs::read_to_string(self.job_dir(at).join("pid")).unwrap();
+        Signal::TERM.send_to(runner.trim().parse().unwrap());
+        Signal::KILL.send_to(process);
+        wait_until("the process has exited", || self.job_dir(at).join("status").exists());
     }
 
     fn holds_job(&self, at: usize) -> bool {
@@ -191,7 +201,7 @@ fn needs_sshd_a_job_that_cannot_start_is_explained_and_leaves_nothing_behind() {
     assert!(!lab.home(0).join(".standin").exists());
     lab.boot(1);
     lab.start(&["-o", "HostKeyAlias=unknown"]).exits(1, &["a: Host key verification failed"]);
-    lab.start(&["--dir", ".bashrc/jobs"]).exits(1, &["nothing was started: a: mkdir: "]);
+    lab.start(&["--dir", ".bashrc/jobs"]).exits(1, &["nothing was started:\n  a: mkdir: "]);
     lab.desk.write_program("exit 0");
     lab.start(&[]).exits(1, &["without starting a job"]);
     assert!(!(0..3).any(|at| lab.holds_job(at)));

@@ -15,6 +15,7 @@ use standin::{CallError, Client, Reason};
 use crate::Finding;
 use crate::jobs::directory::{JobDirectory, JobLayout};
 use crate::jobs::find;
+use crate::run::ClusterRoute;
 use crate::screen::{Screen, plain};
 use crate::{status, token};
 
@@ -65,8 +66,8 @@ pub fn wall_clock() -> SystemTime {
 
 /// The port that is meant where an address has none.
 const PORT: u16 = 7401;
-const REATTACH: &str = "The job may have ended on its hosts. Repeat its `standin run` command, without --resume, to \
-                        get its outcome and its task records.";
+const REATTACH: &str = "No peer answers through ssh either, so the job may have ended on its hosts. To get its outcome \
+                        and its task records, use `standin run --attach ID`.";
 const NO_JOB: &str = "no job was found on this machine. A job may still be starting, or may have been deleted after \
                       it succeeded.\n  \
                       - for a job in a directory that you have chosen, pass --job DIR\n  \
@@ -144,7 +145,11 @@ impl Access {
         let contacts = std::env::var("STANDIN_CONTACTS").ok().filter(|_| is_from_token);
         let peers = of_job.unwrap_or_else(|| addresses(&self.peers, &contacts.unwrap_or_default()));
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        runtime.map_err(|e| e.to_string())?.block_on(async {
+        let mut route = ClusterRoute::direct(&peers);
+        if let Some(access) = job.and_then(JobDirectory::host_access) {
+            route = route.or_with(access);
+        }
+        tokio::task::LocalSet::new().block_on(&runtime.map_err(|e| e.to_string())?, async {
             if let Some(warning) = warning(&identity, wall_clock()).filter(|_| !is_from_token) {
                 eprintln!("standin: {warning}");
             }
@@ -152,7 +157,8 @@ impl Access {
                 Some(_) => format!("{e}\n{REATTACH}"),
                 None => unreached(&e, &peers),
             };
-            let client = Client::connect(identity.clone(), &peers).await.map_err(explain)?;
+            let connection = route.connect(identity.clone()).await.map_err(explain)?;
+            let client = connection.client.clone();
             what(&Visit { client, identity, screen: Screen::of_stdout(), json: self.json }).await
         })
     }

@@ -88,6 +88,31 @@ async fn finish(
     .map(drop)
 }
 
+/// Takes both steps for data directories on this machine. `say` gets the description of what will be missing.
+pub fn from_directories(
+    data_dirs: &[PathBuf],
+    folder: &Path,
+    accepts_loss: bool,
+    say: impl FnOnce(&str),
+) -> Result<(), String> {
+    const LISTED_ACTORS: usize = 20;
+    let runtime = tokio::runtime::Runtime::new().map_err(|e| format!("cannot start a runtime: {e}"))?;
+    runtime.block_on(async {
+        let location = open(folder, true)?;
+        for dir in data_dirs {
+            location.export_directory(dir).await.map_err(|e| e.to_string())?;
+        }
+        // A listed host may hold a disk that the cluster has replaced.
+        let outdated = if accepts_loss { OutdatedDisks::Include } else { OutdatedDisks::Refuse };
+        let plan = location.plan_rescue(outdated).await.map_err(|e| e.to_string())?;
+        say(&describe(&plan, LISTED_ACTORS));
+        if plan.has_loss() && !accepts_loss {
+            return Err("list more hosts that have the job's data, or add --accept-loss".into());
+        }
+        plan.finish().await.map(drop).map_err(|e| e.to_string())
+    })
+}
+
 fn exports_table(exports: &[DiskExport]) -> String {
     let row = |export: &DiskExport| {
         let log =

@@ -7,9 +7,11 @@ use clap::Args;
 use standin::id::NodeId;
 use standin::identity::{Role, Token};
 use standin::report::{AttemptOutcome, JobReport, TaskReport};
+use tokio::task::LocalSet;
 
 use crate::access::Access;
 use crate::jobs::directory::{EndReport, JobDirectory};
+use crate::map::error_log;
 use crate::screen::{Screen, count, json, plain_lines, write};
 use crate::{Finding, tasks, watch};
 
@@ -25,7 +27,10 @@ pub struct TaskQuery {
 impl TaskQuery {
     pub fn run(&self, access: Access) -> Result<Finding, String> {
         let local = access.local_job()?;
-        let log = local.as_ref().zip(self.index).and_then(|(job, index)| job.task_log(index));
+        let log = local
+            .as_ref()
+            .zip(self.index)
+            .and_then(|(job, index)| job.task_log(index).or_else(|| log_on_hosts(job, index)));
         let Some(log) = log.filter(|_| !access.json) else { return self.show(access, local) };
         // A log outlasts the task's record.
         let finding = self.show(access, local).unwrap_or(Finding::Fine);
@@ -115,6 +120,16 @@ impl TaskQuery {
         }
         Ok(text)
     }
+}
+
+/// The standard error of a task of `standin map` that is running or has failed on a host.
+fn log_on_hosts(job: &JobDirectory, index: u64) -> Option<Vec<u8>> {
+    let access = job.host_access().filter(|_| job.may_be_running())?;
+    let path = error_log::directory("data".as_ref()).join(index.to_string());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    let logs = LocalSet::new().block_on(&runtime, access.read_file(path.to_str()?, error_log::KEPT_BYTES));
+    let sections = logs.into_iter().flat_map(|(host, log)| [format!("[on {host}]\n").into_bytes(), log]);
+    Some(sections.flatten().collect::<Vec<u8>>()).filter(|log| !log.is_empty())
 }
 
 fn warn_if_stale(is_stale: bool) -> Finding {

@@ -128,8 +128,7 @@ fn needs_sshd_a_launcher_that_has_missed_a_resume_starts_no_process() {
     signal_launcher("STOP", &old);
     disconnect(&old);
     let resumed = lab.start(&["--env", "RUST_LOG=error", "--resume"]).pid("a", 2);
-    Signal::KILL.send_to(resumed);
-    wait_for_exit(&lab, 0);
+    lab.shut_down_process(0, resumed);
     lab.desk.write("go", "");
     signal_launcher("CONT", &old);
     old.exits(1, &["another command has resumed the job"]);
@@ -253,12 +252,12 @@ fn soak_needs_sshd_a_result_from_before_a_resume_is_not_delivered() {
 #[test]
 #[ignore = "make test-long"]
 fn soak_needs_sshd_a_launcher_does_not_clean_up_after_a_later_resume_has_begun() {
-    for (outcome, status) in [("finished", 0), ("failed", 70)] {
+    for outcome in ["finished", "failed"] {
         let lab = single_host();
-        imitate(&lab, outcome, "cd \"$data/..\"; echo \"$(cut -d ' ' -f 1 job) 1\" >announced");
-        lab.start(&[]).exits(status, &["another command has resumed the job"]);
+        imitate(&lab, outcome, ANNOUNCE);
+        lab.start(&[]).exits(1, &["another command has resumed the job"]);
         assert!(lab.holds_job(0) && !lab.job_dir(0).join("stopped").exists());
-        imitate(&lab, "finished", "cmp \"$data/../announced\" \"$data/../resumes\"");
+        imitate(&lab, "finished", "grep ' run=00000003' \"$data/../job\"");
         lab.start(&["--resume"]).exits_with(0);
         assert!(!lab.holds_job(0));
     }
@@ -288,7 +287,7 @@ fn soak_needs_sshd_a_resume_does_not_drop_the_savepoint_location_by_accident() {
 }
 
 /// Imitates another command that begins a resume on this host.
-const ANNOUNCE: &str = "echo \"$(cut -d ' ' -f 1 \"$data/../job\") 1\" >\"$data/../announced\"";
+const ANNOUNCE: &str = "echo \"$(cut -d ' ' -f 1 \"$data/../job\")=0000000200000001.0\" >\"$data/../marks\"";
 
 #[test]
 #[ignore = "make test-long"]
@@ -296,7 +295,7 @@ fn soak_needs_sshd_a_host_that_has_missed_a_later_resume_does_not_end_the_job() 
     let lab = Lab::new();
     lab.desk.write("hosts", "a\nb");
     imitate(&lab, "finished", &format!("[ $host = b ] || {ANNOUNCE}"));
-    lab.start(&[]).exits(0, &["another command has resumed the job"]);
+    lab.start(&[]).exits(1, &["another command has resumed the job"]);
     lab.start(&["--stop"]).exits(0, &["the job is stopped"]);
     assert!(lab.holds_job(0) && lab.holds_job(1));
 }

@@ -37,9 +37,9 @@ fn needs_sshd_files_reach_a_replaced_host_and_the_job_is_kept_until_its_output_h
     assert!((0..3).all(|at| lab.holds_job(at)));
 
     fs::remove_dir_all(lab.desk.path("out")).unwrap();
-    lab.start(&[]).exits(1, &["add --output DIR"]);
     lab.start(&options).exits(1, &["the files of --send have changed"]);
     lab.desk.write("in put/it's", "first\n");
+    lab.start(&[&options[..2], &options[4..]].concat()).exits(1, &["add --output DIR"]);
     // Each host writes other files, and only the hosts can tell this launcher of the lost disk.
     let lost = "may be incomplete, because the files of 1 host are missing";
     lab.start(&options)

@@ -89,7 +89,8 @@ fn soak_needs_sshd_a_discard_at_any_step_of_a_resume_leaves_no_old_result() {
         let lab = single_host();
         finish_detached(&lab, &[], "old result");
         let resume = resume_until_login(&lab, login, "");
-        let has_run = fs::read_to_string(lab.job_dir(0).join("stdout")).unwrap().contains("new result");
+        let has_run =
+            fs::read_to_string(lab.job_dir(0).join("stdout")).is_ok_and(|log| log.contains("new result"));
         lab.start(&["--stop", "--discard"]).exits_with(0);
         lab.desk.write("continue", "");
         let (status, output) = (resume.wait_for_exit(), resume.output());
@@ -127,11 +128,8 @@ fn check_fault_in_each_login(fault: impl Fn(&Path, usize) -> String) {
         let lab = single_host();
         finish_detached(&lab, &options, "old result");
         let resume = resume_with_fault(&lab, &options, &fault(&lab.job_dir(0), login));
-        resume.wait_for_exit();
-        // Only an interrupted download fails the run, which then keeps the job.
-        let is_kept = resume.output().contains("cannot deliver its files");
-        let output = resume.exits(i32::from(is_kept), &["[a] new result"]);
-        assert!(!output.contains("old result") && lab.holds_job(0) == is_kept, "login {login}: {output}");
+        let output = resume.exits(0, &["[a] new result"]);
+        assert!(!output.contains("old result") && !lab.holds_job(0), "login {login}: {output}");
         if lab.desk.read("logins").lines().count() <= login {
             break;
         }
@@ -168,8 +166,8 @@ fn soak_needs_sshd_a_resume_replaces_another_program_with_its_number() {
 #[test]
 #[ignore = "make test-long"]
 fn soak_needs_sshd_a_delayed_resume_does_not_replace_the_program_of_a_later_one() {
-    // These logins inspect the host, upload the program, switch to it, inspect the host again, and start the process.
-    for login in 3..=7 {
+    // These logins inspect the host, install the program, and start the process.
+    for login in 3..=5 {
         let lab = single_host();
         finish_detached(&lab, &[], "old result");
         fs::remove_file(lab.desk.path("go")).unwrap();

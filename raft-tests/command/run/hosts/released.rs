@@ -219,6 +219,17 @@ impl JobSite<'_> {
         runs
     }
 
+    /// Neither command needs the job's program, or changes what a resume does.
+    fn attach_and_stop(&self) {
+        let jobs = self.jobs(STATE_DIRS[0]);
+        let name = jobs.iter().find(|job| job["program"] == "job").unwrap()["name"].as_str().unwrap();
+        let attach = format!("run --hosts hosts -F ssh-config --attach {name}");
+        self.desk
+            .standin(&attach)
+            .exits(1, &["watching the job", "[a] running 1 test", "has stopped the job"]);
+        self.desk.standin(&format!("{attach} --stop")).exits(0, &["the job is stopped"]);
+    }
+
     fn resume(&self, archive: &Archive, release: &str) {
         self.unpack(archive, release);
         for dir in self.state_dirs() {
@@ -229,6 +240,9 @@ impl JobSite<'_> {
         assert!(jobs.iter().any(|job| job["program"] == "job" && job["resume"].is_string()), "{jobs:?}");
         let files = |dir: &str| String::from_iter((1..=4).map(|n| self.desk.read(&format!("{dir}/{n}"))));
 
+        if self.has_hosts {
+            self.attach_and_stop();
+        }
         let results = "results: 1 recorded, 2 resumed progress, 3 recorded, 4 recorded, 5 resumed\n";
         self.run(&["--resume"]).exits(0, &[results]);
         assert_eq!(self.take_runs(), [2, 5]);

@@ -77,8 +77,13 @@ fn needs_sshd_a_job_of_the_released_launcher_keeps_its_arguments() {
          echo \"<${STANDIN_RUN_VARIABLES:+set}>\"; exit 70",
     );
     lab.start(&[]).exits(70, &["[a] <set>"]);
-    // Release ca39c9c writes no such file, and does not set that variable.
-    fs::remove_file(lab.job_dir(0).join("origin")).unwrap();
+    // Release ca39c9c records only the fingerprint, and does not set that variable.
+    let record = fs::read_to_string(lab.job_dir(0).join("job")).unwrap();
+    let words = Vec::from_iter(record.split(' '));
+    let fingerprint = words[1].replace("marks", words[4].strip_prefix("settings=").unwrap());
+    fs::write(lab.job_dir(0).join("job"), format!("{} {fingerprint} 0\n", words[0])).unwrap();
+    fs::remove_file(lab.job_dir(0).join("marks")).unwrap();
+    fs::remove_dir_all(lab.desk.path(".local/state/standin")).unwrap();
     for options in [&[][..], &["--resume"], &[]] {
         lab.start(options).exits(70, &["[a] <>"]);
     }
@@ -97,11 +102,13 @@ fn soak_needs_sshd_a_result_survives_a_rebuild_and_a_failure_to_write_it() {
     lab.desk.take_started_tasks();
 
     lab.desk.write(PROGRAM, &(lab.desk.read(PROGRAM) + "# rebuilt\n"));
-    let texts = ["[b] sum 285\n", "another build", "[a] exited with status 101 after the job had finished"];
-    let output = lab.start(&[]).exits(1, &texts);
+    let attach = format!("--attach {}", lab.job_id());
+    lab.start(&[]).exits(1, &["with another program", &attach]);
+    let texts = ["[b] sum 285\n", "[a] exited with status 101 after the job had finished", "--resume"];
+    lab.desk.standin(&format!("run {attach}")).exits(1, &texts);
     lab.start(&[]).exits(1, &["still hold the finished job", "use --resume"]);
     create_dir(0);
-    lab.desk.continue_after(&output).exits(0, &[]);
+    lab.start(&["--resume"]).exits(0, &[]);
     assert_eq!(fs::read_to_string(lab.home(0).join("out/sum")).unwrap(), "285");
     assert!(lab.desk.take_started_tasks().is_empty() && !(0..3).any(|at| lab.holds_job(at)));
 }
@@ -193,9 +200,8 @@ fn soak_needs_sshd_refused_logins_and_new_host_names_cost_no_work() {
     run.expect("is unreachable, retrying: maintenance", 3);
 
     let dirs = [0, 1, 2].map(|at| lab.job_dir(at));
-    for (dir, process) in dirs.iter().zip(processes) {
-        Signal::KILL.send_to(process);
-        wait_until("the process has exited", || dir.join("status").exists());
+    for (at, dir) in dirs.iter().enumerate() {
+        lab.shut_down_process(at, processes[at]);
         fs::rename(dir, dir.with_file_name("old-name")).unwrap();
     }
     lab.desk.take_started_tasks();
@@ -223,15 +229,16 @@ fn soak_needs_sshd_a_process_that_is_killed_with_its_runner_is_restarted_despite
 }
 
 #[test]
-#[ignore = "make test-long"]
-fn soak_needs_sshd_a_resume_drains_the_old_program_on_a_host_that_ssh_cannot_reach() {
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_resume_drains_the_old_program_on_a_host_that_ssh_cannot_reach() {
     let mut lab = Lab::new();
     let [.., outdated] = pids(&lab.start(&[]));
     lab.servers[2] = None;
     lab.desk.prepend_to_program("echo fixed");
     let resumed = lab.start(&["--resume"]);
     wait_until("the old program has exited", || !is_alive(outdated));
-    resumed.expect("still runs the previous program", 1);
+    let log = fs::read_to_string(lab.job_dir(2).join("stderr")).unwrap();
+    assert!(log.contains("another command has resumed the job, so this process leaves"), "{log}");
     lab.boot(2);
     resumed.expect("[c] fixed", 1);
     assert_ne!(resumed.pid("c", 2), outdated);

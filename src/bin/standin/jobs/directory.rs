@@ -24,9 +24,14 @@ pub const REPORT: &str = "standin-report.json";
 /// The locks of the process and of its store. A new process waits for the first, so it never finds the second taken.
 pub const LOCKS: [&str; 2] = ["standin-job.lock", "lock"];
 /// In the order of deletion. The files that identify a job come last, so an interrupted deletion can be repeated.
-const DATA_FILES: [&str; 8] =
-    ["db", "packs", "snapshots", map::WORK_DIR, REPORT, OUTCOME, "mark", DESCRIPTION];
-const RUN_FILES: [&str; 6] = ["settings.toml", "resumed", "superseded", "run.json", "token", "launcher"];
+const DATA_FILES: [&str; 9] =
+    ["db", "packs", "snapshots", map::WORK_DIR, "standin-cluster", REPORT, OUTCOME, "mark", DESCRIPTION];
+/// The files that only a [`JobLayout::Remote`] directory has.
+pub const ACCESS: &str = "access.json";
+pub const RECEIPT: &str = "receipt.json";
+pub const PROGRAM: &str = "program";
+const RUN_FILES: [&str; 9] =
+    [PROGRAM, ACCESS, RECEIPT, "settings.toml", "resumed", "superseded", "run.json", "token", "launcher"];
 /// The start of the name of a [`JobLayout::Remote`] directory.
 pub const REMOTE_PREFIX: &str = "standin-hosts-";
 /// The start of a store's file `mark`.
@@ -172,6 +177,17 @@ impl JobDirectory {
             }
             _ => file_name(&self.path),
         }
+    }
+
+    /// A job on hosts also has its id as a name.
+    pub fn has_name(&self, name: &Path) -> bool {
+        let own = self.name();
+        name == Path::new(&own) || own.strip_prefix(REMOTE_PREFIX).is_some_and(|id| name == Path::new(id))
+    }
+
+    /// How ssh reaches the hosts of a job that has been started or attached here.
+    pub fn host_access(&self) -> Option<crate::run::HostAccess> {
+        read_json(&self.path.join(ACCESS)).filter(|_| self.layout == JobLayout::Remote)
     }
 
     /// Earlier releases record no program, but it is a part of most names.

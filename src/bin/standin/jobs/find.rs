@@ -57,9 +57,8 @@ fn search(dir: &Path, depth: usize) -> Vec<JobDirectory> {
 /// The job that has exactly this directory, or this name among the `known` jobs.
 pub fn named(name: &Path, known: &[JobDirectory]) -> Result<JobDirectory, String> {
     let by_path = name.canonicalize().ok().and_then(|path| JobDirectory::at(&path));
-    let has_name = |job: &&JobDirectory| {
-        name == Path::new(&job.name()) && by_path.as_ref().is_none_or(|it| it.path != job.path)
-    };
+    let has_name =
+        |job: &&JobDirectory| job.has_name(name) && by_path.as_ref().is_none_or(|it| it.path != job.path);
     let mut jobs = Vec::from_iter(known.iter().filter(has_name).cloned());
     jobs.extend(by_path);
     if jobs.len() > 1 {

@@ -71,7 +71,7 @@ impl ListedJob {
             age_ms: age(job).as_millis().try_into().unwrap_or(u64::MAX),
             bytes: job.usage().bytes,
             directory: job.path.display().to_string(),
-            resume: job.launch().resume.filter(|_| state != LocalState::Running),
+            resume: job.launch().resume.filter(|line| state != LocalState::Running && !line.is_empty()),
         }
     }
 

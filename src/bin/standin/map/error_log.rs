@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::WORK_DIR;
 
 /// A log that grows to twice this size is shortened to its end of this size.
-const KEPT_BYTES: u64 = 1 << 20;
+pub const KEPT_BYTES: u64 = 1 << 20;
 
 /// The directory of the logs in a data directory. Each log is named after the index of its task.
 pub fn directory(data_dir: &Path) -> PathBuf {

@@ -16,7 +16,7 @@ pub mod error_log;
 mod inputs;
 mod local;
 mod output_dir;
-mod plan;
+pub mod plan;
 mod print_mark;
 mod process;
 pub mod records;

@@ -308,6 +308,15 @@ impl CommandPlan {
     pub fn of_this_executable() -> io::Result<Self> {
         // The link also leads to a file that has been replaced.
         let file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))?;
+        Self::of_trailer(&file)
+    }
+
+    /// Reads the plan that is appended to a copy of the executable.
+    pub fn of_program(path: &std::path::Path) -> io::Result<Self> {
+        Self::of_trailer(&File::open(path)?)
+    }
+
+    fn of_trailer(file: &File) -> io::Result<Self> {
         let (end, mut length) = (file.metadata()?.len().saturating_sub(8), [0; 8]);
         file.read_exact_at(&mut length, end)?;
         let start = end.checked_sub(u64::from_le_bytes(length)).ok_or(io::ErrorKind::InvalidData)?;

@@ -1,10 +1,13 @@
 //! Everything that a run prints. One thread does the writing, so that a blocked output does not stop the supervision.
 
+mod repeats;
+
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::mem;
 use std::os::fd::AsFd;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
@@ -14,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::screen::{plain, plain_lines};
+use repeats::{ErrorSource, RepeatFilter};
 
 /// A longer line of a process continues on the next line.
 const MAX_LINE_BYTES: usize = 64 * 1024;
@@ -41,6 +45,14 @@ pub struct StageProgress {
 
 enum PrintRequest {
     Text(StdStream, String, Option<OwnedSemaphorePermit>),
+    /// Lines from the standard error of a process.
+    Errors(ErrorSource, String, Option<OwnedSemaphorePermit>),
+    Exited {
+        source: ErrorSource,
+        is_error: bool,
+    },
+    /// Lets the printer write the lines that it has held back for long enough.
+    Tick,
     /// Bytes for standard output, which are written unchanged.
     Output(Vec<u8>, OwnedSemaphorePermit),
     Progress(Option<StageProgress>),
@@ -70,8 +82,13 @@ impl Console {
     pub fn start() -> io::Result<Self> {
         let (queue, requests) = mpsc::channel(QUEUE_CAPACITY);
         let output_loss = Arc::<OnceLock<String>>::default();
-        let printer =
-            Printer { stdout: stdout_file()?, bar: None, printed: None, output_loss: output_loss.clone() };
+        let printer = Printer {
+            stdout: stdout_file()?,
+            bar: None,
+            printed: None,
+            repeats: RepeatFilter::default(),
+            output_loss: output_loss.clone(),
+        };
         std::thread::Builder::new().name("console".into()).spawn(|| printer.serve(requests))?;
         Ok(Self {
             queue,
@@ -88,8 +105,17 @@ impl Console {
     }
 
     pub fn show_progress(&self, progress: Option<StageProgress>) {
+        self.send_unless_busy(PrintRequest::Progress(progress));
+    }
+
+    /// Must be called regularly while processes are running.
+    pub fn tick(&self) {
+        self.send_unless_busy(PrintRequest::Tick);
+    }
+
+    fn send_unless_busy(&self, request: PrintRequest) {
         if self.queue.capacity() > QUEUE_CAPACITY / 2 {
-            drop(self.queue.try_send(PrintRequest::Progress(progress)));
+            drop(self.queue.try_send(request));
         }
     }
 
@@ -144,7 +170,13 @@ impl Console {
 
     /// A writer for one output stream of the process with this label.
     pub fn output(&self, label: &str, stream: StdStream) -> PrefixedOutput {
-        PrefixedOutput { console: self.clone(), lines: LineSplitter::new(label, stream) }
+        static ATTEMPTS: AtomicU64 = AtomicU64::new(0);
+        let lines = LineSplitter::new(label, stream);
+        let source = ErrorSource {
+            attempt: ATTEMPTS.fetch_add(1, Ordering::Relaxed),
+            prefix_bytes: lines.prefix.len(),
+        };
+        PrefixedOutput { console: self.clone(), lines, source, last_line: String::new() }
     }
 }
 
@@ -163,6 +195,8 @@ fn describe_loss(error: &io::Error) -> String {
 pub struct PrefixedOutput {
     console: Console,
     lines: LineSplitter,
+    source: ErrorSource,
+    last_line: String,
 }
 
 impl PrefixedOutput {
@@ -171,15 +205,25 @@ impl PrefixedOutput {
         if !text.is_empty() {
             let permit =
                 self.console.wait_for_printer(self.console.writes.clone().acquire_owned()).await.ok();
-            drop(self.console.queue.send(PrintRequest::Text(self.lines.stream, text, permit)).await);
+            let request = if self.lines.stream == StdStream::Err {
+                let mut lines = text.lines().map(|line| self.source.content(line).trim());
+                lines.rfind(|line| !line.is_empty()).inspect(|line| (*line).clone_into(&mut self.last_line));
+                PrintRequest::Errors(self.source, text, permit)
+            } else {
+                PrintRequest::Text(StdStream::Out, text, permit)
+            };
+            drop(self.console.queue.send(request).await);
         }
     }
 
-    /// Prints the last line, if it has no line end.
-    pub async fn close(mut self) {
+    /// Prints the last line, if it has no line end. `is_error` omits the end of a standard error that only repeats what
+    /// another process or attempt has written. Returns the last line of a standard error.
+    pub async fn close(mut self, is_error: bool) -> String {
         if !self.lines.pending.is_empty() || !self.lines.skipped.is_empty() {
             self.write(b"\n").await;
         }
+        drop(self.console.queue.send(PrintRequest::Exited { source: self.source, is_error }).await);
+        self.last_line
     }
 }
 
@@ -283,6 +327,7 @@ struct Printer {
     bar: Option<ProgressBar>,
     /// The last progress that was printed as a line, and when.
     printed: Option<(String, Instant)>,
+    repeats: RepeatFilter,
     output_loss: Arc<OnceLock<String>>,
 }
 
@@ -292,10 +337,14 @@ impl Printer {
         let (shares_terminal, mut is_within_line) = (io::stdout().is_terminal(), false);
         while let Some(request) = requests.blocking_recv() {
             match request {
-                PrintRequest::Text(stream, text, _permit) => match self.bar.clone() {
-                    Some(bar) => bar.suspend(|| self.write(stream, &text)),
-                    None => self.write(stream, &text),
-                },
+                PrintRequest::Text(stream, text, _permit) => self.write_above_bar(stream, &text),
+                PrintRequest::Errors(source, text, _permit) => {
+                    self.write_errors(|repeats| repeats.push(source, &text, Instant::now()));
+                }
+                PrintRequest::Exited { source, is_error } => {
+                    self.write_errors(|repeats| repeats.end(source, is_error))
+                }
+                PrintRequest::Tick => self.write_errors(|repeats| repeats.take_due(Some(Instant::now()))),
                 PrintRequest::Output(bytes, _permit) => {
                     if shares_terminal {
                         self.erase();
@@ -312,9 +361,24 @@ impl Printer {
                 PrintRequest::Progress(None) => self.erase(),
                 PrintRequest::Flush(done) => {
                     self.erase();
+                    self.write_errors(|repeats| repeats.take_due(None));
                     let _ = done.send(());
                 }
             }
+        }
+    }
+
+    fn write_errors(&mut self, take: impl FnOnce(&mut RepeatFilter) -> String) {
+        let text = take(&mut self.repeats);
+        if !text.is_empty() {
+            self.write_above_bar(StdStream::Err, &text);
+        }
+    }
+
+    fn write_above_bar(&mut self, stream: StdStream, text: &str) {
+        match self.bar.clone() {
+            Some(bar) => bar.suspend(|| self.write(stream, text)),
+            None => self.write(stream, text),
         }
     }
 

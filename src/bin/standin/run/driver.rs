@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use standin::identity::Token;
+use standin::identity::{Identity, Token};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::console::Console;
+use super::console::{Console, PrefixedOutput};
 use super::progress;
+use super::route::{ClusterConnection, ClusterRoute};
 use super::supervisor::{JobSupervisor, ProcessExit, RunAction, RunEnd, RunEvent};
 
 /// The supervisor's timers have this resolution.
@@ -28,6 +29,21 @@ pub trait ProcessLauncher: 'static {
     async fn has_peer(&self, slot: usize) -> bool;
     /// The addresses at which the peers accept clients.
     fn client_addresses(&self) -> Vec<SocketAddr>;
+
+    async fn connect(&self, identity: Identity) -> Option<ClusterConnection> {
+        ClusterRoute::direct(&self.client_addresses()).connect(identity).await.ok()
+    }
+}
+
+/// Ends the standard output and the standard error of a process, before its exit is reported.
+pub async fn close_outputs(
+    slot: usize,
+    [stdout, stderr]: [PrefixedOutput; 2],
+    exit: &ProcessExit,
+    events: &mpsc::Sender<RunEvent>,
+) {
+    stdout.close(false).await;
+    drop(events.send(RunEvent::LastError(slot, stderr.close(exit.is_error()).await)).await);
 }
 
 /// Runs until the supervisor has no process left. `next_order` waits for an event that should stop the job.
@@ -49,6 +65,7 @@ pub async fn supervise(
                 action => drop(tasks.spawn_local(perform(action, launcher.clone(), events.clone()))),
             }
         }
+        console.tick();
         while tasks.try_join_next().is_some() {}
         if let Some(end) = supervisor.end() {
             tasks.shutdown().await;

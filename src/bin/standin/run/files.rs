@@ -1,10 +1,12 @@
 //! Implements `--send`, `--setup` and `--output`. docs/operate/run-files.md describes the behavior.
 //!
 //! On a host, the program runs in a working directory that has the same relative paths as the launcher's current
-//! directory. `send` creates it, and `fetch` copies the output back. `files.sh` and `carry.sh` run on the hosts.
+//! directory. `send` creates it, `download` copies the output back, and `fetch` merges it. `files.sh` and `carry.sh`
+//! run on the hosts.
 
 #[cfg(test)]
 mod carry_tests;
+mod download;
 mod fetch;
 mod send;
 
@@ -16,21 +18,27 @@ use std::{fs, io};
 
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
 use super::console::Console;
 use super::program::DeathWatch;
-pub use fetch::receive;
+pub use download::receive;
+pub use fetch::FetchOrder;
 pub use send::PackedFiles;
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub struct FileArguments {
     /// Copy this file or directory to the same relative path on each host. Can be repeated
     #[arg(long, value_name = "PATH", value_parser = PathBufValueParser::new().try_map(relative_path))]
+    #[serde(skip)]
     send: Vec<PathBuf>,
-    /// Run this shell command on each machine before the program starts there
+    /// Run this shell command on each machine before the program starts there, and again after a reboot
     #[arg(long, value_name = "COMMAND")]
     setup: Option<String>,
+    /// Run this shell command after --setup, and after a reboot in place of it
+    #[arg(long, value_name = "COMMAND")]
+    boot_setup: Option<String>,
     /// Create this directory on each host, and fetch its files when the job has finished
     #[arg(long, value_name = "DIR", value_parser = PathBufValueParser::new().try_map(output_path))]
     output: Option<PathBuf>,
@@ -54,8 +62,12 @@ fn output_path(path: PathBuf) -> Result<PathBuf, &'static str> {
 }
 
 impl FileArguments {
-    pub fn without_output(send: Vec<PathBuf>, setup: Option<String>) -> Self {
-        Self { send, setup, output: None }
+    pub fn without_output(send: Vec<PathBuf>, setup: Option<String>, boot_setup: Option<String>) -> Self {
+        Self { send, setup, boot_setup, output: None }
+    }
+
+    pub fn output(&self) -> Option<&Path> {
+        self.output.as_deref()
     }
 
     /// Also sends the script of an interpreter.
@@ -94,20 +106,26 @@ impl FileArguments {
         console: &Console,
     ) -> Result<Option<DeathWatch>, String> {
         self.check()?;
-        let Some(setup) = &self.setup else { return Ok(None) };
-        console.notify("running the setup command");
-        console.flush().await?;
+        if self.setup.is_none() && self.boot_setup.is_none() {
+            return Ok(None);
+        }
         let failed = |e: io::Error| format!("cannot run the setup command: {e}");
         let watch = DeathWatch::start("kill -s KILL 0", "".as_ref()).map_err(failed)?;
-        let mut shell = Command::new("/bin/sh");
-        shell.args(["-e", "-c", setup]).envs(variables).process_group(watch.group().as_raw_pid());
-        // Standard output is reserved for the job's result.
-        shell.stdin(Stdio::null()).stdout(io::stderr().as_fd().try_clone_to_owned().map_err(failed)?);
-        let status = shell.status().await.map_err(failed)?;
-        if !status.success() {
-            return Err(format!(
-                "the setup command failed ({status}); correct --setup, and run the command again"
-            ));
+        for (name, command) in [("setup", &self.setup), ("boot-setup", &self.boot_setup)] {
+            let Some(command) = command else { continue };
+            let what = name.replace('-', " ");
+            console.notify(&format!("running the {what} command"));
+            console.flush().await?;
+            let mut shell = Command::new("/bin/sh");
+            shell.args(["-e", "-c", command]).envs(variables).process_group(watch.group().as_raw_pid());
+            // Standard output is reserved for the job's result.
+            shell.stdin(Stdio::null()).stdout(io::stderr().as_fd().try_clone_to_owned().map_err(failed)?);
+            let status = shell.status().await.map_err(failed)?;
+            if !status.success() {
+                return Err(format!(
+                    "the {what} command failed ({status}); correct --{name}, and run the command again"
+                ));
+            }
         }
         Ok(Some(watch))
     }

@@ -10,8 +10,9 @@ use clap::{Args, value_parser};
 
 use super::console::Console;
 use super::files::{FileArguments, relative_path};
+use super::on_hosts::HostArguments;
 use super::program::{self, DeathWatch, ProgramVariable};
-use super::{HostArguments, RunArguments, job_name, kept};
+use super::{RunArguments, job_name, kept};
 use crate::map::delivery::Delivery;
 
 #[derive(Debug, Args)]
@@ -23,9 +24,21 @@ pub struct LaunchArguments {
     /// Copy this file or directory to the same relative path on each host. Can be repeated
     #[arg(long, value_name = "PATH", value_parser = PathBufValueParser::new().try_map(relative_path))]
     send: Vec<PathBuf>,
-    /// Run this shell command on each machine before its first task
+    /// Run this shell command on each machine before its first task, and again after a reboot
     #[arg(long, value_name = "COMMAND")]
     setup: Option<String>,
+    /// Run this shell command after --setup, and after a reboot in place of it
+    #[arg(long, value_name = "COMMAND")]
+    boot_setup: Option<String>,
+    /// Let cron restart a host's process after a reboot. The host then stores the values of --env, including secrets
+    #[arg(long, requires = "hosts")]
+    restart_on_boot: bool,
+    /// Rebuild a job that has lost its majority from the disks of the listed hosts, and continue it
+    #[arg(long, requires = "hosts", conflicts_with_all = ["stop", "discard"])]
+    rescue: bool,
+    /// Rescue the job even if results are missing or rolled back
+    #[arg(long, requires = "rescue")]
+    accept_loss: bool,
     /// Set an environment variable for the tasks; NAME alone forwards its value, for secrets. Can be repeated
     #[arg(long, value_name = "NAME[=VALUE]", value_parser = program::variable)]
     env: Vec<ProgramVariable>,
@@ -116,7 +129,7 @@ impl LaunchArguments {
     }
 
     fn files(&self) -> FileArguments {
-        FileArguments::without_output(self.send.clone(), self.setup.clone())
+        FileArguments::without_output(self.send.clone(), self.setup.clone(), self.boot_setup.clone())
     }
 
     /// See [`FileArguments::set_up_locally`].
@@ -128,11 +141,22 @@ impl LaunchArguments {
     pub fn run_on_hosts(self, mut map: MapLaunch, console: &Console) -> Result<u8, String> {
         let executable = std::env::current_exe().map_err(|e| format!("cannot find this executable: {e}"))?;
         let files = self.files();
+        let Self { restart_on_boot, rescue, accept_loss, .. } = self;
         let Self { hosts, env, dir, resume, discard, stop, port, token_file, ssh_config, ssh_option, .. } =
             self;
         let name = Some(map.name.clone());
-        let remote =
-            HostArguments { name, stop, ssh_config, ssh_option, roll: false, roll_within: Duration::ZERO };
+        let remote = HostArguments {
+            name,
+            stop,
+            ssh_config,
+            ssh_option,
+            roll: false,
+            roll_within: Duration::ZERO,
+            attach: None,
+            restart_on_boot,
+            rescue,
+            accept_loss,
+        };
         let command = [executable.into()].into_iter().chain(map.arguments.clone()).collect();
         let arguments = RunArguments {
             processes: None,

@@ -6,6 +6,7 @@ use std::io::Read;
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
 use standin::identity::Token;
 
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
@@ -18,7 +19,7 @@ const PROCESS_COUNT_OPTIONS: [&str; 3] = ["slots", "max_slots", "max-slots"];
 const SETTINGS: [(&str, &str); 3] =
     [("zone", "STANDIN_ZONE"), ("stable", "STANDIN_STABLE"), ("resources", "STANDIN_RESOURCES")];
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostEntry {
     pub user: Option<String>,
     /// A host name, an IP address, or an alias from the user's ssh configuration.
@@ -27,7 +28,7 @@ pub struct HostEntry {
     pub port: Option<u16>,
     /// The address at which the other hosts reach it, if that is not the one at which ssh does.
     pub address: Option<IpAddr>,
-    pub variables: BTreeMap<&'static str, String>,
+    pub variables: BTreeMap<String, String>,
 }
 
 impl HostEntry {
@@ -137,7 +138,7 @@ fn set_option(host: &mut HostEntry, word: &str) -> Result<(), String> {
         let address = address.map_err(|_| format!("\"{value}\" is not an IP address without a port"))?;
         host.address.replace(address).is_some()
     } else if let Some((_, variable)) = SETTINGS.iter().find(|(name, _)| *name == key) {
-        host.variables.insert(variable, value.into()).is_some()
+        host.variables.insert((*variable).into(), value.into()).is_some()
     } else if PROCESS_COUNT_OPTIONS.contains(&key) && value.parse::<u32>().is_ok() {
         false
     } else {
@@ -166,7 +167,7 @@ mod tests {
         assert_eq!(parse(text).unwrap()[4].user.as_deref(), Some("ann@corp"));
         let host = &parse("a address=10.0.0.7\tresources=gpu=2,disk=1 # zone=b").unwrap()[0];
         assert_eq!(host.address, Some([10, 0, 0, 7].into()));
-        assert_eq!(host.variables, [("STANDIN_RESOURCES", "gpu=2,disk=1".into())].into());
+        assert_eq!(host.variables, [("STANDIN_RESOURCES".into(), "gpu=2,disk=1".into())].into());
     }
 
     #[test]

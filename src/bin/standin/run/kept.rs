@@ -57,6 +57,11 @@ impl KeptRunRecord {
         }
     }
 
+    /// The record of a job that this machine only watches. `dir` is its directory on the hosts.
+    pub fn named(dir: &Path) -> Self {
+        Self { name: dir.file_name().unwrap_or_default().to_string_lossy().into(), ..Self::default() }
+    }
+
     /// Adds the command line. `dir` replaces the value of its `--dir`.
     pub fn with_command(self, next: &NextCommand, dir: Option<&Path>) -> Self {
         Self { resume: next.resume_from_anywhere(dir), command: Some(next.program()), ..self }

@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::console::{Console, PrefixedOutput, StdStream};
-use super::driver::{ProcessLauncher, supervise};
+use super::driver::{ProcessLauncher, close_outputs, supervise};
 use super::kept::{self, KeptRunRecord, LockedRunDir, data_dir};
 use super::next_command::quoted;
 use super::plan::{self, KeptRun};
@@ -381,7 +381,7 @@ impl LocalLauncher {
 }
 
 impl ProcessLauncher for LocalLauncher {
-    async fn run(&self, slot: usize, _: &mpsc::Sender<RunEvent>) -> ProcessExit {
+    async fn run(&self, slot: usize, events: &mpsc::Sender<RunEvent>) -> ProcessExit {
         // The record of an earlier process must not count for this one.
         let record = self.record_file(slot);
         if let Some(e) = fs::remove_file(&record).err().filter(|e| e.kind() != io::ErrorKind::NotFound) {
@@ -407,12 +407,14 @@ impl ProcessLauncher for LocalLauncher {
             exited.send_replace(true);
             status
         };
-        let (status, (), ()) = tokio::join!(wait, stdout, stderr);
+        let (status, stdout, stderr) = tokio::join!(wait, stdout, stderr);
         let code =
             status.ok().and_then(|status| status.code().or(status.signal().map(|signal| 128 + signal)));
         let had_peer = self.data_dir(slot).join("lock").exists();
         let record = String::from_utf8(read_bounded(&record).unwrap_or_default()).unwrap_or_default();
-        code.map_or(ProcessExit::Vanished, |code| ProcessExit::new(code, had_peer, record.trim()))
+        let exit = code.map_or(ProcessExit::Vanished, |code| ProcessExit::new(code, had_peer, record.trim()));
+        close_outputs(slot, [stdout, stderr], &exit, events).await;
+        exit
     }
 
     async fn stop(&self, slot: usize, is_forced: bool) {
@@ -432,8 +434,8 @@ async fn forward(
     pipe: Option<impl AsyncRead + Unpin>,
     mut output: PrefixedOutput,
     mut has_exited: watch::Receiver<bool>,
-) {
-    let Some(mut pipe) = pipe else { return };
+) -> PrefixedOutput {
+    let Some(mut pipe) = pipe else { return output };
     let (mut buffer, mut late_reads) = (vec![0; READ_BYTES], 0);
     while late_reads < DRAIN_LIMIT.1 {
         let silence = async {
@@ -451,7 +453,7 @@ async fn forward(
         late_reads += usize::from(*has_exited.borrow());
         output.write(&buffer[..length]).await;
     }
-    output.close().await;
+    output
 }
 
 /// The processes serve HTTP at consecutive ports. The program itself reports an address that is invalid.

@@ -4,10 +4,12 @@
 //! - `supervisor` decides which processes to restart and stop, and whether the job may be deleted. `plan` decides what
 //!   to do with a job that a `survey` finds on the hosts, or that is `kept` on this machine. Neither has I/O.
 //! - `driver` performs the supervisor's actions, through `local` or `remote`.
-//! - `remote` reaches the `hosts` through `ssh`, which runs the functions of `host.sh` there.
+//! - `on_hosts` has the options for hosts. `remote` reaches the `hosts` through `ssh`, which runs the `scripts` there.
+//!   Each host has a `manifest` and a `mark`. `route` reaches the cluster, through ssh if necessary.
 //! - `files` sends the inputs to the hosts, and fetches the output.
 //! - `roll_plan` decides how `remote::roll` replaces the program of a running job.
-//! - `program` prepares the program and its environment, `console` prints, and `progress` polls the cluster.
+//! - `program` prepares the program and its environment, and `saved_program` keeps it for `--attach`.
+//! - `console` prints, and `progress` polls the cluster.
 //! - `chaos` is `standin chaos`, which injects faults into a local run.
 //! - `for_map` runs the job of `standin map` on hosts.
 
@@ -21,26 +23,27 @@ mod interpreter;
 mod kept;
 mod local;
 mod local_resources;
+mod manifest;
+mod mark;
 mod next_command;
+mod on_hosts;
 mod origin;
 mod plan;
 mod program;
 mod progress;
 mod remote;
 mod roll_plan;
+mod route;
+mod saved_program;
 mod scratch;
 mod settings_file;
 mod ssh;
 mod supervisor;
 mod survey;
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, Read};
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, value_parser};
@@ -56,23 +59,19 @@ pub use kept::{create_private, is_locked, write_atomically};
 pub use next_command::{quoted, quoted_line};
 pub use program::{find_program, hash_of};
 pub use progress::progress_of;
+pub use route::{ClusterRoute, HostAccess};
 pub use scratch::{ScratchDir, move_into_place, remove_tree};
 
 use files::FileArguments;
-use hosts::HostEntry;
-use interpreter::InterpretedCommand;
 use next_command::NextCommand;
+use on_hosts::HostArguments;
 use plan::RunIntent;
 use program::{JobProgram, ProgramVariable};
-use remote::Fleet;
 use settings_file::FileSettings;
-use ssh::SshClient;
 use supervisor::RunEnd;
 
 /// The port of the peers on hosts. Clients use the next one.
 const DEFAULT_PORT: u16 = 7400;
-/// The directory for jobs on hosts, under the home directory.
-const DEFAULT_HOST_DIR: &str = ".standin";
 /// After a signal, the launcher waits this long for a blocked output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_PROCESSES: u16 = 64;
@@ -93,13 +92,14 @@ Exit status:
 Unless everything has succeeded, the job's data is kept for --resume.";
 
 #[derive(Debug, Args)]
-#[command(after_help = EXIT_STATUS, group(ArgGroup::new("where").required(true).args(["processes", "hosts"])))]
+#[command(after_help = EXIT_STATUS)]
+#[command(group(ArgGroup::new("where").required(true).multiple(true).args(["processes", "hosts", "attach"])))]
 pub struct RunArguments {
     /// Run this many processes on this machine
     #[arg(short = 'n', long, value_name = "N", value_parser = value_parser!(u16).range(1..=i64::from(MAX_PROCESSES)))]
     processes: Option<u16>,
     /// Run one process on each host in this file, through ssh
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "processes")]
     hosts: Option<PathBuf>,
     /// Set an environment variable for the program; NAME alone forwards its value, for secrets. Can be repeated
     #[arg(long, value_name = "NAME[=VALUE]", value_parser = program::variable)]
@@ -124,43 +124,17 @@ pub struct RunArguments {
     #[command(flatten)]
     remote: HostArguments,
     /// The program and its arguments
-    #[arg(required = true, trailing_var_arg = true, value_name = "PROGRAM")]
+    #[arg(required_unless_present = "attach", trailing_var_arg = true, value_name = "PROGRAM")]
     command: Vec<OsString>,
-}
-
-#[derive(Debug, Args)]
-#[group(conflicts_with = "processes")]
-struct HostArguments {
-    /// Name of the job on the hosts; by default the program's file name
-    #[arg(long, value_parser = job_name)]
-    name: Option<String>,
-    /// Stop the job on the hosts, and keep its data
-    #[arg(long)]
-    stop: bool,
-    /// Configuration file for ssh, instead of ~/.ssh/config
-    #[arg(long, short = 'F', value_name = "FILE")]
-    ssh_config: Option<PathBuf>,
-    /// Option for ssh, such as IdentityFile=key; can be repeated
-    #[arg(long, short = 'o', value_name = "OPTION")]
-    ssh_option: Vec<OsString>,
-    /// Replace the program of the running job, one host at a time, and exit
-    #[arg(long, conflicts_with_all = ["stop", "discard"])]
-    roll: bool,
-    /// Time limit for each step of --roll on a host
-    #[arg(long, value_name = "TIME", default_value = "2m", requires = "roll", value_parser = humantime::parse_duration)]
-    roll_within: Duration,
 }
 
 /// What the user wants to happen to the job, wherever it runs.
 struct RunOrder<'a> {
     intent: RunIntent,
-    /// Whether the job of an earlier run is resumed without `--resume`.
-    continues: bool,
     discards: bool,
     token_file: Option<&'a Path>,
     next: NextCommand,
-    /// The job's name on hosts, unless it follows from the program.
-    name: Option<&'a str>,
+    accepts_loss: bool,
 }
 
 fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
@@ -202,26 +176,6 @@ fn job_token(file: Option<&Path>, existing: Option<Token>) -> Result<Token, Stri
         ));
     }
     Ok(token)
-}
-
-/// Says what a signal leaves behind on the hosts.
-fn detach_notice(unstarted: &BTreeSet<String>, host_count: usize, next: &NextCommand) -> String {
-    if unstarted.len() == host_count {
-        return "interrupted before this command had started or found any process of the job; run it again to \
-                continue. The processes of an earlier command, if any, continue until you use --stop"
-            .into();
-    }
-    let missing = match Vec::from_iter(unstarted.iter().map(String::as_str)).join(", ") {
-        labels if labels.is_empty() => labels,
-        labels => {
-            format!(" This command has started none on {labels}, and the job may wait for those hosts.")
-        }
-    };
-    format!(
-        "detached; the job's processes continue, but are not restarted if they crash.{missing} To stop them, use \
-         --stop. To reattach, run:\n  {}",
-        next.reattach()
-    )
 }
 
 /// SIGINT and SIGTERM. Any other signal ends the launcher as SIGKILL does, which is safe.
@@ -286,88 +240,43 @@ impl RunArguments {
         signals: &mut LauncherSignals,
         map: Option<&mut MapLaunch>,
     ) -> Result<RunEnd, String> {
-        let path = self.command.first().ok_or("no program is given")?;
-        let interpreted = InterpretedCommand::recognize(&self.command);
-        let prepare = |parent: &Path| {
-            let mut program = JobProgram::prepare(&self.command, &self.env, parent)?;
-            self.apply_settings(&mut program, console).map(|()| program)
-        };
+        let command = map.as_ref().map_or(&self.command, |map| &map.typed_command);
+        let mut next = NextCommand::of_this_process(command, self.host_options());
+        if let Some(id) = &self.remote.attach {
+            next.follow(remote::LocalEntry::of(id).record().map(|record| record.resume));
+        }
         let order = RunOrder {
-            intent: if self.resume { RunIntent::Resume } else { RunIntent::Run },
-            continues: map.is_some(),
+            intent: match map {
+                _ if self.remote.rescue => RunIntent::Rescue,
+                _ if self.resume => RunIntent::Resume,
+                Some(_) => RunIntent::Continue,
+                None => RunIntent::Run,
+            },
             discards: self.discard,
             token_file: self.token_file.as_deref(),
-            name: self.remote.name.as_deref(),
-            next: NextCommand::of_this_process(map.as_ref().map_or(&self.command, |map| &map.typed_command)),
+            next,
+            accepts_loss: self.remote.accept_loss,
         };
-        let Some(file) = &self.hosts else {
-            let program = prepare(&self.dir.as_deref().map_or_else(std::env::temp_dir, kept::parent_for))?;
-            let dir = self.dir.clone().unwrap_or_else(kept::default_parent);
-            let processes = self.processes.unwrap_or(1);
-            // The setup of a refused command could change the files of a running job.
-            local::choose_jobs(&program, &order, &dir, processes)?;
-            let _setup = tokio::select! {
-                biased;
-                signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),
-                setup = self.files.set_up_locally(&program.variables, console) => setup?,
-            };
-            program.copy(&self.command)?;
-            return local::run(program, &order, &dir, processes, self.port, console, signals).await;
+        let Some(processes) = self.processes else {
+            return self.launch_on_hosts(&order, console, signals, map).await;
         };
-        let hosts = hosts::read(file)?;
-        let labels = BTreeSet::from_iter(hosts.iter().map(HostEntry::label));
-        let (host_count, unstarted) = (labels.len(), Rc::new(RefCell::new(labels)));
-        let fleet = Fleet {
-            hosts,
-            unstarted: unstarted.clone(),
-            ssh: self.ssh_client(interpreted.as_ref().map_or(&**path, |command| command.name).as_ref())?,
-            console: console.clone(),
-        };
-        let HostArguments { stop, roll, roll_within, .. } = self.remote;
-        let mut program = (!stop).then(|| prepare(&std::env::temp_dir())).transpose()?;
-        if let Some(program) = &mut program {
-            program.unknown_variables().iter().for_each(|notice| console.notify(notice));
-            program.copy(&self.command)?;
-            map.as_ref().map_or(Ok(()), |map| program.append(&map.trailer))?;
-            program.can_roll = map.is_none();
-            let output = map.as_ref().and_then(|map| map.output.as_deref());
-            let own_logs = ["/dev/stdout", "/dev/stderr"].map(Path::new);
-            let omitted =
-                Vec::from_iter(self.token_file.as_deref().into_iter().chain(output).chain(own_logs));
-            let files = self.files.with_script(interpreted.and_then(|command| command.script))?;
-            program.files = tokio::select! {
-                biased;
-                signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),
-                files = files.pack(program.dir(), &omitted, console) => files?,
-            };
-        }
-        let work = async {
-            let Some(program) = program else {
-                return fleet.stop(self.discard).await.map(|()| RunEnd::Finished);
-            };
-            let port = self.port.unwrap_or(DEFAULT_PORT);
-            if roll {
-                return fleet.roll(program, port, roll_within).await.map(|()| RunEnd::Finished);
-            }
-            fleet.run(program, port, &order, map.map(|map| &mut map.delivery)).await
-        };
-        tokio::select! {
-            // Ctrl-C also ends the ssh processes, which must not be reported as lost connections.
+        let program =
+            self.prepare(&self.dir.as_deref().map_or_else(std::env::temp_dir, kept::parent_for), console)?;
+        let dir = self.dir.clone().unwrap_or_else(kept::default_parent);
+        // The setup of a refused command could change the files of a running job.
+        local::choose_jobs(&program, &order, &dir, processes)?;
+        let _setup = tokio::select! {
             biased;
-            signal = signals.next() => {
-                console.show_progress(None);
-                let detached = detach_notice(&unstarted.borrow(), host_count, &order.next);
-                console.notify(if stop {
-                    "interrupted; the job may still be running"
-                } else if roll {
-                    "interrupted; run the command again to continue the roll, or with the old program to roll back"
-                } else {
-                    &detached
-                });
-                Ok(RunEnd::Interrupted(signal))
-            }
-            end = work => end,
-        }
+            signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),
+            setup = self.files.set_up_locally(&program.variables, console) => setup?,
+        };
+        program.copy(&self.command)?;
+        local::run(program, &order, &dir, processes, self.port, console, signals).await
+    }
+
+    fn prepare(&self, parent: &Path, console: &Console) -> Result<JobProgram, String> {
+        let mut program = JobProgram::prepare(&self.command, &self.env, parent)?;
+        self.apply_settings(&mut program, console).map(|()| program)
     }
 
     fn apply_settings(&self, program: &mut JobProgram, console: &Console) -> Result<(), String> {
@@ -392,17 +301,5 @@ impl RunArguments {
             );
         }
         Ok(())
-    }
-
-    fn ssh_client(&self, program: &Path) -> Result<SshClient, String> {
-        let HostArguments { name, ssh_config, ssh_option, .. } = &self.remote;
-        let file_name = program.file_name().unwrap_or_default().to_string_lossy();
-        let name = name.clone().unwrap_or_else(|| file_name.replace(|c| !is_name_character(c), "_"));
-        let name = job_name(&name).map_err(|_| format!("{} does not name a program", program.display()))?;
-        let dir = self.dir.as_deref().unwrap_or(DEFAULT_HOST_DIR.as_ref());
-        let base = dir.strip_prefix("~").unwrap_or(dir).join(name);
-        let config = ssh_config.iter().flat_map(|file| ["-F".into(), file.into()]);
-        let options = ssh_option.iter().flat_map(|option| ["-o".into(), option.clone()]);
-        Ok(SshClient::new(config.chain(options).collect(), base.into_os_string().into_vec()))
     }
 }

@@ -3,6 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
+use super::manifest::short_id;
 use super::program::inherited_settings;
 use super::settings_file::FILE_VARIABLE;
 use crate::screen::plain;
@@ -27,23 +28,29 @@ pub struct NextCommand {
     /// The words before the program.
     launcher: Vec<OsString>,
     program: Vec<OsString>,
+    /// The options that reach the job's hosts.
+    host_options: Vec<OsString>,
+    /// Set if this command is `--attach`, and holds the command that resumes the job if this machine knows it.
+    followed: Option<String>,
 }
 
 impl NextCommand {
     /// `program` is the end of this process's command line.
-    pub fn of_this_process(program: &[OsString]) -> Self {
+    pub fn of_this_process(program: &[OsString], host_options: Vec<OsString>) -> Self {
         // A URL can contain a secret in these two places.
         let settings = inherited_settings().filter(|(_, value)| !value.contains(['@', '?']));
         let file = std::env::var_os(FILE_VARIABLE).map(|path| (FILE_VARIABLE.to_owned(), path));
         let settings = settings.map(|(name, value)| (name, OsString::from(value))).chain(file);
         let settings = settings.map(|(name, value)| format!("{name}={}", quoted(&value)));
-        Self::new(settings.collect(), std::env::args_os().collect(), program.len())
+        Self { host_options, ..Self::new(settings.collect(), std::env::args_os().collect(), program.len()) }
     }
 
     fn new(settings: Vec<String>, mut launcher: Vec<OsString>, program_words: usize) -> Self {
         let program = launcher.split_off(launcher.len().saturating_sub(program_words));
-        launcher.retain(|word| !matches!(word.to_str(), Some("--" | "--resume" | "--discard")));
-        Self { settings, launcher, program }
+        launcher.retain(|word| {
+            !matches!(word.to_str(), Some("--" | "--resume" | "--discard" | "--rescue" | "--accept-loss"))
+        });
+        Self { settings, launcher, program, host_options: vec![], followed: None }
     }
 
     /// `dir` replaces the value of `--dir`.
@@ -66,22 +73,33 @@ impl NextCommand {
         format!("cd {} && {}", quoted(working_dir.as_ref()), self.resume(dir))
     }
 
-    /// Unlike `--resume`, this command does not install a program that has been rebuilt in the meantime.
-    pub fn reattach(&self) -> String {
-        self.line(self.launcher.clone())
+    /// Marks this command as `--attach`. `resume` is the recorded command that resumes its job.
+    pub fn follow(&mut self, resume: Option<String>) {
+        self.followed = Some(resume.unwrap_or_default());
     }
 
-    /// The command that deletes a job on hosts, and starts no new one. Without the job's name, `standin map` would need
-    /// its standard input again.
-    pub fn delete(&self, name: Option<&str>) -> String {
-        let mut options = self.launcher.clone();
-        options.extend(["--stop".into(), "--discard".into()]);
-        if let Some(name) = name
-            && !options.iter().any(|word| word == "--name" || word.as_encoded_bytes().starts_with(b"--name="))
-        {
-            options.extend(["--name".into(), name.into()]);
+    pub fn is_attachment(&self) -> bool {
+        self.followed.is_some()
+    }
+
+    /// How to continue a job on hosts.
+    pub fn resume_advice(&self) -> String {
+        match self.followed.as_deref() {
+            Some("") => "To continue, run its command with --resume".into(),
+            Some(line) => format!("To continue, run:\n  {line}"),
+            None => format!("To continue, run:\n  {}", self.resume(None)),
         }
-        self.line(options)
+    }
+
+    /// Unlike the job's own command, this one does not depend on files that may change.
+    pub fn attach(&self, id: &str) -> String {
+        let options = self.host_options.iter().cloned().chain(["--attach", short_id(id)].map(Into::into));
+        quoted_line(self.launcher.iter().take(1).cloned().chain(["run".into()]).chain(options))
+    }
+
+    /// The command that deletes this job on hosts, and no later one with its name.
+    pub fn delete(&self, id: &str) -> String {
+        self.attach(id) + " --stop --discard"
     }
 
     /// The program and its arguments, without the launcher's options, which may hold a secret.
@@ -113,11 +131,15 @@ mod tests {
 
     #[test]
     fn the_command_that_deletes_a_job_names_it_once() {
-        let delete = |line: &str| {
-            NextCommand::new(vec![], line.split(' ').map(OsString::from).collect(), 1).delete(Some("a"))
+        let line = "standin map --name a --resume wc".split(' ').map(OsString::from).collect();
+        let next = NextCommand {
+            host_options: vec!["--hosts".into(), "a b".into()],
+            ..NextCommand::new(vec![], line, 1)
         };
-        assert_eq!(delete("standin map --resume wc"), "standin map --stop --discard --name a -- wc");
-        assert_eq!(delete("standin map --name a wc"), "standin map --name a --stop --discard -- wc");
+        assert_eq!(
+            next.delete("0123456789abcdef"),
+            "standin run --hosts 'a b' --attach 0123456789ab --stop --discard"
+        );
     }
 
     #[test]

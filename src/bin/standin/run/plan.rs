@@ -1,20 +1,30 @@
 //! What a command does with the job that the hosts or this machine already hold. This module has no I/O.
 //!
-//! No plan deletes anything: only `--discard` and the end of a complete run do.
+//! - This file has the refusals, and the decision for a job on this machine.
+//! - `hosts` decides what a command does with a job on hosts.
+//! - `steps` follows from that decision what to do on each host, and at the end of the run.
+
+mod hosts;
+mod steps;
 
 use std::fmt;
 use std::path::PathBuf;
 
 use super::next_command::quoted;
 use super::origin::JobOrigin;
-use super::supervisor::{ProcessExit, RunEnd};
-use super::survey::{HostSurvey, InstalledJob, ResumeNumbers, fingerprint_parts};
+pub use hosts::{
+    HostCommand, HostPlan, JobEnding, ListedHost, Receipt, RunPlan, RunStart, may_begin, reconcile,
+};
+pub use steps::{FollowedRun, HostStep, RunCleanup, RunRole};
 
 /// What the user asks for. `--discard` is a `Run` after the deletion.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RunIntent {
     Run,
+    /// Like `Run`, but resumes a job that is not running, as `standin map` does.
+    Continue,
     Resume,
+    Rescue,
     Roll,
 }
 
@@ -30,13 +40,16 @@ pub struct WantedJob {
 
 impl WantedJob {
     fn accepts_other_arguments(&self) -> bool {
-        self.ignores_arguments && self.intent == RunIntent::Resume
+        self.ignores_arguments && matches!(self.intent, RunIntent::Resume | RunIntent::Rescue)
     }
 }
 
 /// A change to a refused command that makes it succeed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunRemedy {
+    /// With the job's id.
+    Attach(String),
+    ListHolders,
     Resume,
     Roll,
     OriginalArguments,
@@ -56,6 +69,10 @@ pub enum RunRemedy {
 impl fmt::Display for RunRemedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Attach(id) => {
+                return write!(f, "to follow or collect it as it is, use `standin run --hosts FILE --attach {id}`");
+            }
+            Self::ListHolders => "to continue it, list only the hosts that hold it",
             Self::Resume => "to continue it with its stored results, use --resume",
             Self::Roll => "to replace its program one host at a time, add --roll",
             Self::OriginalArguments => {
@@ -131,245 +148,6 @@ fn check_location(held: &JobOrigin, wanted: &WantedJob) -> Result<(), RunRefusal
     refuse(why, &[RunRemedy::OriginalLocation, RunRemedy::Discard])
 }
 
-/// A line of the hosts file.
-pub struct ListedHost<'a> {
-    pub label: String,
-    /// `None` if the host is unreachable.
-    pub survey: Option<&'a HostSurvey>,
-    /// Identifies all variables that this command would give to the host's process, including secrets.
-    pub environment: String,
-}
-
-impl ListedHost<'_> {
-    /// Whether a process is running with other variables. An earlier release has not recorded them.
-    pub fn has_other_environment(&self) -> bool {
-        let running = self.survey.filter(|host| host.is_running);
-        running.and_then(|host| host.environment.as_ref()).is_some_and(|held| *held != self.environment)
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum HostPlan {
-    StartNew,
-    /// Keep the job of a successful run under another name, and start a new one.
-    SetAside,
-    /// Follow the running processes, and start the missing ones.
-    Attach,
-    /// Start the processes again on their data.
-    Resume,
-    /// Stop the running processes, and resume.
-    Restart,
-    /// Deliver the output of a job that has this outcome, and start no process.
-    Collect(RunEnd),
-    Roll,
-}
-
-/// The reachable hosts that hold a job.
-struct JobHolders<'a>(Vec<(&'a HostSurvey, &'a InstalledJob)>);
-
-impl JobHolders<'_> {
-    fn any(&self, which: impl Fn(&HostSurvey) -> bool) -> bool {
-        self.0.iter().any(|(host, _)| which(host))
-    }
-
-    fn fingerprints(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().map(|(_, job)| fingerprint_parts(&job.fingerprint))
-    }
-
-    fn has_missed_resume(&self, host: &HostSurvey) -> bool {
-        self.any(|other| other.resumes > host.resumes)
-    }
-
-    /// The exit of the host's process, unless a resume has begun since that process was started.
-    fn exit_of<'h>(&self, host: &'h HostSurvey) -> Option<&'h ProcessExit> {
-        let resumes = ResumeNumbers::of(self.0.iter().map(|(host, _)| *host), None);
-        host.exit.as_ref().filter(|_| !resumes.outdates(host))
-    }
-
-    fn reported(&self, host: &HostSurvey) -> Option<u8> {
-        host.reported.filter(|_| !self.has_missed_resume(host))
-    }
-
-    /// No outcome counts once a launcher has resumed the job, and no failure once a launcher has stopped it.
-    fn outcome(&self, listed: &[ListedHost<'_>]) -> Option<RunEnd> {
-        if ProcessExit::have_all_returned(listed.iter().map(|host| self.exit_of(host.survey?))) {
-            return Some(RunEnd::Finished);
-        }
-        let outcome = |host: &HostSurvey| {
-            self.exit_of(host)?.outcome().filter(|end| *end == RunEnd::Finished || !host.is_stopped)
-        };
-        self.0.iter().filter_map(|(host, _)| outcome(host)).max_by_key(RunEnd::exit_status)
-    }
-}
-
-/// The intent of a command that continues an earlier run without being asked to. It restarts no running task, and
-/// starts no process for a result that only needs to be collected.
-pub fn continuing<'a>(hosts: impl Iterator<Item = &'a HostSurvey>) -> RunIntent {
-    let holders = Vec::from_iter(hosts.filter(|host| host.job.is_some()));
-    let resumes = ResumeNumbers::of(holders.iter().copied(), None);
-    let is_reported = holders.iter().any(|host| host.reported.is_some() && !resumes.is_missed_by(host));
-    let needs_no_resume = |host: &&HostSurvey| {
-        let has_result =
-            host.reported == Some(0) || (!is_reported && host.outcome() == Some(RunEnd::Finished));
-        host.is_running || (has_result && !resumes.is_missed_by(host))
-    };
-    if holders.is_empty() || holders.iter().any(needs_no_resume) { RunIntent::Run } else { RunIntent::Resume }
-}
-
-/// `fingerprint` is that of the command's program.
-pub fn on_hosts(
-    hosts: &[ListedHost<'_>],
-    wanted: &WantedJob,
-    fingerprint: &str,
-) -> Result<HostPlan, RunRefusal> {
-    decide_on_hosts(hosts, wanted, fingerprint).map_err(|mut refusal| {
-        // A new job needs every host, so this advice would delete the old job and start nothing.
-        let starts_job = |remedy: &RunRemedy| matches!(remedy, RunRemedy::Discard | RunRemedy::OtherName);
-        if hosts.iter().any(|host| host.survey.is_none()) {
-            refusal.remedies.retain(|remedy| !starts_job(remedy));
-        }
-        refusal
-    })
-}
-
-fn decide_on_hosts(
-    hosts: &[ListedHost<'_>],
-    wanted: &WantedJob,
-    fingerprint: &str,
-) -> Result<HostPlan, RunRefusal> {
-    use RunRemedy::{Discard, IgnoreArguments, OriginalArguments, OtherName, ReachHosts, StartNew};
-    let held = hosts.iter().filter_map(|host| Some((&host.label, host.survey?, host.survey?.job.as_ref()?)));
-    let Some((first, _, job)) = held.clone().next() else {
-        return match hosts.iter().filter(|host| host.survey.is_some()).count() {
-            0 => refuse("no host is reachable, so the state of the job is unknown", &[ReachHosts]),
-            reachable if reachable < hosts.len() => {
-                refuse("no reachable host holds the job, and a new job needs every host", &[ReachHosts])
-            }
-            _ if wanted.intent == RunIntent::Run => Ok(HostPlan::StartNew),
-            _ => refuse(
-                "the hosts hold no job with this name. If the program's file name has changed, add --name",
-                &[StartNew],
-            ),
-        };
-    };
-    if let Some((other, ..)) = held.clone().find(|(.., other)| other.id != job.id) {
-        let why = format!(
-            "{first} and {other} hold different jobs with this name. To continue one of them, list only its hosts"
-        );
-        return refuse(&why, &[OtherName, Discard]);
-    }
-    let holders = JobHolders(held.map(|(_, host, job)| (host, job)).collect());
-    // A run that has exited with status 0 must not block the next one, even if its job could not be deleted.
-    let are_idle = hosts.iter().all(|host| host.survey.is_some_and(|host| !host.is_running));
-    if wanted.intent == RunIntent::Run && are_idle && holders.any(|host| holders.reported(host) == Some(0)) {
-        return Ok(HostPlan::SetAside);
-    }
-    let parts = fingerprint_parts(fingerprint);
-    // An earlier release has stored only the fingerprint, which does not separate the arguments from the settings.
-    let has_arguments = holders.any(|host| host.origin.arguments == wanted.origin.arguments)
-        || holders.fingerprints().any(|(_, rest)| rest == parts.1);
-    if !has_arguments && !wanted.accepts_other_arguments() {
-        let why = format!("{first} holds a job with this name, but with other arguments or variables");
-        return refuse(&why, &[OriginalArguments, IgnoreArguments, OtherName, Discard]);
-    }
-    let plan = match wanted.intent {
-        RunIntent::Run => run(hosts, &holders, wanted, parts),
-        RunIntent::Resume => Ok(resume(hosts, &holders, parts)),
-        RunIntent::Roll => roll(hosts, &holders, parts),
-    };
-    if !matches!(plan, Ok(HostPlan::Attach | HostPlan::Collect(_))) {
-        let mut current = holders.0.iter().filter(|(host, _)| !holders.has_missed_resume(host));
-        current.try_for_each(|(host, _)| check_location(&host.origin, wanted))?;
-    }
-    plan
-}
-
-fn run(
-    hosts: &[ListedHost<'_>],
-    holders: &JobHolders<'_>,
-    wanted: &WantedJob,
-    parts: (&str, &str),
-) -> Result<HostPlan, RunRefusal> {
-    use RunRemedy::{Discard, Resume, Roll};
-    // The user may expect a new job, and would take the old result for a new one.
-    if holders.any(|host| holders.reported(host).is_some()) {
-        return refuse("the hosts still hold the finished job of an earlier run", &[Resume, Discard]);
-    }
-    // During a roll, the hosts have different programs, and each of them identifies the job.
-    let mut current = holders.0.iter().filter(|(host, _)| !holders.has_missed_resume(host));
-    let is_same = current.any(|(_, job)| fingerprint_parts(&job.fingerprint) == parts);
-    let has_other_files = !is_same && holders.any(|host| host.origin.has_other_files(&wanted.origin));
-    if let Some(outcome) = holders.outcome(hosts).filter(|end| *end != RunEnd::Finished || !has_other_files) {
-        return Ok(HostPlan::Collect(outcome));
-    }
-    let is_running = holders.any(|host| host.is_running);
-    if is_same {
-        return Ok(if is_running { HostPlan::Attach } else { HostPlan::Resume });
-    }
-    let why = if has_other_files {
-        "the files of --send have changed, and the stored results of the job on the hosts come from the old ones"
-    } else {
-        "the hosts hold this job with another program, or with other settings or ports"
-    };
-    if is_running && roll(hosts, holders, parts).is_ok() {
-        refuse(why, &[Roll, Resume, Discard])
-    } else {
-        refuse(why, &[Resume, Discard])
-    }
-}
-
-fn resume(hosts: &[ListedHost<'_>], holders: &JobHolders<'_>, parts: (&str, &str)) -> HostPlan {
-    let is_running = holders.any(|host| host.is_running);
-    let is_unchanged = holders.fingerprints().all(|held| held == parts);
-    let has_succeeded = |host: &ListedHost<'_>| {
-        host.survey.and_then(|host| holders.exit_of(host)).is_some_and(ProcessExit::is_success)
-    };
-    let is_current = |listed: &ListedHost<'_>| {
-        listed
-            .survey
-            .is_none_or(|host| !host.is_running || host.environment.as_ref() == Some(&listed.environment))
-    };
-    // A process that is still running after the job has finished may be saving the result.
-    let is_saving = is_running && !holders.any(|host| holders.reported(host).is_some());
-    match holders.outcome(hosts) {
-        Some(RunEnd::Finished) if is_unchanged && (is_saving || hosts.iter().all(has_succeeded)) => {
-            HostPlan::Collect(RunEnd::Finished)
-        }
-        _ if !is_running => HostPlan::Resume,
-        None if is_unchanged && hosts.iter().all(is_current) => HostPlan::Attach,
-        _ => HostPlan::Restart,
-    }
-}
-
-fn roll(
-    hosts: &[ListedHost<'_>],
-    holders: &JobHolders<'_>,
-    parts: (&str, &str),
-) -> Result<HostPlan, RunRefusal> {
-    // A failure of a program on trial is handled by restoring the previous one.
-    let has_ended =
-        |host: &HostSurvey| host.outcome().is_some_and(|end| end == RunEnd::Finished || !host.is_on_trial);
-    let is_rolled = holders.fingerprints().all(|held| held == parts) && !holders.any(|host| host.is_on_trial);
-    let why = if holders.any(|host| host.is_stopped) {
-        "the job is stopped"
-    } else if holders.any(has_ended) {
-        "the job has ended"
-    } else if holders.fingerprints().any(|(_, rest)| rest != parts.1) {
-        "the job has other settings or ports, and --roll changes only the program"
-    } else if hosts.iter().any(|host| host.survey.is_none()) {
-        return refuse("a roll needs every host", &[RunRemedy::ReachHosts, RunRemedy::Resume]);
-    } else if let Some(empty) = hosts.iter().find(|host| host.survey.is_some_and(|host| host.job.is_none())) {
-        return refuse(&format!("{} does not hold the job", empty.label), &[RunRemedy::Resume]);
-    } else if is_rolled && !holders.any(|host| host.is_running) {
-        "every host has this program already, and no process is running"
-    } else if is_rolled && hosts.iter().any(ListedHost::has_other_environment) {
-        "every host has this program already, so no process would get the new credentials or settings"
-    } else {
-        return Ok(HostPlan::Roll);
-    };
-    refuse(why, &[RunRemedy::Resume])
-}
-
 /// A job that a local run has kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptRun {
@@ -433,5 +211,7 @@ pub fn locally<'a>(
     }
 }
 
+#[cfg(test)]
+mod model;
 #[cfg(test)]
 mod tests;

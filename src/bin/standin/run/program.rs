@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Permissions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
@@ -16,12 +16,16 @@ use tempfile::TempDir;
 
 use super::files::PackedFiles;
 use super::interpreter::InterpretedCommand;
+use super::manifest::ProgramIdentity;
 use super::origin::JobOrigin;
 use super::plan::{RunIntent, WantedJob};
 use super::settings_file::is_off;
+use super::ssh::{SshError, shell_line};
 
 /// Passes a digest of the program's own variables to the job, which treats it as one of the program's arguments.
 const DIGEST_VARIABLE: &str = "STANDIN_RUN_VARIABLES";
+/// Names the job and the run of a process on a host.
+pub const RUN_VARIABLE: &str = "RUN_OF_STANDIN";
 /// Lets a job continue with other arguments, so it does not identify the job itself.
 const IGNORE_VARIABLE: &str = "STANDIN_IGNORE_ARGUMENTS";
 /// Does not identify the job either, so that a job which gave up can resume with another limit.
@@ -33,7 +37,7 @@ const SUGGESTED_PEERS: usize = 3;
 pub const RUN_DIR_PREFIX: &str = "standin-run-";
 
 /// The variables that describe a process's place in a cluster. The launcher sets or removes each of them.
-pub const OWNED_VARIABLES: [&str; 15] = [
+pub const OWNED_VARIABLES: [&str; 16] = [
     "STANDIN_SETTINGS",
     "STANDIN_IDENTITY",
     "STANDIN_NODE",
@@ -49,6 +53,7 @@ pub const OWNED_VARIABLES: [&str; 15] = [
     "STANDIN_JOB_PROGRESS",
     "STANDIN_PROGRAM",
     DIGEST_VARIABLE,
+    RUN_VARIABLE,
 ];
 
 /// The settings that are passed from the launcher's environment and settings file to the processes.
@@ -199,8 +204,19 @@ pub struct JobProgram {
     pub token: Option<Token>,
     /// See [`JobOrigin::checks_variables`].
     pub checks_variables: bool,
-    /// Whether the command has the option `--roll`.
-    pub can_roll: bool,
+    /// Whether the program is that of `standin map`, which has no `--roll`.
+    pub is_map: bool,
+    /// The hash of the file, once it is [sealed](Self::seal).
+    pub digest: String,
+    /// The first UDP port on hosts.
+    pub port: u16,
+    pub restarts_on_boot: bool,
+    /// The absolute path of the directory on this machine for the output files.
+    pub local_output: Option<PathBuf>,
+    /// The names of the variables whose values come from the launcher's environment.
+    pub secrets: Vec<String>,
+    /// Those that a saved program needs, and that the environment lacks.
+    pub missing_secrets: Vec<String>,
     /// The variables that the fingerprint omits: secrets, and the settings from the file.
     unpinned: Vec<String>,
     dir: TempDir,
@@ -234,7 +250,8 @@ impl JobProgram {
         all.insert("NO_COLOR".into(), "1".into());
         all.extend(variables.iter().map(ProgramVariable::assignment));
         all.extend(digest_of(variables).map(|digest| (DIGEST_VARIABLE.into(), digest)));
-        let unpinned = variables.iter().filter(|v| v.is_secret).map(|v| v.name.clone()).collect();
+        let unpinned: Vec<String> =
+            variables.iter().filter(|v| v.is_secret).map(|v| v.name.clone()).collect();
         Ok(Self {
             path,
             arguments: arguments.to_vec(),
@@ -242,7 +259,13 @@ impl JobProgram {
             files: None,
             token: None,
             checks_variables: true,
-            can_roll: true,
+            is_map: false,
+            digest: String::new(),
+            port: super::DEFAULT_PORT,
+            restarts_on_boot: false,
+            local_output: None,
+            secrets: unpinned.clone(),
+            missing_secrets: vec![],
             unpinned,
             dir,
             _cleanup: cleanup,
@@ -265,6 +288,47 @@ impl JobProgram {
         fs::set_permissions(&self.path, Permissions::from_mode(0o700))
             .and_then(|()| File::options().append(true).open(&self.path)?.write_all(bytes))
             .map_err(|e| format!("cannot write to {}: {e}", self.path.display()))
+    }
+
+    /// Follows the last change of the copy.
+    pub fn seal(&mut self) -> Result<(), String> {
+        self.digest = file_digest(&self.path).map_err(|e| self.unreadable(&e))?;
+        Ok(())
+    }
+
+    fn unreadable(&self, error: &io::Error) -> String {
+        format!("cannot read {}: {error}", self.path.display())
+    }
+
+    /// The call with which a host receives the file.
+    pub fn receive_call(&self) -> Result<[String; 3], SshError> {
+        let file = fs::metadata(&self.path).map_err(|e| SshError::Failed(self.unreadable(&e)))?;
+        Ok(["receive".into(), self.digest.clone(), file.len().to_string()])
+    }
+
+    /// Refuses an executable for another system than the one that `uname -sm` names.
+    pub fn check_platform(&self, platform: &str) -> Result<(), String> {
+        let mut header = vec![];
+        File::open(&self.path)
+            .and_then(|file| file.take(20).read_to_end(&mut header))
+            .map_err(|e| self.unreadable(&e))?;
+        let Some(own) = foreign_platform(&header, platform) else { return Ok(()) };
+        let remedy = if self.is_map {
+            "run `standin map` on a machine like the hosts"
+        } else {
+            "build it for the hosts"
+        };
+        Err(format!("the host is {platform}, but the program is for {own}; {remedy}"))
+    }
+
+    /// Shell code that gives the program's variables to a setup command.
+    pub fn exports(&self) -> Result<Vec<u8>, SshError> {
+        shell_line(["export".to_owned()].into_iter().chain(self.assignments()))
+    }
+
+    /// The relative path of the output directory.
+    pub fn output(&self) -> Option<&Path> {
+        self.files.as_ref()?.output()
     }
 
     /// Adds the settings from the file and the launcher's defaults, unless a variable overrides them.
@@ -327,7 +391,7 @@ impl JobProgram {
     }
 
     /// Identifies the variables of a process, including secrets. `own` are those of its host.
-    pub fn environment(&self, own: &BTreeMap<&str, String>) -> String {
+    pub fn environment(&self, own: &BTreeMap<String, String>) -> String {
         let common = self.variables.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
         hash_of(common.chain(own.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()])))
     }
@@ -351,24 +415,62 @@ impl JobProgram {
         Ok((path, format!("to inspect the job: standin status --token-file {file} --peer {peer}")))
     }
 
-    /// Identifies everything that must be equal for two processes to belong to the same job. The hash of the file comes
-    /// first, followed by a dot, because a roll changes only that part.
-    pub fn fingerprint(&self, port: u16) -> Result<String, String> {
+    /// Like [`Self::identity`]. If that makes it one of the `held` programs, it uses the digests of release 0.1.2.
+    pub fn identity_among(&mut self, held: &[&str]) -> Result<ProgramIdentity, String> {
+        let current = self.files.clone();
+        if let Some(released) = current.as_ref().and_then(PackedFiles::as_released) {
+            self.files = Some(released);
+            if let Some(identity) = self.identity().ok().filter(|identity| held.contains(&&*identity.program))
+            {
+                return Ok(identity);
+            }
+            self.files = current;
+        }
+        self.identity()
+    }
+
+    /// Hosts store these hashes, so later releases must compute the same ones.
+    fn identity(&self) -> Result<ProgramIdentity, String> {
         let mut hasher = blake3::Hasher::new();
         let read = File::open(&self.path).and_then(|file| hasher.update_reader(file).map(drop));
-        read.map_err(|e| format!("cannot read {}: {e}", self.path.display()))?;
+        read.map_err(|e| self.unreadable(&e))?;
         if let Some(files) = &self.files {
             hasher.update(files.digests.all.as_bytes());
         }
+        // The tasks of a map are among its arguments, and its results do not depend on the version of this command.
+        let files = self.files.as_ref().and_then(PackedFiles::inputs).unwrap_or_default();
+        let inputs = if self.is_map {
+            files.into()
+        } else {
+            hash_of([&*self.digest, files].map(str::as_bytes).into_iter())
+        };
         let arguments: Vec<&[u8]> = self.arguments.iter().map(|argument| argument.as_bytes()).collect();
         let mut variables = self.variables.clone();
         variables.retain(|name, _| {
             !self.unpinned.contains(name)
                 && ![DIGEST_VARIABLE, IGNORE_VARIABLE, GIVE_UP_VARIABLE].contains(&name.as_str())
         });
-        let rest = serde_json::to_vec(&(arguments, variables, port)).map_err(|e| e.to_string())?;
-        Ok(format!("{:.32}.{:.32}", hasher.finalize().to_hex(), blake3::hash(&rest).to_hex()))
+        let rest = serde_json::to_vec(&(arguments, variables, self.port)).map_err(|e| e.to_string())?;
+        let [program, settings] =
+            [hasher.finalize(), blake3::hash(&rest)].map(|hash| format!("{:.32}", hash.to_hex()));
+        Ok(ProgramIdentity { program, settings, inputs })
     }
+}
+
+/// The platform of an executable with this header, if a host on `platform` cannot run it.
+fn foreign_platform(header: &[u8], platform: &str) -> Option<&'static str> {
+    const LINUX: [&str; 2] = ["Linux x86_64", "Linux aarch64"];
+    let own = match header {
+        [0x7f, b'E', b'L', b'F', .., 62, 0] => LINUX[0],
+        [0x7f, b'E', b'L', b'F', .., 183, 0] => LINUX[1],
+        [0xcf, 0xfa, 0xed, 0xfe, ..] | [0xca, 0xfe, 0xba, 0xbe, ..] => "macOS",
+        _ => return None,
+    };
+    (LINUX.contains(&platform) && own != platform).then_some(own)
+}
+
+pub fn file_digest(path: &Path) -> io::Result<String> {
+    Ok(format!("{:.32}", blake3::Hasher::new().update_reader(File::open(path)?)?.finalize().to_hex()))
 }
 
 pub fn hash_of<'a>(parts: impl Iterator<Item = &'a [u8]>) -> String {
@@ -432,6 +534,18 @@ mod tests {
     }
 
     #[test]
+    fn only_an_executable_for_another_known_platform_is_refused() {
+        let arm = [&b"\x7fELF"[..], &[0; 14], &[183, 0]].concat();
+        let found =
+            ["Linux x86_64", "Linux aarch64", "Linux riscv64"].map(|host| foreign_platform(&arm, host));
+        assert_eq!(found, [Some("Linux aarch64"), None, None]);
+        assert_eq!(
+            [&b"\xcf\xfa\xed\xfe"[..], b"#!/bin/sh"].map(|header| foreign_platform(header, "Linux x86_64")),
+            [Some("macOS"), None]
+        );
+    }
+
+    #[test]
     fn the_fingerprint_covers_the_file_the_arguments_the_variables_and_the_port() {
         let dir = tempfile::tempdir().unwrap();
         let fingerprint = |text: &str, arguments: &[&str], value: &str, port| {
@@ -445,9 +559,10 @@ mod tests {
                 &variables,
                 dir.path(),
             );
-            let program = program.unwrap();
+            let mut program = program.unwrap();
+            program.port = port;
             program.copy(&[path.into()]).unwrap();
-            program.fingerprint(port).unwrap()
+            program.identity().unwrap()
         };
         let first = fingerprint("1", &["a", "b"], "x", 1);
         assert_eq!(first, fingerprint("1", &["a", "b"], "x", 1));

@@ -40,7 +40,8 @@ pub async fn watch(
     loop {
         sleep(POLL_INTERVAL).await;
         let Ok(identity) = token.issue(Role::Looker, &name) else { continue };
-        let Ok(client) = Client::connect(identity, launcher.client_addresses()).await else { continue };
+        let Some(connection) = launcher.connect(identity).await else { continue };
+        let client = &connection.client;
         while let Ok(Ok(report)) = timeout(REPORT_TIMEOUT, client.report()).await {
             if report.holds_lease {
                 drop(events.send(RunEvent::ClusterAnswered(report.members.len())).await);
@@ -49,7 +50,7 @@ pub async fn watch(
             }
             if report.holds_lease && !report.job_is_stale {
                 let is_working = report.job.as_ref().is_some_and(|job| has_task_activity(job, &mut done))
-                    || may_have_actors(&client).await;
+                    || may_have_actors(client).await;
                 drop(events.send(RunEvent::JobObserved { is_working }).await);
             }
             notices.update(&report, started.elapsed()).iter().for_each(|notice| console.notify(notice));

@@ -8,7 +8,7 @@ use standin::id::NodeId;
 use standin::report::{BlockerKind, MemberReport, MemberState, Report};
 
 use super::supervisor::{ProcessExit, RunEnd};
-use super::survey::{HostSurvey, fingerprint_parts};
+use super::survey::HostSurvey;
 use crate::screen::count;
 
 /// A new process must stay up this long, so that one which crashes soon after joining stops the roll.
@@ -35,10 +35,10 @@ impl ProgramNumbers {
     }
 
     /// Returns the file's old number. A new file gets one above all others, and above `newest`.
-    pub fn assign(&mut self, fingerprint: &str, newest: Option<u64>) -> u64 {
+    pub fn assign(&mut self, hash: &str, newest: Option<u64>) -> u64 {
         let next =
             self.0.values().copied().chain(newest).max().map_or(0, |highest| highest.saturating_add(1));
-        *self.0.entry(fingerprint_parts(fingerprint).0.to_owned()).or_insert(next)
+        *self.0.entry(hash.to_owned()).or_insert(next)
     }
 
     pub fn contains(&self, number: u64) -> bool {
@@ -89,12 +89,16 @@ pub struct PendingHost {
     pub addr: SocketAddr,
     /// Whether it runs a process that the cluster may rely on, and that the roll must stop.
     pub needs_restart: bool,
+    /// A drained host gets the program, but no process.
+    pub is_drained: bool,
 }
 
 impl PendingHost {
     pub fn of(slot: usize, addr: SocketAddr, host: &HostSurvey, program: u64) -> Option<Self> {
-        let is_old = host.program != program;
-        (is_old || host.is_on_trial).then_some(Self { slot, addr, needs_restart: is_old && host.is_running })
+        let is_old = host.program() != program;
+        let pending =
+            Self { slot, addr, needs_restart: is_old && host.is_running, is_drained: host.is_drained() };
+        (is_old || host.is_on_trial).then_some(pending)
     }
 }
 
@@ -155,6 +159,8 @@ pub struct ProgramTrial {
     pub program: u64,
     pub before: ClusterHealth,
     pub timeout: Duration,
+    /// How often the host had restarted its process before the trial.
+    pub restarts: u64,
     /// When the process was first seen as a member.
     pub joined: Option<Duration>,
 }
@@ -169,7 +175,9 @@ impl ProgramTrial {
         } else if host.is_drained() {
             return TrialVerdict::Passed;
         } else if !host.is_running {
-            return TrialVerdict::Failed(host.exit.as_ref().unwrap_or(&ProcessExit::Vanished).to_string());
+            return TrialVerdict::Failed(host.exit().unwrap_or(ProcessExit::Vanished).to_string());
+        } else if let Some(exit) = host.last_restart.as_ref().filter(|_| host.restarts > self.restarts) {
+            return TrialVerdict::Failed(exit.to_string());
         }
         match self.check(report, now) {
             TrialVerdict::Passed => TrialVerdict::Passed,

@@ -1,24 +1,16 @@
 //! Decides which processes to start, restart and stop, and how the run ends. It has no I/O and no clock: each call gets
 //! the time since the run started. A *slot* is a place for one process: a host, or a number on this machine.
 
+mod crashes;
 mod end;
 mod exit;
 
 use std::time::Duration;
 
-use standin::limits::MAX_TASK_LOSSES;
-
+use crashes::CrashHistory;
 pub use end::RunEnd;
 pub use exit::ProcessExit;
 
-/// The delay before the first restart, and the limit up to which it doubles.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
-/// A process that has run this long is not in a crash loop, unless the job was idle all the time.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
-/// A slot is abandoned after this many consecutive crashes. The scheduler fails a fatal task before that.
-const MAX_CRASHES: u32 = MAX_TASK_LOSSES + 2;
-/// Replaces [`MAX_CRASHES`] for a program that has never got as far as starting its peer.
-const MAX_FAILED_STARTS: u32 = 3;
 /// The time between SIGTERM and SIGKILL.
 const KILL_AFTER: Duration = Duration::from_secs(30);
 /// After the job has ended, the run waits this long for a peer without a cluster, or for an unreachable host.
@@ -38,13 +30,15 @@ const GAVE_UP: i32 = 69;
 const FAILED: i32 = 70;
 pub const DRAINED: i32 = 75;
 const OTHER_ARGUMENTS: i32 = 78;
-/// The statuses for invalid arguments, and those of a shell that cannot execute a program.
-const UNUSABLE: [i32; 3] = [2, 126, 127];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunEvent {
     Tick,
     Exited(usize, ProcessExit),
+    /// The slot's process has exited, and its host is starting it again.
+    Restarted(usize, ProcessExit),
+    /// The last line that the slot's process has written to its standard error. It precedes the exit.
+    LastError(usize, String),
     /// The slot's host cannot be reached, for this reason. The launcher keeps trying.
     Unreachable(usize, String),
     Reached(usize),
@@ -84,6 +78,8 @@ struct LiveProcess {
     has_seen_work: Option<bool>,
     /// Since when the host has been unreachable, and the latest reason.
     outage: Option<(Duration, String)>,
+    /// Whether the host has been unreachable at any time.
+    had_outage: bool,
     signalled: Option<Duration>,
     /// The time of the next probe. `None` while a probe is in flight.
     probe_at: Option<Duration>,
@@ -127,7 +123,7 @@ impl SlotPhase {
 struct SupervisedSlot {
     label: String,
     phase: SlotPhase,
-    crashes: u32,
+    crashes: CrashHistory,
     last_exit: Option<ProcessExit>,
     /// Whether a process has failed after it had received the result, and no later one has succeeded.
     has_failed_after_finish: bool,
@@ -139,6 +135,10 @@ pub struct JobSupervisor {
     end: Option<RunEnd>,
     /// Until the job has begun it needs every process, and afterwards only a majority.
     has_begun: bool,
+    /// The number of members with which the job begins.
+    expected: usize,
+    /// Whether this command starts and stops no process.
+    only_watches: bool,
     answered: Option<Duration>,
     has_noted_silence: bool,
     /// Whether a peer has reported that it has no cluster, and none with a cluster has answered since.
@@ -159,12 +159,14 @@ impl JobSupervisor {
         let slot = |label| SupervisedSlot {
             label,
             phase: running(Duration::ZERO),
-            crashes: 0,
+            crashes: CrashHistory::default(),
             last_exit: None,
             has_failed_after_finish: false,
         };
-        let slots = labels.into_iter().map(slot).collect();
+        let slots = Vec::from_iter(labels.into_iter().map(slot));
         Self {
+            expected: slots.len(),
+            only_watches: false,
             slots,
             end: outcome,
             has_begun,
@@ -176,6 +178,20 @@ impl JobSupervisor {
             outage_noted: Duration::ZERO,
             actions,
         }
+    }
+
+    /// Lets a new job begin without the hosts that are unreachable.
+    pub fn expect_members(&mut self, members: usize) {
+        self.expected = members;
+    }
+
+    pub fn only_watch(&mut self) {
+        self.only_watches = true;
+    }
+
+    /// Records that the slot's host has taken no part in the job, so that nothing is missing without it.
+    pub fn omit(&mut self, slot: usize) {
+        self.slots[slot].last_exit = Some(ProcessExit::Status { code: DRAINED, had_peer: true });
     }
 
     /// Why the job must not be deleted after the run. An exit status alone never allows the deletion.
@@ -247,6 +263,8 @@ impl JobSupervisor {
         match event {
             RunEvent::Tick => self.note_silence(now),
             RunEvent::Exited(slot, exit) => self.exited(slot, &exit, now),
+            RunEvent::Restarted(slot, exit) => self.restarted(slot, &exit, now),
+            RunEvent::LastError(slot, line) => self.slots[slot].crashes.last_line = line,
             RunEvent::Unreachable(slot, why) => self.unreachable(slot, why, now),
             RunEvent::Reached(slot) => {
                 if self.process(slot).and_then(|process| process.outage.take()).is_some() {
@@ -257,7 +275,7 @@ impl JobSupervisor {
             RunEvent::ClusterAnswered(members) => {
                 (self.answered, self.has_noted_silence) = (Some(now), false);
                 self.is_cluster_down = false;
-                self.has_begun |= members >= self.slots.len();
+                self.has_begun |= members >= self.expected;
             }
             RunEvent::JobObserved { is_working } => {
                 for slot in &mut self.slots {
@@ -330,6 +348,7 @@ impl JobSupervisor {
     /// A new reason is reported too: a replaced host first does not answer, and then has an unknown host key.
     fn unreachable(&mut self, slot: usize, why: String, now: Duration) {
         let Some(process) = self.process(slot) else { return };
+        process.had_outage = true;
         let (_, reported) = process.outage.get_or_insert((now, String::new()));
         if *reported != why {
             let text = format!("is unreachable, retrying: {why}");
@@ -352,9 +371,7 @@ impl JobSupervisor {
 
     fn exited(&mut self, slot: usize, exit: &ProcessExit, now: Duration) {
         let Some(process) = self.process(slot) else { return };
-        // The loss of a host says nothing about the program.
-        let was_futile = process.has_seen_work == Some(false) && *exit != ProcessExit::Vanished;
-        let is_stable = now >= process.started + STABLE_AFTER && !was_futile;
+        let (is_stable, had_outage) = (process.is_stable(exit, now), process.had_outage);
         let was_signalled = process.signalled.is_some();
         self.slots[slot].phase = SlotPhase::Done;
         self.slots[slot].last_exit = Some(exit.clone());
@@ -387,6 +404,11 @@ impl JobSupervisor {
                     self.notify(slot, "was drained, and is not restarted");
                     self.check_majority();
                 }
+                // The cause may have been a process that this launcher could not restart meanwhile.
+                ProcessExit::Status { code: GAVE_UP, had_peer: true } if had_outage && !self.only_watches => {
+                    self.slots[slot].phase = SlotPhase::StartsAt(now);
+                    self.notify(slot, "gave up while this command could not reach it; restarting it");
+                }
                 // The others may be advancing, so each decides for itself.
                 ProcessExit::Status { code: GAVE_UP, had_peer: true } => {
                     self.slots[slot].phase = SlotPhase::GaveUp;
@@ -400,35 +422,6 @@ impl JobSupervisor {
                 }
                 _ => self.crashed(slot, exit, is_stable, now),
             },
-        }
-    }
-
-    fn crashed(&mut self, slot: usize, exit: &ProcessExit, is_stable: bool, now: Duration) {
-        let limit = match exit {
-            ProcessExit::Status { code, had_peer: false } if *code == 0 || UNUSABLE.contains(code) => 1,
-            ProcessExit::Refused => 1,
-            ProcessExit::Status { had_peer: false, .. } | ProcessExit::Unstartable(_) => MAX_FAILED_STARTS,
-            ProcessExit::Unbound(_) if !self.has_begun => MAX_FAILED_STARTS,
-            _ => MAX_CRASHES,
-        };
-        // A slow program that never starts its peer is not making progress, however long it runs.
-        let is_stable = is_stable && !matches!(exit, ProcessExit::Status { had_peer: false, .. });
-        let crashes = if is_stable { 1 } else { self.slots[slot].crashes + 1 };
-        self.slots[slot].crashes = crashes;
-        // The launcher may be unable to reach the cluster, so it cannot rely on reports alone.
-        self.has_begun |= is_stable || (now >= STABLE_AFTER && crashes == 1 && limit == MAX_CRASHES);
-        if crashes < limit {
-            let delay = (BACKOFF.0 * (1 << (crashes - 1))).min(BACKOFF.1);
-            self.slots[slot].phase = SlotPhase::StartsAt(now + delay);
-            return self.notify(slot, &format!("{exit}; restarting it in {delay:?}"));
-        }
-        self.slots[slot].phase = SlotPhase::AbandonedAt(now);
-        let text = if crashes > 1 { format!("{exit} (attempt {crashes})") } else { exit.to_string() };
-        if self.has_begun {
-            self.notify(slot, &format!("{text}, and is not restarted again"));
-            self.check_majority();
-        } else {
-            self.end = Some(RunEnd::Aborted(format!("[{}] {text}", self.slots[slot].label)));
         }
     }
 

@@ -1,120 +1,77 @@
 //! What the hosts hold. This module has no I/O.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use super::origin::JobOrigin;
+use super::manifest::RunManifest;
+use super::mark::{Mark, RunNumber, RunPhase};
 use super::roll_plan::ProgramNumbers;
 use super::supervisor::{DRAINED, ProcessExit, RunEnd};
 
-/// A job as a host stores it. It has no `Debug`, because it contains the token.
-#[derive(Clone, PartialEq, Eq)]
-pub struct InstalledJob {
-    pub id: String,
-    pub fingerprint: String,
-    pub token: String,
+/// What the host's peer has last read in the cluster's log. The default means that it has not joined a cluster.
+#[derive(Debug, Clone, Default)]
+pub struct ClusterRecord {
+    pub index: u64,
+    pub run: RunNumber,
+    /// The addresses of the members that were not drained.
+    pub hosts: Vec<IpAddr>,
 }
 
-/// The replies of the function `inspect` in `host.sh`.
+impl ClusterRecord {
+    fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split(' ');
+        let (index, run) = (words.next()?.parse().ok()?, RunNumber::parse(words.next()?)?);
+        Some(Self { index, run, hosts: words.filter_map(|word| word.parse().ok()).collect() })
+    }
+}
+
+/// The replies of the function `inspect` in `host.sh`. It has no `Debug`, because it contains the token.
 #[derive(Clone, Default)]
 pub struct HostSurvey {
     /// The address at which the other hosts reach this one.
     pub address: Option<IpAddr>,
     /// Equal for two names of one machine.
     machine: String,
-    /// The ids of jobs that have been removed from this host.
-    pub ended: Vec<String>,
-    /// Those among them that other hosts may keep.
-    pub vacated: Vec<String>,
-    pub job: Option<InstalledJob>,
+    /// The output of `uname -sm`.
+    pub platform: String,
+    /// By the ids of the jobs.
+    pub marks: BTreeMap<String, Mark>,
+    pub job: Option<RunManifest>,
+    /// If there is no job: the one that has left its logs and its status behind.
+    pub removed: Option<RunManifest>,
+    pub token: String,
     pub stderr_bytes: u64,
+    /// Also true while the host is about to restart the process.
     pub is_running: bool,
+    /// Whether a command has stopped the process.
     pub is_stopped: bool,
-    pub exit: Option<ProcessExit>,
-    /// The number of the host's program.
-    pub program: u64,
+    /// The input of [`parse_exit`], or an empty text.
+    pub status: String,
+    /// What the last process has recorded about its job.
+    pub record: String,
+    /// How often the host has restarted the process in this run, and the exit before the last restart.
+    pub restarts: u64,
+    pub last_restart: Option<ProcessExit>,
     pub numbers: ProgramNumbers,
+    /// `None` if the program's library has never written that record.
+    pub cluster: Option<ClusterRecord>,
     /// Whether a roll has installed the program, and has not accepted it yet.
     pub is_on_trial: bool,
+    /// Whether a roll is working on the host.
+    pub is_held: bool,
+    /// Whether the process starts from the savepoint of a rescue.
+    pub has_rescue: bool,
     /// Whether the program, the token or the settings have been deleted from the job's directory.
     pub is_incomplete: bool,
     /// Whether the host has a working directory for its program.
     pub has_working_directory: bool,
-    /// Whether the setup of another program may have replaced what this one's has installed.
-    pub has_later_setup: bool,
-    /// Whether a command is rolling the job.
-    pub is_rolling: bool,
-    /// Earlier releases have recorded neither this field nor the next two.
-    pub origin: JobOrigin,
-    /// Identifies the variables with which the process was started.
-    pub environment: Option<String>,
-    /// The hosts with which the process was started.
-    contacts: Vec<IpAddr>,
     /// Whether a peer has opened the data directory.
     pub has_data: bool,
-    /// The exit status of a launcher that has delivered the output of the finished job, and has kept the job.
-    pub reported: Option<u8>,
     /// The names and the client addresses of the host's other running jobs.
     pub neighbours: Vec<(String, SocketAddr)>,
-    /// The number of the last resume in which this host has taken part.
-    pub resumes: u64,
-    /// The number of the last resume that has begun. It is recorded before that resume changes anything.
-    announced: u64,
-    /// A job's id and its value of `resumes`, which the host keeps when it deletes that job.
-    last_resume: Option<(String, u64)>,
     /// If the host has no job: the idle jobs with data beside its directory, by their host names.
-    siblings: Vec<(String, InstalledJob)>,
-}
-
-/// Identifies the hosts that were unreachable during a resume, and still have the earlier program or its outcome.
-#[derive(Clone, Copy, Default)]
-pub struct ResumeNumbers {
-    /// The highest number on any host before this run.
-    before: u64,
-    /// What this run records on the hosts.
-    pub current: u64,
-}
-
-impl ResumeNumbers {
-    /// `resumed_at` is the Unix time, if this run resumes the job. It orders two resumes that have reached no common
-    /// host.
-    pub fn of<'a>(hosts: impl Iterator<Item = &'a HostSurvey>, resumed_at: Option<u64>) -> Self {
-        let before = hosts.map(|host| host.resumes.max(host.announced)).max().unwrap_or(0);
-        Self { before, current: resumed_at.map_or(before, |time| time.max(before.saturating_add(1))) }
-    }
-
-    /// Whether this run resumes the job.
-    pub fn is_resume(self) -> bool {
-        self.current > self.before
-    }
-
-    /// Whether a later resume than this run knows of has begun on the host.
-    pub fn is_overtaken_on(self, host: &HostSurvey) -> bool {
-        host.resumes.max(host.announced) > self.current
-    }
-
-    pub fn is_missed_by(self, host: &HostSurvey) -> bool {
-        host.resumes < self.before || self.has_retried_failure_of(host)
-    }
-
-    /// Whether the outcome that the host has, or is about to have, belongs to a run before the last resume.
-    pub fn outdates(self, host: &HostSurvey) -> bool {
-        self.is_missed_by(host) && (host.is_running || host.outcome().is_some())
-    }
-
-    fn has_retried_failure_of(self, host: &HostSurvey) -> bool {
-        host.resumes < self.current && host.outcome() == Some(RunEnd::Failed) && !host.is_stopped
-    }
-}
-
-/// Makes a resume count even if all hosts that took part in it have since deleted the job.
-pub fn share_last_resumes(hosts: Vec<&mut HostSurvey>) {
-    let last_resumes = Vec::from_iter(hosts.iter().filter_map(|host| host.last_resume.clone()));
-    for host in hosts {
-        let Some(job) = &host.job else { continue };
-        let numbers = last_resumes.iter().filter(|(id, _)| *id == job.id).map(|(_, number)| *number);
-        host.announced = numbers.fold(host.announced, u64::max);
-    }
+    siblings: Vec<(String, RunManifest)>,
 }
 
 impl HostSurvey {
@@ -122,55 +79,70 @@ impl HostSurvey {
         let mut this = Self::default();
         for reply in replies {
             let (key, value) = reply.split_once(' ').unwrap_or((reply, ""));
-            let mut words = value.split_whitespace().map(str::to_owned);
+            let (first, rest) = value.split_once(' ').unwrap_or((value, ""));
             match key {
                 "address" => this.address = value.parse().ok().map(|ip: IpAddr| ip.to_canonical()),
                 "machine" => this.machine = value.into(),
-                "ended" => this.ended = words.collect(),
-                "vacated" => this.vacated = words.collect(),
-                "job" => {
-                    let [id, fingerprint, token] = [(); 3].map(|()| words.next().unwrap_or_default());
-                    this.job = Some(InstalledJob { id, fingerprint, token });
-                }
+                "platform" => this.platform = value.into(),
+                "marks" => value.split(' ').for_each(|entry| this.add_mark(entry)),
+                "job" => this.job = RunManifest::parse(value),
+                "removed" => this.removed = RunManifest::parse(value),
+                "token" => this.token = value.into(),
                 "stderr" => this.stderr_bytes = value.parse().unwrap_or(0),
                 "running" => this.is_running = true,
                 "stopped" => this.is_stopped = true,
-                "status" => this.exit = Some(parse_exit(value)),
-                "program" => this.program = value.parse().unwrap_or(0),
+                "status" => this.status = value.into(),
+                "outcome" => this.record = value.into(),
+                "exits" => {
+                    this.restarts = first.parse().unwrap_or(0);
+                    this.last_restart = parse_exit(rest);
+                }
                 "numbers" => this.numbers = ProgramNumbers::parse(value),
+                "cluster" => this.cluster = Some(ClusterRecord::parse(value).unwrap_or_default()),
                 "trial" => this.is_on_trial = true,
+                "held" => this.is_held = true,
+                "rescue" => this.has_rescue = true,
                 "incomplete" => this.is_incomplete = true,
                 "work" => this.has_working_directory = true,
-                "later-setup" => this.has_later_setup = true,
-                "rolling" => this.is_rolling = true,
-                "origin" => this.origin = JobOrigin::parse(value),
-                "started" => {
-                    this.environment = words.next();
-                    this.contacts = words.filter_map(|word| word.parse().ok()).collect();
-                }
-                "neighbour" => {
-                    this.neighbours.extend(words.next().zip(words.next().and_then(|it| it.parse().ok())))
-                }
-                "resumes" => this.resumes = value.parse().unwrap_or(0),
-                "last-resume" => {
-                    this.last_resume = words.next().zip(words.next().and_then(|n| n.parse().ok()))
-                }
-                "announced" => this.announced = value.parse().unwrap_or(0),
-                "sibling" => {
-                    let [name, id, fingerprint] = [(); 3].map(|()| words.next().unwrap_or_default());
-                    this.siblings.push((name, InstalledJob { id, fingerprint, token: String::new() }));
-                }
                 "data" => this.has_data = true,
-                "reported" => this.reported = Some(value.parse().unwrap_or(1)),
+                "neighbour" => this.neighbours.extend(rest.parse().map(|clients| (first.into(), clients))),
+                "sibling" => this.siblings.extend(RunManifest::parse(rest).map(|job| (first.into(), job))),
                 _ => {}
             }
+        }
+        // Another command's run may have reached this host only through the cluster.
+        if let (Some(job), Some(cluster)) = (&this.job, &this.cluster) {
+            this.add_mark(&format!("{}={}", job.id, cluster.run.at(RunPhase::Known)));
         }
         this
     }
 
+    fn add_mark(&mut self, entry: &str) {
+        if let Some((id, Some(mark))) = entry.split_once('=').map(|(id, mark)| (id, Mark::parse(mark))) {
+            self.marks.insert(id.into(), mark.max(self.mark_of(id)));
+        }
+    }
+
+    pub fn mark_of(&self, id: &str) -> Mark {
+        self.marks.get(id).copied().unwrap_or_default()
+    }
+
+    pub fn manifest_of(&self, id: &str) -> Option<&RunManifest> {
+        self.job.as_ref().filter(|job| job.id == id)
+    }
+
+    /// The number of the host's program.
+    pub fn program(&self) -> u64 {
+        self.job.as_ref().map_or(0, |job| job.number)
+    }
+
+    pub fn exit(&self) -> Option<ProcessExit> {
+        parse_exit(&self.status)
+    }
+
     /// How the job has ended for this host. After a mere return, it may continue on the others.
     pub fn outcome(&self) -> Option<RunEnd> {
-        match self.exit.as_ref()? {
+        match self.exit()? {
             ProcessExit::Returned => Some(RunEnd::Finished),
             exit => exit.outcome(),
         }
@@ -178,9 +150,11 @@ impl HostSurvey {
 
     /// What to do if the host's name has changed since it ran a job that is meant. That cannot be told
     /// from another host with the same home directory, so the data is never adopted automatically.
-    pub fn renaming_advice(&self, is_meant: impl Fn(&InstalledJob) -> bool) -> Option<String> {
-        let (name, _) =
-            self.siblings.iter().find(|(_, job)| is_meant(job) && !self.ended.contains(&job.id))?;
+    pub fn renaming_advice(&self, is_meant: impl Fn(&RunManifest) -> bool) -> Option<String> {
+        let is_removed = |job: &RunManifest| {
+            self.mark_of(&job.id).phase == RunPhase::Closed || self.removed.iter().any(|own| own.id == job.id)
+        };
+        let (name, _) = self.siblings.iter().find(|(_, job)| is_meant(job) && !is_removed(job))?;
         let (_boot_id, dir) = self.machine.split_once(' ')?;
         Some(format!(
             "the job has data under the host name {name}. If the host was renamed, move the contents of {} into \
@@ -190,7 +164,7 @@ impl HostSurvey {
     }
 
     pub fn is_drained(&self) -> bool {
-        self.exit == Some(ProcessExit::Status { code: DRAINED, had_peer: true })
+        self.exit() == Some(ProcessExit::Status { code: DRAINED, had_peer: true })
     }
 
     /// Describes the job with one adjective.
@@ -204,37 +178,34 @@ impl HostSurvey {
     }
 }
 
-/// Parses what the function `ending` in `host.sh` prints.
-pub fn parse_exit(text: &str) -> ProcessExit {
-    let status = |(code, rest): (&str, &str)| {
-        let (had_peer, record) = rest.split_once(' ').unwrap_or((rest, ""));
-        Some(ProcessExit::new(code.parse().ok()?, had_peer.parse().ok()?, record))
-    };
-    let otherwise = match text.split_once(' ').unwrap_or((text, "")) {
-        (how, "finished" | "repeated") => {
-            ProcessExit::InterruptedAfterFinish { was_stopped: how == "stopped" }
-        }
-        ("stopped", _) => ProcessExit::Stopped,
-        _ => ProcessExit::Vanished,
-    };
-    text.split_once(' ').and_then(status).unwrap_or(otherwise)
+/// Parses what the function `exit_status` in `process.sh` prints.
+pub fn parse_exit(text: &str) -> Option<ProcessExit> {
+    let (code, rest) = text.split_once(' ')?;
+    let (had_peer, record) = rest.split_once(' ').unwrap_or((rest, ""));
+    Some(ProcessExit::new(code.parse().ok()?, had_peer.parse().ok()?, record))
 }
 
-/// Splits a fingerprint into the hash of the program file and that of the arguments, variables and port.
-pub fn fingerprint_parts(fingerprint: &str) -> (&str, &str) {
-    fingerprint.split_once('.').unwrap_or((fingerprint, ""))
+/// The addresses of a job's hosts, as the newest record of the cluster has them, or else the newest manifest.
+pub fn hosts_of_job<'a>(id: &str, hosts: impl Iterator<Item = &'a HostSurvey> + Clone) -> Vec<IpAddr> {
+    let holders = hosts.filter_map(|host| Some((host.manifest_of(id)?, host.cluster.as_ref())));
+    let clusters = holders.clone().filter_map(|(job, cluster)| Some((job.rescued, cluster?)));
+    let cluster =
+        clusters.filter(|(_, it)| !it.hosts.is_empty()).max_by_key(|(rescued, it)| (*rescued, it.index));
+    let manifest = holders.map(|(job, _)| job).max_by_key(|job| (job.run, job.contacts.len()));
+    cluster.map(|(_, it)| it.hosts.clone()).or(manifest.map(|job| job.contacts.clone())).unwrap_or_default()
 }
 
-/// Whether an empty host is missing from the contacts of a running process.
-pub fn has_unknown_host(hosts: &[&HostSurvey]) -> bool {
+/// Whether processes wait to form a cluster, and an empty host is missing from their contacts.
+pub fn awaits_other_contacts(hosts: &[&HostSurvey]) -> bool {
+    let has_formed = |host: &&HostSurvey| host.cluster.as_ref().is_some_and(|it| !it.hosts.is_empty());
+    let waits_without = |host: &HostSurvey, address: IpAddr| {
+        host.is_running
+            && host.cluster.is_some()
+            && host.job.iter().any(|job| !job.contacts.contains(&address))
+    };
     let mut added = hosts.iter().filter(|host| host.job.is_none()).filter_map(|host| host.address);
-    added.any(|address| hosts.iter().any(|host| host.is_running && !host.contacts.contains(&address)))
-}
-
-/// Whether the job of `host` has a host that is not listed. An unreachable one, which is `None`, may be any host.
-pub fn has_unlisted_host(host: &HostSurvey, listed: &[Option<IpAddr>]) -> bool {
-    let unknown = host.contacts.iter().filter(|contact| !listed.contains(&Some(**contact)));
-    unknown.count() > listed.iter().filter(|address| address.is_none()).count()
+    !hosts.iter().any(has_formed)
+        && added.any(|address| hosts.iter().any(|host| waits_without(host, address)))
 }
 
 /// Checks that the hosts are distinct machines, with addresses at which they can reach each other.
@@ -276,25 +247,30 @@ mod tests {
         decide(&hosts.iter().enumerate().map(|(at, host)| (format!("h{at}"), host)).collect::<Vec<_>>())
     }
 
+    const JOB: &str = "job 1 p.marks 0 run=1 contacts=10.0.0.1,10.0.0.2";
+
     #[test]
-    fn a_host_is_unknown_only_if_it_is_empty_and_has_a_new_address() {
-        let is_unknown = |second: &str| {
-            with_hosts(&["job 1 f t;running;started e 10.0.0.1 10.0.0.2", second], |hosts| {
-                has_unknown_host(&Vec::from_iter(hosts.iter().map(|(_, host)| *host)))
+    fn only_processes_without_a_cluster_need_the_address_of_an_empty_host() {
+        let needs_restart = |cluster: &str, second: &str| {
+            with_hosts(&[&format!("{JOB};running;{cluster}"), second], |hosts| {
+                awaits_other_contacts(&Vec::from_iter(hosts.iter().map(|(_, host)| *host)))
             })
         };
-        let hosts = ["address 10.0.0.3", "address 10.0.0.2", "address 10.0.0.3;job 1 f t"];
-        assert_eq!(hosts.map(is_unknown), [true, false, false]);
+        let hosts = ["address 10.0.0.3", "address 10.0.0.2", &format!("address 10.0.0.3;{JOB}")];
+        assert_eq!(hosts.map(|host| needs_restart("cluster", host)), [true, false, false]);
+        assert!(!needs_restart("cluster 7 1 10.0.0.1", hosts[0]) && !needs_restart("", hosts[0]));
     }
 
     #[test]
-    fn an_unreachable_host_stands_for_one_contact() {
-        let [a, b] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().ok());
-        let lists = [&[a, b][..], &[a, None], &[a], &[None]];
-        let has_unlisted = with_hosts(&["started e 10.0.0.1 10.0.0.2"], |hosts| {
-            lists.map(|listed| has_unlisted_host(hosts[0].1, listed))
-        });
-        assert_eq!(has_unlisted, [false, false, true, true]);
+    fn the_newest_record_of_the_cluster_names_the_hosts_and_raises_the_mark() {
+        let [old, new] = ["7 1 10.0.0.1", "9 2 10.0.0.3"].map(|cluster| format!("{JOB};cluster {cluster}"));
+        let hosts_of = |hosts: &[&str]| {
+            with_hosts(hosts, |hosts| format!("{:?}", hosts_of_job("1", hosts.iter().map(|(_, host)| *host))))
+        };
+        assert_eq!(hosts_of(&[&new, &old, JOB]), "[10.0.0.3]");
+        assert_eq!(hosts_of(&[JOB, ""]), "[10.0.0.1, 10.0.0.2]");
+        let mark = with_hosts(&[&format!("marks 1=1.1;{new}")], |hosts| hosts[0].1.mark_of("1"));
+        assert_eq!(Some(mark), Mark::parse("2.0"));
     }
 
     #[test]

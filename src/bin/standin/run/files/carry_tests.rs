@@ -12,7 +12,8 @@ export S
 mkdir host scratch files && : >complete && tar -cf archive files complete || exit
 name() { echo "$1" | sha256sum | cut -c 1-16; }
 install() {
-    (receive_files "$(name "$1|$2")" "$(name "$2")" "$1" : "$2") <archive >/dev/null || exit
+    hash=$(name "$1|$2") digest=$(name "$2") path=$1 command=$2
+    (receive_files 1.1 : '"$hash" "$digest" "$path" "$command" ""' a "$(wc -c <archive)") <archive >/dev/null || exit
     echo "$id $(name "$1|$2").x 0" >host/job
     until touch now && [ -n "$(find now -newer "$(program_link job)/ready")" ]; do :; done
 }

@@ -3,80 +3,22 @@
 //! Contents are downloaded into a temporary directory and then renamed, so a file in the output is always complete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
-use std::io::{self, BufReader, Read, Write};
-use std::os::unix::ffi::OsStrExt;
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use futures_util::future::join_all;
 use tempfile::TempDir;
-use tokio::time::Instant;
 
-use super::{PackedFiles, output_path};
-use crate::run::program::JobProgram;
+use super::download::{OutputFetch, OutputFile};
+use crate::run::plan::FollowedRun;
 use crate::run::remote::Fleet;
 use crate::run::scratch::move_into_place;
-use crate::run::ssh::{SshError, SshSession, shell_line};
+use crate::run::ssh::SshError;
 use crate::run::supervisor::JobSupervisor;
 use crate::screen::count;
 
-const MAX_FILES_PER_HOST: usize = 1_000_000;
-const MAX_NAME_BYTES: u64 = 4096;
-/// The other hosts do not send the contents of this many of the first host's largest files again.
-const KNOWN_CONTENTS: usize = 256;
 const CONFLICTS_SHOWN: usize = 10;
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-const READ_BYTES: u64 = 64 * 1024;
-
-/// A file in the output directory of one host.
-#[derive(Default)]
-struct OutputFile {
-    host: String,
-    path: PathBuf,
-    hash: String,
-    bytes: u64,
-    mode: u32,
-    /// A time in UTC, in a form that sorts as text.
-    modified: String,
-    /// The local file with the content. Several entries can share it.
-    download: PathBuf,
-    /// Whether the host's process has run to its end, so that it was not interrupted while writing the result.
-    has_completed: bool,
-    /// Whether the host's process has neither completed nor left the job, so that the file may be truncated.
-    was_interrupted: bool,
-    /// Whether a local file keeps the name, because this one may be truncated.
-    yields_to_local: bool,
-}
-
-impl OutputFile {
-    /// Parses a reply of `file_sender` in `files.sh`. Also returns the length of the name that follows it.
-    fn parse(header: &str) -> Option<(Self, u64)> {
-        let mut words = header.splitn(5, ' ');
-        let name_bytes = words.next()?.parse().ok().filter(|bytes| *bytes <= MAX_NAME_BYTES)?;
-        let file = Self {
-            hash: words.next()?.into(),
-            bytes: words.next()?.parse().ok()?,
-            mode: u32::from_str_radix(words.next()?, 8).ok()?,
-            modified: words.next()?.into(),
-            ..Self::default()
-        };
-        Some((file, name_bytes))
-    }
-}
-
-/// What one host has delivered.
-#[derive(Default)]
-struct HostOutput {
-    files: Vec<OutputFile>,
-    disk: String,
-    /// The disks that the job has used, as far as this host knows.
-    known_disks: Vec<String>,
-    /// Whether the job has written files that are not fetched.
-    has_other_files: bool,
-}
 
 /// Whether there are files, and several hosts have each of them. That is so if every process writes the whole result,
 /// but not if tasks write the files. The copy of an interrupted process does not count.
@@ -197,141 +139,38 @@ fn store(names: &BTreeMap<PathBuf, &OutputFile>, dir: &Path) -> Result<(), Strin
     Ok(())
 }
 
-fn unwritable(error: &io::Error) -> SshError {
-    SshError::Failed(format!("cannot write to the output directory on this machine: {error}"))
-}
-
-/// Copies bytes that a reply has announced. Returns false if the connection ends first.
-pub async fn receive(
-    session: &mut SshSession,
-    mut left: u64,
-    target: &mut impl Write,
-) -> Result<bool, SshError> {
-    let mut buffer = vec![0; left.min(READ_BYTES) as usize];
-    while left > 0 {
-        let length @ 1.. = session.read(&mut buffer[..left.min(READ_BYTES) as usize]).await? else { break };
-        target.write_all(&buffer[..length]).map_err(|e| unwritable(&e))?;
-        left -= length as u64;
-    }
-    Ok(left == 0)
-}
-
-struct OutputFetch<'a> {
-    fleet: &'a Fleet,
-    id: &'a str,
-    /// The directory to fetch. If it is empty, the hosts send the one with which the job has last run.
-    selected: &'a Path,
+/// Which files to fetch, and from where.
+pub struct FetchOrder<'a> {
     /// `None` without `--output`. The hosts are asked anyway, because an earlier run may have had that option.
-    downloads: Option<TempDir>,
-    /// The downloads that hosts need not send again, by hash.
-    known: BTreeMap<String, PathBuf>,
-}
-
-impl OutputFetch<'_> {
-    /// Returns all files of a host, or none.
-    async fn download(&self, slot: usize) -> Result<HostOutput, SshError> {
-        let host = &self.fleet.hosts[slot];
-        let known = Vec::from_iter(self.known.keys().map(String::as_str)).join(" ");
-        let call = shell_line([b"send_output", known.as_bytes(), self.selected.as_os_str().as_bytes()])?;
-        let mut session = self.fleet.ssh.open(host, self.id, &call).await?;
-        let failed = |why: &str| SshError::Failed(why.into());
-        let (mut output, mut reported) = (HostOutput::default(), Instant::now());
-        while let Some(reply) = session.next_reply().await? {
-            if reported.elapsed() >= PROGRESS_INTERVAL {
-                reported = Instant::now();
-                let files = count(output.files.len() as u64, "file", "files");
-                self.fleet.console.notify(&format!("[{}] has delivered {files} so far", host.label()));
-            }
-            match (reply.split_once(' ').unwrap_or((&reply, "")), &self.downloads) {
-                (("notice", text), _) => self.fleet.console.notify(&format!("[{}] {text}", host.label())),
-                (("elsewhere", _), _) => output.has_other_files = true,
-                (("disk", id), _) => output.disk = id.into(),
-                (("disks", ids), _) => output.known_disks = ids.split_whitespace().map(Into::into).collect(),
-                (("removed", _), Some(_)) => {
-                    return Err(failed("another command has fetched or discarded the files"));
-                }
-                (("file", _), None) => return Err(failed("the job has output files; add --output DIR")),
-                (("file", _), _) if output.files.len() == MAX_FILES_PER_HOST => {
-                    return Err(failed(
-                        "there are too many files; copy them from the job's directory with rsync",
-                    ));
-                }
-                (("file", header), Some(dir)) => {
-                    let download = dir.path().join(format!("{slot}-{}", output.files.len()));
-                    let Some(file) = self.receive_file(&mut session, header, download).await? else {
-                        session.finish().await?;
-                        return Err(failed("the copy of a file is incomplete"));
-                    };
-                    output.files.push(OutputFile { host: host.label(), ..file });
-                }
-                _ => {}
-            }
-        }
-        session.finish().await.map(|_| output)
-    }
-
-    /// Returns `None` if the connection ends first.
-    async fn receive_file(
-        &self,
-        session: &mut SshSession,
-        header: &str,
-        download: PathBuf,
-    ) -> Result<Option<OutputFile>, SshError> {
-        let invalid = || SshError::Failed("the host sent an invalid file name or size".into());
-        let (file, name_bytes) = OutputFile::parse(header).ok_or_else(invalid)?;
-        let mut name = vec![];
-        if !receive(session, name_bytes, &mut name).await? {
-            return Ok(None);
-        }
-        let path = output_path(OsStr::from_bytes(&name).into()).map_err(|_| invalid())?;
-        if let Some(download) = self.known.get(&file.hash).cloned() {
-            return Ok(Some(OutputFile { path, download, ..file }));
-        }
-        let mut target = File::create(&download).map_err(|e| unwritable(&e))?;
-        let is_complete = receive(session, file.bytes, &mut target).await?;
-        Ok(is_complete.then_some(OutputFile { path, download, ..file }))
-    }
-
-    /// Every process usually writes the same result, so the first host is asked before the others.
-    async fn download_all(&mut self, slots: &[usize]) -> Vec<Result<HostOutput, SshError>> {
-        let Some((first, others)) = slots.split_first() else { return vec![] };
-        let first = self.download(*first).await;
-        let mut by_size = Vec::from_iter(first.iter().flat_map(|output| &output.files));
-        by_size.sort_by_key(|file| file.bytes);
-        let largest = by_size.into_iter().rev().take(KNOWN_CONTENTS);
-        self.known = largest.map(|file| (file.hash.clone(), file.download.clone())).collect();
-        [first].into_iter().chain(join_all(others.iter().map(|slot| self.download(*slot))).await).collect()
-    }
+    pub dir: Option<&'a Path>,
+    /// Whether `dir` also names the directory on the hosts. Otherwise they send the one that the job has last used.
+    pub selects_dir: bool,
+    pub has_savepoints: bool,
+    /// The hosts that may have files, and those among all that have answered until now.
+    pub slots: Vec<usize>,
+    pub reachable: Vec<usize>,
+    /// The disks that the job has used.
+    pub disks: BTreeSet<String>,
 }
 
 impl Fleet {
     /// Fetches what the hosts can deliver. After an error, files may be missing, so the job must not be deleted.
-    /// `disks` are those that the job has used. Returns false if a host was unreachable, which also forbids that.
-    /// `had_ended` says that this command has started no process, so the hosts do not know its `--output`.
+    /// Returns false if a host was unreachable, which also forbids that.
     pub async fn fetch_output(
         &self,
-        id: &str,
-        program: &JobProgram,
-        mut disks: BTreeSet<String>,
-        is_reachable: impl Fn(usize) -> bool,
+        run: &FollowedRun,
+        order: FetchOrder<'_>,
         supervisor: &JobSupervisor,
-        had_ended: bool,
     ) -> Result<bool, String> {
-        let dir = program.files.as_ref().and_then(PackedFiles::output);
+        let FetchOrder { dir, selects_dir, has_savepoints, mut slots, reachable, mut disks } = order;
         let downloads = dir.map(|dir| {
             self.console.notify(&format!("fetching the output into {}", dir.display()));
             let downloads = fs::create_dir_all(dir).and_then(|()| TempDir::with_prefix_in(".standin-", dir));
             downloads.map_err(|e| format!("cannot write to {}: {e}", dir.display()))
         });
-        let selected = dir.filter(|_| had_ended).unwrap_or(Path::new(""));
-        let mut fetch = OutputFetch {
-            fleet: self,
-            id,
-            selected,
-            downloads: downloads.transpose()?,
-            known: BTreeMap::new(),
-        };
-        let slots = Vec::from_iter((0..self.hosts.len()).filter(|slot| dir.is_some() || is_reachable(*slot)));
+        slots.retain(|slot| dir.is_some() || reachable.contains(slot));
+        let selected = dir.filter(|_| selects_dir).unwrap_or(Path::new(""));
+        let fetch = OutputFetch { fleet: self, run, selected, downloads: downloads.transpose()?, reachable };
         let mut files = vec![];
         let mut failures = vec![];
         let mut delivered = BTreeSet::new();
@@ -353,6 +192,14 @@ impl Fleet {
                     }));
                     disks.extend(output.known_disks);
                     delivered.extend((!was_interrupted).then_some(output.disk));
+                }
+                Err(SshError::Refused) if dir.is_none() => {}
+                // The files may be those of another run, so none of them is stored.
+                Err(SshError::Refused) => {
+                    return Err(
+                        "another command has resumed or discarded the job, so its files are not fetched"
+                            .into(),
+                    );
                 }
                 Err(SshError::Failed(why)) => failures.push(format!("{label}: {why}")),
                 Err(SshError::Unreachable(why)) => {
@@ -376,7 +223,11 @@ impl Fleet {
             ));
         }
         if dir.is_some() || !disks.is_empty() {
-            self.check_complete(&files, disks.difference(&delivered).count().max(unreachable), program)?;
+            self.check_complete(
+                &files,
+                disks.difference(&delivered).count().max(unreachable),
+                has_savepoints,
+            )?;
         }
         if dir.is_some() && files.is_empty() && has_other_files {
             return Err("the job has written files, but none in the output directory. Run the command again with the \
@@ -390,14 +241,14 @@ impl Fleet {
         &self,
         files: &[OutputFile],
         missing: usize,
-        program: &JobProgram,
+        has_savepoints: bool,
     ) -> Result<(), String> {
         let hosts = count(missing as u64, "host", "hosts");
         let cause = format!(
             "the files of {hosts} are missing (interrupted, unreachable, replaced, deleted, or no longer listed)"
         );
         match (missing, is_replicated(files)) {
-            (0, false) if program.has_savepoints() => self.console.notify(
+            (0, false) if has_savepoints => self.console.notify(
                 "savepoints contain no output files. If this job continues an earlier run from a savepoint, the files \
                  that tasks wrote in that run were not fetched",
             ),
@@ -526,13 +377,5 @@ mod tests {
         };
         assert!(is_replicated(&[("a", false), ("a", false), ("a", true)].map(file)));
         assert!(!is_replicated(&[("a", false), ("a", false), ("b", true), ("b", true)].map(file)));
-    }
-
-    #[test]
-    fn an_invalid_header_is_refused() {
-        assert!(OutputFile::parse("3 ab 10 644 2026-01-01 10:00:00.5 +0000").is_some());
-        for header in ["", "3 ab 10 644", "99999999999 ab 10 644 t", "3 ab -1 644 t", "3 ab 1 9 t"] {
-            assert!(OutputFile::parse(header).is_none(), "{header}");
-        }
     }
 }

@@ -8,34 +8,41 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tokio::io::BufReader;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use walkdir::{DirEntry, WalkDir};
 
 use super::FileArguments;
 use crate::run::console::Console;
-use crate::run::program::{DeathWatch, JobProgram, RUN_DIR_PREFIX, hash_of};
-use crate::run::remote::Fleet;
-use crate::run::ssh::{SshError, shell_line};
-use crate::run::survey::{InstalledJob, fingerprint_parts};
-use crate::screen::size;
+use crate::run::manifest::RunManifest;
+use crate::run::mark::Mark;
+use crate::run::program::{DeathWatch, JobProgram, RUN_DIR_PREFIX, file_digest, hash_of};
+use crate::run::remote::{Fleet, Upload};
+use crate::run::ssh::{HostScript, SshError, shell_line};
 
 const ARCHIVE: &str = "files.tar";
-const READ_BYTES: usize = 64 * 1024;
+/// Python writes these directories when it imports a module, and checks their files against the source itself.
+const BYTECODE_DIR: &str = "__pycache__";
 
 /// A snapshot of the sent files, so that a host which is replaced hours later gets the same ones as the others.
+#[derive(Clone, Serialize, Deserialize)]
 pub struct PackedFiles {
     arguments: FileArguments,
+    #[serde(skip)]
     archive: PathBuf,
+    /// The hash of the archive's bytes, which include times.
+    archive_digest: String,
     pub digests: FileDigests,
+    /// Release 0.1.2 has included Python's bytecode in the digests.
+    released_digests: FileDigests,
 }
 
 /// Hosts store these, so later releases must compute the same ones.
-#[derive(Debug)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileDigests {
     /// Covers the sent files, if there are any.
     pub sent: Option<String>,
-    /// Also covers the setup command. Programs with the same value share a working directory.
+    /// Also covers the setup commands. Programs with the same value share a working directory.
     directory: String,
     /// Also covers the name of the output directory.
     pub all: String,
@@ -43,7 +50,32 @@ pub struct FileDigests {
 
 impl PackedFiles {
     pub fn output(&self) -> Option<&Path> {
-        self.arguments.output.as_deref()
+        self.arguments.output()
+    }
+
+    pub fn archive(&self) -> &Path {
+        &self.archive
+    }
+
+    pub fn archive_digest(&self) -> &str {
+        &self.archive_digest
+    }
+
+    /// The digest of what the program can read, unless the working directory is empty.
+    pub fn inputs(&self) -> Option<&str> {
+        let is_empty = self.digests.sent.is_none() && self.arguments.setup_bytes().is_empty();
+        (!is_empty).then_some(&self.digests.directory)
+    }
+
+    /// The same files, with an archive in another directory.
+    pub fn moved_to(&self, dir: &Path) -> Self {
+        Self { archive: dir.join(ARCHIVE), ..self.clone() }
+    }
+
+    /// The same files as release 0.1.2 identifies them, if that differs.
+    pub fn as_released(&self) -> Option<Self> {
+        (self.digests != self.released_digests)
+            .then(|| Self { digests: self.released_digests.clone(), ..self.clone() })
     }
 }
 
@@ -80,18 +112,20 @@ impl FileArguments {
     }
 
     fn pack_blocking(self, scratch: &Path, omitted: &[PathBuf]) -> Result<PackedFiles, String> {
-        let digests = self.snapshot(".".as_ref(), &scratch.join("files"), omitted)?;
-        create_archive(scratch).map_err(|e| {
+        let [digests, released_digests] = self.snapshot(".".as_ref(), &scratch.join("files"), omitted)?;
+        let archive = scratch.join(ARCHIVE);
+        let archive_digest = create_archive(scratch).and_then(|()| file_digest(&archive)).map_err(|e| {
             format!(
                 "cannot pack the files with tar in {}: {e}. TMPDIR selects that directory",
                 scratch.display()
             )
         })?;
-        Ok(PackedFiles { arguments: self, archive: scratch.join(ARCHIVE), digests })
+        Ok(PackedFiles { arguments: self, archive, archive_digest, digests, released_digests })
     }
 
-    /// Copies the files from `base` to `copy`, and returns the digests of the copy. `omitted` are canonical paths.
-    fn snapshot(&self, base: &Path, copy: &Path, omitted: &[PathBuf]) -> Result<FileDigests, String> {
+    /// Copies the files from `base` to `copy`, and returns the digests of the copy without and with Python's bytecode.
+    /// `omitted` are canonical paths.
+    fn snapshot(&self, base: &Path, copy: &Path, omitted: &[PathBuf]) -> Result<[FileDigests; 2], String> {
         let output = self.output.as_ref().map(|output| base.join(output));
         let is_input = |entry: &DirEntry| {
             let is_job = entry.file_type().is_dir()
@@ -111,16 +145,24 @@ impl FileArguments {
                 copied.insert(path.to_owned(), copy_entry(&entry, &copy.join(path)).map_err(failed)?);
             }
         }
-        let sent = hash_of(
-            copied.iter().flat_map(|(path, content)| [path.as_os_str().as_bytes(), content.as_bytes()]),
-        );
-        let all = hash_of([self.setup_bytes(), self.output_bytes(), sent.as_bytes()].into_iter());
-        let directory = hash_of([self.setup_bytes(), sent.as_bytes()].into_iter());
-        Ok(FileDigests { sent: (!self.send.is_empty()).then_some(sent), directory, all })
+        let released = self.digests(&copied);
+        copied.retain(|path, _| !path.iter().any(|part| part == BYTECODE_DIR));
+        Ok([self.digests(&copied), released])
     }
 
-    fn setup_bytes(&self) -> &[u8] {
-        self.setup.as_deref().unwrap_or_default().as_bytes()
+    fn digests(&self, files: &BTreeMap<PathBuf, String>) -> FileDigests {
+        let sent = hash_of(
+            files.iter().flat_map(|(path, content)| [path.as_os_str().as_bytes(), content.as_bytes()]),
+        );
+        let all = hash_of([&self.setup_bytes(), self.output_bytes(), sent.as_bytes()].into_iter());
+        let directory = hash_of([&self.setup_bytes(), sent.as_bytes()].into_iter());
+        FileDigests { sent: (!self.send.is_empty()).then_some(sent), directory, all }
+    }
+
+    /// Identifies both setup commands.
+    fn setup_bytes(&self) -> Vec<u8> {
+        let boot = self.boot_setup.iter().flat_map(|command| ["\0", command]);
+        self.setup.as_deref().into_iter().chain(boot).collect::<String>().into()
     }
 
     fn output_bytes(&self) -> &[u8] {
@@ -164,36 +206,31 @@ impl Fleet {
     pub async fn send_files(
         &self,
         slot: usize,
-        job: &InstalledJob,
+        manifest: &RunManifest,
         program: &JobProgram,
+        mark: Mark,
     ) -> Result<(), SshError> {
         let Some(files) = &program.files else { return Ok(()) };
+        let [setup, boot_setup] =
+            [&files.arguments.setup, &files.arguments.boot_setup].map(|it| it.as_deref().unwrap_or_default());
         let call = shell_line([
-            &b"receive_files"[..],
-            fingerprint_parts(&job.fingerprint).0.as_bytes(),
+            manifest.identity.program.as_bytes(),
             files.digests.directory.as_bytes(),
             files.arguments.output_bytes(),
-            &shell_line(["export".to_owned()].into_iter().chain(program.assignments()))?,
-            files.arguments.setup_bytes(),
+            setup.as_bytes(),
+            boot_setup.as_bytes(),
         ])?;
-        let host = &self.hosts[slot];
-        let mut session = self.ssh.open(host, &job.id, &call).await?;
-        while let Some(reply) = session.next_reply().await? {
-            if let Some(text) = reply.strip_prefix("notice ") {
-                self.console.notify(&format!("[{}] {text}", host.label()));
-            } else if reply == "send" {
-                let unreadable =
-                    |e| SshError::Failed(format!("cannot read {}: {e}", files.archive.display()));
-                let archive = tokio::fs::File::open(&files.archive).await.map_err(unreadable)?;
-                let bytes = archive.metadata().await.map_err(unreadable)?.len();
-                if !files.arguments.send.is_empty() {
-                    self.console.notify(&format!("[{}] sending {} of files", host.label(), size(bytes)));
-                }
-                session.send(BufReader::with_capacity(READ_BYTES, archive)).await?;
-                session.close_input();
-            }
-        }
-        session.finish().await.map(drop)
+        let unreadable = |e| SshError::Failed(format!("cannot read {}: {e}", files.archive.display()));
+        let script = HostScript::of([
+            &b"receive_files"[..],
+            mark.to_string().as_bytes(),
+            &program.exports()?,
+            &call,
+            files.archive_digest.as_bytes(),
+            fs::metadata(&files.archive).map_err(unreadable)?.len().to_string().as_bytes(),
+        ]);
+        let upload = Upload { path: &files.archive, what: files.digests.sent.as_ref().map(|_| "files") };
+        self.perform(slot, &manifest.id, script.isolated(), Some(upload)).await.map(drop)
     }
 }
 
@@ -208,16 +245,23 @@ mod tests {
         let token = base.path().canonicalize().unwrap().join("in/token");
         let digest = |send: &[&str], setup: &str| {
             let send = send.iter().map(PathBuf::from).collect();
-            let arguments = FileArguments { send, setup: Some(setup.into()), output: Some("in/out".into()) };
+            let arguments = FileArguments {
+                send,
+                setup: Some(setup.into()),
+                boot_setup: None,
+                output: Some("in/out".into()),
+            };
             arguments
                 .snapshot(base.path(), tempfile::tempdir().unwrap().path(), std::slice::from_ref(&token))
-                .map(|digests| digests.all)
+                .map(|[digests, _]| digests.all)
         };
         fs::create_dir_all(path("in/out")).unwrap();
         fs::write(path("in/a"), "1").unwrap();
         let first = digest(&["in"], "make").unwrap();
         fs::write(path("in/out/result"), "1").unwrap();
         fs::write(&token, "1").unwrap();
+        fs::create_dir(path("in/__pycache__")).unwrap();
+        fs::write(path("in/__pycache__/a.pyc"), "1").unwrap();
         assert_eq!(digest(&["in/a", "in"], "make").unwrap(), first);
         assert_ne!(digest(&["in"], "make all").unwrap(), first);
         fs::rename(path("in/a"), path("in/b")).unwrap();

@@ -3,8 +3,13 @@
 //! A cell is `N` (new job), `A` (attach), `R` (resume), `S` (stop and resume), `C` (collect a result), `F` (report a
 //! failure), `O` (roll), `K` (keep it under another name, and start a new job) or `-` (refuse).
 
+use std::collections::BTreeMap;
+
 use super::RunIntent::{Resume, Roll, Run};
 use super::*;
+use crate::run::manifest::ProgramIdentity;
+use crate::run::supervisor::RunEnd;
+use crate::run::survey::HostSurvey;
 
 /// How a command differs from the one that has started the job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,38 +40,43 @@ fn wanted(intent: RunIntent, change: CommandChange) -> WantedJob {
 
 /// The replies of a host in each state, or `None` if it is unreachable.
 fn survey(state: &str) -> Option<HostSurvey> {
-    let replies = match state {
+    // The host's mark, the run and the program that it has installed, and its other replies.
+    let (mark, job, replies) = match state {
         "down" => return None,
         "empty" => return Some(HostSurvey::default()),
-        "running" => "running",
-        "resumed" => "running;resumes 1",
-        "fixed" => "running;resumes 1;job 1 new.x t",
-        "announced" => "announced 1;status 0 true finished",
-        "refinished" => "resumes 1;status 0 true finished",
-        "rolled" => "running;job 1 new.x t",
-        "bad-trial" => "job 1 new.x t;trial;status 70 true failed",
-        "other-job" => "job 2 old.x u",
-        "rebooted" => "",
-        "crashed" => "status 137 true running",
-        "exit-0" => "status 0 true running",
-        "no-peer" => "status 0 false",
-        "stopped" => "stopped;status 143 true running",
-        "gave-up" => "status 69 true running",
-        "drained" => "status 75 true running",
-        "failed" => "status 70 true failed",
-        "kept-failure" => "stopped;status 70 true failed",
-        "finished" => "status 0 true finished",
-        "undelivered" => "stopped;status 0 true finished",
-        "unsaved" => "status 1 true finished",
-        "kept-result" => "stopped;reported 1;status 0 true finished",
-        "kept-success" => "stopped;reported 0;status 0 true",
-        // An earlier release has left these.
-        "old-running" => "origin;started;running",
-        "old-failure" => "origin;started;stopped;status 70 true",
-        "old-result" => "origin;started;status 0 true",
+        "running" => ("1.1", "1 old", "running"),
+        "resumed" => ("2.1", "2 old", "running"),
+        "fixed" => ("2.1", "2 new", "running"),
+        "announced" => ("2.0", "1 old", "status 0 true finished"),
+        "refinished" => ("2.1", "2 old", "status 0 true finished"),
+        "rolled" => ("1.1.1", "1 new", "running"),
+        "bad-trial" => ("1.1.1", "1 new", "trial;status 70 true failed"),
+        "other-job" => ("0.0", "1 old", "job 2 old.marks 0 run=1 settings=x arguments=i"),
+        "closed" => return Some(HostSurvey::parse(&["marks 1=1.5".into()])),
+        "rebooted" => ("1.1", "1 old", ""),
+        "crashed" => ("1.1", "1 old", "status 137 true running"),
+        "exit-0" => ("1.1", "1 old", "status 0 true running"),
+        "no-peer" => ("1.1", "1 old", "status 0 false"),
+        "stopped" => ("1.2", "1 old", "stopped;status 143 true running"),
+        "gave-up" => ("1.1", "1 old", "status 69 true running"),
+        "drained" => ("1.1", "1 old", "status 75 true running"),
+        "failed" => ("1.1", "1 old", "status 70 true failed"),
+        "kept-failure" => ("1.3", "1 old", "stopped;status 70 true failed"),
+        "finished" => ("1.1", "1 old", "status 0 true finished"),
+        "undelivered" => ("1.2", "1 old", "stopped;status 0 true finished"),
+        "unsaved" => ("1.1", "1 old", "status 1 true finished"),
+        "kept-result" => ("1.3", "1 old", "stopped;status 0 true finished"),
+        "kept-success" => ("1.4", "1 old", "stopped;status 0 true"),
+        // Release 0.1.1 has left these.
+        "old-running" => ("1.1", "1 old", "running"),
+        "old-failure" => ("1.2", "1 old", "stopped;status 70 true"),
+        "old-result" => ("1.1", "1 old", "status 0 true"),
         _ => panic!("{state}"),
     };
-    let replies = format!("job 1 old.x t;origin arguments=i files=f;started e;{replies}");
+    let (run, program) = job.split_once(' ').unwrap();
+    let words = format!("inputs={program} environment=e arguments=i files=f");
+    let words = if state.starts_with("old-") { "" } else { &words };
+    let replies = format!("marks 1={mark};job 1 {program}.marks 0 run={run} settings=x {words};{replies}");
     Some(HostSurvey::parse(&Vec::from_iter(replies.split(';').map(str::to_owned))))
 }
 
@@ -76,13 +86,16 @@ const HOST_TABLE: &str = "\
     down          down          ------- ------- -------
     empty         down          ------- ------- -------
     running       other-job     ------- ------- -------
+    closed        running       ------- ------- -------
+    closed        finished      KKKKKKK ------- -------
+    closed        resumed       AA----- ASSSS-S -------
     resumed       failed        AA----- ASSSS-S -------
     resumed       finished      AA----- ASSSS-S -------
     resumed       kept-success  AA----- ASSSS-S -------
     announced     finished      RR----- RRRRR-R -------
-    refinished    kept-success  CCCC--- RRRRR-R -------
-    refinished    finished      CCCC--- RRRRR-R -------
-    fixed         stopped       ---AA-- SSSSS-S -------
+    refinished    kept-success  CCC---- RRRRR-R -------
+    refinished    finished      CCC---- RRRRR-R -------
+    fixed         stopped       ---AA-- SSSAA-S -------
     running       running       AA----- ASSSS-S O--OO--
     running       crashed       AA----- ASSSS-S O--OO--
     running       empty         AA----- ASSSS-S -------
@@ -93,16 +106,16 @@ const HOST_TABLE: &str = "\
     exit-0        no-peer       RR----- RRRRR-R ---OO--
     gave-up       drained       RR----- RRRRR-R ---OO--
     stopped       stopped       RR----- RRRRR-R -------
-    failed        failed        FFFFF-- RRRRR-R -------
-    failed        running       FFFFF-- SSSSS-S -------
-    failed        finished      FFFFF-- RRRRR-R -------
+    failed        failed        FFF---- RRRRR-R -------
+    failed        running       FFF---- SSSSS-S -------
+    failed        finished      FFF---- RRRRR-R -------
     kept-failure  kept-failure  RR----- RRRRR-R -------
     kept-failure  empty         RR----- RRRRR-R -------
-    finished      finished      CCCC--- CCRRR-R -------
-    finished      drained       CCCC--- CCRRR-R -------
-    finished      running       CCCC--- CCSSS-S -------
-    finished      unsaved       CCCC--- RRRRR-R -------
-    undelivered   undelivered   CCCC--- CCRRR-R -------
+    finished      finished      CCC---- CCRRR-R -------
+    finished      drained       CCC---- CCRRR-R -------
+    finished      running       CCC---- CCSSS-S -------
+    finished      unsaved       CCC---- RRRRR-R -------
+    undelivered   undelivered   CCC---- CCRRR-R -------
     kept-result   unsaved       ------- RRRRR-R -------
     kept-result   finished      ------- CCRRR-R -------
     kept-result   running       ------- SSSSS-S -------
@@ -114,45 +127,58 @@ const HOST_TABLE: &str = "\
     kept-success  down          ------- RRRRR-R -------
     old-running   old-running   AA----- SS-SS-S OO-OO--
     old-failure   old-failure   RR----- RR-RR-R -------
-    old-result    old-result    CC-CC-- RR-RR-R -------";
+    old-result    old-result    CC----- RR-RR-R -------";
 
-fn decide(states: [&str; 2], intent: RunIntent, change: CommandChange) -> Result<HostPlan, RunRefusal> {
-    let (fingerprint, environment) = match change {
-        Nothing => ("old.x", "e"),
-        Secret => ("old.x", "other"),
-        Program | SentFiles => ("new.x", "e"),
-        Setting | Arguments | IgnoredArguments => ("old.y", "other"),
+/// Returns the letter of the plan.
+fn decide(states: [&str; 2], intent: RunIntent, change: CommandChange) -> Result<char, RunRefusal> {
+    let (program, settings, environment) = match change {
+        Nothing => ("old", "x", "e"),
+        Secret => ("old", "x", "other"),
+        Program | SentFiles => ("new", "x", "e"),
+        Setting | Arguments | IgnoredArguments => ("old", "y", "other"),
     };
+    let identity =
+        ProgramIdentity { program: program.into(), settings: settings.into(), inputs: program.into() };
+    plan_letter(
+        states,
+        &HostCommand::Run { wanted: &wanted(intent, change), identity: &identity, tie_break: 1 },
+        environment,
+    )
+}
+
+fn plan_letter(states: [&str; 2], command: &HostCommand<'_>, environment: &str) -> Result<char, RunRefusal> {
     let surveys = states.map(survey);
     let hosts = surveys.each_ref().map(|survey| ListedHost {
         label: "host".into(),
         survey: survey.as_ref(),
         environment: environment.into(),
     });
-    on_hosts(&hosts, &wanted(intent, change), fingerprint)
+    let HostPlan::Run(plan) = reconcile(command, &hosts, &BTreeMap::new())? else { panic!("{states:?}") };
+    let any = |which: fn(&HostSurvey) -> bool| surveys.iter().flatten().any(which);
+    Ok(match plan.start {
+        RunStart::NewJob if any(|host| host.job.is_some()) => 'K',
+        RunStart::NewJob => 'N',
+        RunStart::Attach => 'A',
+        RunStart::Resume if any(|host| host.is_running) => 'S',
+        RunStart::Continue | RunStart::Resume => 'R',
+        RunStart::Collect(RunEnd::Finished) => 'C',
+        RunStart::Collect(_) => 'F',
+        RunStart::Roll(_) => 'O',
+    })
 }
 
 #[test]
 fn every_cell_of_the_table_for_hosts_has_its_plan() {
-    for row in HOST_TABLE.lines() {
+    let planned = |row: &str, order: [usize; 2]| {
         let words = Vec::from_iter(row.split_whitespace());
-        for states in [[words[0], words[1]], [words[1], words[0]]] {
-            let letter = |intent, change| match decide(states, intent, change) {
-                Ok(HostPlan::StartNew) => 'N',
-                Ok(HostPlan::SetAside) => 'K',
-                Ok(HostPlan::Attach) => 'A',
-                Ok(HostPlan::Resume) => 'R',
-                Ok(HostPlan::Restart) => 'S',
-                Ok(HostPlan::Collect(RunEnd::Finished)) => 'C',
-                Ok(HostPlan::Collect(_)) => 'F',
-                Ok(HostPlan::Roll) => 'O',
-                Err(_) => '-',
-            };
-            let cells =
-                [Run, Resume, Roll].map(|intent| String::from_iter(CHANGES.map(|c| letter(intent, c))));
-            assert_eq!(cells, words[2..], "{states:?}");
-        }
-    }
+        let letter = |intent, change| decide(order.map(|at| words[at]), intent, change).unwrap_or('-');
+        let cells = [Run, Resume, Roll].map(|intent| String::from_iter(CHANGES.map(|c| letter(intent, c))));
+        format!("{:13} {:13} {}", words[0], words[1], cells.join(" "))
+    };
+    let rows =
+        HOST_TABLE.lines().flat_map(|row| [[0, 1], [1, 0]].map(|order| (row.trim(), planned(row, order))));
+    let differing = Vec::from_iter(rows.filter(|(row, planned)| row != planned));
+    assert!(differing.is_empty(), "{differing:#?}");
 }
 
 /// Calls `check` for every command and every pair of states, including the pairs that the table omits.
@@ -171,9 +197,17 @@ fn for_all_cells(check: impl Fn([&str; 2], RunIntent, CommandChange)) {
 fn no_plan_replaces_a_job_or_reuses_the_results_of_other_arguments() {
     for_all_cells(|states, intent, change| {
         let is_safe = match decide(states, intent, change) {
-            Ok(HostPlan::StartNew) => states == ["empty"; 2],
-            Ok(HostPlan::SetAside) => intent == Run && states.contains(&"kept-success"),
-            Ok(plan) => change != Arguments && (plan != HostPlan::Restart || intent == Resume),
+            Ok('N') => states.iter().all(|state| ["empty", "closed"].contains(state)),
+            Ok('K') => intent == Run && (states.contains(&"kept-success") || states.contains(&"closed")),
+            // A plain command stops a process only if that has missed the end of its run.
+            Ok('S') if intent != Resume => {
+                let has_ended = |host: HostSurvey| {
+                    host.is_stopped || host.mark_of("1").run != host.job.map(|it| it.run).unwrap_or_default()
+                };
+                change != Arguments && states.into_iter().filter_map(survey).any(has_ended)
+                    || states.contains(&"refinished")
+            }
+            Ok(_) => change != Arguments,
             Err(refusal) => refusal.remedies.first().is_some_and(|first| *first != RunRemedy::Discard),
         };
         assert!(is_safe, "{states:?} {intent:?} {change:?}");
@@ -185,6 +219,9 @@ fn following_any_advice_on_hosts_succeeds() {
     for_all_cells(|states, intent, change| {
         for remedy in decide(states, intent, change).err().into_iter().flat_map(|refusal| refusal.remedies) {
             let next = match remedy {
+                RunRemedy::Attach(ref id) => plan_letter(states, &HostCommand::Attach { id }, ""),
+                // This leads to a cell with one job, whose own advice is followed too.
+                RunRemedy::ListHolders => continue,
                 RunRemedy::Resume => decide(states, Resume, change),
                 RunRemedy::Roll => decide(states, Roll, change),
                 RunRemedy::StartNew => decide(states, Run, change),

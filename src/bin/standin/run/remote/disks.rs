@@ -4,9 +4,8 @@
 
 use futures_util::future::join_all;
 
-use super::HostLauncher;
-use crate::run::files::PackedFiles;
-use crate::run::ssh::SshError;
+use super::launcher::HostLauncher;
+use crate::run::ssh::{HostScript, SshError};
 
 /// This is more than the number of hosts, so a full list already shows a loss.
 const MAX_DISKS: usize = 512;
@@ -14,11 +13,13 @@ const MAX_DISKS: usize = 512;
 impl HostLauncher {
     /// Merges the host's list and the launcher's. Returns whether the launcher's has grown.
     async fn exchange_disks(&self, slot: usize) -> Result<bool, SshError> {
-        if self.program.files.as_ref().and_then(PackedFiles::output).is_none() {
+        if self.source.as_ref().and_then(|source| source.program.output()).is_none() {
             return Ok(false);
         }
         let known = Vec::from_iter(self.disks.borrow().iter().cloned()).join(" ");
-        let replies = self.call(slot, &["exchange_disks", &known]).await?;
+        let replies = self
+            .call(slot, HostScript::of(["exchange_disks", &known]).under(self.followed.any_phase()))
+            .await?;
         let is_id = |word: &&str| word.len() == 8 && word.bytes().all(|digit| digit.is_ascii_hexdigit());
         let mut disks = self.disks.borrow_mut();
         let mut has_grown = false;
@@ -30,8 +31,7 @@ impl HostLauncher {
 
     /// A host that misses this exchange gets the list when its process is next started.
     pub(super) async fn share_disks(&self) {
-        let slots = (0..self.fleet.hosts.len()).filter(|slot| self.slots.borrow()[*slot].is_reachable);
-        join_all(slots.map(|slot| self.exchange_disks(slot))).await;
+        join_all(self.reachable().into_iter().map(|slot| self.exchange_disks(slot))).await;
     }
 
     /// Makes the host's disk known before its process can write to it.

@@ -1,85 +1,163 @@
-//! The directory through which the other commands on this machine find a job on hosts. It holds none of the job's data.
+//! This machine's record of a job on hosts. It holds none of the job's data.
 //!
-//! It has the files of a process that docs/operate/managing-jobs.md specifies, `run.json`, and the token until the run
-//! ends.
+//! The directory has the files of a process that docs/operate/managing-jobs.md specifies, `run.json`, the token until
+//! the run ends, and:
+//!
+//! - `receipt.json`: a [`Receipt`]
+//! - `access.json`: a [`HostAccess`], through which the other commands reach the job
+//! - `program/`: the owner's copy of the run's program and files, for `--attach`
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use standin::identity::Token;
 
-use super::HostLauncher;
-use crate::jobs::directory::{DESCRIPTION, LOCKS, MAX_RECORD_BYTES, OUTCOME, REMOTE_PREFIX, REPORT};
+use super::launcher::HostLauncher;
+use crate::jobs::directory::{
+    ACCESS, DESCRIPTION, LOCKS, MAX_RECORD_BYTES, OUTCOME, PROGRAM, RECEIPT, REMOTE_PREFIX, REPORT, read_json,
+};
 use crate::run::driver::ProcessLauncher;
 use crate::run::files::receive;
 use crate::run::kept::{KeptRunRecord, create_private, default_parent, write_json};
+use crate::run::manifest::SHORT_ID;
+use crate::run::mark::{Mark, RunPhase};
 use crate::run::next_command::{NextCommand, quoted};
+use crate::run::plan::{Receipt, RunRole};
+use crate::run::route::HostAccess;
+use crate::run::ssh::HostScript;
 use crate::run::supervisor::RunEnd;
 
 pub struct LocalEntry {
+    pub dir: PathBuf,
+}
+
+/// An entry whose job has a launcher on this machine.
+pub struct OpenEntry {
     dir: PathBuf,
-    /// Shows that a launcher is attached.
     _lock: File,
 }
 
-fn dir_of(id: &str) -> PathBuf {
-    let id = String::from_iter(id.chars().filter(char::is_ascii_hexdigit).take(12));
-    default_parent().join(format!("{REMOTE_PREFIX}{id}"))
-}
-
-impl LocalEntry {
+impl OpenEntry {
     pub fn dir(&self) -> &Path {
         &self.dir
     }
+}
 
-    pub fn remove(id: &str) {
-        drop(fs::remove_dir_all(dir_of(id)));
+impl LocalEntry {
+    /// The entry need not exist.
+    pub fn of(id: &str) -> Self {
+        let id = String::from_iter(id.chars().filter(char::is_ascii_hexdigit).take(SHORT_ID));
+        Self { dir: default_parent().join(format!("{REMOTE_PREFIX}{id}")) }
     }
 
-    /// Records that `--stop` has ended the run, unless the run has an outcome already.
-    pub fn note_stop(id: &str) {
-        let dir = dir_of(id);
-        if !dir.join(OUTCOME).exists() {
-            drop(fs::write(dir.join(OUTCOME), "stopped\n"));
+    pub fn receipt(&self) -> Receipt {
+        read_json(&self.dir.join(RECEIPT)).unwrap_or_default()
+    }
+
+    pub fn access(&self) -> Option<HostAccess> {
+        read_json(&self.dir.join(ACCESS))
+    }
+
+    pub fn record(&self) -> Option<KeptRunRecord> {
+        read_json(&self.dir.join("run.json"))
+    }
+
+    pub fn program_dir(&self) -> PathBuf {
+        self.dir.join(PROGRAM)
+    }
+
+    pub(super) fn remove(&self) {
+        drop(fs::remove_dir_all(&self.dir));
+    }
+
+    /// A watcher's entry has no use after its command, unless the job has also been run on this machine.
+    pub(super) fn remove_unless_needed(&self, is_job_gone: bool) {
+        if is_job_gone || self.record().is_none_or(|record| record.resume.is_empty()) {
+            self.remove();
         }
-        drop(fs::remove_file(dir.join("token")));
+    }
+
+    /// Records the end of a run before the hosts learn of it, because all of them may miss it.
+    pub(super) fn note_end(&self, mark: Mark) {
+        let receipt = self.receipt();
+        drop(write_json(&self.dir, RECEIPT, &Receipt { mark: mark.max(receipt.mark), ..receipt }));
+        if !self.dir.join(OUTCOME).exists() {
+            drop(fs::write(self.dir.join(OUTCOME), "stopped\n"));
+        }
+        drop(fs::remove_file(self.dir.join("token")));
+        if mark.phase == RunPhase::Closed {
+            for name in [PROGRAM, crate::map::WORK_DIR] {
+                drop(fs::remove_dir_all(self.dir.join(name)));
+            }
+        }
     }
 }
 
 impl HostLauncher {
     /// The run does not depend on the entry, so a failure is only reported.
-    pub(super) fn create_entry(&self, token: &Token, next: &NextCommand) -> Option<LocalEntry> {
-        let dir = dir_of(&self.job.id);
-        let create = || {
-            create_private(&dir)?;
-            let lock = File::options().append(true).read(true).create(true).open(dir.join(LOCKS[0]))?;
-            lock.lock_shared()?;
-            for name in [OUTCOME, REPORT, "token"] {
-                drop(fs::remove_file(dir.join(name)));
-            }
-            drop(fs::remove_dir_all(dir.join(crate::map::WORK_DIR)));
-            let token_file = dir.join("token");
-            token.save(&token_file).map_err(io::Error::other)?;
-            let record = KeptRunRecord::of(&self.program).with_command(next, None);
-            write_json(&dir, "run.json", &record)?;
-            let description = json!({ "hosts": self.client_addresses(), "token_file": token_file.to_str() });
-            write_json(&dir, DESCRIPTION, &description).map(|()| lock)
-        };
+    pub(super) fn open_entry(&self, next: &NextCommand) -> Option<OpenEntry> {
+        let entry = LocalEntry::of(&self.followed.id);
         let unlisted = |e: &io::Error| {
-            let text =
-                format!("`standin jobs` will not list this job: cannot write to {}: {e}", dir.display());
-            self.fleet.console.notify(&text);
+            self.fleet.console.notify(&format!(
+                "cannot write to {}: {e}. `standin status` may not find this job, and --attach only watches it",
+                entry.dir.display()
+            ));
         };
-        create().inspect_err(unlisted).ok().map(|lock| LocalEntry { dir, _lock: lock })
+        self.write_entry(&entry, next)
+            .inspect_err(unlisted)
+            .ok()
+            .map(|lock| OpenEntry { dir: entry.dir, _lock: lock })
+    }
+
+    fn write_entry(&self, entry: &LocalEntry, next: &NextCommand) -> io::Result<File> {
+        let dir = &entry.dir;
+        create_private(dir)?;
+        let lock = File::options().append(true).read(true).create(true).open(dir.join(LOCKS[0]))?;
+        lock.lock_shared()?;
+        for name in [OUTCOME, REPORT, "token"] {
+            drop(fs::remove_file(dir.join(name)));
+        }
+        drop(fs::remove_dir_all(dir.join(crate::map::WORK_DIR)));
+        let token_file = dir.join("token");
+        self.token.save(&token_file).map_err(io::Error::other)?;
+        let record = match &self.source {
+            Some(source) if !next.is_attachment() => {
+                KeptRunRecord::of(&source.program).with_command(next, None)
+            }
+            _ => {
+                entry.record().unwrap_or_else(|| KeptRunRecord::named(self.fleet.ssh.settings.base.as_ref()))
+            }
+        };
+        write_json(dir, "run.json", &record)?;
+        write_json(
+            dir,
+            DESCRIPTION,
+            &json!({ "hosts": self.client_addresses(), "token_file": token_file.to_str() }),
+        )?;
+        let access = HostAccess {
+            id: self.followed.id.clone(),
+            ssh: self.fleet.ssh.settings.clone(),
+            hosts: self.fleet.hosts.clone(),
+            hosts_file: self.fleet.hosts_file.clone().into(),
+        };
+        write_json(dir, ACCESS, &access)?;
+        if self.followed.role == RunRole::Owner {
+            write_json(dir, RECEIPT, &Receipt { owned: Some(self.followed.run), ..entry.receipt() })?;
+            self.save_program(entry)?;
+        }
+        Ok(lock)
+    }
+
+    pub(super) fn save_program(&self, entry: &LocalEntry) -> io::Result<()> {
+        let Some(source) = self.source.as_ref().filter(|_| self.followed.starts) else { return Ok(()) };
+        source.program.save(&entry.program_dir(), &source.manifest)
     }
 
     /// Stores the outcome of a job that stays on the hosts, and the records of its tasks.
-    pub(super) async fn complete_entry(&self, entry: LocalEntry, end: &RunEnd) {
-        LocalEntry::note_stop(&self.job.id);
+    pub(super) async fn complete_entry(&self, entry: &OpenEntry, end: &RunEnd) {
         let mut best = None;
-        for slot in (0..self.fleet.hosts.len()).filter(|slot| self.slots.borrow()[*slot].is_reachable) {
+        for slot in self.reachable() {
             let Some((outcome, report)) = self.fetch_report(slot).await else { continue };
             let is_current = report.get("is_stale") == Some(&Value::Bool(false));
             best = Some((outcome, report));
@@ -98,8 +176,9 @@ impl HostLauncher {
 
     /// The outcome that the host's process has recorded, and its report.
     async fn fetch_report(&self, slot: usize) -> Option<(String, Value)> {
+        let script = HostScript::of(["send_report"]);
         let mut session =
-            self.fleet.ssh.open(&self.fleet.hosts[slot], &self.job.id, b"send_report\n").await.ok()?;
+            self.fleet.ssh.open(&self.fleet.hosts[slot], &self.followed.id, script).await.ok()?;
         let reply = session.next_reply().await.ok()??;
         let (outcome, length) = reply.strip_prefix("report ")?.split_once(' ')?;
         let length = length.parse().ok().filter(|length| *length <= MAX_RECORD_BYTES)?;

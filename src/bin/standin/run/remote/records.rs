@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::HostLauncher;
+use super::launcher::{HostLauncher, HostSlot};
 use crate::map::delivery::Delivery;
 use crate::map::error_log::ErrorLog;
 use crate::map::records::{RecordHeader, ResultRecord};
 use crate::run::files::receive;
-use crate::run::ssh::{SshError, SshSession, shell_line};
+use crate::run::ssh::{HostScript, SshError, SshSession};
 use crate::run::supervisor::RunEnd;
 
 /// The pause before the launcher follows the next host.
@@ -38,8 +38,9 @@ impl HostLauncher {
         delivery: &Delivery,
         follows: bool,
     ) -> Result<Option<SshSession>, SshError> {
-        let call = shell_line(["send_records"].into_iter().chain(follows.then_some("--follow")))?;
-        let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.job.id, &call).await?;
+        let run = self.followed.run.to_string();
+        let call = HostScript::of(["send_records", &run].into_iter().chain(follows.then_some("--follow")));
+        let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.followed.id, call).await?;
         session.send(&delivery.received().0[..]).await?;
         session.close_input();
         Ok(session.next_reply().await?.map(|_| session))
@@ -51,7 +52,7 @@ impl HostLauncher {
     pub(super) async fn follow_records(&self, delivery: &mut Delivery) -> String {
         let (mut slot, mut idle_timeout) = (0, IDLE_TIMEOUTS.0);
         loop {
-            let is_attached = |host: &super::HostSlot| host.is_reachable && host.offsets.is_some();
+            let is_attached = |host: &HostSlot| host.is_reachable && host.has_attached;
             if is_attached(&self.slots.borrow()[slot])
                 && let Ok(Some(mut session)) = self.open_records(slot, delivery, true).await
             {
@@ -85,13 +86,17 @@ impl HostLauncher {
             return Ok(());
         }
         let mut failures = vec![];
-        for slot in (0..self.fleet.hosts.len()).filter(|slot| self.slots.borrow()[*slot].is_reachable) {
+        for slot in self.reachable() {
             if delivery.is_complete() {
                 break;
             }
-            if let Err(why) = self.collect_from(slot, delivery, &mut failures, entry).await? {
-                let label = self.fleet.hosts[slot].label();
-                self.fleet.console.notify(&format!("[{label}] cannot deliver the results: {why}"));
+            let collect = async || match self.collect_from(slot, delivery, &mut failures, entry).await {
+                Ok(by_host) => by_host.map(Ok),
+                Err(locally) => Ok(Err(locally)),
+            };
+            match self.fleet.retrying(slot, super::TRANSFER_PATIENCE, collect).await {
+                Ok(locally) => locally?,
+                Err(why) => self.fleet.notify(slot, &format!("cannot deliver the results: {why}")),
             }
         }
         if has_finished && !delivery.is_complete() {

@@ -3,115 +3,119 @@
 //! A host keeps its previous program until the new one has passed its trial. That record is the only state of a roll,
 //! so the next command can continue it or undo it.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use standin::Client;
 use standin::id::NodeId;
-use standin::identity::{Identity, Role, Token};
+use standin::identity::{Identity, Role};
 use standin::report::{MemberReport, MemberState, Report};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::session::job_for;
-use super::{Fleet, HostLauncher, HostSlot};
-use crate::run::hosts::HostEntry;
-use crate::run::plan::RunIntent;
+use super::install::RunSource;
+use super::launcher::{HostLauncher, HostSlot};
+use super::session::held_token;
+use super::{Fleet, LocalEntry, TRANSFER_PATIENCE};
+use crate::run::manifest::RunManifest;
+use crate::run::mark::Mark;
+use crate::run::plan::{RunIntent, RunRole, RunStart};
 use crate::run::program::JobProgram;
 use crate::run::roll_plan::{
     ClusterHealth, JOB_HAS_ENDED, PendingHost, ProgramNumbers, ProgramTrial, TrialVerdict, check_admitted,
     check_working, member_at, next_hosts,
 };
-use crate::run::ssh::{SshError, SshSession, shell_line};
-use crate::run::survey::{HostSurvey, ResumeNumbers};
+use crate::run::route::ClusterConnection;
+use crate::run::ssh::{HostScript, SshError, SshSession};
+use crate::run::survey::HostSurvey;
 
+/// A host leaves the exits of its process to the roll for 15 seconds after each renewal.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
+/// From this level on, the cluster itself drains the members of a replaced run.
+const FENCING_LEVEL: u64 = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// After this time without an answer, the command connects to the cluster again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 const CONTINUE: &str = "Run the command again to continue, or with the old program to roll back";
 
 impl Fleet {
-    /// Takes one of a host's locks, until the session is dropped.
-    async fn hold(&self, slot: usize, function: &str) -> Result<SshSession, SshError> {
-        let mut session = self.ssh.open(&self.hosts[slot], "", &shell_line([function])?).await?;
-        if session.next_reply().await?.is_some() {
-            return Ok(session);
-        }
-        session.finish().await?;
-        Err(SshError::Unreachable("the connection was closed".into()))
-    }
-
-    pub async fn roll(self, mut program: JobProgram, port: u16, within: Duration) -> Result<(), String> {
+    pub async fn roll(self, mut program: JobProgram, within: Duration) -> Result<(), String> {
         let unchanged = |why: String| format!("nothing was rolled: {why}");
-        let labels: Vec<String> = self.hosts.iter().map(HostEntry::label).collect();
-        let first = (0..labels.len()).min_by_key(|slot| &labels[*slot]).unwrap_or(0);
-        let only_roll = self.hold(first, "hold_roll").await;
-        let _only_roll = only_roll.map_err(|why| unchanged(format!("{}: {why}", labels[first])))?;
-        let (fingerprint, surveys) = (program.fingerprint(port)?, self.survey(false).await);
-        self.plan(&surveys, &program, &fingerprint, RunIntent::Roll).map_err(unchanged)?;
-        let hosts: Vec<_> = labels.into_iter().zip(surveys.iter().flatten()).collect();
-        let (job, token) = job_for(&surveys, fingerprint, None, &mut program)?;
-        let ports = hosts.iter().filter_map(|(_, host)| Some(SocketAddr::new(host.address?, port + 1)));
-        let mut cluster = ClusterLink::new(&token, ports.collect())?;
-        let report = cluster.report().await;
+        let surveys = self.survey().await;
+        let (plan, identity) = self.plan(&surveys, &mut program, RunIntent::Roll).map_err(unchanged)?;
+        let (RunStart::Roll(mark), Some(token)) = (plan.start.clone(), held_token(&plan, &surveys)?) else {
+            return Err(unchanged("the hosts hold no job with this name".into()));
+        };
+        surveys
+            .iter()
+            .flatten()
+            .try_for_each(|host| program.check_platform(&host.platform))
+            .map_err(unchanged)?;
+        let source = RunSource::new(program, identity, &plan, &surveys)?;
+        let manifest = source.manifest.clone();
+        let mut launcher =
+            HostLauncher::new(self, plan, &manifest, RunRole::Guest, token, Some(source), &surveys);
+        let report = ClusterLink::new(&launcher)?.report().await;
         let mut numbers = ProgramNumbers::of(surveys.iter().flatten());
         let newest = report.as_ref().and_then(|report| Some(report.upgrade.as_ref()?.newest_program));
-        let number = numbers.assign(&job.fingerprint, newest);
+        let number = numbers.assign(&manifest.identity.program, newest);
         report.as_ref().map_or(Ok(()), |report| check_admitted(number, report)).map_err(unchanged)?;
-        let pending = hosts.iter().enumerate().filter_map(|(slot, (_, host))| {
-            PendingHost::of(slot, SocketAddr::new(host.address?, port), host, number)
+        let pending = surveys.iter().flatten().enumerate().filter_map(|(slot, host)| {
+            PendingHost::of(slot, SocketAddr::new(host.address?, manifest.port), host, number)
         });
         let pending: Vec<PendingHost> = pending.collect();
         if pending.is_empty() {
             check_working(report.as_ref()).map_err(unchanged)?;
         }
-        let launcher = HostLauncher {
-            fleet: self,
-            program,
-            job,
-            port,
-            ended: vec![],
-            has_ended: false,
-            updates_hosts: false,
-            resumes: ResumeNumbers::default(),
-            disks: RefCell::default(),
-            slots: RefCell::new(hosts.iter().map(|(_, host)| HostSlot::new(Some(host))).collect()),
-            number,
+        // An earlier roll that is still running stops at its next request.
+        if launcher.request_all(|_| HostScript::of(["raise", &mark.to_string()]).under(mark)).await.is_refused
+        {
+            return Err(unchanged(SshError::Refused.to_string()));
+        }
+        launcher.source = launcher.source.map(|it| RunSource {
             numbers,
-        };
-        ProgramRoll { launcher, within }.run(pending, &mut cluster).await
+            manifest: RunManifest { number, ..manifest },
+            ..it
+        });
+        let source = launcher.source.as_ref().ok_or("the roll has no program")?;
+        ProgramRoll { launcher: &launcher, source, mark, within }.run(pending).await
     }
 }
 
 /// A client that reconnects when its peer has stopped.
 #[derive(Clone)]
-pub(super) struct ClusterLink {
+pub(super) struct ClusterLink<'a> {
+    launcher: &'a HostLauncher,
     identity: Identity,
-    ports: Vec<SocketAddr>,
-    client: Option<Client>,
+    connection: Option<Rc<ClusterConnection>>,
 }
 
-impl ClusterLink {
-    pub(super) fn new(token: &Token, ports: Vec<SocketAddr>) -> Result<Self, String> {
+impl<'a> ClusterLink<'a> {
+    pub(super) fn new(launcher: &'a HostLauncher) -> Result<Self, String> {
         let name = NodeId::new("standin-run").map_err(|e| e.to_string())?;
-        let identity = token.issue(Role::Operator, &name).map_err(|e| e.to_string())?;
-        Ok(Self { identity, ports, client: None })
+        let identity = launcher.token.issue(Role::Operator, &name).map_err(|e| e.to_string())?;
+        Ok(Self { launcher, identity, connection: None })
     }
 
-    /// A report from a peer with a lease. If there is one, `client` is connected.
+    fn client(&self) -> Option<&Client> {
+        self.connection.as_ref().map(|connection| &connection.client)
+    }
+
+    /// A report from a peer with a lease. If there is one, the client is connected.
     pub(super) async fn report(&mut self) -> Option<Report> {
-        let ask = async {
-            let client = match self.client.take() {
-                Some(client) => client,
-                None => Client::connect(self.identity.clone(), self.ports.clone()).await.ok()?,
-            };
-            let report = client.report().await.ok()?;
-            self.client = Some(client);
-            Some(report).filter(|report| report.holds_lease)
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => {
+                let route = self.launcher.route();
+                let limit = if route.has_relays() { Duration::MAX } else { ANSWER_TIMEOUT };
+                Rc::new(timeout(limit, route.connect(self.identity.clone())).await.ok()?.ok()?)
+            }
         };
-        timeout(ANSWER_TIMEOUT, ask).await.ok().flatten()
+        let report = timeout(ANSWER_TIMEOUT, connection.client.report()).await.ok()?.ok()?;
+        self.connection = Some(connection);
+        Some(report).filter(|report| report.holds_lease)
     }
 
     /// Applies the rule of `standin what-if --restart`. Returns the member at this address, if it is live.
@@ -119,7 +123,7 @@ impl ClusterLink {
         let silent = || "no peer that holds a lease answers on its client port".to_owned();
         let report = self.report().await.ok_or_else(silent)?;
         let node = member_at(&report, addr).map(|(node, _)| node.clone());
-        if let (Some(node), Some(client)) = (&node, &self.client) {
+        if let (Some(node), Some(client)) = (&node, self.client()) {
             let cost = timeout(ANSWER_TIMEOUT, client.what_if(std::slice::from_ref(node))).await;
             if cost.map_err(|_| silent())?.map_err(|e| e.to_string())?.if_restarted().is_forbidding() {
                 return Err(format!("the cluster would have no majority while {node} restarts"));
@@ -131,11 +135,16 @@ impl ClusterLink {
 
 impl HostLauncher {
     /// Drains the members that a resume could not stop through ssh, because they would run tasks with the old program.
-    pub(super) async fn drain_outdated<Never>(&self, mut cluster: ClusterLink) -> Never {
+    /// Only a cluster of an earlier release needs that.
+    pub(super) async fn drain_outdated<Never>(&self, mut cluster: ClusterLink<'_>) -> Never {
         let mut announced = BTreeSet::new();
         loop {
             sleep(POLL_INTERVAL).await;
             let Some(report) = cluster.report().await else { continue };
+            if report.upgrade.as_ref().is_some_and(|upgrade| upgrade.level >= FENCING_LEVEL) {
+                drop(cluster);
+                return std::future::pending().await;
+            }
             for (node, member) in report.members.iter().filter(|(_, member)| self.has_missed_update(member)) {
                 if announced.insert(node.clone()) {
                     self.fleet.console.notify(&format!(
@@ -144,7 +153,7 @@ impl HostLauncher {
                         member.addr.ip()
                     ));
                 }
-                if let Some(client) = &cluster.client {
+                if let Some(client) = cluster.client() {
                     // A drain continues after its timeout, and one that has not started is repeated.
                     drop(client.drain(node, ANSWER_TIMEOUT).await);
                 }
@@ -154,9 +163,13 @@ impl HostLauncher {
 
     fn has_missed_update(&self, member: &MemberReport) -> bool {
         // An unknown number comes from a later command.
-        let is_replaced = |program| program != self.number && self.numbers.contains(program);
+        let is_replaced = |program| {
+            self.source
+                .as_ref()
+                .is_some_and(|source| program != source.manifest.number && source.numbers.contains(program))
+        };
         let is_reached = |host: &HostSlot| {
-            host.address == Some(member.addr.ip()) && (host.is_reachable || host.offsets.is_some())
+            host.address == Some(member.addr.ip()) && (host.is_reachable || host.position.is_some())
         };
         member.state == MemberState::Up
             && member.software.as_ref().is_some_and(|software| is_replaced(software.program))
@@ -164,15 +177,37 @@ impl HostLauncher {
     }
 }
 
-struct ProgramRoll {
-    launcher: HostLauncher,
+struct ProgramRoll<'a> {
+    launcher: &'a HostLauncher,
+    source: &'a RunSource,
+    mark: Mark,
     /// The time limit of each step.
     within: Duration,
 }
 
-impl ProgramRoll {
-    async fn run(&self, mut pending: Vec<PendingHost>, cluster: &mut ClusterLink) -> Result<(), String> {
-        let (fleet, number) = (&self.launcher.fleet, self.launcher.number);
+/// Returns only when the host no longer accepts the renewals.
+async fn renew_trial(mut session: SshSession) -> SshError {
+    loop {
+        sleep(RENEWAL_INTERVAL).await;
+        if let Err(why) = renew(&mut session).await {
+            return session.finish().await.err().unwrap_or(why);
+        }
+    }
+}
+
+async fn renew(session: &mut SshSession) -> Result<(), SshError> {
+    session.send(&b"\n"[..]).await?;
+    session
+        .next_reply()
+        .await?
+        .map(drop)
+        .ok_or_else(|| SshError::Unreachable("the connection was closed".into()))
+}
+
+impl ProgramRoll<'_> {
+    async fn run(&self, mut pending: Vec<PendingHost>) -> Result<(), String> {
+        let (fleet, number) = (&self.launcher.fleet, self.source.manifest.number);
+        let cluster = &mut ClusterLink::new(self.launcher)?;
         while !pending.is_empty() {
             let hosts = next_hosts(&pending, cluster.report().await.as_ref());
             let roll = async |host: &PendingHost| {
@@ -188,6 +223,12 @@ impl ProgramRoll {
             }
             pending.retain(|host| !hosts.contains(host));
         }
+        let entry = LocalEntry::of(&self.launcher.followed.id);
+        if entry.receipt().owned == Some(self.mark.run)
+            && let Err(e) = self.launcher.save_program(&entry)
+        {
+            fleet.console.notify(&format!("cannot keep the program for --attach: {e}"));
+        }
         fleet.console.notify(&format!(
             "every host has program {number}. Until you run `standin upgrade finalize`, you can roll back with --roll \
              and the previous program. Run the command without --roll to attach and to see how to reach the job"
@@ -196,19 +237,47 @@ impl ProgramRoll {
     }
 
     fn notify(&self, host: PendingHost, text: &str) {
-        let fleet = &self.launcher.fleet;
-        fleet.console.notify(&format!("[{}] {text}", fleet.hosts[host.slot].label()));
+        self.launcher.fleet.notify(host.slot, text);
     }
 
-    async fn roll_host(&self, host: PendingHost, cluster: &mut ClusterLink) -> Result<(), String> {
-        let (launcher, number) = (&self.launcher, self.launcher.number);
+    async fn request(&self, host: PendingHost, script: HostScript) -> Result<Vec<String>, SshError> {
+        self.launcher.call(host.slot, script.under(self.mark)).await
+    }
+
+    async fn roll_host(&self, host: PendingHost, cluster: &mut ClusterLink<'_>) -> Result<(), String> {
+        let (launcher, fleet) = (self.launcher, &self.launcher.fleet);
         let interrupted = |why: SshError| format!("{why}. {CONTINUE}");
-        launcher.upload(host.slot, &["stage"]).await.map_err(interrupted)?;
+        let store = async || launcher.store_program(host.slot, self.source, self.mark).await;
+        fleet.retrying(host.slot, TRANSFER_PATIENCE, store).await.map_err(interrupted)?;
         let (node, before) =
             if host.needs_restart { self.wait_for_turn(host, cluster).await? } else { Default::default() };
-        let _trial = launcher.fleet.hold(host.slot, "hold_trial").await.map_err(interrupted)?;
-        if let (Some(node), Some(client)) = (node, &cluster.client) {
-            launcher.call(host.slot, &["expect_drain"]).await.map_err(interrupted)?;
+        let hold = HostScript::of(["hold_trial", &self.mark.to_string()]);
+        let mut session = fleet
+            .ssh
+            .open(&fleet.hosts[host.slot], &launcher.followed.id, hold)
+            .await
+            .map_err(interrupted)?;
+        if let Err(why) = renew(&mut session).await {
+            return Err(interrupted(session.finish().await.err().unwrap_or(why)));
+        }
+        let tried = tokio::select! {
+            tried = self.try_program(host, node, before, cluster) => tried,
+            why = renew_trial(session) => return Err(interrupted(why)),
+        };
+        drop(self.request(host, HostScript::of(["release_trial"])).await);
+        tried
+    }
+
+    async fn try_program(
+        &self,
+        host: PendingHost,
+        node: Option<NodeId>,
+        before: ClusterHealth,
+        cluster: &mut ClusterLink<'_>,
+    ) -> Result<(), String> {
+        let (number, interrupted) =
+            (self.source.manifest.number, |why: SshError| format!("{why}. {CONTINUE}"));
+        if let (Some(node), Some(client)) = (node, cluster.client()) {
             self.notify(host, &format!("draining {node}"));
             if let Err(e) = client.drain(&node, self.within).await {
                 // The member may have left although the answer was lost. If not, SIGTERM makes it leave.
@@ -216,16 +285,21 @@ impl ProgramRoll {
             }
         }
         self.notify(host, &format!("starting program {number}"));
-        let switch = ["switch", &launcher.job.fingerprint, &number.to_string()];
-        let started = self.restart(host, &switch).await.map_err(interrupted)?;
-        match self.watch_trial(host, number, before, cluster).await {
+        let held =
+            self.launcher.slots.borrow()[host.slot].survey.as_ref().and_then(|survey| survey.job.clone());
+        let RunManifest { identity, origin, .. } = self.source.manifest.clone();
+        let manifest =
+            RunManifest { identity, origin, number, ..held.unwrap_or_else(|| self.source.manifest.clone()) };
+        let started =
+            self.restart(host, HostScript::of(["switch", &manifest.to_line()])).await.map_err(interrupted)?;
+        match self.watch_trial(host, &started, before, cluster).await {
             TrialVerdict::Failed(why) => {
                 let outcome = self.restore(host, started.stderr_bytes, before, cluster).await;
                 Err(format!("program {number} {why}. {}", outcome.unwrap_or_else(interrupted)))
             }
             TrialVerdict::Undecided(why) => Err(format!("{why}. {CONTINUE}")),
             TrialVerdict::Passed | TrialVerdict::Waits => {
-                launcher.call(host.slot, &["confirm"]).await.map_err(interrupted)?;
+                self.request(host, HostScript::of(["confirm"])).await.map_err(interrupted)?;
                 self.notify(host, &format!("has program {number}"));
                 Ok(())
             }
@@ -235,7 +309,7 @@ impl ProgramRoll {
     async fn wait_for_turn(
         &self,
         host: PendingHost,
-        cluster: &mut ClusterLink,
+        cluster: &mut ClusterLink<'_>,
     ) -> Result<(Option<NodeId>, ClusterHealth), String> {
         let (started, mut noted) = (Instant::now(), String::new());
         loop {
@@ -259,29 +333,26 @@ impl ProgramRoll {
 
     /// Changes the host's program and starts it. Returns the host's state between the two steps. One script does both,
     /// so the process starts even if this command ends.
-    async fn restart(&self, host: PendingHost, change: &[&str]) -> Result<HostSurvey, SshError> {
-        let (launcher, fleet) = (&self.launcher, &self.launcher.fleet);
-        let start = launcher.start_call(host.slot, host.addr.ip())?;
-        let calls = [
-            b"(\n",
-            &shell_line(change)?[..],
-            b") || exit\nstate=$(inspect)\n(\n",
-            &start,
-            b") && echo \"$state\"\n",
-        ];
-        let session = fleet.ssh.open(&fleet.hosts[host.slot], &launcher.job.id, &calls.concat()).await?;
-        Ok(HostSurvey::parse(&session.finish().await?))
+    async fn restart(&self, host: PendingHost, change: HostScript) -> Result<HostSurvey, SshError> {
+        let mut script = change.isolated().call(["allow_start"]).then(HostScript::of(["inspect"]).isolated());
+        if !host.is_drained {
+            script =
+                script.call(["forget_exit"]).then(self.launcher.start_script(host.slot, self.source, "")?);
+        }
+        Ok(HostSurvey::parse(&self.request(host, script).await?))
     }
 
     /// Returns any verdict but `Waits`.
     async fn watch_trial(
         &self,
         host: PendingHost,
-        program: u64,
+        started: &HostSurvey,
         before: ClusterHealth,
-        cluster: &mut ClusterLink,
+        cluster: &mut ClusterLink<'_>,
     ) -> TrialVerdict {
-        let mut trial = ProgramTrial { addr: host.addr, program, before, timeout: self.within, joined: None };
+        let (program, restarts) = (started.program(), started.restarts);
+        let mut trial =
+            ProgramTrial { addr: host.addr, program, before, timeout: self.within, restarts, joined: None };
         let started = Instant::now();
         loop {
             sleep(POLL_INTERVAL).await;
@@ -306,13 +377,15 @@ impl ProgramRoll {
         host: PendingHost,
         offset: u64,
         before: ClusterHealth,
-        cluster: &mut ClusterLink,
+        cluster: &mut ClusterLink<'_>,
     ) -> Result<String, SshError> {
-        let errors = self.launcher.call(host.slot, &["last_errors", &offset.to_string()]).await;
+        let errors =
+            self.launcher.call(host.slot, HostScript::of(["last_errors", &offset.to_string()])).await;
         errors.iter().flatten().for_each(|line| self.notify(host, line));
         self.notify(host, "restoring the previous program");
-        let old = self.restart(host, &["revert"]).await?.program;
-        Ok(match self.watch_trial(host, old, before, cluster).await {
+        let started = self.restart(host, HostScript::of(["revert"])).await?;
+        let old = started.program();
+        Ok(match self.watch_trial(host, &started, before, cluster).await {
             TrialVerdict::Failed(why) => format!("Program {old} was restored on that host, but it {why}"),
             TrialVerdict::Undecided(why) => format!("Program {old} was restored on that host, but {why}"),
             TrialVerdict::Passed | TrialVerdict::Waits => {

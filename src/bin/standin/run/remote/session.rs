@@ -1,76 +1,86 @@
-//! One run on hosts, from the survey to the clean-up. `plan` has the decisions.
+//! One run on hosts, from the survey to the point at which its processes are gone.
 
-use std::cell::RefCell;
-use std::path::Path;
+use std::cell::Cell;
+use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
-use futures_util::future::join_all;
 use standin::identity::Token;
+use tokio::time::sleep;
 
-use super::local_entry::LocalEntry;
+use super::finish::{RunDelivery, RunFinish};
+use super::install::RunSource;
+use super::launcher::{HostLauncher, HostSlot};
 use super::roll::ClusterLink;
-use super::{Fleet, HostLauncher, HostSlot, Surveys, ended_jobs, is_declined, omits_host};
-use crate::map::delivery::Delivery;
-use crate::run::driver::{ProcessLauncher, supervise};
-use crate::run::hosts::HostEntry;
-use crate::run::plan::{self, HostPlan, ListedHost, RunIntent, RunRemedy};
+use super::{Fleet, LocalEntry, RECONNECT_DELAY, Surveys};
+use crate::run::driver::supervise;
+use crate::run::hosts::{self, HostEntry};
+use crate::run::manifest::{ProgramIdentity, RunManifest, own_name, short_id};
+use crate::run::mark::RunPhase;
+use crate::run::plan::{
+    self, FollowedRun, HostCommand, HostPlan, ListedHost, RunIntent, RunPlan, RunRole, RunStart,
+};
 use crate::run::program::JobProgram;
 use crate::run::roll_plan::ProgramNumbers;
-use crate::run::ssh::SshError;
+use crate::run::ssh::{HostScript, SshError};
 use crate::run::supervisor::{JobSupervisor, RunEnd};
-use crate::run::survey::{InstalledJob, ResumeNumbers, check_addresses, has_unknown_host};
-use crate::run::{RunOrder, job_token, new_token};
+use crate::run::survey::{awaits_other_contacts, check_addresses, hosts_of_job};
+use crate::run::{MapLaunch, RunOrder, job_token, new_token};
 use crate::screen::count;
 
-const MISSED_OUTPUT: &str = "the job has finished, but no host has sent all of its output";
-const RESUMED: &str = "another command has resumed the job meanwhile, so this one leaves it on the hosts";
-const REMOVED: &str = "another command has removed the job meanwhile, as a launcher does when its job finishes. To \
-                       start a new job, run this command again without --resume";
+pub(super) const RESUMED: &str =
+    "another command has resumed the job meanwhile, so this one leaves it on the hosts";
+pub(super) const REMOVED: &str = "another command has removed the job meanwhile, as a launcher does when its job \
+                                  finishes. To start a new job, run this command again without --resume";
+const ANNOUNCEMENT_ATTEMPTS: usize = 3;
+const HOSTS_FILE_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Fleet {
+    /// Decides what a command with this program does. Adapts the program to a job of an earlier release.
     pub(super) fn plan(
         &self,
         surveys: &Surveys,
-        program: &JobProgram,
-        fingerprint: &str,
+        program: &mut JobProgram,
         intent: RunIntent,
-    ) -> Result<HostPlan, String> {
-        let listed = self.hosts.iter().zip(surveys).map(|(host, survey)| ListedHost {
-            label: host.label(),
-            survey: survey.as_ref().ok(),
-            environment: program.environment(&host.variables),
-        });
-        let hosts: Vec<_> = listed.collect();
+    ) -> Result<(RunPlan, ProgramIdentity), String> {
+        let listed = self.listed(surveys, Some(program));
         check_addresses(&Vec::from_iter(
-            hosts.iter().filter_map(|host| Some((host.label.clone(), host.survey?))),
+            listed.iter().filter_map(|host| Some((host.label.clone(), host.survey?))),
         ))?;
-        let plan = plan::on_hosts(&hosts, &program.wanted(intent), fingerprint).map_err(|mut refusal| {
-            refusal.remedies.retain(|remedy| program.can_roll || *remedy != RunRemedy::Roll);
-            let unreachable = self.expect_all("\nThese hosts do not answer", surveys).err();
-            let unreachable = unreachable.filter(|_| refusal.remedies.contains(&RunRemedy::ReachHosts));
-            format!("{refusal}{}", unreachable.unwrap_or_default())
-        })?;
-        if plan == HostPlan::Attach && hosts.iter().any(ListedHost::has_other_environment) {
+        let held = Vec::from_iter(
+            surveys.iter().flatten().filter_map(|host| Some(&*host.job.as_ref()?.identity.program)),
+        );
+        let (identity, wanted) = (program.identity_among(&held)?, program.wanted(intent));
+        let tie_break = RandomState::new().hash_one(()) as u32;
+        let command = HostCommand::Run { wanted: &wanted, identity: &identity, tie_break };
+        let HostPlan::Run(plan) = self.decide(&command, surveys, Some(program))? else {
+            return Err("the command has no run".into());
+        };
+        program.checks_variables = plan.latest.as_ref().is_none_or(|job| job.origin.checks_variables);
+        if plan.start == RunStart::Attach && listed.iter().any(ListedHost::has_other_environment) {
             self.console.notify(
                 "the running processes keep their old credentials and settings; to restart them with the new ones, \
                  detach and use --resume",
             );
         }
-        Ok(plan)
+        Ok((plan, identity))
     }
 
-    fn check_port(&self, surveys: &Surveys, port: u16) -> Result<(), String> {
+    /// Refuses hosts that cannot run the program, before anything is sent or stopped.
+    fn check_hosts(&self, surveys: &Surveys, program: &JobProgram) -> Result<(), String> {
+        let port = program.port;
         for (host, survey) in self.hosts.iter().zip(surveys) {
-            let mut neighbours = survey.iter().flat_map(|survey| &survey.neighbours);
+            let Ok(survey) = survey else { continue };
+            program.check_platform(&survey.platform).map_err(|why| format!("{}: {why}", host.label()))?;
+            let mut neighbours = survey.neighbours.iter();
             if let Some((name, clients)) =
                 neighbours.find(|(_, clients)| clients.port().abs_diff(port + 1) <= 1)
             {
                 let (first, free) = (clients.port().saturating_sub(1), clients.port().saturating_add(1));
                 return Err(format!(
-                    "nothing was started: the job {name} uses port {first} and the next one on {}\n  - to run both, \
-                     use --port {free}\n  - to stop it and keep its results, run `standin map --hosts FILE --stop \
-                     --name {name}`, with your options for ssh and --dir",
+                    "the job {name} uses port {first} and the next one on {}\n  - to run both, use --port {free}\n  - \
+                     to stop it and keep its results, run `standin map --hosts FILE --stop --name {name}`, with your \
+                     options for ssh and --dir",
                     host.label()
                 ));
             }
@@ -79,38 +89,34 @@ impl Fleet {
     }
 
     /// Fails if the hosts seem to be empty only because their names have changed.
-    fn check_names(&self, surveys: &Surveys, is_meant: impl Fn(&InstalledJob) -> bool) -> Result<(), String> {
+    fn check_names(&self, surveys: &Surveys, is_meant: impl Fn(&RunManifest) -> bool) -> Result<(), String> {
         if surveys.iter().flatten().any(|survey| survey.job.is_some()) {
             return Ok(());
         }
         let advice = surveys.iter().map(|survey| survey.as_ref().ok()?.renaming_advice(&is_meant));
         let results = Vec::from_iter(advice.map(|advice| advice.map(SshError::Failed).map_or(Ok(()), Err)));
-        self.expect_all("nothing was started; to start a new job anyway, add --discard", &results)
+        self.expect_all(
+            "nothing was started; to start a new job anyway, add --discard",
+            results.iter().enumerate(),
+        )
     }
 
-    /// Renames the job on every host. All hosts are marked first, so the next run completes an interrupted renaming.
-    async fn set_aside(&self, surveys: &Surveys) -> Result<(), String> {
-        let Some(job) = surveys.iter().flatten().find_map(|host| host.job.as_ref()) else { return Ok(()) };
-        let mut replies = vec![];
-        let known = ResumeNumbers::of(surveys.iter().flatten(), None).current.to_string();
-        for words in [&["keep_finished", "0"][..], &["set_aside"]] {
-            let words = &[&["unless_resumed", &known], words].concat();
-            replies = join_all(self.hosts.iter().map(|host| self.ssh.call(host, &job.id, words))).await;
-            self.expect_all(
-                "nothing was started, because the job of an earlier run cannot be renamed",
-                &replies,
-            )?;
-            if is_declined(&replies) {
-                return Err(format!("nothing was started: {RESUMED}"));
-            }
+    /// Implements `--discard` before a new job.
+    async fn discard_for(&self, program: &JobProgram, surveys: &mut Surveys) -> Result<(), String> {
+        if !plan::may_begin(surveys.iter().flatten().count(), surveys.len()) {
+            let why = "nothing was started or deleted, because a new job needs every host, or at least three and more \
+                       than half of them";
+            self.expect_all(why, surveys.iter().enumerate())?;
         }
-        // Its command line would refer to the new job.
-        LocalEntry::remove(&job.id);
-        if let Some(name) = replies.iter().flatten().flatten().next() {
-            self.console.notify(&format!(
-                "the results of an earlier run stay unused on the hosts. To use them or to delete them, add --resume \
-                 or --stop --discard to that run's command, with --name {name}"
-            ));
+        for job in surveys.iter().flatten().filter_map(|host| host.job.as_ref()) {
+            plan::check_discard(&job.origin, &program.wanted(RunIntent::Run))
+                .map_err(|why| format!("nothing was started: {why}"))?;
+        }
+        let endings = self.end_jobs(&HostCommand::Discard { starts_job: true }, None, surveys).await;
+        let results = endings.iter().flat_map(|ending| &ending.slots).map(|slot| (*slot, &surveys[*slot]));
+        self.expect_all("nothing was started, because the old job cannot be deleted", results)?;
+        if !endings.is_empty() {
+            *surveys = self.survey().await;
         }
         Ok(())
     }
@@ -118,284 +124,286 @@ impl Fleet {
     pub async fn run(
         self,
         mut program: JobProgram,
-        port: u16,
         order: &RunOrder<'_>,
-        mut delivery: Option<&mut Delivery>,
+        map: Option<&mut MapLaunch>,
     ) -> Result<RunEnd, String> {
+        let unchanged = |why: String| format!("nothing was started: {why}");
+        let mut surveys = self.survey().await;
         if order.discards {
-            let (wanted, surveys) = (program.wanted(order.intent), self.survey(false).await);
-            self.expect_all("nothing was started or deleted, because a new job needs every host", &surveys)?;
-            for host in surveys.iter().flatten().filter(|_| program.has_savepoints()) {
-                plan::check_discard(&host.origin, &wanted)
-                    .map_err(|why| format!("nothing was started: {why}"))?;
-            }
-        }
-        let (fingerprint, mut surveys) = (program.fingerprint(port)?, self.survey(order.discards).await);
-        if !order.discards && !program.has_savepoints() {
+            self.discard_for(&program, &mut surveys).await?;
+        } else if !program.has_savepoints() {
+            let identity = program.identity_among(&[])?;
             self.check_names(&surveys, |job| {
-                job.fingerprint == fingerprint || order.intent == RunIntent::Resume
+                job.identity.is_same(&identity) || order.intent == RunIntent::Resume
             })?;
         }
-        let intent = match order.intent {
-            RunIntent::Run if order.continues => plan::continuing(surveys.iter().flatten()),
-            intent => intent,
-        };
-        let decide = |surveys: &Surveys| {
-            let plan = self.plan(surveys, &program, &fingerprint, intent);
-            plan.map_err(|why| format!("nothing was started: {why}"))
-        };
-        let mut plan = decide(&surveys)?;
-        // Each command has a name of its own, so the survey of that name does not show the conflict.
-        if order.continues && matches!(plan, HostPlan::StartNew | HostPlan::SetAside | HostPlan::Resume) {
-            self.check_port(&surveys, port)?;
+        let (plan, identity) = self.plan(&surveys, &mut program, order.intent).map_err(unchanged)?;
+        if matches!(plan.start, RunStart::NewJob | RunStart::Continue | RunStart::Resume) {
+            self.check_hosts(&surveys, &program).map_err(unchanged)?;
         }
-        if plan == HostPlan::SetAside {
-            self.set_aside(&surveys).await?;
-            surveys = self.survey(false).await;
-            plan = decide(&surveys)?;
+        let token = job_token(
+            order.token_file,
+            held_token(&plan, &surveys)?.or_else(|| program.token.clone().filter(|_| plan.latest.is_none())),
+        )?;
+        let mut source = RunSource::new(program, identity, &plan, &surveys)?;
+        if order.intent == RunIntent::Rescue {
+            source.manifest.rescued = Some(plan.run);
         }
-        let (job, token) = job_for(&surveys, fingerprint, order.token_file, &mut program)?;
-        let outcome = if let HostPlan::Collect(outcome) = &plan { Some(outcome.clone()) } else { None };
-        let labels = self.hosts.iter().map(HostEntry::label).collect();
-        let mut numbers = ProgramNumbers::of(surveys.iter().flatten());
-        let launcher = Rc::new(HostLauncher {
-            fleet: self,
-            program,
-            number: numbers.assign(&job.fingerprint, None),
-            numbers,
-            job,
-            port,
-            ended: ended_jobs(&surveys),
-            has_ended: outcome.is_some(),
-            updates_hosts: intent == RunIntent::Resume && outcome.is_none(),
-            resumes: ResumeNumbers::of(
-                surveys.iter().flatten(),
-                matches!(plan, HostPlan::Resume | HostPlan::Restart)
-                    .then(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()),
-            ),
-            disks: RefCell::default(),
-            slots: RefCell::new(surveys.iter().map(|survey| HostSlot::new(survey.as_ref().ok())).collect()),
-        });
-        launcher.begin(&plan, &surveys, &token).await?;
-        launcher.share_disks().await;
-        let entry = launcher.create_entry(&token, &order.next);
-        if let (Some(delivery), Some(entry)) = (&delivery, &entry) {
-            delivery.record_command(entry.dir());
-        }
-        let mut supervisor = JobSupervisor::new(labels, plan != HostPlan::StartNew, outcome);
-        let console = &launcher.fleet.console;
-        let follow = async {
-            let Some(delivery) = &mut delivery else { return std::future::pending().await };
-            launcher.follow_records(delivery).await
+        let is_owner = matches!(plan.start, RunStart::NewJob | RunStart::Resume)
+            || source.manifest.owner.is_none()
+            || LocalEntry::of(&source.manifest.id).receipt().owned == Some(plan.run);
+        let role = if is_owner { RunRole::Owner } else { RunRole::Guest };
+        let delivery = RunDelivery {
+            output: source.program.output().map(Into::into),
+            selects_output: matches!(plan.start, RunStart::Collect(_)),
+            map: map.map(|map| &mut map.delivery),
         };
-        let cluster = ClusterLink::new(&token, launcher.client_addresses())?;
-        let end = tokio::select! {
-            end = supervise(&mut supervisor, &launcher, &token, console, std::future::pending) => end,
-            why = follow => RunEnd::Aborted(why),
-            never = launcher.drain_outdated(cluster), if launcher.updates_hosts => never,
-        };
-        let collected = match delivery {
-            Some(delivery) => {
-                launcher.collect_records(delivery, &end, entry.as_ref().map(LocalEntry::dir)).await
-            }
-            None if supervisor.has_missed_output() => Err(MISSED_OUTPUT.to_owned()),
-            None => Ok(()),
-        };
-        let written = console.flush_output().await;
-        let printed = if end.has_output() { written.clone() } else { Ok(()) };
-        let delivered = collected.and(printed).and(launcher.fetch_output(&end, &supervisor).await);
-        let reason_to_keep = match supervisor.reason_to_keep(delivered == Ok(true)) {
-            _ if end == RunEnd::Stopped && launcher.is_removed(&surveys).await => {
-                let is_resume = order.intent == RunIntent::Resume;
-                console.notify(if is_resume { REMOVED } else { "the hosts no longer hold the job" });
-                None
-            }
-            Some(why) if plan != HostPlan::StartNew || launcher.may_have_data().await => Some(why),
-            _ => None,
-        };
-        let delete_command =
-            (end == RunEnd::Finished && delivered == Ok(true)).then(|| order.next.delete(order.name));
-        let owns_job = match end {
-            _ if reason_to_keep.is_none() => launcher.discard_unless_resumed(delete_command.as_deref()).await,
-            // The other command may have resumed the job already.
-            RunEnd::Stopped => true,
-            RunEnd::Finished | RunEnd::FailedAfterFinish if delivered.is_ok() => {
-                launcher
-                    .record_end(&["keep_finished", &end.exit_status().to_string()], delete_command.as_deref())
-                    .await
-            }
-            _ => launcher.on_reachable_hosts(&["stop", "TERM"]).await,
-        };
-        let has_fetched =
-            end.has_output() && launcher.program.files.iter().any(|files| files.output().is_some());
-        match reason_to_keep {
-            _ if !owns_job && has_fetched => {
-                return Err(format!(
-                    "{RESUMED}. The fetched files may be incomplete; use those of that command"
+        let manifest = source.manifest.clone();
+        let launcher = Rc::new(HostLauncher::new(self, plan, &manifest, role, token, Some(source), &surveys));
+        launcher.begin(&surveys, order).await?;
+        launcher.follow(&surveys, order, delivery).await
+    }
+
+    /// Says when the file no longer lists these hosts.
+    async fn watch_hosts_file<Never>(&self) -> Never {
+        let mut noted = self.hosts.clone();
+        loop {
+            sleep(HOSTS_FILE_INTERVAL).await;
+            // A pipe cannot be read again.
+            let listed = self.hosts_file.is_file().then(|| hosts::read(&self.hosts_file).ok()).flatten();
+            if let Some(listed) = listed.filter(|listed| *listed != noted) {
+                noted = listed;
+                self.console.notify(&format!(
+                    "{} has changed, but this command keeps its hosts. To use the new list, detach with Ctrl-C and \
+                     reattach; the running processes continue",
+                    self.hosts_file.display()
                 ));
             }
-            _ if !owns_job => console.notify(RESUMED),
-            Some(why) => {
-                if written.is_ok() {
-                    launcher.note_followed().await;
-                }
-                if let Some(entry) = entry.filter(|_| end != RunEnd::Stopped) {
-                    launcher.complete_entry(entry, &end).await;
-                }
-                let next = if let Some(command) = delete_command {
-                    format!("The run has succeeded. To delete that data, run:\n  {command}")
-                } else if let Some(advice) = supervisor.advice_against_resume() {
-                    advice
-                } else {
-                    format!("To continue, run:\n  {}", order.next.resume(None))
-                };
-                console.notify(&format!("the job's data stays on the hosts, because {why}. {next}"));
-            }
-            None => {
-                // NFS cannot remove a directory with an open file.
-                drop(entry);
-                LocalEntry::remove(&launcher.job.id);
-            }
         }
-        delivered.map(|_| end)
     }
 }
 
-/// The job that the hosts hold, or else a new one, with this command's fingerprint. Adapts `program` to the former.
-pub(super) fn job_for(
-    surveys: &Surveys,
-    fingerprint: String,
-    token_file: Option<&Path>,
-    program: &mut JobProgram,
-) -> Result<(InstalledJob, Token), String> {
-    program.checks_variables =
-        surveys.iter().flatten().all(|host| host.job.is_none() || host.origin.checks_variables);
-    let mut held = surveys.iter().flatten().filter_map(|host| host.job.as_ref()).peekable();
-    let (id, token) = match held.peek() {
-        Some(job) => {
-            let id = job.id.clone();
-            let token = held.find_map(|job| job.token.parse::<Token>().ok());
-            (id, Some(token.ok_or("the job's token is unusable on every host; use --discard")?))
+/// The token of the job that the hosts hold, unless the job is new.
+pub(super) fn held_token(plan: &RunPlan, surveys: &Surveys) -> Result<Option<Token>, String> {
+    let Some(job) = &plan.latest else { return Ok(None) };
+    let mut holders = surveys.iter().flatten().filter(|host| host.manifest_of(&job.id).is_some());
+    let token = holders.find_map(|host| host.token.parse().ok());
+    token.map(Some).ok_or_else(|| "the job's token is unusable on every host; use --discard".into())
+}
+
+impl RunSource {
+    pub(super) fn new(
+        program: JobProgram,
+        identity: ProgramIdentity,
+        plan: &RunPlan,
+        surveys: &Surveys,
+    ) -> Result<Self, String> {
+        let mut manifest = plan.latest.clone().unwrap_or_default();
+        if plan.latest.is_none() {
+            // Hosts refuse the id of a job that has ended, and a kept token may have belonged to one.
+            manifest.id = blake3::hash(new_token()?.expose().as_bytes()).to_hex()[..32].into();
         }
-        // Hosts refuse the id of a job that has ended, and a kept token may have belonged to one.
-        None => (blake3::hash(new_token()?.expose().as_bytes()).to_hex()[..32].into(), program.token.clone()),
-    };
-    let token = job_token(token_file, token)?;
-    Ok((InstalledJob { id, fingerprint, token: token.expose() }, token))
+        if matches!(plan.start, RunStart::NewJob | RunStart::Resume) {
+            manifest.owner = Some(own_name());
+            manifest.time = UNIX_EPOCH.elapsed().ok().map(|time| time.as_secs());
+        }
+        let holders = surveys.iter().flatten().filter(|host| host.manifest_of(&manifest.id).is_some());
+        let mut numbers = ProgramNumbers::of(holders.clone());
+        let is_complete = surveys.iter().all(Result::is_ok);
+        let manifest = RunManifest {
+            run: plan.run,
+            number: numbers.assign(&identity.program, None),
+            identity,
+            origin: program.origin(),
+            contacts: if is_complete { vec![] } else { hosts_of_job(&manifest.id, holders) },
+            port: program.port,
+            ..manifest.clone()
+        };
+        Ok(Self { program, manifest, numbers })
+    }
 }
 
 impl HostLauncher {
-    /// Announces the plan, and takes the steps that must precede the start of any process.
-    async fn begin(&self, plan: &HostPlan, surveys: &Surveys, token: &Token) -> Result<(), String> {
-        let console = &self.fleet.console;
+    pub(super) fn new(
+        fleet: Fleet,
+        plan: RunPlan,
+        manifest: &RunManifest,
+        role: RunRole,
+        token: Token,
+        source: Option<RunSource>,
+        surveys: &Surveys,
+    ) -> Self {
+        let RunPlan { start, run, retired, .. } = plan;
+        let starts = source.as_ref().is_some_and(|it| it.program.missing_secrets.is_empty())
+            && !matches!(start, RunStart::Collect(_));
+        fleet.attachment.borrow_mut().id = Some(manifest.id.clone());
+        Self {
+            fleet,
+            followed: FollowedRun { id: manifest.id.clone(), run, role, starts, retired },
+            start,
+            token,
+            port: manifest.port,
+            source,
+            slots: HostSlot::all(surveys, &manifest.id),
+            disks: Default::default(),
+            is_superseded: Cell::new(false),
+        }
+    }
+
+    /// Says what the command does, and takes the steps that must precede the start of any process.
+    pub(super) async fn begin(&self, surveys: &Surveys, order: &RunOrder<'_>) -> Result<(), String> {
+        let (console, id) = (&self.fleet.console, short_id(&self.followed.id));
         let hosts = count(self.fleet.hosts.len() as u64, "host", "hosts");
-        let (_, hint) = self.program.save_token(token, &self.client_addresses())?;
-        let differs = surveys.iter().flatten().any(|host| host.job.is_some() && host.program != self.number);
-        match plan {
-            HostPlan::StartNew => {
-                console.notify(&format!("starting a new job on {hosts}; {hint}"));
-                return self.install_everywhere().await;
+        let hint = format!("its id is {id}; to inspect it: standin status --job {id}");
+        console.notify(&match &self.start {
+            RunStart::NewJob => format!("starting a new job on {hosts}; {hint}"),
+            RunStart::Collect(_) => format!(
+                "the job of an earlier run has ended while no launcher was attached, or was not cleaned up; this is \
+                 the output of {id}"
+            ),
+            _ if self.followed.role == RunRole::Watcher => format!("watching the job on {hosts}; {hint}"),
+            RunStart::Attach | RunStart::Roll(_) => format!("reattaching to the job on {hosts}; {hint}"),
+            RunStart::Continue | RunStart::Resume => {
+                format!("resuming the job of an earlier run on {hosts}, with its stored results; {hint}")
             }
-            HostPlan::SetAside => {
-                return Err("another command has changed the hosts; run this one again".into());
+        });
+        let Some(source) = self.source.as_ref().filter(|_| self.followed.starts) else { return Ok(()) };
+        let mut held = surveys.iter().flatten().filter_map(|host| host.manifest_of(&self.followed.id));
+        match self.start {
+            RunStart::NewJob => {
+                let installed = self.install_new_job(source).await;
+                if installed.is_err() {
+                    self.delete().await;
+                }
+                installed
             }
-            HostPlan::Collect(_) => {
-                let origin = if differs { ", which comes from another build of the program" } else { "" };
-                console.notify(&format!(
-                    "the job of an earlier run has ended while no launcher was attached, or was not cleaned up; this \
-                     is its output{origin}"
-                ));
-                return Ok(());
+            RunStart::Resume => {
+                if held.any(|job| job.origin.has_other_files(&source.manifest.origin)) {
+                    console.notify(
+                        "the files of --send have changed; finished tasks have used the old ones, and are not repeated",
+                    );
+                }
+                let unchanged = |why| format!("nothing was started: {why}");
+                if order.intent == RunIntent::Rescue {
+                    self.check_rescue(source, surveys, order.accepts_loss).await.map_err(unchanged)?;
+                    self.announce(surveys).await.map_err(unchanged)?;
+                    return self.rescue(source, order.accepts_loss).await;
+                }
+                self.check_replaceable(source, surveys).await.map_err(unchanged)?;
+                self.announce(surveys).await.map_err(unchanged)
             }
-            HostPlan::Attach | HostPlan::Roll => {
-                console.notify(&format!("reattaching to the job on {hosts}; {hint}"))
+            _ => {
+                if held.any(|job| job.run == self.followed.run && job.number != source.manifest.number) {
+                    console.notify(
+"the hosts have different programs, and each keeps its own; add --roll to update them",
+);
+                }
+                // A new host can join a cluster, but processes that have yet to form one wait for their old contacts.
+                if awaits_other_contacts(&Vec::from_iter(surveys.iter().flatten())) {
+                    console.notify(
+                        "restarting the processes, because they have no cluster yet and lack the new hosts",
+                    );
+                    self.request_all(|_| HostScript::of(["stop", "TERM"]).under(self.followed.started()))
+                        .await;
+                }
+                Ok(())
             }
-            HostPlan::Resume | HostPlan::Restart => console.notify(&format!(
-                "resuming the job of an earlier run on {hosts}, with its stored results; {hint}"
-            )),
         }
-        if matches!(plan, HostPlan::Resume | HostPlan::Restart) {
-            self.announce_resume(surveys).await.map_err(|why| format!("nothing was started: {why}"))?;
+    }
+
+    /// A program with the library of an earlier release does not leave when a later run joins. It must be drained.
+    async fn check_replaceable(&self, source: &RunSource, surveys: &Surveys) -> Result<(), String> {
+        let hosts = surveys.iter().flatten();
+        let mut unreached = hosts_of_job(&self.followed.id, hosts.clone());
+        unreached.retain(|address| !hosts.clone().any(|host| host.address == Some(*address)));
+        let is_affected = hosts.clone().any(|host| {
+            host.is_running
+                && host.has_data
+                && host.cluster.is_none()
+                && host.program() != source.manifest.number
+        });
+        if unreached.is_empty() || !is_affected || ClusterLink::new(self)?.report().await.is_some() {
+            return Ok(());
         }
-        let origin = self.program.origin();
-        if self.updates_hosts && surveys.iter().flatten().any(|host| host.origin.has_other_files(&origin)) {
-            console.notify(
-                "the files of --send have changed; finished tasks have used the old ones, and are not repeated",
-            );
+        let unreached = Vec::from_iter(unreached.iter().map(ToString::to_string)).join(", ");
+        Err(format!(
+            "the previous program may still run on {unreached}, which is unreachable or not listed, and its library \
+             is too old to be stopped through ssh on another host. List and reach that host. If it is off, use --stop \
+             before --resume"
+        ))
+    }
+
+    /// Ends the earlier runs on all reachable hosts. Fails if another command has resumed or removed the job.
+    async fn announce(&self, surveys: &Surveys) -> Result<(), String> {
+        let (id, mark) = (&self.followed.id, self.followed.run.at(RunPhase::Known));
+        let holds_job =
+            |slot: &usize| surveys[*slot].as_ref().is_ok_and(|host| host.manifest_of(id).is_some());
+        let slots = Vec::from_iter((0..surveys.len()).filter(holds_job));
+        if surveys.iter().flatten().any(|host| host.is_running) {
+            self.fleet.console.notify("restarting the processes, so that they match this command");
         }
-        if differs && !self.updates_hosts {
-            console.notify(
-                "the hosts have different programs, and each keeps its own; add --roll to update them",
-            );
+        let script = HostScript::of(["announce", &mark.to_string()]).under(mark);
+        let mut results = vec![];
+        for _ in 0..ANNOUNCEMENT_ATTEMPTS {
+            results = self.fleet.request(id, &slots, |_| script.clone()).await;
+            if !results.iter().any(|result| matches!(result, Err(SshError::Failed(_)))) {
+                break;
+            }
+            sleep(RECONNECT_DELAY.0).await;
         }
-        // A new host can join a working cluster, but processes that have yet to form one wait for their old contacts.
-        let needs_contacts = has_unknown_host(&Vec::from_iter(surveys.iter().flatten()))
-            && ClusterLink::new(token, self.client_addresses())?.report().await.is_none();
-        if *plan == HostPlan::Restart || needs_contacts {
-            console.notify("restarting the processes, so that they match this command");
-            self.on_reachable_hosts(&["stop", "TERM"]).await;
+        if results.contains(&Err(SshError::Refused))
+            || results.iter().flatten().flatten().any(|it| it == "absent")
+        {
+            let hosts = self.inspect_reachable().await;
+            return Err(if hosts.iter().any(|host| self.followed.is_superseded_on(host)) {
+                RESUMED
+            } else {
+                REMOVED
+            }
+            .into());
         }
+        let reported =
+            self.fleet.expect_all("cannot stop the job on these hosts", slots.into_iter().zip(&results));
+        if results.iter().all(Result::is_err) {
+            return reported;
+        }
+        reported.unwrap_or_else(|why| self.fleet.console.notify(&why));
         Ok(())
     }
 
-    /// Fails if another command has resumed or removed the job since the survey.
-    async fn announce_resume(&self, surveys: &Surveys) -> Result<(), &'static str> {
-        let results = self.call_reachable_hosts(&["announce", &self.resumes.current.to_string()]).await;
-        if is_declined(&results) {
-            return Err(RESUMED);
+    /// Supervises the run, delivers its output, and cleans up.
+    pub(super) async fn follow(
+        self: &Rc<Self>,
+        surveys: &Surveys,
+        order: &RunOrder<'_>,
+        mut delivery: RunDelivery<'_>,
+    ) -> Result<RunEnd, String> {
+        self.share_disks().await;
+        let entry = self.open_entry(&order.next);
+        if let (Some(map), Some(entry)) = (&delivery.map, &entry) {
+            map.record_command(entry.dir());
         }
-        let is_removed = surveys.iter().zip(&results).any(|(survey, replies)| {
-            survey.as_ref().is_ok_and(|host| host.job.is_some())
-                && replies.iter().flatten().any(|reply| reply == "absent")
-        });
-        if is_removed { Err(REMOVED) } else { Ok(()) }
-    }
-
-    /// Returns whether every host has delivered its files.
-    async fn fetch_output(&self, end: &RunEnd, supervisor: &JobSupervisor) -> Result<bool, String> {
-        if !end.has_output() {
-            return Ok(false);
+        let outcome = if let RunStart::Collect(outcome) = &self.start { Some(outcome.clone()) } else { None };
+        let labels = self.fleet.hosts.iter().map(HostEntry::label).collect();
+        let mut supervisor = JobSupervisor::new(labels, self.start != RunStart::NewJob, outcome);
+        supervisor.expect_members(self.reachable().len());
+        if !self.followed.starts {
+            supervisor.only_watch();
         }
-        let is_reachable = |slot: usize| self.slots.borrow()[slot].is_reachable;
-        self.fleet
-            .fetch_output(
-                &self.job.id,
-                &self.program,
-                self.disks.take(),
-                is_reachable,
-                supervisor,
-                self.has_ended,
-            )
-            .await
-    }
-
-    /// Lets a resume drop the standard output that has been written. A host that misses this only repeats it.
-    async fn note_followed(&self) {
-        let note = async |slot: usize| {
-            let HostSlot { offsets, is_reachable, .. } = self.slots.borrow()[slot];
-            if let Some([bytes, _]) = offsets.filter(|_| is_reachable) {
-                drop(self.call(slot, &["note_followed", &bytes.to_string()]).await);
-            }
+        let records = async {
+            let Some(map) = &mut delivery.map else { return std::future::pending().await };
+            self.follow_records(map).await
         };
-        join_all((0..self.fleet.hosts.len()).map(note)).await;
-    }
-
-    /// Whether every host shows that it has deleted the job, and that no other host may hold it.
-    async fn is_removed(&self, surveys: &Surveys) -> bool {
-        if omits_host(surveys) || self.slots.borrow().iter().any(|slot| !slot.is_reachable) {
-            return false;
-        }
-        let hosts = join_all((0..self.fleet.hosts.len()).map(|slot| self.fleet.inspect(slot))).await;
-        hosts.iter().all(|host| host.as_ref().is_ok_and(|host| host.ended.contains(&self.job.id)))
-    }
-
-    /// False only if every host shows that no peer has opened its data directory.
-    async fn may_have_data(&self) -> bool {
-        for slot in 0..self.fleet.hosts.len() {
-            if !self.fleet.inspect(slot).await.is_ok_and(|host| !host.has_data) {
-                return true;
-            }
-        }
-        false
+        let has_rescue =
+            order.intent == RunIntent::Rescue || surveys.iter().flatten().any(|host| host.has_rescue);
+        let (starts, cluster) = (self.followed.starts, ClusterLink::new(self)?);
+        let end = tokio::select! {
+            end = supervise(&mut supervisor, self, &self.token, &self.fleet.console, std::future::pending) => end,
+            why = records => RunEnd::Aborted(why),
+            never = self.drain_outdated(cluster.clone()), if starts && self.start == RunStart::Resume => never,
+            never = self.complete_rescue(cluster), if starts && has_rescue => never,
+            never = self.fleet.watch_hosts_file() => never,
+        };
+        RunFinish { launcher: self, supervisor, end, order, entry }.run(delivery).await
     }
 }

@@ -13,10 +13,10 @@ fn addr(slot: usize) -> SocketAddr {
 
 #[test]
 fn a_file_keeps_its_number_and_a_new_one_gets_the_highest() {
-    assert_eq!(ProgramNumbers::default().assign("a.x", None), 0);
+    assert_eq!(ProgramNumbers::default().assign("a", None), 0);
     let mut numbers = ProgramNumbers::of(&[host("numbers a=0"), host("numbers b=1 a=0 junk")]);
-    assert_eq!(["a.x", "b.x", "c.x"].map(|file| numbers.assign(file, Some(1))), [0, 1, 2]);
-    assert_eq!(numbers.assign("d.x", Some(7)), 8);
+    assert_eq!(["a", "b", "c"].map(|file| numbers.assign(file, Some(1))), [0, 1, 2]);
+    assert_eq!(numbers.assign("d", Some(7)), 8);
     assert_eq!(ProgramNumbers::parse(&numbers.to_text()), numbers);
     (0..200).for_each(|file| _ = numbers.assign(&file.to_string(), None));
     let mut kept = ProgramNumbers::parse(&numbers.to_text());
@@ -39,12 +39,12 @@ fn unfinished_and_dead_hosts_come_first_and_the_leader_last() {
             hosts.iter().enumerate().filter_map(|(at, h)| PendingHost::of(at, addr(at), &host(h), 1));
         next_hosts(&pending.collect::<Vec<_>>(), Some(&report)).iter().map(|h| h.slot).collect::<Vec<_>>()
     };
-    let (old, new) = ("running;program 0", "running;program 1");
+    let (old, new) = ("running;job 1 p.marks 0 run=1", "running;job 1 p.marks 1 run=1");
     assert_eq!(next(&[old, old, old]), [1]);
     assert_eq!(next(&[old, new, old]), [2]);
     assert_eq!(next(&[old, new, new]), [0]);
     assert_eq!(next(&[old, old, old, old]), [3]);
-    assert_eq!(next(&["running;program 1;trial", old, "status 1 true"]), [0, 2]);
+    assert_eq!(next(&["running;job 1 p.marks 1 run=1;trial", old, "status 1 true"]), [0, 2]);
     assert!(next(&[new, new, new]).is_empty());
 }
 
@@ -52,7 +52,7 @@ fn verdicts(replies: &str, change: impl Fn(&mut Report)) -> [TrialVerdict; 3] {
     let mut report = sample_with_programs([0, 0, 1]);
     let (before, timeout) = (ClusterHealth::of(&report), Duration::from_secs(60));
     change(&mut report);
-    let mut trial = ProgramTrial { addr: addr(2), program: 1, before, timeout, joined: None };
+    let mut trial = ProgramTrial { addr: addr(2), program: 1, before, timeout, restarts: 1, joined: None };
     [Duration::ZERO, PROBATION, timeout].map(|now| trial.judge(&host(replies), Some(&report), now))
 }
 
@@ -79,6 +79,8 @@ fn a_host_is_done_when_it_has_stayed_up_votes_and_has_its_copies() {
 fn a_program_fails_if_it_exits_does_not_join_or_cannot_read_the_states() {
     use TrialVerdict::{Failed, Undecided, Waits};
     assert_eq!(verdicts("status 1 true", |_| {})[0], Failed("exited with status 1".into()));
+    assert_eq!(verdicts("running;exits 2 3 true", |_| {})[0], Failed("exited with status 3".into()));
+    assert_eq!(verdicts("running;exits 1 3 true", |_| {})[0], Waits);
     assert!(matches!(verdicts("status 0 false", |_| {})[0], Failed(_)));
     assert!(matches!(verdicts("status 0 true", |_| {})[0], Undecided(_)));
     assert!(matches!(verdicts("stopped", |_| {})[0], Undecided(_)));

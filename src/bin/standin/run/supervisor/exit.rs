@@ -2,18 +2,29 @@
 
 use std::fmt;
 
-use super::{DRAINED, FAILED, OTHER_ARGUMENTS, RunEnd};
+use standin::limits::MAX_TASK_LOSSES;
+
+use super::{DRAINED, FAILED, GAVE_UP, OTHER_ARGUMENTS, RunEnd};
 use crate::run::plan::arguments_refusal;
 
 /// Python uses the status of other arguments for these errors too.
 const PYTHON_REFUSAL: &str = "if Python has reported a second standin.start() or other bound values, none of these is \
                               needed: correct the script as that error says, and use --resume";
 
+/// A slot is abandoned after this many consecutive crashes. The scheduler fails a fatal task before that.
+pub(super) const MAX_CRASHES: u32 = MAX_TASK_LOSSES + 2;
+/// Replaces [`MAX_CRASHES`] for a program that has never got as far as starting its peer.
+pub(super) const MAX_FAILED_STARTS: u32 = 3;
+/// The statuses for invalid arguments, and those of a shell that cannot execute a program.
+const UNUSABLE: [i32; 3] = [2, 126, 127];
+
 /// Why a slot no longer has a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProcessExit {
     /// It exited, with 128 + N for signal N. `had_peer` says whether a peer has ever opened the slot's data directory.
     Status { code: i32, had_peer: bool },
+    /// Its main program, and not a task, has ended with an error and this status.
+    Errored(i32),
     /// It exited with status 0 in the middle of the job, as when a task calls `exit(0)`.
     Premature,
     /// Its `main` returned without `job.finish`. It has left the cluster, and the others may still be working.
@@ -54,7 +65,39 @@ impl ProcessExit {
             (0, "running") if had_peer => Self::Premature,
             (0, "returned") if had_peer => Self::Returned,
             (0, _) if had_peer => Self::Unconfirmed,
+            (GAVE_UP | FAILED | DRAINED | OTHER_ARGUMENTS, _) => Self::Status { code, had_peer },
+            (1..=128, "" | "returned") if had_peer => Self::Errored(code),
             _ => Self::Status { code, had_peer },
+        }
+    }
+
+    /// For a process that has left no status, or whose status is only the effect of a command that has stopped it.
+    pub fn interrupted(record: &str, was_stopped: bool) -> Self {
+        match record {
+            "finished" | "repeated" => Self::InterruptedAfterFinish { was_stopped },
+            _ if was_stopped => Self::Stopped,
+            _ => Self::Vanished,
+        }
+    }
+
+    /// Whether the process has ended its part in the run, so that no command starts it again.
+    pub fn is_final(&self) -> bool {
+        self.outcome().is_some() || self.has_left()
+    }
+
+    /// Whether the end of the standard error is the program's account of why it has failed.
+    pub fn is_error(&self) -> bool {
+        matches!(self, Self::Errored(_) | Self::Status { code: 1..=128, had_peer: false })
+    }
+
+    /// How often in a row a process may exit like this. The function `attempts` in `process.sh` has the same rule.
+    pub fn attempts(&self) -> u32 {
+        match self {
+            _ if self.is_final() => 1,
+            Self::Refused | Self::Status { code: GAVE_UP | OTHER_ARGUMENTS, had_peer: true } => 1,
+            Self::Status { code, had_peer: false } if *code == 0 || UNUSABLE.contains(code) => 1,
+            Self::Status { had_peer: false, .. } | Self::Unstartable(_) => MAX_FAILED_STARTS,
+            _ => MAX_CRASHES,
         }
     }
 
@@ -122,7 +165,13 @@ impl fmt::Display for ProcessExit {
                 f.write_str("exited with status 0 without starting a job (does the program call Job::start?)")
             }
             Self::Status { code: code @ 129..=192, .. } => write!(f, "was killed by signal {}", code - 128),
-            Self::Status { code, .. } | Self::Unbound(code) => write!(f, "exited with status {code}"),
+            Self::Status { code, .. } | Self::Errored(code) => write!(f, "exited with status {code}"),
+            Self::Unbound(code) => {
+                write!(
+                    f,
+                    "exited with status {code}, because it cannot open its ports; free them, or add --port"
+                )
+            }
             Self::Premature => {
                 f.write_str("exited with status 0 before the job had finished (does a task call exit?)")
             }

@@ -1,4 +1,5 @@
 use super::RunAction::{Kill, Notify, Probe, Start, Terminate};
+use super::exit::MAX_CRASHES;
 use super::*;
 
 /// A supervisor, its clock, and what it has told the user.
@@ -450,4 +451,84 @@ fn drained_processes_do_not_count_against_the_majority_that_returns() {
     }
     run.wait(60_000);
     assert_eq!(run.supervisor.end, Some(RunEnd::Finished));
+}
+
+#[test]
+fn a_host_restarts_a_process_as_often_as_the_launcher_would() {
+    let records =
+        ["", "running", "returned", "finished", "failed", "cancelled", "refused", "repeated", "unbound"];
+    let (mut script, mut expected) = (crate::run::ssh::FUNCTIONS.to_owned(), String::new());
+    for code in [0, 1, 2, 69, 70, 75, 78, 101, 126, 127, 128, 137, 143, 255] {
+        for (had_peer, record) in records.into_iter().flat_map(|record| [(true, record), (false, record)]) {
+            let status = format!("{code} {had_peer} {record}").trim().to_owned();
+            script += &format!("printf '{status}: '; attempts '{status}'\n");
+            expected += &format!("{status}: {}\n", ProcessExit::new(code, had_peer, record).attempts());
+        }
+    }
+    let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+    assert_eq!(
+        Vec::from_iter(String::from_utf8_lossy(&output.stdout).lines()),
+        Vec::from_iter(expected.lines())
+    );
+}
+
+#[test]
+fn a_process_that_its_host_restarts_is_stopped_when_it_is_abandoned() {
+    let mut run = Scenario::begun(3);
+    let crash = RunEvent::Restarted(0, ProcessExit::Status { code: 137, had_peer: true });
+    for _ in 1..MAX_CRASHES {
+        assert_eq!([run.send(crash.clone()), run.wait(5000)], [[], []]);
+    }
+    assert_eq!((run.send(crash), run.status()), (vec![Terminate(0)], None));
+}
+
+#[test]
+fn the_run_ends_when_every_process_has_had_the_same_error_twice() {
+    for (lines, millis, is_over) in [
+        ("a a a a", 1000, true),
+        ("a a a b", 1000, false),
+        ("a b a b", 1000, false),
+        ("a a a a", 60_000, false),
+    ] {
+        let mut run = Scenario::begun(2);
+        for (at, line) in lines.split(' ').enumerate() {
+            assert_eq!(run.supervisor.end, None);
+            run.wait(millis);
+            run.send(RunEvent::LastError(at % 2, line.into()));
+            run.send(RunEvent::Restarted(at % 2, ProcessExit::new(1, true, "returned")));
+        }
+        assert_eq!(matches!(run.supervisor.end, Some(RunEnd::Aborted(_))), is_over, "{lines} {millis}");
+    }
+}
+
+#[test]
+fn a_failing_setup_is_retried_for_as_long_as_the_job_runs_on_other_hosts() {
+    let mut run = Scenario::begun(3);
+    let failure = RunEvent::Exited(2, ProcessExit::Unstartable("a package lock".into()));
+    for _ in 0..50 {
+        run.send(RunEvent::ClusterAnswered(3));
+        run.send(failure.clone());
+        assert_eq!(run.wait(60_000), [Start(2)]);
+    }
+    run.send(failure);
+    assert_eq!(run.wait(60_000), []);
+}
+
+#[test]
+fn a_process_that_gave_up_during_the_launchers_outage_gets_one_more_attempt() {
+    let mut run = Scenario::begun(2);
+    run.send(RunEvent::Unreachable(0, "no route".into()));
+    run.send(RunEvent::Reached(0));
+    assert_eq!([run.exit(0, 69), run.exit(0, 69)], [vec![Start(0)], vec![]]);
+}
+
+#[test]
+fn a_watcher_reports_a_missing_process_once_and_abandons_nothing() {
+    let mut run = Scenario::begun(1);
+    run.supervisor.only_watch();
+    for _ in 0..2 * MAX_CRASHES {
+        run.send(RunEvent::Exited(0, ProcessExit::Vanished));
+        assert_eq!(run.wait(5000), [Start(0)]);
+    }
+    assert_eq!(run.notices.matches("this command starts no process").count(), 1);
 }

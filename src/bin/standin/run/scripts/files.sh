@@ -2,10 +2,13 @@
 # The part of `--send`, `--setup` and `--output` that runs on a host. It adds these files to those of host.sh:
 #   work/ID/set-DIGEST/files/   a working directory, for one version of the sent files and the setup command
 #   work/ID/set-DIGEST/ready    written after the setup
+#   work/ID/set-DIGEST/booted   identifies the boot in which the setup, or else the boot setup, has last run
+#   work/ID/archive-DIGEST      the sent files, while a reboot would make the setup run again
 #   work/ID/last-setup          a link to the set whose setup was started last; a repeated set gets a + after its name
 #   work/ID/carried-DIGEST      the lists `carried` of the earlier sets with that digest
 #   work/ID/program-HASH        a link to the set of the program whose fingerprint starts with HASH
 #   work/ID/program-HASH.output the relative path of that program's output directory, if any
+#   work/ID/program-HASH.call   the arguments of `prepare_set` for that program
 #   work/ID/current             a link to the set that holds the files that the job has written (see carry.sh)
 #   work/ID/output              the path of the last output directory that a program of the job had
 #   work/ID/disk, disks         the random id of this copy of the job's directory, and the ids of all known copies
@@ -13,8 +16,8 @@
 #   kept/ID-RANDOM/             the other files that jobs have written to a working directory; never deleted
 #   setup.log                   the output of the last setup command
 
-# program_link FILE [JOB_ID]: the link for the program that this file names.
-program_link() { echo "$dir/work/${2:-$id}/program-$(content "$1" | cut -d ' ' -f 2 | cut -d . -f 1)"; }
+# program_link FILE: the link for the program that this file names.
+program_link() { echo "$dir/work/$id/program-$(content "$1" | cut -d ' ' -f 2 | cut -d . -f 1)"; }
 
 # Fails if the job has no output directory.
 output_dir() { path=$(content "work/$id/output") && [ -n "$path" ] && printf %s "$dir/work/$id/current/files/$path"; }
@@ -40,7 +43,7 @@ abandon_sets() {
 # Does nothing if the program's set or the current one is whole, or if another command is sending files.
 abandon_work() {
     work=$dir/work/$id
-    if ! lock || ! is_ours || is_running; then return 0; fi
+    if ! is_ours || is_running; then return 0; fi
     (umask 077 && mkdir -p "$work") || exit 1
     exec 5>>"$work/lock"
     ! flock -n 5 || is_whole_set "$(program_link job)" || is_whole_set "$work/current" || abandon_sets "$work"/set-*
@@ -58,40 +61,68 @@ remove_set() {
     fi
     # shellcheck disable=SC2016 # The inner shell expands this variable.
     keep_files "$1" '! is_output "$f"'
-    rm -f "$1/ready" && rm -rf "$1"
+    # A setup may have mounted something there.
+    rm -f "$1/ready" && rm -rf --one-file-system "$1"
+}
+
+# remove_work DIRECTORY
+remove_work() {
+    for old in "$1"/set-*; do [ ! -d "$old" ] || remove_set "$old"; done
+    # Without sets, the host need not have GNU coreutils.
+    [ -d "$old" ] || rm -rf "$1"
 }
 
 remove_files() {
-    for old in "$dir"/work/*/set-*; do remove_set "$old"; done
-    rm -rf "$dir/work"
+    for job_work in "$dir"/work/*; do remove_work "$job_work"; done
+    rmdir "$dir/work" 2>/dev/null || :
 }
 
-# set_name DIGEST COMMAND: a setup may install things outside its set, so only the one that was started last is valid.
-# Any other runs again in a new set, because it may not be repeatable in its old one.
+has_run_in_this_boot() { [ "$(cat "$1/booted" 2>/dev/null)" = "$(boot_stamp)" ]; }
+
+# set_name DIGEST COMMAND BOOT_COMMAND: a setup may install or mount things outside its set, so only the one that was
+# started last is valid, and only until a reboot. Any other runs again in a new set, because it may not be repeatable in
+# its old one. With a boot command, a reboot repeats only that.
 set_name() {
     name=set-$1 last=$(readlink "$work/last-setup")
     if [ -n "$2" ] && [ -n "$last" ]; then
         while [ -e "$work/$name" ]; do name=$name+; done
-        [ "${last%%+*}" != "set-$1" ] || name=$last
+        if [ "${last%%+*}" = "set-$1" ]; then
+            [ -z "$3" ] && [ -f "$work/$last/ready" ] && ! has_run_in_this_boot "$work/$last" || name=$last
+        fi
     fi
     echo "$name"
 }
 
-# has_later_setup PROGRAM_LINK
-has_later_setup() { last=$(readlink "${1%/*}/last-setup") && [ "$last" != "$(readlink "$1")" ]; }
-
-# receive_files HASH DIGEST OUTPUT EXPORTS COMMAND: after the reply `send`, the input is a tar archive.
+# receive_files MARK EXPORTS CALL UPLOAD SIZE: CALL has the arguments of `prepare_set`, quoted for the shell.
 receive_files() {
-    ! has_ended || return 0
     check_tools
-    work=$dir/work/$id
+    work=$dir/work/$id request=$1 exports=$2 call=$3 upload_digest=$4 upload_size=$5
+    eval "set -- $call"
+    if [ ! -f "$work/$(set_name "$2" "$4" "$5")/ready" ] && [ ! -f "$work/archive-$2" ]; then
+        (admit "$request") || exit
+        receive "$upload_digest" "$upload_size"
+        mv "$upload" "$work/archive-$2" || exit 1
+    fi
+    prepare_set "$@"
+    printf '%s' "$call" >"$work/program-$1.call"
+}
+
+# refresh_work MARK EXPORTS: repeats the setup of the host's program if it is no longer valid.
+refresh_work() {
+    work=$dir/work/$id request=$1 exports=$2
+    call=$(cat "$(program_link job).call" 2>/dev/null) && ! is_running || return 0
+    eval "prepare_set $call"
+}
+
+# prepare_set HASH DIGEST OUTPUT COMMAND BOOT_COMMAND
+prepare_set() {
     setup_group=
-    (umask 077 && mkdir -p "$work") && check_owner && chmod 700 "$dir" || exit 1
     exec 5>>"$work/lock"
-    flock -n 5 || reply notice "waiting for another command that is sending files"
+    flock -n 5 || reply notice "waiting for the setup of another command or connection"
     until flock -n 5; do reply busy && sleep 1 || exit 1; done
+    (admit "$request") || exit
     [ ! -L "$work/current" ] || is_whole_set "$work/current" || abandon_sets "$work/$(readlink "$work/current")"
-    new=$work/$(set_name "$2" "$5")
+    new=$work/$(set_name "$2" "$4" "$5")
     # A repeated setup creates the same links, behind which the job's files may still be.
     for list in "$work/set-$2"*/carried; do
         [ -f "$new/ready" ] || [ ! -f "$list" ] || cat "$list" >>"$work/carried-$2" || exit 1
@@ -101,23 +132,36 @@ receive_files() {
         [ "$old" = "$new" ] || echo "$used" | grep -q -x -F -e "${old##*/}" || (remove_set "$old") ||
             reply notice "cannot remove $old"
     done
+    for old in "$work"/archive-*; do
+        echo "$used set-$2" | grep -q -F -e "set-${old##*/archive-}" || rm -f "$old"
+    done
+    trap 'exit 1' HUP PIPE TERM
+    trap '[ -z "$setup_group" ] || kill -s KILL -- "-$setup_group"; [ -f "$new/ready" ] || remove_set "$new"' EXIT
     if [ ! -f "$new/ready" ]; then
-        trap 'exit 1' HUP PIPE TERM
-        trap '[ -z "$setup_group" ] || kill -s KILL -- "-$setup_group"; remove_set "$new"' EXIT
-        remove_set "$new" && mkdir "$new" && cd "$new" && reply send || exit 1
-        # tar states the cause first, and accepts an archive that ends between two files.
-        why=$(tar -xof - 2>&1) || fail "cannot unpack the sent files: $(echo "$why" | grep -v 'time stamp' | head -n 1)"
-        [ -f complete ] || fail "the copy of the sent files is incomplete"
-        mkdir -p "files/$3" && cd files || exit 1
-        touch ../started || exit 1
-        [ -z "$5" ] || run_setup "$4" "$5"
-        write_manifest && touch ../complete || exit 1
-        find .. -type f -exec sync {} + 2>/dev/null &
-        await $!
-        mv ../complete ../ready || exit 1
-        trap - EXIT
+        [ -f "$work/archive-$2" ] || fail "the setup must run again, but the sent files are gone; use --resume"
+        create_set "$@"
+    elif [ -n "$5" ] && ! has_run_in_this_boot "$new"; then
+        cd "$new/files" && run_setup --boot-setup "$5" && boot_stamp >../booted || exit 1
     fi
-    printf '%s' "$3" >"$work/program-$1.output" && ln -sfn "${new##*/}" "$work/program-$1"
+    if [ -z "$4" ] || [ -n "$5" ]; then rm -f "$work/archive-$2"; fi
+    printf '%s' "$3" >"$work/program-$1.output" && ln -sfn "${new##*/}" "$work/program-$1" || exit 1
+}
+
+# Has the arguments of `prepare_set`.
+create_set() {
+    remove_set "$new" && mkdir "$new" && cd "$new" || exit 1
+    # tar states the cause first, and accepts an archive that ends between two files.
+    if ! why=$(tar -xof "$work/archive-$2" 2>&1) || [ ! -f complete ]; then
+        rm -f "$work/archive-$2"
+        fail "cannot unpack the sent files: $(echo "${why:-they are incomplete}" | grep -v 'time stamp' | head -n 1)"
+    fi
+    mkdir -p "files/$3" && cd files && touch ../started || exit 1
+    [ -z "$4" ] || { ln -sfn "${new##*/}" "$work/last-setup" && run_setup --setup "$4"; } || exit 1
+    [ -z "$5" ] || run_setup --boot-setup "$5"
+    boot_stamp >../booted && write_manifest && touch ../complete || exit 1
+    find .. -type f -exec sync {} + 2>/dev/null &
+    await $!
+    mv ../complete ../ready || exit 1
 }
 
 # await PID: like `wait`, but shows the launcher that the host is alive, and exits if the launcher is gone.
@@ -126,17 +170,17 @@ await() {
     wait "$1"
 }
 
-# run_setup EXPORTS COMMAND
+# run_setup OPTION COMMAND
 run_setup() {
-    ln -sfn "${new##*/}" "$work/last-setup" || exit 1
-    reply notice "running the setup command; its output goes to $dir/setup.log"
-    (eval "$1" && exec setsid sh -e -c "$2") </dev/null >"$dir/setup.log" 2>&1 5>&- &
+    what=$(echo "${1#--}" | tr - ' ')
+    reply notice "running the $what command; its output goes to $dir/setup.log"
+    (eval "$exports" && exec setsid sh -e -c "$2") </dev/null >"$dir/setup.log" 2>&1 5>&- &
     setup_group=$!
     await "$setup_group"
     code=$? setup_group=
     [ "$code" != 0 ] || return 0
     tail -n 20 "$dir/setup.log" | cut -c 1-1000 | while IFS= read -r line; do reply notice "setup: $line"; done
-    fail "the setup command exited with status $code; correct --setup, and run the command again"
+    fail "the $what command exited with status $code; correct $1, and run the command again"
 }
 
 # Enters the program's working directory, and moves the job's files there. A program without one stays in the job's
@@ -169,7 +213,8 @@ select_output() {
         { mkdir -p "$work" && printf '%s' "$1" >"$work/output.new" && mv "$work/output.new" "$work/output"; } || exit 1
 }
 
-# Sends each argument as a reply, its name and its content. It omits contents whose hash is in $0.
+# Sends each argument as a reply, its name and its content. $0 has a word HASH=BYTES for each content whose start the
+# launcher has already.
 # shellcheck disable=SC2016 # The inner shell expands these variables.
 file_sender='export LC_ALL=C TZ=UTC
 for file; do
@@ -183,7 +228,12 @@ for file; do
     [ -z "$heartbeat" ] || { kill "$heartbeat"; wait; }
     [ -n "$hash" ] || exit
     printf "\nstandin-run file %s\n%s" "${#file} ${hash%% *} $before" "$file"
-    case $0 in *"${hash%% *}"*) ;; *) head -c "$size" "$file" || exit ;; esac
+    case $0 in *"${hash%% *}="*) known=${0#*"${hash%% *}="} known=${known%% *} ;; *) known=0 ;; esac
+    if [ "$known" = 0 ]; then
+        head -c "$size" "$file" || exit
+    elif [ "$known" -lt "$size" ]; then
+        tail -c +$((known + 1)) "$file" | head -c $((size - known)) || exit
+    fi
     [ "$(stat -L -c "%s %a %y" "$file")" = "$before" ] || { echo "$file is still being written" >&2; exit 1; }
 done'
 
@@ -192,7 +242,7 @@ name_disk() { [ -s "$1/disk" ] || cut -c 1-8 /proc/sys/kernel/random/uuid >"$1/d
 
 # exchange_disks IDS: adds to the list of the disks that may hold output, and replies with the whole list.
 exchange_disks() {
-    lock && is_ours || return 0
+    is_ours || return 0
     mkdir -p "$dir/work/$id" && cd "$dir/work/$id" || exit 1
     name_disk .
     for disk in $1 $(cat disk); do
@@ -229,10 +279,10 @@ report_other_files() {
     done
 }
 
-# send_output KNOWN_HASHES [OUTPUT]: OUTPUT replaces the directory with which the job has run.
+# send_output KNOWN_CONTENTS [OUTPUT]: OUTPUT replaces the directory with which the job has run.
 send_output() {
-    if ! lock || ! is_ours; then
-        ! has_ended || reply removed
+    if ! is_ours; then
+        ! held_run >/dev/null || reply removed
         return 0
     fi
     reply disks "$(content "work/$id/disks")"

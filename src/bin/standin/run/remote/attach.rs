@@ -1,0 +1,112 @@
+//! Implements `--attach ID`. The owner's machine has a copy of the run's program. Any other machine only watches.
+
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use super::finish::RunDelivery;
+use super::install::RunSource;
+use super::launcher::HostLauncher;
+use super::session::held_token;
+use super::{Fleet, LocalEntry};
+use crate::map::delivery::Delivery;
+use crate::map::plan::CommandPlan;
+use crate::run::RunOrder;
+use crate::run::kept::default_parent;
+use crate::run::plan::{HostCommand, HostPlan, RunRole};
+use crate::run::program::JobProgram;
+use crate::run::ssh::{HostScript, SshClient, SshSettings};
+use crate::run::supervisor::RunEnd;
+
+impl Fleet {
+    /// Selects the job whose id starts with `prefix`, whatever its name is. Returns its whole id.
+    pub async fn locate(&mut self, prefix: &str) -> Result<String, String> {
+        let ask = async |slot: usize| {
+            (slot, self.ssh.call(&self.hosts[slot], "", HostScript::of(["locate", prefix])).await)
+        };
+        let mut asked = FuturesUnordered::from_iter((0..self.hosts.len()).map(ask));
+        let (mut results, mut found) = (vec![], None);
+        while found.is_none()
+            && let Some((slot, result)) = asked.next().await
+        {
+            let mut replies = result.iter().flatten();
+            found = replies
+                .find_map(|reply| reply.strip_prefix("job ")?.split_once(' '))
+                .map(|(id, name)| [id, name].map(str::to_owned));
+            results.push((slot, result));
+        }
+        drop(asked);
+        if let Some([id, name]) = found {
+            let base = Path::new(&self.ssh.settings.base).with_file_name(name).into();
+            self.ssh = Rc::new(SshClient::new(SshSettings { base, ..self.ssh.settings.clone() }));
+            return Ok(id);
+        }
+        let unanswered = format!("no reachable host holds the job {prefix}, and these hosts do not answer");
+        self.expect_all(&unanswered, results.iter().map(|(slot, result)| (*slot, result)))?;
+        if results
+            .iter()
+            .flat_map(|(_, result)| result.iter().flatten())
+            .any(|reply| reply.starts_with("removed "))
+        {
+            LocalEntry::of(prefix).remove();
+            return Err(format!(
+                "the hosts no longer hold the job {prefix}: another command has collected or discarded it"
+            ));
+        }
+        Err(format!(
+            "no listed host holds the job {prefix}. Check its id and the hosts file, and pass any --dir of its command"
+        ))
+    }
+
+    /// `output` replaces the owner's directory for the output files, and gets a copy of them for a watcher.
+    pub async fn attach(
+        self,
+        id: &str,
+        output: Option<PathBuf>,
+        order: &RunOrder<'_>,
+    ) -> Result<RunEnd, String> {
+        let (surveys, entry) = (self.survey().await, LocalEntry::of(id));
+        let HostPlan::Run(plan) = self.decide(&HostCommand::Attach { id }, &surveys, None)? else {
+            return Err("the command has no run".into());
+        };
+        let (manifest, token) =
+            plan.latest.clone().zip(held_token(&plan, &surveys)?).ok_or("the job has no run")?;
+        let saved = JobProgram::load(&entry.program_dir(), plan.run)
+            .filter(|_| entry.receipt().owned == Some(plan.run));
+        let role = if saved.is_some() { RunRole::Owner } else { RunRole::Watcher };
+        let source = saved
+            .map(|(program, identity)| RunSource::new(program, identity, &plan, &surveys))
+            .transpose()?;
+        let program = source.as_ref().map(|source| &source.program);
+        if let Some(names) = program.map(|program| &program.missing_secrets).filter(|names| !names.is_empty())
+        {
+            self.console.notify(&format!(
+                "this command starts no process, because it lacks {}; export and reattach",
+                names.join(", ")
+            ));
+        }
+        let output = output.or_else(|| program?.local_output.clone());
+        let mut map = match program.filter(|program| program.is_map) {
+            Some(program) => {
+                let tasks = CommandPlan::of_program(&program.path)
+                    .map_err(|e| format!("cannot read the tasks: {e}"))?;
+                Some(Delivery::to_stdout(
+                    Arc::new(tasks),
+                    output.as_deref(),
+                    &default_parent(),
+                    &self.console,
+                )?)
+            }
+            None => None,
+        };
+        let output = output.filter(|_| map.is_none());
+        let delivery = RunDelivery { output, selects_output: false, map: map.as_mut() };
+        let launcher = Rc::new(HostLauncher::new(self, plan, &manifest, role, token, source, &surveys));
+        launcher.begin(&surveys, order).await?;
+        let end = launcher.follow(&surveys, order, delivery).await?;
+        map.filter(|_| end == RunEnd::Finished).map_or(Ok(()), |map| map.check_names()).map(|()| end)
+    }
+}

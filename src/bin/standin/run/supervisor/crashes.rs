@@ -1,0 +1,128 @@
+//! When a process that has crashed is started again, and when the run gives up on it.
+
+use std::time::Duration;
+
+use super::exit::{MAX_CRASHES, MAX_FAILED_STARTS};
+use super::{
+    JobSupervisor, LiveProcess, ProcessExit, RunAction, RunEnd, STRAGGLER_TIMEOUT, SlotPhase, running,
+};
+
+/// The delay before the first restart, and the limit up to which it doubles.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+/// Replaces that limit for a host that cannot be prepared. Each attempt may repeat its setup.
+const SETUP_BACKOFF: Duration = Duration::from_secs(60);
+/// A process that has run this long is not in a crash loop, unless the job was idle all the time.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// The run ends when every process has had the same error this often in a row.
+const MAX_SAME_ERRORS: u32 = 2;
+
+#[derive(Debug, Default)]
+pub(super) struct CrashHistory {
+    consecutive: u32,
+    /// The end of the standard error of the last process.
+    pub(super) last_line: String,
+    /// The last crash with its last line, and how often in a row it has occurred.
+    last: Option<(ProcessExit, String)>,
+    repetitions: u32,
+}
+
+impl CrashHistory {
+    fn add(&mut self, exit: &ProcessExit, is_stable: bool) {
+        let crash = Some((exit.clone(), std::mem::take(&mut self.last_line)));
+        self.consecutive = if is_stable { 1 } else { self.consecutive.saturating_add(1) };
+        self.repetitions =
+            if is_stable || crash != self.last { 1 } else { self.repetitions.saturating_add(1) };
+        self.last = crash;
+    }
+
+    fn repeated_error(&self) -> Option<&(ProcessExit, String)> {
+        let is_error = |(exit, line): &&(ProcessExit, String)| {
+            matches!(exit, ProcessExit::Errored(_)) && !line.is_empty()
+        };
+        self.last.as_ref().filter(is_error).filter(|_| self.repetitions >= MAX_SAME_ERRORS)
+    }
+}
+
+impl LiveProcess {
+    pub(super) fn is_stable(&self, exit: &ProcessExit, now: Duration) -> bool {
+        // The loss of a host says nothing about the program.
+        let was_futile = self.has_seen_work == Some(false) && *exit != ProcessExit::Vanished;
+        // A slow program that never starts its peer is not making progress, however long it runs.
+        now >= self.started + STABLE_AFTER
+            && !was_futile
+            && !matches!(exit, ProcessExit::Status { had_peer: false, .. })
+    }
+}
+
+impl JobSupervisor {
+    /// The host knows less than the launcher, so the launcher stops a process that it would not have restarted.
+    pub(super) fn restarted(&mut self, slot: usize, exit: &ProcessExit, now: Duration) {
+        let Some(is_stable) = self.process(slot).map(|process| process.is_stable(exit, now)) else { return };
+        self.slots[slot].has_failed_after_finish |= exit.is_failure_after_finish();
+        if self.end.as_ref().is_some_and(RunEnd::stops_processes) {
+            return;
+        } else if self.end.is_some() || self.only_watches {
+            return self.notify(slot, &format!("{exit}; its host is restarting it"));
+        }
+        self.crashed(slot, exit, is_stable, now);
+        if self.end.is_none() && matches!(self.slots[slot].phase, SlotPhase::AbandonedAt(_)) {
+            self.slots[slot].last_exit = Some(exit.clone());
+            self.actions.push(RunAction::Terminate(slot));
+        } else {
+            self.slots[slot].phase = running(now);
+        }
+    }
+
+    pub(super) fn crashed(&mut self, slot: usize, exit: &ProcessExit, is_stable: bool, now: Duration) {
+        self.slots[slot].crashes.add(exit, is_stable);
+        if self.only_watches {
+            return self.await_other_command(slot, exit, now);
+        } else if self.has_one_error_everywhere(slot, now) {
+            let why = format!(
+                "every process has {exit} and the same error twice. Correct the error, which is shown above"
+            );
+            self.end = Some(RunEnd::Aborted(why));
+            return;
+        }
+        let is_job_running = self.answered.is_some_and(|at| now < at + STRAGGLER_TIMEOUT) && self.has_begun;
+        let (limit, longest_delay) = match exit {
+            ProcessExit::Unbound(_) if !self.has_begun => (MAX_FAILED_STARTS, BACKOFF.1),
+            // The same setup has worked on the other hosts, so the cause is likely to pass, as a package lock does.
+            ProcessExit::Unstartable(_) if is_job_running => (u32::MAX, SETUP_BACKOFF),
+            _ => (exit.attempts(), BACKOFF.1),
+        };
+        let crashes = self.slots[slot].crashes.consecutive;
+        // The launcher may be unable to reach the cluster, so it cannot rely on reports alone.
+        self.has_begun |= is_stable || (now >= STABLE_AFTER && crashes == 1 && limit == MAX_CRASHES);
+        if crashes < limit {
+            let delay = BACKOFF.0.saturating_mul(2_u32.saturating_pow(crashes - 1)).min(longest_delay);
+            self.slots[slot].phase = SlotPhase::StartsAt(now + delay);
+            return self.notify(slot, &format!("{exit}; restarting it in {delay:?}"));
+        }
+        self.slots[slot].phase = SlotPhase::AbandonedAt(now);
+        let text = if crashes > 1 { format!("{exit} (attempt {crashes})") } else { exit.to_string() };
+        if self.has_begun {
+            self.notify(slot, &format!("{text}, and is not restarted again"));
+            self.check_majority();
+        } else {
+            self.end = Some(RunEnd::Aborted(format!("[{}] {text}", self.slots[slot].label)));
+        }
+    }
+
+    fn has_one_error_everywhere(&self, slot: usize, now: Duration) -> bool {
+        let error = self.slots[slot].crashes.repeated_error();
+        let mut active = self.slots.iter().filter(|slot| slot.phase.is_active(now));
+        error.is_some() && active.all(|slot| slot.crashes.repeated_error() == error)
+    }
+
+    /// Looks at the host again later.
+    fn await_other_command(&mut self, slot: usize, exit: &ProcessExit, now: Duration) {
+        self.slots[slot].phase = SlotPhase::StartsAt(now + BACKOFF.1);
+        if self.slots[slot].crashes.repetitions == 1 {
+            self.notify(
+                slot,
+                &format!("{exit}; waiting for the job's owner, because this command starts no process"),
+            );
+        }
+    }
+}
