@@ -127,8 +127,13 @@ fn a_distant_member_does_not_delay_the_replacement_of_a_dead_leader() {
 
 #[test]
 fn a_replacement_is_not_marked_down_because_commits_are_slow() {
-    on_simulated_ground(async {
-        let world = World::new(3);
+    // Only some timings make the replacement repeat its request while a further commit is pending.
+    (1..=6).for_each(replace_beside_a_slow_disk);
+}
+
+fn replace_beside_a_slow_disk(seed: u64) {
+    on_simulated_ground(async move {
+        let world = World::new(seed);
         let (mut machines, peers) = cluster_in(&world, 3).await;
         let leader = peers.iter().position(|peer| peer.status().leads).unwrap();
         let (slow, lost) = ((leader + 1) % 3, (leader + 2) % 3);
