@@ -66,8 +66,8 @@ pub fn wall_clock() -> SystemTime {
 
 /// The port that is meant where an address has none.
 const PORT: u16 = 7401;
-const REATTACH: &str = "No peer answers through ssh either, so the job may have ended on its hosts. To get its outcome \
-                        and its task records, use `standin run --attach ID`.";
+const REATTACH: &str = "No peer answers through ssh either: the hosts are unreachable, or the job has ended. To find \
+                        out, and to get its outcome and its task records, use `standin run --attach ID`.";
 const NO_JOB: &str = "no job was found on this machine. A job may still be starting, or may have been deleted after \
                       it succeeded.\n  \
                       - for a job in a directory that you have chosen, pass --job DIR\n  \

@@ -83,6 +83,12 @@ fn needs_bastion_ssh_is_enough_to_read_a_running_task_and_to_collect_a_map_by_it
     run.signal(Signal::INT);
     let detached = run.exits(130, &[]);
     lab.desk.write("go", "");
+    let (_, line) = detached.split_once("To reattach, run:\n").unwrap();
+    let mut watch = lab.desk.0.command("sh");
+    watch
+        .env("XDG_STATE_HOME", lab.desk.path("another computer"))
+        .args(["-c", &format!("{} --output copy", line.trim())]);
+    Launcher::start(&mut watch).exits(1, &["only its owner's --attach"]);
     let attached = lab.desk.run_line_after("To reattach, run:\n", &detached);
     attached.exits_with(0);
     assert_eq!([attached.stdout(), lab.desk.read("out/f")], ["7\n"; 2]);

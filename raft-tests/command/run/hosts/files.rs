@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use super::{Lab, disconnect, pids};
 use crate::job_process::{Signal, wait_until};
-use crate::run::{Desk, Launcher, PROGRAM};
+use crate::run::{Desk, Launcher, PROGRAM, is_alive};
 
 #[test]
 #[ignore = "make test-all: needs sshd"]
@@ -227,10 +227,19 @@ fn ctrl_c_does_not_wait_for_the_snapshot_of_the_sent_files() {
 fn needs_sshd_ctrl_c_during_the_setup_does_not_claim_that_the_job_continues() {
     let lab = Lab::new();
     let started = lab.desk.path("started");
-    let run = lab.start(&["--setup", &format!("touch '{}'; sleep 60", started.display())]);
-    wait_until("the setup runs", || started.exists());
+    let run = lab.start(&["--setup", &format!("echo $$ >>'{}'; sleep 600", started.display())]);
+    let setups = || {
+        Vec::from_iter(
+            fs::read_to_string(&started).unwrap_or_default().lines().map(|pid| pid.parse().unwrap()),
+        )
+    };
+    wait_until("the setup runs on all hosts at once", || setups().len() == 3);
+    disconnect(&run);
+    run.expect("waiting for the setup of another command or connection", 3);
+    assert!(setups().len() == 3 && setups().into_iter().all(is_alive));
     run.signal(Signal::INT);
     assert!(!run.exits(130, &["run it again"]).contains("detached"));
+    wait_until("the setups are killed", || !setups().into_iter().any(is_alive));
 }
 
 #[test]

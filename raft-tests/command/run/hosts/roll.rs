@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use super::evidence::imitate;
 use super::{HOSTS, Lab, pids};
 use crate::job_process::Signal;
 use crate::run::{Launcher, PROGRAM, is_alive};
@@ -137,4 +138,37 @@ fn soak_needs_sshd_a_replaced_host_does_not_get_the_program_from_before_a_roll()
     attached.pid("c", 1);
     assert_eq!(job.hosts_with("new", 1), 3);
     job.finish(attached);
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_the_owner_neither_installs_nor_advises_the_program_that_a_colleague_has_replaced() {
+    let lab = Lab::new();
+    let desk = &lab.desk;
+    desk.write("hosts", "a\nb");
+    imitate(&lab, "running", "echo started; while [ -d \"$TEST_GATES\" ]; do sleep 0.1; done");
+    lab.start(&[]).expect("] started", 2);
+    // A roll leaves these records.
+    for at in 0..2 {
+        let dir = lab.job_dir(at);
+        let record = fs::read_to_string(dir.join("job")).unwrap();
+        fs::rename(dir.join("bin/0"), dir.join("bin/1")).unwrap();
+        fs::write(dir.join("job"), record.replacen(".marks 0 ", "0.marks 1 ", 1)).unwrap();
+    }
+    desk.write("hosts", "a\nb\nc");
+    let attach = format!("run --attach {}", lab.job_id());
+    let owner = desk.standin(&attach);
+    owner.expect("[c] could not be started: the job now has another program", 1);
+    assert!(!lab.home(2).join(".standin").exists());
+
+    // Removing the job from one host, even twice, leaves the owner's record alone.
+    drop(owner);
+    desk.write("one", "b");
+    for _ in 0..2 {
+        desk.standin(&format!("{attach} --hosts one --stop --discard")).exits_with(0);
+    }
+    desk.standin(&format!("{attach} --hosts one")).exits(1, &["list its others"]);
+    desk.write("hosts", "a\nb");
+    desk.standin(&format!("{attach} --stop")).exits(0, &["the job is stopped"]);
+    desk.standin(&attach).exits(1, &["reattaching", "the command of its last roll"]);
 }

@@ -205,6 +205,7 @@ fn needs_sshd_a_job_runs_without_a_dead_host_and_beside_another_job() {
 #[ignore = "make test-all: needs sshd"]
 fn needs_sshd_one_command_rescues_a_job_from_its_only_surviving_host() {
     let lab = Lab::new();
+    lab.desk.prepend_to_program("[ ! -e \"$TEST_GATES/broken\" ] || exit 2");
     let run = lab.start(&["--env", "STANDIN_COPIES=2", "--env", "STANDIN_VALUE_COPIES=2"]);
     let before = pids(&run);
     run.expect("squares: 9/10 done", 1);
@@ -227,12 +228,31 @@ fn needs_sshd_one_command_rescues_a_job_from_its_only_surviving_host() {
     let is_blocked = || lab.desk.standin("status").wait_for_exit().code() == Some(4);
     wait_until("the survivor has no lease", is_blocked);
     lab.desk.take_started_tasks();
+    // The first attempt ends after the survivor's data has become a savepoint.
+    lab.desk.write("broken", "");
+    rescue().exits(1, &["[a] its data from before the rescue stays in ", "the rescue has stopped at a"]);
+    fs::remove_file(lab.desk.path("broken")).unwrap();
     let rescued = rescue();
     rescued.expect("[a] no longer needs the savepoint of the rescue", 1);
     wait_until("all processes have joined", || {
         lab.begun(0).len() == 3 && lab.desk.standin("status").wait_for_exit().success()
     });
     lab.desk.write("go", "");
-    rescued.exits(0, &["[a] sum 285\n", "[c] sum 285\n", "[a] its data from before the rescue stays in "]);
+    rescued.exits(0, &["[a] sum 285\n", "[c] sum 285\n"]);
     assert_eq!(lab.desk.take_started_tasks(), [9]);
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_process_that_is_killed_after_the_finish_is_no_success_without_a_launcher_either() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a\nb");
+    let script = format!(
+        "mkdir \"$data/ran\" || {{ echo running >\"$data/standin-outcome\"; exit 69; }}; echo up; {WAIT}"
+    );
+    imitate(&lab, "finished", &format!("{script}; [ $host = a ] || kill -s KILL $$"));
+    lab.start(&[]).expect("] up", 2);
+    lab.desk.write("go", "");
+    (0..2).for_each(|at| wait_for_exit(&lab, at));
+    lab.start(&[]).exits(1, &["a process failed afterwards"]);
 }

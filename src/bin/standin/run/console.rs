@@ -206,8 +206,10 @@ impl PrefixedOutput {
             let permit =
                 self.console.wait_for_printer(self.console.writes.clone().acquire_owned()).await.ok();
             let request = if self.lines.stream == StdStream::Err {
-                let mut lines = text.lines().map(|line| self.source.content(line).trim());
-                lines.rfind(|line| !line.is_empty()).inspect(|line| (*line).clone_into(&mut self.last_line));
+                let mut lines = text.lines().map(|line| self.source.content(line));
+                if let Some(line) = lines.rfind(|line| !line.trim().is_empty()) {
+                    self.last_line = line;
+                }
                 PrintRequest::Errors(self.source, text, permit)
             } else {
                 PrintRequest::Text(StdStream::Out, text, permit)

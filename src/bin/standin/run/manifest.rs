@@ -48,6 +48,8 @@ pub struct RunManifest {
     pub time: Option<u64>,
     /// The last run that has rebuilt the cluster. Older data directories belong to another cluster.
     pub rescued: Option<RunNumber>,
+    /// Whether the job is one of `standin map`, whose results are not in its logs.
+    pub is_map: bool,
 }
 
 impl RunManifest {
@@ -69,6 +71,7 @@ impl RunManifest {
             owner: value("owner").map(str::to_owned),
             time: value("time").and_then(|time| time.parse().ok()),
             rescued: value("rescued").and_then(RunNumber::parse),
+            is_map: value("kind") == Some("map"),
         })
     }
 
@@ -81,6 +84,7 @@ impl RunManifest {
             self.owner.as_ref().map(|owner| format!(" owner={owner}")),
             self.time.map(|time| format!(" time={time}")),
             self.rescued.map(|run| format!(" rescued={run}")),
+            self.is_map.then(|| " kind=map".into()),
         ];
         format!(
             "{id} {program}.{RESERVED} {number} run={run} settings={settings} inputs={inputs} \
@@ -128,7 +132,7 @@ mod tests {
     /// Later releases must read this record.
     const GOLDEN: &str = "0123456789abcdef p.marks 2 run=0000000300000007 settings=s inputs=i environment=e \
                           contacts=10.0.0.1,fd00::2 port=7402 owner=ann@laptop time=1800000000 \
-                          rescued=0000000200000001 arguments=a files=f savepoints=l checks-variables";
+                          rescued=0000000200000001 kind=map arguments=a files=f savepoints=l checks-variables";
 
     #[test]
     fn the_stored_form_stays_readable() {

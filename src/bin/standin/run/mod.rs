@@ -129,6 +129,7 @@ pub struct RunArguments {
 }
 
 /// What the user wants to happen to the job, wherever it runs.
+#[derive(Clone)]
 struct RunOrder<'a> {
     intent: RunIntent,
     discards: bool,

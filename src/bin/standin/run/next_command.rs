@@ -22,6 +22,7 @@ pub fn quoted_line(words: impl IntoIterator<Item = impl AsRef<OsStr>>) -> String
 }
 
 /// The launcher's own command line, without the options that say what to do with an existing job.
+#[derive(Clone)]
 pub struct NextCommand {
     /// Assignments of the settings from the environment, which another shell would lack.
     settings: Vec<String>,
@@ -47,6 +48,10 @@ impl NextCommand {
 
     fn new(settings: Vec<String>, mut launcher: Vec<OsString>, program_words: usize) -> Self {
         let program = launcher.split_off(launcher.len().saturating_sub(program_words));
+        if let Some(at) = launcher.iter().position(|word| word == "--roll-within") {
+            launcher.drain(at..at + 2);
+        }
+        launcher.retain(|word| word != "--roll" && !word.as_encoded_bytes().starts_with(b"--roll-within="));
         launcher.retain(|word| {
             !matches!(word.to_str(), Some("--" | "--resume" | "--discard" | "--rescue" | "--accept-loss"))
         });
@@ -149,7 +154,9 @@ mod tests {
             let words = line.split(' ').map(OsString::from).collect();
             NextCommand::new(vec!["A=1".into()], words, 3).resume(dir.map(Path::new))
         };
-        for options in ["-n 2", "--discard -n 2 --dir x --", "--dir=x --resume -n 2"] {
+        for options in
+            ["-n 2", "--discard -n 2 --dir x --", "--dir=x --resume -n 2", "--roll -n 2 --roll-within 1s"]
+        {
             let expected = "A=1 standin run -n 2 --resume --dir 'a b' -- ./job --discard --dir";
             assert_eq!(next(options, Some("a b")), expected);
         }

@@ -129,7 +129,8 @@ impl RunArguments {
             (None, Some(known)) => (known.hosts, known.hosts_file.into()),
             (None, None) => return Err("this computer has no record of that job; add --hosts FILE".into()),
         };
-        let attachment = Attachment { unstarted: hosts.iter().map(HostEntry::label).collect(), id: None };
+        let attachment =
+            Attachment { unstarted: hosts.iter().map(HostEntry::label).collect(), ..Attachment::default() };
         let (ssh, attachment) = (Rc::new(SshClient::new(ssh)), Rc::new(RefCell::new(attachment)));
         Ok(Fleet { hosts, hosts_file, ssh, console: console.clone(), attachment })
     }
@@ -182,7 +183,7 @@ impl RunArguments {
             program = self.snapshot(map.as_deref(), console), if !stop && attach.is_none() => Some(program?),
             else => None,
         };
-        let (attachment, host_count) = (fleet.attachment.clone(), fleet.hosts.len());
+        let interrupted = fleet.clone();
         let work = async {
             let id = match attach {
                 Some(prefix) => Some(fleet.locate(prefix).await?),
@@ -190,7 +191,7 @@ impl RunArguments {
             };
             match (program, id) {
                 (Some(program), _) if roll => {
-                    fleet.roll(program, roll_within).await.map(|()| RunEnd::Finished)
+                    fleet.roll(program, roll_within, &order.next).await.map(|()| RunEnd::Finished)
                 }
                 (Some(program), _) => fleet.run(program, order, map).await,
                 (None, Some(id)) if !stop => {
@@ -204,7 +205,7 @@ impl RunArguments {
             biased;
             signal = signals.next() => {
                 console.show_progress(None);
-                let detached = detach_notice(&attachment.borrow(), host_count, &order.next);
+                let detached = detach_notice(&interrupted.attachment.borrow(), interrupted.hosts.len(), &order.next);
                 console.notify(if stop {
                     "interrupted; the job may still be running"
                 } else if roll {
@@ -212,6 +213,7 @@ impl RunArguments {
                 } else {
                     &detached
                 });
+                interrupted.cancel_setups().await;
                 Ok(RunEnd::Interrupted(signal))
             }
             end = work => end,

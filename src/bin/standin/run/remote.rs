@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::io::{AsyncSeekExt, BufReader};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 pub use self::local_entry::LocalEntry;
 use super::console::Console;
@@ -51,6 +51,7 @@ const PROGRESS_AFTER: Duration = Duration::from_secs(25);
 const READ_BYTES: usize = 64 * 1024;
 
 /// The hosts of a run, and the means to reach them.
+#[derive(Clone)]
 pub struct Fleet {
     pub hosts: Vec<HostEntry>,
     pub hosts_file: PathBuf,
@@ -65,6 +66,8 @@ pub struct Attachment {
     /// The labels of the hosts on which this command has neither started nor found the job's process.
     pub unstarted: BTreeSet<String>,
     pub id: Option<String>,
+    /// The hosts on which a setup of this command may be running.
+    pub setups: BTreeSet<usize>,
 }
 
 /// A file that a script reads after its reply `send`.
@@ -128,6 +131,16 @@ impl Fleet {
         session.finish().await.map(|_| replies)
     }
 
+    /// A host continues a setup without its connection, so Ctrl-C needs this request.
+    pub async fn cancel_setups(&self) {
+        let Attachment { id, setups, .. } = self.attachment.take();
+        let id = id.unwrap_or_default();
+        let cancel = |slot: usize| self.ssh.call(&self.hosts[slot], &id, HostScript::of(["cancel_setup"]));
+        if timeout(REQUEST_PATIENCE, join_all(setups.into_iter().map(cancel))).await.is_err() {
+            self.console.notify("a setup command may still be running on hosts that do not answer");
+        }
+    }
+
     /// Repeats an attempt after a lost connection.
     pub async fn retrying<T>(
         &self,
@@ -135,7 +148,7 @@ impl Fleet {
         patience: Duration,
         mut attempt: impl AsyncFnMut() -> Result<T, SshError>,
     ) -> Result<T, SshError> {
-        let (mut end, mut delay) = (None, RECONNECT_DELAY.0);
+        let (mut end, mut delay, mut reported) = (None, RECONNECT_DELAY.0, String::new());
         loop {
             let (started, result) = (Instant::now(), attempt().await);
             let Err(SshError::Unreachable(why)) = &result else { return result };
@@ -143,7 +156,10 @@ impl Fleet {
             if Instant::now() >= *end.get_or_insert(Instant::now() + patience) {
                 return result;
             }
-            self.notify(slot, &format!("{why}; trying again"));
+            if *why != reported {
+                self.notify(slot, &format!("{why}; trying again"));
+                reported.clone_from(why);
+            }
             sleep(delay).await;
             delay = (delay * 2).min(RECONNECT_DELAY.1);
         }

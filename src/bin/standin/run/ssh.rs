@@ -2,15 +2,17 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fmt;
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::sync::{Semaphore, watch};
@@ -59,6 +61,11 @@ const HOST_TIMEOUT: Duration = Duration::from_secs(300);
 /// A script sends a heartbeat at this interval. The connection counts as dead when this many are missing.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 const MISSED_HEARTBEATS: u32 = 10;
+/// A slower login may be waiting for a dead shared connection. It has not reached `ConnectTimeout` yet.
+const SHARED_LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
+/// When a jump host has failed, ssh adds these lines after the cause.
+const JUMP_ECHOES: [&str; 3] =
+    ["UNKNOWN port 65535", "stdio forwarding failed", "kex_exchange_identification"];
 /// How long a [simultaneous call](SshClient::call_simultaneously) waits for the logins of the others.
 const SIMULTANEOUS_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -184,15 +191,16 @@ impl SshClient {
         Ok([FUNCTIONS.as_bytes(), &enter.then(script).0?].concat())
     }
 
-    fn command(&self, host: &HostEntry, first: &[&str]) -> Command {
+    fn command(&self, host: &HostEntry, options: &[&OsStr]) -> Command {
         let mut command = Command::new("ssh");
         let working_dir = PathBuf::from(&self.settings.working_dir);
         if working_dir.is_dir() {
             command.current_dir(working_dir);
         }
+        // The last -F counts.
         command
-            .args(first)
             .args(&self.settings.arguments)
+            .args(options)
             .args(OPTIONS.iter().flat_map(|option| ["-o", option]));
         command.args(host.user.iter().flat_map(|user| ["-l", user]));
         command.args(host.port.iter().flat_map(|port| ["-p".into(), port.to_string()]));
@@ -207,24 +215,63 @@ impl SshClient {
         let _login = self.logins.acquire().await;
         if !self.unshared.borrow().contains(&host.label()) {
             let mut login = pin!(self.log_in(host, &[], &script));
-            if let Ok(session) = timeout(HEARTBEAT * MISSED_HEARTBEATS, &mut login).await {
+            if let Ok(session) = timeout(SHARED_LOGIN_TIMEOUT, &mut login).await {
                 return session;
             }
-            let check = timeout(STDERR_TIMEOUT, self.command(host, &["-O", "check"]).output()).await;
-            if !check.is_ok_and(|output| output.is_ok_and(|output| output.status.success())) {
+            if !timeout(SHARED_LOGIN_TIMEOUT, self.has_shared_connection(host)).await.unwrap_or(false) {
                 return login.await;
             }
             self.unshared.borrow_mut().insert(host.label());
         }
+        let config = self
+            .unshared_config()
+            .map_err(|e| SshError::Failed(format!("cannot write a file for ssh: {e}")))?;
         // The host may accept only the shared connection, for example because a login needs a second factor.
-        let session = self.log_in(host, &["-o", "ControlPath=none"], &script).await;
+        let session = self.log_in(host, &["-F".as_ref(), config.path().as_os_str()], &script).await;
         session.inspect_err(|_| _ = self.unshared.borrow_mut().remove(&host.label()))
+    }
+
+    /// Asks the local processes of `ControlMaster`, for the host and for its jump hosts.
+    async fn has_shared_connection(&self, host: &HostEntry) -> bool {
+        let config = self
+            .command(host, &["-G".as_ref()])
+            .output()
+            .await
+            .map(|output| output.stdout)
+            .unwrap_or_default();
+        let config = String::from_utf8_lossy(&config);
+        let jumps = config
+            .lines()
+            .filter_map(|line| line.strip_prefix("proxyjump "))
+            .flat_map(|list| list.split(','));
+        let jumps = jumps.map(|jump| HostEntry { name: format!("ssh://{jump}"), ..HostEntry::default() });
+        for host in jumps.chain([host.clone()]) {
+            let check = self.command(&host, &["-O", "check"].map(OsStr::new)).output().await;
+            if check.is_ok_and(|output| output.status.success()) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The user's configuration without shared connections. Unlike an option, a file also applies to jump hosts.
+    fn unshared_config(&self) -> io::Result<NamedTempFile> {
+        let included = match &self.settings.arguments[..] {
+            [option, file, ..] if option == "-F" => vec![Path::new(&self.settings.working_dir).join(file)],
+            _ => vec!["~/.ssh/config".into(), "/etc/ssh/ssh_config".into()],
+        };
+        let mut config = NamedTempFile::new()?;
+        writeln!(config, "ControlPath none")?;
+        included
+            .iter()
+            .try_for_each(|file| writeln!(config, "Include \"{}\"", file.display()))
+            .map(|()| config)
     }
 
     async fn log_in(
         &self,
         host: &HostEntry,
-        options: &[&str],
+        options: &[&OsStr],
         script: &[u8],
     ) -> Result<SshSession, SshError> {
         let child = self.command(host, options).arg(BOOTSTRAP).spawn();
@@ -382,7 +429,7 @@ async fn keep_last_line(stderr: ChildStderr, last: watch::Sender<String>) {
     while let Some(line) = next_line(&mut stderr).await {
         // An empty line is a heartbeat, which only wakes the receivers.
         last.send_modify(|last| {
-            if !line.is_empty() {
+            if last.is_empty() || !(line.is_empty() || JUMP_ECHOES.iter().any(|echo| line.contains(echo))) {
                 *last = line;
             }
         });

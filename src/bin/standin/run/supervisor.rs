@@ -37,6 +37,8 @@ pub enum RunEvent {
     Exited(usize, ProcessExit),
     /// The slot's process has exited, and its host is starting it again.
     Restarted(usize, ProcessExit),
+    /// The same, but it has happened while this command was not following the host.
+    MissedRestart(usize, ProcessExit),
     /// The last line that the slot's process has written to its standard error. It precedes the exit.
     LastError(usize, String),
     /// The slot's host cannot be reached, for this reason. The launcher keeps trying.
@@ -78,6 +80,8 @@ struct LiveProcess {
     has_seen_work: Option<bool>,
     /// Since when the host has been unreachable, and the latest reason.
     outage: Option<(Duration, String)>,
+    /// When another host has last returned. This machine's network may have been the cause, so the wait starts again.
+    other_returned: Duration,
     /// Whether the host has been unreachable at any time.
     had_outage: bool,
     signalled: Option<Duration>,
@@ -91,7 +95,9 @@ struct LiveProcess {
 
 impl LiveProcess {
     fn is_long_unreachable(&self, now: Duration) -> bool {
-        self.outage.as_ref().is_some_and(|(since, _)| now >= *since + STRAGGLER_TIMEOUT)
+        self.outage
+            .as_ref()
+            .is_some_and(|(since, _)| now >= self.other_returned.max(*since) + STRAGGLER_TIMEOUT)
     }
 }
 
@@ -264,11 +270,17 @@ impl JobSupervisor {
             RunEvent::Tick => self.note_silence(now),
             RunEvent::Exited(slot, exit) => self.exited(slot, &exit, now),
             RunEvent::Restarted(slot, exit) => self.restarted(slot, &exit, now),
+            RunEvent::MissedRestart(slot, exit) => {
+                self.slots[slot].has_failed_after_finish |= exit.is_failure_after_finish();
+            }
             RunEvent::LastError(slot, line) => self.slots[slot].crashes.last_line = line,
             RunEvent::Unreachable(slot, why) => self.unreachable(slot, why, now),
             RunEvent::Reached(slot) => {
                 if self.process(slot).and_then(|process| process.outage.take()).is_some() {
                     self.notify(slot, "is reachable again");
+                    for other in 0..self.slots.len() {
+                        self.process(other).into_iter().for_each(|process| process.other_returned = now);
+                    }
                 }
             }
             RunEvent::Probed { slot, has_peer } => self.probed(slot, has_peer, now),

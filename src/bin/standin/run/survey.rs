@@ -53,6 +53,9 @@ pub struct HostSurvey {
     /// How often the host has restarted the process in this run, and the exit before the last restart.
     pub restarts: u64,
     pub last_restart: Option<ProcessExit>,
+    /// The same without the restarts during a roll.
+    pub crashes: u64,
+    pub last_crash: Option<ProcessExit>,
     pub numbers: ProgramNumbers,
     /// `None` if the program's library has never written that record.
     pub cluster: Option<ClusterRecord>,
@@ -96,6 +99,10 @@ impl HostSurvey {
                 "exits" => {
                     this.restarts = first.parse().unwrap_or(0);
                     this.last_restart = parse_exit(rest);
+                }
+                "crashes" => {
+                    this.crashes = first.parse().unwrap_or(0);
+                    this.last_crash = parse_exit(rest);
                 }
                 "numbers" => this.numbers = ProgramNumbers::parse(value),
                 "cluster" => this.cluster = Some(ClusterRecord::parse(value).unwrap_or_default()),

@@ -23,8 +23,16 @@ pub struct ErrorSource {
 }
 
 impl ErrorSource {
-    pub fn content(self, line: &str) -> &str {
-        line.get(self.prefix_bytes..).unwrap_or(line)
+    /// The line without its label, and without the paths of working directories, which contain the host's name.
+    pub fn content(self, line: &str) -> String {
+        let words = line.get(self.prefix_bytes..).unwrap_or(line).split_inclusive(' ');
+        words
+            .map(|word| {
+                word.split_once("/work/")
+                    .and_then(|(_, rest)| rest.split_once("/files/"))
+                    .map_or(word, |(_, name)| name)
+            })
+            .collect()
     }
 }
 
@@ -79,5 +87,8 @@ mod tests {
         assert_eq!(filter.push(c, "c error\n", now) + &filter.push(d, "d error\n", now), "");
         assert_eq!([filter.end(b, true), filter.end(c, false)], ["", "c error\n"]);
         assert_eq!([now, now + HOLD_TIME].map(|now| filter.take_due(Some(now))), ["", "d error\n"]);
+        let [on_a, on_b] =
+            ["a", "b"].map(|host| a.content(&format!("a File /{host}/work/1/set-2/files/job.py, line 3")));
+        assert_eq!([on_a, on_b], ["File job.py, line 3"; 2]);
     }
 }

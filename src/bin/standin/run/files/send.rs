@@ -230,7 +230,13 @@ impl Fleet {
             fs::metadata(&files.archive).map_err(unreadable)?.len().to_string().as_bytes(),
         ]);
         let upload = Upload { path: &files.archive, what: files.digests.sent.as_ref().map(|_| "files") };
-        self.perform(slot, &manifest.id, script.isolated(), Some(upload)).await.map(drop)
+        self.attachment
+            .borrow_mut()
+            .setups
+            .extend((!files.arguments.setup_bytes().is_empty()).then_some(slot));
+        self.perform(slot, &manifest.id, script.isolated(), Some(upload)).await?;
+        self.attachment.borrow_mut().setups.remove(&slot);
+        Ok(())
     }
 }
 

@@ -60,7 +60,7 @@ pub enum HostCommand<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostPlan {
-    Run(RunPlan),
+    Run(Box<RunPlan>),
     End(Vec<JobEnding>),
 }
 
@@ -250,7 +250,15 @@ pub fn reconcile(
         }
         HostCommand::Attach { id } => {
             let job = jobs.iter().find(|job| job.latest.id == id && job.mark.phase != RunPhase::Closed);
-            let Some(job) = job else { return refuse("the job was collected or discarded", &[]) };
+            let Some(job) = job else {
+                let is_closed = highest_mark(id, hosts, receipts).phase == RunPhase::Closed;
+                let closed =
+                    "the hosts no longer hold the job: another command has collected or discarded it";
+                return refuse(
+                    if is_closed { closed } else { "the job has left these hosts; list its others" },
+                    &[],
+                );
+            };
             (Some(job), job.outcome().map_or(RunStart::Attach, RunStart::Collect), 0)
         }
         HostCommand::Run { wanted, identity, tie_break } => {
@@ -272,7 +280,7 @@ pub fn reconcile(
     let ids = surveys(hosts).flat_map(|host| host.marks.keys()).chain(receipts.keys());
     let marks = ids.map(|id| (id.clone(), highest_mark(id, hosts, receipts)));
     let retired = marks.filter(|(_, mark)| mark.phase >= RunPhase::Delivered).collect();
-    Ok(HostPlan::Run(RunPlan { start, run, latest: job.map(|job| job.latest.clone()), retired }))
+    Ok(HostPlan::Run(Box::new(RunPlan { start, run, latest: job.map(|job| job.latest.clone()), retired })))
 }
 
 /// The job to which the command applies, or `None` if it needs a new one.

@@ -259,17 +259,19 @@ impl Model {
                     }
                 }
             }
-            Ok(HostPlan::Run(RunPlan { start: RunStart::NewJob, .. })) => {
+            Ok(HostPlan::Run(plan)) if plan.start == RunStart::NewJob => {
                 if world.hosts.iter().any(|host| host.job.is_some())
                     && known.is_none_or(|it| it.phase < RunPhase::Delivered)
                 {
                     return Err("a new job has taken the place of an unfinished one");
                 }
             }
-            Ok(HostPlan::Run(RunPlan { start: RunStart::Roll(mark), .. })) => {
-                _ = next.sent.insert(Request::Switch(mark, program))
-            }
-            Ok(HostPlan::Run(RunPlan { start, run, latest, .. })) => {
+            Ok(HostPlan::Run(plan)) => {
+                let RunPlan { start, run, latest, .. } = *plan;
+                if let RunStart::Roll(mark) = start {
+                    next.sent.insert(Request::Switch(mark, program));
+                    return Ok(next);
+                }
                 let role = match order {
                     _ if start == RunStart::Resume || receipt.owned == Some(run) => RunRole::Owner,
                     Order::Attach => RunRole::Watcher,

@@ -118,6 +118,13 @@ impl FollowedRun {
             .then(|| exit.unwrap_or_else(|| ProcessExit::interrupted(&host.record, was_stopped)))
     }
 
+    /// Whether a roll has replaced the program with this number on all hosts.
+    pub fn is_rolled_past<'a>(&self, number: u64, hosts: impl Iterator<Item = &'a HostSurvey>) -> bool {
+        let current = hosts.filter_map(|host| host.manifest_of(&self.id)).filter(|job| job.run == self.run);
+        let numbers = Vec::from_iter(current.map(|job| job.number));
+        !numbers.is_empty() && !numbers.contains(&number)
+    }
+
     /// Why an empty host must not get the program with this number. A cluster refuses an earlier run, but it admits the
     /// program from before a roll.
     pub fn check_install<'a>(
@@ -128,9 +135,7 @@ impl FollowedRun {
         if others.clone().any(|host| !host.mark_of(&self.id).admits(self.started())) {
             return Err(ProcessExit::Stopped);
         }
-        let mut current =
-            others.filter_map(|host| host.manifest_of(&self.id)).filter(|job| job.run == self.run);
-        if current.clone().next().is_some() && current.all(|job| job.number != number) {
+        if self.is_rolled_past(number, others) {
             let why =
                 "the job now has another program. Detach with Ctrl-C, and run the command with that program";
             return Err(ProcessExit::Unstartable(why.into()));

@@ -16,10 +16,12 @@ use crate::map::delivery::Delivery;
 use crate::map::plan::CommandPlan;
 use crate::run::RunOrder;
 use crate::run::kept::default_parent;
+use crate::run::mark::RunPhase;
 use crate::run::plan::{HostCommand, HostPlan, RunRole};
 use crate::run::program::JobProgram;
-use crate::run::ssh::{HostScript, SshClient, SshSettings};
+use crate::run::ssh::{HostScript, SshClient, SshError, SshSettings};
 use crate::run::supervisor::RunEnd;
+use crate::run::survey::HostSurvey;
 
 impl Fleet {
     /// Selects the job whose id starts with `prefix`, whatever its name is. Returns its whole id.
@@ -28,17 +30,20 @@ impl Fleet {
             (slot, self.ssh.call(&self.hosts[slot], "", HostScript::of(["locate", prefix])).await)
         };
         let mut asked = FuturesUnordered::from_iter((0..self.hosts.len()).map(ask));
+        let find = |kind: &str, result: &Result<Vec<String>, SshError>| {
+            let (id, name) =
+                result.iter().flatten().find_map(|reply| reply.strip_prefix(kind)?.split_once(' '))?;
+            Some([id, name].map(str::to_owned))
+        };
         let (mut results, mut found) = (vec![], None);
         while found.is_none()
             && let Some((slot, result)) = asked.next().await
         {
-            let mut replies = result.iter().flatten();
-            found = replies
-                .find_map(|reply| reply.strip_prefix("job ")?.split_once(' '))
-                .map(|(id, name)| [id, name].map(str::to_owned));
+            found = find("job ", &result);
             results.push((slot, result));
         }
         drop(asked);
+        let found = found.or_else(|| results.iter().find_map(|(_, result)| find("removed ", result)));
         if let Some([id, name]) = found {
             let base = Path::new(&self.ssh.settings.base).with_file_name(name).into();
             self.ssh = Rc::new(SshClient::new(SshSettings { base, ..self.ssh.settings.clone() }));
@@ -46,16 +51,6 @@ impl Fleet {
         }
         let unanswered = format!("no reachable host holds the job {prefix}, and these hosts do not answer");
         self.expect_all(&unanswered, results.iter().map(|(slot, result)| (*slot, result)))?;
-        if results
-            .iter()
-            .flat_map(|(_, result)| result.iter().flatten())
-            .any(|reply| reply.starts_with("removed "))
-        {
-            LocalEntry::of(prefix).remove();
-            return Err(format!(
-                "the hosts no longer hold the job {prefix}: another command has collected or discarded it"
-            ));
-        }
         Err(format!(
             "no listed host holds the job {prefix}. Check its id and the hosts file, and pass any --dir of its command"
         ))
@@ -69,6 +64,17 @@ impl Fleet {
         order: &RunOrder<'_>,
     ) -> Result<RunEnd, String> {
         let (surveys, entry) = (self.survey().await, LocalEntry::of(id));
+        let is_closed = |host: &HostSurvey| {
+            let mark = host.mark_of(id);
+            mark.phase == RunPhase::Closed && Some(mark.run) >= entry.receipt().owned
+        };
+        // A host that has only lost its part of the job has no such mark.
+        if surveys
+            .iter()
+            .all(|host| host.as_ref().is_ok_and(|host| is_closed(host) && host.manifest_of(id).is_none()))
+        {
+            entry.remove();
+        }
         let HostPlan::Run(plan) = self.decide(&HostCommand::Attach { id }, &surveys, None)? else {
             return Err("the command has no run".into());
         };
@@ -88,6 +94,14 @@ impl Fleet {
                 names.join(", ")
             ));
         }
+        if manifest.is_map && role == RunRole::Watcher {
+            let text =
+                "only its owner's --attach or its own `standin map` command delivers the results of this job";
+            if output.is_some() {
+                return Err(format!("{text}; omit --output to watch its progress"));
+            }
+            self.console.notify(text);
+        }
         let output = output.or_else(|| program?.local_output.clone());
         let mut map = match program.filter(|program| program.is_map) {
             Some(program) => {
@@ -104,7 +118,7 @@ impl Fleet {
         };
         let output = output.filter(|_| map.is_none());
         let delivery = RunDelivery { output, selects_output: false, map: map.as_mut() };
-        let launcher = Rc::new(HostLauncher::new(self, plan, &manifest, role, token, source, &surveys));
+        let launcher = Rc::new(HostLauncher::new(self, *plan, &manifest, role, token, source, &surveys));
         launcher.begin(&surveys, order).await?;
         let end = launcher.follow(&surveys, order, delivery).await?;
         map.filter(|_| end == RunEnd::Finished).map_or(Ok(()), |map| map.check_names()).map(|()| end)

@@ -121,9 +121,21 @@ impl RunFinish<'_> {
         let next = if phase == RunPhase::Delivered && has_all_files {
             format!("The run has succeeded. To delete that data, run:\n  {delete_command}")
         } else {
-            self.supervisor.advice_against_resume().unwrap_or_else(|| self.order.next.resume_advice())
+            self.supervisor.advice_against_resume().unwrap_or_else(|| self.resume_advice())
         };
         console.notify(&format!("the job's data stays on the hosts, because {why}. {next}"));
+    }
+
+    /// This command's own program would undo a roll.
+    fn resume_advice(&self) -> String {
+        let (launcher, slots) = (self.launcher, self.launcher.slots.borrow());
+        let hosts = slots.iter().filter_map(|slot| slot.survey.as_ref());
+        match &launcher.source {
+            Some(source) if launcher.followed.is_rolled_past(source.manifest.number, hosts) => {
+                "To continue, run the command of its last roll with --resume in place of --roll".into()
+            }
+            _ => self.order.next.resume_advice(),
+        }
     }
 
     /// Says what has become of a job that this command does not change.
@@ -142,7 +154,7 @@ impl RunFinish<'_> {
         } else {
             format!(
                 "the job's data stays on the hosts, because the run has not succeeded. {}",
-                self.order.next.resume_advice()
+                self.resume_advice()
             )
         };
         launcher.fleet.console.notify(&text);

@@ -63,21 +63,24 @@ impl HostLauncher {
             let upload = Upload { path: &source.program.path, what: None };
             self.fleet.perform(slot, &self.followed.id, receive, Some(upload)).await.map(drop)
         };
-        let mut slots = self.reachable();
-        let results = join_all(
-            slots
+        let mut pending = self.reachable();
+        let mut prepared = 0;
+        // This machine may be offline, and the hosts keep what they have received.
+        while !pending.is_empty() && !may_begin(prepared, self.fleet.hosts.len()) {
+            let attempts = pending
                 .iter()
-                .map(|slot| self.fleet.retrying(*slot, TRANSFER_PATIENCE, async || prepare(*slot).await)),
-        )
-        .await;
-        let is_lost = |result: &Result<(), SshError>| matches!(result, Err(SshError::Unreachable(_)));
-        let can_begin = may_begin(results.iter().flatten().count(), self.fleet.hosts.len());
-        let fatal = slots.iter().copied().zip(&results).filter(|(_, result)| !can_begin || !is_lost(result));
-        self.fleet.expect_all("nothing was started", fatal)?;
-        for (slot, _) in slots.iter().zip(&results).filter(|(_, result)| is_lost(result)) {
-            self.slots.borrow_mut()[*slot] = Default::default();
+                .map(|slot| self.fleet.retrying(*slot, TRANSFER_PATIENCE, async || prepare(*slot).await));
+            let results = join_all(attempts).await;
+            let is_lost = |(_, result): &(usize, &Result<(), SshError>)| {
+                matches!(result, Err(SshError::Unreachable(_)))
+            };
+            let (lost, answered): (Vec<_>, Vec<_>) = pending.iter().copied().zip(&results).partition(is_lost);
+            prepared += answered.len();
+            self.fleet.expect_all("nothing was started", answered)?;
+            pending = lost.into_iter().map(|(slot, _)| slot).collect();
         }
-        slots = self.reachable();
+        pending.into_iter().for_each(|slot| self.slots.borrow_mut()[slot] = Default::default());
+        let mut slots = self.reachable();
         slots.sort_by_key(|slot| self.slots.borrow()[*slot].address);
         for group in [&slots[..1], &slots[1..]] {
             let begin = |slot| self.begin_script(slot, source, &HostSurvey::default(), true);
@@ -89,7 +92,7 @@ impl HostLauncher {
         Ok(())
     }
 
-    /// A launcher that has been offline may have missed what only the other hosts know.
+    /// Only the other hosts know of a roll, or of a resume while this launcher was offline.
     pub(super) async fn check_install(
         &self,
         slot: usize,
@@ -98,7 +101,8 @@ impl HostLauncher {
     ) -> Result<Result<(), ProcessExit>, SshError> {
         source.program.check_platform(&survey.platform).map_err(SshError::Failed)?;
         let advice = survey.renaming_advice(|job| job.id == self.followed.id);
-        if !self.slots.borrow()[slot].is_fresh || advice.is_some() {
+        let has_begun_run = self.start == RunStart::Resume && self.slots.borrow()[slot].is_fresh;
+        if !has_begun_run || advice.is_some() {
             let others = self.inspect_reachable().await;
             if let Err(exit) = self.followed.check_install(source.manifest.number, others.iter()) {
                 return Ok(Err(exit));

@@ -57,6 +57,8 @@ pub struct HostSlot {
     pub can_relay: bool,
     /// Whether the logs have been printed up to the end of the last process.
     pub has_exited: bool,
+    /// The last crash before this command first followed the host, until the supervisor knows it.
+    missed_crash: Option<ProcessExit>,
     /// Ends the wait for a process that this command may not stop.
     released: Rc<Notify>,
 }
@@ -73,6 +75,8 @@ pub struct HostLauncher {
     /// The ids of all disks on which the job may have written output files.
     pub disks: RefCell<BTreeSet<String>>,
     pub is_superseded: Cell<bool>,
+    /// Ends the pauses between attempts to reconnect when any host has returned.
+    pub returned: Notify,
 }
 
 /// The output of the current process of a slot.
@@ -181,7 +185,8 @@ impl HostLauncher {
         let replayed = if self.start == RunStart::Continue { 0 } else { REPLAYED_STDERR_BYTES };
         let offsets = [0, survey.stderr_bytes.saturating_sub(replayed)];
         self.slots.borrow_mut()[slot].position = Some(LogPosition { offsets, restarts: survey.restarts });
-        self.report_restarts(slot, survey.restarts, survey.last_restart.as_ref());
+        self.report_restarts(slot, survey.crashes, survey.last_crash.as_ref());
+        self.slots.borrow_mut()[slot].missed_crash.clone_from(&survey.last_crash);
     }
 
     fn report_restarts(&self, slot: usize, restarts: u64, last: Option<&ProcessExit>) {
@@ -214,8 +219,14 @@ impl HostLauncher {
             [self.followed.run.to_string(), out.to_string(), err.to_string(), restarts.to_string()];
         let script = start.call(["follow".to_owned()].into_iter().chain(arguments));
         let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.followed.id, script).await?;
-        self.slots.borrow_mut()[slot].is_reachable = true;
+        if !std::mem::replace(&mut self.slots.borrow_mut()[slot].is_reachable, true) {
+            self.returned.notify_waiters();
+        }
         drop(output.events.send(RunEvent::Reached(slot)).await);
+        let missed_crash = self.slots.borrow_mut()[slot].missed_crash.take();
+        if let Some(exit) = missed_crash {
+            drop(output.events.send(RunEvent::MissedRestart(slot, exit)).await);
+        }
         // The restarts during an outage may have been hours apart, so they must not count as a series of crashes.
         let mut missed = 0;
         while let Some(reply) = session.next_reply().await? {
@@ -260,11 +271,11 @@ impl HostLauncher {
         let Some(exit) = text.strip_prefix("crash ").and_then(parse_exit) else { return };
         let streams = std::mem::replace(&mut output.streams, self.streams(slot));
         close_outputs(slot, streams, &exit, output.events).await;
-        if seen > missed.end {
-            drop(output.events.send(RunEvent::Restarted(slot, exit)).await);
-        } else if seen == missed.end {
+        if seen == missed.end {
             self.report_restarts(slot, missed.end - missed.start, Some(&exit));
         }
+        let event = if seen > missed.end { RunEvent::Restarted } else { RunEvent::MissedRestart };
+        drop(output.events.send(event(slot, exit)).await);
     }
 
     /// Prints the part of a log that follows in the session. `range` is its offset and its length.
@@ -315,7 +326,7 @@ impl ProcessLauncher for HostLauncher {
                         delay = RECONNECT_DELAY.0;
                     }
                     drop(events.send(RunEvent::Unreachable(slot, why)).await);
-                    sleep(delay).await;
+                    drop(timeout(delay, self.returned.notified()).await);
                     delay = (delay * 2).min(RECONNECT_DELAY.1);
                 }
             }

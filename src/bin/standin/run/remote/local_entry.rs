@@ -121,15 +121,9 @@ impl HostLauncher {
         drop(fs::remove_dir_all(dir.join(crate::map::WORK_DIR)));
         let token_file = dir.join("token");
         self.token.save(&token_file).map_err(io::Error::other)?;
-        let record = match &self.source {
-            Some(source) if !next.is_attachment() => {
-                KeptRunRecord::of(&source.program).with_command(next, None)
-            }
-            _ => {
-                entry.record().unwrap_or_else(|| KeptRunRecord::named(self.fleet.ssh.settings.base.as_ref()))
-            }
-        };
-        write_json(dir, "run.json", &record)?;
+        if entry.record().is_none() {
+            write_json(dir, "run.json", &KeptRunRecord::named(self.fleet.ssh.settings.base.as_ref()))?;
+        }
         write_json(
             dir,
             DESCRIPTION,
@@ -144,14 +138,16 @@ impl HostLauncher {
         write_json(dir, ACCESS, &access)?;
         if self.followed.role == RunRole::Owner {
             write_json(dir, RECEIPT, &Receipt { owned: Some(self.followed.run), ..entry.receipt() })?;
-            self.save_program(entry)?;
         }
-        Ok(lock)
+        self.save_command(entry, next).map(|()| lock)
     }
 
-    pub(super) fn save_program(&self, entry: &LocalEntry) -> io::Result<()> {
-        let Some(source) = self.source.as_ref().filter(|_| self.followed.starts) else { return Ok(()) };
-        source.program.save(&entry.program_dir(), &source.manifest)
+    /// Records how to resume the job. The owner also keeps the program.
+    pub(super) fn save_command(&self, entry: &LocalEntry, next: &NextCommand) -> io::Result<()> {
+        let Some(source) = self.source.as_ref().filter(|_| !next.is_attachment()) else { return Ok(()) };
+        write_json(&entry.dir, "run.json", &KeptRunRecord::of(&source.program).with_command(next, None))?;
+        let is_owner = entry.receipt().owned == Some(self.followed.run);
+        if is_owner { source.program.save(&entry.program_dir(), &source.manifest) } else { Ok(()) }
     }
 
     /// Stores the outcome of a job that stays on the hosts, and the records of its tasks.

@@ -10,18 +10,22 @@ use std::process::Command;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use standin::report::{MemberState, Report};
 use tokio::time::sleep;
 
 use super::install::RunSource;
 use super::launcher::HostLauncher;
 use super::roll::ClusterLink;
 use super::{READ_BYTES, Surveys, TRANSFER_PATIENCE, Upload};
+use crate::run::mark::RunNumber;
 use crate::run::program::file_digest;
 use crate::run::scratch::ScratchDir;
 use crate::run::ssh::{HostScript, SshError};
 use crate::run::survey::{HostSurvey, hosts_of_job};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A job with little work left finishes before the restart of its first host, which would only cost it that process.
+const RESTART_AFTER: Duration = Duration::from_secs(15);
 
 fn tar(dir: &Path, arguments: &[&str]) -> Result<(), String> {
     let mut command = Command::new("tar");
@@ -58,7 +62,7 @@ fn build_savepoint(
 
 impl HostLauncher {
     /// The survivors of the job's current cluster.
-    fn has_disk(&self, host: &HostSurvey, rescued: Option<crate::run::mark::RunNumber>) -> bool {
+    fn has_disk(&self, host: &HostSurvey, rescued: Option<RunNumber>) -> bool {
         host.has_data
             && !host.is_drained()
             && host.manifest_of(&self.followed.id).is_some_and(|job| job.rescued == rescued)
@@ -175,35 +179,32 @@ impl HostLauncher {
 
     /// Restarts the first host without its savepoint location, once the others have their copies.
     pub(super) async fn complete_rescue<Never>(&self, mut cluster: ClusterLink<'_>) -> Never {
-        loop {
+        sleep(RESTART_AFTER).await;
+        while !cluster.report().await.is_some_and(|report| self.has_all_copies(&report)) {
             sleep(POLL_INTERVAL).await;
-            let Some(report) = cluster.report().await else { continue };
-            if report.actors.waiting > 0 || report.actors.short_of_copies > 0 {
-                continue;
-            }
-            let has_rescue =
-                |slot: &usize| self.slots.borrow()[*slot].survey.as_ref().is_some_and(|host| host.has_rescue);
-            let Some(slot) = (0..self.fleet.hosts.len()).find(has_rescue) else {
-                return std::future::pending().await;
-            };
-            let are_all_up = self.reachable().into_iter().all(|slot| {
-                let address = self.slots.borrow()[slot].address;
-                report.members.values().any(|member| {
-                    Some(member.addr.ip()) == address && member.state == standin::report::MemberState::Up
-                })
-            });
-            if are_all_up
-                && self
-                    .call(slot, HostScript::of(["end_rescue"]).under(self.followed.started()))
-                    .await
-                    .is_ok()
-            {
-                self.fleet.notify(
-                    slot,
-                    "no longer needs the savepoint of the rescue, so its process restarts without it",
-                );
-                return std::future::pending().await;
-            }
         }
+        drop(cluster);
+        let has_rescue =
+            |slot: &usize| self.slots.borrow()[*slot].survey.as_ref().is_some_and(|host| host.has_rescue);
+        if let Some(slot) = (0..self.fleet.hosts.len()).find(has_rescue) {
+            let end =
+                async || self.call(slot, HostScript::of(["end_rescue"]).under(self.followed.started())).await;
+            // The next launcher tries again.
+            drop(self.fleet.retrying(slot, TRANSFER_PATIENCE, end).await);
+        }
+        std::future::pending().await
+    }
+
+    fn has_all_copies(&self, report: &Report) -> bool {
+        let is_up = |slot: usize| {
+            let address = self.slots.borrow()[slot].address;
+            report
+                .members
+                .values()
+                .any(|member| Some(member.addr.ip()) == address && member.state == MemberState::Up)
+        };
+        report.actors.waiting == 0
+            && report.actors.short_of_copies == 0
+            && self.reachable().into_iter().all(is_up)
     }
 }

@@ -21,6 +21,7 @@ use super::session::held_token;
 use super::{Fleet, LocalEntry, TRANSFER_PATIENCE};
 use crate::run::manifest::RunManifest;
 use crate::run::mark::Mark;
+use crate::run::next_command::NextCommand;
 use crate::run::plan::{RunIntent, RunRole, RunStart};
 use crate::run::program::JobProgram;
 use crate::run::roll_plan::{
@@ -41,7 +42,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 const CONTINUE: &str = "Run the command again to continue, or with the old program to roll back";
 
 impl Fleet {
-    pub async fn roll(self, mut program: JobProgram, within: Duration) -> Result<(), String> {
+    pub async fn roll(
+        self,
+        mut program: JobProgram,
+        within: Duration,
+        next: &NextCommand,
+    ) -> Result<(), String> {
         let unchanged = |why: String| format!("nothing was rolled: {why}");
         let surveys = self.survey().await;
         let (plan, identity) = self.plan(&surveys, &mut program, RunIntent::Roll).map_err(unchanged)?;
@@ -80,7 +86,7 @@ impl Fleet {
             ..it
         });
         let source = launcher.source.as_ref().ok_or("the roll has no program")?;
-        ProgramRoll { launcher: &launcher, source, mark, within }.run(pending).await
+        ProgramRoll { launcher: &launcher, source, mark, within }.run(pending, next).await
     }
 }
 
@@ -205,7 +211,7 @@ async fn renew(session: &mut SshSession) -> Result<(), SshError> {
 }
 
 impl ProgramRoll<'_> {
-    async fn run(&self, mut pending: Vec<PendingHost>) -> Result<(), String> {
+    async fn run(&self, mut pending: Vec<PendingHost>, next: &NextCommand) -> Result<(), String> {
         let (fleet, number) = (&self.launcher.fleet, self.source.manifest.number);
         let cluster = &mut ClusterLink::new(self.launcher)?;
         while !pending.is_empty() {
@@ -225,7 +231,7 @@ impl ProgramRoll<'_> {
         }
         let entry = LocalEntry::of(&self.launcher.followed.id);
         if entry.receipt().owned == Some(self.mark.run)
-            && let Err(e) = self.launcher.save_program(&entry)
+            && let Err(e) = self.launcher.save_command(&entry, next)
         {
             fleet.console.notify(&format!("cannot keep the program for --attach: {e}"));
         }

@@ -63,7 +63,7 @@ impl Fleet {
                  detach and use --resume",
             );
         }
-        Ok((plan, identity))
+        Ok((*plan, identity))
     }
 
     /// Refuses hosts that cannot run the program, before anything is sent or stopped.
@@ -137,6 +137,12 @@ impl Fleet {
                 job.identity.is_same(&identity) || order.intent == RunIntent::Resume
             })?;
         }
+        // The first host of an interrupted rescue has the savepoint, and no longer has the data.
+        let is_rescued = surveys.iter().flatten().any(|host| host.has_rescue && !host.has_data);
+        let order = &match order.intent {
+            RunIntent::Rescue if is_rescued => RunOrder { intent: RunIntent::Resume, ..order.clone() },
+            _ => order.clone(),
+        };
         let (plan, identity) = self.plan(&surveys, &mut program, order.intent).map_err(unchanged)?;
         if matches!(plan.start, RunStart::NewJob | RunStart::Continue | RunStart::Resume) {
             self.check_hosts(&surveys, &program).map_err(unchanged)?;
@@ -217,6 +223,7 @@ impl RunSource {
             origin: program.origin(),
             contacts: if is_complete { vec![] } else { hosts_of_job(&manifest.id, holders) },
             port: program.port,
+            is_map: program.is_map,
             ..manifest.clone()
         };
         Ok(Self { program, manifest, numbers })
@@ -247,6 +254,7 @@ impl HostLauncher {
             slots: HostSlot::all(surveys, &manifest.id),
             disks: Default::default(),
             is_superseded: Cell::new(false),
+            returned: Default::default(),
         }
     }
 

@@ -1,7 +1,11 @@
 # shellcheck shell=sh disable=SC2154 # `enter` in host.sh sets `dir` and `id`.
 # Implements `--restart-on-boot`: the user's crontab runs the job's file `boot` after each reboot.
 
-boot_line() { echo "@reboot /bin/sh '$dir/boot' >/dev/null 2>&1"; }
+# The job's directory may be mounted later than cron starts.
+boot_line() {
+    echo "@reboot f='$dir/boot'; for _ in \$(seq 360); do [ -e \"\$f\" ] || sleep 10; done;" \
+        "/bin/sh \"\$f\" >/dev/null 2>&1"
+}
 
 # edit_crontab [LINE]: replaces this job's line. Other jobs of this user may edit the crontab concurrently.
 edit_crontab() (

@@ -4,6 +4,7 @@
 #   work/ID/set-DIGEST/ready    written after the setup
 #   work/ID/set-DIGEST/booted   identifies the boot in which the setup, or else the boot setup, has last run
 #   work/ID/archive-DIGEST      the sent files, while a reboot would make the setup run again
+#   work/ID/setup-group         the process group of the setup that is running
 #   work/ID/last-setup          a link to the set whose setup was started last; a repeated set gets a + after its name
 #   work/ID/carried-DIGEST      the lists `carried` of the earlier sets with that digest
 #   work/ID/program-HASH        a link to the set of the program whose fingerprint starts with HASH
@@ -135,7 +136,9 @@ prepare_set() {
     for old in "$work"/archive-*; do
         echo "$used set-$2" | grep -q -F -e "set-${old##*/archive-}" || rm -f "$old"
     done
-    trap 'exit 1' HUP PIPE TERM
+    # A setup may be slow, or unable to run twice, so it continues without its connection.
+    trap : HUP PIPE
+    trap 'exit 1' TERM
     trap '[ -z "$setup_group" ] || kill -s KILL -- "-$setup_group"; [ -f "$new/ready" ] || remove_set "$new"' EXIT
     if [ ! -f "$new/ready" ]; then
         [ -f "$work/archive-$2" ] || fail "the setup must run again, but the sent files are gone; use --resume"
@@ -164,11 +167,16 @@ create_set() {
     mv ../complete ../ready || exit 1
 }
 
-# await PID: like `wait`, but shows the launcher that the host is alive, and exits if the launcher is gone.
+# await PID: like `wait`, but shows the launcher that the host is making progress.
 await() {
-    while kill -0 "$1" 2>/dev/null; do reply busy && sleep 0.2 || exit 1; done
+    while kill -0 "$1" 2>/dev/null; do
+        reply busy
+        sleep 0.2
+    done
     wait "$1"
 }
+
+cancel_setup() { ! is_locked "work/$id/lock" || kill -s KILL -- "-$(content "work/$id/setup-group")" 2>/dev/null || :; }
 
 # run_setup OPTION COMMAND
 run_setup() {
@@ -176,8 +184,10 @@ run_setup() {
     reply notice "running the $what command; its output goes to $dir/setup.log"
     (eval "$exports" && exec setsid sh -e -c "$2") </dev/null >"$dir/setup.log" 2>&1 5>&- &
     setup_group=$!
+    echo "$setup_group" >"$work/setup-group"
     await "$setup_group"
     code=$? setup_group=
+    rm -f "$work/setup-group"
     [ "$code" != 0 ] || return 0
     tail -n 20 "$dir/setup.log" | cut -c 1-1000 | while IFS= read -r line; do reply notice "setup: $line"; done
     fail "the $what command exited with status $code; correct $1, and run the command again"

@@ -145,7 +145,8 @@ inspect() {
     reply token "$(content token)"
     reply numbers "$(content numbers)"
     reply outcome "$(content data/standin-outcome)"
-    reply exits "$(($(content exits | wc -l)))" "$(content exits | tail -n 1 | cut -d ' ' -f 3-)"
+    reply exits "$(summarize_exits '')"
+    reply crashes "$(summarize_exits crash)"
     reply stderr "$(size stderr)"
     [ ! -e "$dir/data/standin-cluster" ] || reply cluster "$(content data/standin-cluster)"
     [ ! -e "$dir/previous" ] || reply trial
@@ -208,7 +209,7 @@ rotate_logs() {
 
 set_data_aside() {
     [ -d "$dir/data" ] || return 0
-    kept=$(kept_dir "$id")
+    kept=$(kept_dir rescue)
     mkdir -p "$kept" && mv "$dir/data" "$kept/" || exit 1
     reply notice "its data from before the rescue stays in $kept"
 }

@@ -44,7 +44,10 @@ while sleep 2 && kill -0 $$; do
     echo "standin: this log was rotated; the preceding lines are in $dir/stderr.old" >>"$dir/stderr"
 done 9>&- 2>/dev/null &
 started=$(date +%s)
+# The shell would report a signal in the log of the program.
+exec 3>&2 2>/dev/null
 (
+    exec 2>&3 3>&-
     # The variables of the program may have the names of those of this script.
     set -- "$dir" "$program" "$@"
     eval "unset STANDIN_RUN_SETUP STANDIN_RUN_RUNNER; $STANDIN_RUN_SETUP"
@@ -60,7 +63,10 @@ outcome=$(cat "$dir/data/standin-outcome" 2>/dev/null)
 status="$code $had_peer${outcome:+ $outcome}"
 if [ "$had_peer" = true ] && [ $(($(date +%s) - started)) -ge 60 ]; then crashes=1; else crashes=$((crashes + 1)); fi
 limit=$(attempts "$status") cause=crash
-if [ -e "$dir/trial" ] && [ "$code $had_peer" = "75 true" ]; then limit=12 crashes=1 cause=roll; fi
+# An interrupted roll may have drained the process without replacing its program.
+if [ -e "$dir/trial" ] && [ "$code $had_peer" = "75 true" ] && { is_held || [ ! -e "$dir/previous" ]; }; then
+    limit=12 crashes=1 cause=roll
+fi
 ! is_held || cause=roll
 # A launcher sends deleted files again before it starts the process.
 can_restart() {
@@ -72,13 +78,12 @@ if [ "$crashes" -lt "$limit" ] && can_restart "$1"; then
     while is_held && can_restart "$1"; do sleep 0.5; done
     if can_restart "$1"; then
         rm -f "$dir/trial"
-        setsid sh -c "$STANDIN_RUN_RUNNER" standin-run "$dir" "$work" "$program" "$crashes" $$ "$@" \
-            2>>"$dir/stderr" &
+        setsid sh -c "$STANDIN_RUN_RUNNER" standin-run "$dir" "$work" "$program" "$crashes" $$ "$@" 2>&3 3>&- &
         wait $!
         # A signal has ended the wait, or the successor has failed to start.
         sleep 1
     fi
-fi 2>/dev/null
+fi
 echo "$code $had_peer" 1<>"$dir/status.new" && mv "$dir/status.new" "$dir/status"
 kill -s KILL 0'
 
@@ -91,6 +96,9 @@ exit_status() {
     outcome=$(content data/standin-outcome)
     echo "$(content status)${outcome:+ $outcome}"
 }
+
+# summarize_exits CAUSE: prints the number of restarts with this cause, and the exit before the last of them.
+summarize_exits() { content exits | grep -e " $1" | sed -n '$=;$p' | sed '2s/^[^ ]* [^ ]* //' | tr '\n' ' '; }
 
 # A wrapper such as `timeout` puts the peer in another process group, which gets no signal.
 require_unused_data() {

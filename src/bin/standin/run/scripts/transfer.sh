@@ -29,6 +29,10 @@ can_relay() { [ -e "$dir/data/standin-cluster" ] && [ -p "$dir/relay/requests" ]
 # Connects the input and the output to the peer's relay, which engine/src/job/launcher/relay.rs describes.
 relay() {
     is_ours && can_relay || return 0
+    for pipes in "$dir"/relay/*.in; do
+        pipes=${pipes%.in}
+        kill -0 "${pipes##*/}" 2>/dev/null || rm -f "$pipes.in" "$pipes.out"
+    done
     pipes=$dir/relay/$$
     rm -f "$pipes.in" "$pipes.out" && mkfifo "$pipes.in" "$pipes.out" || exit 1
     exec 4<>"$pipes.in"
@@ -78,8 +82,9 @@ unpack_rescue() {
         { sync -f rescue.new 2>/dev/null || sync; } && mv rescue.new rescue || exit 1
 }
 
-# Ends the process, which a launcher then starts without the rescue's savepoint.
+# Ends the process, which a launcher then starts without the rescue's savepoint. It may instead have the result.
 end_rescue() {
-    is_ours && [ -d "$dir/rescue" ] || return 0
+    is_ours && [ -d "$dir/rescue" ] && [ "$(content data/standin-outcome)" = running ] || return 0
+    reply notice "no longer needs the savepoint of the rescue, so its process restarts without it"
     mv "$dir/rescue" "$dir/rescue.new" && deliver TERM && rm -rf "$dir/rescue.new"
 }

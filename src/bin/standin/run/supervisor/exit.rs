@@ -169,7 +169,7 @@ impl fmt::Display for ProcessExit {
             Self::Unbound(code) => {
                 write!(
                     f,
-                    "exited with status {code}, because it cannot open its ports; free them, or add --port"
+                    "exited with status {code}, because it cannot listen at its address; try another --port"
                 )
             }
             Self::Premature => {

@@ -532,3 +532,16 @@ fn a_watcher_reports_a_missing_process_once_and_abandons_nothing() {
     }
     assert_eq!(run.notices.matches("this command starts no process").count(), 1);
 }
+
+#[test]
+fn a_launcher_that_returns_after_the_end_waits_for_its_other_connections() {
+    let mut run = Scenario::begun(2);
+    (0..2).for_each(|slot| drop(run.send(RunEvent::Unreachable(slot, "no route".into()))));
+    run.wait(3_600_000);
+    run.send(RunEvent::Reached(0));
+    run.exit(0, 0);
+    assert_eq!((run.wait(9000), run.status()), (vec![], None));
+    run.send(RunEvent::Reached(1));
+    run.exit(1, 0);
+    assert_eq!(run.supervisor.reason_to_keep(true), None);
+}
