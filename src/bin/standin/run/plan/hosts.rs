@@ -224,7 +224,8 @@ impl<'a> JobView<'a> {
         // Each unreachable host may be any of them.
         let is_listed = missing.len() <= self.hosts.iter().filter(|host| host.survey.is_none()).count();
         let is_whole = is_forced || is_listed || self.mark.phase == RunPhase::Closed;
-        let mark = if is_whole { whole } else { self.mark.run.at(RunPhase::Closed) };
+        // The hosts that are not listed may have a later run than the closed one.
+        let mark = if is_forced || is_listed { whole } else { self.mark.run.at(RunPhase::Closed) };
         let slots = self.holders.iter().map(|holder| holder.slot).collect();
         JobEnding { id: self.latest.id.clone(), slots, mark, is_whole, missing }
     }
