@@ -94,7 +94,7 @@ test-long: ## runs test-upgrade and all test-long-... parts, each of which takes
 
 test-long-soak: ## runs the soak tests of the library and the Python package, and the benchmarks' unit tests
 	@scripts/dev scripts/test long-soak soak_
-	@TESTED_SEEDS=1..21 scripts/dev scripts/test-python -k random_faults
+	@TESTED_SEEDS=1..21 scripts/dev scripts/test-python -k "random_faults or random_edits"
 	scripts/dev cargo test --locked --manifest-path benches/Cargo.toml --lib --bins
 
 test-long-campaigns: ## runs the simulations of chaos with more seeds and injected bugs
@@ -142,6 +142,7 @@ chaos: setup ## injects faults into simulated and real clusters for 15 minutes (
 	$(TARGET)/release/chaos sim --seeds $(or $(SEEDS),0..50) --profile cancelled --seconds 15
 	$(TARGET)/release/chaos programs --seeds $(or $(SEEDS),0..200)
 	$(TARGET)/release/chaos scopes --seeds $(or $(SEEDS),0..100)
+	$(TARGET)/release/chaos edits --seeds $(or $(SEEDS),0..300)
 	$(TARGET)/release/chaos departures --seeds $(or $(SEEDS),0..50)
 	$(TARGET)/release/chaos directed --seeds $(or $(SEEDS),0..50)
 	$(TARGET)/release/chaos majority --seeds $(or $(SEEDS),0..300)

@@ -134,6 +134,9 @@ mod pages {
     #[doc = include_str!("../docs/write/tasks.md")]
     mod tasks {}
     #[cfg(feature = "job")]
+    #[doc = include_str!("../docs/write/reuse.md")]
+    mod reuse {}
+    #[cfg(feature = "job")]
     #[doc = include_str!("../docs/reference/task-behavior.md")]
     mod task_behavior {}
     #[doc = include_str!("../docs/write/reliable-messages.md")]

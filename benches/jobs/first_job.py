@@ -14,5 +14,5 @@ def square(n: int) -> int:
 
 
 SCRIPT = os.getpid()
-with standin.start() as job:
+with standin.Job(ignore=["SCRIPT"]) as job:
     print(job.finish(sum(job.map(square, range(100)))))

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 
 use crate::fleet::{Summary, Terms, run_all, run_one};
 use crate::scenario::Scenario;
-use crate::{directed, majority, programs, renew, savepoints, slow, upgrade};
+use crate::{directed, edits, majority, programs, renew, savepoints, slow, upgrade};
 
 /// Two hosts of one actor, or two processes of one node, for the blink of an eye, which a simulation hits once in
 /// very many runs: the model sees every state, and notices these.
@@ -19,11 +19,14 @@ const SEEN_BY_THE_MODEL: [Mistake; 4] = [
 ];
 
 /// No known seed exposes these in a whole cluster. Unit tests and the lease model inject and detect them.
-const LEFT_TO_UNIT_TESTS: [Mistake; 4] = [
+const LEFT_TO_UNIT_TESTS: [Mistake; 7] = [
     Mistake::LeaderVotesItselfOut,
     Mistake::SilentConnectionKept,
     Mistake::LongerLeaseNotRecorded,
     Mistake::ShorterLeaseRecordedEarly,
+    Mistake::AmbiguousStageReused,
+    Mistake::SupersededWorkReused,
+    Mistake::CrashesForgottenInNewRun,
 ];
 
 type Candidates = Box<dyn Iterator<Item = u64> + Send>;
@@ -38,6 +41,9 @@ fn own_scenario(mistake: Mistake) -> Option<(Scenario, &'static str, Candidates)
     }
     if let Some(invariant) = directed::detector_of(mistake) {
         return Some((directed::SCENARIO, invariant, Box::new(0_u64..)));
+    }
+    if let Some(invariant) = edits::detector_of(mistake) {
+        return Some((edits::SCENARIO, invariant, Box::new(0_u64..)));
     }
     if let Some(invariant) = majority::detector_of(mistake) {
         return Some((majority::SCENARIO, invariant, Box::new(0_u64..)));

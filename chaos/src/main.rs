@@ -5,6 +5,7 @@ mod campaign;
 mod canary;
 mod combined_plan;
 mod directed;
+mod edits;
 mod fault_length;
 mod fleet;
 mod heap;
@@ -102,6 +103,8 @@ enum What {
     Directed(Seeds),
     /// Simulates the loss of any minority of the disks, also during restarts, reboots and growth.
     Majority(Seeds),
+    /// Simulates random programs that are interrupted, edited and resumed under faults.
+    Edits(Seeds),
     /// Simulates a job on machines that pause, sync slowly or are far away, and bounds the work that is wasted.
     Slow(Seeds),
     /// Injects each known bug in turn, and runs seeds until a check detects it.
@@ -282,6 +285,9 @@ fn main() -> ExitCode {
         }
         What::Scripted(Seeds { seeds, jobs, mistake }) => {
             programs::SCRIPTED.campaign(seeds, jobs, mistake.as_deref())
+        }
+        What::Edits(Seeds { seeds, jobs, mistake }) => {
+            edits::SCENARIO.campaign(seeds, jobs, mistake.as_deref())
         }
         What::Majority(Seeds { seeds, jobs, mistake }) => {
             majority::SCENARIO.campaign(seeds, jobs, mistake.as_deref())

@@ -220,6 +220,24 @@ fn directed_faults_pass_and_detect_their_injected_bugs() {
 }
 
 #[test]
+fn an_edited_program_reuses_what_is_still_valid_and_nothing_else() {
+    let situations = [
+        "inputs added",
+        "inputs removed",
+        "stages reordered",
+        "parameters changed",
+        "stages redone",
+        "results reused",
+        "progress reused",
+        "finished jobs resumed",
+    ];
+    assert_covers(&["edits", "--seeds", if is_thorough() { "0..500" } else { "0..20" }], &situations);
+    for mistake in ["ChangedParameterReused", "ResultTakenTwice"] {
+        assert_detected(mistake, "60");
+    }
+}
+
+#[test]
 fn any_surviving_majority_hands_the_actors_back() {
     let situations = [
         "3 peers",

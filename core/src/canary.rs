@@ -95,6 +95,11 @@ variants! {
         PausedAttemptRevoked,
         DownCountsAsGone,
         SlowClusterClaimed,
+        ChangedParameterReused,
+        AmbiguousStageReused,
+        ResultTakenTwice,
+        SupersededWorkReused,
+        CrashesForgottenInNewRun,
     }
 
     /// All of them.

@@ -18,6 +18,8 @@ pub mod msgpack;
 pub mod protocol;
 pub mod report;
 #[cfg(any(test, feature = "tasks"))]
+pub mod reuse;
+#[cfg(any(test, feature = "tasks"))]
 pub mod runner;
 #[cfg(any(test, feature = "tasks"))]
 pub mod scheduler;

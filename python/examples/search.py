@@ -29,7 +29,7 @@ def measure() -> list[float]:
 
 def main() -> None:
     grid = [Parameters(growth / 100, start / 100) for growth, start in itertools.product(range(250, 400), range(1, 50))]
-    with standin.start() as job:
+    with standin.Job() as job:
         # The noise is random, so one machine measures for all.
         measured = job.once(measure)
 

@@ -36,7 +36,7 @@ def train(rate: float) -> Array:
 
 
 def main() -> None:
-    with standin.start() as job:
+    with standin.Job() as job:
         models = job.finish(job.map(train, RATES))
     features, labels = load()
     for rate, weights in zip(RATES, models, strict=True):

@@ -4,7 +4,7 @@ Every machine runs the same script. Its tasks run wherever a core is free, and e
 
     import standin_jobs as standin
 
-    with standin.start() as job:
+    with standin.Job() as job:
         squares = job.map(lambda n: n * n, range(1000))
         print(job.finish(sum(squares)))
 """

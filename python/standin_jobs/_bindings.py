@@ -1,8 +1,10 @@
 """The simple values that a stage's lambda or `partial` binds. They tell apart the stages that one loop starts.
 
-They are not part of the stage's inputs, because a script must be able to declare a difference harmless and keep its
-results. Instead, the processes agree on their digest in a stage of its own, so the digest and the name of that stage
-are a stored format.
+Only `start` uses these rules, and its scripts depend on what they leave out. Never extend them.
+
+The values are not part of the stage's inputs, because a script must be able to declare a difference harmless and keep
+its results. Instead, the processes agree on their digest in a stage of its own, so the digest and the name of that
+stage are a stored format.
 """
 
 import argparse

@@ -39,6 +39,12 @@ def global_names(function: types.FunctionType) -> list[str]:
     return sorted(_operands(function.__code__, "LOAD_GLOBAL") & function.__globals__.keys())
 
 
+def imported_modules(code: types.CodeType) -> set[str]:
+    """The modules that the code may import while it runs."""
+    modules = _operands(code, "IMPORT_NAME")
+    return {*modules, *(f"{module}.{name}" for module in modules for name in _operands(code, "IMPORT_FROM"))} - {""}
+
+
 def _parameters(code: types.CodeType) -> tuple[str, ...]:
     return code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
 

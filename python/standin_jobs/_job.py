@@ -1,6 +1,5 @@
 """A job, as its script sees it."""
 
-import atexit
 import contextlib
 import functools
 import inspect
@@ -8,17 +7,19 @@ import math
 import os
 import sys
 import warnings
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
 
-from . import _frames, _process, _task, _values
+from . import _frames, _process, _values
 from ._bindings import WithoutInput, bindings_check
+from ._computation import Computation
 from ._definitions import namesakes
-from ._errors import REFUSED_STATUS, JobError, TaskFailed
+from ._errors import JobError, TaskFailed
 from ._keys import KeyMaker, lambda_outline
-from ._peer import Peer, ResponseStream
-from ._settings import job_locations
+from ._modules import LocalModules
+from ._peer import ResponseStream
+from ._session import Session
 from ._stage_file import StageWriter, TaskEnvironment, anonymous_file
 
 if TYPE_CHECKING:
@@ -28,8 +29,10 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 MAX_NAME_BYTES = 128
-#: The locations of the jobs that this interpreter has started, however their blocks have ended.
-_started: set[str] = set()
+_UNNAMED_ONCE = "once"
+_ONCE_NOTE = "a value from `once` stays as it was"
+# The sources are read as early as possible, because the user may edit them while the script runs.
+LocalModules()
 
 
 class StageOptions(TypedDict, total=False):
@@ -47,9 +50,11 @@ class StageOptions(TypedDict, total=False):
     grace_period: float | None
     #: The number of GPUs that each task needs.
     gpus: int | None
-    #: Returns what stands for an input when the processes check that they have the same ones. By default, the input.
+    #: Returns what identifies an input, between processes and between runs. By default, the input.
     key: Callable[[Any], object] | None
-    #: Whether a lambda or `partial` must bind the same simple values in every run. By default true.
+    #: The names of the function's variables that affect no result, such as a time or a host name.
+    ignore: Collection[str]
+    #: Only for `start`: whether a lambda or `partial` must bind the same simple values in every run. By default true.
     check_bindings: bool
 
 
@@ -76,6 +81,13 @@ def _name_of(function: object) -> str:
     return name.encode(errors="replace")[:MAX_NAME_BYTES].decode(errors="ignore")
 
 
+def _names(ignore: Collection[str]) -> list[str]:
+    names = [ignore] if isinstance(ignore, str) else list(ignore)
+    if not all(isinstance(name, str) for name in names):
+        raise TypeError('`ignore` takes the names of variables, as in ignore=["STARTED"]')
+    return names
+
+
 def _check_function(function: object) -> None:
     if not callable(function):
         raise TypeError(f"the first argument must be a function, not {type(function).__name__}")
@@ -87,10 +99,8 @@ def _stage_call(function: object, options: StageOptions, retry_failed: int) -> d
     if unknown := options.keys() - StageOptions.__annotations__.keys():
         raise TypeError(f"unknown option {min(unknown)!r}; the options are {', '.join(StageOptions.__annotations__)}")
     _check_function(function)
-    name = options.get("name") or _name_of(function)
     return {
-        "name": name,
-        "bindings": bindings_check(str(name), function if options.get("check_bindings", True) else None),
+        "name": options.get("name") or _name_of(function),
         "concurrency": _count("concurrency", options.get("concurrency"), 0, 65535),
         "attempts": _count("attempts", options.get("attempts"), 1, 1_000_000),
         "timeout_ms": _milliseconds("timeout", options.get("timeout")),
@@ -125,10 +135,20 @@ class Results(Generic[R]):
     Closing it, or dropping the last reference to it, cancels the remaining tasks.
     """
 
-    def __init__(self, responses: ResponseStream, inputs: list[Any], definitions: _values.Definitions) -> None:
+    def __init__(
+        self,
+        responses: ResponseStream,
+        inputs: list[Any],
+        definitions: _values.Definitions,
+        on_success: Callable[[], None],
+    ) -> None:
+        self._on_success = on_success
+        self._missing = len(inputs)
         self._responses = responses
         self._inputs = inputs
         self._definitions = definitions
+        if not inputs:
+            on_success()
 
     def __iter__(self) -> Iterator[tuple[int, R | TaskFailed]]:
         return self
@@ -137,6 +157,9 @@ class Results(Generic[R]):
         kind, index, body = next(self._responses)
         if kind == _frames.FAILURE:
             return index, TaskFailed(index, self._inputs[index], body.decode().replace(_frames.LINE_SEPARATOR, "\n"))
+        self._missing -= 1
+        if self._missing == 0:
+            self._on_success()
         return index, _decode(f"the result of task {index}", body, self._definitions)
 
     def close(self) -> None:
@@ -153,36 +176,80 @@ class Results(Generic[R]):
 
 
 class Job:
-    """This process's part in a job. `start` returns it."""
+    """This process's part in a job, with the settings from the environment and from `standin.toml`.
 
-    def __init__(self, peer: Peer) -> None:
-        self._peer = peer
+    Use it in a `with` block. Leaving the block finishes the job, and a `TaskFailed` that escapes it fails the job.
+    After any other exception, only this process leaves. Without settings, the job runs on this machine, and keeps its
+    finished work until the script has succeeded.
+
+    A result belongs to its stage's name, its input, and every value that the function reaches. `ignore` names the
+    variables that affect no result of any stage.
+    """
+
+    def __init__(self, _session: Session | None = None, /, *, ignore: Collection[str] = ()) -> None:
+        self._ignored = _names(ignore)
+        LocalModules()
+        self._session = _session or Session(is_positional=False)
         self._variables = dict(os.environ)
         self._classes: dict[str, type] = {}
+        self._is_in_block = False
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a task cannot use the job; start all stages from the script")
 
-    def _environment(self) -> TaskEnvironment:
+    def _environment(self, modules: LocalModules) -> TaskEnvironment:
         names = self._variables.keys() | os.environ.keys()
         changed = {name: os.environ.get(name) for name in names if os.environ.get(name) != self._variables.get(name)}
         path = [os.path.abspath(entry) for entry in sys.path]
-        return TaskEnvironment(path, list(sys.argv), os.getcwd(), sys.getrecursionlimit(), changed)
+        stamps_files = not self._session.is_positional
+        limit = sys.getrecursionlimit()
+        return TaskEnvironment(path, list(sys.argv), os.getcwd(), limit, changed, modules.sources, stamps_files)
+
+    def _describe(self, computation: Computation, function: object, environment: TaskEnvironment) -> dict[str, object]:
+        """Adds the parameters that are no variables."""
+        computation.add_parameter("<working directory>", _process.moved_directory())
+        # Each of several machines has its own environment, apart from what the script changes.
+        names = os.environ.keys() if self._session.peer().is_alone else environment.variables.keys()
+        for name in computation.constants & names:
+            computation.add_parameter(f"${name}", os.environ.get(name))
+        call = computation.to_call() | {"directory": list(os.fsencode(environment.directory))}
+        call["note"] = _ONCE_NOTE if isinstance(function, WithoutInput) else None
+        if self._session.is_positional:
+            return call | {"files": []}
+        for name, error in computation.errors.items():
+            raise TypeError(
+                f"`{name}` cannot be compared between processes and runs ({error}); create it in the task, or if it "
+                f'affects no result, pass ignore=["{name}"]'
+            )
+        return call
 
     def _start_stage(
         self, function: Callable[[T], R], inputs: Iterable[T], options: StageOptions, retry_failed: int = 0
     ) -> Results[R]:
-        self._peer.check()
-        call, items = _stage_call(function, options, retry_failed), list(inputs)
+        call, session = _stage_call(function, options, retry_failed), self._session
+        name = str(call["name"])
+        peer, items, modules = session.peer(name), list(inputs), LocalModules()
+        if session.is_positional:
+            call["bindings"] = bindings_check(name, function if options.get("check_bindings", True) else None)
         with anonymous_file() as file:
-            writer = StageWriter(file)
-            definitions = writer.write(function, items, self._environment())
+            writer, environment = StageWriter(file), self._environment(modules)
+            definitions = writer.write(function, items)
             # A function would keep the data in its closure alive.
             self._classes |= _values.only_classes(definitions)
             for text in writer.warnings:
                 warnings.warn(text, RuntimeWarning, stacklevel=3)
-            call["keys"] = _keys(items, options.get("key"), KeyMaker(namesakes(writer.used_classes.values())))
-            return Results(self._peer.request({"stage": call}, file), items, definitions)
+            maker = KeyMaker(namesakes(writer.used_classes.values()))
+            call["keys"] = _keys(items, options.get("key"), maker)
+            computation = Computation(maker, [*self._ignored, *_names(options.get("ignore", ()))])
+            computation.add_stage_function(function, has_name=options.get("name") not in (None, "", _UNNAMED_ONCE))
+            computation.add_definitions(writer.used_functions.values(), writer.used_classes.values())
+            for module, version in modules.versions(writer.used_modules | computation.modules).items():
+                computation.add_code(module, version)
+            call["computation"] = self._describe(computation, function, environment)
+            writer.finish(environment)
+            responses = peer.request({"stage": call}, file)
+        session.note_start(name, responses)
+        return Results(responses, items, definitions, lambda: session.note_success(name))
 
     def results(self, function: Callable[[T], R], inputs: Iterable[T], **options: "Unpack[StageOptions]") -> Results[R]:
         """Like `map`, but yields the outcomes as the tasks finish, and continues after a failure."""
@@ -215,6 +282,8 @@ class Job:
         is_named = bool(options.get("name"))
         options["name"] = options.get("name") or _name_of(function)
         options.setdefault("concurrency", 1)
+        if options["name"] == "<lambda>" and not self._session.is_positional:
+            options["name"] = _UNNAMED_ONCE
         # All lambdas have the same name, so after an edit one could get the stored result of another.
         options.setdefault("key", lambda _: None if is_named else lambda_outline(function))
         return self.map(WithoutInput(function), [None], **options)[0]
@@ -226,8 +295,11 @@ class Job:
     def finish(self, result: R) -> R:
         """Ends the job, and returns its result: that of the first process to call this."""
         classes = self._classes | _values.classes_in(result)
+        peer = self._session.peer()
         first: R = _decode("the job's result", self._call("finish", _values.dumps(result, classes)), classes)
-        self._peer.close()
+        peer.close()
+        if not self._is_in_block:
+            self._session.close(has_succeeded=True)
         return first
 
     def fail(self, reason: str) -> NoReturn:
@@ -238,40 +310,27 @@ class Job:
     def _call(self, call: object, data: bytes = b"") -> bytes:
         with anonymous_file() as file:
             _frames.write(file, _frames.RESULT, data)
-            with contextlib.closing(self._peer.request(call, file)) as responses:
+            with contextlib.closing(self._session.peer().request(call, file)) as responses:
                 return b"".join(frame.body for frame in responses)
 
     def __enter__(self) -> "Job":
+        self._is_in_block = True
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _frames: TracebackType | None) -> None:
+        has_succeeded = False
         try:
-            if error is None and not self._peer.is_closing():
+            if error is None and self._session.is_open():
                 self.finish(None)
+            has_succeeded = error is None or (isinstance(error, SystemExit) and not error.code)
         finally:
-            self._peer.close()
+            self._session.close(has_succeeded)
 
 
 def start() -> Job:
-    """Starts this process's part in a job, with the settings from the environment and from `standin.toml`.
+    """Like `Job()`, for the scripts of earlier releases: a stored result belongs to its position in the script.
 
-    Use the job in a `with` block. Leaving the block finishes the job, and a `TaskFailed` that escapes it fails the job.
-    After any other exception, only this process leaves. An interpreter can start each job only once.
+    It warns if a value that a stage's function reaches differs between processes or runs. A job without settings keeps
+    nothing. An interpreter can start each job only once.
     """
-    if _task.is_worker:
-        raise JobError(
-            "a task cannot start a job; if it imports the script, guard the script with `if __name__ == ...`"
-        )
-    _process.open_standard_streams()
-    _process.set_exit_statuses()
-    if (locations := job_locations()) & _started:
-        raise JobError(
-            "this interpreter has already started the job, and a second `start` would give the stored results of its "
-            "stages to other ones. Use one `with standin.start() as job` block for all stages, and pass `job` to the "
-            "code that needs it. To resume the job, run the script again, or restart the notebook's kernel",
-            REFUSED_STATUS,
-        )
-    peer = Peer()
-    _started.update(locations)
-    atexit.register(peer.close)
-    return Job(peer)
+    return Job(Session(is_positional=True))

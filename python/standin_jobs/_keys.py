@@ -5,7 +5,6 @@ of the keys, so later releases must compute the same ones.
 """
 
 import copy
-import hashlib
 import pickle
 import sys
 import types
@@ -15,6 +14,7 @@ from typing import Any
 import cloudpickle
 
 from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable
+from ._fingerprints import sha256
 
 MAX_KEY_LENGTH = 120
 #: The walk through a graph of sets can take exponential time.
@@ -23,7 +23,7 @@ _PLAIN = (float, complex, bool, type(None))
 
 
 def _digest(kind: type, data: bytes | bytearray | memoryview) -> str:
-    return f"{kind.__name__}#{hashlib.sha256(data).hexdigest()[:32]}"
+    return f"{kind.__name__}#{sha256(data)[:32]}"
 
 
 def _module_name(value: object, name: str) -> str:
@@ -119,6 +119,10 @@ class KeyMaker:
             self._large[id(value)] = (value, text)
         return text
 
+    def is_ambiguous(self, definition: object) -> bool:
+        """Whether its name does not identify a class or function."""
+        return id(definition) in self._namesakes or getattr(definition, "__name__", "") == "<lambda>"
+
     def _join(self, values: Iterable[object]) -> str:
         return ", ".join(map(self.key, values))
 
@@ -147,6 +151,9 @@ class KeyMaker:
         if isinstance(value, type):
             return self._describe_class(value)
         if kind is CACHED_FUNCTION and not is_importable(value):
+            return self.key(value.__wrapped__)
+        # Its pickle has a random id.
+        if str(kind.__module__).startswith("numba.") and hasattr(value, "__wrapped__"):
             return self.key(value.__wrapped__)
         if generator := global_generator_name(value):
             return f"generator of {generator[0]}"

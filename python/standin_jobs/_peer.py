@@ -63,8 +63,13 @@ def _socket_pair() -> tuple[socket.socket, socket.socket]:
 
 
 class Peer:
-    def __init__(self) -> None:
-        """Returns when the job has started."""
+    def __init__(self, keep: str | None = None, is_restart: bool = False) -> None:
+        """Returns when the job has started. Without settings, `keep` selects the directory that keeps the job."""
+        self._keep = keep
+        self._is_restart = is_restart
+        #: Whether the job has only this process, and the directory that the peer has chosen for it.
+        self.is_alone = False
+        self.directory = ""
         self._owner = os.getpid()
         self._is_closing = threading.Event()
         self._has_exited = threading.Event()
@@ -84,16 +89,25 @@ class Peer:
         flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]
         worker = [sys.executable, *flags, "-u", "-c", _WORKER, *(os.path.abspath(entry) for entry in sys.path)]
         options = [f"--package={__version__}", f"--script={script}", f"--arguments={arguments}"]
+        if _process.is_notebook():
+            # The arguments name the kernel's connection file. Earlier releases have stored them for `start`.
+            options = [*options, "--notebook"] if self._keep is None else [*options[:2], "--arguments=", "--notebook"]
+        if self._keep is not None:
+            options.append(f"--keep={options[2]}\n{os.getcwd()}\n{self._keep}")
+        variables = {
+            name: value for name, value in os.environ.items() if not self._is_restart or name != "STANDIN_REDO"
+        }
         self._control.sendall(_GREETING)
         # Ctrl-C in a notebook signals the whole group.
         is_apart = _process.is_interactive()
         with theirs:
             command = [command_path(), "python-peer", *options, "--", *worker]
-            self._child = subprocess.Popen(command, stdin=theirs.fileno(), start_new_session=is_apart)
+            self._child = subprocess.Popen(command, stdin=theirs.fileno(), env=variables, start_new_session=is_apart)
         try:
             with self._control.makefile("rb") as source:
                 frame = _frames.read(source)
             if frame.kind == _frames.DONE:
+                self.is_alone, self.directory = bool(frame.number), os.fsdecode(frame.body)
                 return True
             self._child.wait()
             raise JobError(frame.body.decode(), frame.number)
@@ -199,6 +213,10 @@ class ResponseStream(Iterator[_frames.Frame]):
         self._link = link
         self._source = link.makefile("rb")
         self._is_closed = False
+
+    @property
+    def is_closed(self) -> bool:
+        return self._is_closed
 
     def __next__(self) -> _frames.Frame:
         if self._is_closed:

@@ -25,6 +25,20 @@ def is_interactive() -> bool:
     return hasattr(sys, "ps1") or "ipykernel" in sys.modules
 
 
+def is_notebook() -> bool:
+    return getattr(getattr(sys.modules.get("ipykernel.kernelapp"), "IPKernelApp", None), "_instance", None) is not None
+
+
+def notebook_name() -> str:
+    """Empty unless Jupyter or VS Code has said it."""
+    return str(getattr(sys.modules["__main__"], "__vsc_ipynb_file__", "") or os.environ.get("JPY_SESSION_NAME", ""))
+
+
+def moved_directory() -> str:
+    """The working directory, relative to the one in which the script has started."""
+    return os.path.relpath(os.getcwd(), _DIRECTORY)
+
+
 def identity() -> tuple[str, str]:
     """The path that names the job, and a digest of the script's arguments. Jobs store both."""
     main, arguments = sys.modules["__main__"], sys.argv[1:]

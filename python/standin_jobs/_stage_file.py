@@ -28,6 +28,7 @@ from typing import Any, BinaryIO
 from ._arrays import PackedArray, is_numpy, is_plain_array, separated_views
 from ._code import CodePickler, compares_identity, untracked_classes, uses_name
 from ._definitions import DEFINITION_TYPES, global_generator_name, is_importable, look_up
+from ._modules import ModuleSource
 from ._values import PLAIN_TYPES, Definitions, name_classes, name_functions, only_classes
 
 #: Smaller arrays are copied, and stay writable.
@@ -57,6 +58,9 @@ class TaskEnvironment:
     recursion_limit: int
     #: The variables that the script has changed since it started the job. `None` removes one.
     variables: dict[str, str | None]
+    modules: dict[str, ModuleSource]
+    #: Whether a result is stored with the versions of the files that its input names.
+    stamps_files: bool
 
 
 @dataclass
@@ -138,6 +142,10 @@ class _RecordPickler(CodePickler):
                 self._writer.used_classes[id(value)] = value
             else:
                 self._writer.used_functions[id(value)] = value
+        elif isinstance(value, (*DEFINITION_TYPES, types.ModuleType)):
+            self._writer.used_modules.add(
+                value.__name__ if isinstance(value, types.ModuleType) else str(value.__module__)
+            )
         elif isinstance(value, types.CodeType):
             self.lists_subclasses |= uses_name(value, "__subclasses__")
         elif is_numpy(value, "ndarray"):
@@ -193,7 +201,10 @@ class StageWriter:
         #: The classes and functions that cannot be imported, by their ids.
         self.used_classes: dict[int, type] = {}
         self.used_functions: dict[int, object] = {}
+        self.used_modules: set[str] = set()
         self._named: Definitions = {}
+        #: The positions of the code and of the list of the inputs.
+        self._positions = 0, 0
         self._definitions: dict[int, tuple[object, int]] = {}
 
     def _append(self, data: bytes | memoryview) -> int:
@@ -308,8 +319,8 @@ class StageWriter:
                 "Call it in the script, and use that list in the task"
             )
 
-    def write(self, function: object, inputs: Sequence[object], environment: TaskEnvironment) -> Definitions:
-        """Returns the definitions that results can refer to by name. The file is then positioned at its end."""
+    def write(self, function: object, inputs: Sequence[object]) -> Definitions:
+        """Returns the definitions that results can refer to by name."""
         self._write_common_members(inputs)
         positions = array.array("Q", map(self._write_input, inputs))
         definitions = [definition for definition, _ in self._definitions.values()]
@@ -318,12 +329,15 @@ class StageWriter:
         code = self._write_value((function, definitions, self), pickler)
         self._find_duplicates(pickler)
         self._find_lost_links(pickler)
-        table = _Table(environment, code, self._append(positions.tobytes()), bool(self._common))
-        table_position = self._append(pickle.dumps(table))
+        self._positions = code, self._append(positions.tobytes())
+        return self._named
+
+    def finish(self, environment: TaskEnvironment) -> None:
+        """Follows `write`. The file is then positioned at its end."""
+        table_position = self._append(pickle.dumps(_Table(environment, *self._positions, bool(self._common))))
         self._file.seek(0)
         self._file.write(_NUMBER.pack(table_position))
         self._file.seek(self._end)
-        return self._named
 
 
 class StageReader:

@@ -12,12 +12,15 @@ from collections.abc import Callable
 from typing import Any, BinaryIO
 
 from . import _frames, _process, _task
+from ._computation import file_names
 from ._errors import Cancelled, Permanent
 from ._forks import STOP_SIGNALS, on_fork
+from ._modules import SourceFinder
 from ._spawn import InheritedDefinitions
 from ._stage_file import StageReader
 
 _PACKAGE = os.path.dirname(__file__)
+_finder = SourceFinder()
 
 
 def _on_signal(number: int, _frame: object) -> None:
@@ -59,6 +62,7 @@ class _Stage:
     def _apply_environment(self) -> None:
         environment = self.reader.environment
         sys.path[:], sys.argv[:] = environment.path, environment.argv
+        _finder.use(environment.modules)
         sys.setrecursionlimit(environment.recursion_limit)
         has_gpus = "CUDA_VISIBLE_DEVICES" in self._variables
         wanted = dict(self._variables)
@@ -78,6 +82,12 @@ class _Stage:
         self._definitions.update(definitions)
         return function
 
+    def _load_input(self, index: int, output: BinaryIO) -> object:
+        value = self.reader.load_input(index)
+        if self.reader.environment.stamps_files and (names := file_names(value)):
+            _frames.write(output, _frames.FILES, b"".join(name + b"\0" for name in names))
+        return value
+
     def run(self, index: int, progress: bytes, output: BinaryIO) -> tuple[bytes, bytes]:
         """Returns the kind and the body of the answer."""
         _task.current = attempt = _task.Attempt(output, self._definitions, progress)
@@ -86,7 +96,7 @@ class _Stage:
             if self._function is None:
                 self._apply_environment()
                 self._function = self._load()
-            result = self._function(self.reader.load_input(index))
+            result = self._function(self._load_input(index, output))
             answer = _frames.RESULT, _task.encode(result, self._definitions, is_progress=False)
         except BaseException as error:
             text = _describe(error)

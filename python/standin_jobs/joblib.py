@@ -1,6 +1,6 @@
 """A joblib backend, with which scikit-learn's searches and other users of `joblib.Parallel` run as stages of a job::
 
-with standin.start() as job, joblib.parallel_config(backend=Backend(job)):
+with standin.Job() as job, joblib.parallel_config(backend=Backend(job)):
     search = GridSearchCV(model, grid, n_jobs=-1).fit(X, y)
 """
 

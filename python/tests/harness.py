@@ -37,6 +37,10 @@ def wait_until(what: str, holds: Callable[[], object]) -> None:
         time.sleep(0.01)
 
 
+def seeds() -> range:
+    return range(*map(int, os.environ.get("TESTED_SEEDS", "0..1").split("..")))
+
+
 def loopback_hosts(count: int) -> list[str]:
     """Addresses that no other test uses."""
     high, low = divmod(os.getpid() % 65536, 256)

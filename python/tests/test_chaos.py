@@ -9,9 +9,8 @@ import time
 from pathlib import Path
 
 import pytest
-from harness import Cluster, Site, wait_until
+from harness import Cluster, Site, seeds, wait_until
 
-FIRST_SEED, END_SEED = map(int, os.environ.get("TESTED_SEEDS", "0..1").split(".."))
 MACHINES = 3
 STAGES = 4
 TASKS = 40
@@ -124,7 +123,7 @@ def inject(cluster: Cluster, fault: str, at: int, pause: float) -> None:
     cluster.start(at)
 
 
-@pytest.mark.parametrize("seed", range(FIRST_SEED, END_SEED))
+@pytest.mark.parametrize("seed", seeds())
 def test_random_faults_cause_no_wrong_result_and_lose_no_finished_task(site: Site, seed: int) -> None:
     site.write(SCRIPT)
     generator, steps = random.Random(seed), random.Random(seed).sample(range(STEPS - 1), 3)

@@ -134,12 +134,11 @@ impl Scheduler {
             chores.push(TaskChore::Spill { stage: key.clone(), from, records: stage.log.records(from) });
         }
         if let Some(key) = self.stage_with_orphans() {
-            let log = self.stages.get(key).map(|stage| stage.log.slice(0, &stage.header, stage.finished));
+            let log = self.stages.get(key).map(Stage::whole_log);
             chores.push(TaskChore::DeleteOrphans { stage: key.clone(), log: log.map(Box::new) });
         }
         for (key, stage) in self.stages_to_archive() {
-            let log = stage.log.slice(0, &stage.header, stage.finished);
-            chores.push(TaskChore::Archive { stage: key.clone(), log: Box::new(log) });
+            chores.push(TaskChore::Archive { stage: key.clone(), log: Box::new(stage.whole_log()) });
         }
         let parked = self.stages_to_park().into_iter().filter_map(|(key, stage)| stage.parked(key));
         chores.extend(parked.map(TaskChore::Park));
@@ -162,7 +161,7 @@ impl Scheduler {
             // If the archive were not visible here, the next request would open the stage a second time.
             ChoreReceipt::Archived { stage } if !is_archived(&stage) => {}
             ChoreReceipt::Archived { stage } => {
-                if let Some(stage) = self.stages.remove(&stage) {
+                if let Some(stage) = self.stages.remove(&stage).filter(|it| self.is_shown(&stage, it)) {
                     self.earlier_tasks += u64::from(stage.total);
                     self.earlier_stages += 1;
                 }

@@ -8,9 +8,9 @@ use super::log::ResultLog;
 use super::machines::MachineThrottle;
 use super::messages::{
     Assignment, AttemptNote, AttemptOrigin, AwaitTasks, ConfirmFailures, FailedAttempt, LogSegment, LogSlice,
-    ParkedStage, Payload, ReadStage, ResumeStage, RetryPolicy, SpecExtension, StageHeader, StageNews,
-    StageSpec, SyncTasks, TaskDemand, TaskFraction, TaskOrders, TaskRecord, TaskResult, TaskUpdates,
-    ValueRef, archive_key, parked_name,
+    OpenStage, ParkedStage, Payload, ReadStage, ResumeStage, RetryPolicy, SpecExtension, StageHeader,
+    StageLookup, StageNews, StageOpening, StageRemainder, StageSpec, SyncTasks, TaskDemand, TaskFraction,
+    TaskOrders, TaskRecord, TaskResult, TaskUpdates, ValueRef, archive_key, parked_name,
 };
 use super::programs::{RetriedFailures, RetryExtension};
 use super::reclaim::InterruptedAttempt;
@@ -23,6 +23,10 @@ use super::{
 use crate::golden::{LEVEL_3, R_F4BC557, SampleSink};
 use crate::report::{
     AttemptOutcome, AttemptReport, JobReport, RunningTask, StageReport, TaskFailure, TaskReport,
+};
+use crate::reuse::{
+    Computation, DeclaredRuns, Inheritance, InheritedRange, Redo, RunAdmission, RunRequest, RunTerms,
+    StageRecord, digest,
 };
 use crate::scheduler::Worker;
 
@@ -182,12 +186,13 @@ pub fn samples(to: &mut impl SampleSink, worker: Worker) {
     task_records(to, &spec);
     start_beside_loop(to, &spec);
     to.named("header with concurrent starts", [StageHeader { concurrent, ..Stage::new(&spec, 300).header }]);
-    to.named("stage with concurrent starts", [StageSpec { extension, ..spec }]);
+    to.named("stage with concurrent starts", [StageSpec { extension, ..spec.clone() }]);
     let extension = RetryExtension { ended_run: 300 };
     to.named("failures of an ended run", [RetriedFailures { extension, ..Default::default() }]);
     to.since(R_F4BC557);
     to.named("failures are confirmed", [ConfirmFailures { process, program: 300, handled: vec![key] }]);
     large_data(to, log);
+    declared_stages(to, &spec);
     to.since(crate::golden::LEVEL_8);
     let interrupted = vec![InterruptedAttempt { process, fence: 7 }];
     let reclaimed = HistoryExtension {
@@ -202,6 +207,67 @@ pub fn samples(to: &mut impl SampleSink, worker: Worker) {
         "presumed crash",
         [CrashRecord { is_presumed: true, presumed_ms: 1500, ..CrashRecord::default() }],
     );
+}
+
+/// What stages with declared parameters store and send.
+fn declared_stages(to: &mut impl SampleSink, spec: &StageSpec) {
+    to.since(crate::golden::LEVEL_8);
+    let named = |name: &str| [(name.to_owned(), digest(name.as_bytes()))].into();
+    let computation = Computation { parameters: named("rate"), references: named("np"), code: named("fit") };
+    let (tasks, payload) = (TaskSet::from_iter([1, 300]), Payload::Inline(ByteBuf::from([7; 3])));
+    let inheritance = Inheritance {
+        origins: vec!["f.1.1.0".into()],
+        results: vec![InheritedRange(1, 2, 0, 300)],
+        superseded: vec![(0, tasks.clone())],
+        added: vec![ByteBuf::from([9])],
+    };
+    let record = StageRecord {
+        computation: computation.clone(),
+        opener: spec.worker.clone(),
+        program: 300,
+        count: 7,
+        list: spec.digest.clone(),
+        inputs: payload.clone(),
+        skipped: tasks.clone(),
+        inheritance,
+    };
+    to.named("record of a stage", [record]);
+    let progress = vec![(1, payload.clone())];
+    let (undone, failed) = (tasks.clone(), tasks.clone());
+    let remainder =
+        StageRemainder { total: 301, has_added_tasks: true, undone, failed, progress: progress.clone() };
+    let (watched, record) = (Some(computation), Some(payload.clone()));
+    let extension = SpecExtension { watched: watched.clone(), ..SpecExtension::default() };
+    let header = StageHeader { watched, record, remainder: Some(remainder), ..Stage::new(spec, 300).header };
+    to.named("header with a record", [header]);
+    let opening = Some(StageOpening { record: payload.clone(), progress, continues: Some("f.1.1.0".into()) });
+    let first = Some(StageOpening { record: payload.clone(), progress: vec![], continues: None });
+    let open =
+        |opening| OpenStage { spec: StageSpec { extension: extension.clone(), ..spec.clone() }, opening };
+    to.named("stage is opened", [opening, first, None].map(open));
+    let elsewhere = StageLookup::Elsewhere(StageNews::Archived.into());
+    to.named(
+        "lookup of a stage",
+        [StageLookup::Open(payload), StageLookup::Decide, StageLookup::Wait, elsewhere],
+    );
+    let interrupted = [("f.1.1.0".into(), Default::default())].into();
+    to.named("scheduler in a later run", [SchedulerExtension { run: 2, interrupted, ..Default::default() }]);
+    let redo = Redo { stage: "fit".into(), tasks: Some(tasks) };
+    let terms = RunTerms { run: 2, redone: [("score".into(), 2)].into(), chosen: vec![(2, redo.clone())] };
+    to.named("declared runs", [DeclaredRuns { terms: terms.clone(), until: 300, command: Some(1 << 60) }]);
+    let (process, survivor) = (spec.worker.incarnation, Some((300, true)));
+    to.named(
+        "request for a run",
+        [RunRequest {
+            process,
+            command: Some(7),
+            reopens: true,
+            redo: vec![redo, Redo::parse("all")],
+            survivor,
+        }],
+    );
+    let check = RunAdmission::Check { until: 300, is_other_command: true };
+    to.named("admission to a run", [RunAdmission::Entered(terms), check]);
 }
 
 fn start_beside_loop(to: &mut impl SampleSink, spec: &StageSpec) {

@@ -6,6 +6,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use crate::id::Incarnation;
+use crate::reuse::Computation;
 use crate::scheduler::Worker;
 use crate::scheduler::{ConcurrentStarts, ProgramSet, TaskSet};
 use crate::util::extension::extension;
@@ -166,6 +167,8 @@ extension! {
         /// Like `own_start` and `alongside`, for the stages that were in progress in the rounds of concurrent loops.
         pub outer_start: ConcurrentStarts,
         pub in_rounds: Vec<String>,
+        /// The values that the stage only watches: see [`StageHeader::watched`].
+        pub watched: Option<Computation>,
     }
 }
 
@@ -197,6 +200,53 @@ pub struct StageHeader {
     /// Set once the failures are final. A process that was admitted after this log index only replays them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub final_since: Option<u64>,
+    /// The values with which a stage without declared parameters was opened. A difference causes only a warning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watched: Option<Computation>,
+    /// The encoded [`StageRecord`](crate::reuse::StageRecord) of a stage with declared parameters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub record: Option<Payload>,
+    /// Set in the whole log of such a stage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remainder: Option<StageRemainder>,
+}
+
+/// What a stage has left for a later run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StageRemainder {
+    pub total: u32,
+    pub has_added_tasks: bool,
+    /// The tasks without a result, and those of them that have failed.
+    pub undone: TaskSet,
+    pub failed: TaskSet,
+    pub progress: Vec<(u32, Payload)>,
+}
+
+/// Asks for the record of a stage with declared parameters. With an `opening`, it opens the stage if there is none.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenStage {
+    pub spec: StageSpec,
+    pub opening: Option<StageOpening>,
+}
+
+/// What a stage inherits, besides the tasks in [`StageSpec::inherited`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StageOpening {
+    pub record: Payload,
+    pub progress: Vec<(u32, Payload)>,
+    /// The key of the stage that had the same tasks in the previous run.
+    pub continues: Option<String>,
+}
+
+/// The reply to [`OpenStage`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StageLookup {
+    Open(Payload),
+    /// The caller should decide what the stage inherits, and open it.
+    Decide,
+    /// Another process is doing that.
+    Wait,
+    Elsewhere(Box<StageNews>),
 }
 
 impl StageHeader {

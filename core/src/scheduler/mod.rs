@@ -8,6 +8,7 @@ mod chores;
 mod cluster;
 mod concurrent;
 mod deaths;
+mod declared;
 #[cfg(feature = "golden")]
 pub mod golden;
 mod history;
@@ -36,6 +37,8 @@ pub use self::cluster::{MemberViews, Presence, ProcessView};
 pub use self::concurrent::{
     ConcurrentStarts, MAX_CONCURRENT_NAMES, MAX_LOOP_DEPTH, NameUses, StartContext, StreamItem, note_use,
 };
+pub use self::declared::log_of_parked;
+use self::declared::{InterruptedAttempts, run_of};
 use self::journal::{AttemptNotes, COMPACTION_STAGES, TaskJournal, note_of};
 use self::machines::{MachineHealth, MachineThrottle};
 use self::messages::{
@@ -142,6 +145,9 @@ pub struct Scheduler {
     ticked_at: Mono,
     #[serde(skip)]
     has_logged_retry_wait: bool,
+    /// The process that decides what each new stage inherits, and since when.
+    #[serde(skip)]
+    deciders: BTreeMap<String, (Incarnation, Mono)>,
 }
 
 extension! {
@@ -159,11 +165,15 @@ extension! {
         reused_tasks: u64,
         /// The stages that may have values of interrupted attempts, and the time until those can be deleted.
         orphans_due_ms: BTreeMap<String, u64>,
+        /// The newest run with declared parameters, and the attempts that the end of the previous one has interrupted.
+        run: u64,
+        interrupted: BTreeMap<String, InterruptedAttempts>,
     }
 }
 
 fn family_of(key: &str) -> String {
-    key.rsplit('/').next().unwrap_or(key).to_owned()
+    let name = key.rsplit('/').next().unwrap_or(key);
+    name.split('.').next().unwrap_or(name).to_owned()
 }
 
 impl Stage {
@@ -220,21 +230,20 @@ impl Scheduler {
 
     /// Finds or creates the stage. An error is the reply for a reader, or nothing if the request must wait.
     fn open(&mut self, spec: &StageSpec, step: &mut Step<'_>) -> Result<&mut Stage, Option<Box<StageNews>>> {
-        if self.has_outdated_failure(spec) || self.is_from_ended_run(spec.worker.incarnation, &spec.handled) {
+        if self.has_outdated_failure(spec)
+            || self.is_from_ended_run(spec.worker.incarnation, &spec.handled)
+            || self.is_closed(&spec.key)
+        {
             return Err(Some(Box::new(StageNews::Outdated)));
         }
         for key in &spec.handled {
             self.mark_handled(key);
         }
         if !self.stages.contains_key(&spec.key) {
-            if let Some(depth) = self.rounds.enclosing(&spec.key, step.is_archived).discarded(&spec.key) {
-                return Err(Some(Box::new(StageNews::Discarded(depth))));
-            }
-            if (step.is_archived)(&spec.key) {
-                return Err(Some(Box::new(StageNews::Archived)));
-            }
-            if let Some(generation) = parked_generation(&spec.key, step.is_archived) {
-                return Err(Some(Box::new(StageNews::Parked(generation))));
+            // Only `open_declared` knows what such a stage inherits.
+            let unopened = || run_of(&spec.key).map(|_| StageNews::Outdated);
+            if let Some(news) = self.find_elsewhere(&spec.key, step).or_else(unopened) {
+                return Err(Some(Box::new(news)));
             }
             self.enter_round(&spec.key, step);
         }
@@ -264,6 +273,14 @@ impl Scheduler {
         stage.needs.clone_from(&spec.needs);
         self.retry_on_newer_program(spec, step);
         self.stages.get_mut(&spec.key).ok_or(None)
+    }
+
+    /// What has become of a stage that is not in the state, unless it is new.
+    fn find_elsewhere(&self, key: &str, step: &Step<'_>) -> Option<StageNews> {
+        let discarded = self.rounds.enclosing(key, step.is_archived).discarded(key).map(StageNews::Discarded);
+        discarded
+            .or_else(|| (step.is_archived)(key).then_some(StageNews::Archived))
+            .or_else(|| parked_generation(key, step.is_archived).map(StageNews::Parked))
     }
 
     /// Discards the stages of rounds that the stage with this key supersedes.

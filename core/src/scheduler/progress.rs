@@ -17,8 +17,14 @@ const RUNNING_SHOWN: usize = 64;
 const SHOWN_AFTER_MS: u64 = 1000;
 
 impl Scheduler {
+    /// Reports omit the stages of earlier runs, and the records of loops.
+    pub(super) fn is_shown(&self, key: &str, stage: &Stage) -> bool {
+        !self.is_closed(key) && (stage.total > 0 || stage.header.record.is_none())
+    }
+
     pub fn report(&self, step: &Step<'_>) -> JobReport {
-        let mut stages: Vec<&Stage> = self.stages.values().collect();
+        let shown = self.stages.iter().filter(|(key, stage)| self.is_shown(key, stage));
+        let mut stages: Vec<&Stage> = shown.map(|(_, stage)| stage).collect();
         stages.sort_by_key(|stage| {
             (stage.is_active(), stage.decided.unwrap_or(u64::MAX), stage.header.opened_at)
         });

@@ -29,6 +29,7 @@ impl Scheduler {
             self.earlier_tasks + self.stages.values().map(|stage| u64::from(stage.done())).sum::<u64>();
         if let Some(run_end) = self.stages.values().map(|stage| stage.failures_seen_at).max()
             && tasks > 0
+            && self.extension.run == 0
             && self.extension.restored.is_empty()
         {
             self.extension.restored = RestoredWork { tasks, run_end };

@@ -158,6 +158,9 @@ impl Stage {
                 overlaps: spec.overlaps,
                 site_of,
                 final_since: None,
+                watched: spec.extension.watched.clone(),
+                record: None,
+                remainder: None,
                 concurrent: ConcurrentStarts {
                     context: spec.extension.own_start.context.clone(),
                     ..ConcurrentStarts::default()
@@ -434,7 +437,9 @@ impl Stage {
         self.is_handled = true;
         self.header.final_since.get_or_insert(self.failures_seen_at);
         self.errors.drain(..self.errors.len().saturating_sub(1));
-        let failed = self.history.extract_if(.., |task, _| self.failed.contains(*task));
+        // A later run retries the tasks of a stage with declared parameters, and needs their progress.
+        let is_final = |task: &u32| self.failed.contains(*task) && self.header.record.is_none();
+        let failed = self.history.extract_if(.., |task, _| is_final(task));
         garbage.extend(failed.filter_map(|(_, history)| stored(history.progress)));
     }
 }

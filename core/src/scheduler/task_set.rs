@@ -24,6 +24,10 @@ impl TaskSet {
         self.0.iter().flat_map(Range::clone)
     }
 
+    pub fn ranges(&self) -> impl Iterator<Item = Range<u32>> + '_ {
+        self.0.iter().cloned()
+    }
+
     pub fn add_range(&mut self, tasks: Range<u32>) {
         if !tasks.is_empty() {
             self.0.insert(tasks);

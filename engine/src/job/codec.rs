@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use standin_core::reuse::{Digest, digest};
 use std::fmt::Write;
 
 use crate::actor::{CodecError, MARK, decode_value, encode_unchecked_value, encode_value};
@@ -62,6 +63,12 @@ fn skip_opaque(input: &mut Input<'_>) -> Result<bool, DecodeError> {
 /// Appends bytes that are equal for equal values: the entries of maps are sorted, and floats are normalized.
 pub(super) fn append_canonical(encoded: &[u8], out: &mut Vec<u8>) -> Result<(), JobError> {
     canonical(&mut body(encoded), out, 0).map_err(|error| JobError::Codec(error.to_string()))
+}
+
+/// A digest that is equal for equal values.
+pub(super) fn digest_of_value(encoded: &[u8]) -> Result<Digest, JobError> {
+    let mut canonical = vec![];
+    append_canonical(encoded, &mut canonical).map(|()| digest(&canonical))
 }
 
 fn canonical(input: &mut Input<'_>, out: &mut Vec<u8>, depth: usize) -> Result<(), DecodeError> {

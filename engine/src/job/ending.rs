@@ -31,6 +31,7 @@ use crate::job::arguments::{DeclareArguments, JobArguments};
 use crate::job::cancel::CancelRun;
 use crate::job::codec::{decode, encode_unchecked, encode_verified};
 use crate::job::retry::retrying;
+use crate::job::runs::JoinRun;
 use crate::job::stored_outcome::FindOutcome;
 use crate::job::verdict::{
     AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, ResultWait, RunVerdict,
@@ -109,6 +110,7 @@ pub(super) fn kind() -> KindOf<JobEnding> {
         .handles::<DeclareArguments>()
         .handles::<CheckFailure>()
         .handles::<CancelRun>()
+        .handles::<JoinRun>()
 }
 
 /// Makes this the result, if there is none. The reply is the result.
@@ -202,6 +204,7 @@ impl Job {
             }
             drop(wait);
             self.find_stored_outcome().await?;
+            self.check_redo().await?;
             self.host().spawn_control(Self::unowned(self.inner.clone()).watch_for_failure());
             Ok(())
         }

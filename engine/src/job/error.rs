@@ -90,6 +90,10 @@ pub enum JobError {
     /// its data directories or savepoints.
     #[error("gave up, because `give-up-after` has passed without progress: {0}")]
     GaveUp(String),
+    /// Another process of this run has started a stage with other [parameters](super::Parameters) or inputs. The text
+    /// names the first difference. This process has run none of the stage's tasks.
+    #[error("{}", escape(.0))]
+    Disagreement(String),
 }
 
 impl JobError {
@@ -102,6 +106,7 @@ impl JobError {
     /// | 70 | a changed program was started on a finished job | no |
     /// | 75 | the process was drained or superseded | no |
     /// | 78 | the stored job was started with other arguments | no |
+    /// | 78 | another process has other parameters or inputs | no |
     /// | 130, 143 | SIGINT, SIGTERM | to resume the job |
     /// | 1 | any other error | yes |
     pub fn exit_status(&self) -> u8 {
@@ -110,7 +115,7 @@ impl JobError {
             Self::GaveUp(_) => 69,
             Self::Failed(_) | Self::Task { .. } | Self::Finished { .. } => 70,
             Self::Drained | Self::Superseded { .. } => 75,
-            Self::OtherArguments => 78,
+            Self::OtherArguments | Self::Disagreement(_) => 78,
             Self::Signal("SIGINT") => 128 + 2,
             Self::Signal(_) => 128 + 15,
             _ => 1,

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use crate::actor::{Context, Handler, Message};
 use crate::error::Reason;
+use crate::job::runs::ENDED_RUN;
 use crate::job::scheduler::messages::ConfirmFailures;
 use crate::job::scheduler_actor::{self, SchedulerActor, ask};
 use crate::job::tasks::OUTDATED_FAILURE;
@@ -69,7 +70,7 @@ impl Job {
     /// }
     /// ```
     pub async fn fail(&self, why: impl Display) -> JobError {
-        if self.were_failures_retried().await {
+        if self.were_failures_retried().await || matches!(self.has_run_ended().await, Ok(true)) {
             return outdated("fail");
         }
         let why = truncated(format!("{why} (reported by {})", self.peer().node_id()));
@@ -110,6 +111,10 @@ impl Job {
 
     /// Makes the failures final on which the program's result may depend, unless they have been retried meanwhile.
     pub(super) async fn confirm_failures(&self) -> Result<(), JobError> {
+        if self.has_run_ended().await? {
+            self.inner.stages.is_outdated.store(true, Ordering::Release);
+            return Err(JobError::Stage(format!("this process cannot finish the job, because {ENDED_RUN}")));
+        }
         let Some(received) = self.received_failures() else { return Ok(()) };
         match ask(self.peer(), &received).await {
             Ok(true) => Ok(()),

@@ -1,6 +1,7 @@
 //! Samples of what the actors that jobs are made of store and are sent.
 
 use serde_bytes::ByteBuf;
+use standin_core::reuse::{DeclaredRuns, RunRequest};
 use std::marker::PhantomData;
 
 use crate::actor::ActorRef;
@@ -12,10 +13,12 @@ use crate::job::ending::{Finish, IsKnown, JobEnding, Know};
 use crate::job::failure::AreFailuresCurrent;
 use crate::job::page::{ListResults, ReadResults, ResultsPage, TaskOutcome, TaskPage};
 use crate::job::revision::ProgramVersion;
+use crate::job::runs::JoinRun;
 use crate::job::scheduler::messages::{ConfirmFailures, ValueRef};
 use crate::job::scheduler_actor::{
     CountDecisions, CurrentRound, FinishOrder, NextChores, ReportProgress, SchedulerActor, SchedulerTick,
 };
+use crate::job::scheduler_actor::{EnterRun, WholeLog};
 use crate::job::stored_outcome::{FindOutcome, StoredOutcome};
 use crate::job::tasks::added_inputs::AddedInputs;
 use crate::job::topic::{Publish, Retry, Subscribers, SubscriptionChange, Topic, WaitingMessage};
@@ -70,8 +73,13 @@ pub(crate) fn samples(to: &mut Samples) {
     let why = || "task 3 failed".to_owned();
     let failed = [(node("worker-1"), Incarnation(300))].into();
     let version = ProgramVersion { program: 300, revisions: 1 << 60 };
-    let runs =
-        JobRuns { current: 2, last_failure: Some(why()), failed, finished_by: Some(version), finished_at: 0 };
+    let runs = JobRuns {
+        current: 2,
+        last_failure: Some(why()),
+        failed,
+        finished_by: Some(version),
+        ..JobRuns::default()
+    };
     to.named("failed job", [JobEnding { runs, ..JobEnding::default() }]);
     let stances = [
         ProcessStance::Begins,
@@ -140,6 +148,15 @@ pub(crate) fn samples(to: &mut Samples) {
     );
     let verdicts = [ArgumentVerdict::Same, ArgumentVerdict::Mixed, ArgumentVerdict::Unknown(vec![worker()])];
     to.named("verdict on arguments", verdicts);
+
+    to.since(crate::golden::LEVEL_8);
+    let request =
+        RunRequest { process: Incarnation(300), command: None, reopens: false, redo: vec![], survivor: None };
+    to.named("run is joined", [JoinRun(request)]);
+    to.named("run is entered", [EnterRun(2)]);
+    to.named("whole log wanted", [WholeLog("f.1.1.0".into())]);
+    let declared = DeclaredRuns { until: 300, ..DeclaredRuns::default() };
+    to.named("runs with declared parameters", [JobRuns { declared, ..JobRuns::default() }]);
 }
 
 fn added_inputs(to: &mut Samples) {

@@ -14,8 +14,7 @@ use tokio::time::sleep;
 
 use crate::job::record::{RecordFiles, is_launcher_dir};
 use crate::job::{Job, JobError};
-use crate::peer::job_host::Departure;
-use crate::protocol::launches::Launch;
+use crate::peer::job_host::{Departure, Launch};
 use crate::task::Spawner;
 
 /// Names the job and the run. Earlier releases would warn about a name that starts with `STANDIN_`.

@@ -33,6 +33,7 @@
 // - `give_up` ends a process that has been blocked for too long.
 // - `stored_outcome` tells a new process that the job has already finished.
 // - `restart` starts the program again after a recovery from a savepoint.
+// - `runs` finds the run of a process, for the stages that declare their parameters.
 // - `revision` handles changes of the program while the job runs, and `arguments` changes of its arguments.
 // - `progress` fetches the scheduler's report, and `progress_bar` shows it on a terminal or in the log.
 // - `children` starts processes that end with their task.
@@ -76,6 +77,7 @@ mod references;
 mod restart;
 mod retry;
 mod revision;
+mod runs;
 mod scheduler_actor;
 #[cfg(feature = "job")]
 mod settings;
@@ -106,7 +108,7 @@ pub(crate) use progress::progress_provider;
 pub use settings::Settings;
 #[cfg(feature = "job")]
 pub use tasks::CommandEvent;
-pub use tasks::{ContextError, Map, Results, Stored, Task, TaskError};
+pub use tasks::{ContextError, Map, Parameters, Results, ReusePreview, Stored, Task, TaskError};
 pub use topic::Topic;
 
 use crate::error::CallError;
@@ -117,6 +119,8 @@ use crate::peer::{Builder, Peer};
 #[derive(Clone)]
 pub struct Job {
     inner: Arc<JobState>,
+    /// Set by [`Job::with_parameters`].
+    parameters: Option<Arc<Parameters>>,
     /// Set in the clones that a program holds after [`Job::start`].
     #[cfg(feature = "job")]
     _owner: Option<Arc<exit::JobOwner>>,
@@ -131,6 +135,7 @@ struct JobState {
     /// Whether this process knows the result, and is about to end.
     is_ending: AtomicBool,
     end: ending::ProcessEnd,
+    resume: runs::ResumeRequest,
     /// The deadline of a departure after a signal, if a setting overrides the default.
     leave_within: Option<std::time::Duration>,
     /// The setting `keep-vote`.
@@ -156,6 +161,7 @@ impl JobState {
             peer,
             is_ending: AtomicBool::new(false),
             end: ending::ProcessEnd::default(),
+            resume: runs::ResumeRequest::default(),
             leave_within: None,
             #[cfg(any(feature = "job", feature = "testing"))]
             keeps_vote: false,
@@ -215,10 +221,22 @@ impl Job {
         Ok(job)
     }
 
+    /// Like [`Job::on`], with the setting `resume`, and with this value of the setting `redo`, which may be empty.
+    ///
+    /// # Errors
+    /// Also returns [`JobError::Settings`] if `redo` names no stage of an earlier run.
+    pub async fn resume_on(peer: Peer, redo: &str) -> Result<Self, JobError> {
+        let resume = runs::ResumeRequest::new(true, redo);
+        let job = Self::unowned(Arc::new(JobState { resume, ..JobState::new(peer) }));
+        job.begin_run().await?;
+        Ok(job)
+    }
+
     /// A handle for the library's own tasks. Holding it does not count as the program holding the job.
     fn unowned(inner: Arc<JobState>) -> Self {
         Self {
             inner,
+            parameters: None,
             #[cfg(feature = "job")]
             _owner: None,
         }
@@ -287,11 +305,14 @@ impl Job {
                 self.why(CallError::not_executed(error.reason))
             }
             JobError::Call(error) => self.why(error),
-            refusal @ JobError::Finished { .. } => {
+            refusal @ (JobError::Finished { .. } | JobError::Disagreement(_)) => {
                 drop(self.inner.end.refusal.set(refusal.clone()));
                 #[cfg(feature = "job")]
                 if let Some(files) = &self.inner.record {
-                    files.set_outcome(record::RecordedOutcome::Finished);
+                    files.set_outcome(match refusal {
+                        JobError::Disagreement(_) => record::RecordedOutcome::Disagrees,
+                        _ => record::RecordedOutcome::Finished,
+                    });
                 }
                 refusal
             }

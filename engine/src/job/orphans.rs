@@ -1,13 +1,13 @@
 //! Deletes what interrupted attempts have stored.
 //!
-//! The log of a final stage names all results that count, and the attempts whose stored values do. None of its tasks
-//! needs progress any more.
+//! The log of a final stage names all results that count, and the attempts whose stored values do. It also names
+//! the progress that a later run may continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::Incarnation;
 use crate::job::retry::retrying;
-use crate::job::scheduler::messages::{AttemptOrigin, LogSlice, Payload, TaskRecord, TaskResult};
+use crate::job::scheduler::messages::{AttemptOrigin, LogSlice, Payload, TaskRecord, TaskResult, ValueRef};
 use crate::job::tasks::read_archive;
 use crate::job::{JobError, codec, values};
 use crate::peer::Peer;
@@ -68,7 +68,10 @@ impl LoggedValues<'_> {
         match what {
             "result" | "added" => !self.keys.contains(key),
             "stored" | "stored-refs" => self.winners.get(&task).is_some_and(|winner| *winner != origin),
-            progress => progress.strip_prefix('p').is_some_and(|number| number.parse::<u32>().is_ok()),
+            progress => {
+                progress.strip_prefix('p').is_some_and(|number| number.parse::<u32>().is_ok())
+                    && !self.keys.contains(key)
+            }
         }
     }
 }
@@ -83,6 +86,11 @@ async fn read_log<'a>(
         None => read_archive(peer, stage).await?,
     };
     let mut logged = LoggedValues { stage, keys: BTreeSet::new(), winners: BTreeMap::new() };
+    for (_, progress) in log.header.remainder.into_iter().flat_map(|remainder| remainder.progress) {
+        if let Payload::Stored(ValueRef { key, .. }) | Payload::Versioned { key, .. } = progress {
+            logged.keys.insert(key);
+        }
+    }
     let mut from = log.from;
     for segment in log.segments {
         logged.add(codec::decode(&values::get(peer, &segment.location(stage, from)).await?)?);

@@ -46,6 +46,10 @@ pub(super) struct CredentialPaths {
 pub(super) enum RecordedOutcome {
     Running,
     Finished,
+    /// The job has finished, but a resume would retry some failed tasks.
+    Incomplete,
+    /// The process has other parameters or inputs than the others.
+    Disagrees,
     Failed,
     Cancelled,
     /// The savepoint location does not accept this process.
@@ -64,6 +68,13 @@ pub(super) fn is_launcher_dir(dir: &Path) -> bool {
         && std::env::var_os("STANDIN_DATA_DIR").is_some_and(|chosen| Path::new(&chosen) == dir)
 }
 
+/// The id of the `standin run` command that has started this process locally, and whether it resumes the job.
+pub(super) fn local_command() -> Option<(u64, bool)> {
+    let value = std::env::var(SUPERVISED_VARIABLE).ok()?;
+    let (intent, id) = value.split_once('-')?;
+    Some((u64::from_str_radix(id, 16).ok()?, intent == "resume"))
+}
+
 /// Fails if the command has already finished a job in this directory. Otherwise returns the outcome of the command's
 /// earlier job, if there is one.
 ///
@@ -78,7 +89,7 @@ pub(super) fn refuse_second_job(dir: &Path, has_started_before: bool) -> Result<
     match read(OUTCOME).trim() {
         "repeated" => {}
         outcome if outcome.is_empty() || is_restarted => return Ok(None),
-        "finished" => {}
+        "finished" | "incomplete" => {}
         outcome => return Ok(Some(outcome.to_owned())),
     }
     // A script may ignore this process's exit status.
@@ -167,6 +178,8 @@ impl RecordFiles {
         let word = match outcome {
             RecordedOutcome::Running => "running",
             RecordedOutcome::Finished => "finished",
+            RecordedOutcome::Incomplete => "incomplete",
+            RecordedOutcome::Disagrees => "disagrees",
             RecordedOutcome::Failed => "failed",
             RecordedOutcome::Cancelled => "cancelled",
             RecordedOutcome::Refused => "refused",
@@ -217,6 +230,7 @@ impl Job {
         let Some(record) = &self.inner.record else { return };
         let write = async {
             record.set_outcome(match failure {
+                None if self.has_failed_tasks() => RecordedOutcome::Incomplete,
                 None => RecordedOutcome::Finished,
                 Some(why) if is_cancellation(why) => RecordedOutcome::Cancelled,
                 Some(_) => RecordedOutcome::Failed,

@@ -17,7 +17,8 @@ use crate::job::failure::AreFailuresCurrent;
 use crate::job::references::KnownLists;
 use crate::job::retry::retrying;
 use crate::job::scheduler::messages::{
-    AwaitTasks, ConfirmFailures, ReadStage, ResumeStage, StageNews, SyncTasks, TaskOrders, archive_key,
+    AwaitTasks, ConfirmFailures, LogSlice, OpenStage, ReadStage, ResumeStage, StageLookup, StageNews,
+    SyncTasks, TaskOrders, archive_key,
 };
 use crate::job::scheduler::{
     ChoreReceipt, MemberViews, Notice, Presence, ProcessView, Scheduler, Step, TICK, TaskChore,
@@ -110,6 +111,9 @@ pub(super) fn kind() -> KindOf<SchedulerActor> {
         .handles::<AwaitTasks>()
         .handles::<ReadStage>()
         .handles::<ResumeStage>()
+        .handles::<EnterRun>()
+        .handles::<OpenStage>()
+        .handles::<WholeLog>()
         .handles::<ConfirmFailures>()
         .handles::<AreFailuresCurrent>()
         .handles::<SchedulerTick>()
@@ -330,6 +334,54 @@ impl Handler<ResumeStage> for SchedulerActor {
         let mut is_readable = false;
         self.step(ctx, false, &mut |scheduler, step| is_readable = scheduler.resume(&parked, step));
         is_readable
+    }
+}
+
+/// Closes the stages of earlier runs, and asks for those that the scheduler still has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct EnterRun(pub(super) u64);
+
+impl Message for EnterRun {
+    const NAME: &'static str = "enter-run";
+    type Reply = Vec<String>;
+}
+
+impl Handler<EnterRun> for SchedulerActor {
+    async fn handle(&mut self, EnterRun(run): EnterRun, ctx: &mut Context<Self>) -> Vec<String> {
+        let mut keys = vec![];
+        self.step(ctx, false, &mut |scheduler, step| keys = scheduler.enter_run(run, step));
+        keys
+    }
+}
+
+impl Message for OpenStage {
+    const NAME: &'static str = "open";
+    type Reply = StageLookup;
+}
+
+impl Handler<OpenStage> for SchedulerActor {
+    async fn handle(&mut self, open: OpenStage, ctx: &mut Context<Self>) -> StageLookup {
+        let (mut open, mut lookup) = (Some(open), None);
+        self.step(ctx, false, &mut |scheduler, step| {
+            lookup = open.take().map(|it| scheduler.open_declared(it, step))
+        });
+        lookup.unwrap_or(StageLookup::Wait)
+    }
+}
+
+/// Asks for the log of a closed stage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct WholeLog(pub(super) String);
+
+impl Message for WholeLog {
+    const NAME: &'static str = "whole-log";
+    type Reply = Option<LogSlice>;
+    const READS: bool = true;
+}
+
+impl Handler<WholeLog> for SchedulerActor {
+    async fn read(&self, WholeLog(key): WholeLog, _: &Context<Self>) -> Option<LogSlice> {
+        self.scheduler.whole_log(&key)
     }
 }
 

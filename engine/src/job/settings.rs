@@ -236,6 +236,15 @@ pub struct Settings {
     #[arg(value_name = "true|false", value_parser = or_variable::<bool>("STANDIN_NICE_TASKS"))]
     #[serde(deserialize_with = "values::in_file")]
     pub nice_tasks: Option<bool>,
+    /// Keep the results of changed code, and continue a finished job; true under `standin run --resume`
+    #[arg(id = "job_resume", long = "job-resume", env = unless_blank("STANDIN_RESUME"))]
+    #[arg(value_name = "true|false", value_parser = or_variable::<bool>("STANDIN_RESUME"))]
+    #[serde(deserialize_with = "values::in_file")]
+    pub resume: Option<bool>,
+    /// Stages to compute again, or the indexes of their tasks, as in "score;fit=3,7..9"; none by default
+    #[arg(id = "job_redo", long = "job-redo", env = unless_blank("STANDIN_REDO"), value_name = "STAGES")]
+    #[serde(deserialize_with = "values::in_file")]
+    pub redo: Option<String>,
     #[arg(skip)]
     #[serde(skip)]
     program_identity: Option<identity::ProgramIdentity>,

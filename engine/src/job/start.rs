@@ -2,6 +2,8 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use std::fs::File;
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::runtime::Handle;
@@ -12,11 +14,13 @@ use crate::job::exit::exit_with_runtime;
 use crate::job::gather::gather;
 use crate::job::give_up::Watchdog;
 use crate::job::panic_exit::run_essential;
-use crate::job::record::{RecordFiles, RecordedOutcome, is_launcher_dir, is_refusal, refuse_second_job};
+use crate::job::record::{
+    RecordFiles, RecordedOutcome, is_launcher_dir, is_refusal, local_command, refuse_second_job,
+};
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, launcher, progress_bar, restart, signals};
+use crate::peer::job_host::Launch;
 use crate::peer::{Builder, StartError};
-use crate::protocol::launches::Launch;
 use crate::task::Spawner;
 
 impl Job {
@@ -103,6 +107,13 @@ impl Job {
             None
         };
         let launch = dir.as_deref().and_then(launcher::own_launch);
+        let command = dir.as_deref().filter(|dir| is_launcher_dir(dir)).and_then(|_| local_command());
+        // On hosts, the program changes only through --resume or --roll.
+        if let Some((command, resumes)) = launch.map(|launch| (launch.run, true)).or(command) {
+            described.resume.command = Some(command);
+            described.resume.resumes |= resumes;
+        }
+        described.resume.program = executable_version().unwrap_or_default();
         let record = dir.and_then(|dir| RecordFiles::open(&dir).ok()).map(Arc::new);
         if let Some(record) = record.as_ref().filter(|_| launch.is_some()) {
             launcher::open_relay(record, thread);
@@ -126,6 +137,13 @@ impl Job {
     }
 }
 
+/// Differs between builds: a linker puts the build's id and the sizes of its sections at the start of the file.
+fn executable_version() -> io::Result<Vec<u8>> {
+    let file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))?;
+    let mut start = file.metadata()?.len().to_le_bytes().to_vec();
+    file.take(4096).read_to_end(&mut start).map(|_| start)
+}
+
 fn begin(
     described: Described,
     record: Option<Arc<RecordFiles>>,
@@ -143,6 +161,7 @@ fn begin(
             keeps_vote,
             give_up_after,
             arguments,
+            resume,
             credentials,
             program,
         } = described;
@@ -172,6 +191,7 @@ fn begin(
             record,
             leave_within,
             keeps_vote,
+            resume,
             arguments: Some(arguments),
             ..JobState::new(peer)
         };

@@ -56,6 +56,7 @@ impl Job {
         let outcome = match self.ask_ending(&self.ending()?, FindOutcome).await {
             // The actor runs on an earlier release.
             Err(JobError::Call(error)) if matches!(error.reason, Reason::NotHandled(_)) => None,
+            Ok(Some(_)) if self.reopen().await? => self.ask_ending(&self.ending()?, FindOutcome).await?,
             outcome => outcome?,
         };
         if let Some(outcome) = outcome {

@@ -59,8 +59,8 @@ pub(super) fn put(peer: &Peer, key: String, bytes: Bytes) -> BoxFuture<'_, Resul
 }
 
 /// Like [`put`], for the job's own records. They have majority copies, as the scheduler does.
-pub(super) async fn put_record(peer: &Peer, key: String, bytes: Bytes) -> Result<(), CallError> {
-    put_parts(peer, key, bytes, Some(Copies::Majority)).await.map(drop)
+pub(super) async fn put_record(peer: &Peer, key: String, bytes: Bytes) -> Result<ValueRef, CallError> {
+    put_parts(peer, key, bytes, Some(Copies::Majority)).await
 }
 
 /// Like [`put_record`], with a single part of any length.

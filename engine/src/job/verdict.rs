@@ -9,6 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use standin_core::reuse::DeclaredRuns;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -37,6 +38,8 @@ extension! {
         pub(super) finished_by: Option<ProgramVersion>,
         /// The Raft log index when the job got its result, or 0 if an earlier release stored that.
         pub(super) finished_at: u64,
+        /// Unlike `current`, these also count the runs that have not failed.
+        pub(super) declared: DeclaredRuns,
     }
 }
 

@@ -43,6 +43,15 @@ pub(crate) fn print(text: impl fmt::Display) {
     STDERR.submit(bytes, Box::new(write));
 }
 
+/// Tells the user what a resume does with a stage. A process that has started its job always prints that.
+#[cfg(feature = "peer")]
+pub(crate) fn report_reuse(stage: &str, summary: &str) {
+    crate::info!(stage, summary, "a resumed job has started a stage");
+    if ERASE_PROGRESS.get().is_some() {
+        print(format_args!("standin: {stage}: {summary}"));
+    }
+}
+
 /// Limits the rate of one logging statement, so that a frequent warning cannot hide a rare one.
 pub(crate) struct WarningSite(Mutex<WarningWindow>);
 

@@ -13,6 +13,8 @@ pub(crate) mod tests;
 
 use std::cell::Cell;
 
+#[cfg(feature = "peer")]
+pub(crate) use console::report_reuse;
 pub(crate) use console::{WarningLine, WarningSite, prints_warnings};
 #[cfg(feature = "job")]
 pub(crate) use console::{print, print_warnings};

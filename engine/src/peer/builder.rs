@@ -91,7 +91,7 @@ pub struct Builder {
     store: Option<Arc<dyn Store>>,
     pub(super) joining: JoinOptions,
     pub(super) labels: BTreeMap<String, String>,
-    software: Software,
+    pub(super) software: Software,
     pub(super) savepoints: SavepointOptions,
     timing: Timing,
     max_voters: usize,

@@ -1,6 +1,7 @@
 //! `standin map` on one machine. Every test ends by checking that no process and no scratch directory remains.
 
 mod cluster;
+pub(super) mod edits;
 mod measure;
 
 use std::fs;
@@ -364,19 +365,6 @@ fn each_task_sees_only_its_own_gpus() {
     };
     start(3).exits(1, &["--gpus 3: this machine has 2"]);
     start(1).exits_with(0);
-    desk.assert_tidy();
-}
-
-#[test]
-fn the_user_is_told_that_an_edited_list_repeats_all_tasks() {
-    let desk = Desk::new();
-    let start = |values: &str| desk.map_shell(&format!("--each x={values} --attempts 1"), "[ $1 != typo ]");
-    start("a,typo").exits(70, &["run its correction alone"]);
-    let notice = "list only the new or corrected inputs";
-    let failed = desk.kept_jobs().remove(0);
-    start("a,b").exits(0, &[notice, failed.to_str().unwrap()]);
-    assert!(!start("a,typo").exits(70, &["continuing an earlier run"]).contains(notice));
-    assert!(!desk.map_shell("--each x=a,b", "true").exits_with(0).contains(notice));
     desk.assert_tidy();
 }
 

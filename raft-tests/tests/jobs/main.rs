@@ -28,6 +28,7 @@ mod releasing;
 mod replays;
 mod resources;
 mod restarts;
+mod reuse;
 mod revisions;
 mod scheduling;
 mod skipped_errors;

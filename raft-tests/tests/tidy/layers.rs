@@ -55,10 +55,11 @@ const LAYERS: [(&str, &[&str]); 12] = [
 ];
 
 /// Upper layers, and the only files under either crate's `src/` that may import them.
-const IMPORTED_ONLY_BY: [(&str, &[&str]); 6] = [
+const IMPORTED_ONLY_BY: [(&str, &[&str]); 7] = [
     ("allocation", &["allocation/", "job/tasks/"]),
     ("runner", &["runner/", "job/tasks/"]),
-    ("scheduler", &["scheduler/", "runner/", "job/"]),
+    ("reuse", &["reuse/", "scheduler/", "job/"]),
+    ("scheduler", &["scheduler/", "reuse/", "runner/", "job/"]),
     ("disk_identity", &["savepoint/", "peer/builder", "peer/membership/", "peer/savepoints/", "testing/"]),
     ("job", &["job/", "assembly.rs", "prelude.rs", "testing/"]),
     ("savepoint", &["savepoint/", "peer/", "job/", "testing/"]),

@@ -20,6 +20,7 @@ mod access;
 mod actors;
 mod cert;
 mod events;
+mod file_stamps;
 #[cfg(test)]
 mod fixtures;
 mod jobs;

@@ -1,5 +1,6 @@
 //! The scheduler with modelled processes. Its state goes through the codec, and rolls back when its host dies.
 
+mod declared;
 mod failures;
 mod fleet;
 mod parking;
@@ -35,6 +36,7 @@ struct SchedulerBench {
     /// The ages at which running tasks last saved.
     saved_at: BTreeMap<(u64, u32), u64>,
     extension: SpecExtension,
+    key: String,
 }
 
 fn node(process: u64) -> NodeId {
@@ -70,6 +72,7 @@ impl SchedulerBench {
             started: BTreeMap::new(),
             saved_at: BTreeMap::new(),
             extension: SpecExtension::default(),
+            key: "map0".into(),
         };
         for _ in 0..processes {
             bench.admit();
@@ -108,7 +111,7 @@ impl SchedulerBench {
 
     fn spec(&self, process: u64) -> StageSpec {
         StageSpec {
-            key: "map0".into(),
+            key: self.key.clone(),
             name: "map 1".into(),
             worker: Worker {
                 node: self

@@ -134,11 +134,4 @@ impl Job {
         up.retain(|process| processes.contains(process));
         up
     }
-
-    async fn answers(&self, process: &Worker) -> bool {
-        // The answer may come from a replacement that this peer does not know yet.
-        self.host().ping(&process.node).await
-            && self.host().catch_up().await
-            && !self.which_are_up(std::slice::from_ref(process)).is_empty()
-    }
 }

@@ -17,6 +17,7 @@ use crate::job::arguments::ProcessArguments;
 use crate::job::development::{self, DevelopmentSlot};
 use crate::job::give_up::limit_lookups;
 use crate::job::record::CredentialPaths;
+use crate::job::runs::ResumeRequest;
 use crate::job::{JobError, kinds};
 use crate::limits::MAX_CONTACT_NAMES;
 use crate::peer::{Builder, Peer};
@@ -32,6 +33,7 @@ pub(in crate::job) struct Described {
     pub(in crate::job) keeps_vote: bool,
     pub(in crate::job) give_up_after: Option<Duration>,
     pub(in crate::job) arguments: ProcessArguments,
+    pub(in crate::job) resume: ResumeRequest,
     pub(in crate::job) credentials: CredentialPaths,
     /// See [`Settings::identified_by`].
     pub(in crate::job) program: Option<PathBuf>,
@@ -171,6 +173,10 @@ impl MergedSettings {
             keeps_vote: settings.keep_vote.unwrap_or(false),
             give_up_after: settings.give_up_limit(),
             arguments,
+            resume: ResumeRequest::new(
+                settings.resume == Some(true),
+                settings.redo.as_deref().unwrap_or_default(),
+            ),
             credentials: self.credential_paths(),
             program: settings.identifying_program().map(PathBuf::from),
         })

@@ -57,6 +57,8 @@ impl Settings {
             value_copies: variables.value(self.value_copies, "STANDIN_VALUE_COPIES")?,
             keep_vote: variables.value(self.keep_vote, "STANDIN_KEEP_VOTE")?,
             nice_tasks: variables.value(self.nice_tasks, "STANDIN_NICE_TASKS")?,
+            resume: variables.value(self.resume, "STANDIN_RESUME")?,
+            redo: variables.value(self.redo, "STANDIN_REDO")?,
             failover_after: variables.value(self.failover_after, "STANDIN_FAILOVER_AFTER")?,
             leave_within: variables.value(self.leave_within, "STANDIN_LEAVE_WITHIN")?,
             stable: variables.value(self.stable, "STANDIN_STABLE")?,

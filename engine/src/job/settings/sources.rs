@@ -270,6 +270,8 @@ impl Settings {
             leave_within: self.leave_within.or(file.leave_within),
             keep_vote: self.keep_vote.or(file.keep_vote),
             nice_tasks: self.nice_tasks.or(file.nice_tasks),
+            resume: self.resume.or(file.resume),
+            redo: self.redo.or(file.redo),
             stable: self.stable.or(file.stable),
             program: self.program.or(file.program),
             savepoints: self.savepoints.or(file.savepoints),

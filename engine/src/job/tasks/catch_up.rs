@@ -107,7 +107,7 @@ impl StageName {
         let missing = self.scope.missing(&record.branches);
         self.scope.with_starts(|starts| {
             starts.overtake(missing, now);
-            starts.deliver_end(&self.key, &self.claim.start, record.context.is_empty(), now);
+            starts.deliver_end(&self.position, &self.claim.start, record.context.is_empty(), now);
         });
     }
 

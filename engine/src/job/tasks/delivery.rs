@@ -89,6 +89,9 @@ mod tests {
             site_of: Incarnation(1),
             concurrent,
             final_since: None,
+            watched: None,
+            record: None,
+            remainder: None,
         };
         let (segments, programs) = (vec![LogSegment(entries, 100)], Default::default());
         LogSlice { header, from, segments, records: vec![], retried_before: 0, finished: None, programs }

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use serde_bytes::ByteBuf;
+use standin_core::reuse::Digest;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -36,7 +37,7 @@ impl<T> Drop for StageInputs<T> {
 struct AddedInputs<T> {
     inputs: Vec<Arc<T>>,
     /// The digests of all inputs, including the initial ones. Empty until a task adds a task.
-    seen: HashSet<blake3::Hash>,
+    seen: HashSet<Digest>,
 }
 
 /// [`StageInputs`] without their type.
@@ -44,6 +45,8 @@ pub(super) trait AnyInputs: Send + Sync {
     fn count(&self) -> u32;
     fn encoded(&self, task: u32) -> Option<Vec<u8>>;
     fn has_handles(&self) -> bool;
+    /// The digest of each initial input.
+    fn digests(&self) -> Result<Vec<Digest>, JobError>;
     /// Numbers the inputs that are new, in the given order.
     fn add(&self, encoded: &[ByteBuf]) -> Result<(), JobError>;
     /// The digest that release 2a3b924 stored.
@@ -84,11 +87,6 @@ pub(super) fn collect_inputs<T>(mut inputs: impl Iterator<Item = T>) -> Result<V
     }
 }
 
-fn digest_of(encoded: &[u8]) -> Result<blake3::Hash, JobError> {
-    let mut canonical = vec![];
-    codec::append_canonical(encoded, &mut canonical).map(|()| blake3::hash(&canonical))
-}
-
 impl<T: Serialize> StageInputs<T> {
     /// Also returns the digest of the inputs, which does not depend on the order within maps.
     pub(super) fn new(initial: Vec<T>, decode: Option<DecodeInput<T>>) -> (Self, Result<ByteBuf, JobError>) {
@@ -127,17 +125,19 @@ impl<T: Serialize + Send + Sync> AnyInputs for StageInputs<T> {
         self.has_handles.load(Ordering::Acquire)
     }
 
+    fn digests(&self) -> Result<Vec<Digest>, JobError> {
+        self.initial.iter().map(|input| codec::digest_of_value(&codec::encode_unchecked(input)?)).collect()
+    }
+
     fn add(&self, encoded: &[ByteBuf]) -> Result<(), JobError> {
         let other_kind = || JobError::Stage("this stage uses `Task::spawn` only in another process".into());
         let decode = self.decode.ok_or_else(other_kind)?;
         let mut added = lock(&self.added);
         if added.seen.is_empty() {
-            for input in &self.initial {
-                added.seen.insert(digest_of(&codec::encode_unchecked(input)?)?);
-            }
+            added.seen.extend(self.digests()?);
         }
         for bytes in encoded {
-            if added.seen.insert(digest_of(bytes)?) {
+            if added.seen.insert(codec::digest_of_value(bytes)?) {
                 check_count(self.initial.len() + added.inputs.len() + 1)?;
                 let input = decode(bytes)?;
                 let has_handles = !collect_handles(|| codec::encode_unchecked(&input)).1.is_empty();

@@ -13,8 +13,11 @@ use crate::job::scheduler::IMPLIED_ROUND;
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::scheduler_actor::{CurrentRound, ask};
 use crate::job::tasks::attempt::TaskAttempt;
+use crate::job::tasks::inputs::StageInputs;
+use crate::job::tasks::plan::{ActiveStage, StagePlan, TaskBody};
 use crate::job::tasks::reader::standing;
 use crate::job::tasks::results::with_remedy;
+use crate::job::tasks::reuse;
 use crate::job::tasks::scope::{InProgress, ROUND, RoundPhase, StageScope};
 use crate::job::tasks::stored::collect_handles;
 use crate::job::{Job, JobError, codec};
@@ -104,7 +107,10 @@ impl Job {
         R: Serialize + DeserializeOwned,
         F: Future<Output = Result<ControlFlow<R, S>, JobError>>,
     {
-        let name = self.named(name)?;
+        let mut name = self.named(name)?;
+        if self.parameters.is_some() {
+            self.declare_loop(&mut name).await?;
+        }
         name.0.mark_loop(false);
         let initial = Arc::new(codec::encode_verified(RoundOutcome::<S, R>::Ok(initial))?);
         // Round 0 only stores the initial state, which may differ between processes.
@@ -221,6 +227,27 @@ impl Job {
             }
         };
         self.iterate(name, None, step).await
+    }
+
+    /// Gives a loop the key of an earlier one with the same parameters, or a new one. To the rules of reuse, a loop is
+    /// a stage with one task, whose result is that key.
+    fn declare_loop<'a>(&'a self, name: &'a mut InProgress) -> BoxFuture<'a, Result<(), JobError>> {
+        let open = async move {
+            let (inputs, digest) = StageInputs::new(vec![()], None);
+            let body = TaskBody::Blocking(Box::new(|_| Ok(vec![])));
+            let mut plan = StagePlan::new(self, name, Arc::new(inputs), digest?, body);
+            name.0.scope.check_no_error_skipped()?;
+            name.0.scope.admit_stage(&name.0.claim.name, 0, &plan.digest)?;
+            let declared = plan.declare(self, name, true).await?;
+            let stage = ActiveStage::new(self, plan, declared, false)?;
+            if let Some(declared) = &stage.declared {
+                let inheritance =
+                    reuse::open(&stage, declared).await.map_err(|error| self.explain(error))?.inheritance;
+                inheritance.results.first().and(inheritance.origins.first()).inspect(|key| name.rekey(key));
+            }
+            Ok(())
+        };
+        async move { self.inner.stages.turns.enter_first().awaiting(open).await }.boxed()
     }
 
     /// Below log level 7, the scheduler may run in a release that deletes the values of a scope's result.

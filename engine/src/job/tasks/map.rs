@@ -5,7 +5,6 @@ use futures_util::future::{BoxFuture, ready};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
-use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::panic::Location;
 use std::sync::Arc;
@@ -14,21 +13,20 @@ use std::time::Duration;
 
 use crate::clock::millis;
 use crate::job::scheduler::TaskSet;
-use crate::job::scheduler::messages::RetryPolicy;
 use crate::job::tasks::attempt::TaskAttempt;
 use crate::job::tasks::context::{Task, TaskError};
-use crate::job::tasks::inputs::{AnyInputs, DecodeInput, StageInputs, collect_inputs};
-use crate::job::tasks::plan::{BlockingBody, StagePlan, TaskBody, TaskOutput};
+use crate::job::tasks::inputs::{DecodeInput, StageInputs, collect_inputs};
+use crate::job::tasks::plan::{ActiveStage, BlockingBody, StagePlan, TaskBody, TaskOutput};
 use crate::job::tasks::results::{OutcomeStream, Results, with_remedy};
+use crate::job::tasks::reuse::{self, Parameters, ReusePreview};
 use crate::job::tasks::scope::InProgress;
 use crate::job::{Job, JobError, codec};
-use crate::limits::TASK_ATTEMPTS;
-use crate::peer::job_host::CallScope;
 use crate::util::lock::lock;
 use crate::util::text::abridge;
 
-/// The delay before a task's first retry, unless the stage sets another.
-const DEFAULT_BACKOFF: Duration = Duration::from_secs(2);
+const ONCE_NOTE: &str = "a value from `once` stays as it was";
+/// The number of parameters, references and parts of the code that a stage watches. Each of its requests has them.
+const WATCHED: usize = 32;
 /// How much of a stage's title fits into the name of its retry, in bytes.
 const RETRY_TITLE_BYTES: usize = 100;
 
@@ -206,7 +204,9 @@ impl Job {
     where
         T: Serialize + DeserializeOwned,
     {
-        let stage = self.single(self.named(name), Box::new(move |_| output(compute())));
+        let stage = self.single(self.named(name), Box::new(move |_| output(compute()))).with(|plan| {
+            plan.parameters.iter_mut().for_each(|it| _ = it.note.get_or_insert_with(|| ONCE_NOTE.into()));
+        });
         codec::decode(&stage.into_only_result().await?)
             .map_err(|e| with_remedy(&format!("the value {name:?}"), e))
     }
@@ -247,24 +247,7 @@ impl Job {
         let plan = name.and_then(|name| {
             let (inputs, digest) = StageInputs::new(inputs?, decode);
             let inputs = Arc::new(inputs);
-            let plan = StagePlan {
-                name: name.0.clone(),
-                digest: digest?,
-                count: inputs.count(),
-                site: Arc::default(),
-                handled: lock(&self.inner.stages.failed).iter().cloned().collect(),
-                step_calls: CallScope::current(),
-                succeeded: TaskSet::default(),
-                body: Arc::new(body(inputs.clone())),
-                inputs,
-                retry: RetryPolicy { attempts: TASK_ATTEMPTS, backoff_ms: millis(DEFAULT_BACKOFF) },
-                max_crashes: None,
-                timeout: None,
-                grace: None,
-                concurrency: None,
-                needs: BTreeMap::new(),
-                labels: BTreeMap::new(),
-            };
+            let plan = StagePlan::new(self, &name, inputs.clone(), digest?, body(inputs));
             Ok((name, plan))
         });
         Map { job: self.clone(), plan, result: PhantomData }
@@ -296,6 +279,7 @@ impl Job {
             site: Arc::default(),
             handled,
             succeeded,
+            retries: Some((first.name.clone(), round)),
             ..first.clone()
         };
         Ok((name, plan))
@@ -345,6 +329,55 @@ impl<R> Map<R> {
 }
 
 impl<R: DeserializeOwned> Map<R> {
+    /// Declares a value on which the results depend. The stage then reuses stored results by their content, as
+    /// [`Parameters`] describes. It must have a name.
+    pub fn parameter<V: Serialize + ?Sized>(self, name: &str, value: &V) -> Self {
+        self.with(|plan| plan.parameters = Some(plan.parameters.take().unwrap_or_default().with(name, value)))
+    }
+
+    /// Declares all parameters of the stage. Pass [`Parameters::new`] if the results depend only on the inputs.
+    pub fn parameters(self, parameters: Parameters) -> Self {
+        self.with(|plan| plan.parameters = Some(parameters))
+    }
+
+    /// For a stage that does not declare its parameters: warns if one of these has had another value in the process or
+    /// run that has started the stage. The stored results are used anyway. Only the first 32 names are compared.
+    pub fn watch(self, mut values: Parameters) -> Self {
+        let computation = &mut values.declaration.computation;
+        for digests in [&mut computation.parameters, &mut computation.references, &mut computation.code] {
+            *digests = std::mem::take(digests).into_iter().take(WATCHED).collect();
+        }
+        self.with(|plan| plan.watched = Some(values))
+    }
+
+    /// For a stage with declared parameters: reuses a result of an earlier run only if `check` accepts it for the input
+    /// with this index. Its error says why the task runs again, as in "a.txt has changed". One process calls it.
+    pub fn reuse_if(self, check: impl Fn(usize, &R) -> Result<(), String> + Send + Sync + 'static) -> Self
+    where
+        R: 'static,
+    {
+        let accepts = move |task: u32, bytes: &[u8]| match codec::decode(bytes) {
+            Ok(result) => check(task as usize, &result),
+            Err(_) => Err(format!("the result of task {task} has another type")),
+        };
+        self.with(|plan| plan.accepts = Some(Arc::new(accepts)))
+    }
+
+    /// Says which tasks of a stage with declared parameters would run, without running any or taking any result.
+    ///
+    /// # Errors
+    /// Returns [`JobError::Stage`] if the stage declares no parameters, or another error if this process has left the
+    /// job.
+    pub async fn preview(self) -> Result<ReusePreview, JobError> {
+        let Self { job, plan, .. } = self;
+        let (mut name, mut plan) = plan?;
+        let declared = plan.declare(&job, &mut name, false).await?;
+        let stage = ActiveStage::new(&job, plan, declared, false)?;
+        let undeclared = || JobError::Stage("only a stage with declared parameters has a preview".into());
+        let declared = stage.declared.as_ref().ok_or_else(undeclared)?;
+        reuse::preview(&stage, declared).boxed().await.map_err(|error| job.explain(error))
+    }
+
     /// Sets how many of this stage's tasks this process runs concurrently. With 0, it runs none. The default is the
     /// number of CPU cores, or as many as fit if the stage [needs](Map::needs) resources.
     ///

@@ -5,7 +5,9 @@
 //! - `allocation` divides this machine's cores and resources among the stages, and `resources` applies its decisions.
 //! - `turns` and `catch_up` order concurrent stages, so that their names are numbered alike in all processes.
 //!   `starts`, `claim` and `delegation` detect the cases in which that fails.
-//! - `reader` follows a stage's result log, and `delivery` verifies it. `finished` keeps a finished job from running.
+//! - `reuse` opens the stages that declare their parameters. `notices` warns of the stored results of the others.
+//! - `reader` follows a stage's result log, `fetch` gets the results, and `delivery` verifies them. `finished` keeps a
+//!   finished job from running.
 //! - `runner` exchanges tasks with the scheduler, `lanes` executes them, and `attempt` is what a running task shares
 //!   with both. `grace` says how long a cancelled task may continue, and `fraction` estimates a task's time left.
 
@@ -18,6 +20,7 @@ mod command;
 mod context;
 mod delegation;
 mod delivery;
+mod fetch;
 mod finished;
 mod fraction;
 mod grace;
@@ -25,12 +28,14 @@ mod inputs;
 mod iterate;
 mod lanes;
 mod map;
+mod notices;
 mod plan;
 mod priority;
 mod publish;
 mod reader;
 mod resources;
 mod results;
+mod reuse;
 mod runner;
 mod saves;
 mod scope;
@@ -48,5 +53,7 @@ pub(super) use plan::StageMemory;
 pub(super) use reader::{OUTDATED_FAILURE, read_archive};
 pub(super) use resources::ResourcePool;
 pub use results::Results;
+pub(super) use reuse::CurrentRun;
+pub use reuse::{Parameters, ReusePreview};
 pub(super) use scope::StageScope;
 pub use stored::Stored;

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
+use tokio::sync::OnceCell;
 
-use crate::job::Worker;
+use crate::clock::millis;
 use crate::job::scheduler::messages::{Payload, RetryPolicy, SpecExtension, StageSpec};
 use crate::job::scheduler::{ProgramSet, TaskSet};
 use crate::job::stored_outcome::StoredOutcome;
@@ -16,10 +17,13 @@ use crate::job::tasks::context::TaskError;
 use crate::job::tasks::grace::GraceRules;
 use crate::job::tasks::inputs::AnyInputs;
 use crate::job::tasks::resources::{ResourceNeeds, ResourcePool};
-use crate::job::tasks::scope::StageName;
+use crate::job::tasks::reuse::{CurrentRun, DeclaredStage, Parameters};
+use crate::job::tasks::scope::{InProgress, StageName};
 use crate::job::tasks::turns::TurnTable;
-use crate::peer::Peer;
+use crate::job::{Job, JobError, Worker};
+use crate::limits::TASK_ATTEMPTS;
 use crate::peer::job_host::CallScope;
+use crate::peer::{Peer, WaitError};
 use crate::task::drop_caught;
 use crate::util::lock::lock;
 
@@ -28,6 +32,12 @@ pub(super) type TaskOutput = Result<Vec<u8>, TaskError>;
 
 pub(super) type BlockingBody = dyn Fn(&Arc<TaskAttempt>) -> TaskOutput + Send + Sync;
 type AsyncBody = dyn Fn(&Arc<TaskAttempt>) -> BoxFuture<'static, TaskOutput> + Send + Sync;
+
+/// Returns why a task's encoded result from an earlier run must not be reused.
+pub(super) type ResultCheck = dyn Fn(u32, &[u8]) -> Result<(), String> + Send + Sync;
+
+/// The delay before a task's first retry, unless the stage sets another.
+const DEFAULT_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The user's function.
 pub(super) enum TaskBody {
@@ -69,9 +79,64 @@ pub(super) struct StagePlan {
     pub(super) concurrency: Option<usize>,
     pub(super) needs: ResourceNeeds,
     pub(super) labels: BTreeMap<String, String>,
+    pub(super) parameters: Option<Parameters>,
+    pub(super) watched: Option<Parameters>,
+    pub(super) accepts: Option<Arc<ResultCheck>>,
+    /// The stage whose failed tasks this one retries, and the number of this retry.
+    pub(super) retries: Option<(Arc<StageName>, u32)>,
 }
 
 impl StagePlan {
+    pub(super) fn new(
+        job: &Job,
+        name: &InProgress,
+        inputs: Arc<dyn AnyInputs>,
+        digest: ByteBuf,
+        body: TaskBody,
+    ) -> Self {
+        Self {
+            name: name.0.clone(),
+            digest,
+            count: inputs.count(),
+            site: Arc::default(),
+            handled: lock(&job.inner.stages.failed).iter().cloned().collect(),
+            step_calls: CallScope::current(),
+            succeeded: TaskSet::default(),
+            body: Arc::new(body),
+            inputs,
+            retry: RetryPolicy { attempts: TASK_ATTEMPTS, backoff_ms: millis(DEFAULT_BACKOFF) },
+            max_crashes: None,
+            timeout: None,
+            grace: None,
+            concurrency: None,
+            needs: BTreeMap::new(),
+            labels: BTreeMap::new(),
+            parameters: job.parameters.as_deref().filter(|_| !name.0.is_outcome()).cloned(),
+            watched: None,
+            accepts: None,
+            retries: None,
+        }
+    }
+
+    /// Gives a stage with declared parameters its key in the current run. This method is cancel safe.
+    pub(super) async fn declare(
+        &mut self,
+        job: &Job,
+        name: &mut InProgress,
+        is_loop: bool,
+    ) -> Result<Option<DeclaredStage>, JobError> {
+        let Some(parameters) = &self.parameters else { return Ok(None) };
+        let run = match job.inner.stages.run.get() {
+            Some(run) => run.clone(),
+            None => job.inner.stages.turns.enter_first().awaiting(job.current_run()).await?,
+        };
+        let (first, retry) = self.retries.as_ref().map_or((&self.name, 0), |(first, retry)| (first, *retry));
+        let declared = DeclaredStage::new(run, first, parameters, retry, is_loop)?;
+        name.rekey(&declared.key);
+        self.name = name.0.clone();
+        Ok(Some(declared))
+    }
+
     /// Whether each task takes one of the cores that the process's stages share. Async tasks mostly wait, and a
     /// program that sets a limit or needs resources has chosen how many tasks run.
     pub(super) fn needs_core(&self) -> bool {
@@ -91,6 +156,11 @@ pub(crate) struct StageMemory {
     /// Until this is set, the process has only replayed finished stages.
     pub(super) has_joined_open_stage: AtomicBool,
     pub(super) has_announced_site: AtomicBool,
+    pub(super) has_announced_repeated_name: AtomicBool,
+    pub(super) announced_differences: Mutex<BTreeSet<String>>,
+    /// Set once a stage has declared its parameters.
+    pub(in crate::job) run: OnceCell<Arc<CurrentRun>>,
+    pub(super) has_failed_tasks: AtomicBool,
     pub(super) has_announced_final_failure: AtomicBool,
     /// The keys of the stages whose failures the program has received, until the scheduler has made them final.
     pub(in crate::job) failed: Mutex<BTreeSet<String>>,
@@ -127,6 +197,7 @@ impl StageMemory {
 /// A stage that this process has started.
 pub(super) struct ActiveStage {
     pub(super) plan: StagePlan,
+    pub(super) declared: Option<DeclaredStage>,
     pub(super) peer: Peer,
     pub(super) resources: Arc<ResourcePool>,
     pub(super) memory: Arc<StageMemory>,
@@ -144,6 +215,25 @@ pub(super) struct LossStreak {
 }
 
 impl ActiveStage {
+    pub(super) fn new(
+        job: &Job,
+        plan: StagePlan,
+        declared: Option<DeclaredStage>,
+        is_streamed: bool,
+    ) -> Result<Self, JobError> {
+        Ok(Self {
+            plan,
+            declared,
+            peer: job.peer().clone(),
+            resources: job.inner.resources.clone(),
+            memory: job.inner.stages.clone(),
+            worker: crate::job::own_worker(job.peer()).ok_or(WaitError::NotMember)?,
+            is_streamed,
+            inherited: TaskSet::default(),
+            losses: Mutex::default(),
+        })
+    }
+
     pub(super) fn spec(&self) -> StageSpec {
         let StagePlan { name, needs, labels, .. } = &self.plan;
         let needs = needs.iter().map(|(name, count)| format!("{count} of the resource {name:?}"));
@@ -166,7 +256,9 @@ impl ActiveStage {
             program: self.peer.job_host().program(),
             extension: SpecExtension {
                 ends_at_failure: name.map.is_none() && !self.is_streamed,
-                needs_check: name.claim.needs_check(),
+                // Declared parameters tell the stages of two branches apart.
+                needs_check: name.claim.needs_check() && self.declared.is_none(),
+                watched: self.plan.watched.as_ref().map(|it| it.declaration.computation.clone()),
                 is_overtaken: name.claim.start.overtaken.is_some(),
                 max_crashes: self.plan.max_crashes,
                 has_timeout: self.plan.timeout.is_some(),

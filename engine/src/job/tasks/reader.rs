@@ -1,6 +1,5 @@
 //! Follows a stage's result log, fetches the results, and numbers the tasks that they add.
 
-use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
@@ -9,28 +8,24 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::Standing;
 use crate::actor::Actor;
-use crate::error::CallError;
 use crate::job::page::{OldMap, TaskOutcome};
+use crate::job::runs::ENDED_RUN;
 use crate::job::scheduler::messages::{
-    LogSlice, ParkedStage, Payload, ReadStage, ResumeStage, StageHeader, StageNews, TaskRecord, TaskResult,
-    ValueRef, archive_key, parked_name,
+    LogSlice, ParkedStage, ReadStage, ResumeStage, StageHeader, StageNews, TaskRecord, TaskResult,
+    archive_key, parked_name,
 };
-use crate::job::scheduler::{ProgramSet, UNDECIDED, decision_of_parked, parked_generation};
+use crate::job::scheduler::{UNDECIDED, decision_of_parked, parked_generation};
 use crate::job::scheduler_actor::{FinishOrder, SchedulerActor, ask};
 use crate::job::tasks::delivery::{DeliveredOutcomes, DeliveryFault};
+use crate::job::tasks::fetch::{FETCHES_IN_FLIGHT, plan_fetch};
 use crate::job::tasks::finished::{finished_error, permit_tasks};
 use crate::job::tasks::plan::ActiveStage;
-use crate::job::tasks::runner;
 use crate::job::tasks::scope::skipped_errors::{InputMismatch, RevisableStage};
+use crate::job::tasks::{notices, reuse, runner};
 use crate::job::{JobError, codec, values};
 use crate::peer::Peer;
 use crate::util::lock::lock;
 use crate::util::watch;
-
-/// Neighbouring results are fetched together up to this size, in bytes.
-const FETCH_BYTES: u64 = 4 << 20;
-/// The number of such fetches in flight.
-const FETCHES_IN_FLIGHT: usize = 3;
 
 pub(in crate::job) const OUTDATED_FAILURE: &str = "a newer program has retried a task whose failure this process has \
                                                    handled, or a restart of the job has; restart this process";
@@ -73,7 +68,7 @@ pub(super) async fn run(stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) {
 
 async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Result<u64, JobError> {
     let name = &stage.plan.name;
-    let mut old = match name.map.filter(|_| name.scope.is_root() && !name.is_revised) {
+    let mut old = match name.map.filter(|_| name.scope.is_root() && name.revision.is_empty()) {
         Some(map) => OldMap::find(&stage.peer, map, stage.plan.count).await?,
         None => OldMap::default(),
     };
@@ -81,7 +76,15 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
         if stage.plan.inputs.old_digest().is_none_or(|own| own.as_bytes() != digest.as_slice()) {
             return Err(differs_from_earlier_run(&stage));
         }
-        announce_reuse(&stage);
+        notices::announce_reuse(&stage);
+    }
+    let mut inherited = stream::empty().boxed();
+    if let Some(declared) = &stage.declared {
+        let inheritance = reuse::open(&stage, declared).boxed().await?.inheritance;
+        if !inheritance.added.is_empty() {
+            stage.plan.inputs.add(&inheritance.added)?;
+        }
+        inherited = reuse::inherited_results(&stage.peer, &declared.run, &inheritance);
     }
     stage.inherited = old.tasks.clone();
     stage.inherited.add_all(&stage.plan.succeeded);
@@ -114,6 +117,14 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
             });
             reader.deliver(outcomes.collect()).await?;
         }
+        while let Some(outcomes) = inherited.next().await {
+            match outcomes {
+                Err(JobError::Call(error)) if values::is_gone(&error) => {
+                    return Err(reader.report_loss().await);
+                }
+                outcomes => reader.deliver(outcomes?).await?,
+            }
+        }
         reader.follow().await
     };
     tokio::select! {
@@ -126,57 +137,6 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
 /// Whether every process that was a member when the stage was opened has ended since.
 fn is_from_earlier_run(peer: &Peer, header: &StageHeader) -> bool {
     peer.job_host().has_survivor_of(header.opened_at) == Some(false)
-}
-
-/// Warns once if the job was started again. A process that joins running ones is an ordinary replacement.
-fn announce_reuse(stage: &ActiveStage) {
-    if stage.memory.has_announced_reuse.swap(true, Ordering::Relaxed) {
-        return;
-    }
-    let (peer, own, title) = (stage.peer.clone(), stage.worker.incarnation, stage.plan.name.title.clone());
-    let warn_if_oldest = move || {
-        let workers = peer.job_host().members(Some(SchedulerActor::KIND)).members;
-        let is_oldest =
-            !workers.iter().any(|other| other.standing == Standing::Up && other.incarnation < own);
-        if is_oldest {
-            crate::warn!(node = %peer.node_id(), stage = title,
-                "reusing stored results from before this process started; a changed program does not recompute them");
-        }
-        is_oldest
-    };
-    if !warn_if_oldest() {
-        // The processes of the earlier run count as up until their leases have expired.
-        let expiry = stage.peer.job_host().lease() * 3;
-        stage.peer.job_host().spawn_control(async move {
-            tokio::time::sleep(expiry).await;
-            warn_if_oldest();
-        });
-    }
-}
-
-/// Warns once if a map's stored results come from another line of the same program version. This cannot be an error,
-/// because a rebuild can move lines, and machines may deliberately start one map from different lines.
-fn announce_other_site(stage: &ActiveStage, header: &StageHeader, programs: &ProgramSet) {
-    let (name, own) = (&stage.plan.name, stage.peer.job_host().program());
-    if name.map.is_some()
-        && header.site != stage.plan.site.load(Ordering::Relaxed)
-        && programs.to_vec().iter().all(|program| *program == own)
-        && !stage.memory.has_announced_site.swap(true, Ordering::Relaxed)
-    {
-        crate::alert!(node = %stage.peer.node_id(), stage = name.title,
-            "a map receives results from another source line; they are wrong if this process has skipped a map");
-    }
-}
-
-/// Warns once of each other program whose work this process uses.
-fn announce_programs(stage: &ActiveStage, programs: &ProgramSet) {
-    let (node, own) = (stage.peer.node_id(), stage.peer.job_host().program());
-    for program in programs.to_vec() {
-        if lock(&stage.memory.programs).insert(program) && program != own {
-            let stage = &stage.plan.name.title;
-            crate::warn!(%node, stage, program, own, "using results that another program version has computed");
-        }
-    }
 }
 
 fn differs_from_earlier_run(stage: &ActiveStage) -> JobError {
@@ -252,7 +212,7 @@ pub(in crate::job) async fn read_archive(peer: &Peer, stage: &str) -> Result<Log
     codec::decode(&values::get_single(peer, &archive_key(stage)).await?)
 }
 
-async fn read_parked(peer: &Peer, stage: &str, generation: u32) -> Result<ParkedStage, JobError> {
+pub(super) async fn read_parked(peer: &Peer, stage: &str, generation: u32) -> Result<ParkedStage, JobError> {
     let state = values::get_single(peer, &archive_key(&parked_name(stage, generation))).await?.into();
     Ok(ParkedStage { key: stage.to_owned(), generation, state })
 }
@@ -303,6 +263,19 @@ pub(super) async fn standing(peer: &Peer, stage: &str) -> Result<StageStanding, 
     })
 }
 
+/// Why the scheduler does not let this process take part in a stage.
+pub(super) async fn refusal(stage: &ActiveStage, news: &StageNews) -> JobError {
+    let title = &stage.plan.name.title;
+    if let StageNews::Discarded(depth) = news {
+        stage.plan.name.scope.abandon(*depth).await;
+        return JobError::Stage(format!("stage {title:?} belongs to a loop round that has already finished"));
+    }
+    stage.memory.is_outdated.store(true, Ordering::Release);
+    let why =
+        if stage.declared.is_some() && stage.plan.handled.is_empty() { ENDED_RUN } else { OUTDATED_FAILURE };
+    JobError::Stage(format!("stage {title:?} cannot start in this process, because {why}"))
+}
+
 impl StageReader {
     async fn follow(&mut self) -> Result<u64, JobError> {
         let (stage, mut missed_at) = (self.stage.clone(), None);
@@ -325,21 +298,7 @@ impl StageReader {
                     resolve_conflict(&stage, &header).await?;
                     continue;
                 }
-                StageNews::Outdated => {
-                    stage.memory.is_outdated.store(true, Ordering::Release);
-                    return Err(JobError::Stage(format!(
-                        "stage {:?} cannot start in this process, because {OUTDATED_FAILURE}",
-                        stage.plan.name.title
-                    )));
-                }
-                StageNews::Discarded(depth) => {
-                    stage.plan.name.scope.abandon(depth).await;
-                    let why = format!(
-                        "stage {:?} belongs to a loop round that has already finished",
-                        stage.plan.name.title
-                    );
-                    return Err(JobError::Stage(why));
-                }
+                StageNews::Outdated | StageNews::Discarded(_) => return Err(refusal(&stage, &news).await),
             };
             let consumed = match slice {
                 Ok(Some(slice)) => self.consume(slice).await,
@@ -351,18 +310,24 @@ impl StageReader {
                 // If the round was discarded meanwhile, the scheduler says so next.
                 Err(JobError::Call(error)) if values::is_gone(&error) => {
                     if missed_at.replace(self.cursor) == Some(self.cursor) {
-                        let lost = JobError::Stage(format!(
-                            "results of stage {:?} are lost, because all machines with copies are gone; restore an \
-                             earlier savepoint, or call `Job::revise` before this stage, outside any loop or scope",
-                            stage.plan.name.title
-                        ));
-                        drop(self.out.send(ReaderEvent::Lost(lost.clone())).await);
-                        return Err(lost);
+                        return Err(self.report_loss().await);
                     }
                 }
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    async fn report_loss(&self) -> JobError {
+        let revise = || "call `Job::revise` before this stage, outside any loop or scope".to_owned();
+        let lost = JobError::Stage(format!(
+            "results of stage {:?} are lost, because all machines with copies are gone; restore an earlier savepoint, \
+             or {}",
+            self.stage.plan.name.title,
+            self.stage.declared.as_ref().map_or_else(revise, reuse::DeclaredStage::redo_advice)
+        ));
+        drop(self.out.send(ReaderEvent::Lost(lost.clone())).await);
+        lost
     }
 
     async fn resume_parked(&self, generation: u32) -> Result<(), JobError> {
@@ -381,18 +346,23 @@ impl StageReader {
         let LogSlice { header, mut from, segments, records, retried_before, finished, programs } = slice;
         let stage = self.stage.clone();
         let is_site_current = stage.peer.job_host().runs_same_program(header.site_of);
-        self.opened_at.send_replace(Some(header.opened_at));
+        let is_first_slice = self.opened_at.send_replace(Some(header.opened_at)).is_none();
         while header.conflicts(&stage.spec(), is_site_current) {
             resolve_conflict(&stage, &header).await?;
         }
         let has_results = !segments.is_empty() || !records.is_empty();
-        if self.cursor == 0 && has_results && header.opened_at < stage.worker.incarnation.0 {
-            announce_reuse(&stage);
-            announce_other_site(&stage, &header, &programs);
+        let is_positional = stage.declared.is_none();
+        if self.cursor == 0 && has_results && header.opened_at < stage.worker.incarnation.0 && is_positional {
+            notices::announce_reuse(&stage);
+            notices::announce_other_site(&stage, &header, &programs);
+            notices::announce_repeated_name(&stage, &header);
         }
-        announce_programs(&stage, &programs);
+        if is_first_slice {
+            notices::announce_watched(&stage, &header, has_results);
+        }
+        notices::announce_programs(&stage, &programs);
         let is_final = header.final_since.is_some_and(|index| index < stage.worker.incarnation.0);
-        if self.cursor == 0 && is_final && stage.memory.outcome.get().is_none() {
+        if self.cursor == 0 && is_final && is_positional && stage.memory.outcome.get().is_none() {
             drop(self.out.send(ReaderEvent::FinalFailures).await);
         }
         self.is_upgrade =
@@ -466,78 +436,5 @@ impl StageReader {
             self.stage.memory.is_outdated.store(true, Ordering::Release);
         }
         JobError::Stage(format!("stage {:?} cannot continue: {fault}", self.stage.plan.name.title))
-    }
-}
-
-/// Consecutive records whose stored payloads are adjacent, so that one read gets them all.
-#[derive(Default)]
-struct ResultFetch {
-    range: Option<ValueRef>,
-    records: Vec<TaskRecord>,
-}
-
-fn plan_fetch(fetches: &mut Vec<ResultFetch>, record: TaskRecord) {
-    let stored = match &record.1 {
-        TaskResult::Done(Payload::Stored(value))
-        | TaskResult::Expanded(Payload::Stored(value), _)
-        | TaskResult::WithValues(Payload::Stored(value), ..) => Some(value),
-        _ => None,
-    };
-    let fits = |fetch: &&mut ResultFetch| match (&fetch.range, stored) {
-        (Some(range), Some(next)) => {
-            let is_adjacent =
-                range.key == next.key && range.offset.checked_add(range.len) == Some(next.offset);
-            is_adjacent && range.len.saturating_add(next.len) <= FETCH_BYTES
-        }
-        _ => true,
-    };
-    let Some(fetch) = fetches.last_mut().filter(fits) else {
-        return fetches.push(ResultFetch { range: stored.cloned(), records: vec![record] });
-    };
-    match (&mut fetch.range, stored) {
-        (Some(range), Some(next)) => range.len += next.len,
-        (None, Some(next)) => fetch.range = Some(next.clone()),
-        (_, None) => {}
-    }
-    fetch.records.push(record);
-}
-
-/// Outcomes, and the encoded lists of inputs that those tasks add.
-type FetchedResults = (Vec<ReadOutcome>, Vec<Vec<u8>>);
-
-impl ResultFetch {
-    fn run(self, peer: &Peer) -> BoxFuture<'_, Result<FetchedResults, CallError>> {
-        async move {
-            let mut bytes = match &self.range {
-                Some(range) => values::get(peer, range).await?,
-                None => vec![],
-            };
-            let (mut outcomes, mut added, mut at) = (vec![], vec![], 0);
-            for TaskRecord(task, result) in self.records {
-                let result = match result {
-                    TaskResult::Done(result) | TaskResult::WithValues(result, None, _) => Ok(result),
-                    TaskResult::Expanded(result, inputs)
-                    | TaskResult::WithValues(result, Some(inputs), _) => {
-                        added.push(values::resolve(peer, inputs).await?);
-                        Ok(result)
-                    }
-                    TaskResult::Failed(why) => Err(why),
-                };
-                let result = result.map(|result| match result {
-                    Payload::Inline(bytes) => bytes.into_vec(),
-                    // Only progress has versions. Decoding this fails.
-                    Payload::Versioned { .. } => vec![],
-                    Payload::Stored(value) if value.len == bytes.len() as u64 => std::mem::take(&mut bytes),
-                    Payload::Stored(value) => {
-                        let start = at;
-                        at = start + value.len as usize;
-                        bytes.get(start..at).unwrap_or_default().to_vec()
-                    }
-                });
-                outcomes.push((task, result));
-            }
-            Ok((outcomes, added))
-        }
-        .boxed()
     }
 }

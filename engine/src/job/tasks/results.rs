@@ -152,6 +152,7 @@ pub(super) struct OutcomeStream {
     finished: Option<u64>,
     has_final_failures: bool,
     has_retry: bool,
+    is_declared: bool,
     turn: Arc<Turn>,
     /// When the stage began to wait for its turn.
     ended_at: Option<Instant>,
@@ -174,6 +175,7 @@ impl OutcomeStream {
             finished: None,
             has_final_failures: false,
             has_retry: false,
+            is_declared: false,
             turn,
             ended_at: None,
         }
@@ -185,21 +187,23 @@ impl OutcomeStream {
         self
     }
 
-    fn start(&mut self) -> Result<(), JobError> {
+    async fn start(&mut self) -> Result<(), JobError> {
+        let Some((plan, _)) = &mut self.pending else { return Ok(()) };
+        let declared = plan.declare(&self.job, &mut self.name, false).boxed().await;
         let Some((plan, is_streamed)) = self.pending.take() else { return Ok(()) };
-        let (job, peer) = (&self.job, self.job.peer().clone());
+        let (job, declared) = (&self.job, declared?);
+        if let Some(declared) = &declared {
+            self.turn.rekey(&declared.key);
+            self.is_declared = true;
+        }
         self.name.0.scope.check_no_error_skipped()?;
         let claim = &self.name.0.claim;
         if let Err(error) = claim.scope.admit_stage(&claim.name, claim.start.site, &plan.digest) {
             // This process must neither define a stage for the others nor run its tasks. An empty one needs neither.
             return if plan.count == 0 { Ok(()) } else { Err(error) };
         }
-        let worker = crate::job::own_worker(&peer).ok_or(WaitError::NotMember)?;
-        let (resources, inherited) = (job.inner.resources.clone(), TaskSet::default());
-        let memory = job.inner.stages.clone();
-        memory.started.fetch_add(1, Ordering::Relaxed);
-        let losses = Mutex::default();
-        let stage = ActiveStage { plan, peer, resources, memory, worker, is_streamed, inherited, losses };
+        let stage = ActiveStage::new(job, plan, declared, is_streamed)?;
+        stage.memory.started.fetch_add(1, Ordering::Relaxed);
         self.name.0.mark_running();
         let (out, channel) = mpsc::channel(1);
         let events = Arc::new(Mutex::new(EventBuffer { channel, ahead: VecDeque::new(), bytes: 0 }));
@@ -218,7 +222,9 @@ impl OutcomeStream {
     }
 
     async fn next(&mut self) -> Result<Option<ReadOutcome>, JobError> {
-        self.start()?;
+        if self.pending.is_some() {
+            self.start().await?;
+        }
         while self.ready.is_empty() && self.finished.is_none() {
             let Some((events, _)) = &self.reader else { break };
             match poll_fn(|cx| lock(events).poll_next(cx)).await {
@@ -239,13 +245,13 @@ impl OutcomeStream {
     /// Tells the scope which item the program works on, because that identifies the branch that starts a stage next.
     async fn next_item(&mut self) -> Result<Option<ReadOutcome>, JobError> {
         let (name, since) = (self.name.0.clone(), Instant::now());
-        name.scope.with_starts(|starts| starts.pass_item(&name.key));
+        name.scope.with_starts(|starts| starts.pass_item(&name.position));
         let outcome = match self.ready.pop_front() {
             None => self.next_in_turn().await?,
             ready => ready,
         };
         if let Some((task, _)) = &outcome {
-            let item = StreamItem { stage: name.key.clone(), task: *task };
+            let item = StreamItem { stage: name.position.clone(), task: *task };
             name.scope.with_starts(|starts| starts.deliver_item(item, since, Instant::now()));
         }
         Ok(outcome)
@@ -292,6 +298,7 @@ impl OutcomeStream {
         if self.has_retry {
             return JobError::Task { index, why };
         }
+        memory.has_failed_tasks.fetch_or(self.is_declared && self.name.0.scope.is_root(), Ordering::Relaxed);
         let mut noted = why.clone();
         // The program's own error must stay the same in every run, because later stages may have it as an input.
         if self.has_final_failures {

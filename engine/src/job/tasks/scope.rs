@@ -234,15 +234,18 @@ impl UsedNames {
 }
 
 /// The identity of a stage or loop.
+#[derive(Clone)]
 pub(super) struct StageName {
     pub(super) scope: Arc<StageScope>,
     pub(super) key: String,
+    /// The key that follows from its place in the program. Declared parameters replace only `key`.
+    pub(super) position: String,
     pub(super) title: String,
     pub(super) name: Option<String>,
     /// The number of an unnamed stage, counted from 0.
     pub(super) map: Option<u64>,
-    /// Whether the program has called `revise` in this scope before.
-    pub(super) is_revised: bool,
+    /// Empty unless the program has called `revise` in this scope before.
+    pub(super) revision: String,
     /// How its start relates to other stages.
     pub(super) origin: SpecExtension,
     /// The outcomes of a loop's rounds share the loop's claim.
@@ -368,12 +371,14 @@ impl StageScope {
             (_, 1) => name.to_owned(),
             _ => format!("{name} ({count})"),
         };
+        let key = self.key_with(name, count, &revision);
         Ok(InProgress(Arc::new(StageName {
-            key: self.key_with(name, count, &revision),
+            position: key.clone(),
+            key,
             title: format!("{}{title}{label}", self.title),
             name: (!name.is_empty()).then(|| name.to_owned()),
             map: name.is_empty().then(|| count - 1),
-            is_revised: !revision.is_empty(),
+            revision,
             origin,
             claim: Arc::new(claim),
             concurrent: Arc::default(),
@@ -506,13 +511,15 @@ impl StageName {
 
     /// The stage whose only result is the outcome of one of this loop's rounds.
     pub(super) fn outcome(&self, round: Arc<StageScope>) -> InProgress {
+        let key = format!("{}{OUTCOME_STAGE}", round.prefix);
         InProgress(Arc::new(StageName {
-            key: format!("{}{OUTCOME_STAGE}", round.prefix),
+            position: key.clone(),
+            key,
             title: format!("{}state", round.title),
             scope: round,
             name: None,
             map: None,
-            is_revised: false,
+            revision: String::new(),
             origin: SpecExtension { during_loop: self.concurrent(), ..self.origin.clone() },
             claim: self.claim.clone(),
             concurrent: self.concurrent.clone(),
@@ -557,6 +564,13 @@ impl Drop for InStep<'_> {
 /// Marks a stage or loop as in progress, until it is dropped.
 pub(super) struct InProgress(pub(super) Arc<StageName>);
 
+impl InProgress {
+    /// Must precede the first use of the key.
+    pub(super) fn rekey(&mut self, key: &str) {
+        key.clone_into(&mut Arc::make_mut(&mut self.0).key);
+    }
+}
+
 impl Drop for InProgress {
     fn drop(&mut self) {
         if lock(&self.0.scope.names).loops.contains_key(&self.0.key) {
@@ -573,7 +587,7 @@ impl Drop for InProgress {
         if !self.0.is_outcome() {
             let (NameClaim { name, start, .. }, now) = (&*self.0.claim, Instant::now());
             names.starts.end(name, now);
-            names.starts.pass_item(&self.0.key);
+            names.starts.pass_item(&self.0.position);
             for running in names.loops.values() {
                 lock(&running.observer).note_outside_stage(name, start.at, now);
             }

@@ -47,7 +47,7 @@ pub(super) struct TurnTable {
 }
 
 struct TurnEntry {
-    key: String,
+    key: Mutex<String>,
     state: Mutex<TurnState>,
     /// Signals that the stage has returned, or that its position has changed.
     changed: Notify,
@@ -102,7 +102,7 @@ impl TurnTable {
             poller: None,
             probed_at: None,
         });
-        let entry = Arc::new(TurnEntry { key: key.to_owned(), state, changed: Notify::new() });
+        let entry = Arc::new(TurnEntry { key: Mutex::new(key.to_owned()), state, changed: Notify::new() });
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         lock(&self.stages).insert(id, entry.clone());
         Turn { table: self.clone(), id, entry }
@@ -134,7 +134,7 @@ impl TurnEntry {
             }
             let ask = || {
                 let (peer, key, decided) =
-                    (peer.clone(), self.key.clone(), table.decided.load(Ordering::Acquire));
+                    (peer.clone(), lock(&self.key).clone(), table.decided.load(Ordering::Acquire));
                 let position = async move {
                     Ok(match standing(&peer, &key).await? {
                         StageStanding::Archived(position) => TurnPosition::Exactly(position),
@@ -196,6 +196,11 @@ impl TurnEntry {
 }
 
 impl Turn {
+    pub(super) fn rekey(&self, key: &str) {
+        key.clone_into(&mut lock(&self.entry.key));
+        self.entry.forget_position();
+    }
+
     /// Runs `work`, and lets other stages see that the program awaits this one.
     pub(super) async fn awaiting<T>(&self, work: impl Future<Output = T>) -> T {
         lock(&self.entry.state).awaits += 1;
@@ -220,7 +225,8 @@ impl Turn {
     /// position in that order, if it is known already.
     pub(super) async fn wait(&self, peer: &Peer, mut position: Option<u64>) -> Result<(), JobError> {
         if position.is_none() && !self.others_before(u64::MAX).is_empty() {
-            position = standing(peer, &self.entry.key).await?.position();
+            let key = lock(&self.entry.key).clone();
+            position = standing(peer, &key).await?.position();
         }
         let Some(own) = position else { return Ok(()) };
         self.table.decided.fetch_max(own.saturating_add(1), Ordering::AcqRel);

@@ -14,12 +14,6 @@ impl Builder {
         self
     }
 
-    /// Makes the peer declare the run of `standin run` to which it belongs.
-    #[cfg(feature = "job")]
-    pub(crate) fn declare_launch(&mut self, launch: Option<crate::protocol::launches::Launch>) {
-        self.software.launch = launch;
-    }
-
     /// Makes the peer declare a lower log level than it knows, as an earlier release does.
     #[cfg(any(test, feature = "testing"))]
     #[doc(hidden)]

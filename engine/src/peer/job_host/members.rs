@@ -10,6 +10,8 @@ use crate::limits::MAX_LINES_PER_LOOK;
 use crate::peer::calls::delivery::ReliableDelivery;
 use crate::peer::job_host::JobHost;
 use crate::protocol::state::{Member, Standing, State};
+use crate::transport::Lane;
+use crate::wire::{Answer, Request};
 
 /// The newest process of a member.
 pub(crate) struct JobMember {
@@ -81,6 +83,14 @@ impl JobHost<'_> {
 
     fn is_any_up(self, which: impl Fn(&Member) -> bool) -> Option<bool> {
         self.shared.own.state(|state| state.living().any(|(_, member)| which(member)))
+    }
+
+    /// Whether any process of this node answers within a lease.
+    pub(crate) async fn ping(self, node: &NodeId) -> bool {
+        let Some(dest) = self.shared.rpc.dest_of(node) else { return false };
+        // Any request without an effect would do.
+        let answer = self.shared.rpc.ask(&dest, &Request::ClientPort, Lane::Control, self.lease()).await;
+        matches!(answer, Ok(Answer::ClientPort(_)))
     }
 
     /// `None` for a member that is up.

@@ -37,6 +37,8 @@ pub(crate) use crate::peer::own_process::waits::{LONG_HANDLER_ADVICE, TrackedWai
 #[cfg(feature = "job")]
 pub(crate) use crate::peer::own_process::{cpu_meter::CpuMeter, waits::BLOCKED_AFTER};
 use crate::peer::{Peer, Session, Shared, Timing, WaitError};
+#[cfg(feature = "job")]
+pub(crate) use crate::protocol::launches::Launch;
 pub(crate) use crate::protocol::values::VALUE_KIND;
 use crate::util::watch::WatchReceiver;
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use tokio::runtime::Handle;
 
-use crate::id::{ActorId, NodeId};
+use crate::id::ActorId;
 use crate::peer::health::{ACTORS_BLOCKED, RUNTIME_BLOCKED};
 use crate::peer::job_host::JobHost;
 use crate::peer::own_process::Phase;
@@ -15,9 +15,7 @@ use crate::protocol::command::Intent;
 use crate::protocol::launches::Launch;
 use crate::report::Blocker;
 use crate::task::Spawner;
-use crate::transport::Lane;
 use crate::util::lock::lock;
-use crate::wire::{Answer, Request};
 
 /// What the launcher cannot learn through ssh.
 pub(crate) struct LaunchView {
@@ -41,6 +39,11 @@ impl JobHost<'_> {
 }
 
 impl Builder {
+    /// Makes the peer declare the run of `standin run` to which it belongs.
+    pub(crate) fn declare_launch(&mut self, launch: Option<Launch>) {
+        self.software.launch = launch;
+    }
+
     pub(crate) fn chosen_data_dir(&self) -> Option<PathBuf> {
         self.data_dir.clone()
     }
@@ -132,14 +135,6 @@ impl JobHost<'_> {
     /// Whether an actor exists or is being created.
     pub(crate) fn is_listed(self, actor: &ActorId) -> bool {
         self.shared.own.life_of(actor).is_some()
-    }
-
-    /// Whether any process of this node answers within a lease.
-    pub(crate) async fn ping(self, node: &NodeId) -> bool {
-        let Some(dest) = self.shared.rpc.dest_of(node) else { return false };
-        // Any request without an effect would do.
-        let answer = self.shared.rpc.ask(&dest, &Request::ClientPort, Lane::Control, self.lease()).await;
-        matches!(answer, Ok(Answer::ClientPort(_)))
     }
 
     /// Records the arguments in the savepoint location, as soon as `has_work` accepts the number of actors.

@@ -17,6 +17,7 @@ use crate::peer::job_host::JobHost;
 use crate::peer::own_process::fresh_nonce;
 use crate::peer::rpc::propose::{undecided, undecided_read};
 use crate::protocol::command::{Checkpoint, Command, CommandRefused, Create, Response};
+use crate::protocol::level::Level;
 use crate::protocol::state::State;
 use crate::protocol::values::VALUE_KIND;
 use crate::task::run_blocking;
@@ -207,6 +208,11 @@ impl Drop for VersionWriter {
 impl JobHost<'_> {
     pub(crate) fn keeps_values_on_disk(self) -> bool {
         self.shared.own.state(State::keeps_values_on_disk) == Some(true)
+    }
+
+    /// Whether all members know stages with declared parameters.
+    pub(crate) fn has_declared_stages(self) -> bool {
+        self.shared.own.state(|state| state.extension.level >= Level::MAJORITIES) == Some(true)
     }
 
     pub(crate) async fn until_values_on_disk(self) {

@@ -7,6 +7,7 @@ use super::{Lab, disconnect};
 use crate::job_process::{Signal, wait_until};
 use crate::run::Launcher;
 use crate::run::map::COUNTING;
+use crate::run::map::edits::PRINTING;
 
 impl Lab {
     fn map(&self, options: &str, command: &[&str]) -> Launcher {
@@ -179,4 +180,23 @@ fn needs_sshd_the_user_is_told_that_adding_or_removing_hosts_repeats_all_tasks()
     assert!(!local().exits_with(0).contains("this is a new job"));
     local().exits(0, &["an earlier run with --hosts is kept"]);
     desk.assert_tidy();
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_an_edited_list_continues_its_job_and_gets_no_record_of_the_earlier_list() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    fs::create_dir(lab.desk.path("d")).unwrap();
+    ["a", "b", "c", "e"].into_iter().for_each(|name| lab.desk.write(&format!("d/{name}"), name));
+    let run = |list: &str, options: &str, status| {
+        let launcher =
+            lab.map(&format!("--each x={list} --send d --attempts 1 {options}"), &["--shell", PRINTING]);
+        launcher.exits_with(status);
+        [launcher.stdout(), lab.desk.take_runs()]
+    };
+    assert_eq!(run("d/a,d/b,typo,d/c", "", 70), ["abc", "d/a d/b d/c typo"]);
+    lab.desk.write("d/b", "B");
+    assert_eq!(run("typo,d/c,d/b,d/e,d/a", "", 70), ["cBea", "d/b d/e typo"]);
+    assert_eq!(run("d/c,d/b,d/e,d/a", "--redo d/a", 0), ["cBea", "d/a"]);
+    assert!(lab.desk.kept_jobs().is_empty());
 }

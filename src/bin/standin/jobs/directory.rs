@@ -63,6 +63,8 @@ pub enum LocalState {
     Cancelled,
     /// The job has finished, but the launcher has kept it.
     Undelivered,
+    /// The job has finished, but a resume would retry some failed tasks.
+    Incomplete,
     Finished,
 }
 
@@ -75,6 +77,7 @@ impl LocalState {
             Self::Failed => "failed",
             Self::Cancelled => "cancelled",
             Self::Undelivered => "undelivered",
+            Self::Incomplete => "incomplete",
             Self::Finished => "finished",
         }
     }
@@ -263,6 +266,7 @@ impl JobDirectory {
             b"" if self.layout == JobLayout::Remote => LocalState::Elsewhere,
             b"finished" if self.has_run_files() || self.layout == JobLayout::Host => LocalState::Undelivered,
             b"finished" => LocalState::Finished,
+            b"incomplete" => LocalState::Incomplete,
             b"failed" => LocalState::Failed,
             b"cancelled" => LocalState::Cancelled,
             _ => LocalState::Stopped,

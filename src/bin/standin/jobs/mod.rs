@@ -2,6 +2,7 @@
 
 pub mod directory;
 pub mod find;
+pub mod own;
 #[cfg(test)]
 mod tests;
 

@@ -1,5 +1,6 @@
 //! Runs one attempt of a task, in a scratch directory of its own.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
@@ -18,8 +19,10 @@ use walkdir::WalkDir;
 
 use super::WORK_DIR;
 use super::checkpoint::{self, CheckpointChange, CheckpointWatch, CheckpointWatcher};
-use super::error_log::ErrorLog;
+use super::error_log::{self, ErrorLog};
+use super::identity::{self, TaskInput};
 use super::plan::{AttemptPaths, CommandPlan};
+use crate::file_stamps::{FileStamp, FileStamper, TaskFiles};
 use crate::run::{Console, ScratchDir, remove_tree};
 
 /// The limit for the standard output and the files of one task together.
@@ -39,6 +42,8 @@ const RENAME_WITHIN: Duration = Duration::from_secs(60);
 pub struct CommandOutput {
     pub stdout: ByteBuf,
     pub files: Vec<TaskFile>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inputs: Vec<FileStamp>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +59,8 @@ pub struct TaskFile {
 #[derive(Serialize, Deserialize)]
 struct SavedCheckpoint {
     content: ByteBuf,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    inputs: Vec<FileStamp>,
 }
 
 /// What the attempts of one process share.
@@ -64,6 +71,7 @@ pub struct AttemptRunner {
     data_dir: PathBuf,
     scratch: ScratchDir,
     watcher: CheckpointWatcher,
+    stamper: FileStamper,
     started: AtomicU64,
     empty_dirs: Mutex<Vec<PathBuf>>,
     warnings: RunnerWarnings,
@@ -95,6 +103,7 @@ impl AttemptRunner {
         // No other process uses this data directory, so older files are left from a machine that has stopped.
         let parent = data_dir.join(WORK_DIR).join("scratch");
         remove_tree(&parent);
+        error_log::remove_those_of_other_list(data_dir, &plan.digest);
         let (scratch, (watcher, started, empty_dirs)) = (ScratchDir::create(&parent)?, Default::default());
         let warnings = RunnerWarnings {
             beside_out: Once::new(),
@@ -110,16 +119,17 @@ impl AttemptRunner {
             data_dir: data_dir.into(),
             scratch,
             watcher,
+            stamper: FileStamper::default(),
             started,
             empty_dirs,
             warnings,
         })
     }
 
-    pub fn run(&self, index: u32, task: &Task<u32>) -> Result<CommandOutput, TaskError> {
-        let dir = self.next_directory();
+    pub fn run(&self, input: &TaskInput, task: &Task<TaskInput>) -> Result<CommandOutput, TaskError> {
+        let (index, dir) = (task.index() as u32, self.next_directory());
         let (mut log, started) = (ErrorLog::of(&self.data_dir, index), Instant::now());
-        let outcome = self.run_in(&dir, index, task, &mut log);
+        let outcome = self.run_in(&dir, input, task, &mut log);
         self.release(dir, outcome.is_ok());
         let error = match outcome {
             Ok(output) => {
@@ -159,14 +169,20 @@ impl AttemptRunner {
     fn run_in(
         &self,
         dir: &Path,
-        index: u32,
-        task: &Task<u32>,
+        input: &TaskInput,
+        task: &Task<TaskInput>,
         log: &mut ErrorLog,
     ) -> Result<CommandOutput, TaskError> {
         let paths = AttemptPaths { out: &dir.join(OUT_DIR), checkpoint: &dir.join(checkpoint::FILE_NAME) };
         let unwritable = |e: io::Error| format!("cannot write to {}: {e}", dir.display());
         fs::create_dir_all(if self.plan.has_output { paths.out } else { dir }).map_err(unwritable)?;
-        if let Some(SavedCheckpoint { content }) = task.restore()? {
+        let index = task.index() as u32;
+        let (words, mut files) = (self.plan.words(index, &paths), self.stamper.for_attempt());
+        // An earlier release may have to read the results of its job.
+        if let TaskInput::Values(_) = input {
+            identity::add_files(&self.plan, index, &words, &paths, &mut files);
+        }
+        if let Some(content) = self.restore(task)? {
             fs::write(paths.checkpoint, content).map_err(unwritable)?;
             // Even a silent attempt may have had output in its own buffer.
             self.warn_of_lost_output(index);
@@ -175,13 +191,14 @@ impl AttemptRunner {
             runner: self,
             watch: self.watch(dir),
             paths: &paths,
+            files: &files,
             is_due: false,
             has_file: paths.checkpoint.exists(),
             stray_since: None,
             next_save: Instant::now(),
         };
         let mut stdout = vec![];
-        let status = task.stream_command(&mut self.command(index, task, &paths), |event| match event {
+        let status = task.stream_command(&mut self.command(words, task, &paths), |event| match event {
             CommandEvent::Stdout(bytes) if (stdout.len() + bytes.len()) as u64 > MAX_OUTPUT_BYTES => {
                 Err(too_much_output())
             }
@@ -200,8 +217,16 @@ impl AttemptRunner {
             return Err(error);
         }
         let room = MAX_OUTPUT_BYTES - stdout.len() as u64;
+        let inputs = files.stamps(true);
         let files = if self.plan.has_output { self.collect_files(dir, index, room)? } else { vec![] };
-        Ok(CommandOutput { stdout: stdout.into(), files })
+        Ok(CommandOutput { stdout: stdout.into(), files, inputs })
+    }
+
+    fn restore(&self, task: &Task<TaskInput>) -> Result<Option<ByteBuf>, TaskError> {
+        let Some(SavedCheckpoint { content, inputs }) = task.restore()? else { return Ok(None) };
+        let Err(why) = self.stamper.check(&inputs) else { return Ok(Some(content)) };
+        self.console.notify(&format!("task {} starts without its checkpoint, because {why}", task.index()));
+        Ok(None)
     }
 
     /// Many programs append to the path that they get, as in `{out}.npy`. Those files are results too.
@@ -225,8 +250,8 @@ impl AttemptRunner {
         Ok(files)
     }
 
-    fn command(&self, index: u32, task: &Task<u32>, paths: &AttemptPaths<'_>) -> Command {
-        let mut words = self.plan.words(index, paths).into_iter();
+    fn command(&self, words: Vec<OsString>, task: &Task<TaskInput>, paths: &AttemptPaths<'_>) -> Command {
+        let (index, mut words) = (task.index() as u32, words.into_iter());
         let mut command = Command::new(words.next().unwrap_or_default());
         command.args(words).envs(self.variables.iter().cloned()).envs(self.plan.variables(index, paths));
         command.env("TASK_ATTEMPT", task.attempt().to_string());
@@ -261,6 +286,7 @@ struct CheckpointSaver<'a> {
     runner: &'a AttemptRunner,
     watch: Option<CheckpointWatch<'a>>,
     paths: &'a AttemptPaths<'a>,
+    files: &'a TaskFiles<'a>,
     /// Whether the file is complete, and has not been saved.
     is_due: bool,
     /// Whether the file has been restored, replaced or written.
@@ -301,7 +327,7 @@ impl CheckpointSaver<'_> {
         }
     }
 
-    fn save(&mut self, task: &Task<u32>, is_urgent: bool) -> Result<(), TaskError> {
+    fn save(&mut self, task: &Task<TaskInput>, is_urgent: bool) -> Result<(), TaskError> {
         self.warn_of_stray_file(RENAME_WITHIN);
         self.note_changes();
         let started = Instant::now();
@@ -321,7 +347,7 @@ impl CheckpointSaver<'_> {
         };
         if self.note_changes() {
             // This fails if the task should stop, but saves first. The command keeps its grace period.
-            drop(task.force_save(&SavedCheckpoint { content }));
+            drop(task.force_save(&SavedCheckpoint { content, inputs: self.files.stamps(false) }));
         }
         self.next_save = started + started.elapsed() * SAVE_PAUSE_FACTOR;
         Ok(())

@@ -123,8 +123,8 @@ impl Delivery {
     }
 
     /// Lets a later run with other inputs find the job in this directory.
-    pub fn record_command(&self, job_dir: &Path) {
-        super::related::record(&self.plan, job_dir);
+    pub fn record_command(&self, job_dir: &Path, is_new: bool) {
+        super::related::record(&self.plan, job_dir, is_new);
     }
 
     pub fn received(&self) -> &TaskBitmap {
@@ -252,10 +252,6 @@ impl Delivery {
             let dir = quoted(job_dir.as_ref());
             self.console
                 .notify(&format!("to see a task's standard error: standin tasks {first} --job {dir}"));
-            self.console.notify(
-                "if an input is wrong, run its correction alone, with its output in another place: an edited list is \
-                 a new job, which repeats all tasks",
-            );
         }
     }
 
@@ -293,7 +289,8 @@ mod tests {
             (4, "e", "ade"),
         ];
         for (index, text, printed) in arrivals {
-            let output = CommandOutput { stdout: text.as_bytes().to_vec().into(), files: vec![] };
+            let output =
+                CommandOutput { stdout: text.as_bytes().to_vec().into(), ..CommandOutput::default() };
             delivery.deliver(index, &output).await.unwrap();
             assert_eq!(std::fs::read_to_string(&staged).unwrap(), printed);
         }

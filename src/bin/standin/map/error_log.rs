@@ -14,6 +14,15 @@ pub fn directory(data_dir: &Path) -> PathBuf {
     data_dir.join(WORK_DIR).join("logs")
 }
 
+/// The logs are named after positions, which mean other tasks in another list.
+pub fn remove_those_of_other_list(data_dir: &Path, list: &str) {
+    let record = data_dir.join(WORK_DIR).join("logs-of");
+    if fs::read_to_string(&record).is_ok_and(|earlier| earlier != list) {
+        drop(fs::remove_dir_all(directory(data_dir)));
+    }
+    drop(fs::write(record, list));
+}
+
 /// The end of a log.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     let (mut file, mut bytes) = (File::open(path)?, vec![]);

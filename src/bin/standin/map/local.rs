@@ -2,36 +2,39 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io;
+use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use standin::identity::Token;
-use standin::job::{JobError, Settings};
+use standin::job::{JobError, ReusePreview, Settings};
 
 use super::delivery::Delivery;
 use super::plan::CommandPlan;
-use super::process::{MapError, MapProcess, OutcomeSink};
+use super::process::{self, MapError, MapProcess, OutcomeSink};
 use super::{WORK_DIR, related};
-use crate::jobs::directory::is_store;
+use crate::jobs::directory::{OUTCOME, REPORT, is_store};
+use crate::jobs::own::{OwnJob, describes_cluster};
 use crate::machine::{self, gpu_count};
-use crate::run::{Console, LaunchArguments, ScratchDir, create_private, find_program, hash_of};
+use crate::run::{Console, LaunchArguments, find_program, hash_of};
 
 /// The default deadline of a shutdown, which gives a task 45% of it.
 const LEAVE_WITHIN: Duration = Duration::from_secs(15);
 /// These differ between the attempts of one task.
 const ATTEMPT_VARIABLES: [&str; 3] = ["TASK_ATTEMPT", "TASK_CHECKPOINT", "TASK_OUT"];
 
-/// The name of a job that this command manages. Relative paths mean other files in another working directory.
+/// The name of a job that this command manages.
 pub fn job_name(plan: &CommandPlan) -> Result<String, String> {
+    Ok(format!("map-{:.16}", place_hash(&plan.digest)?))
+}
+
+/// Combines a digest with where the command runs. Relative paths mean other files in another working directory.
+pub fn place_hash(digest: &str) -> Result<String, String> {
     let dir = std::env::current_dir().map_err(|e| format!("cannot use the working directory: {e}"))?;
     let outer = outer_task_values();
     let values = outer.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
-    let parts = [plan.digest.as_bytes(), dir.as_os_str().as_bytes()].into_iter().chain(values);
-    Ok(format!("map-{:.16}", hash_of(parts)))
+    Ok(hash_of([digest.as_bytes(), dir.as_os_str().as_bytes()].into_iter().chain(values)))
 }
 
 /// The values of the task that runs this command, if any. The tasks of this job inherit them, so they are inputs.
@@ -46,85 +49,102 @@ fn outer_task_values() -> BTreeMap<OsString, OsString> {
     std::env::vars_os().filter(|(name, _)| is_nested && is_value(name)).collect()
 }
 
-/// Whether the settings describe a job. A token alone does not: the other commands use it too.
 fn describes_job(settings: &Settings) -> bool {
-    let Settings { contacts, peers, data_dir, listen, advertise, node, savepoints, .. } = settings;
-    let has_text = [listen, advertise, node, savepoints].into_iter().any(Option::is_some);
-    !contacts.is_empty() || peers.is_some() || data_dir.is_some() || has_text
+    describes_cluster(settings) || settings.peers.is_some() || settings.data_dir.is_some()
 }
 
-/// The data directory of a job on this machine. No other command uses it while this value exists.
-struct OwnJob {
-    dir: PathBuf,
-    lock: File,
+fn lock(job: Result<Option<OwnJob>, String>) -> Result<OwnJob, String> {
+    job.map_err(|why| format!("{why}. Choose another --dir"))?
+        .ok_or_else(|| "the same command is running already; wait for it, or stop it with Ctrl-C".into())
 }
 
-impl OwnJob {
-    fn open(dir: PathBuf) -> Result<Self, String> {
-        let work = dir.join(WORK_DIR);
-        let lock = create_private(&work).and_then(|()| File::create(work.join("lock")));
-        let lock =
-            lock.map_err(|e| format!("cannot write to {}: {e}. Choose another --dir", dir.display()))?;
-        match lock.try_lock() {
-            Ok(()) => Ok(Self { dir, lock }),
-            Err(fs::TryLockError::WouldBlock) => {
-                Err("the same command is running already; wait for it, or stop it with Ctrl-C".into())
-            }
-            Err(fs::TryLockError::Error(e)) => Err(format!("cannot lock {}: {e}", dir.display())),
-        }
-    }
+/// The directory of this list's job, and that of the kept job which the command would continue.
+fn locate(
+    plan: &CommandPlan,
+    launch: &LaunchArguments,
+    resumes: bool,
+) -> Result<(PathBuf, Option<PathBuf>), String> {
+    let parent = std::path::absolute(launch.parent_dir()).map_err(|e| format!("--dir: {e}"))?;
+    let dir = parent.join(job_name(plan)?);
+    let edited =
+        || related::edited_job(plan, &parent, resumes).filter(|_| !launch.discard).map(|job| job.path);
+    Ok((dir.clone(), if is_store(&dir) { Some(dir) } else { edited() }))
+}
 
-    /// Opens the job of an earlier run, or a new one.
-    fn prepare(plan: &CommandPlan, launch: &LaunchArguments, console: &Console) -> Result<Self, String> {
-        let parent = std::path::absolute(launch.parent_dir()).map_err(|e| format!("--dir: {e}"))?;
-        let dir = parent.join(job_name(plan)?);
-        if launch.resume && !is_store(&dir) {
-            return Err(
-                "no job of this command and working directory is kept; to start one, omit --resume".into()
-            );
+/// Opens the job of an earlier run, or a new one.
+fn prepare(
+    plan: &CommandPlan,
+    launch: &LaunchArguments,
+    resumes: bool,
+    console: &Console,
+) -> Result<OwnJob, String> {
+    match locate(plan, launch, resumes)? {
+        (_, None) if resumes => Err(
+            "no job of this command and working directory is kept; to start one, omit --resume and --redo"
+                .into(),
+        ),
+        (dir, None) => {
+            let job = lock(OwnJob::open(dir))?;
+            related::notice(plan, &launch.parent_dir(), launch).inspect(|notice| console.notify(notice));
+            Ok(job)
         }
-        let job = Self::open(dir.clone())?;
-        if !is_store(&dir) {
-            related::notice(plan, &parent, launch).inspect(|notice| console.notify(notice));
-            return Ok(job);
-        } else if !launch.discard {
+        (dir, Some(_)) if launch.discard => {
+            lock(OwnJob::open(dir.clone()))?.delete()?;
+            console.notify(&format!("deleted the job in {}, with all its results", dir.display()));
+            lock(OwnJob::open(dir))
+        }
+        (dir, Some(kept)) if kept == dir => {
+            let job = lock(OwnJob::open(dir))?;
             console
                 .notify("continuing an earlier run with its stored results; to start again, add --discard");
-            return Ok(job);
+            Ok(job)
         }
-        job.delete()?;
-        console.notify(&format!("deleted the job in {}, with all its results", dir.display()));
-        Self::open(dir)
-    }
-
-    fn settings(&self, plan: &CommandPlan, resolved: &Settings) -> Result<Settings, String> {
-        let token_file = self.dir.join(WORK_DIR).join("token");
-        if Token::load(&token_file).is_err() {
-            drop(fs::remove_file(&token_file));
-            let token = Token::generate().map_err(|e| format!("cannot create a token: {e}"))?;
-            token.save(&token_file).map_err(|e| e.to_string())?;
+        (dir, Some(kept)) => {
+            // A concurrent command with another list may have taken it.
+            let Ok(Some(job)) = OwnJob::open_existing(kept) else { return lock(OwnJob::open(dir)) };
+            lock(OwnJob::open(dir.clone()))?.delete()?;
+            console.notify(related::EDITED_NOTICE);
+            job.move_to(&dir)
         }
-        let mut settings = Settings::default();
-        settings.data_dir = Some(self.dir.clone());
-        settings.token_file = Some(token_file);
-        settings.node = Some("local".into());
-        settings.listen = Some("127.0.0.1:0".into());
-        settings.job_exit_status = Some(false);
-        let for_grace = plan.limits.grace.min(Duration::from_hours(1)) * 5 / 2;
-        settings.leave_within = resolved.leave_within.or(Some(LEAVE_WITHIN.max(for_grace)));
-        Ok(settings)
     }
+}
 
-    /// The directory is moved first, so that an interruption leaves no half of a job under its name.
-    fn delete(self) -> Result<(), String> {
-        let Self { dir, lock } = self;
-        let delete = || {
-            let trash = ScratchDir::create(dir.parent().ok_or(io::ErrorKind::NotFound)?)?;
-            // NFS keeps a deleted file in its directory for as long as it is open.
-            fs::rename(&dir, trash.path().join("job")).map(|()| drop(lock))
-        };
-        delete().map_err(|e: io::Error| format!("cannot delete {}: {e}", dir.display()))
+fn own_settings(job: &OwnJob, plan: &CommandPlan, resolved: &Settings) -> Result<Settings, String> {
+    let mut settings = job.settings()?;
+    // The directory's name and its records have selected the job.
+    settings.ignore_arguments = Some(true);
+    let for_grace = plan.limits.grace.min(Duration::from_hours(1)) * 5 / 2;
+    settings.leave_within = resolved.leave_within.or(Some(LEAVE_WITHIN.max(for_grace)));
+    Ok(settings)
+}
+
+/// What the command would do with the kept job on this machine. Returns `None` if it would run all tasks.
+pub fn preview(
+    plan: &Arc<CommandPlan>,
+    launch: &LaunchArguments,
+    resumes: bool,
+) -> Result<Option<ReusePreview>, String> {
+    let resolved = Settings::default().resolved().map_err(|e| e.to_string())?;
+    if describes_job(&resolved) {
+        eprintln!(
+            "standin: all commands are listed, because a dry run does not join the job of the settings"
+        );
+        return Ok(None);
     }
+    let Some(kept) = locate(plan, launch, resumes)?.1.filter(|_| !launch.discard) else { return Ok(None) };
+    let (job, console) = (lock(OwnJob::open_existing(kept))?, super::start_console()?);
+    let settings = own_settings(&job, plan, &resolved)?;
+    // A process replaces them, and `standin tasks` still needs those of the last run.
+    let records = [OUTCOME, REPORT].map(|name| (job.dir.join(name), fs::read(job.dir.join(name))));
+    let runtime = machine::runtime()?;
+    let preview = runtime.block_on(process::preview(plan, settings));
+    let preview = preview.map_err(|error| error.report(&console));
+    runtime.block_on(console.flush_briefly());
+    drop(runtime);
+    for (path, content) in records {
+        drop(content.map_or_else(|_| fs::remove_file(&path), |content| fs::write(&path, content)));
+    }
+    preview.map_err(|_| "cannot read the kept job".into())
 }
 
 /// Refuses what could only fail or wait on a machine that works alone.
@@ -153,6 +173,7 @@ pub fn run(
     plan: &Arc<CommandPlan>,
     launch: &LaunchArguments,
     output: Option<&Path>,
+    redo: Option<String>,
     console: &Console,
 ) -> Result<u8, String> {
     let resolved = Settings::default().resolved().map_err(|e| e.to_string())?;
@@ -174,15 +195,18 @@ pub fn run(
             check_machine(plan, &resolved, launch)?;
         }
         if is_own {
-            settings = own_job.insert(OwnJob::prepare(plan, launch, console)?).settings(plan, &resolved)?;
+            let job = own_job.insert(prepare(plan, launch, launch.resume || redo.is_some(), console)?);
+            settings = own_settings(job, plan, &resolved)?;
+            related::record(plan, &job.dir, !is_store(&job.dir));
         }
+        settings.redo.clone_from(&redo);
         let process = MapProcess::start(plan, settings, launch.variables(), console).await?;
         if !is_own {
             process.check_agreement(resolved.ignore_arguments == Some(true)).await?;
+            related::record(plan, process.data_dir(), false);
         }
         let work_dir = process.data_dir().join(WORK_DIR);
         let mut delivery = Delivery::to_stdout(plan.clone(), output, &work_dir, console)?;
-        delivery.record_command(process.data_dir());
         if is_shared {
             delivery.redirect_stdout()?;
         } else if resolved.savepoints.is_some() {
@@ -199,9 +223,14 @@ pub fn run(
     let status = runtime.block_on(work).map_or_else(|error| error.report(console), |()| 0);
     if let Some(job) = own_job.as_ref().filter(|job| status != 0 && is_store(&job.dir)) {
         let dir = job.dir.display();
-        let change = if launch.discard { " without --discard" } else { "" };
+        let change = match redo {
+            Some(_) => " without --redo",
+            None if launch.discard => " without --discard",
+            None => "",
+        };
         console.notify(&format!(
-            "the results are kept in {dir}; the same command{change} runs only the remaining tasks"
+            "the results are kept in {dir}; the same command{change} runs only the remaining tasks, even if you \
+             correct the list"
         ));
     }
     runtime.block_on(console.flush_briefly());

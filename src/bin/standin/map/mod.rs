@@ -1,6 +1,7 @@
 //! `standin map`: runs a command for each of many inputs. docs/start/map.md describes the behavior.
 //!
 //! - `inputs` reads the lists of values, and `plan` turns them and the command into the command lines of the tasks.
+//! - `identity` says when a stored result is still valid.
 //! - `process` is an ordinary job program. It runs each `attempt`, whose `checkpoint` it saves, and whose
 //!   `error_log` it keeps.
 //! - `delivery` prints the results in order, and puts their files into the `output_dir`. A `print_mark`
@@ -13,6 +14,7 @@ mod attempt;
 mod checkpoint;
 pub mod delivery;
 pub mod error_log;
+mod identity;
 mod inputs;
 mod local;
 mod output_dir;
@@ -32,7 +34,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, value_parser};
 use rustix::fs::FileType;
 
-use crate::run::{Console, LaunchArguments, MapLaunch};
+use crate::run::{Console, HostJob, LaunchArguments, MapLaunch};
 use crate::screen;
 use delivery::Delivery;
 use inputs::{InputList, TaskParameter};
@@ -62,7 +64,7 @@ Exit status:
   130, 143  SIGINT or SIGTERM
 
 Unless everything has succeeded, the results are kept, and the same command runs only the remaining tasks.
-Omit --discard then, because it would delete those results.";
+That also holds after you edit the list. A task whose input file has changed runs again.";
 
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
@@ -100,7 +102,10 @@ pub struct MapArguments {
     /// Continue even if the first ten tasks have all failed
     #[arg(long)]
     keep_going: bool,
-    /// Print the commands instead of running them
+    /// Continue an earlier run, and repeat the finished tasks that have this value. Can be repeated
+    #[arg(long, value_name = "[NAME=]VALUE", conflicts_with_all = ["stop", "discard"])]
+    redo: Vec<OsString>,
+    /// Print the commands that would run, instead of running them
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -147,8 +152,10 @@ impl MapArguments {
                 "standin: {{}} is the value of --each; to read inputs from the pipe too, add --inputs -"
             );
         }
+        let chosen = identity::chosen_tasks(&plan, &self.redo)?;
+        let resumes = self.launch.resume || !chosen.is_empty();
         if self.dry_run {
-            return print_commands(&plan).map(|()| 0);
+            return self.print_commands(&plan, chosen, resumes).map(|()| 0);
         }
         if plan.count() == 0 && !self.launch.stops_by_name() {
             if self.launch.stops() || self.launch.resume {
@@ -160,22 +167,27 @@ impl MapArguments {
             return Ok(0);
         }
         let (console, output) = (start_console()?, self.output.as_deref());
+        let redo = identity::redo_setting(&chosen);
         if !self.launch.has_hosts() {
-            return local::run(&plan, &self.launch, output, &console);
+            return local::run(&plan, &self.launch, output, redo, &console);
         }
-        let name = self.launch.name_or(local::job_name(&plan)?);
-        if !self.launch.stops() && !self.launch.resume {
+        let name = local::job_name(&plan)?;
+        let kept = related::job_on_hosts(&plan, &self.launch, &name, resumes);
+        if !self.launch.stops() && !resumes && kept.is_none() {
             related::notice(&plan, &self.launch.parent_dir(), &self.launch)
                 .inspect(|notice| console.notify(notice));
         }
+        let job = kept.unwrap_or_else(|| HostJob { name: self.launch.name_or(name), is_edited: false });
         if self.reads_stdin() {
             console.notify(&format!(
                 "to reattach or resume, give the same inputs on standard input. To stop the job without them, use \
-                 --stop --name {name}"
+                 --stop --name {}",
+                job.name
             ));
         }
         let launch = MapLaunch {
-            name,
+            job,
+            redo,
             arguments: vec!["map-host".into(), plan.digest.clone().into()],
             trailer: plan.to_trailer().map_err(|e| format!("cannot encode the tasks: {e}"))?,
             typed_command: self.command,
@@ -183,6 +195,39 @@ impl MapArguments {
             delivery: Delivery::to_stdout(plan, output, &self.launch.parent_dir(), &console)?,
         };
         self.launch.run_on_hosts(launch, &console)
+    }
+
+    /// `chosen` are the tasks of `--redo`.
+    fn print_commands(&self, plan: &Arc<CommandPlan>, chosen: Vec<u32>, resumes: bool) -> Result<(), String> {
+        let preview = if self.launch.has_hosts() {
+            if related::job_on_hosts(plan, &self.launch, "", resumes).is_some() {
+                eprintln!(
+                    "standin: all commands are listed, because a dry run does not join the job on the hosts"
+                );
+            }
+            None
+        } else {
+            local::preview(plan, &self.launch, resumes)?
+        };
+        if let Some(preview) = &preview {
+            let redone = chosen
+                .iter()
+                .filter(|index| preview.tasks.binary_search(&(**index as usize)).is_err())
+                .count();
+            let redone =
+                if redone > 0 { format!("; --redo repeats {redone} of the reused") } else { String::new() };
+            eprintln!("standin: {}: {}{redone}", identity::STAGE, screen::plain(&preview.summary));
+        }
+        let would_run = |index: &u32| {
+            chosen.binary_search(index).is_ok()
+                || preview.as_ref().is_none_or(|it| it.tasks.binary_search(&(*index as usize)).is_ok())
+        };
+        for index in (0..plan.count()).filter(would_run) {
+            if !screen::write(&(plan.command_line(index) + "\n"))? {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn plan(&self) -> Result<CommandPlan, String> {
@@ -224,13 +269,4 @@ impl MapArguments {
         };
         read.map(Some)
     }
-}
-
-fn print_commands(plan: &CommandPlan) -> Result<(), String> {
-    for index in 0..plan.count() {
-        if !screen::write(&(plan.command_line(index) + "\n"))? {
-            break;
-        }
-    }
-    Ok(())
 }

@@ -58,6 +58,8 @@ pub struct CommandPlan {
     pub has_output: bool,
     /// Identifies everything on which the results depend.
     pub digest: String,
+    /// Identifies all of that except for the values.
+    pub command_digest: String,
     pub limits: TaskLimits,
 }
 
@@ -91,10 +93,14 @@ impl CommandPlan {
     ) -> Result<Self, String> {
         // It names the directory of a kept job, so later releases must compute the same one.
         let mut hasher = blake3::Hasher::new_derive_key("standin map 1");
-        let identity = (&template, &parameters, has_output, variables);
+        let identity = (&template, &parameters, has_output, &variables);
         rmp_serde::encode::write(&mut hasher, &identity).map_err(|e| e.to_string())?;
         let digest = format!("{:.32}", hasher.finalize().to_hex());
-        let plan = Self { template, parameters, has_output, digest, limits };
+        let names = Vec::from_iter(parameters.iter().map(|it| &it.name));
+        let command =
+            rmp_serde::to_vec(&(&template, names, has_output, variables)).map_err(|e| e.to_string())?;
+        let command_digest = hash_of([&command[..]].into_iter());
+        let plan = Self { template, parameters, has_output, digest, command_digest, limits };
         plan.check().map(|()| plan)
     }
 
@@ -224,7 +230,20 @@ impl CommandPlan {
         }
     }
 
-    fn values(&self, index: u32) -> Vec<&OsStr> {
+    pub fn template(&self) -> &CommandTemplate {
+        &self.template
+    }
+
+    /// Whether the task has this value, which may be written as `NAME=VALUE`.
+    pub fn has_value(&self, index: u32, wanted: &[u8]) -> bool {
+        self.parameters.iter().zip(self.values(index)).any(|(parameter, value)| {
+            let named =
+                wanted.strip_prefix(parameter.name.as_bytes()).and_then(|rest| rest.strip_prefix(b"="));
+            [Some(wanted), named].contains(&Some(value.as_bytes()))
+        })
+    }
+
+    pub fn values(&self, index: u32) -> Vec<&OsStr> {
         let mut rest = index as usize;
         let take = |parameter: &'_ TaskParameter| {
             let count = parameter.values.len().max(1);
@@ -335,7 +354,7 @@ fn has_replacement(word: &[u8], name: &str) -> bool {
     is_found
 }
 
-fn has_word(script: &[u8], word: &[u8]) -> bool {
+pub fn has_word(script: &[u8], word: &[u8]) -> bool {
     script.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').any(|other| other == word)
 }
 

@@ -9,15 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::{Signal, getpid, kill_process};
-use standin::job::{Job, JobError, Settings};
+use standin::job::{Job, JobError, Map, ReusePreview, Settings, Task, TaskError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 use super::WORK_DIR;
 use super::attempt::{AttemptRunner, CommandOutput};
 use super::delivery::Delivery;
+use super::identity::{CommandCode, STAGE, TaskInput};
 use super::plan::{CommandPlan, TaskLimits};
 use super::records::{RecordFile, ResultRecord};
+use crate::file_stamps::FileStamper;
 use crate::machine::{GPU, gpu_count, runtime};
 use crate::run::{Console, progress_of, write_atomically};
 use crate::screen::count;
@@ -25,6 +27,10 @@ use crate::screen::count;
 /// The job stops if this many first tasks have all failed, and no other has succeeded.
 const PROBING_TASKS: u32 = 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// From this level of the cluster's log, a stage can declare its parameters.
+const REUSE_LEVEL: u64 = 8;
+const POSITIONAL_NOTICE: &str = "an earlier release has started this job, so changes of its scripts and input files \
+                                 are not detected; if they affect finished tasks, start again with --discard";
 const AGREEMENT_STAGE: &str = "map command";
 const OTHER_JOB: &str = "the settings lead to a job with another command or other inputs, because a job keeps those of \
                          its first process. To change them, stop all processes, and start them with empty data \
@@ -102,6 +108,8 @@ pub struct MapProcess {
     runner: Arc<AttemptRunner>,
     console: Console,
     shows_progress: bool,
+    /// Whether the job identifies its tasks by their positions, as earlier releases do.
+    is_positional: bool,
 }
 
 impl MapProcess {
@@ -121,19 +129,23 @@ impl MapProcess {
             gpus.into_iter().fold(peer, |peer, n| peer.task_resource(GPU, n))
         });
         let job = job.await?;
-        check_job(&job, plan).await?;
+        let is_positional = check_job(&job, plan).await?;
+        if is_positional {
+            console.notify(POSITIONAL_NOTICE);
+        }
         let data_dir = job.data_dir().ok_or_else(|| "cannot use the data directory".to_owned())?;
         let runner = AttemptRunner::new(plan.clone(), variables, data_dir, console.clone());
         let runner = Arc::new(runner.map_err(|e| format!("cannot write to {}: {e}", data_dir.display()))?);
         let shows_progress = resolved.job_progress != Some(false);
-        Ok(Self { job, plan: plan.clone(), runner, console: console.clone(), shows_progress })
+        Ok(Self { job, plan: plan.clone(), runner, console: console.clone(), shows_progress, is_positional })
     }
 
     /// Refuses to take part in a job that other processes have started with another command or other inputs at the same
     /// time, or that has run here in another working directory. The launcher and the name of a local job rule out both.
-    pub async fn check_agreement(&self, ignores_directory: bool) -> Result<(), MapError> {
+    pub async fn check_agreement(&self, ignores_arguments: bool) -> Result<(), MapError> {
         let own = self.plan.digest.clone();
-        if self.job.once(AGREEMENT_STAGE, move || Ok(own.clone())).await? != self.plan.digest {
+        let is_fixed = self.is_positional || !ignores_arguments;
+        if is_fixed && self.job.once(AGREEMENT_STAGE, move || Ok(own.clone())).await? != self.plan.digest {
             return Err(OTHER_JOB.to_owned().into());
         }
         let (dir, name) = (self.data_dir().join(WORK_DIR), "working-directory");
@@ -141,7 +153,7 @@ impl MapProcess {
         let current =
             std::env::current_dir().map_err(|e| format!("cannot use the working directory: {e}"))?;
         match fs::read(&record).map(|bytes| PathBuf::from(OsString::from_vec(bytes))) {
-            Ok(earlier) if earlier != current && !ignores_directory => Err(format!(
+            Ok(earlier) if earlier != current && !ignores_arguments => Err(format!(
                 "this job has run in {}, where its inputs may name other files. Run it there, use empty data \
                  directories, or set STANDIN_IGNORE_ARGUMENTS=true",
                 earlier.display()
@@ -180,8 +192,12 @@ impl MapProcess {
     async fn run_tasks(&self, sink: &mut OutcomeSink<'_>) -> Result<Option<String>, MapError> {
         let (runner, total) = (self.runner.clone(), self.plan.count());
         let TaskLimits { jobs, attempts, timeout, grace, gpus, keep_going } = self.plan.limits;
-        let stage =
-            self.job.run(&stage_name(&self.plan), 0..total, move |index, task| runner.run(*index, task));
+        let run = move |input: &_, task: &_| runner.run(input, task);
+        let stage = if self.is_positional {
+            self.job.run(&positional_name(&self.plan), (0..total).map(TaskInput::Index), run)
+        } else {
+            declared_stage(&self.job, &self.plan, run)
+        };
         let stage = stage.attempts(attempts).grace_period(grace).needs(GPU, gpus);
         let stage = jobs.into_iter().fold(stage, |stage, jobs| stage.concurrency(jobs.into()));
         let mut results = timeout.into_iter().fold(stage, |stage, limit| stage.timeout(limit)).results();
@@ -225,19 +241,43 @@ impl MapProcess {
     }
 }
 
-/// The stage's inputs are only numbers, so its name keeps it from sharing results with another command or list.
-fn stage_name(plan: &CommandPlan) -> String {
-    format!("map {:.12}", plan.digest)
+fn declared_stage(
+    job: &Job,
+    plan: &CommandPlan,
+    run: impl Fn(&TaskInput, &Task<TaskInput>) -> Result<CommandOutput, TaskError> + Send + Sync + 'static,
+) -> Map<CommandOutput> {
+    let (code, stamper) = (CommandCode::read(plan), FileStamper::default());
+    job.run(STAGE, (0..plan.count()).map(|index| code.input(plan, index)), run)
+        .parameters(code.parameters(plan))
+        .reuse_if(move |_, output| stamper.check(&output.inputs))
 }
 
-/// A process whose settings were meant for another job must not finish that job.
-async fn check_job(job: &Job, plan: &CommandPlan) -> Result<(), MapError> {
-    let own = [stage_name(plan), AGREEMENT_STAGE.to_owned()];
-    let has_other_stage = job.progress().await?.stages.iter().any(|stage| !own.contains(&stage.name));
+/// What the job with these settings would do. Returns `None` if an earlier release has started it.
+pub async fn preview(plan: &CommandPlan, mut settings: Settings) -> Result<Option<ReusePreview>, MapError> {
+    settings.job_progress = Some(false);
+    let job = Job::start_with(settings.identified_by("map", [&plan.digest]), |peer| peer).await?;
+    if check_job(&job, plan).await? {
+        eprintln!("standin: all commands are listed, because an earlier release has started the kept job");
+        return Ok(None);
+    }
+    Ok(Some(declared_stage(&job, plan, |_, _| Err("a dry run runs no task".into())).preview().await?))
+}
+
+/// The inputs of such a stage are only numbers, so its name keeps it from sharing results with another command or list.
+fn positional_name(plan: &CommandPlan) -> String {
+    format!("{STAGE} {:.12}", plan.digest)
+}
+
+/// Returns whether the job is positional. A process whose settings were meant for another job must not finish that job.
+async fn check_job(job: &Job, plan: &CommandPlan) -> Result<bool, MapError> {
+    let (stages, positional) = (job.progress().await?.stages, positional_name(plan));
+    let has_other_stage =
+        stages.iter().any(|stage| ![&positional, STAGE, AGREEMENT_STAGE].contains(&&*stage.name));
     if has_other_stage || job.peer().actors().iter().any(|actor| !actor.id.kind().starts_with("standin.")) {
         return Err(OTHER_JOB.to_owned().into());
     }
-    Ok(())
+    let is_earlier_cluster = job.peer().report().upgrade.is_some_and(|upgrade| upgrade.level < REUSE_LEVEL);
+    Ok(is_earlier_cluster || stages.iter().any(|stage| stage.name == positional))
 }
 
 /// Returns after a signal that stops the job. The library handles the others, and closing the terminal becomes SIGTERM:

@@ -202,7 +202,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = dir.path().join("data");
         let output = |index: u32| {
-            ResultRecord::Output(index, CommandOutput { stdout: vec![index as u8; 9].into(), files: vec![] })
+            ResultRecord::Output(
+                index,
+                CommandOutput { stdout: vec![index as u8; 9].into(), ..CommandOutput::default() },
+            )
         };
         [1, 2].into_iter().for_each(|index| ErrorLog::of(&data_dir, index).append(b"no").unwrap());
         let mut file = RecordFile::create(&data_dir).unwrap();

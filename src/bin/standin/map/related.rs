@@ -1,21 +1,114 @@
-//! Tells the user when a new job would repeat the tasks of a kept one that has the same command.
+//! Finds the kept job that a command with an edited list continues, and says when a new job repeats a kept one.
+//!
+//! A job is named after its whole list, so that one command can run with several lists at a time. It also records a
+//! sample of that list. Another list continues the job if it has at least half of the sample.
 
+use std::collections::{BTreeSet, HashSet};
 use std::fs;
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
+
+use super::identity::values_text;
+use super::local::place_hash;
 use super::plan::CommandPlan;
 use super::{COMMAND_LINE, WORK_DIR};
-use crate::jobs::directory::{REMOTE_PREFIX, subdirectories};
-use crate::run::{LaunchArguments, create_private, quoted};
+use crate::jobs::directory::{JobDirectory, LocalState, REMOTE_PREFIX, read_json, subdirectories};
+use crate::run::{HostJob, LaunchArguments, create_private, quoted, write_atomically};
 
 /// Contains the hash of the command, a space, and the digest of the plan.
 const FILE_NAME: &str = "command";
+/// Contains a [`ListRecord`]. The jobs of earlier releases have none, because they reuse results only by position.
+const LIST_FILE: &str = "list.json";
+const SAMPLE_SIZE: usize = 256;
+pub const EDITED_NOTICE: &str =
+    "continuing an earlier run with an edited list; to start a separate job, add --discard";
 
-/// Only messages depend on the record, so errors are ignored.
-pub fn record(plan: &CommandPlan, job_dir: &Path) {
+/// Later releases must read it.
+#[derive(Serialize, Deserialize)]
+struct ListRecord {
+    /// Identifies the command, its options and its directory.
+    command: String,
+    digest: String,
+    /// The lowest hashes of the tasks' values.
+    sample: BTreeSet<u64>,
+}
+
+fn hashes(plan: &CommandPlan) -> impl Iterator<Item = u64> {
+    (0..plan.count()).map(|index| {
+        let hash = blake3::hash(values_text(plan, index).as_bytes());
+        u64::from_le_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default())
+    })
+}
+
+/// No result depends on the records, so errors are ignored.
+pub fn record(plan: &CommandPlan, job_dir: &Path, is_new: bool) {
     let (dir, line) = (job_dir.join(WORK_DIR), format!("{} {}", plan.command_hash(), plan.digest));
     drop(create_private(&dir).and_then(|()| fs::write(dir.join(FILE_NAME), line)));
     drop(fs::write(dir.join(COMMAND_LINE), plan.command_text()));
+    if read_json::<ListRecord>(&dir.join(LIST_FILE)).map_or(is_new, |earlier| earlier.digest != plan.digest) {
+        let mut sample = BTreeSet::new();
+        for hash in hashes(plan) {
+            if sample.insert(hash) && sample.len() > SAMPLE_SIZE {
+                sample.pop_last();
+            }
+        }
+        let command = place_hash(&plan.command_digest).unwrap_or_default();
+        let record = serde_json::to_vec(&ListRecord { command, digest: plan.digest.clone(), sample });
+        drop(write_atomically(&dir, LIST_FILE, &record.unwrap_or_default()));
+    }
+}
+
+/// The jobs in `parent` that have this command and these options.
+fn with_same_command(plan: &CommandPlan, parent: &Path) -> Vec<(JobDirectory, ListRecord)> {
+    let command = place_hash(&plan.command_digest).ok();
+    let read = |dir: &Path| {
+        let record = read_json::<ListRecord>(&dir.join(WORK_DIR).join(LIST_FILE))?;
+        (Some(&record.command) == command.as_ref()).then(|| Some((JobDirectory::at(dir)?, record)))?
+    };
+    subdirectories(parent).iter().filter_map(|dir| read(dir)).collect()
+}
+
+/// The job that is not running, and whose list is closest to this one. A resume accepts any list.
+fn closest(
+    plan: &CommandPlan,
+    mut jobs: Vec<(JobDirectory, ListRecord)>,
+    resumes: bool,
+) -> Option<JobDirectory> {
+    jobs.retain(|(job, _)| !job.may_be_running() && job.state() != LocalState::Elsewhere);
+    let wanted = HashSet::<u64>::from_iter(jobs.iter().flat_map(|(_, record)| record.sample.iter().copied()));
+    if wanted.is_empty() {
+        return None;
+    }
+    let listed = HashSet::<u64>::from_iter(hashes(plan).filter(|hash| wanted.contains(hash)));
+    let percent = |ListRecord { sample, .. }: &ListRecord| {
+        100 * sample.iter().filter(|hash| listed.contains(hash)).count() / sample.len().max(1)
+    };
+    let candidates = jobs.into_iter().filter(|(_, record)| resumes || percent(record) >= 50);
+    candidates.max_by_key(|(job, record)| (percent(record), job.usage().changed)).map(|(job, _)| job)
+}
+
+/// The job on this machine that has an earlier version of this list.
+pub fn edited_job(plan: &CommandPlan, parent: &Path, resumes: bool) -> Option<JobDirectory> {
+    let mut jobs = with_same_command(plan, parent);
+    jobs.retain(|(job, _)| job.host_access().is_none());
+    closest(plan, jobs, resumes)
+}
+
+/// The job on the hosts that has this list, or an earlier version of it. It keeps the name of its first list.
+pub fn job_on_hosts(
+    plan: &CommandPlan,
+    launch: &LaunchArguments,
+    own_name: &str,
+    resumes: bool,
+) -> Option<HostJob> {
+    let mut jobs = with_same_command(plan, &launch.parent_dir());
+    jobs.retain(|(job, _)| launch.name_on_hosts(job).is_some());
+    if let Some((job, _)) = jobs.iter().find(|(_, record)| record.digest == plan.digest) {
+        return launch.name_on_hosts(job).map(|name| HostJob { is_edited: name != own_name, name });
+    }
+    let job = closest(plan, jobs, resumes).filter(|_| !launch.discard && !launch.stops())?;
+    launch.name_on_hosts(&job).map(|name| HostJob { name, is_edited: true })
 }
 
 /// Returns `None` if `parent` holds no job with this command, or holds the job that this launch continues.
@@ -42,8 +135,8 @@ pub fn notice(plan: &CommandPlan, parent: &Path, launch: &LaunchArguments) -> Op
     }
     Some(format!(
         "this is a new job, which runs all its tasks. A job of this command with other inputs or options is kept, but \
-         its results are not reused; see `standin tasks --job {}`. To repeat nothing, get its output by running it \
-         with its original inputs, and list only the new or corrected inputs here",
+         its results are not reused; see `standin tasks --job {}`. If only the list differs, stop, and add --resume to \
+         continue that job with this list",
         quoted(other?.as_ref())
     ))
 }

@@ -2,13 +2,16 @@
 //! looks inside a pickle. docs/internals/python.md describes the protocol.
 //!
 //! - `script` is the connection to the Python program, which sends each of its `requests` on a socket of its own.
-//! - `workers` are the interpreters that run the tasks.
+//! - `workers` are the interpreters that run the tasks. `stamped` adds the versions of their files to their results.
+//! - `directory` keeps the job of a script that has no settings.
 //! - `frames` is the format of all messages, and `advice` puts errors in the terms of Python.
 
 mod advice;
+mod directory;
 mod frames;
 mod requests;
 mod script;
+mod stamped;
 mod workers;
 
 use std::ffi::OsString;
@@ -29,6 +32,8 @@ use tokio::time::timeout;
 
 use crate::jobs::directory::LOCKS;
 use crate::machine::{GPU, gpu_count, runtime};
+use crate::run::SUPERVISED_VARIABLE;
+use directory::ScriptDirectory;
 use script::{ScriptCommand, ScriptLink};
 use workers::WorkerPool;
 
@@ -48,6 +53,12 @@ pub struct PythonArguments {
     /// A digest of the script's arguments.
     #[arg(long)]
     arguments: String,
+    /// Keeps a job without settings in a directory that depends on this text.
+    #[arg(long, allow_hyphen_values = true)]
+    keep: Option<OsString>,
+    /// The script is a notebook, whose arguments differ for each kernel.
+    #[arg(long)]
+    notebook: bool,
     /// The command that starts a worker.
     #[arg(required = true, last = true)]
     worker: Vec<OsString>,
@@ -68,29 +79,38 @@ impl PythonArguments {
             record_owner("restarting");
             return Ok(RESTART_STATUS);
         };
-        runtime()?.block_on(self.serve(&script)).map_err(|e| format!("cannot talk to the script: {e}"))
+        // The directory stays locked until the peer has stopped with the runtime.
+        let mut own = None;
+        runtime()?
+            .block_on(self.serve(&script, &mut own))
+            .map_err(|e| format!("cannot talk to the script: {e}"))
     }
 
-    async fn serve(self, script: &ScriptLink) -> io::Result<u8> {
+    async fn serve(self, script: &ScriptLink, own: &mut Option<ScriptDirectory>) -> io::Result<u8> {
         let mut relay = SignalRelay::listen()?;
         let commands = script.listen()?;
-        let job = match self.start().await {
+        let job = match self.start(own).await {
             Ok(job) => job,
-            Err(error) => return script.report_start(Some(&error)).map(|()| error.exit_status()),
+            Err(error) => return script.report_start(Err(&error)).map(|()| error.exit_status()),
         };
         // The library leaves the file unchanged if a command such as `standin jobs` holds the lock at that moment.
         record_owner(&std::process::id().to_string());
-        script.report_start(None)?;
+        script.report_start(Ok(own.as_ref()))?;
         answer(&job, &WorkerPool::new(self.worker), commands, &mut relay).await;
         // Dropping the job fails it if the script has ended because of a failed task.
         Ok(0)
     }
 
-    async fn start(&self) -> Result<Job, JobError> {
-        let mut settings = Settings::default().identified_by(&self.script, [&self.arguments]);
+    async fn start(&self, own: &mut Option<ScriptDirectory>) -> Result<Job, JobError> {
+        let resolved = Settings::default().resolved()?;
+        *own = ScriptDirectory::open(&resolved, &self.script, self.keep.as_deref())
+            .map_err(JobError::Settings)?;
+        let settings = own.as_ref().map(|own| own.job.settings()).transpose().map_err(JobError::Settings)?;
+        let mut settings = settings.unwrap_or_default().identified_by(&self.script, [&self.arguments]);
+        settings.ignore_arguments = (self.notebook && resolved.data_dir.is_some()).then_some(true);
         // The script exits with the status.
         settings.job_exit_status = Some(false);
-        let gpus = Some(gpu_count(&settings.resolved()?)).filter(|gpus| *gpus > 0);
+        let gpus = Some(gpu_count(&resolved)).filter(|gpus| *gpus > 0);
         Job::start_with(settings, |peer| gpus.into_iter().fold(peer, |peer, n| peer.task_resource(GPU, n)))
             .await
     }
@@ -99,7 +119,7 @@ impl PythonArguments {
 /// A restarted script starts a new process, which `standin run` must not treat as a second job. The lock file says
 /// `restarting` until that process has started.
 fn record_owner(owner: &str) {
-    if let (Some(_), Some(dir)) = (env::var_os("RUN_BY_STANDIN"), env::var_os("STANDIN_DATA_DIR")) {
+    if let (Some(_), Some(dir)) = (env::var_os(SUPERVISED_VARIABLE), env::var_os("STANDIN_DATA_DIR")) {
         drop(fs::write(Path::new(&dir).join(LOCKS[0]), owner));
     }
 }

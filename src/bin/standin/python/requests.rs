@@ -1,7 +1,11 @@
 //! Answers one call of the script. Closing the call's socket cancels it, which drops a stage.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::File;
 use std::io;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,19 +13,19 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use serde::Deserialize;
 use serde_bytes::ByteBuf;
-use standin::job::{Job, JobError, Map};
+use standin::job::{Job, JobError, Map, Parameters};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 
-use super::workers::{OpenStage, WorkerPool};
-use super::{advice, frames};
+use super::workers::{StageInUse, WorkerPool};
+use super::{advice, frames, stamped};
 use crate::machine::GPU;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum ScriptCall {
-    Stage(StageCall),
+    Stage(Box<StageCall>),
     /// The pickle of the result is the frame at the start of the file.
     Finish,
     Fail(String),
@@ -33,13 +37,39 @@ struct StageCall {
     name: String,
     /// Stands for the inputs, which only the workers can read.
     keys: Vec<String>,
-    bindings: BindingsCall,
+    computation: ComputationCall,
+    /// Set under `standin_jobs.start`, whose stages are identified by their positions, and only watch `computation`.
+    bindings: Option<BindingsCall>,
     concurrency: Option<usize>,
     attempts: Option<u32>,
     timeout_ms: Option<u64>,
     grace_ms: Option<u64>,
     gpus: u16,
     retry_failed: u32,
+}
+
+/// What the stage's function reaches, as keys by name. `_computation.py` finds it.
+#[derive(Deserialize)]
+struct ComputationCall {
+    parameters: BTreeMap<String, String>,
+    references: BTreeMap<String, String>,
+    code: BTreeMap<String, String>,
+    ignored: Vec<String>,
+    note: Option<String>,
+    /// The script's working directory, and the files that the parameters name.
+    directory: Vec<u8>,
+    files: Vec<Vec<u8>>,
+}
+
+impl ComputationCall {
+    fn parameters(&self) -> Parameters {
+        let mut all = Parameters::new().require_same_code().advice_to_ignore("pass ignore=[\"{}\"]");
+        all = self.ignored.iter().fold(all, |all, name| all.ignore(name));
+        all = self.parameters.iter().fold(all, |all, (name, key)| all.with(name, key));
+        all = self.references.iter().fold(all, |all, (name, key)| all.with_reference(name, key));
+        all = self.code.iter().fold(all, |all, (name, key)| all.code(name, key));
+        self.note.iter().fold(all, |all, note| all.note_on_reuse(note))
+    }
 }
 
 /// The values that a stage's function binds. All processes and runs must agree on them before they run a task.
@@ -72,7 +102,7 @@ struct StartedStage {
     check: Option<BindingsCheck>,
     tasks: Map<ByteBuf>,
     retry_failed: u32,
-    _open: OpenStage,
+    _open: StageInUse,
 }
 
 pub struct ScriptRequest {
@@ -123,15 +153,22 @@ fn start(
 ) -> Result<StartedCall, JobError> {
     Ok(match call {
         ScriptCall::Stage(call) => {
-            let open = pool.open_stage(file);
-            let runner = open.runner();
+            let (parameters, path) =
+                (call.computation.parameters(), |name| PathBuf::from(OsString::from_vec(name)));
+            let files = call.computation.files.into_iter().map(path).collect();
+            let open = pool.open_stage(file, path(call.computation.directory), files);
+            let (runner, checker) = (open.runner(), open.runner());
             let mut stage =
                 job.run(&call.name, call.keys, move |_, task| runner.run(task)).needs(GPU, call.gpus);
             stage = call.concurrency.into_iter().fold(stage, Map::concurrency);
             stage = call.attempts.into_iter().fold(stage, Map::attempts);
             stage = call.timeout_ms.map(Duration::from_millis).into_iter().fold(stage, Map::timeout);
             stage = call.grace_ms.map(Duration::from_millis).into_iter().fold(stage, Map::grace_period);
-            let check = call.bindings.start(job);
+            stage = match call.bindings {
+                Some(_) => stage.watch(parameters),
+                None => stage.parameters(parameters).reuse_if(move |_, result| checker.check_files(result)),
+            };
+            let check = call.bindings.and_then(|bindings| bindings.start(job));
             let started = StartedStage { check, tasks: stage, retry_failed: call.retry_failed, _open: open };
             StartedCall::Stage(Box::new(started))
         }
@@ -154,7 +191,7 @@ impl AnswerWriter {
 
     async fn write_outcome(&mut self, outcome: Result<(usize, ByteBuf), JobError>) -> io::Result<()> {
         match outcome {
-            Ok((index, pickle)) => self.write(frames::RESULT, index, &pickle).await,
+            Ok((index, pickle)) => self.write(frames::RESULT, index, stamped::split(&pickle).0).await,
             Err(JobError::Task { index, why }) => {
                 self.write(frames::FAILURE, index, advice::for_python(&why).as_bytes()).await
             }

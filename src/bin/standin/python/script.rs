@@ -12,6 +12,7 @@ use rustix::process::{Signal, getpid, getppid, kill_process};
 use standin::job::JobError;
 use tokio::sync::mpsc;
 
+use super::directory::ScriptDirectory;
 use super::requests::ScriptRequest;
 use super::{advice, frames};
 
@@ -39,13 +40,16 @@ impl ScriptLink {
         (byte == [GREETING]).then(|| Self(socket.into()))
     }
 
-    pub fn report_start(&self, error: Option<&JobError>) -> io::Result<()> {
-        let (kind, status, text) = match error {
-            Some(error) => (frames::ERROR, error.exit_status(), advice::describe(error)),
-            None => (frames::DONE, 0, String::new()),
+    /// Says whether the job has one process, and gives the directory that the script should delete after a success.
+    pub fn report_start(&self, start: Result<Option<&ScriptDirectory>, &JobError>) -> io::Result<()> {
+        let (kind, number, body) = match start {
+            Err(error) => (frames::ERROR, error.exit_status(), advice::describe(error).into_bytes()),
+            Ok(Some(own)) if own.is_default => {
+                (frames::DONE, 1, own.job.dir.as_os_str().as_encoded_bytes().into())
+            }
+            Ok(own) => (frames::DONE, own.is_some().into(), vec![]),
         };
-        (&self.0)
-            .write_all(&[&frames::header(kind, status.into(), text.as_bytes()), text.as_bytes()].concat())
+        (&self.0).write_all(&[frames::header(kind, number.into(), &body), body].concat())
     }
 
     /// Returns the commands, which end when the script quits. If the script dies, so does this process.

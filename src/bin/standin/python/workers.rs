@@ -1,11 +1,13 @@
 //! The interpreters that run tasks. Each runs one at a time, and is reused unless that task has failed.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -14,8 +16,10 @@ use std::time::Duration;
 use serde_bytes::ByteBuf;
 use standin::job::{ChildGroup, Task, TaskError};
 
-use super::frames;
+use super::{frames, stamped};
+use crate::file_stamps::{FileRole, FileStamper, TaskFiles};
 use crate::machine::GPU;
+use crate::screen::plain;
 
 const POLL: Duration = Duration::from_millis(50);
 /// A supervisor may signal a worker before this process. The attempt waits this many polls for that signal.
@@ -42,19 +46,34 @@ pub struct PythonStage {
     pool: Arc<WorkerPool>,
     /// The function and the inputs.
     file: File,
+    stamper: FileStamper,
+    /// The files that the function's variables name.
+    mentioned: Vec<PathBuf>,
     has_ended: AtomicBool,
 }
 
 /// Dropping it frees the memory and the GPUs that idle workers hold for the stage.
-pub struct OpenStage(Arc<PythonStage>);
+pub struct StageInUse(Arc<PythonStage>);
 
 impl WorkerPool {
     pub fn new(command: Vec<OsString>) -> Arc<Self> {
         Arc::new(Self { command, idle: Mutex::default() })
     }
 
-    pub fn open_stage(self: &Arc<Self>, file: File) -> OpenStage {
-        OpenStage(Arc::new(PythonStage { pool: self.clone(), file, has_ended: AtomicBool::new(false) }))
+    pub fn open_stage(
+        self: &Arc<Self>,
+        file: File,
+        directory: PathBuf,
+        mentioned: Vec<PathBuf>,
+    ) -> StageInUse {
+        let (pool, stamper) = (self.clone(), FileStamper::in_directory(directory));
+        StageInUse(Arc::new(PythonStage {
+            pool,
+            file,
+            stamper,
+            mentioned,
+            has_ended: AtomicBool::new(false),
+        }))
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<PythonWorker>> {
@@ -81,13 +100,13 @@ impl WorkerPool {
     }
 }
 
-impl OpenStage {
+impl StageInUse {
     pub fn runner(&self) -> Arc<PythonStage> {
         self.0.clone()
     }
 }
 
-impl Drop for OpenStage {
+impl Drop for StageInUse {
     fn drop(&mut self) {
         let mut idle = self.0.pool.idle();
         self.0.has_ended.store(true, Ordering::Relaxed);
@@ -115,15 +134,31 @@ impl PythonWorker {
 }
 
 impl PythonStage {
+    /// Says which file has changed since this result or progress was stored.
+    pub fn check_files(&self, stored: &[u8]) -> Result<(), String> {
+        self.stamper.check(&stamped::split(stored).1)
+    }
+
     /// Runs one attempt, and returns the pickle of its result.
     pub fn run(self: &Arc<Self>, task: &Task<String>) -> Result<ByteBuf, TaskError> {
-        let progress = task.restore::<ByteBuf>()?.unwrap_or_default();
+        let mut progress = task.restore::<ByteBuf>()?.unwrap_or_default();
+        if let Err(why) = self.check_files(&progress) {
+            drop(writeln!(
+                io::stderr(),
+                "standin: task {} starts without its progress, because {}",
+                task.index(),
+                plain(&why)
+            ));
+            progress.clear();
+        }
+        let mut files = self.stamper.for_attempt();
+        self.mentioned.iter().for_each(|name| files.add(name, FileRole::Mentioned));
         let mut worker = self.take_worker(task)?;
         if !worker.serves(self) {
             frames::send_with_file(&worker.socket, frames::STAGE, self.file.as_fd())?;
             worker.stage = Arc::downgrade(self);
         }
-        let result = converse(SupervisedWorker { worker: &mut worker, task }, progress);
+        let result = converse(SupervisedWorker { worker: &mut worker, task }, progress, files);
         // A worker that has been told to stop has got SIGTERM.
         task.check()?;
         let result = result?;
@@ -152,21 +187,30 @@ impl PythonStage {
     }
 }
 
-fn converse(mut link: SupervisedWorker<'_>, progress: ByteBuf) -> Result<ByteBuf, TaskError> {
-    let task = link.task;
-    link.write_all(&frames::header(frames::TASK, task.index() as u64, &progress))?;
-    link.write_all(&progress)?;
+fn converse(
+    mut link: SupervisedWorker<'_>,
+    progress: ByteBuf,
+    mut files: TaskFiles<'_>,
+) -> Result<ByteBuf, TaskError> {
+    let (task, (pickle, _)) = (link.task, stamped::split(&progress));
+    link.write_all(&frames::header(frames::TASK, task.index() as u64, pickle))?;
+    link.write_all(pickle)?;
     drop(progress);
     let mut link = BufReader::new(link);
     loop {
         let frame = frames::read(&mut link)?;
         let text = || String::from_utf8_lossy(&frame.body).into_owned();
         match frame.kind {
-            frames::RESULT => return Ok(frame.body.into()),
+            frames::RESULT => return Ok(stamped::join(frame.body, &files.stamps(true))),
+            frames::FILES => {
+                let names =
+                    frame.body.split(|byte| *byte == 0).map(|name| Path::new(OsStr::from_bytes(name)));
+                names.for_each(|name| files.add(name, FileRole::Input));
+            }
             frames::FRACTION => task.report_progress(f64::from_bits(frame.number)),
             frames::PROGRESS => {
                 // The worker limits the rate. If the task should stop, it keeps its grace period.
-                if let Err(error) = task.force_save(&ByteBuf::from(frame.body))
+                if let Err(error) = task.force_save(&stamped::join(frame.body, &files.stamps(false)))
                     && task.check().is_ok()
                 {
                     return Err(error.into());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
@@ -13,6 +13,7 @@ use super::files::{FileArguments, relative_path};
 use super::on_hosts::HostArguments;
 use super::program::{self, DeathWatch, ProgramVariable};
 use super::{RunArguments, job_name, kept};
+use crate::jobs::directory::JobDirectory;
 use crate::map::delivery::Delivery;
 
 #[derive(Debug, Args)]
@@ -71,9 +72,18 @@ pub struct LaunchArguments {
     ssh_option: Vec<OsString>,
 }
 
+/// The job on the hosts to which a command refers.
+pub struct HostJob {
+    pub name: String,
+    /// Whether the job has had another list of inputs.
+    pub is_edited: bool,
+}
+
 /// A job whose program is this executable, and whose results come back as records.
 pub struct MapLaunch {
-    pub name: String,
+    pub job: HostJob,
+    /// The value of the setting `redo`.
+    pub redo: Option<String>,
     pub arguments: Vec<OsString>,
     /// Appended to the hosts' copy of the executable.
     pub trailer: Vec<u8>,
@@ -100,6 +110,13 @@ impl LaunchArguments {
 
     pub fn name_or(&self, default: String) -> String {
         self.name.clone().unwrap_or(default)
+    }
+
+    /// The name of a job that has been launched here, if this command could mean it.
+    pub fn name_on_hosts(&self, job: &JobDirectory) -> Option<String> {
+        let (access, hosts) = (job.host_access()?, std::path::absolute(self.hosts.as_ref()?).ok()?);
+        let name = Path::new(&access.ssh.base).file_name()?.to_str()?.to_owned();
+        (hosts == access.hosts_file && self.name.as_ref().is_none_or(|own| *own == name)).then_some(name)
     }
 
     /// The directory for files on this machine.
@@ -142,9 +159,13 @@ impl LaunchArguments {
         let executable = std::env::current_exe().map_err(|e| format!("cannot find this executable: {e}"))?;
         let files = self.files();
         let Self { restart_on_boot, rescue, accept_loss, .. } = self;
-        let Self { hosts, env, dir, resume, discard, stop, port, token_file, ssh_config, ssh_option, .. } =
-            self;
-        let name = Some(map.name.clone());
+        let Self {
+            hosts, mut env, dir, resume, discard, stop, port, token_file, ssh_config, ssh_option, ..
+        } = self;
+        if map.job.is_edited {
+            env.push(program::variable(&format!("{}=true", program::IGNORE_VARIABLE))?);
+        }
+        let name = Some(map.job.name.clone());
         let remote = HostArguments {
             name,
             stop,
@@ -166,6 +187,7 @@ impl LaunchArguments {
             dir,
             token_file,
             resume,
+            redo: Vec::from_iter(map.redo.clone()),
             discard,
             files,
             remote,

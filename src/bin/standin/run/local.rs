@@ -23,8 +23,10 @@ use super::console::{Console, PrefixedOutput, StdStream};
 use super::driver::{ProcessLauncher, close_outputs, supervise};
 use super::kept::{self, KeptRunRecord, LockedRunDir, data_dir};
 use super::next_command::quoted;
-use super::plan::{self, KeptRun};
-use super::program::{DeathWatch, JobProgram, OWNED_VARIABLES, SETTINGS_FILE, cluster_variables};
+use super::plan::{self, KeptRun, RunIntent};
+use super::program::{
+    DeathWatch, JobProgram, OWNED_VARIABLES, SETTINGS_FILE, SUPERVISED_VARIABLE, cluster_variables,
+};
 use super::supervisor::{JobSupervisor, ProcessExit, RunEnd, RunEvent};
 use super::{DEFAULT_PORT, LauncherSignals, RunOrder, job_token, local_resources, read_bounded};
 use crate::screen::count;
@@ -36,6 +38,8 @@ const DRAIN_LIMIT: (Duration, usize) = (Duration::from_secs(1), 32);
 const PORTS: Range<u16> = 24_000..32_000;
 const PORT_ATTEMPTS: usize = 100;
 const READ_BYTES: usize = 64 * 1024;
+/// Gives Python's sets the same order in all processes. The runner in `process.sh` sets it too.
+const HASH_SEED: &str = "PYTHONHASHSEED";
 
 pub struct ChildSlot {
     /// The addresses for peers and for clients.
@@ -222,6 +226,10 @@ pub struct LocalLauncher {
     has_fixed_ports: bool,
     /// Whether the process of each slot has the node id [`node_id`], instead of one that the cluster assigns.
     pub has_fixed_ids: bool,
+    /// Tells the processes of this command from those of earlier ones.
+    command_id: u64,
+    /// Whether the user has asked to keep the results of changed code.
+    resumes: bool,
     slots: RefCell<Vec<ChildSlot>>,
     console: Console,
 }
@@ -239,7 +247,7 @@ pub async fn run(
     let (mut job, token) = open_job(&program, order, dir, processes, console).await?;
     let launcher = LocalLauncher::new(program, &job.path, &token, slots, port.is_some(), console)?;
     let mut supervisor = JobSupervisor::new((0..processes.into()).map(label).collect(), false, None);
-    let launcher = Rc::new(launcher);
+    let launcher = Rc::new(LocalLauncher { resumes: order.intent != RunIntent::Run, ..launcher });
     let mut end = supervise(&mut supervisor, &launcher, &token, console, async || {
         RunEvent::Signal(signals.next().await)
     })
@@ -322,6 +330,8 @@ impl LocalLauncher {
             settings_file,
             has_fixed_ports,
             has_fixed_ids: false,
+            command_id: RandomState::new().hash_one(()),
+            resumes: false,
             slots: RefCell::new(slots),
             console: console.clone(),
         })
@@ -365,10 +375,15 @@ impl LocalLauncher {
             command.env_remove(name);
         }
         let http = self.program.variables.get("STANDIN_HTTP").and_then(|first| http_address(first, slot));
+        if std::env::var_os(HASH_SEED).is_none_or(|seed| seed.is_empty()) {
+            command.env(HASH_SEED, "0");
+        }
         local_resources::configure(&mut command, &self.program, slot);
+        let intent = if self.resumes { "resume" } else { "start" };
         command
             .envs(http.map(|addr| ("STANDIN_HTTP", addr.to_string())))
             .envs(cluster_variables(listen, listen, clients, &contacts, contacts.len()))
+            .env(SUPERVISED_VARIABLE, format!("{intent}-{:x}", self.command_id))
             .envs(self.has_fixed_ids.then(|| ("STANDIN_NODE", node_id(slot))))
             .env("STANDIN_TOKEN_FILE", &self.token_file)
             .env("STANDIN_SETTINGS", &self.settings_file)

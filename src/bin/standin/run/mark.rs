@@ -24,8 +24,8 @@ impl RunNumber {
         Self(count << 32 | u64::from(tie_break.max(1)))
     }
 
-    pub fn at(self, phase: RunPhase) -> Mark {
-        Mark { run: self, phase, roll: None }
+    pub fn at(self, phase: RunPhase) -> HostMark {
+        HostMark { run: self, phase, roll: None }
     }
 }
 
@@ -59,14 +59,14 @@ const PHASES: [RunPhase; 6] = {
 
 /// The default is the mark of a host that has never heard of the job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Mark {
+pub struct HostMark {
     pub run: RunNumber,
     pub phase: RunPhase,
     /// The last roll of a started run.
     pub roll: Option<RunNumber>,
 }
 
-impl Mark {
+impl HostMark {
     pub const DISCARDED: Self = Self { run: RunNumber::ALL, phase: RunPhase::Closed, roll: None };
 
     pub fn parse(text: &str) -> Option<Self> {
@@ -82,7 +82,7 @@ impl Mark {
     }
 }
 
-impl fmt::Display for Mark {
+impl fmt::Display for HostMark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.run, self.phase as u8)?;
         self.roll.map_or(Ok(()), |roll| write!(f, ".{roll}"))
@@ -99,8 +99,8 @@ mod tests {
     #[test]
     fn a_host_orders_marks_as_the_launcher_does() {
         let [first, second] = [9, 10].map(|tie_break| RunNumber::default().next(tie_break));
-        let rolled = |roll| Mark { roll: Some(roll), ..first.at(RunPhase::Started) };
-        let mut marks = vec![rolled(first), rolled(second), second.at(RunPhase::Known), Mark::DISCARDED];
+        let rolled = |roll| HostMark { roll: Some(roll), ..first.at(RunPhase::Started) };
+        let mut marks = vec![rolled(first), rolled(second), second.at(RunPhase::Known), HostMark::DISCARDED];
         marks.extend([RunPhase::Known, RunPhase::Started, RunPhase::Closed].map(|phase| first.at(phase)));
         let (mut script, mut expected) = (format!("{FUNCTIONS}dir=$PWD id=a\n"), String::new());
         for (held, request) in marks.iter().flat_map(|held| marks.iter().map(move |request| (held, request)))
@@ -109,7 +109,7 @@ mod tests {
                 &format!("echo a={held} >marks; (admit {request} && raise {request}); echo $? $(mark)\n");
             let (status, after) = if held.admits(*request) { (0, held.max(request)) } else { (113, held) };
             expected += &format!("{status} {after}\n");
-            assert_eq!(Mark::parse(&held.to_string()), Some(*held));
+            assert_eq!(HostMark::parse(&held.to_string()), Some(*held));
         }
         let dir = tempfile::tempdir().unwrap();
         let output = Command::new("sh").args(["-c", &script]).current_dir(dir.path()).output().unwrap();

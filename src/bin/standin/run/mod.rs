@@ -54,10 +54,10 @@ use tokio::time::timeout;
 
 pub use chaos::ChaosArguments;
 pub use console::Console;
-pub use for_map::{LaunchArguments, MapLaunch};
-pub use kept::{create_private, is_locked, write_atomically};
+pub use for_map::{HostJob, LaunchArguments, MapLaunch};
+pub use kept::{create_private, default_parent, is_locked, write_atomically};
 pub use next_command::{quoted, quoted_line};
-pub use program::{find_program, hash_of};
+pub use program::{SUPERVISED_VARIABLE, find_program, hash_of};
 pub use progress::progress_of;
 pub use route::{ClusterRoute, HostAccess};
 pub use scratch::{ScratchDir, move_into_place, remove_tree};
@@ -116,6 +116,9 @@ pub struct RunArguments {
     /// Continue the job of an earlier run with its stored results, and with this program and these settings
     #[arg(long, conflicts_with_all = ["stop", "discard", "roll"])]
     resume: bool,
+    /// Resume, and compute this stage again, or only these tasks of it, as in fit=3,7..9. Can be repeated
+    #[arg(long, value_name = "STAGE[=TASKS]", conflicts_with_all = ["stop", "discard", "roll", "attach"])]
+    redo: Vec<String>,
     /// First delete the job of an earlier run, with all its results
     #[arg(long)]
     discard: bool,
@@ -249,7 +252,7 @@ impl RunArguments {
         let order = RunOrder {
             intent: match map {
                 _ if self.remote.rescue => RunIntent::Rescue,
-                _ if self.resume => RunIntent::Resume,
+                _ if self.resume || !self.redo.is_empty() => RunIntent::Resume,
                 Some(_) => RunIntent::Continue,
                 None => RunIntent::Run,
             },
@@ -277,6 +280,7 @@ impl RunArguments {
 
     fn prepare(&self, parent: &Path, console: &Console) -> Result<JobProgram, String> {
         let mut program = JobProgram::prepare(&self.command, &self.env, parent)?;
+        program.request_redo(&self.redo)?;
         self.apply_settings(&mut program, console).map(|()| program)
     }
 

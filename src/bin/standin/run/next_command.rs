@@ -48,12 +48,17 @@ impl NextCommand {
 
     fn new(settings: Vec<String>, mut launcher: Vec<OsString>, program_words: usize) -> Self {
         let program = launcher.split_off(launcher.len().saturating_sub(program_words));
-        if let Some(at) = launcher.iter().position(|word| word == "--roll-within") {
-            launcher.drain(at..at + 2);
+        for option in ["--roll-within", "--redo"] {
+            while let Some(at) = launcher.iter().position(|word| word == option) {
+                launcher.drain(at..(at + 2).min(launcher.len()));
+            }
+            launcher.retain(|word| !word.as_encoded_bytes().starts_with(format!("{option}=").as_bytes()));
         }
-        launcher.retain(|word| word != "--roll" && !word.as_encoded_bytes().starts_with(b"--roll-within="));
         launcher.retain(|word| {
-            !matches!(word.to_str(), Some("--" | "--resume" | "--discard" | "--rescue" | "--accept-loss"))
+            !matches!(
+                word.to_str(),
+                Some("--" | "--resume" | "--discard" | "--roll" | "--rescue" | "--accept-loss")
+            )
         });
         Self { settings, launcher, program, host_options: vec![], followed: None }
     }
@@ -154,9 +159,13 @@ mod tests {
             let words = line.split(' ').map(OsString::from).collect();
             NextCommand::new(vec!["A=1".into()], words, 3).resume(dir.map(Path::new))
         };
-        for options in
-            ["-n 2", "--discard -n 2 --dir x --", "--dir=x --resume -n 2", "--roll -n 2 --roll-within 1s"]
-        {
+        for options in [
+            "-n 2",
+            "--discard -n 2 --dir x --",
+            "--dir=x --resume -n 2",
+            "--roll -n 2 --roll-within 1s",
+            "--redo a -n 2 --redo=b=1 --redo c",
+        ] {
             let expected = "A=1 standin run -n 2 --resume --dir 'a b' -- ./job --discard --dir";
             assert_eq!(next(options, Some("a b")), expected);
         }

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use super::next_command::quoted;
 use super::origin::JobOrigin;
 pub use hosts::{
-    HostCommand, HostPlan, JobEnding, ListedHost, Receipt, RunPlan, RunStart, may_begin, reconcile,
+    EndingPlan, HostCommand, HostPlan, ListedHost, LocalReceipt, RunPlan, RunStart, may_begin, reconcile,
 };
 pub use steps::{FollowedRun, HostStep, RunCleanup, RunRole};
 
@@ -36,6 +36,8 @@ pub struct WantedJob {
     pub ignores_arguments: bool,
     /// Whether the setting `savepoints` is absent, as opposed to a location or `off`.
     pub omits_savepoints: bool,
+    /// Whether the command has `--redo`, which needs a new run.
+    pub redoes: bool,
 }
 
 impl WantedJob {

@@ -27,7 +27,13 @@ const DIGEST_VARIABLE: &str = "STANDIN_RUN_VARIABLES";
 /// Names the job and the run of a process on a host.
 pub const RUN_VARIABLE: &str = "RUN_OF_STANDIN";
 /// Lets a job continue with other arguments, so it does not identify the job itself.
-const IGNORE_VARIABLE: &str = "STANDIN_IGNORE_ARGUMENTS";
+pub const IGNORE_VARIABLE: &str = "STANDIN_IGNORE_ARGUMENTS";
+/// Applies to one run, so it identifies neither the job nor the environment of its processes.
+const REDO_VARIABLE: &str = "STANDIN_REDO";
+/// Linux limits a variable to 128 KiB, and one variable holds all those of a process on a host.
+const MAX_REDO_BYTES: usize = 64 << 10;
+/// Tells `Job::start` that a launcher supervises it. Earlier releases would warn about an unknown `STANDIN_` variable.
+pub const SUPERVISED_VARIABLE: &str = "RUN_BY_STANDIN";
 /// Does not identify the job either, so that a job which gave up can resume with another limit.
 const GIVE_UP_VARIABLE: &str = "STANDIN_GIVE_UP_AFTER";
 const DEFAULT_GIVE_UP_AFTER: &str = "30m";
@@ -96,8 +102,7 @@ pub fn cluster_variables(
         ("STANDIN_PEERS", peers.to_string()),
         ("STANDIN_JOB_EXIT_STATUS", "true".into()),
         ("STANDIN_JOB_PROGRESS", "false".into()),
-        // Makes `Job::start` refuse a second job. Earlier releases would warn about an unknown `STANDIN_` variable.
-        ("RUN_BY_STANDIN", "1".into()),
+        (SUPERVISED_VARIABLE, "1".into()),
     ]
 }
 
@@ -342,6 +347,18 @@ impl JobProgram {
         }
     }
 
+    /// Takes the values of `--redo`.
+    pub fn request_redo(&mut self, stages: &[String]) -> Result<(), String> {
+        let text = stages.join(";");
+        if text.len() > MAX_REDO_BYTES {
+            return Err("--redo selects too many separate tasks; redo them in several runs".into());
+        } else if !stages.is_empty() {
+            self.variables.insert(REDO_VARIABLE.into(), text);
+            self.unpinned.push(REDO_VARIABLE.into());
+        }
+        Ok(())
+    }
+
     /// A notice for each `STANDIN_` variable that hosts do not get, although it is no setting of this command either.
     pub fn unknown_variables(&self) -> Vec<String> {
         let is_known = |name: &str| {
@@ -392,8 +409,8 @@ impl JobProgram {
 
     /// Identifies the variables of a process, including secrets. `own` are those of its host.
     pub fn environment(&self, own: &BTreeMap<String, String>) -> String {
-        let common = self.variables.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
-        hash_of(common.chain(own.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()])))
+        let all = self.variables.iter().filter(|(name, _)| *name != REDO_VARIABLE).chain(own);
+        hash_of(all.flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]))
     }
 
     pub fn wanted(&self, intent: RunIntent) -> WantedJob {
@@ -401,7 +418,8 @@ impl JobProgram {
             |value: &String| ["true", "1", "yes", "on"].contains(&&*value.trim().to_ascii_lowercase());
         let ignores_arguments = self.variables.get(IGNORE_VARIABLE).is_some_and(is_true);
         let omits_savepoints = !self.variables.contains_key("STANDIN_SAVEPOINTS");
-        WantedJob { intent, origin: self.origin(), ignores_arguments, omits_savepoints }
+        let redoes = self.variables.contains_key(REDO_VARIABLE);
+        WantedJob { intent, origin: self.origin(), ignores_arguments, omits_savepoints, redoes }
     }
 
     /// Saves the token. Returns its file, and a notice that says how to use other commands with the job.

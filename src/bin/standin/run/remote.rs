@@ -33,8 +33,8 @@ pub use self::local_entry::LocalEntry;
 use super::console::Console;
 use super::hosts::HostEntry;
 use super::manifest::short_id;
-use super::mark::Mark;
-use super::plan::{self, HostCommand, HostPlan, JobEnding, ListedHost, RunRemedy};
+use super::mark::HostMark;
+use super::plan::{self, EndingPlan, HostCommand, HostPlan, ListedHost, RunRemedy};
 use super::program::JobProgram;
 use super::ssh::{HostScript, MAX_REPLIES, SshClient, SshError};
 use super::survey::HostSurvey;
@@ -44,7 +44,7 @@ use crate::screen::size;
 const RECONNECT_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(8));
 /// A request to a host that has just been reachable is retried for this long after its first failure.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(7);
-/// The same for a transfer, which continues where it was interrupted.
+/// A transfer is retried for this long. It continues where it was interrupted.
 pub const TRANSFER_PATIENCE: Duration = Duration::from_secs(60);
 /// An attempt that has lasted longer than a failed login has made progress, so the patience starts again.
 const PROGRESS_AFTER: Duration = Duration::from_secs(25);
@@ -227,11 +227,11 @@ impl Fleet {
         command: &HostCommand<'_>,
         id: Option<&str>,
         surveys: &mut Surveys,
-    ) -> Vec<JobEnding> {
+    ) -> Vec<EndingPlan> {
         let Ok(HostPlan::End(mut endings)) = self.decide(command, surveys, None) else { return vec![] };
         endings.retain(|ending| id.is_none_or(|id| id == ending.id));
         let deletes = matches!(command, HostCommand::Discard { .. });
-        for JobEnding { id, slots, mark, is_whole, missing } in &endings {
+        for EndingPlan { id, slots, mark, is_whole, missing } in &endings {
             let (entry, raised) = (LocalEntry::of(id), is_whole.then(|| mark.to_string()));
             if *is_whole {
                 entry.note_end(*mark);
@@ -241,7 +241,7 @@ impl Fleet {
                 (false, Some(mark)) => HostScript::of(["stop", "TERM"]).call(["raise", mark]),
                 (false, None) => HostScript::of(["stop", "TERM"]),
             };
-            let bound = Mark { phase: Mark::DISCARDED.phase, ..*mark };
+            let bound = HostMark { phase: HostMark::DISCARDED.phase, ..*mark };
             let results = self.request(id, slots, |_| script.clone().under(bound)).await;
             if deletes && missing.is_empty() && results.iter().all(Result::is_ok) {
                 entry.remove();
@@ -288,7 +288,7 @@ impl Fleet {
     }
 }
 
-fn partial_end_notice(ending: &JobEnding, discards: bool) -> String {
+fn partial_end_notice(ending: &EndingPlan, discards: bool) -> String {
     let (done, verb) = match discards {
         true => ("the listed hosts no longer hold the job", "delete"),
         false => ("the processes on the listed hosts are stopped", "stop"),

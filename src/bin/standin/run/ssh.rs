@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::hosts::HostEntry;
-use super::mark::Mark;
+use super::mark::HostMark;
 
 pub(super) const FUNCTIONS: &str = concat!(
     include_str!("scripts/host.sh"),
@@ -122,7 +122,7 @@ impl HostScript {
     }
 
     /// Runs these calls under the host's lock, unless the host has a higher mark.
-    pub fn under(self, mark: Mark) -> Self {
+    pub fn under(self, mark: HostMark) -> Self {
         Self::of(["admit", &mark.to_string()]).then(self).isolated()
     }
 }

@@ -205,6 +205,9 @@ impl JobSupervisor {
         if self.end != Some(RunEnd::Finished) {
             return Some("the run has not succeeded".into());
         }
+        if self.has_failed_tasks() {
+            return Some("some tasks have failed, and a resume retries them".into());
+        }
         let fault = |slot: &SupervisedSlot| match &slot.last_exit {
             Some(exit) if exit.is_success() => None,
             Some(exit) => Some(format!("[{}] {exit}", slot.label)),
@@ -216,12 +219,23 @@ impl JobSupervisor {
             .or_else(|| (!is_delivered).then(|| "its output was not delivered".into()))
     }
 
+    /// Whether the job has finished although tasks have failed.
+    pub fn has_failed_tasks(&self) -> bool {
+        self.slots.iter().any(|slot| slot.last_exit == Some(ProcessExit::Incomplete))
+    }
+
     /// Whether the slot's process has received the job's result, and has then exited with status 0.
     pub fn has_completed(&self, slot: usize) -> bool {
         let exit = self.slots.get(slot).and_then(|slot| slot.last_exit.as_ref());
-        matches!(exit, Some(ProcessExit::Status { code: 0, had_peer: true } | ProcessExit::Unconfirmed))
-            || (exit == Some(&ProcessExit::Returned)
-                && (self.have_survivors_returned || self.have_all_returned()))
+        matches!(
+            exit,
+            Some(
+                ProcessExit::Status { code: 0, had_peer: true }
+                    | ProcessExit::Incomplete
+                    | ProcessExit::Unconfirmed
+            )
+        ) || (exit == Some(&ProcessExit::Returned)
+            && (self.have_survivors_returned || self.have_all_returned()))
     }
 
     /// Whether nothing shows that the slot's process has written all that it would.
@@ -387,7 +401,7 @@ impl JobSupervisor {
         let was_signalled = process.signalled.is_some();
         self.slots[slot].phase = SlotPhase::Done;
         self.slots[slot].last_exit = Some(exit.clone());
-        self.slots[slot].has_failed_after_finish &= !exit.is_success();
+        self.slots[slot].has_failed_after_finish &= !exit.is_success() && *exit != ProcessExit::Incomplete;
         self.slots[slot].has_failed_after_finish |= exit.is_failure_after_finish();
         let outcome = exit.outcome().or_else(|| self.have_all_returned().then_some(RunEnd::Finished));
         match (outcome, &self.end) {
@@ -487,7 +501,11 @@ impl JobSupervisor {
         let abandoned = self.count(|phase| matches!(phase, SlotPhase::AbandonedAt(_)));
         let members = self.members();
         if abandoned > 0 && abandoned * 2 >= members {
-            let why = format!("{abandoned} of {members} processes keep crashing, so no majority is left");
+            let why = if self.slots.iter().any(|slot| slot.last_exit == Some(ProcessExit::Disagreed)) {
+                "its processes have different parameters or inputs. Correct the program as the error above says".into()
+            } else {
+                format!("{abandoned} of {members} processes keep crashing, so no majority is left")
+            };
             self.end = Some(RunEnd::Aborted(why));
         }
     }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use super::manifest::RunManifest;
-use super::mark::{Mark, RunNumber, RunPhase};
+use super::mark::{HostMark, RunNumber, RunPhase};
 use super::roll_plan::ProgramNumbers;
 use super::supervisor::{DRAINED, ProcessExit, RunEnd};
 
@@ -36,7 +36,7 @@ pub struct HostSurvey {
     /// The output of `uname -sm`.
     pub platform: String,
     /// By the ids of the jobs.
-    pub marks: BTreeMap<String, Mark>,
+    pub marks: BTreeMap<String, HostMark>,
     pub job: Option<RunManifest>,
     /// If there is no job: the one that has left its logs and its status behind.
     pub removed: Option<RunManifest>,
@@ -53,7 +53,7 @@ pub struct HostSurvey {
     /// How often the host has restarted the process in this run, and the exit before the last restart.
     pub restarts: u64,
     pub last_restart: Option<ProcessExit>,
-    /// The same without the restarts during a roll.
+    /// The restarts, except for those during a roll.
     pub crashes: u64,
     pub last_crash: Option<ProcessExit>,
     pub numbers: ProgramNumbers,
@@ -125,12 +125,12 @@ impl HostSurvey {
     }
 
     fn add_mark(&mut self, entry: &str) {
-        if let Some((id, Some(mark))) = entry.split_once('=').map(|(id, mark)| (id, Mark::parse(mark))) {
+        if let Some((id, Some(mark))) = entry.split_once('=').map(|(id, mark)| (id, HostMark::parse(mark))) {
             self.marks.insert(id.into(), mark.max(self.mark_of(id)));
         }
     }
 
-    pub fn mark_of(&self, id: &str) -> Mark {
+    pub fn mark_of(&self, id: &str) -> HostMark {
         self.marks.get(id).copied().unwrap_or_default()
     }
 
@@ -277,7 +277,7 @@ mod tests {
         assert_eq!(hosts_of(&[&new, &old, JOB]), "[10.0.0.3]");
         assert_eq!(hosts_of(&[JOB, ""]), "[10.0.0.1, 10.0.0.2]");
         let mark = with_hosts(&[&format!("marks 1=1.1;{new}")], |hosts| hosts[0].1.mark_of("1"));
-        assert_eq!(Some(mark), Mark::parse("2.0"));
+        assert_eq!(Some(mark), HostMark::parse("2.0"));
     }
 
     #[test]

@@ -83,7 +83,7 @@ impl FaultyLauncher {
     fn judge(&self, slot: usize, exit: &ProcessExit) -> Option<String> {
         let (node, has_returned) =
             (node_id(slot), matches!(exit, ProcessExit::Returned | ProcessExit::Unconfirmed));
-        if !(exit.is_success() || has_returned) {
+        if !(exit.is_success() || *exit == ProcessExit::Incomplete || has_returned) {
             Some(format!("{node} {exit}"))
         } else {
             (!self.is_job())

@@ -15,7 +15,7 @@ use walkdir::{DirEntry, WalkDir};
 use super::FileArguments;
 use crate::run::console::Console;
 use crate::run::manifest::RunManifest;
-use crate::run::mark::Mark;
+use crate::run::mark::HostMark;
 use crate::run::program::{DeathWatch, JobProgram, RUN_DIR_PREFIX, file_digest, hash_of};
 use crate::run::remote::{Fleet, Upload};
 use crate::run::ssh::{HostScript, SshError, shell_line};
@@ -67,12 +67,12 @@ impl PackedFiles {
         (!is_empty).then_some(&self.digests.directory)
     }
 
-    /// The same files, with an archive in another directory.
+    /// These files, with an archive in another directory.
     pub fn moved_to(&self, dir: &Path) -> Self {
         Self { archive: dir.join(ARCHIVE), ..self.clone() }
     }
 
-    /// The same files as release 0.1.2 identifies them, if that differs.
+    /// These files as release 0.1.2 identifies them, if that differs.
     pub fn as_released(&self) -> Option<Self> {
         (self.digests != self.released_digests)
             .then(|| Self { digests: self.released_digests.clone(), ..self.clone() })
@@ -208,7 +208,7 @@ impl Fleet {
         slot: usize,
         manifest: &RunManifest,
         program: &JobProgram,
-        mark: Mark,
+        mark: HostMark,
     ) -> Result<(), SshError> {
         let Some(files) = &program.files else { return Ok(()) };
         let [setup, boot_setup] =

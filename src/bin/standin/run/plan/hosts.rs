@@ -11,7 +11,7 @@ use super::RunRemedy::{
 };
 use super::{RunIntent, RunRefusal, RunRemedy, WantedJob, check_location, refuse};
 use crate::run::manifest::{ProgramIdentity, RunManifest, short_id};
-use crate::run::mark::{Mark, RunNumber, RunPhase};
+use crate::run::mark::{HostMark, RunNumber, RunPhase};
 use crate::run::supervisor::{ProcessExit, RunEnd};
 use crate::run::survey::{HostSurvey, hosts_of_job};
 
@@ -34,9 +34,9 @@ impl ListedHost<'_> {
 
 /// What this machine knows about a job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Receipt {
+pub struct LocalReceipt {
     /// The highest mark that a command on this machine has tried to give to the hosts.
-    pub mark: Mark,
+    pub mark: HostMark,
     /// The last run that was begun here.
     pub owned: Option<RunNumber>,
 }
@@ -61,7 +61,7 @@ pub enum HostCommand<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostPlan {
     Run(Box<RunPlan>),
-    End(Vec<JobEnding>),
+    End(Vec<EndingPlan>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub struct RunPlan {
     /// The newest manifest of the job, unless the job is new.
     pub latest: Option<RunManifest>,
     /// The marks of the jobs that are over. A host that still holds one keeps it under another name.
-    pub retired: BTreeMap<String, Mark>,
+    pub retired: BTreeMap<String, HostMark>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,16 +86,16 @@ pub enum RunStart {
     /// Deliver the output of a run that has this outcome, and start no process.
     Collect(RunEnd),
     /// Replace the program. The requests have this mark.
-    Roll(Mark),
+    Roll(HostMark),
 }
 
 /// How to stop or delete one job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JobEnding {
+pub struct EndingPlan {
     pub id: String,
     /// The listed hosts that hold it.
     pub slots: Vec<usize>,
-    pub mark: Mark,
+    pub mark: HostMark,
     /// Whether the hosts get that mark. If the job may continue on others, they only lose their process or their disk.
     pub is_whole: bool,
     /// The job's hosts that have not answered, whether they are listed or not.
@@ -120,21 +120,21 @@ struct JobView<'a> {
     holders: Vec<JobHolder<'a>>,
     /// The manifest of the highest run that a host has installed.
     latest: &'a RunManifest,
-    mark: Mark,
-    receipt: Receipt,
+    mark: HostMark,
+    receipt: LocalReceipt,
 }
 
 fn surveys<'a>(hosts: &'a [ListedHost<'a>]) -> impl Iterator<Item = &'a HostSurvey> + Clone {
     hosts.iter().filter_map(|host| host.survey)
 }
 
-fn highest_mark(id: &str, hosts: &[ListedHost<'_>], receipts: &BTreeMap<String, Receipt>) -> Mark {
+fn highest_mark(id: &str, hosts: &[ListedHost<'_>], receipts: &BTreeMap<String, LocalReceipt>) -> HostMark {
     let own = receipts.get(id).map(|receipt| receipt.mark);
     surveys(hosts).map(|host| host.mark_of(id)).chain(own).max().unwrap_or_default()
 }
 
 impl<'a> JobView<'a> {
-    fn all(hosts: &'a [ListedHost<'a>], receipts: &BTreeMap<String, Receipt>) -> Vec<Self> {
+    fn all(hosts: &'a [ListedHost<'a>], receipts: &BTreeMap<String, LocalReceipt>) -> Vec<Self> {
         let mut jobs = BTreeMap::<&str, Vec<JobHolder<'a>>>::new();
         for (slot, listed) in hosts.iter().enumerate() {
             if let Some((host, manifest)) = listed.survey.and_then(|host| Some((host, host.job.as_ref()?))) {
@@ -218,7 +218,7 @@ impl<'a> JobView<'a> {
         }
     }
 
-    fn ending(&self, whole: Mark, is_forced: bool) -> JobEnding {
+    fn ending(&self, whole: HostMark, is_forced: bool) -> EndingPlan {
         let mut missing = hosts_of_job(&self.latest.id, surveys(self.hosts));
         missing.retain(|address| !surveys(self.hosts).any(|host| host.address == Some(*address)));
         // Each unreachable host may be any of them.
@@ -227,7 +227,7 @@ impl<'a> JobView<'a> {
         // The hosts that are not listed may have a later run than the closed one.
         let mark = if is_forced || is_listed { whole } else { self.mark.run.at(RunPhase::Closed) };
         let slots = self.holders.iter().map(|holder| holder.slot).collect();
-        JobEnding { id: self.latest.id.clone(), slots, mark, is_whole, missing }
+        EndingPlan { id: self.latest.id.clone(), slots, mark, is_whole, missing }
     }
 }
 
@@ -235,7 +235,7 @@ impl<'a> JobView<'a> {
 pub fn reconcile(
     command: &HostCommand<'_>,
     hosts: &[ListedHost<'_>],
-    receipts: &BTreeMap<String, Receipt>,
+    receipts: &BTreeMap<String, LocalReceipt>,
 ) -> Result<HostPlan, RunRefusal> {
     let jobs = JobView::all(hosts, receipts);
     let (job, start, tie_break) = match *command {
@@ -246,7 +246,7 @@ pub fn reconcile(
         }
         HostCommand::Discard { starts_job } => {
             return Ok(HostPlan::End(
-                jobs.iter().map(|job| job.ending(Mark::DISCARDED, starts_job)).collect(),
+                jobs.iter().map(|job| job.ending(HostMark::DISCARDED, starts_job)).collect(),
             ));
         }
         HostCommand::Attach { id } => {
@@ -338,23 +338,25 @@ fn continue_job(
     // Release 0.1.1 has stored only the fingerprint, which does not separate the arguments from the settings.
     let has_arguments = job.latest.origin.arguments == wanted.origin.arguments
         || job.latest.identity.settings == identity.settings;
-    if !has_arguments && !wanted.accepts_other_arguments() {
+    // `standin map` restarts no running task, and starts no process for a result that only needs to be collected.
+    let has_result = job.outcome() == Some(RunEnd::Finished) && !job.has_reached(RunPhase::Reported);
+    let continues = wanted.intent == RunIntent::Continue && !job.is_running() && !has_result;
+    if !(has_arguments || wanted.accepts_other_arguments() || (continues && wanted.ignores_arguments)) {
         let (label, name) = (job.label(), job.latest.describe());
         let why = format!(
             "{label} holds a job with this name, but with other arguments or variables: the job {name}"
         );
         return refuse(&why, &[OriginalArguments, IgnoreArguments, job.attach_remedy(), OtherName, Discard]);
     }
-    // `standin map` restarts no running task, and starts no process for a result that only needs to be collected.
-    let has_result = job.outcome() == Some(RunEnd::Finished) && !job.has_reached(RunPhase::Reported);
     let start = match wanted.intent {
-        RunIntent::Continue if !job.is_running() && !has_result => Ok(resume(job, identity)),
+        RunIntent::Resume if wanted.redoes => Ok(RunStart::Resume),
+        RunIntent::Continue if continues => Ok(resume(job, identity)),
         RunIntent::Run | RunIntent::Continue => run(job, wanted, identity),
         RunIntent::Resume => Ok(resume(job, identity)),
         RunIntent::Rescue => Ok(RunStart::Resume),
         RunIntent::Roll => {
             let ticket = job.mark.roll.unwrap_or_default().next(tie_break);
-            let mark = Mark { roll: Some(ticket), ..job.mark.run.at(RunPhase::Started) };
+            let mark = HostMark { roll: Some(ticket), ..job.mark.run.at(RunPhase::Started) };
             check_roll(job, identity).map(|()| RunStart::Roll(mark))
         }
     };

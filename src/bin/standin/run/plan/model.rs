@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 use super::*;
 use crate::run::manifest::{ProgramIdentity, RunManifest};
-use crate::run::mark::{Mark, RunNumber, RunPhase};
+use crate::run::mark::{HostMark, RunNumber, RunPhase};
 use crate::run::supervisor::RunEnd;
 use crate::run::survey::HostSurvey;
 
@@ -44,22 +44,22 @@ enum Order {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Host {
-    mark: Mark,
+    mark: HostMark,
     job: Option<(RunNumber, char)>,
     has_data: bool,
     has_finished: bool,
     /// The run that has written the output file.
     file: Option<RunNumber>,
     /// For the checks: the highest mark that this disk has been given.
-    told: Mark,
+    told: HostMark,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Request {
     /// Raises the mark and stops the process, unless the host is beyond the second mark.
-    End(Mark, Mark),
+    End(HostMark, HostMark),
     Start(RunNumber, char),
-    Switch(Mark, char),
+    Switch(HostMark, char),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -78,10 +78,10 @@ struct World {
     sent: BTreeSet<Request>,
     log: RunNumber,
     /// Of the first command's computer. The other commands each have a computer of their own, or use that one.
-    receipt: Receipt,
+    receipt: LocalReceipt,
     is_disk_lost: bool,
     /// For the checks.
-    receipt_told: Mark,
+    receipt_told: HostMark,
     owner_has: Option<RunNumber>,
     is_discarded: bool,
 }
@@ -140,7 +140,7 @@ impl Model {
             Request::End(mark, bound) => (mark, bound),
             Request::Start(run, _) => (run.at(RunPhase::Started), run.at(RunPhase::Started)),
             Request::Switch(mark, _) if self.has(Rule::RollsAreOrdered) => (mark, mark),
-            Request::Switch(mark, _) => (mark, Mark { roll: None, ..mark }),
+            Request::Switch(mark, _) => (mark, HostMark { roll: None, ..mark }),
         };
         if !host.mark.admits(bound) && self.has(Rule::MarksOnlyRise) {
             return Ok(host);
@@ -221,6 +221,7 @@ impl Model {
         let (intent, program) =
             if let Order::Run(intent, program) = order { (intent, program) } else { (RunIntent::Run, '-') };
         let wanted = WantedJob {
+            redoes: false,
             intent,
             origin: JobOrigin::default(),
             ignores_arguments: false,
@@ -238,7 +239,7 @@ impl Model {
                 HostCommand::Discard { starts_job: !self.has(Rule::PartialDiscardClosesNothing) }
             }
         };
-        let receipt = if is_home { world.receipt } else { Receipt::default() };
+        let receipt = if is_home { world.receipt } else { LocalReceipt::default() };
         let known = (0..3)
             .filter(is_reached)
             .map(|at| world.hosts[at].told)
@@ -249,10 +250,10 @@ impl Model {
         match reconcile(&command, &listed, &BTreeMap::from([(ID.into(), receipt)])) {
             Err(_) => {}
             Ok(HostPlan::End(endings)) => {
-                for JobEnding { mark, is_whole, .. } in endings {
+                for EndingPlan { mark, is_whole, .. } in endings {
                     if is_whole {
                         next.is_discarded |= order == Order::Discard;
-                        self.end(&mut next, me, mark, Mark { phase: RunPhase::Closed, ..mark });
+                        self.end(&mut next, me, mark, HostMark { phase: RunPhase::Closed, ..mark });
                     } else if !std::mem::replace(&mut next.is_disk_lost, true) {
                         let host = &mut next.hosts[reached.trailing_zeros() as usize];
                         *host = Host { mark: host.mark, told: host.told, ..Host::default() };
@@ -298,7 +299,7 @@ impl Model {
         Ok(next)
     }
 
-    fn end(&self, world: &mut World, me: usize, mark: Mark, bound: Mark) {
+    fn end(&self, world: &mut World, me: usize, mark: HostMark, bound: HostMark) {
         world.sent.insert(Request::End(mark, bound));
         if self.cast[me].1 {
             world.receipt_told = world.receipt_told.max(mark);
@@ -342,8 +343,11 @@ impl Model {
                 }
                 next.commands[me] = Progress::Done;
                 next.owner_has = next.owner_has.max(Some(run).filter(|_| role == RunRole::Owner));
-                let closed =
-                    if self.has(Rule::CleanupClosesOwnRun) { followed.any_phase() } else { Mark::DISCARDED };
+                let closed = if self.has(Rule::CleanupClosesOwnRun) {
+                    followed.any_phase()
+                } else {
+                    HostMark::DISCARDED
+                };
                 match followed.cleanup(&RunEnd::Finished, true, true) {
                     RunCleanup::Leave => {}
                     RunCleanup::Keep(phase) => self.end(&mut next, me, run.at(phase), followed.any_phase()),
@@ -381,9 +385,9 @@ impl Model {
             commands: [Progress::Follows(run, RunRole::Owner, Some('a'), run), Progress::New, Progress::New],
             sent: [Request::Start(run, 'a')].into(),
             log: run,
-            receipt: Receipt { mark: Mark::default(), owned: Some(run) },
+            receipt: LocalReceipt { mark: HostMark::default(), owned: Some(run) },
             is_disk_lost: false,
-            receipt_told: Mark::default(),
+            receipt_told: HostMark::default(),
             owner_has: None,
             is_discarded: false,
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::run::mark::{Mark, RunNumber, RunPhase};
+use crate::run::mark::{HostMark, RunNumber, RunPhase};
 use crate::run::supervisor::{ProcessExit, RunEnd};
 use crate::run::survey::HostSurvey;
 
@@ -25,13 +25,13 @@ pub struct FollowedRun {
     /// Whether the command starts the missing processes.
     pub starts: bool,
     /// See [`RunPlan::retired`](super::RunPlan::retired).
-    pub retired: BTreeMap<String, Mark>,
+    pub retired: BTreeMap<String, HostMark>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostStep {
     /// Keep the job with this id under another name. The request has this mark.
-    SetAside(String, Mark),
+    SetAside(String, HostMark),
     /// Stop the process of an earlier run.
     Stop,
     Install,
@@ -51,12 +51,12 @@ pub enum RunCleanup {
 
 impl FollowedRun {
     /// The mark of a request that starts or installs something.
-    pub fn started(&self) -> Mark {
+    pub fn started(&self) -> HostMark {
         self.run.at(RunPhase::Started)
     }
 
     /// The mark of a request that only a later run or a discard makes invalid.
-    pub fn any_phase(&self) -> Mark {
+    pub fn any_phase(&self) -> HostMark {
         self.run.at(RunPhase::Closed)
     }
 

@@ -35,7 +35,13 @@ fn wanted(intent: RunIntent, change: CommandChange) -> WantedJob {
         SentFiles => "arguments=i files=other",
         _ => "arguments=i files=f",
     });
-    WantedJob { intent, origin, ignores_arguments: change == IgnoredArguments, omits_savepoints: true }
+    WantedJob {
+        intent,
+        origin,
+        ignores_arguments: change == IgnoredArguments,
+        omits_savepoints: true,
+        redoes: false,
+    }
 }
 
 /// The replies of a host in each state, or `None` if it is unreachable.

@@ -118,7 +118,7 @@ impl RunFinish<'_> {
         }
         let why = reason_to_keep
             .unwrap_or_else(|| "it was started on another computer, whose user may collect it".into());
-        let next = if phase == RunPhase::Delivered && has_all_files {
+        let next = if phase == RunPhase::Delivered && has_all_files && !self.supervisor.has_failed_tasks() {
             format!("The run has succeeded. To delete that data, run:\n  {delete_command}")
         } else {
             self.supervisor.advice_against_resume().unwrap_or_else(|| self.resume_advice())

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use super::launcher::{HostLauncher, LogPosition};
 use super::{LocalEntry, TRANSFER_PATIENCE, Upload};
 use crate::run::manifest::RunManifest;
-use crate::run::mark::Mark;
+use crate::run::mark::HostMark;
 use crate::run::plan::{HostStep, RunStart, may_begin};
 use crate::run::program::{JobProgram, OWNED_VARIABLES, RUN_VARIABLE, SETTINGS_FILE, cluster_variables};
 use crate::run::roll_plan::ProgramNumbers;
@@ -35,7 +35,12 @@ impl HostLauncher {
         RunManifest { environment, contacts: contacts.into_iter().collect(), ..source.manifest.clone() }
     }
 
-    pub(super) async fn set_aside(&self, slot: usize, id: &str, mark: Mark) -> Result<HostSurvey, SshError> {
+    pub(super) async fn set_aside(
+        &self,
+        slot: usize,
+        id: &str,
+        mark: HostMark,
+    ) -> Result<HostSurvey, SshError> {
         let script = HostScript::of(["set_aside"]).under(mark);
         if let Some(name) = self.fleet.perform(slot, id, script, None).await?.first() {
             let text = format!(
@@ -145,7 +150,7 @@ impl HostLauncher {
         uploads: bool,
     ) -> HostScript {
         // Finished tasks will not print again, so output that nobody has seen stays, unless it has an outdated result.
-        let has_result = ["finished", "repeated"].contains(&&*survey.record)
+        let has_result = ["finished", "incomplete", "repeated"].contains(&&*survey.record)
             || survey.exit() == Some(ProcessExit::Returned);
         let output = match self.slots.borrow()[slot].was_reported {
             true => "move",
@@ -190,7 +195,7 @@ impl HostLauncher {
         &self,
         slot: usize,
         source: &RunSource,
-        mark: Mark,
+        mark: HostMark,
     ) -> Result<(), SshError> {
         self.send_files(slot, source, mark).await?;
         let store = HostScript::of(["is_ours"])
@@ -198,7 +203,7 @@ impl HostLauncher {
         self.perform_with_program(slot, source, true, store.under(mark)).await.map(drop)
     }
 
-    async fn send_files(&self, slot: usize, source: &RunSource, mark: Mark) -> Result<(), SshError> {
+    async fn send_files(&self, slot: usize, source: &RunSource, mark: HostMark) -> Result<(), SshError> {
         self.fleet.send_files(slot, &source.manifest, &source.program, mark).await?;
         self.slots.borrow_mut()[slot].is_set_up = true;
         Ok(())

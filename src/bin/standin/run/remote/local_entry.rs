@@ -3,7 +3,7 @@
 //! The directory has the files of a process that docs/operate/managing-jobs.md specifies, `run.json`, the token until
 //! the run ends, and:
 //!
-//! - `receipt.json`: a [`Receipt`]
+//! - `receipt.json`: a [`LocalReceipt`]
 //! - `access.json`: a [`HostAccess`], through which the other commands reach the job
 //! - `program/`: the owner's copy of the run's program and files, for `--attach`
 
@@ -21,9 +21,9 @@ use crate::run::driver::ProcessLauncher;
 use crate::run::files::receive;
 use crate::run::kept::{KeptRunRecord, create_private, default_parent, write_json};
 use crate::run::manifest::SHORT_ID;
-use crate::run::mark::{Mark, RunPhase};
+use crate::run::mark::{HostMark, RunPhase};
 use crate::run::next_command::{NextCommand, quoted};
-use crate::run::plan::{Receipt, RunRole};
+use crate::run::plan::{LocalReceipt, RunRole};
 use crate::run::route::HostAccess;
 use crate::run::ssh::HostScript;
 use crate::run::supervisor::RunEnd;
@@ -51,7 +51,7 @@ impl LocalEntry {
         Self { dir: default_parent().join(format!("{REMOTE_PREFIX}{id}")) }
     }
 
-    pub fn receipt(&self) -> Receipt {
+    pub fn receipt(&self) -> LocalReceipt {
         read_json(&self.dir.join(RECEIPT)).unwrap_or_default()
     }
 
@@ -79,9 +79,9 @@ impl LocalEntry {
     }
 
     /// Records the end of a run before the hosts learn of it, because all of them may miss it.
-    pub(super) fn note_end(&self, mark: Mark) {
+    pub(super) fn note_end(&self, mark: HostMark) {
         let receipt = self.receipt();
-        drop(write_json(&self.dir, RECEIPT, &Receipt { mark: mark.max(receipt.mark), ..receipt }));
+        drop(write_json(&self.dir, RECEIPT, &LocalReceipt { mark: mark.max(receipt.mark), ..receipt }));
         if !self.dir.join(OUTCOME).exists() {
             drop(fs::write(self.dir.join(OUTCOME), "stopped\n"));
         }
@@ -118,7 +118,7 @@ impl HostLauncher {
         for name in [OUTCOME, REPORT, "token"] {
             drop(fs::remove_file(dir.join(name)));
         }
-        drop(fs::remove_dir_all(dir.join(crate::map::WORK_DIR)));
+        drop(fs::remove_dir_all(crate::map::error_log::directory(dir)));
         let token_file = dir.join("token");
         self.token.save(&token_file).map_err(io::Error::other)?;
         if entry.record().is_none() {
@@ -137,7 +137,7 @@ impl HostLauncher {
         };
         write_json(dir, ACCESS, &access)?;
         if self.followed.role == RunRole::Owner {
-            write_json(dir, RECEIPT, &Receipt { owned: Some(self.followed.run), ..entry.receipt() })?;
+            write_json(dir, RECEIPT, &LocalReceipt { owned: Some(self.followed.run), ..entry.receipt() })?;
         }
         self.save_command(entry, next).map(|()| lock)
     }

@@ -20,7 +20,7 @@ use super::launcher::{HostLauncher, HostSlot};
 use super::session::held_token;
 use super::{Fleet, LocalEntry, TRANSFER_PATIENCE};
 use crate::run::manifest::RunManifest;
-use crate::run::mark::Mark;
+use crate::run::mark::HostMark;
 use crate::run::next_command::NextCommand;
 use crate::run::plan::{RunIntent, RunRole, RunStart};
 use crate::run::program::JobProgram;
@@ -186,7 +186,7 @@ impl HostLauncher {
 struct ProgramRoll<'a> {
     launcher: &'a HostLauncher,
     source: &'a RunSource,
-    mark: Mark,
+    mark: HostMark,
     /// The time limit of each step.
     within: Duration,
 }

@@ -288,7 +288,8 @@ impl HostLauncher {
             RunStart::Resume => {
                 if held.any(|job| job.origin.has_other_files(&source.manifest.origin)) {
                     console.notify(
-                        "the files of --send have changed; finished tasks have used the old ones, and are not repeated",
+                        "the files of --send have changed; finished tasks have used the old ones, and are repeated \
+                         only if a stage says so",
                     );
                 }
                 let unchanged = |why| format!("nothing was started: {why}");
@@ -389,7 +390,7 @@ impl HostLauncher {
         self.share_disks().await;
         let entry = self.open_entry(&order.next);
         if let (Some(map), Some(entry)) = (&delivery.map, &entry) {
-            map.record_command(entry.dir());
+            map.record_command(entry.dir(), self.start == RunStart::NewJob);
         }
         let outcome = if let RunStart::Collect(outcome) = &self.start { Some(outcome.clone()) } else { None };
         let labels = self.fleet.hosts.iter().map(HostEntry::label).collect();

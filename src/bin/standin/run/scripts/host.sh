@@ -186,7 +186,8 @@ begin() {
         rm -rf bin data token settings.toml stdout stderr stdout.old stderr.old removed || exit 1
     fi
     remove_boot_entry
-    rm -f status running exits previous trial data/standin-outcome || exit 1
+    # The records of `standin map` may belong to another list.
+    rm -f status running exits previous trial data/standin-outcome data/standin-map/results || exit 1
     run=$1 line=$2
     shift 4
     store "$@"

@@ -5,8 +5,9 @@
 # compares it with `ProcessExit::attempts`. `is_held` tells whether a roll is handling the exits of the process.
 restart_rules='attempts() {
     case $1 in
-    *" repeated" | *" refused" | *" failed" | *" cancelled") echo 1 ;;
-    *" finished") if [ "${1%% *}" -gt 128 ] && [ "${1%% *}" -le 192 ]; then echo 12; else echo 1; fi ;;
+    *" repeated" | *" refused" | *" failed" | *" cancelled" | *" disagrees") echo 1 ;;
+    *" finished" | *" incomplete")
+        if [ "${1%% *}" -gt 128 ] && [ "${1%% *}" -le 192 ]; then echo 12; else echo 1; fi ;;
     *" unbound" | "0 true running") echo 12 ;;
     "0 "* | "69 true"* | "70 true"* | "75 true"* | "78 true"* | "2 false"* | "126 false"* | "127 false"*) echo 1 ;;
     *" false"*) echo 3 ;;
@@ -52,7 +53,7 @@ exec 3>&2 2>/dev/null
     set -- "$dir" "$program" "$@"
     eval "unset STANDIN_RUN_SETUP STANDIN_RUN_RUNNER; $STANDIN_RUN_SETUP"
     export STANDIN_TOKEN_FILE="$1/token" STANDIN_SETTINGS="$1/settings.toml" STANDIN_DATA_DIR="$1/data"
-    export STANDIN_PROGRAM="$2"
+    export STANDIN_PROGRAM="$2" PYTHONHASHSEED="${PYTHONHASHSEED:-0}"
     [ ! -d "$1/rescue" ] || export STANDIN_SAVEPOINTS="$1/rescue" STANDIN_RECOVER_AFTER=never
     shift 2
     exec "$@"
@@ -132,7 +133,10 @@ allow_start() { rm -f "$dir/stopped"; }
 
 # Forgets the exit of a process that a roll has stopped or tried. One that has finished the job must not run again.
 forget_exit() {
-    case $(exit_status) in '' | *" finished" | "0 true returned") ;; *) rm -f "$dir/status" "$dir/running" ;; esac
+    case $(exit_status) in
+    '' | *" finished" | *" incomplete" | "0 true returned") ;;
+    *) rm -f "$dir/status" "$dir/running" ;;
+    esac
 }
 
 # Whether the runner was killed, and has left processes that hold its lock. They would never report a status.

@@ -94,6 +94,7 @@ impl JobSupervisor {
         let crashes = self.slots[slot].crashes.consecutive;
         // The launcher may be unable to reach the cluster, so it cannot rely on reports alone.
         self.has_begun |= is_stable || (now >= STABLE_AFTER && crashes == 1 && limit == MAX_CRASHES);
+        self.has_begun |= *exit == ProcessExit::Disagreed;
         if crashes < limit {
             let delay = BACKOFF.0.saturating_mul(2_u32.saturating_pow(crashes - 1)).min(longest_delay);
             self.slots[slot].phase = SlotPhase::StartsAt(now + delay);

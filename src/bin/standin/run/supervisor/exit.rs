@@ -31,6 +31,10 @@ pub enum ProcessExit {
     Returned,
     /// It exited with status 0 and left no record, as the programs of earlier releases do.
     Unconfirmed,
+    /// It received the job's result and exited with status 0, but a resume would retry some failed tasks.
+    Incomplete,
+    /// It has other parameters or inputs than the process that has started a stage.
+    Disagreed,
     /// It received the job's result, and then exited with this status, which is not 0.
     AfterFinish(i32),
     /// It received the job's result, and then disappeared or was stopped, possibly while it saved that result.
@@ -57,9 +61,11 @@ impl ProcessExit {
         match (code, record) {
             (_, "repeated") => Self::SecondJob,
             (_, "unbound") => Self::Unbound(code),
-            (FAILED, "finished") => Self::NeedsNewJob,
-            (0 | DRAINED, "finished") => Self::Status { code, had_peer: true },
-            (_, "finished") => Self::AfterFinish(code),
+            (_, "disagrees") => Self::Disagreed,
+            (0, "incomplete") => Self::Incomplete,
+            (FAILED, "finished" | "incomplete") => Self::NeedsNewJob,
+            (0 | DRAINED, "finished" | "incomplete") => Self::Status { code, had_peer: true },
+            (_, "finished" | "incomplete") => Self::AfterFinish(code),
             (_, "refused") => Self::Refused,
             (_, "failed" | "cancelled") => Self::Status { code: FAILED, had_peer: true },
             (0, "running") if had_peer => Self::Premature,
@@ -74,7 +80,7 @@ impl ProcessExit {
     /// For a process that has left no status, or whose status is only the effect of a command that has stopped it.
     pub fn interrupted(record: &str, was_stopped: bool) -> Self {
         match record {
-            "finished" | "repeated" => Self::InterruptedAfterFinish { was_stopped },
+            "finished" | "incomplete" | "repeated" => Self::InterruptedAfterFinish { was_stopped },
             _ if was_stopped => Self::Stopped,
             _ => Self::Vanished,
         }
@@ -94,7 +100,9 @@ impl ProcessExit {
     pub fn attempts(&self) -> u32 {
         match self {
             _ if self.is_final() => 1,
-            Self::Refused | Self::Status { code: GAVE_UP | OTHER_ARGUMENTS, had_peer: true } => 1,
+            Self::Refused
+            | Self::Disagreed
+            | Self::Status { code: GAVE_UP | OTHER_ARGUMENTS, had_peer: true } => 1,
             Self::Status { code, had_peer: false } if *code == 0 || UNUSABLE.contains(code) => 1,
             Self::Status { had_peer: false, .. } | Self::Unstartable(_) => MAX_FAILED_STARTS,
             _ => MAX_CRASHES,
@@ -149,6 +157,7 @@ impl ProcessExit {
         match self {
             Self::AfterFinish(129..=192) => None,
             Self::Status { code: 0, had_peer: true }
+            | Self::Incomplete
             | Self::Unconfirmed
             | Self::AfterFinish(_)
             | Self::SecondJob => Some(RunEnd::Finished),
@@ -176,6 +185,8 @@ impl fmt::Display for ProcessExit {
                 f.write_str("exited with status 0 before the job had finished (does a task call exit?)")
             }
             Self::Returned => f.write_str("returned without calling job.finish"),
+            Self::Incomplete => f.write_str("has finished without the results of failed tasks"),
+            Self::Disagreed => f.write_str("has other parameters or inputs than another process"),
             Self::Unconfirmed => {
                 f.write_str("exited without recording a result (it may use an earlier release)")
             }

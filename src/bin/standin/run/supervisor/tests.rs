@@ -455,8 +455,19 @@ fn drained_processes_do_not_count_against_the_majority_that_returns() {
 
 #[test]
 fn a_host_restarts_a_process_as_often_as_the_launcher_would() {
-    let records =
-        ["", "running", "returned", "finished", "failed", "cancelled", "refused", "repeated", "unbound"];
+    let records = [
+        "",
+        "running",
+        "returned",
+        "finished",
+        "failed",
+        "cancelled",
+        "refused",
+        "repeated",
+        "unbound",
+        "incomplete",
+        "disagrees",
+    ];
     let (mut script, mut expected) = (crate::run::ssh::FUNCTIONS.to_owned(), String::new());
     for code in [0, 1, 2, 69, 70, 75, 78, 101, 126, 127, 128, 137, 143, 255] {
         for (had_peer, record) in records.into_iter().flat_map(|record| [(true, record), (false, record)]) {

@@ -1,0 +1,226 @@
+"""Everything that a stage's function reaches, by name: values as parameters, and functions and modules as code.
+
+The engine compares these between processes and between runs. Jobs store their digests, so a change of a name or of a
+key makes a resumed job compute its stages again.
+"""
+
+import contextlib
+import functools
+import inspect
+import os
+import sys
+import types
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any
+
+from ._bindings import WithoutInput
+from ._captures import attribute_paths, captures, imported_modules
+from ._definitions import CACHED_FUNCTION, DEFINITION_TYPES, is_importable, is_top_level
+from ._fingerprints import remembered_key
+from ._keys import KeyMaker
+
+#: Limits the search for the names of files, which is repeated for every task.
+_MAX_FILE_NAMES = 32
+_MAX_PATH_LENGTH = 4096
+#: An object with more attributes is one parameter.
+_MAX_ATTRIBUTES = 256
+_OWN_PICKLING = ("__reduce__", "__reduce_ex__", "__getstate__", "__getnewargs__", "__getnewargs_ex__")
+
+
+def file_names(value: object) -> list[bytes]:
+    """The files that a value names, or that the members of a small container do."""
+    found, candidates = [], [value]
+    for candidate in candidates:
+        if isinstance(candidate, (tuple, list, dict)) and len(candidates) + len(candidate) <= _MAX_FILE_NAMES:
+            candidates += candidate.values() if isinstance(candidate, dict) else candidate
+        elif isinstance(candidate, (str, os.PathLike)):
+            with contextlib.suppress(TypeError, ValueError):
+                if len(path := os.fspath(candidate)) < _MAX_PATH_LENGTH and os.path.isfile(path):
+                    found.append(os.fsencode(path))
+    return found
+
+
+def _attributes(value: object) -> dict[str, object] | None:
+    """The state of an object that has nothing else."""
+    bases = type(value).__mro__[:-1]
+    is_plain = type(value) is types.SimpleNamespace or all(
+        "__module__" in vars(base)
+        and not vars(base).get("__slots__")
+        and vars(base).keys().isdisjoint((*_OWN_PICKLING, "__new__"))
+        for base in bases
+    )
+    state = getattr(value, "__dict__", None) if is_plain else None
+    if type(state) is not dict or len(state) > _MAX_ATTRIBUTES or not all(type(name) is str for name in state):
+        return None
+    return state
+
+
+def _positional_names(function: Any) -> Iterator[str]:
+    with contextlib.suppress(TypeError, ValueError):
+        parameters = inspect.signature(function, follow_wrapped=False).parameters.values()
+        yield from (it.name for it in parameters if it.kind in (it.POSITIONAL_ONLY, it.POSITIONAL_OR_KEYWORD))
+
+
+def _text_constants(code: types.CodeType) -> Iterator[str]:
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            yield from _text_constants(constant)
+        elif isinstance(constant, str):
+            yield constant
+
+
+def _unwrapped(value: Any) -> Any:
+    is_compiled = str(type(value).__module__).startswith("numba.")
+    return getattr(value, "__wrapped__", value) if is_compiled or isinstance(value, CACHED_FUNCTION) else value
+
+
+class Computation:
+    def __init__(self, maker: KeyMaker, ignored: Collection[str]) -> None:
+        self._maker = maker
+        self._ignored = set(ignored)
+        #: Several variables can have one name.
+        self._keys: dict[str, dict[str, set[str]]] = {"parameters": {}, "references": {}, "code": {}}
+        self._visited: dict[int, str] = {}
+        self.files: set[bytes] = set()
+        self.modules: set[str] = set()
+        #: The text constants in the code, some of which may name variables of the environment.
+        self.constants: set[str] = set()
+        #: The values that cannot be compared, each with the reason.
+        self.errors: dict[str, Exception] = {}
+        # Each version has its own bytecode.
+        self.add_code("Python", f"{sys.version_info.major}.{sys.version_info.minor}")
+
+    def _is_ignored(self, name: str) -> bool:
+        """An attribute goes with its object, and a function's variable can be named without the function."""
+        for ignored in self._ignored:
+            if f".{ignored}." in f".{name}.":
+                self._ignored.add(name)
+                return True
+        return False
+
+    def _add(self, kind: str, name: str, value: object) -> None:
+        if kind == "code" or not self._is_ignored(name):
+            try:
+                self._keys[kind].setdefault(name, set()).add(remembered_key(self._maker, value))
+            except Exception as error:
+                self.errors[name] = error
+
+    def add_code(self, name: str, version: object) -> None:
+        self._add("code", name, version)
+
+    def add_parameter(self, name: str, value: object) -> None:
+        self._add("parameters", name, value)
+
+    def add_stage_function(self, function: Any, has_name: bool) -> None:
+        function = function.function if isinstance(function, WithoutInput) else function
+        self._add_callable("", function)
+        while isinstance(function, functools.partial):
+            function = function.func
+        # Nothing else tells an edited lambda from another one.
+        if getattr(function, "__name__", "") == "<lambda>" and not has_name:
+            self.add_parameter("<lambda>", function.__code__)
+
+    def _add_callable(self, name: str, function: Any) -> None:
+        """The names of its variables start with `name`, which is empty for the stage's own function."""
+        prefix = name and f"{name}."
+        bound: dict[str, object] = {}
+        while isinstance(function, functools.partial):
+            names = _positional_names(function.func)
+            values = {next(names, f"argument {at + 1}"): value for at, value in enumerate(function.args)}
+            bound, function = values | function.keywords | bound, function.func
+        for variable, value in bound.items():
+            self._add_variable(prefix + variable, value)
+        # Otherwise a new argument would count as a part of a fix, although it replaces a default.
+        if bound or not name:
+            names_in_use = sorted(it for it in bound if not self._is_ignored(prefix + it))
+            self.add_parameter(f"{prefix}<bound arguments>", names_in_use)
+        owner = getattr(function, "__self__", None) if inspect.isroutine(function) else None
+        if not (owner is None or isinstance(owner, types.ModuleType)):
+            self._add_variable(f"{prefix}self", owner)
+        function = _unwrapped(getattr(function, "__func__", function))
+        if not (inspect.isroutine(function) or isinstance(function, type)):
+            self._add_variable(name or "self", function)
+            return
+        is_own = not isinstance(function, DEFINITION_TYPES) or not is_importable(function)
+        module = "" if is_own else function.__module__
+        self._add("references", name or "<function>", (module, getattr(function, "__qualname__", "")))
+        if is_own and isinstance(function, types.FunctionType):
+            self._add_function(function, prefix, bound.keys())
+
+    def _add_function(self, function: types.FunctionType, prefix: str | None, bound: Collection[str] = ()) -> None:
+        """Without a prefix, the key of some other value has the function's closure and defaults."""
+        if id(function) in self._visited:
+            if prefix and function.__closure__:
+                self._add("references", f"{prefix}<function>", self._visited[id(function)])
+            return
+        self._visited[id(function)], code = prefix or "", function.__code__
+        # The key of a lambda has its code too.
+        if prefix is not None or code.co_name != "<lambda>":
+            arguments = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+            self.add_code(function.__qualname__, (code, arguments, getattr(code, "co_exceptiontable", None)))
+        self.modules.update(imported_modules(code))
+        self.constants.update(_text_constants(code))
+        for variable, value, is_global, _ in captures(function):
+            if is_global or (prefix is not None and variable not in bound):
+                name = variable if is_global else f"{prefix}{variable}"
+                self._add_variable(name, value, attribute_paths(code, variable))
+        for attribute, value in vars(function).items() if prefix is not None else ():
+            if not attribute.startswith("_"):
+                self._add_variable(f"{prefix or function.__name__ + '.'}{attribute}", value)
+
+    def _add_variable(self, name: str, value: Any, uses: Iterable[tuple[str, ...]] = ((),)) -> None:
+        """`uses` are the attributes that follow each use of the variable."""
+        value = _unwrapped(value)
+        if self._is_ignored(name):
+            return
+        if isinstance(value, types.ModuleType):
+            self._add("references", name, value.__name__)
+            self.modules.update(".".join([value.__name__, *path]) for path in uses)
+        elif isinstance(value, (type, types.FunctionType, types.MethodType, functools.partial)):
+            self._add_callable(name, value)
+            # Its name may be that of another one.
+            if self._maker.is_ambiguous(value):
+                self.add_parameter(name, value)
+        elif (attributes := _attributes(value)) is not None:
+            self._add_object(name, value, attributes, {path[0] if path else "" for path in uses})
+        else:
+            self._add_value(name, value)
+
+    def _add_value(self, name: str, value: object) -> None:
+        self.add_parameter(name, value)
+        if not self._is_ignored(name):
+            self.files.update(file_names(value))
+
+    def _add_object(self, name: str, value: object, attributes: dict[str, object], used: set[str]) -> None:
+        """Each attribute is a parameter, so that a message can name it, and the user can ignore it."""
+        if (
+            not used
+            or not used <= attributes.keys()
+            or any(hasattr(getattr(type(value), it, 0), "__set__") for it in used)
+        ):
+            used = {it for it in attributes if not self._is_ignored(f"{name}.{it}")}
+            self.add_parameter(name, (type(value), sorted(used)))
+        for attribute in used:
+            self._add_value(f"{name}.{attribute}", attributes[attribute])
+
+    def add_definitions(self, functions: Iterable[Any], classes: Iterable[type]) -> None:
+        """Takes all of the script's definitions that the workers get, including those in values and in inputs."""
+        for function in sorted(map(_unwrapped, functions), key=lambda it: getattr(it, "__qualname__", "")):
+            if isinstance(function, types.FunctionType) and id(function) not in self._visited:
+                self._add_function(function, f"{function.__qualname__}." if is_top_level(function) else None)
+        for kind in classes:
+            members = {name: value for name, value in vars(kind).items() if not name[0] == name[-1] == "_"}
+            members.pop("_abc_impl", None)
+            self.add_code(kind.__qualname__, ([base.__qualname__ for base in kind.__bases__], sorted(members)))
+            for name, value in members.items():
+                if not hasattr(type(value), "__get__"):
+                    self._add_value(f"{kind.__qualname__}.{name}", value)
+
+    def to_call(self) -> dict[str, object]:
+        call: dict[str, object] = {
+            kind: {name: "\n".join(sorted(keys)) for name, keys in named.items()} for kind, named in self._keys.items()
+        }
+        return call | {
+            "ignored": sorted(self._ignored),
+            "files": [list(it) for it in sorted(self.files)[:_MAX_FILE_NAMES]],
+        }

@@ -1,0 +1,331 @@
+"""`Job()`: what a later run reuses after an edit, and what the processes of one run must agree on."""
+
+import contextlib
+import itertools
+import json
+import os
+import random
+import signal
+import textwrap
+from typing import Any
+
+import pytest
+from harness import Cluster, Process, Site, seeds, wait_until
+
+#: Ends a script after its stages, as a later bug would, so that its job is kept.
+STOP = 'print(out)\nassert os.path.exists("done")\n'
+
+
+def launch(site: Site, *options: str) -> Process:
+    return site.spawn([site.command, "run", "-n", "3", *options, "--", "python", "job.py"])
+
+
+def kept_jobs(site: Site) -> list[str]:
+    return [path.name for path in site.root.glob(".local/state/standin/*")]
+
+
+def take_runs(site: Site) -> list[str]:
+    runs = sorted(site.lines("runs"))
+    (site.root / "runs").write_text("")
+    return runs
+
+
+MODELS = """
+class Model:
+    def __init__(self, a): self.a = a
+    def score(self, n): return ran(self.a * n)
+def f(model, n): return model.score(n)
+out = [job.map(functools.partial(f, Model(a)), [1, 2]) for a in [1, 2, 3]]
+"""
+CONSTANT = "K = 6\ndef f(n): return ran(K // n)\nout = job.map(f, [1, 2, 3])"
+LOOP = "def f(n): return ran(rate * n)\nout = []\nfor rate in [1, 2, 3]: out += job.map(f, [1, 2])"
+#: Each has a script, its edits, the number of tasks that a resume runs, and what it says.
+EDITS: dict[str, tuple[str, dict[str, str], int, str]] = {
+    "fix": (CONSTANT, {"K // n": "K // max(n, math.ceil(LOW))", "K = 6": "K = 6; LOW = 1"}, 0, "earlier version of f"),
+    "inputs": (CONSTANT, {"[1, 2, 3]": "[5, 3, 1]"}, 1, "f: 2 reused, 1 new"),
+    "constant": (CONSTANT, {"K = 6": "K = 60"}, 3, "all 3 again, because K has changed; if that affects no result"),
+    "ignored": (CONSTANT.replace("K // n", "n + 0 * K"), {"6": "7", "3])": "3], ignore=['K'])"}, 0, "3 reused"),
+    "helper": (
+        "K = 1\ndef g(n): return K * n\ndef f(n): return ran(g(n))\nout = job.map(f, [1])",
+        {"= 1": "= 2"},
+        1,
+        "K",
+    ),
+    "model removed": (MODELS, {"[1, 2, 3]": "[3, 1]"}, 0, "2 reused"),
+    "method": (MODELS, {"functools.partial(f, Model(a))": "Model(a).score", "[1, 2, 3]": "[1]"}, 2, "2 new"),
+    "class constant": (MODELS.replace("class Model:", "class Model:\n    B = 0"), {"B = 0": "B = 1"}, 6, "Model.B"),
+    "loop": (LOOP, {"[1, 2, 3]": "[3, 4, 1]"}, 2, "2 reused"),
+    "loop renamed": (LOOP, {"[1, 2, 3]": "[3, 5]", "rate": "step"}, 2, "step has changed"),
+    "functions": (
+        "def a(n): return n\ndef b(n): return -n\ndef f(g, n): return ran(g(n))\n"
+        "out = [job.map(functools.partial(f, g), [1]) for g in [a, b]]",
+        {"[a, b]": "[b, a]"},
+        0,
+        "1 reused",
+    ),
+    "closures": (
+        "def make(k):\n    def f(n): return ran(k * n)\n    return f\nout = [job.map(make(k), [1]) for k in [1, 2]]",
+        {"[1, 2]]": "[2, 3]]"},
+        1,
+        "k has changed",
+    ),
+    "keyword": (
+        "def f(n, **given): return ran(given.get('k', 1) * n)\nout = job.map(f, [1, 2])",
+        {"map(f": "map(functools.partial(f, k=5)"},
+        2,
+        "<bound arguments> has changed",
+    ),
+    "lambdas": (
+        "out = [job.map(lambda n: ran(n), [1]), job.map(lambda n: ran(-n), [1])]",
+        {"ran(n)": "ran(n * 2)"},
+        1,
+        "",
+    ),
+    "equal inputs": ("def f(n): return ran(n)\nout = job.map(f, [0] * 3)", {"* 3": "* 5"}, 2, "3 reused, 2 new"),
+    "unused option": (
+        "args = argparse.Namespace(k=2, plot=1)\ndef f(n): return ran(args.k * n)\nout = job.map(f, [1, 2])",
+        {"plot=1": "plot=0, new=3"},
+        0,
+        "2 reused",
+    ),
+    "array in place": (
+        "import numpy\nX = numpy.ones(2 << 20)\ndef f(n): return ran(float(X[70000]))\nout = job.map(f, [1])\n"
+        "X[70000:70002] *= -1\nout += job.map(f, [1])",
+        {"out = job.map(f, [1])": "out = []"},
+        0,
+        "1 reused",
+    ),
+    "variable": (
+        "os.environ['RATE'] = '1'\ndef f(n): return ran(os.environ['RATE'])\nout = job.map(f, [1])",
+        {"'1'": "'2'"},
+        1,
+        "$RATE has changed",
+    ),
+}
+IMPORTS = "import argparse, functools, math\ndef ran(value): return log('runs', value) or value\n"
+
+
+@pytest.mark.parametrize("case", EDITS)
+def test_a_resume_equals_a_fresh_run_of_the_edited_script(site: Site, case: str) -> None:
+    script, edits, runs, says = EDITS[case]
+
+    def run(**variables: str) -> Process:
+        return site.run(f"{IMPORTS}with standin.Job() as job:\n{textwrap.indent(script, '    ')}\n{STOP}", **variables)
+
+    run().exits(1, "the finished work is kept in")
+    for old, new in edits.items():
+        script = script.replace(old, new)
+    site.touch("done")
+    take_runs(site)
+    resumed = run(STANDIN_RESUME="true").exits(0, says)
+    assert (len(take_runs(site)), kept_jobs(site)) == (runs, [])
+    site.write(f"{IMPORTS}class job: map = lambda f, inputs, **_: list(map(f, inputs))\n{script}\n{STOP}")
+    assert resumed == site.python().exits(0)
+
+
+def test_a_plain_run_keeps_its_work_and_recomputes_what_other_code_or_files_have_produced(site: Site) -> None:
+    (site.root / "helper.py").write_text("from settings import SCALE\n")
+    for name, text in {"settings.py": "SCALE = 1", "a": "1", "b": "2", "plots.py": ""}.items():
+        (site.root / name).write_text(text)
+    site.write("""
+        import helper, plots
+        def read(name):
+            log("runs", name)
+            return helper.SCALE * int(open(name).read())
+        with standin.Job() as job:
+            print(job.map(read, ["a", "b"]), job.once(lambda: log("runs", "once")))
+            job.map(wait_for, ["done"])
+        """)
+
+    def interrupt(expected: str, runs: list[str], *says: str, **variables: str) -> None:
+        script = site.python("-u", "job.py", **variables)
+        wait_until("the results are printed", lambda: script.out)
+        script.signal_group(signal.SIGINT)
+        assert (script.exits(130, *says), take_runs(site)) == (f"{expected} None\n", runs)
+
+    interrupt("[1, 2]", ["a", "b", "once"], "is kept in")
+    assert "job.py" in site.spawn([site.command, "jobs"]).exits(0)
+    (site.root / "b").write_text("3")
+    (site.root / "plots.py").write_text("unrelated = 1")
+    interrupt("[1, 3]", ["b"], "read: 1 reused, 1 again, because b has changed", "`once` stays as it was")
+    (site.root / "settings.py").write_text("SCALE = 10")
+    interrupt(
+        "[10, 30]", ["a", "b"], "because settings.py has changed; to keep the results, stop and set STANDIN_RESUME"
+    )
+    interrupt("[10, 30]", ["a", "once"], STANDIN_REDO="once;read=0")
+    site.spawn([site.command, "jobs", "delete", "--unfinished", *kept_jobs(site)]).exits(0)
+    assert not kept_jobs(site)
+
+
+def test_equal_commands_and_successive_jobs_share_nothing(site: Site) -> None:
+    site.write("""
+        for _ in range(2):
+            with standin.Job() as job:
+                log("seeds", job.once(lambda: os.urandom(8).hex()))
+                wait_for("done")
+        """)
+    scripts = [site.python(), site.python()]
+    wait_until("both are running", lambda: len(site.lines("seeds")) == 2)
+    site.touch("done")
+    assert [script.exits(0) + script.err for script in scripts] == ["", ""]
+    assert (len(set(site.lines("seeds"))), kept_jobs(site)) == (4, [])
+
+
+def test_a_repeated_cell_continues_after_an_interrupt_and_in_a_new_session(site: Site) -> None:
+    site.write("""
+        sys.ps1 = ">>> "
+        def work(n):
+            log("runs", n)
+            wait_for(f"go-{n}")
+            return n
+        job = standin.Job()
+        for _ in range(2):
+            try:
+                for index, _ in job.results(work, range(3), concurrency=1):
+                    if not os.path.exists(f"go-{index + 1}"):
+                        open(f"go-{index + 1}", "w").close()
+                        raise KeyboardInterrupt
+            except KeyboardInterrupt:
+                continue
+            break
+        """)
+    site.touch("go-0")
+    site.python().exits(0, "work: 1 reused", "is kept in")
+    site.touch("go-3")
+    site.python().exits(0, "work: 2 reused")
+    runs = take_runs(site)
+    assert (runs.count("0"), kept_jobs(site)) == (1, [])
+
+
+def test_a_data_directory_needs_no_token(site: Site) -> None:
+    site.write("with standin.Job() as job: print(job.map(lambda n: log('runs', n) or n, [1]))")
+    assert [site.python(STANDIN_DATA_DIR="data").exits(0) for _ in range(2)] == ["[1]\n"] * 2
+    assert site.lines("runs") == ["1"]
+
+
+def test_workers_run_the_modules_that_the_script_has_loaded(site: Site) -> None:
+    for entry in ("Job", "start"):
+        (site.root / "settings.py").write_text("SCALE = 1")
+        script = site.run(f"""
+            import importlib, settings
+            def scale(_): return settings.SCALE
+            with standin.{entry}() as job:
+                open("settings.py", "w").write("SCALE = 1000")
+                print(job.map(scale, [0]))
+                importlib.reload(settings)
+                print(job.map(scale, [0]))
+            """)
+        assert script.exits(0) == "[1]\n[1000]\n"
+
+
+def test_the_launcher_keeps_a_job_with_a_handled_failure_and_redoes_a_stage(site: Site) -> None:
+    site.write("""
+        words = list({f"w{n}" for n in range(100)})
+        def work(n):
+            log("runs", n)
+            assert n != 2 or os.path.exists("fixed")
+            return words.index(words[n])
+        with standin.Job() as job:
+            good = sorted(it for _, it in job.results(work, range(4), attempts=1) if isinstance(it, int))
+            print(job.once(lambda: log("runs", "sum") or sum(good), name="total"))
+        """)
+    launch(site).exits(0, "some tasks have failed, and a resume retries them")
+    assert "incomplete" in site.spawn([site.command, "jobs"]).exits(0)
+    take_runs(site)
+    advice = launch(site, "--redo", "work=1")
+    advice.exits(0, "2 reused, 1 to retry, 1 again, as requested")
+    assert take_runs(site) == ["1", "2"]
+    assert "--redo" not in advice.err.splitlines()[-1]
+    site.touch("fixed")
+    assert launch(site, "--resume").exits(0, "total: 1 again, because good has changed").count("] 6\n") == 3
+    assert (take_runs(site), kept_jobs(site)) == (["2", "sum"], [])
+
+
+def test_processes_with_different_values_are_refused_once_with_advice_that_works(site: Site) -> None:
+    script = """
+        STARTED = time.time()
+        def work(n):
+            time.sleep(0.2)
+            return n + 0 * STARTED
+        with standin.Job({}) as job:
+            print(sum(job.map(work, range(30), concurrency=1)))
+        """
+    site.write(script.format(""))
+    first = launch(site)
+    first.exits(1, "another value of STARTED", 'pass ignore=["STARTED"]', "its processes have different parameters")
+    assert "restarting" not in first.err
+    site.write(script.format('ignore=["STARTED"]'))
+    assert launch(site, "--resume").exits(0).count("435.0") == 3
+
+
+def test_start_keeps_its_results_and_names_the_variable_that_has_changed(site: Site) -> None:
+    cluster = Cluster(site, 1)
+    for scale, says in ((1, ""), (2, "SCALE")):
+        site.write(f"SCALE = {scale}\ndef f(n): return SCALE\nwith standin.start() as job: print(job.map(f, [0]))")
+        cluster.start()
+        assert cluster.exits(0, says) == "[1]\n"
+
+
+CAMPAIGN = """
+    import functools, json
+    def task(name, rate, n):
+        log("runs", name, rate, n)
+        time.sleep(0.03)
+        return (n * 31 + rate + len(name)) % 1_000_003
+    def run(map):
+        results = []
+        for name, rate, inputs, rounds in json.load(open("steps.json")):
+            for _ in range(rounds):
+                before, inputs = inputs, map(functools.partial(task, name, rate), inputs, name=name)
+                for n in before:
+                    log("received", name, rate, n)
+            results.append(inputs)
+        return results
+    if sys.argv[1:]:
+        log = lambda *_: None
+        time.sleep = log
+        print(run(lambda f, inputs, name: list(map(f, inputs))))
+    else:
+        with standin.Job() as job:
+            log("pids", os.getpid())
+            print(run(job.map), flush=True)
+            wait_for("done")
+    """
+
+
+@pytest.mark.parametrize("seed", seeds())
+def test_random_edits_under_faults_give_the_results_of_a_fresh_run(site: Site, seed: int) -> None:
+    chance, numbers = random.Random(seed), itertools.count(2_000_000)
+
+    def step() -> list[Any]:
+        return [chance.choice(["fit", "score"]), chance.randrange(3), list(itertools.islice(numbers, 8)), 2]
+
+    steps, finished = [step() for _ in range(4)], set[str]()
+    site.write(CAMPAIGN)
+    for version in range(4):
+        for name in ("pids", "received"):
+            (site.root / name).write_text("")
+        (site.root / "steps.json").write_text(json.dumps(steps))
+        if version == 3:
+            site.touch("done")
+        launcher, lines = launch(site, *["--resume"][:version]), chance.randrange(1, 60)
+        wait_until("results have arrived", lambda: len(site.lines("received")) >= lines)  # noqa: B023
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(int(chance.choice(site.lines("pids"))), signal.SIGKILL)
+        if version == 3:
+            assert site.python("job.py", "sequential").exits(0) in launcher.exits(0)
+        else:
+            wait_until("more have arrived", lambda: len(site.lines("received")) >= lines + 20)  # noqa: B023
+            launcher.signal_group(chance.choice([signal.SIGINT, signal.SIGKILL]))
+            launcher.child.wait()
+            wait_until("the processes have ended", lambda: not site.survivors())
+        assert not finished.intersection(take_runs(site))
+        finished.update(site.lines("received"))
+        chance.choice(steps)[2].insert(chance.randrange(4), next(numbers))
+        chance.shuffle(inputs := chance.choice(steps)[2])
+        inputs.pop()
+        chance.choice(steps)[1] = chance.randrange(3)
+        chance.choice(steps)[3] = chance.randrange(1, 4)
+        steps.append(step())
+        chance.shuffle(steps)
+        steps.pop()

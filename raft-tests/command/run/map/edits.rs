@@ -1,0 +1,170 @@
+//! What `standin map` reuses after the list, a file or a script has changed.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::process::Command;
+
+use standin::testing::Prng;
+
+use crate::job_process::wait_until;
+use crate::run::{Desk, Launcher};
+
+/// Logs its input, and prints that file. It fails if there is none.
+pub(in crate::run) const PRINTING: &str = r#"echo "$1" >>"$GATES/runs"; sleep 0.02; cat "$1""#;
+
+impl Launcher {
+    /// Like [`Self::exits`], but returns the standard output.
+    fn prints(self, status: i32, texts: &[&str]) -> String {
+        self.exits_with(status);
+        let printed = self.stdout();
+        self.exits(status, texts);
+        printed
+    }
+}
+
+impl Desk {
+    /// The inputs whose tasks have run since the last call, in ascending order.
+    pub(in crate::run) fn take_runs(&self) -> String {
+        let text = fs::read_to_string(self.path("runs")).unwrap_or_default();
+        self.write("runs", "");
+        let mut runs = Vec::from_iter(text.lines());
+        runs.sort_unstable();
+        runs.join(" ")
+    }
+
+    fn map_files(&self, names: &str, options: &str) -> Launcher {
+        self.write("list", &names.replace(' ', "\n"));
+        self.map_shell(&format!("--inputs list --attempts 1 {options}"), PRINTING)
+    }
+
+    fn with_files(names: &str) -> Self {
+        let desk = Self::new();
+        names.split(' ').for_each(|name| desk.write(name, name));
+        desk
+    }
+}
+
+#[test]
+fn only_corrected_inputs_and_changed_files_run_and_a_dry_run_lists_them() {
+    let desk = Desk::with_files("a b c d e");
+    desk.map_files("a b typo c d", "").exits(70, &["even if you correct the list"]);
+    assert_eq!(desk.take_runs(), "a b c d typo");
+    desk.write("b", "B");
+    desk.write("a", "a");
+    let dry = desk.map_files("d e c b a", "--dry-run --redo c");
+    let dry = dry
+        .prints(0, &["map: 3 reused, 1 new, 1 again, because b has changed; --redo repeats 1 of the reused"]);
+    assert_eq!(Vec::from_iter(dry.lines().filter_map(|line| line.rsplit(' ').next())), ["e", "c", "b"]);
+    desk.standin("jobs").exits(0, &["failed"]);
+    desk.map_files("a b", "--redo z").exits(1, &["--redo z: no task has this value"]);
+    let second = desk.map_files("d e c b a", "--redo d");
+    let second = second.prints(
+        0,
+        &["with an edited list", "2 reused, 1 new, 1 again, as requested, 1 again, because b has"],
+    );
+    assert_eq!((second, desk.take_runs()), ("decBa".into(), "b d e".into()));
+    assert!(desk.kept_jobs().is_empty());
+    desk.assert_tidy();
+}
+
+#[test]
+fn an_unrelated_list_is_a_separate_job_unless_the_user_resumes() {
+    let desk = Desk::with_files("a b c");
+    desk.map_files("a b typo", "").exits_with(70);
+    let kept = desk.kept_jobs();
+    desk.map_files("a c", "").exits(0, &["add --resume", kept[0].to_str().unwrap()]);
+    assert_eq!((desk.kept_jobs(), desk.take_runs()), (kept, "a a b c typo".into()));
+    desk.map_files("a c", "--resume").exits(0, &["1 reused, 1 new"]);
+    assert_eq!((desk.kept_jobs(), desk.take_runs()), (vec![], "c".into()));
+    desk.assert_tidy();
+}
+
+#[test]
+fn a_changed_script_is_named_and_a_task_that_uses_its_index_follows_that() {
+    let desk = Desk::new();
+    let start = |values: &str, script: &str| {
+        desk.write("fit.sh", &format!("[ $1 != bad ] || exit 1; {script}"));
+        Launcher::start(desk.map_command(&format!("--attempts 1 --each x={values}")).args(["sh", "fit.sh"]))
+    };
+    start("a,bad,b", "echo $1$TASK_INDEX").exits_with(70);
+    let second = start("a,b", "echo $1-$TASK_INDEX");
+    let second = second.prints(0, &["1 reused (from an earlier version of fit.sh), 1 new", "--discard"]);
+    assert_eq!(second, "a0\nb-1\n");
+    desk.assert_tidy();
+}
+
+#[test]
+fn a_task_may_rewrite_its_input_and_a_checkpoint_is_dropped_with_the_file_that_it_has_read() {
+    let desk = Desk::with_files("a b c");
+    let script = r#"echo "$1" >>runs; [ "$1" != a ] || { echo -n + >>a; exec cat a; }
+        [ ! -e "$TASK_CHECKPOINT" ] || exec cat "$TASK_CHECKPOINT"
+        echo -n "saved $(cat "$1")" >"$TASK_CHECKPOINT.new"; mv "$TASK_CHECKPOINT.new" "$TASK_CHECKPOINT"
+        [ -e fixed ] && cat "$1""#;
+    let start = || desk.map_shell("--each x=a,b,c --attempts 1", script);
+    start().exits_with(70);
+    ["fixed", "c"].into_iter().for_each(|name| desk.write(name, "C"));
+    desk.take_runs();
+    let second = start();
+    let second = second.prints(0, &["task 2 starts without its checkpoint, because c has changed"]);
+    assert_eq!((second, desk.take_runs()), ("a+saved bC".into(), "b c".into()));
+    desk.assert_tidy();
+}
+
+/// The last input has no file, so the job is kept until the end. A printed result counts as finished.
+fn edit_at_random(seed: u64) {
+    let (desk, mut random) = (Desk::new(), Prng::new(seed));
+    let mut files = BTreeMap::from_iter((0..40).map(|n| (format!("f{n}"), format!("f{n} 0\n"))));
+    files.iter().for_each(|(name, content)| desk.write(name, content));
+    let (mut list, mut spare) = (Vec::from_iter(files.keys().cloned()), vec![]);
+    spare.extend(list.drain(25..));
+    let mut finished = vec![];
+    for version in 1..=5 {
+        let launcher = desk.map_files(&(list.join(" ") + if version < 5 { " missing" } else { "" }), "-j 2");
+        let is_killed = version < 5 && random.chance(60);
+        if is_killed {
+            let lines = 1 + random.below(20) as usize;
+            wait_until("some results are printed", || launcher.stdout().lines().count() >= lines);
+            // The command may have ended meanwhile.
+            let signal = *random.pick(&["KILL", "INT"]);
+            drop(
+                Command::new("/bin/sh").args(["-c", &format!("kill -s {signal} {}", launcher.id())]).output(),
+            );
+            launcher.wait_for_exit();
+            desk.assert_tidy();
+        } else {
+            launcher.exits_with(if version < 5 { 70 } else { 0 });
+        }
+        let (printed, expected) =
+            (launcher.stdout(), String::from_iter(list.iter().map(|name| &*files[name])));
+        assert!(expected.starts_with(&printed) && (is_killed || printed == expected), "{seed}: {printed}");
+        let runs = desk.take_runs();
+        assert_eq!(runs.split(' ').find(|name| finished.iter().any(|it| it == name)), None, "seed {seed}");
+        finished.extend(list.iter().take(printed.lines().count()).cloned());
+        for _ in 0..3 {
+            let at = random.below(list.len() as u64) as usize;
+            match random.below(4) {
+                0 => list.insert(at, spare.remove(0)),
+                1 => spare.push(list.remove(at)),
+                2 => list.rotate_left(at),
+                _ => {
+                    let (name, content) = (&list[at], format!("{} {version}\n", list[at]));
+                    desk.write(name, &content);
+                    files.insert(name.clone(), content);
+                    finished.retain(|other| other != name);
+                }
+            }
+        }
+    }
+    assert!(desk.kept_jobs().is_empty());
+}
+
+#[test]
+fn random_edits_give_the_output_of_a_fresh_run_and_repeat_no_finished_task() {
+    (0..2).for_each(edit_at_random);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_random_edits_of_lists_and_files() {
+    (2..42).for_each(edit_at_random);
+}

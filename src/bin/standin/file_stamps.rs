@@ -1,0 +1,225 @@
+//! Tells whether the files that a task has used have changed since it ran.
+//!
+//! The stamps are stored with the task's result or progress. They are taken afterwards, because a task may rewrite its
+//! input, and may be checked on another machine, whose copy of a file can have other times.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::UNIX_EPOCH;
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::{ByteArray, ByteBuf};
+
+/// The content of a file is compared up to this size. Of a larger one, only both ends and the times are.
+pub const WHOLE_BYTES: u64 = 4 << 20;
+const END_BYTES: u64 = 64 << 10;
+const DIGESTS_KEPT: usize = 1024;
+/// File systems round their times, and use a coarse clock. In nanoseconds.
+const TIME_PRECISION: i64 = 20_000_000;
+
+/// Jobs store it, so later releases must read it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileStamp {
+    name: ByteBuf,
+    size: u64,
+    /// When the file was modified, and when the stamp was taken, in nanoseconds since 1970.
+    modified: i64,
+    taken: i64,
+    digest: ByteArray<16>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct FileVersion {
+    inode: u64,
+    size: u64,
+    modified: i64,
+    /// Unlike `modified`, no program can choose this time.
+    touched: i64,
+}
+
+impl FileVersion {
+    /// Returns `None` unless this is a regular file.
+    fn of(path: &Path) -> Option<Self> {
+        let file = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
+        let time = |seconds: i64, rest: i64| seconds.saturating_mul(1_000_000_000).saturating_add(rest);
+        let (modified, touched) =
+            (time(file.mtime(), file.mtime_nsec()), time(file.ctime(), file.ctime_nsec()));
+        Some(Self { inode: file.ino(), size: file.len(), modified, touched })
+    }
+}
+
+fn now() -> i64 {
+    UNIX_EPOCH.elapsed().map_or(0, |time| time.as_nanos() as i64)
+}
+
+/// The content of a file, or both ends of a large one.
+pub fn sample(path: &Path) -> io::Result<Vec<u8>> {
+    let (mut file, mut bytes) = (File::open(path)?, vec![]);
+    if file.metadata()?.len() <= WHOLE_BYTES {
+        return file.take(WHOLE_BYTES).read_to_end(&mut bytes).map(|_| bytes);
+    }
+    (&file).take(END_BYTES).read_to_end(&mut bytes)?;
+    file.seek(SeekFrom::End(-END_BYTES.cast_signed()))?;
+    file.take(END_BYTES).read_to_end(&mut bytes).map(|_| bytes)
+}
+
+/// Stamps and checks the files whose names are relative to one directory.
+#[derive(Default)]
+pub struct FileStamper {
+    directory: PathBuf,
+    /// Many tasks may name the same file.
+    digests: Mutex<HashMap<FileVersion, ByteArray<16>>>,
+}
+
+impl FileStamper {
+    pub fn in_directory(directory: PathBuf) -> Self {
+        Self { directory, digests: Mutex::default() }
+    }
+
+    fn digest(&self, path: &Path, version: FileVersion) -> Option<ByteArray<16>> {
+        let digests = || self.digests.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(digest) = digests().get(&version) {
+            return Some(*digest);
+        }
+        // Another write could still get the same times.
+        let is_settled = now() > version.touched.saturating_add(TIME_PRECISION);
+        let digest = ByteArray::new(*blake3::hash(&sample(path).ok()?).as_bytes().first_chunk()?);
+        let mut digests = digests();
+        if digests.len() >= DIGESTS_KEPT {
+            digests.clear();
+        }
+        digests.extend(is_settled.then_some((version, digest)));
+        Some(digest)
+    }
+
+    /// Says which file has changed. A missing one is no change, because a task may delete its input.
+    pub fn check(&self, stamps: &[FileStamp]) -> Result<(), String> {
+        for stamp in stamps {
+            let name = Path::new(OsStr::from_bytes(&stamp.name));
+            let path = self.directory.join(name);
+            let Some(version) = FileVersion::of(&path) else { continue };
+            let is_touched = version.touched.saturating_add(TIME_PRECISION) > stamp.taken;
+            let has_other_time = version.modified != stamp.modified;
+            let has_other_sample =
+                || self.digest(&path, version).is_some_and(|digest| digest != stamp.digest);
+            if version.size != stamp.size
+                || (version.size > WHOLE_BYTES && is_touched && has_other_time)
+                || ((is_touched || has_other_time) && has_other_sample())
+            {
+                return Err(format!("{} has changed", name.display()));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn for_attempt(&self) -> TaskFiles<'_> {
+        TaskFiles { stamper: self, files: vec![] }
+    }
+}
+
+/// What a name says about a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum FileRole {
+    /// It is a value of the task.
+    Input,
+    /// The file is an input unless the task writes to it.
+    Mentioned,
+}
+
+/// The files of one attempt.
+pub struct TaskFiles<'a> {
+    stamper: &'a FileStamper,
+    /// Each with its version at the start of the attempt.
+    files: Vec<(PathBuf, FileRole, FileVersion)>,
+}
+
+impl TaskFiles<'_> {
+    /// Ignores a name that no file has.
+    pub fn add(&mut self, name: &Path, role: FileRole) {
+        if self.files.iter().all(|(other, ..)| other != name) {
+            let version = FileVersion::of(&self.stamper.directory.join(name));
+            self.files.extend(version.map(|version| (name.to_owned(), role, version)));
+        }
+    }
+
+    /// Progress gets no stamp of a file that the task is writing.
+    pub fn stamps(&self, has_finished: bool) -> Vec<FileStamp> {
+        let stamp = |(name, role, first): &(PathBuf, FileRole, FileVersion)| {
+            let (path, taken) = (self.stamper.directory.join(name), now());
+            let counts =
+                |version: &FileVersion| version == first || (has_finished && *role == FileRole::Input);
+            let version = FileVersion::of(&path).filter(counts)?;
+            let (name, digest) =
+                (name.as_os_str().as_bytes().to_vec().into(), self.stamper.digest(&path, version)?);
+            Some(FileStamp { name, size: version.size, modified: version.modified, taken, digest })
+        };
+        self.files.iter().filter_map(stamp).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Stamps a file of this size after `task` has run, and checks it after `edit`.
+    fn has_changed(size: u64, role: FileRole, task: fn(&Path), edit: fn(&Path)) -> bool {
+        let dir = tempfile::tempdir().unwrap();
+        let (stamper, path) = (FileStamper::in_directory(dir.path().into()), dir.path().join("a"));
+        let file = File::create(&path).unwrap();
+        file.set_len(size).and_then(|()| file.set_modified(UNIX_EPOCH + Duration::from_secs(9))).unwrap();
+        let mut files = stamper.for_attempt();
+        files.add("a".as_ref(), role);
+        files.add("missing".as_ref(), role);
+        task(&path);
+        let stamps = files.stamps(true);
+        edit(&path);
+        stamper.check(&stamps).inspect_err(|why| assert_eq!(why, "a has changed")).is_err()
+    }
+
+    fn write(path: &Path, byte: u8) {
+        let file = File::options().write(true).open(path).unwrap();
+        file.write_all_at(&[byte], file.metadata().unwrap().len() / 2).unwrap();
+    }
+
+    #[test]
+    fn an_edit_is_a_change_but_a_new_time_or_a_deletion_is_not() {
+        let touch = |path: &Path| File::open(path).unwrap().set_modified(UNIX_EPOCH).unwrap();
+        for size in [10, WHOLE_BYTES + 1] {
+            let after = |edit| has_changed(size, FileRole::Input, |_| (), edit);
+            assert!(after(|path| write(path, 1)) && after(|path| fs::write(path, "").unwrap()));
+            assert!(!after(|_| ()) && !after(|path| fs::remove_file(path).unwrap()));
+            assert_eq!(after(touch), size > WHOLE_BYTES, "only a small file is compared whole");
+        }
+    }
+
+    #[test]
+    fn a_task_may_rewrite_its_input_and_any_other_file_that_it_writes_is_an_output() {
+        let (task, edit) = (|path: &Path| write(path, 1), |path: &Path| write(path, 2));
+        assert!(
+            !has_changed(10, FileRole::Input, task, |_| ()) && has_changed(10, FileRole::Input, task, edit)
+        );
+        assert!(!has_changed(10, FileRole::Mentioned, task, edit));
+        assert!(has_changed(10, FileRole::Mentioned, |_| (), edit));
+    }
+
+    #[test]
+    fn an_older_copy_of_a_large_file_with_another_time_is_no_change() {
+        let dir = tempfile::tempdir().unwrap();
+        File::create(dir.path().join("a")).unwrap().set_len(WHOLE_BYTES + 1).unwrap();
+        let stamper = FileStamper::in_directory(dir.path().into());
+        let mut files = stamper.for_attempt();
+        files.add("a".as_ref(), FileRole::Input);
+        let stamp = files.stamps(true).remove(0);
+        let elsewhere = FileStamp { modified: 5, taken: stamp.taken + 1_000_000_000, ..stamp };
+        assert_eq!(stamper.check(&[elsewhere]), Ok(()));
+    }
+}
