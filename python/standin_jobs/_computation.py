@@ -6,8 +6,11 @@ key makes a resumed job compute its stages again.
 
 import contextlib
 import functools
+import hashlib
 import inspect
 import os
+import random
+import re
 import sys
 import types
 from collections.abc import Collection, Iterable, Iterator
@@ -15,29 +18,18 @@ from typing import Any
 
 from ._bindings import WithoutInput
 from ._captures import attribute_paths, captures, imported_modules
-from ._definitions import CACHED_FUNCTION, DEFINITION_TYPES, is_importable, is_top_level
+from ._definitions import CACHED_FUNCTION, DEFINITION_TYPES, global_generator_name, is_importable, is_top_level
+from ._files import file_names
 from ._fingerprints import remembered_key
 from ._keys import KeyMaker
+from ._module_values import Mentions, VariablePath, follow, variables
+from ._modules import ModuleSource
 
-#: Limits the search for the names of files, which is repeated for every task.
-_MAX_FILE_NAMES = 32
-_MAX_PATH_LENGTH = 4096
+#: Every task checks the files that the function names, and stores their versions.
+_MAX_FILE_NAMES = 256
 #: An object with more attributes is one parameter.
 _MAX_ATTRIBUTES = 256
 _OWN_PICKLING = ("__reduce__", "__reduce_ex__", "__getstate__", "__getnewargs__", "__getnewargs_ex__")
-
-
-def file_names(value: object) -> list[bytes]:
-    """The files that a value names, or that the members of a small container do."""
-    found, candidates = [], [value]
-    for candidate in candidates:
-        if isinstance(candidate, (tuple, list, dict)) and len(candidates) + len(candidate) <= _MAX_FILE_NAMES:
-            candidates += candidate.values() if isinstance(candidate, dict) else candidate
-        elif isinstance(candidate, (str, os.PathLike)):
-            with contextlib.suppress(TypeError, ValueError):
-                if len(path := os.fspath(candidate)) < _MAX_PATH_LENGTH and os.path.isfile(path):
-                    found.append(os.fsencode(path))
-    return found
 
 
 def _attributes(value: object) -> dict[str, object] | None:
@@ -61,12 +53,19 @@ def _positional_names(function: Any) -> Iterator[str]:
         yield from (it.name for it in parameters if it.kind in (it.POSITIONAL_ONLY, it.POSITIONAL_OR_KEYWORD))
 
 
-def _text_constants(code: types.CodeType) -> Iterator[str]:
+def _add_mentions(mentions: Mentions, code: types.CodeType) -> None:
+    mentions.names.update(code.co_names)
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):
-            yield from _text_constants(constant)
+            _add_mentions(mentions, constant)
         elif isinstance(constant, str):
-            yield constant
+            mentions.constants.add(constant)
+
+
+def _is_generator(value: object) -> bool:
+    numpy = sys.modules.get("numpy.random")
+    kinds = (random.Random, numpy.Generator, numpy.RandomState) if numpy else random.Random
+    return isinstance(value, kinds) and not isinstance(value, random.SystemRandom) and not global_generator_name(value)
 
 
 def _unwrapped(value: Any) -> Any:
@@ -83,8 +82,11 @@ class Computation:
         self._visited: dict[int, str] = {}
         self.files: set[bytes] = set()
         self.modules: set[str] = set()
-        #: The text constants in the code, some of which may name variables of the environment.
-        self.constants: set[str] = set()
+        self._mentions = Mentions(set(), set())
+        #: The variables that are random generators.
+        self.generators: list[str] = []
+        #: What the workers must set in the user's modules, each with its key.
+        self.module_values: dict[VariablePath, tuple[str, object]] = {}
         #: The values that cannot be compared, each with the reason.
         self.errors: dict[str, Exception] = {}
         # Each version has its own bytecode.
@@ -132,8 +134,7 @@ class Computation:
             self._add_variable(prefix + variable, value)
         # Otherwise a new argument would count as a part of a fix, although it replaces a default.
         if bound or not name:
-            names_in_use = sorted(it for it in bound if not self._is_ignored(prefix + it))
-            self.add_parameter(f"{prefix}<bound arguments>", names_in_use)
+            self.add_parameter(f"{prefix}<bound arguments>", sorted(bound))
         owner = getattr(function, "__self__", None) if inspect.isroutine(function) else None
         if not (owner is None or isinstance(owner, types.ModuleType)):
             self._add_variable(f"{prefix}self", owner)
@@ -159,7 +160,7 @@ class Computation:
             arguments = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
             self.add_code(function.__qualname__, (code, arguments, getattr(code, "co_exceptiontable", None)))
         self.modules.update(imported_modules(code))
-        self.constants.update(_text_constants(code))
+        _add_mentions(self._mentions, code)
         for variable, value, is_global, _ in captures(function):
             if is_global or (prefix is not None and variable not in bound):
                 name = variable if is_global else f"{prefix}{variable}"
@@ -190,6 +191,8 @@ class Computation:
         self.add_parameter(name, value)
         if not self._is_ignored(name):
             self.files.update(file_names(value))
+            if _is_generator(value):
+                self.generators.append(name)
 
     def _add_object(self, name: str, value: object, attributes: dict[str, object], used: set[str]) -> None:
         """Each attribute is a parameter, so that a message can name it, and the user can ignore it."""
@@ -198,8 +201,9 @@ class Computation:
             or not used <= attributes.keys()
             or any(hasattr(getattr(type(value), it, 0), "__set__") for it in used)
         ):
-            used = {it for it in attributes if not self._is_ignored(f"{name}.{it}")}
-            self.add_parameter(name, (type(value), sorted(used)))
+            used = set(attributes)
+            self.add_parameter(name, type(value))
+            self.add_parameter(f"{name}.<attribute names>", sorted(used))
         for attribute in used:
             self._add_value(f"{name}.{attribute}", attributes[attribute])
 
@@ -215,6 +219,46 @@ class Computation:
             for name, value in members.items():
                 if not hasattr(type(value), "__get__"):
                     self._add_value(f"{kind.__qualname__}.{name}", value)
+            # Libraries such as pydantic remove the fields from the class, and describe them here.
+            if "__signature__" in vars(kind):
+                self._add_signature(kind)
+
+    def _add_signature(self, kind: type) -> None:
+        with contextlib.suppress(TypeError, ValueError):
+            for name, field in inspect.signature(kind).parameters.items():
+                self.add_code(f"{kind.__qualname__}.{name}", re.sub(r" at 0x\w+", "", repr(field.annotation)))
+                if field.default is not field.empty:
+                    self._add_value(f"{kind.__qualname__}.{name}", field.default)
+
+    def add_modules(self, sources: dict[str, ModuleSource], imported: Iterable[str]) -> None:
+        """Takes the user's modules that the stage reaches, and the names of the definitions that it imports."""
+        self._mentions.names.update(imported)
+        follow(self._mentions, sources.values())
+        for name, source in sources.items():
+            file = name.replace(".", "/") + ("/__init__.py" if source.is_package else ".py")
+            self.add_code(file, hashlib.sha256(source.text).hexdigest())
+        for path, value in variables(sources, self._mentions.names):
+            self._add_value(name := ".".join(path), value)
+            if keys := self._keys["parameters"].get(name):
+                self.module_values[path] = min(keys), value
+
+    def add_constants(self) -> None:
+        """Text in the code may name a file, or a variable of the environment."""
+        names, constants = self._mentions
+        environment = set(os.environ)
+        self.files.update(name for text in constants - self._ignored for name in file_names(text))
+        for text in constants if names & {"environ", "getenv"} else ():
+            # Tasks do not get the settings, and get their own GPUs.
+            is_inherited = not text.startswith("STANDIN_") and text != "CUDA_VISIBLE_DEVICES"
+            if is_inherited and (re.fullmatch(r"[A-Z][A-Z0-9_]*", text) or text in environment):
+                self.add_parameter(f"${text}", os.environ.get(text))
+
+    def warnings(self) -> list[str]:
+        too_many = (
+            f"a stage's variables name {len(self.files)} files, but only the first {_MAX_FILE_NAMES} are checked for "
+            "changes. Pass each task its files as its input, or use `--redo` after a change"
+        )
+        return [too_many] if len(self.files) > _MAX_FILE_NAMES else []
 
     def to_call(self) -> dict[str, object]:
         call: dict[str, object] = {

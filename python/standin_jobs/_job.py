@@ -5,6 +5,7 @@ import functools
 import inspect
 import math
 import os
+import pickle
 import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -119,6 +120,14 @@ def _keys(inputs: list[Any], key: Callable[[Any], object] | None, maker: KeyMake
         raise TypeError(f"the inputs cannot be compared between processes ({error}); {advice}") from None
 
 
+def _explain(error: Exception, function: object) -> None:
+    """Adds the name of a variable that the workers cannot get."""
+    computation = Computation(KeyMaker(namesakes([])), ())
+    computation.add_stage_function(function, has_name=True)
+    for name in list(computation.errors)[:1]:
+        error.args = (f"{error}; the tasks cannot get `{name}`, so create it in the task",)
+
+
 def _decode(what: str, data: bytes, definitions: _values.Definitions) -> Any:
     try:
         return _values.loads(data, definitions)
@@ -197,22 +206,19 @@ class Job:
     def __reduce__(self) -> NoReturn:
         raise TypeError("a task cannot use the job; start all stages from the script")
 
-    def _environment(self, modules: LocalModules) -> TaskEnvironment:
+    def _environment(self, modules: LocalModules, computation: Computation) -> TaskEnvironment:
         names = self._variables.keys() | os.environ.keys()
         changed = {name: os.environ.get(name) for name in names if os.environ.get(name) != self._variables.get(name)}
         path = [os.path.abspath(entry) for entry in sys.path]
-        stamps_files = not self._session.is_positional
-        limit = sys.getrecursionlimit()
-        return TaskEnvironment(path, list(sys.argv), os.getcwd(), limit, changed, modules.sources, stamps_files)
+        is_declared, limit = not self._session.is_positional, sys.getrecursionlimit()
+        values = computation.module_values if is_declared else {}
+        return TaskEnvironment(path, list(sys.argv), os.getcwd(), limit, changed, modules.sources, is_declared, values)
 
-    def _describe(self, computation: Computation, function: object, environment: TaskEnvironment) -> dict[str, object]:
+    def _describe(self, computation: Computation, function: object, inputs: int) -> dict[str, object]:
         """Adds the parameters that are no variables."""
         computation.add_parameter("<working directory>", _process.moved_directory())
-        # Each of several machines has its own environment, apart from what the script changes.
-        names = os.environ.keys() if self._session.peer().is_alone else environment.variables.keys()
-        for name in computation.constants & names:
-            computation.add_parameter(f"${name}", os.environ.get(name))
-        call = computation.to_call() | {"directory": list(os.fsencode(environment.directory))}
+        computation.add_constants()
+        call = computation.to_call() | {"directory": list(os.getcwdb())}
         call["note"] = _ONCE_NOTE if isinstance(function, WithoutInput) else None
         if self._session.is_positional:
             return call | {"files": []}
@@ -221,6 +227,13 @@ class Job:
                 f"`{name}` cannot be compared between processes and runs ({error}); create it in the task, or if it "
                 f'affects no result, pass ignore=["{name}"]'
             )
+        for name in computation.generators if inputs > 1 else ():
+            raise TypeError(
+                f"`{name}` is a random generator, whose copies would give several tasks the same numbers; create one "
+                f'in the task, with a seed from its input. If no task draws from it, pass ignore=["{name}"]'
+            )
+        for text in computation.warnings():
+            warnings.warn(text, RuntimeWarning, stacklevel=4)
         return call
 
     def _start_stage(
@@ -232,8 +245,12 @@ class Job:
         if session.is_positional:
             call["bindings"] = bindings_check(name, function if options.get("check_bindings", True) else None)
         with anonymous_file() as file:
-            writer, environment = StageWriter(file), self._environment(modules)
-            definitions = writer.write(function, items)
+            writer = StageWriter(file)
+            try:
+                definitions = writer.write(function, items)
+            except (TypeError, pickle.PicklingError) as error:
+                _explain(error, function)
+                raise
             # A function would keep the data in its closure alive.
             self._classes |= _values.only_classes(definitions)
             for text in writer.warnings:
@@ -243,10 +260,9 @@ class Job:
             computation = Computation(maker, [*self._ignored, *_names(options.get("ignore", ()))])
             computation.add_stage_function(function, has_name=options.get("name") not in (None, "", _UNNAMED_ONCE))
             computation.add_definitions(writer.used_functions.values(), writer.used_classes.values())
-            for module, version in modules.versions(writer.used_modules | computation.modules).items():
-                computation.add_code(module, version)
-            call["computation"] = self._describe(computation, function, environment)
-            writer.finish(environment)
+            computation.add_modules(modules.reached(writer.used_modules | computation.modules), writer.used_names)
+            call["computation"] = self._describe(computation, function, len(items))
+            writer.finish(self._environment(modules, computation))
             responses = peer.request({"stage": call}, file)
         session.note_start(name, responses)
         return Results(responses, items, definitions, lambda: session.note_success(name))

@@ -7,17 +7,22 @@ An error after the `with` block must not cost the results, so the directory is d
 import atexit
 import contextlib
 import fcntl
+import functools
 import hashlib
 import os
 import shutil
 import sys
+import threading
 from pathlib import Path
+from typing import Any, NoReturn
 
 from . import _process
 
 #: A script that runs more jobs in a row deletes the oldest ones early.
 _MAX_HELD = 16
 _held: list["KeptJob"] = []
+_original_exit = sys.exit
+_exit_statuses: list[object] = []
 
 
 class KeptJob:
@@ -80,9 +85,21 @@ class KeptJob:
         shutil.rmtree(trash, ignore_errors=True)
 
 
+@functools.wraps(sys.exit)
+def _exit(status: Any = None, /) -> NoReturn:
+    """Python does not tell an exit handler the status."""
+    if threading.current_thread() is threading.main_thread():
+        _exit_statuses[:] = [status]
+    _original_exit(status)
+
+
+sys.exit = _exit
+
+
 def has_crashed() -> bool:
-    """Whether an exception is ending the script."""
-    return hasattr(sys, "last_value") and not _process.is_interactive()
+    """Whether an exception, or `sys.exit` with an error, is ending the script."""
+    has_error = hasattr(sys, "last_value") or any(status not in (None, 0) for status in _exit_statuses)
+    return has_error and not _process.is_interactive()
 
 
 @atexit.register

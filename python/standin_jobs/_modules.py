@@ -3,7 +3,6 @@
 import ast
 import contextlib
 import functools
-import hashlib
 import importlib.machinery
 import importlib.util
 import os
@@ -93,19 +92,18 @@ class LocalModules:
                 self.sources[name] = source
         return self.sources.get(name)
 
-    def versions(self, names: Iterable[str]) -> dict[str, str]:
-        """The digests of those modules that are local, and of all that they import, by the names of their files."""
-        versions: dict[str, str] = {}
+    def reached(self, names: Iterable[str]) -> dict[str, ModuleSource]:
+        """Those modules that are local, and all that they import."""
+        reached: dict[str, ModuleSource] = {}
         seen: set[str] = set()
         waiting = list(names)
         while waiting:
             for name in _with_parents(waiting.pop()):
                 if name not in seen and (source := self._find(name)):
-                    file = name.replace(".", "/") + ("/__init__.py" if source.is_package else ".py")
-                    versions[file] = hashlib.sha256(source.text).hexdigest()
+                    reached[name] = source
                     waiting += _imported_names(name, source)
                 seen.add(name)
-        return versions
+        return reached
 
 
 class _SourceLoader(importlib.machinery.SourceFileLoader):

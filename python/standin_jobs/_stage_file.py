@@ -28,6 +28,7 @@ from typing import Any, BinaryIO
 from ._arrays import PackedArray, is_numpy, is_plain_array, separated_views
 from ._code import CodePickler, compares_identity, untracked_classes, uses_name
 from ._definitions import DEFINITION_TYPES, global_generator_name, is_importable, look_up
+from ._module_values import VariablePath
 from ._modules import ModuleSource
 from ._values import PLAIN_TYPES, Definitions, name_classes, name_functions, only_classes
 
@@ -61,6 +62,8 @@ class TaskEnvironment:
     modules: dict[str, ModuleSource]
     #: Whether a result is stored with the versions of the files that its input names.
     stamps_files: bool
+    #: The variables of those modules, each with its key.
+    module_values: dict[VariablePath, tuple[str, object]]
 
 
 @dataclass
@@ -146,6 +149,8 @@ class _RecordPickler(CodePickler):
             self._writer.used_modules.add(
                 value.__name__ if isinstance(value, types.ModuleType) else str(value.__module__)
             )
+            if not isinstance(value, types.ModuleType):
+                self._writer.used_names.update(getattr(value, "__qualname__", "").split("."))
         elif isinstance(value, types.CodeType):
             self.lists_subclasses |= uses_name(value, "__subclasses__")
         elif is_numpy(value, "ndarray"):
@@ -201,7 +206,9 @@ class StageWriter:
         #: The classes and functions that cannot be imported, by their ids.
         self.used_classes: dict[int, type] = {}
         self.used_functions: dict[int, object] = {}
+        #: The modules and the names of the others.
         self.used_modules: set[str] = set()
+        self.used_names: set[str] = set()
         self._named: Definitions = {}
         #: The positions of the code and of the list of the inputs.
         self._positions = 0, 0

@@ -12,15 +12,17 @@ from collections.abc import Callable
 from typing import Any, BinaryIO
 
 from . import _frames, _process, _task
-from ._computation import file_names
 from ._errors import Cancelled, Permanent
+from ._files import file_names
 from ._forks import STOP_SIGNALS, on_fork
+from ._module_values import VariableSetter
 from ._modules import SourceFinder
 from ._spawn import InheritedDefinitions
 from ._stage_file import StageReader
 
 _PACKAGE = os.path.dirname(__file__)
 _finder = SourceFinder()
+_setter = VariableSetter()
 
 
 def _on_signal(number: int, _frame: object) -> None:
@@ -76,6 +78,7 @@ class _Stage:
         for name in os.environ.keys() - wanted.keys():
             del os.environ[name]
         os.environ.update(wanted)
+        _setter.apply(environment.module_values)
 
     def _load(self) -> Callable[[Any], object]:
         function, definitions = self.reader.load_code()

@@ -5,6 +5,7 @@ with standin.Job() as job, joblib.parallel_config(backend=Backend(job)):
 """
 
 import copy
+import functools
 import threading
 import types
 from collections.abc import Callable
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 ALL_WORKERS = 64
 #: scikit-learn passes these to its own functions. They differ between processes, and do not affect a result.
 _SKLEARN_INTERNALS = ("caller", "callback_ctx")
+#: These only affect its messages, and change with the grid. The keys of `start` have them, as in earlier releases.
+_SKLEARN_MESSAGES = ("candidate_progress", "split_progress", "verbose")
 
 _Call = tuple[Callable[..., object], tuple[Any, ...], dict[str, Any]]
 
@@ -54,13 +57,13 @@ def _run(flat: tuple[Any, ...]) -> object:
         return function(*arguments, **keywords)
 
 
-def _key(flat: tuple[Any, ...]) -> object:
+def _key(flat: tuple[Any, ...], ignored: tuple[str, ...] = _SKLEARN_INTERNALS) -> object:
     function, arguments, keywords = _unflatten(flat)
     if type(function).__module__ == "sklearn.utils.parallel":
         # This wrapper also has the warning filters.
         function = getattr(function, "function", function)
     is_sklearn = (getattr(function, "__module__", None) or "").startswith("sklearn.")
-    relevant = {name: value for name, value in keywords.items() if not (is_sklearn and name in _SKLEARN_INTERNALS)}
+    relevant = {name: value for name, value in keywords.items() if not (is_sklearn and name in ignored)}
     if isinstance(function, types.FunctionType) and is_top_level(function):
         # As for the function of any other stage, its defaults are code, which a fix may change.
         return (public_name(function), *cell_contents(function)), arguments, relevant
@@ -87,7 +90,8 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
     def __init__(self, job: Job, **options: "Unpack[StageOptions]") -> None:
         super().__init__(nesting_level=0)
         self._job = job
-        self._options: StageOptions = {"name": "joblib", "key": _key, **options}
+        ignored = _SKLEARN_INTERNALS + (() if job._session.is_positional else _SKLEARN_MESSAGES)
+        self._options: StageOptions = {"name": "joblib", "key": functools.partial(_key, ignored=ignored), **options}
         self._open = _OpenCalls()
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:

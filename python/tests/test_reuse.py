@@ -88,6 +88,20 @@ EDITS: dict[str, tuple[str, dict[str, str], int, str]] = {
         0,
         "2 reused",
     ),
+    "ignored attribute": (
+        "args = argparse.Namespace(k=2, out=1)\ndef f(args, n): return ran(args.k * n)\n"
+        "out = job.map(functools.partial(f, args), [1, 2])",
+        {"out=1": "out=2", "[1, 2])": "[1, 2], ignore=['args.out'])"},
+        0,
+        "2 reused",
+    ),
+    "field of a signature": (
+        "import inspect\nclass C:\n    __signature__ = inspect.signature(lambda k=1: 0)\n"
+        "def f(n): return ran(C.__signature__.parameters['k'].default)\nout = job.map(f, [1])",
+        {"k=1": "k=7"},
+        1,
+        "C.k has changed",
+    ),
     "array in place": (
         "import numpy\nX = numpy.ones(2 << 20)\ndef f(n): return ran(float(X[70000]))\nout = job.map(f, [1])\n"
         "X[70000:70002] *= -1\nout += job.map(f, [1])",
@@ -148,13 +162,111 @@ def test_a_plain_run_keeps_its_work_and_recomputes_what_other_code_or_files_have
     (site.root / "b").write_text("3")
     (site.root / "plots.py").write_text("unrelated = 1")
     interrupt("[1, 3]", ["b"], "read: 1 reused, 1 again, because b has changed", "`once` stays as it was")
+    (site.root / "settings.py").write_text("SCALE = 1\nUNUSED = 2")
+    interrupt("[1, 3]", ["a", "b"], "because settings.py has changed; to keep the results, stop and set STANDIN_RESUME")
     (site.root / "settings.py").write_text("SCALE = 10")
-    interrupt(
-        "[10, 30]", ["a", "b"], "because settings.py has changed; to keep the results, stop and set STANDIN_RESUME"
-    )
+    interrupt("[10, 30]", ["a", "b"], "helper.SCALE and settings.SCALE have changed", STANDIN_RESUME="true")
     interrupt("[10, 30]", ["a", "once"], STANDIN_REDO="once;read=0")
     site.spawn([site.command, "jobs", "delete", "--unfinished", *kept_jobs(site)]).exits(0)
     assert not kept_jobs(site)
+
+
+def test_tasks_get_the_variables_of_the_scripts_modules_and_a_resume_compares_them(site: Site) -> None:
+    (site.root / "helper.py").write_text(
+        "import os\nK, PID = 1, os.getpid()\ndef scale(n): return K * n * int(os.getenv('M', 1))"
+    )
+    site.write("""
+        from helper import scale as f
+        import helper
+        with standin.Job() as job:
+            out = []
+            for helper.K in (2, 3):
+                out += job.map(f, [1, 2])
+            if not os.path.exists("done"):
+                job.fail(str(out))
+        print(out)
+        """)
+    launch(site).exits(70, "[2, 4, 3, 6]")
+    site.touch("done")
+    resumed = site.spawn([site.command, "run", "-n", "3", "--resume", "--", "python", "job.py"], M="10")
+    assert resumed.exits(0, "$M has changed").count("[20, 40, 30, 60]") == 3
+
+
+def test_files_are_found_in_objects_long_lists_and_code_and_an_exit_with_an_error_keeps_the_work(site: Site) -> None:
+    for name in range(203):
+        (site.root / str(name)).write_text("1")
+    site.write("""
+        import dataclasses, pathlib
+        Row = dataclasses.make_dataclass("Row", ["path"])
+        NAMES = [str(n) for n in range(100, 200)]
+        def total(names): return sum(int(open(name).read()) for name in names)
+        with standin.Job() as job:
+            print(job.map(lambda row: total([row.path]), [Row(pathlib.Path("200"))]), job.map(total, [["0"] + NAMES]))
+            print(job.map(lambda at: total([NAMES[at]]), [99]), job.once(lambda: int(open("201").read())))
+        sys.exit("a later error")
+        """)
+    assert site.python().exits(1, "is kept in") == "[1] [101]\n[1] 1\n"
+    for name in (199, 200, 201):
+        (site.root / str(name)).write_text("2")
+    assert site.python().exits(1, "199 has changed", "200 has changed", "201 has changed") == "[2] [102]\n[2] 2\n"
+
+
+def test_an_error_in_the_script_is_no_crash_of_its_tasks(site: Site) -> None:
+    site.write("""
+        def work(n):
+            log("runs", n)
+            wait_for("done") if n else wait_for("all run")
+        with standin.Job() as job:
+            for _ in job.results(work, range(3), concurrency=3):
+                assert os.path.exists("done")
+        """)
+    script = site.python()
+    wait_until("all tasks run", lambda: len(site.lines("runs")) == 3)
+    site.touch("all run")
+    script.exits(1, "AssertionError")
+    site.touch("done")
+    resumed = site.python()
+    resumed.exits(0, "1 reused, 2 new")
+    assert "crashed" not in resumed.err
+
+
+def test_a_kept_result_precedes_the_progress_of_other_code(site: Site) -> None:
+    script = """
+        def work(n):
+            {}
+        with standin.Job() as job:
+            print(job.map(work, [1]))
+            assert os.path.exists("done")
+        """
+    site.run(script.format("return n")).exits(1)
+    edited = site.run(script.format("standin.save(0, force=True); log('runs', n); wait_for('done')"))
+    wait_until("progress is saved", lambda: site.lines("runs"))
+    edited.signal_group(signal.SIGINT)
+    edited.exits(130, "to keep the results")
+    site.touch("done")
+    assert site.python(STANDIN_RESUME="true").exits(0, "1 reused") == "[1]\n"
+
+
+def test_an_edited_grid_reuses_its_fits(site: Site) -> None:
+    script = """
+        import joblib
+        from sklearn import datasets, model_selection, svm
+        from standin_jobs.joblib import Backend
+        with standin.Job() as job, joblib.parallel_config(backend=Backend(job)):
+            search = model_selection.GridSearchCV(svm.SVC(), dict(C={}), cv=2, n_jobs=-1)
+            search.fit(*datasets.load_iris(return_X_y=True))
+        sys.exit(3)
+        """
+    site.run(script.format([1, 2])).exits(3)
+    site.run(script.format([3, 2, 1])).exits(3, "joblib: 4 reused, 2 new")
+
+
+@pytest.mark.parametrize(
+    ("value", "says"), [("random.Random(1)", "`x` is a random generator"), ("threading.Lock()", "cannot get `x`")]
+)
+def test_a_variable_that_tasks_cannot_share_is_refused_by_its_name(site: Site, value: str, says: str) -> None:
+    script = f"import random, threading\nx = {value}\nwith standin.Job() as job: job.map(lambda n: x.random(), [1, 2])"
+    site.run(script).exits(1, says)
 
 
 def test_equal_commands_and_successive_jobs_share_nothing(site: Site) -> None:

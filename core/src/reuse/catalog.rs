@@ -315,13 +315,13 @@ impl ReuseCatalog {
                 groups.iter().flat_map(move |group| range(*group).map(move |entry| (*group, *entry)))
             };
             for (task, nth) in equal.iter().zip(0..) {
-                // The best group with any work counts. In it, a result precedes progress.
+                // A result precedes progress, which a run may have saved before the user chose to keep that result.
                 let mut best = None;
                 for (group, entry @ (.., it)) in entries(nth, nth) {
                     let rank = (
                         !has_work(&it),
-                        groups.iter().position(|other| *other == group),
                         !self.is_result(it),
+                        groups.iter().position(|other| *other == group),
                     );
                     if self.origin_of(it).is_none() {
                         stale.push((group, entry));

@@ -88,7 +88,9 @@ impl ReuseSummary {
         let mut repeated = vec![];
         repeated.extend((self.redone > 0).then(|| (self.redone, "as requested".to_owned())));
         if !self.refusals.is_empty() {
-            repeated.push((self.refusals.len(), format!("because {}", list_names(&self.refusals))));
+            let mut reasons = self.refusals.clone();
+            reasons.dedup();
+            repeated.push((self.refusals.len(), format!("because {}", list_names(&reasons))));
         }
         repeated.extend(self.rejected.as_ref().map(|(count, why)| (*count, why.explain(wording))));
         let version = match Vec::from_iter(self.changes.iter().cloned()) {

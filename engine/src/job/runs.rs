@@ -103,8 +103,8 @@ impl Job {
         for Redo { stage, .. } in &self.inner.resume.redo {
             if !self.host().has_declared_stages() || !self.current_run().await?.has_stage_named(stage) {
                 return Err(JobError::Settings(format!(
-                    "cannot redo {stage:?}, because no earlier run of this job has had a stage with that name and with \
-                     declared parameters. For a stage in a loop or scope, name the outermost one"
+                    "cannot redo {stage:?}, because this job has no results by content under that name. A stage in a \
+                     loop or scope needs the outermost name; `standin tasks` lists the stages"
                 )));
             }
         }

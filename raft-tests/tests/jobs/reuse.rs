@@ -57,12 +57,13 @@ fn stage(job: &Job, name: &str, inputs: &[u64], version: usize, ran: &RunInputs)
 #[test]
 fn redo_repeats_chosen_tasks_or_a_stage_and_only_what_depends_on_them() {
     on_simulated_ground(async {
-        let outcomes = resume_each(&["", "a=1", "", "b", "c"], |job, version, ran| async move {
+        let outcomes = resume_each(&["", "a=1", "", "b", "a=2", "c"], |job, version, ran| async move {
             let first = stage(&job, "a", &[1, 2], version, &ran).await?;
             job.finish(stage(&job, "b", &first, version, &ran).await?).await
         });
         let mut outcomes = outcomes.await;
         assert!(outcomes.pop().unwrap().0.unwrap_err().contains("cannot redo \"c\""));
+        assert!(outcomes.pop().unwrap().0.unwrap_err().contains("it has 2 tasks, which are counted from 0"));
         let expected = [
             (Ok(vec![100, 200]), vec![1, 2, 10, 20]),
             (Ok(vec![100, 211]), vec![2, 21]),

@@ -3,18 +3,21 @@
 //! The stamps are stored with the task's result or progress. They are taken afterwards, because a task may rewrite its
 //! input, and may be checked on another machine, whose copy of a file can have other times.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
+
+use crate::screen::plain;
 
 /// The content of a file is compared up to this size. Of a larger one, only both ends and the times are.
 pub const WHOLE_BYTES: u64 = 4 << 20;
@@ -27,11 +30,24 @@ const TIME_PRECISION: i64 = 20_000_000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileStamp {
     name: ByteBuf,
-    size: u64,
-    /// When the file was modified, and when the stamp was taken, in nanoseconds since 1970.
-    modified: i64,
+    /// When the stamp was taken, in nanoseconds since 1970.
     taken: i64,
-    digest: ByteArray<16>,
+    state: StampedState,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum StampedState {
+    Input {
+        size: u64,
+        modified: i64,
+        digest: ByteArray<16>,
+        /// Whether it changed while the task ran.
+        was_rewritten: bool,
+    },
+    /// The task has deleted its input, so a later file with this name is another one.
+    Deleted,
+    /// The task has written the file. This digest of the machine and the path says where it must still exist.
+    Output(ByteArray<16>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -58,6 +74,17 @@ fn now() -> i64 {
     UNIX_EPOCH.elapsed().map_or(0, |time| time.as_nanos() as i64)
 }
 
+fn short_digest(bytes: &[u8]) -> ByteArray<16> {
+    ByteArray::new(blake3::hash(bytes).as_bytes().first_chunk().copied().unwrap_or_default())
+}
+
+fn location_of(path: &Path) -> ByteArray<16> {
+    static MACHINE: LazyLock<Vec<u8>> =
+        LazyLock::new(|| fs::read("/proc/sys/kernel/hostname").unwrap_or_default());
+    let path = std::path::absolute(path).unwrap_or_default();
+    short_digest(&[&MACHINE[..], path.as_os_str().as_bytes()].concat())
+}
+
 /// The content of a file, or both ends of a large one.
 pub fn sample(path: &Path) -> io::Result<Vec<u8>> {
     let (mut file, mut bytes) = (File::open(path)?, vec![]);
@@ -75,11 +102,12 @@ pub struct FileStamper {
     directory: PathBuf,
     /// Many tasks may name the same file.
     digests: Mutex<HashMap<FileVersion, ByteArray<16>>>,
+    has_reported_rewrite: AtomicBool,
 }
 
 impl FileStamper {
     pub fn in_directory(directory: PathBuf) -> Self {
-        Self { directory, digests: Mutex::default() }
+        Self { directory, ..Self::default() }
     }
 
     fn digest(&self, path: &Path, version: FileVersion) -> Option<ByteArray<16>> {
@@ -89,7 +117,7 @@ impl FileStamper {
         }
         // Another write could still get the same times.
         let is_settled = now() > version.touched.saturating_add(TIME_PRECISION);
-        let digest = ByteArray::new(*blake3::hash(&sample(path).ok()?).as_bytes().first_chunk()?);
+        let digest = short_digest(&sample(path).ok()?);
         let mut digests = digests();
         if digests.len() >= DIGESTS_KEPT {
             digests.clear();
@@ -98,66 +126,103 @@ impl FileStamper {
         Some(digest)
     }
 
-    /// Says which file has changed. A missing one is no change, because a task may delete its input.
+    /// Says which file has changed. A missing input is no change, because only some machines may have it.
     pub fn check(&self, stamps: &[FileStamp]) -> Result<(), String> {
-        for stamp in stamps {
-            let name = Path::new(OsStr::from_bytes(&stamp.name));
+        for FileStamp { name, taken, state } in stamps {
+            let name = Path::new(OsStr::from_bytes(name));
             let path = self.directory.join(name);
-            let Some(version) = FileVersion::of(&path) else { continue };
-            let is_touched = version.touched.saturating_add(TIME_PRECISION) > stamp.taken;
-            let has_other_time = version.modified != stamp.modified;
-            let has_other_sample =
-                || self.digest(&path, version).is_some_and(|digest| digest != stamp.digest);
-            if version.size != stamp.size
-                || (version.size > WHOLE_BYTES && is_touched && has_other_time)
-                || ((is_touched || has_other_time) && has_other_sample())
-            {
+            let Some(version) = FileVersion::of(&path) else {
+                if matches!(state, StampedState::Output(location) if *location == location_of(&path)) {
+                    return Err(format!("{} is missing", name.display()));
+                }
+                continue;
+            };
+            let is_touched = version.touched.saturating_add(TIME_PRECISION) > *taken;
+            let has_changed = match *state {
+                StampedState::Input { size, modified, digest, .. } => {
+                    let has_other_time = version.modified != modified;
+                    let has_other_sample = || self.digest(&path, version).is_some_and(|own| own != digest);
+                    version.size != size
+                        || (size > WHOLE_BYTES && is_touched && has_other_time)
+                        || ((is_touched || has_other_time) && has_other_sample())
+                }
+                StampedState::Deleted => is_touched,
+                StampedState::Output(_) => false,
+            };
+            if has_changed {
                 return Err(format!("{} has changed", name.display()));
             }
         }
+        self.report_rewrite(stamps);
         Ok(())
     }
 
+    /// Nothing shows whether the task or the user has changed a file, and repeating the task could change it twice.
+    fn report_rewrite(&self, stamps: &[FileStamp]) {
+        let is_rewritten =
+            |stamp: &&FileStamp| matches!(stamp.state, StampedState::Input { was_rewritten: true, .. });
+        if let Some(stamp) = stamps.iter().find(is_rewritten)
+            && !self.has_reported_rewrite.swap(true, Ordering::Relaxed)
+        {
+            drop(writeln!(
+                io::stderr(),
+                "standin: {} changed while its task ran, and the result is reused. Unless the task itself changes such \
+                 files, stop and redo it",
+                plain(&String::from_utf8_lossy(&stamp.name))
+            ));
+        }
+    }
+
     pub fn for_attempt(&self) -> TaskFiles<'_> {
-        TaskFiles { stamper: self, files: vec![] }
+        TaskFiles { stamper: self, files: BTreeMap::new() }
     }
 }
 
-/// What a name says about a file.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// What a name says about a file. The first role that applies counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FileRole {
     /// It is a value of the task.
     Input,
-    /// The file is an input unless the task writes to it.
-    Mentioned,
+    /// The name is made from such a value. The file is an output if the task writes to it.
+    Derived,
+    /// All tasks have the name. The file is an input unless the task writes to it.
+    Shared,
 }
 
 /// The files of one attempt.
 pub struct TaskFiles<'a> {
     stamper: &'a FileStamper,
     /// Each with its version at the start of the attempt.
-    files: Vec<(PathBuf, FileRole, FileVersion)>,
+    files: BTreeMap<PathBuf, (FileRole, Option<FileVersion>)>,
 }
 
 impl TaskFiles<'_> {
-    /// Ignores a name that no file has.
     pub fn add(&mut self, name: &Path, role: FileRole) {
-        if self.files.iter().all(|(other, ..)| other != name) {
-            let version = FileVersion::of(&self.stamper.directory.join(name));
-            self.files.extend(version.map(|version| (name.to_owned(), role, version)));
-        }
+        let version = || (role, FileVersion::of(&self.stamper.directory.join(name)));
+        let (known, _) = self.files.entry(name.to_owned()).or_insert_with(version);
+        *known = role.min(*known);
     }
 
     /// Progress gets no stamp of a file that the task is writing.
     pub fn stamps(&self, has_finished: bool) -> Vec<FileStamp> {
-        let stamp = |(name, role, first): &(PathBuf, FileRole, FileVersion)| {
+        let stamp = |(name, (role, first)): (&PathBuf, &(FileRole, Option<FileVersion>))| {
             let (path, taken) = (self.stamper.directory.join(name), now());
-            let counts =
-                |version: &FileVersion| version == first || (has_finished && *role == FileRole::Input);
-            let version = FileVersion::of(&path).filter(counts)?;
-            let (name, digest) =
-                (name.as_os_str().as_bytes().to_vec().into(), self.stamper.digest(&path, version)?);
-            Some(FileStamp { name, size: version.size, modified: version.modified, taken, digest })
+            let last = FileVersion::of(&path);
+            let was_rewritten = last != *first;
+            if was_rewritten && (!has_finished || *role == FileRole::Shared) {
+                return None;
+            }
+            let state = match last {
+                None => first.map(|_| StampedState::Deleted)?,
+                Some(_) if was_rewritten && (first.is_none() || *role == FileRole::Derived) => {
+                    StampedState::Output(location_of(&path))
+                }
+                Some(version @ FileVersion { size, modified, .. }) => {
+                    let digest = self.stamper.digest(&path, version)?;
+                    StampedState::Input { size, modified, digest, was_rewritten }
+                }
+            };
+            Some(FileStamp { name: name.as_os_str().as_bytes().to_vec().into(), taken, state })
         };
         self.files.iter().filter_map(stamp).collect()
     }
@@ -207,8 +272,8 @@ mod tests {
         assert!(
             !has_changed(10, FileRole::Input, task, |_| ()) && has_changed(10, FileRole::Input, task, edit)
         );
-        assert!(!has_changed(10, FileRole::Mentioned, task, edit));
-        assert!(has_changed(10, FileRole::Mentioned, |_| (), edit));
+        assert!(!has_changed(10, FileRole::Derived, task, edit));
+        assert!(has_changed(10, FileRole::Derived, |_| (), edit));
     }
 
     #[test]
@@ -218,8 +283,9 @@ mod tests {
         let stamper = FileStamper::in_directory(dir.path().into());
         let mut files = stamper.for_attempt();
         files.add("a".as_ref(), FileRole::Input);
-        let stamp = files.stamps(true).remove(0);
-        let elsewhere = FileStamp { modified: 5, taken: stamp.taken + 1_000_000_000, ..stamp };
+        let mut elsewhere = files.stamps(true).remove(0);
+        let StampedState::Input { modified, .. } = &mut elsewhere.state else { panic!("{elsewhere:?}") };
+        (*modified, elsewhere.taken) = (5, elsewhere.taken + 1_000_000_000);
         assert_eq!(stamper.check(&[elsewhere]), Ok(()));
     }
 }

@@ -196,7 +196,23 @@ fn needs_sshd_an_edited_list_continues_its_job_and_gets_no_record_of_the_earlier
     };
     assert_eq!(run("d/a,d/b,typo,d/c", "", 70), ["abc", "d/a d/b d/c typo"]);
     lab.desk.write("d/b", "B");
+    lab.map("--each x=d/a,d/b,d/c --send d --stop", &["--shell", PRINTING]).exits(0, &["stopped"]);
     assert_eq!(run("typo,d/c,d/b,d/e,d/a", "", 70), ["cBea", "d/b d/e typo"]);
     assert_eq!(run("d/c,d/b,d/e,d/a", "--redo d/a", 0), ["cBea", "d/a"]);
     assert!(lab.desk.kept_jobs().is_empty());
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_map_whose_output_was_not_delivered_sees_a_corrected_file() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let options = format!("--each x={} --output out", lab.desk.path("a").display());
+    let start = || lab.map(&options, &["cp", "{}", "{out}/copy"]);
+    lab.desk.write("a", "old");
+    fs::create_dir_all(lab.desk.path("out/copy/obstacle")).unwrap();
+    start().exits_with(1);
+    fs::remove_dir_all(lab.desk.path("out")).unwrap();
+    lab.desk.write("a", "corrected");
+    start().exits(0, &["/a has changed"]);
+    assert_eq!(fs::read_to_string(lab.desk.path("out/copy")).unwrap(), "corrected");
 }

@@ -74,9 +74,36 @@ fn an_unrelated_list_is_a_separate_job_unless_the_user_resumes() {
     let kept = desk.kept_jobs();
     desk.map_files("a c", "").exits(0, &["add --resume", kept[0].to_str().unwrap()]);
     assert_eq!((desk.kept_jobs(), desk.take_runs()), (kept, "a a b c typo".into()));
+    desk.map_files("c", "--resume").exits(1, &["no job of this command"]);
     desk.map_files("a c", "--resume").exits(0, &["1 reused, 1 new"]);
     assert_eq!((desk.kept_jobs(), desk.take_runs()), (vec![], "c".into()));
     desk.assert_tidy();
+}
+
+#[test]
+fn a_part_of_the_list_leaves_the_kept_job_alone_and_discard_deletes_that_of_an_edited_list() {
+    let desk = Desk::with_files("a b c d");
+    desk.map_files("a b c d typo", "").exits_with(70);
+    let kept = desk.kept_jobs();
+    desk.map_files("a b c", "").exits(0, &["this is a new job"]);
+    assert_eq!(desk.kept_jobs(), kept);
+    desk.take_runs();
+    desk.map_files("a b c d", "--discard").exits(0, &["deleted the job"]);
+    assert_eq!((desk.kept_jobs(), desk.take_runs()), (vec![], "a b c d".into()));
+    desk.assert_tidy();
+}
+
+#[test]
+fn a_task_runs_again_for_an_input_that_has_returned_or_changed_and_for_a_missing_output() {
+    let desk = Desk::with_files("a b c d a.in b.in c.in d.in");
+    let script = r#"echo "$1" >>runs; cat "$1" "$TASK_INPUT.in" >${1}.out && rm "$1""#;
+    let start = || desk.map_shell("--each x=a,b,c,d,e --attempts 1", script);
+    start().exits_with(70);
+    ["a", "b.in"].into_iter().for_each(|name| desk.write(name, "new"));
+    fs::remove_file(desk.path("c.out")).unwrap();
+    desk.take_runs();
+    start().exits(70, &["1 reused", "because a has changed, b.in has changed and c.out is missing"]);
+    assert_eq!(desk.take_runs(), "a b c e");
 }
 
 #[test]
@@ -88,7 +115,10 @@ fn a_changed_script_is_named_and_a_task_that_uses_its_index_follows_that() {
     };
     start("a,bad,b", "echo $1$TASK_INDEX").exits_with(70);
     let second = start("a,b", "echo $1-$TASK_INDEX");
-    let second = second.prints(0, &["1 reused (from an earlier version of fit.sh), 1 new", "--discard"]);
+    let second = second.prints(
+        0,
+        &["1 reused (from an earlier version of fit.sh), 1 again, because the command uses the index"],
+    );
     assert_eq!(second, "a0\nb-1\n");
     desk.assert_tidy();
 }
@@ -105,7 +135,10 @@ fn a_task_may_rewrite_its_input_and_a_checkpoint_is_dropped_with_the_file_that_i
     ["fixed", "c"].into_iter().for_each(|name| desk.write(name, "C"));
     desk.take_runs();
     let second = start();
-    let second = second.prints(0, &["task 2 starts without its checkpoint, because c has changed"]);
+    let second = second.prints(
+        0,
+        &["task 2 starts without its checkpoint, because c has changed", "a changed while its task ran"],
+    );
     assert_eq!((second, desk.take_runs()), ("a+saved bC".into(), "b c".into()));
     desk.assert_tidy();
 }
@@ -117,9 +150,11 @@ fn edit_at_random(seed: u64) {
     files.iter().for_each(|(name, content)| desk.write(name, content));
     let (mut list, mut spare) = (Vec::from_iter(files.keys().cloned()), vec![]);
     spare.extend(list.drain(25..));
-    let mut finished = vec![];
+    let (mut finished, mut removed) = (vec![], 0);
     for version in 1..=5 {
-        let launcher = desk.map_files(&(list.join(" ") + if version < 5 { " missing" } else { "" }), "-j 2");
+        let options =
+            if std::mem::take(&mut removed) > usize::from(version < 5) { "-j 2 --resume" } else { "-j 2" };
+        let launcher = desk.map_files(&(list.join(" ") + if version < 5 { " missing" } else { "" }), options);
         let is_killed = version < 5 && random.chance(60);
         if is_killed {
             let lines = 1 + random.below(20) as usize;
@@ -144,7 +179,10 @@ fn edit_at_random(seed: u64) {
             let at = random.below(list.len() as u64) as usize;
             match random.below(4) {
                 0 => list.insert(at, spare.remove(0)),
-                1 => spare.push(list.remove(at)),
+                1 => {
+                    spare.push(list.remove(at));
+                    removed += 1;
+                }
                 2 => list.rotate_left(at),
                 _ => {
                     let (name, content) = (&list[at], format!("{} {version}\n", list[at]));

@@ -20,9 +20,8 @@ use walkdir::WalkDir;
 use super::WORK_DIR;
 use super::checkpoint::{self, CheckpointChange, CheckpointWatch, CheckpointWatcher};
 use super::error_log::{self, ErrorLog};
-use super::identity::{self, TaskInput};
+use super::identity::{self, CommandCode, SourceChecker, TaskInput, TaskSources};
 use super::plan::{AttemptPaths, CommandPlan};
-use crate::file_stamps::{FileStamp, FileStamper, TaskFiles};
 use crate::run::{Console, ScratchDir, remove_tree};
 
 /// The limit for the standard output and the files of one task together.
@@ -42,8 +41,8 @@ const RENAME_WITHIN: Duration = Duration::from_secs(60);
 pub struct CommandOutput {
     pub stdout: ByteBuf,
     pub files: Vec<TaskFile>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub inputs: Vec<FileStamp>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<TaskSources>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,8 +58,8 @@ pub struct TaskFile {
 #[derive(Serialize, Deserialize)]
 struct SavedCheckpoint {
     content: ByteBuf,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    inputs: Vec<FileStamp>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sources: Option<TaskSources>,
 }
 
 /// What the attempts of one process share.
@@ -71,7 +70,7 @@ pub struct AttemptRunner {
     data_dir: PathBuf,
     scratch: ScratchDir,
     watcher: CheckpointWatcher,
-    stamper: FileStamper,
+    checker: SourceChecker,
     started: AtomicU64,
     empty_dirs: Mutex<Vec<PathBuf>>,
     warnings: RunnerWarnings,
@@ -113,13 +112,13 @@ impl AttemptRunner {
             not_renamed: Once::new(),
         };
         Ok(Self {
+            checker: CommandCode::read(&plan).checker(),
             plan,
             variables,
             console,
             data_dir: data_dir.into(),
             scratch,
             watcher,
-            stamper: FileStamper::default(),
             started,
             empty_dirs,
             warnings,
@@ -177,11 +176,12 @@ impl AttemptRunner {
         let unwritable = |e: io::Error| format!("cannot write to {}: {e}", dir.display());
         fs::create_dir_all(if self.plan.has_output { paths.out } else { dir }).map_err(unwritable)?;
         let index = task.index() as u32;
-        let (words, mut files) = (self.plan.words(index, &paths), self.stamper.for_attempt());
+        let (words, mut files) = (self.plan.words(index, &paths), self.checker.stamper.for_attempt());
+        identity::add_files(&self.plan, index, &words, &paths, &mut files);
         // An earlier release may have to read the results of its job.
-        if let TaskInput::Values(_) = input {
-            identity::add_files(&self.plan, index, &words, &paths, &mut files);
-        }
+        let has_sources = matches!(input, TaskInput::Values(_));
+        let sources =
+            |has_finished| has_sources.then(|| TaskSources { index, files: files.stamps(has_finished) });
         if let Some(content) = self.restore(task)? {
             fs::write(paths.checkpoint, content).map_err(unwritable)?;
             // Even a silent attempt may have had output in its own buffer.
@@ -191,7 +191,7 @@ impl AttemptRunner {
             runner: self,
             watch: self.watch(dir),
             paths: &paths,
-            files: &files,
+            sources: &|| sources(false),
             is_due: false,
             has_file: paths.checkpoint.exists(),
             stray_since: None,
@@ -217,14 +217,14 @@ impl AttemptRunner {
             return Err(error);
         }
         let room = MAX_OUTPUT_BYTES - stdout.len() as u64;
-        let inputs = files.stamps(true);
+        let sources = sources(true);
         let files = if self.plan.has_output { self.collect_files(dir, index, room)? } else { vec![] };
-        Ok(CommandOutput { stdout: stdout.into(), files, inputs })
+        Ok(CommandOutput { stdout: stdout.into(), files, sources })
     }
 
     fn restore(&self, task: &Task<TaskInput>) -> Result<Option<ByteBuf>, TaskError> {
-        let Some(SavedCheckpoint { content, inputs }) = task.restore()? else { return Ok(None) };
-        let Err(why) = self.stamper.check(&inputs) else { return Ok(Some(content)) };
+        let Some(SavedCheckpoint { content, sources }) = task.restore()? else { return Ok(None) };
+        let Err(why) = self.checker.check(task.index(), sources.as_ref()) else { return Ok(Some(content)) };
         self.console.notify(&format!("task {} starts without its checkpoint, because {why}", task.index()));
         Ok(None)
     }
@@ -286,7 +286,7 @@ struct CheckpointSaver<'a> {
     runner: &'a AttemptRunner,
     watch: Option<CheckpointWatch<'a>>,
     paths: &'a AttemptPaths<'a>,
-    files: &'a TaskFiles<'a>,
+    sources: &'a dyn Fn() -> Option<TaskSources>,
     /// Whether the file is complete, and has not been saved.
     is_due: bool,
     /// Whether the file has been restored, replaced or written.
@@ -347,7 +347,7 @@ impl CheckpointSaver<'_> {
         };
         if self.note_changes() {
             // This fails if the task should stop, but saves first. The command keeps its grace period.
-            drop(task.force_save(&SavedCheckpoint { content, inputs: self.files.stamps(false) }));
+            drop(task.force_save(&SavedCheckpoint { content, sources: (self.sources)() }));
         }
         self.next_save = started + started.elapsed() * SAVE_PAUSE_FACTOR;
         Ok(())

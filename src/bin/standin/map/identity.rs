@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fmt::Write;
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use standin::job::Parameters;
 
 use super::plan::{AttemptPaths, CommandPlan, CommandTemplate, has_word};
-use crate::file_stamps::{FileRole, TaskFiles, WHOLE_BYTES, sample};
+use crate::file_stamps::{FileRole, FileStamp, FileStamper, TaskFiles, WHOLE_BYTES, sample};
 use crate::run::{find_program, hash_of};
 
 /// The name of the stage. Earlier releases have added the digest of the plan.
@@ -90,9 +90,8 @@ impl CommandCode {
         Self { digests, uses_index }
     }
 
-    pub fn input(&self, plan: &CommandPlan, index: u32) -> TaskInput {
-        let values = values_text(plan, index);
-        TaskInput::Values(if self.uses_index { format!("{values}\n{index}") } else { values })
+    pub fn checker(&self) -> SourceChecker {
+        SourceChecker { stamper: FileStamper::default(), uses_index: self.uses_index }
     }
 
     pub fn parameters(&self, plan: &CommandPlan) -> Parameters {
@@ -106,6 +105,25 @@ impl CommandCode {
     }
 }
 
+/// The words of a script that have one of these variables and no other, with the values in their place.
+fn expanded_words(script: &[u8], variables: &[(String, OsString)]) -> Vec<OsString> {
+    let expand = |word: &[u8]| {
+        let word = Vec::from_iter(word.iter().copied().filter(|byte| !b"\"'".contains(byte)));
+        let mut pieces = word.split(|byte| *byte == b'$');
+        let mut expanded = pieces.next()?.to_vec();
+        for piece in pieces {
+            let (name, closing) = piece.strip_prefix(b"{").map_or((piece, ""), |rest| (rest, "}"));
+            let length =
+                name.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count();
+            let (_, value) = variables.iter().find(|(other, _)| other.as_bytes() == &name[..length])?;
+            expanded.extend([value.as_bytes(), name[length..].strip_prefix(closing.as_bytes())?].concat());
+        }
+        Some(OsString::from_vec(expanded))
+    };
+    let words = script.split(|byte| byte.is_ascii_whitespace() || b"`;|&()<>".contains(byte));
+    words.filter(|word| word.contains(&b'$')).filter_map(expand).collect()
+}
+
 /// Adds the files that a task's values name, alone or as a part of an argument.
 pub fn add_files(
     plan: &CommandPlan,
@@ -114,13 +132,46 @@ pub fn add_files(
     paths: &AttemptPaths<'_>,
     files: &mut TaskFiles<'_>,
 ) {
-    plan.values(index).into_iter().for_each(|value| files.add(value.as_ref(), FileRole::Input));
-    let CommandTemplate::Direct(template) = plan.template() else { return };
-    let replaced = words.iter().zip(template).filter(|(word, fixed)| word.as_bytes() != &fixed[..]);
-    for name in replaced.flat_map(|(word, _)| possible_paths(word.as_bytes())) {
-        if name != paths.checkpoint {
-            files.add(name, FileRole::Mentioned);
+    let values = plan.values(index);
+    values.iter().for_each(|value| files.add(value.as_ref(), FileRole::Input));
+    let derived = match plan.template() {
+        CommandTemplate::Direct(template) => {
+            let replaced = words.iter().zip(template).filter(|(word, fixed)| word.as_bytes() != &fixed[..]);
+            replaced.map(|(word, _)| word.clone()).collect()
         }
+        CommandTemplate::Shell(script) => {
+            let mut variables = plan.variables(index, paths);
+            variables.extend(values.iter().zip(1..).map(|(value, at)| (format!("{at}"), value.into())));
+            expanded_words(script, &variables)
+        }
+    };
+    let is_scratch = |name: &Path| paths.out.parent().is_some_and(|scratch| name.starts_with(scratch));
+    for name in derived.iter().flat_map(|word| possible_paths(word.as_bytes())).filter(|it| !is_scratch(it)) {
+        files.add(name, FileRole::Derived);
+    }
+}
+
+/// What a result or a checkpoint depends on, apart from the task's values. Jobs store it.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskSources {
+    pub index: u32,
+    pub files: Vec<FileStamp>,
+}
+
+/// Tells whether those are still the same.
+pub struct SourceChecker {
+    pub stamper: FileStamper,
+    uses_index: bool,
+}
+
+impl SourceChecker {
+    /// The work in the job of an earlier release has no sources.
+    pub fn check(&self, index: usize, sources: Option<&TaskSources>) -> Result<(), String> {
+        let Some(sources) = sources else { return Ok(()) };
+        if self.uses_index && sources.index as usize != index {
+            return Err("the command uses the index, which has changed".into());
+        }
+        self.stamper.check(&sources.files)
     }
 }
 
@@ -162,19 +213,21 @@ mod tests {
         assert_eq!(words, ["./a", "b", "c", "2", "f", "g"].map(str::as_bytes));
     }
 
+    #[test]
+    fn a_word_of_a_script_is_a_name_if_all_its_variables_are_known() {
+        let variables = [("1".into(), "a b".into()), ("TASK_N".into(), "7".into())];
+        let words = expanded_words(
+            b"cat d/\"$1\".x $HOME/$1 ${1%.x} $TASK_NN >o/${TASK_N}_$TASK_N; $(f)",
+            &variables,
+        );
+        assert_eq!(words, ["d/a b.x", "o/7_7"]);
+    }
+
     /// Later releases must compute the same inputs.
     #[test]
-    fn an_input_has_the_values_and_has_the_index_only_if_the_command_uses_it() {
-        let dir = tempfile::tempdir().unwrap();
-        let script = dir.path().join("script");
-        std::fs::write(&script, "echo $TASK_INDEX").unwrap();
-        let input = |command: &str| {
-            let plan = plan(command, Some("a\tb\n\u{e9}"), &["n=7"]).unwrap();
-            [0, 1].map(|index| serde_json::to_value(CommandCode::read(&plan).input(&plan, index)).unwrap())
-        };
-        assert_eq!(input("true"), ["a\\tb\t7", "\\xc3\\xa9\t7"]);
-        assert_eq!(input("true {index}")[0], "a\\tb\t7\n0");
-        assert_eq!(input(&format!("sh {}", script.display())), input("true {index}"));
+    fn an_input_has_the_values() {
+        let plan = plan("true", Some("a\tb\n\u{e9}"), &["n=7"]).unwrap();
+        assert_eq!([0, 1].map(|index| values_text(&plan, index)), ["a\\tb\t7", "\\xc3\\xa9\t7"]);
     }
 
     #[test]

@@ -66,8 +66,7 @@ fn locate(
 ) -> Result<(PathBuf, Option<PathBuf>), String> {
     let parent = std::path::absolute(launch.parent_dir()).map_err(|e| format!("--dir: {e}"))?;
     let dir = parent.join(job_name(plan)?);
-    let edited =
-        || related::edited_job(plan, &parent, resumes).filter(|_| !launch.discard).map(|job| job.path);
+    let edited = || related::edited_job(plan, &parent, resumes).map(|job| job.path);
     Ok((dir.clone(), if is_store(&dir) { Some(dir) } else { edited() }))
 }
 
@@ -88,9 +87,9 @@ fn prepare(
             related::notice(plan, &launch.parent_dir(), launch).inspect(|notice| console.notify(notice));
             Ok(job)
         }
-        (dir, Some(_)) if launch.discard => {
-            lock(OwnJob::open(dir.clone()))?.delete()?;
-            console.notify(&format!("deleted the job in {}, with all its results", dir.display()));
+        (dir, Some(kept)) if launch.discard => {
+            lock(OwnJob::open(kept.clone()))?.delete()?;
+            console.notify(&format!("deleted the job in {}, with all its results", kept.display()));
             lock(OwnJob::open(dir))
         }
         (dir, Some(kept)) if kept == dir => {

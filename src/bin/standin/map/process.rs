@@ -16,10 +16,9 @@ use tokio::time::sleep;
 use super::WORK_DIR;
 use super::attempt::{AttemptRunner, CommandOutput};
 use super::delivery::Delivery;
-use super::identity::{CommandCode, STAGE, TaskInput};
+use super::identity::{CommandCode, STAGE, TaskInput, values_text};
 use super::plan::{CommandPlan, TaskLimits};
 use super::records::{RecordFile, ResultRecord};
-use crate::file_stamps::FileStamper;
 use crate::machine::{GPU, gpu_count, runtime};
 use crate::run::{Console, progress_of, write_atomically};
 use crate::screen::count;
@@ -246,10 +245,11 @@ fn declared_stage(
     plan: &CommandPlan,
     run: impl Fn(&TaskInput, &Task<TaskInput>) -> Result<CommandOutput, TaskError> + Send + Sync + 'static,
 ) -> Map<CommandOutput> {
-    let (code, stamper) = (CommandCode::read(plan), FileStamper::default());
-    job.run(STAGE, (0..plan.count()).map(|index| code.input(plan, index)), run)
+    let code = CommandCode::read(plan);
+    let checker = code.checker();
+    job.run(STAGE, (0..plan.count()).map(|index| TaskInput::Values(values_text(plan, index))), run)
         .parameters(code.parameters(plan))
-        .reuse_if(move |_, output| stamper.check(&output.inputs))
+        .reuse_if(move |index, output| checker.check(index, output.sources.as_ref()))
 }
 
 /// What the job with these settings would do. Returns `None` if an earlier release has started it.

@@ -1,7 +1,8 @@
 //! Finds the kept job that a command with an edited list continues, and says when a new job repeats a kept one.
 //!
 //! A job is named after its whole list, so that one command can run with several lists at a time. It also records a
-//! sample of that list. Another list continues the job if it has at least half of the sample.
+//! sample of that list. A success deletes the results of the values that a new list lacks, so without `--resume`, that
+//! list continues the job only if it lacks one value, or at most a tenth.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fs;
@@ -22,7 +23,7 @@ const FILE_NAME: &str = "command";
 const LIST_FILE: &str = "list.json";
 const SAMPLE_SIZE: usize = 256;
 pub const EDITED_NOTICE: &str =
-    "continuing an earlier run with an edited list; to start a separate job, add --discard";
+    "continuing an earlier run with an edited list; to start again, add --discard";
 
 /// Later releases must read it.
 #[derive(Serialize, Deserialize)]
@@ -69,29 +70,28 @@ fn with_same_command(plan: &CommandPlan, parent: &Path) -> Vec<(JobDirectory, Li
     subdirectories(parent).iter().filter_map(|dir| read(dir)).collect()
 }
 
-/// The job that is not running, and whose list is closest to this one. A resume accepts any list.
-fn closest(
-    plan: &CommandPlan,
-    mut jobs: Vec<(JobDirectory, ListRecord)>,
-    resumes: bool,
-) -> Option<JobDirectory> {
-    jobs.retain(|(job, _)| !job.may_be_running() && job.state() != LocalState::Elsewhere);
+/// The job whose list is closest to this one. A resume accepts any list with a common value.
+fn closest(plan: &CommandPlan, jobs: Vec<(JobDirectory, ListRecord)>, resumes: bool) -> Option<JobDirectory> {
     let wanted = HashSet::<u64>::from_iter(jobs.iter().flat_map(|(_, record)| record.sample.iter().copied()));
     if wanted.is_empty() {
         return None;
     }
     let listed = HashSet::<u64>::from_iter(hashes(plan).filter(|hash| wanted.contains(hash)));
-    let percent = |ListRecord { sample, .. }: &ListRecord| {
-        100 * sample.iter().filter(|hash| listed.contains(hash)).count() / sample.len().max(1)
-    };
-    let candidates = jobs.into_iter().filter(|(_, record)| resumes || percent(record) >= 50);
-    candidates.max_by_key(|(job, record)| (percent(record), job.usage().changed)).map(|(job, _)| job)
+    let candidates = jobs.into_iter().filter_map(|(job, ListRecord { sample, .. })| {
+        let common = sample.iter().filter(|hash| listed.contains(hash)).count();
+        let is_close = sample.len() - common <= (sample.len() / 10).max(1);
+        (common > 0 && (resumes || is_close))
+            .then(|| ((100 * common / sample.len(), job.usage().changed), job))
+    });
+    candidates.max_by_key(|(rank, _)| *rank).map(|(_, job)| job)
 }
 
-/// The job on this machine that has an earlier version of this list.
+/// The job on this machine that is not running, and has an earlier version of this list.
 pub fn edited_job(plan: &CommandPlan, parent: &Path, resumes: bool) -> Option<JobDirectory> {
     let mut jobs = with_same_command(plan, parent);
-    jobs.retain(|(job, _)| job.host_access().is_none());
+    jobs.retain(|(job, _)| {
+        job.host_access().is_none() && !job.may_be_running() && job.state() != LocalState::Elsewhere
+    });
     closest(plan, jobs, resumes)
 }
 
@@ -107,8 +107,9 @@ pub fn job_on_hosts(
     if let Some((job, _)) = jobs.iter().find(|(_, record)| record.digest == plan.digest) {
         return launch.name_on_hosts(job).map(|name| HostJob { is_edited: name != own_name, name });
     }
-    let job = closest(plan, jobs, resumes).filter(|_| !launch.discard && !launch.stops())?;
-    launch.name_on_hosts(&job).map(|name| HostJob { name, is_edited: true })
+    // Another command follows such a job.
+    jobs.retain(|(job, _)| job.state() != LocalState::Running);
+    launch.name_on_hosts(&closest(plan, jobs, resumes)?).map(|name| HostJob { name, is_edited: true })
 }
 
 /// Returns `None` if `parent` holds no job with this command, or holds the job that this launch continues.
@@ -133,10 +134,16 @@ pub fn notice(plan: &CommandPlan, parent: &Path, launch: &LaunchArguments) -> Op
             quoted(dir.as_ref())
         ));
     }
+    let resumable = match launch.has_hosts() {
+        true => job_on_hosts(plan, launch, "", true).is_some(),
+        false => edited_job(plan, parent, true).is_some(),
+    };
+    let advice = ". To continue that job with this list, stop, and add --resume; its success then deletes the results \
+                  of the other inputs";
     Some(format!(
         "this is a new job, which runs all its tasks. A job of this command with other inputs or options is kept, but \
-         its results are not reused; see `standin tasks --job {}`. If only the list differs, stop, and add --resume to \
-         continue that job with this list",
-        quoted(other?.as_ref())
+         its results are not reused; see `standin tasks --job {}`{}",
+        quoted(other?.as_ref()),
+        if resumable { advice } else { "" }
     ))
 }

@@ -41,6 +41,7 @@ use workers::WorkerPool;
 const RESTART_STATUS: u8 = 76;
 /// The time within which a signal to a whole group or service reaches this process too.
 const SIGNAL_DELAY: Duration = Duration::from_millis(100);
+const LEAVE_DEADLINE: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
 pub struct PythonArguments {
@@ -97,7 +98,11 @@ impl PythonArguments {
         record_owner(&std::process::id().to_string());
         script.report_start(Ok(own.as_ref()))?;
         answer(&job, &WorkerPool::new(self.worker), commands, &mut relay).await;
-        // Dropping the job fails it if the script has ended because of a failed task.
+        let peer = job.peer().clone();
+        // This fails the job if the script has ended because of a failed task.
+        drop(job);
+        // Once the runtime has ended, the scheduler could not record that the tasks were cancelled, and did not crash.
+        drop(peer.leave(LEAVE_DEADLINE).await);
         Ok(0)
     }
 

@@ -152,7 +152,7 @@ impl PythonStage {
             progress.clear();
         }
         let mut files = self.stamper.for_attempt();
-        self.mentioned.iter().for_each(|name| files.add(name, FileRole::Mentioned));
+        self.mentioned.iter().for_each(|name| files.add(name, FileRole::Shared));
         let mut worker = self.take_worker(task)?;
         if !worker.serves(self) {
             frames::send_with_file(&worker.socket, frames::STAGE, self.file.as_fd())?;

@@ -1,7 +1,8 @@
 //! Opens a stage with declared parameters, or checks that another process has opened the same computation.
 
 use standin_core::reuse::{
-    Declaration, Digest, ReuseCatalog, ReuseSummary, StagePlace, StageRecord, Wording, digest, list_names,
+    Declaration, Digest, Redo, ReuseCatalog, ReuseSummary, StagePlace, StageRecord, Wording, digest,
+    list_names,
 };
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -94,6 +95,19 @@ impl DeclaredStage {
     /// The last run that has asked to compute the whole stage again, or 0.
     pub(super) fn redone_in(&self) -> u64 {
         self.root_name.as_ref().and_then(|name| self.run.terms.redone.get(name)).copied().unwrap_or_default()
+    }
+
+    /// A wrong index would leave the result in place that the user wants to replace.
+    fn check_chosen_tasks(&self, count: u32) -> Result<(), JobError> {
+        for Redo { stage, tasks } in &self.run.request.redo {
+            let is_requested = self.place().count == 1 && Some(stage) == self.root_name.as_ref();
+            if is_requested && tasks.iter().flat_map(|tasks| tasks.ranges()).any(|range| range.end > count) {
+                return Err(JobError::Settings(format!(
+                    "cannot redo the chosen tasks of {stage:?}, because it has {count} tasks, which are counted from 0"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// A stage that retries failed tasks inherits nothing, because the stage before it has done that.
@@ -219,6 +233,7 @@ pub(in crate::job::tasks) async fn open(
     stage: &ActiveStage,
     declared: &DeclaredStage,
 ) -> Result<StageRecord, JobError> {
+    declared.check_chosen_tasks(stage.plan.count)?;
     let (peer, key, mut pause) = (&stage.peer, &declared.key, DECISION_POLL.0);
     let record = loop {
         let lookup = match ask(peer, &OpenStage { spec: stage.spec(), opening: None }).await? {

@@ -218,9 +218,18 @@ impl<'a> JobView<'a> {
         }
     }
 
-    fn ending(&self, whole: HostMark, is_forced: bool) -> EndingPlan {
+    fn missing_hosts(&self) -> Vec<IpAddr> {
         let mut missing = hosts_of_job(&self.latest.id, surveys(self.hosts));
         missing.retain(|address| !surveys(self.hosts).any(|host| host.address == Some(*address)));
+        missing
+    }
+
+    fn has_all_hosts(&self) -> bool {
+        self.holders.len() == self.hosts.len() && self.missing_hosts().is_empty()
+    }
+
+    fn ending(&self, whole: HostMark, is_forced: bool) -> EndingPlan {
+        let missing = self.missing_hosts();
         // Each unreachable host may be any of them.
         let is_listed = missing.len() <= self.hosts.iter().filter(|host| host.survey.is_none()).count();
         let is_whole = is_forced || is_listed || self.mark.phase == RunPhase::Closed;
@@ -340,7 +349,9 @@ fn continue_job(
         || job.latest.identity.settings == identity.settings;
     // `standin map` restarts no running task, and starts no process for a result that only needs to be collected.
     let has_result = job.outcome() == Some(RunEnd::Finished) && !job.has_reached(RunPhase::Reported);
-    let continues = wanted.intent == RunIntent::Continue && !job.is_running() && !has_result;
+    // If the user has seen the end of the run, its input files may have been corrected since.
+    let is_outdated = job.latest.is_map && has_result && !job.is_open() && job.has_all_hosts();
+    let continues = wanted.intent == RunIntent::Continue && !job.is_running() && (is_outdated || !has_result);
     if !(has_arguments || wanted.accepts_other_arguments() || (continues && wanted.ignores_arguments)) {
         let (label, name) = (job.label(), job.latest.describe());
         let why = format!(
@@ -349,6 +360,7 @@ fn continue_job(
         return refuse(&why, &[OriginalArguments, IgnoreArguments, job.attach_remedy(), OtherName, Discard]);
     }
     let start = match wanted.intent {
+        RunIntent::Continue | RunIntent::Resume if is_outdated => Ok(RunStart::Resume),
         RunIntent::Resume if wanted.redoes => Ok(RunStart::Resume),
         RunIntent::Continue if continues => Ok(resume(job, identity)),
         RunIntent::Run | RunIntent::Continue => run(job, wanted, identity),
