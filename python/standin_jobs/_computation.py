@@ -9,7 +9,6 @@ import functools
 import hashlib
 import inspect
 import os
-import random
 import re
 import sys
 import types
@@ -18,11 +17,11 @@ from typing import Any
 
 from ._bindings import WithoutInput
 from ._captures import attribute_paths, captures, imported_modules
-from ._definitions import CACHED_FUNCTION, DEFINITION_TYPES, global_generator_name, is_importable, is_top_level
+from ._definitions import CACHED_FUNCTION, DEFINITION_TYPES, is_importable, is_top_level
 from ._files import file_names
 from ._fingerprints import remembered_key
 from ._keys import KeyMaker
-from ._module_values import Mentions, VariablePath, follow, variables
+from ._module_values import Mentions, VariablePath, follow, is_generator, variables
 from ._modules import ModuleSource
 
 #: Every task checks the files that the function names, and stores their versions.
@@ -62,12 +61,6 @@ def _add_mentions(mentions: Mentions, code: types.CodeType) -> None:
             mentions.constants.add(constant)
 
 
-def _is_generator(value: object) -> bool:
-    numpy = sys.modules.get("numpy.random")
-    kinds = (random.Random, numpy.Generator, numpy.RandomState) if numpy else random.Random
-    return isinstance(value, kinds) and not isinstance(value, random.SystemRandom) and not global_generator_name(value)
-
-
 def _unwrapped(value: Any) -> Any:
     is_compiled = str(type(value).__module__).startswith("numba.")
     return getattr(value, "__wrapped__", value) if is_compiled or isinstance(value, CACHED_FUNCTION) else value
@@ -85,8 +78,9 @@ class Computation:
         self._mentions = Mentions(set(), set())
         #: The variables that are random generators.
         self.generators: list[str] = []
-        #: What the workers must set in the user's modules, each with its key.
-        self.module_values: dict[VariablePath, tuple[str, object]] = {}
+        #: The keys of the variables in the user's modules, which the workers must have too.
+        self.module_values: dict[VariablePath, str] = {}
+        self._possible_files: set[bytes] = set()
         #: The values that cannot be compared, each with the reason.
         self.errors: dict[str, Exception] = {}
         # Each version has its own bytecode.
@@ -191,7 +185,7 @@ class Computation:
         self.add_parameter(name, value)
         if not self._is_ignored(name):
             self.files.update(file_names(value))
-            if _is_generator(value):
+            if is_generator(value):
                 self.generators.append(name)
 
     def _add_object(self, name: str, value: object, attributes: dict[str, object], used: set[str]) -> None:
@@ -237,16 +231,22 @@ class Computation:
         for name, source in sources.items():
             file = name.replace(".", "/") + ("/__init__.py" if source.is_package else ".py")
             self.add_code(file, hashlib.sha256(source.text).hexdigest())
-        for path, value in variables(sources, self._mentions.names):
-            self._add_value(name := ".".join(path), value)
+
+    def add_module_variables(self, modules: Iterable[str]) -> None:
+        for path, value in variables(modules, self._mentions.names):
+            name = ".".join(path)
+            if is_generator(value):
+                self.generators += [] if self._is_ignored(name) else [name]
+                continue
+            self._add_value(name, value)
             if keys := self._keys["parameters"].get(name):
-                self.module_values[path] = min(keys), value
+                self.module_values[path] = min(keys)
 
     def add_constants(self) -> None:
         """Text in the code may name a file, or a variable of the environment."""
         names, constants = self._mentions
         environment = set(os.environ)
-        self.files.update(name for text in constants - self._ignored for name in file_names(text))
+        self._possible_files.update(name for text in constants for name in file_names(text))
         for text in constants if names & {"environ", "getenv"} else ():
             # Tasks do not get the settings, and get their own GPUs.
             is_inherited = not text.startswith("STANDIN_") and text != "CUDA_VISIBLE_DEVICES"
@@ -264,7 +264,6 @@ class Computation:
         call: dict[str, object] = {
             kind: {name: "\n".join(sorted(keys)) for name, keys in named.items()} for kind, named in self._keys.items()
         }
-        return call | {
-            "ignored": sorted(self._ignored),
-            "files": [list(it) for it in sorted(self.files)[:_MAX_FILE_NAMES]],
-        }
+        for kind, files in (("files", self.files), ("possible_files", self._possible_files)):
+            call[kind] = [list(name) for name in sorted(files)[:_MAX_FILE_NAMES]]
+        return call | {"ignored": sorted(self._ignored)}

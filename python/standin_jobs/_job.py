@@ -211,7 +211,7 @@ class Job:
         changed = {name: os.environ.get(name) for name in names if os.environ.get(name) != self._variables.get(name)}
         path = [os.path.abspath(entry) for entry in sys.path]
         is_declared, limit = not self._session.is_positional, sys.getrecursionlimit()
-        values = computation.module_values if is_declared else {}
+        values = computation.module_values
         return TaskEnvironment(path, list(sys.argv), os.getcwd(), limit, changed, modules.sources, is_declared, values)
 
     def _describe(self, computation: Computation, function: object, inputs: int) -> dict[str, object]:
@@ -221,7 +221,7 @@ class Job:
         call = computation.to_call() | {"directory": list(os.getcwdb())}
         call["note"] = _ONCE_NOTE if isinstance(function, WithoutInput) else None
         if self._session.is_positional:
-            return call | {"files": []}
+            return call | {"files": [], "possible_files": []}
         for name, error in computation.errors.items():
             raise TypeError(
                 f"`{name}` cannot be compared between processes and runs ({error}); create it in the task, or if it "
@@ -260,7 +260,10 @@ class Job:
             computation = Computation(maker, [*self._ignored, *_names(options.get("ignore", ()))])
             computation.add_stage_function(function, has_name=options.get("name") not in (None, "", _UNNAMED_ONCE))
             computation.add_definitions(writer.used_functions.values(), writer.used_classes.values())
-            computation.add_modules(modules.reached(writer.used_modules | computation.modules), writer.used_names)
+            reached = modules.reached(writer.used_modules | computation.modules)
+            computation.add_modules(reached, writer.used_names)
+            if not session.is_positional:
+                computation.add_module_variables(reached)
             call["computation"] = self._describe(computation, function, len(items))
             writer.finish(self._environment(modules, computation))
             responses = peer.request({"stage": call}, file)

@@ -21,7 +21,7 @@ from . import _process
 #: A script that runs more jobs in a row deletes the oldest ones early.
 _MAX_HELD = 16
 _held: list["KeptJob"] = []
-_original_exit = sys.exit
+exit = sys.exit
 _exit_statuses: list[object] = []
 
 
@@ -74,7 +74,10 @@ class KeptJob:
 
     def _keep(self) -> None:
         self.release()
-        _process.report(f"standin: the finished work is kept in {self._directory}; run the same code again to continue")
+        _process.report(
+            f"standin: the finished work is kept in {self._directory}, and the next run continues with it. To start "
+            f"again instead, run: standin jobs delete --unfinished {self._directory.name}"
+        )
 
     def _delete(self) -> None:
         """Moves the directory first, so that an interruption leaves no half of a job under its name."""
@@ -90,10 +93,11 @@ def _exit(status: Any = None, /) -> NoReturn:
     """Python does not tell an exit handler the status."""
     if threading.current_thread() is threading.main_thread():
         _exit_statuses[:] = [status]
-    _original_exit(status)
+    exit(status)
 
 
-sys.exit = _exit
+# `pickle` must still find the original function, which the script may have imported.
+sys.exit, exit.__module__ = _exit, __name__
 
 
 def has_crashed() -> bool:

@@ -1,6 +1,7 @@
 """The variables of the user's own modules that a stage may read. The script or a file may have set them.
 
-Workers import a module from its source, so they get the script's values afterwards.
+A worker's module is always as its import creates it, because a part of the script's state would be inconsistent. So a
+stage is refused if the script has other values. Names with an underscore are the module's own state, such as caches.
 """
 
 import ast
@@ -8,17 +9,23 @@ import contextlib
 import functools
 import importlib
 import pathlib
+import random
 import sys
+import types
 import warnings
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from ._definitions import global_generator_name, namesakes
+from ._errors import Permanent
+from ._fingerprints import remembered_key
+from ._keys import KeyMaker
 from ._modules import ModuleSource
 
 #: A module's name, and the attributes that lead from it to a value.
 VariablePath = tuple[str, ...]
 
-_SCALARS = (type(None), bool, int, float, complex, str, bytes, pathlib.PosixPath, pathlib.PurePosixPath)
+_SCALARS = {type(None), bool, int, float, complex, str, bytes, pathlib.PosixPath, pathlib.PurePosixPath}
 _MAX_DEPTH = 20
 
 
@@ -73,37 +80,47 @@ def _is_plain(value: object, depth: int = 0) -> bool:
     """Only such data has no identity, and belongs to no process."""
     if isinstance(value, (tuple, list, set, frozenset, dict)) and type(value).__module__ == "builtins":
         members = [*value, *value.values()] if isinstance(value, dict) else value
-        return depth < _MAX_DEPTH and all(type(it) in _SCALARS or _is_plain(it, depth + 1) for it in members)
+        is_flat = _SCALARS.issuperset(map(type, members))
+        return is_flat or (depth < _MAX_DEPTH and all(_is_plain(it, depth + 1) for it in members))
     return type(value) in _SCALARS
 
 
+def is_generator(value: object) -> bool:
+    numpy = sys.modules.get("numpy.random")
+    kinds = (random.Random, numpy.Generator, numpy.RandomState) if numpy else random.Random
+    return isinstance(value, kinds) and not isinstance(value, random.SystemRandom) and not global_generator_name(value)
+
+
 def variables(modules: Iterable[str], names: set[str]) -> Iterator[tuple[VariablePath, object]]:
-    """The plain data with one of these names in a module, or in one of its classes or objects."""
+    """The generators and the public plain data with one of these names in a module, or in its classes and objects."""
+
+    def select(owner: object) -> list[tuple[str, object]]:
+        state = getattr(owner, "__dict__", {})
+        used = ((name, state[name]) for name in sorted(names & state.keys()))
+        return [(name, value) for name, value in used if name[0] != "_" or is_generator(value)]
+
     for module in modules:
-        namespace = vars(sys.modules[module]) if module in sys.modules else {}
-        for name in sorted(it for it in names & namespace.keys() if not it.startswith("__")):
-            if _is_plain(value := namespace[name]):
+        for name, value in select(sys.modules.get(module)):
+            if is_generator(value) or _is_plain(value):
                 yield (module, name), value
-            elif getattr(value, "__module__", None) in (module, "argparse") or type(value).__module__ == "types":
-                state = getattr(value, "__dict__", {})
-                used = sorted(it for it in names & state.keys() if not it.startswith("__") and _is_plain(state[it]))
-                yield from (((module, name, it), state[it]) for it in used)
+            elif getattr(value, "__module__", None) in (module, "argparse") or type(value) is types.SimpleNamespace:
+                yield from (((module, name, it), member) for it, member in select(value) if _is_plain(member))
 
 
-class VariableSetter:
-    """Gives a worker's modules the script's values. What its tasks then change stays, such as a cache."""
+class VariableChecker:
+    """Compares a worker's modules with the script's. Its tasks may change a variable after that."""
 
     def __init__(self) -> None:
-        #: The owner of each variable, and the key of the value that it was last given.
-        self._given: dict[VariablePath, tuple[object, str]] = {}
+        self._agreed: dict[VariablePath, str] = {}
 
-    def apply(self, values: dict[VariablePath, tuple[str, object]]) -> None:
-        for path, (key, value) in values.items():
-            owner = functools.reduce(getattr, path[1:-1], importlib.import_module(path[0]))
-            given_to, given_key = self._given.get(path, (None, ""))
-            own = getattr(owner, path[-1], self)
-            # An equal value stays, because other variables may share it.
-            is_equal = type(own) is type(value) and _is_plain(own) and own == value
-            if not is_equal and (given_to is not owner or given_key != key):
-                (setattr if isinstance(owner, type) else object.__setattr__)(owner, path[-1], value)
-            self._given[path] = owner, key
+    def check(self, keys: dict[VariablePath, str]) -> None:
+        for path, key in keys.items() - self._agreed.items():
+            own = functools.reduce(lambda it, name: getattr(it, name, it), path[1:], importlib.import_module(path[0]))
+            if not _is_plain(own) or remembered_key(KeyMaker(namesakes([])), own) != key:
+                name = ".".join(path)
+                raise Permanent(
+                    f"`{name}` has another value in the script than in its tasks, which import {path[0]} again. Pass "
+                    f"the value to the task instead. If it affects no result, or the task sets it, pass "
+                    f'ignore=["{name}"]'
+                )
+            self._agreed[path] = key

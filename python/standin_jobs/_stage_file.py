@@ -62,8 +62,8 @@ class TaskEnvironment:
     modules: dict[str, ModuleSource]
     #: Whether a result is stored with the versions of the files that its input names.
     stamps_files: bool
-    #: The variables of those modules, each with its key.
-    module_values: dict[VariablePath, tuple[str, object]]
+    #: The variables of those modules, each as its key.
+    module_values: dict[VariablePath, str]
 
 
 @dataclass

@@ -15,14 +15,14 @@ from . import _frames, _process, _task
 from ._errors import Cancelled, Permanent
 from ._files import file_names
 from ._forks import STOP_SIGNALS, on_fork
-from ._module_values import VariableSetter
+from ._module_values import VariableChecker
 from ._modules import SourceFinder
 from ._spawn import InheritedDefinitions
 from ._stage_file import StageReader
 
 _PACKAGE = os.path.dirname(__file__)
 _finder = SourceFinder()
-_setter = VariableSetter()
+_checker = VariableChecker()
 
 
 def _on_signal(number: int, _frame: object) -> None:
@@ -78,7 +78,7 @@ class _Stage:
         for name in os.environ.keys() - wanted.keys():
             del os.environ[name]
         os.environ.update(wanted)
-        _setter.apply(environment.module_values)
+        _checker.check(environment.module_values)
 
     def _load(self) -> Callable[[Any], object]:
         function, definitions = self.reader.load_code()

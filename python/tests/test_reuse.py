@@ -6,6 +6,7 @@ import json
 import os
 import random
 import signal
+import sys
 import textwrap
 from typing import Any
 
@@ -171,25 +172,26 @@ def test_a_plain_run_keeps_its_work_and_recomputes_what_other_code_or_files_have
     assert not kept_jobs(site)
 
 
-def test_tasks_get_the_variables_of_the_scripts_modules_and_a_resume_compares_them(site: Site) -> None:
+def test_the_variables_of_the_scripts_modules_are_compared_with_the_tasks_and_between_runs(site: Site) -> None:
     (site.root / "helper.py").write_text(
-        "import os\nK, PID = 1, os.getpid()\ndef scale(n): return K * n * int(os.getenv('M', 1))"
+        "import os, random\nK, PID, _START = int(open('k').read()), os.getpid(), os.times()[4]\n"
+        "rng = random.Random(1)\n"
+        "def scale(n): return _START and K * n * int(os.getenv('M', 1))\ndef draw(n): return rng.random()"
     )
+    (site.root / "k").write_text("2")
     site.write("""
         from helper import scale as f
-        import helper
         with standin.Job() as job:
-            out = []
-            for helper.K in (2, 3):
-                out += job.map(f, [1, 2])
-            if not os.path.exists("done"):
-                job.fail(str(out))
-        print(out)
+            job.fail(str(job.map(f, [1, 2])))
         """)
-    launch(site).exits(70, "[2, 4, 3, 6]")
-    site.touch("done")
+    launch(site).exits(70, "[2, 4]")
+    (site.root / "k").write_text("3")
     resumed = site.spawn([site.command, "run", "-n", "3", "--resume", "--", "python", "job.py"], M="10")
-    assert resumed.exits(0, "$M has changed").count("[20, 40, 30, 60]") == 3
+    resumed.exits(70, "$M and helper.K have changed", "[30, 60]")
+    script = "import helper\nhelper.K = 7\nwith standin.Job() as job: job.map(helper.{}, [1, 2])"
+    site.run(script.format("scale")).exits(70, "`helper.K` has another value in the script")
+    site.run(script.format("draw")).exits(1, "`helper.rng` is a random generator")
+    site.spawn([sys.executable, "-c", "from sys import exit; import pickle, standin_jobs; pickle.dumps(exit)"]).exits(0)
 
 
 def test_files_are_found_in_objects_long_lists_and_code_and_an_exit_with_an_error_keeps_the_work(site: Site) -> None:
@@ -208,7 +210,12 @@ def test_files_are_found_in_objects_long_lists_and_code_and_an_exit_with_an_erro
     assert site.python().exits(1, "is kept in") == "[1] [101]\n[1] 1\n"
     for name in (199, 200, 201):
         (site.root / str(name)).write_text("2")
-    assert site.python().exits(1, "199 has changed", "200 has changed", "201 has changed") == "[2] [102]\n[2] 2\n"
+    printed = site.python().exits(1, "199 has changed", "200 has changed", "201 has changed, but the tasks")
+    assert printed == "[2] [102]\n[2] 1\n"
+    (site.root / "198").write_text("2")
+    script = site.root / "job.py"
+    script.write_text(script.read_text().replace("[99])", "[99], ignore=['NAMES'])"))
+    site.python().exits(1, "<lambda> (2): 1 reused")
 
 
 def test_an_error_in_the_script_is_no_crash_of_its_tasks(site: Site) -> None:

@@ -2,15 +2,16 @@
 //!
 //! The stamps are stored with the task's result or progress. They are taken afterwards, because a task may rewrite its
 //! input, and may be checked on another machine, whose copy of a file can have other times.
+//!
+//! Repeating a task repeats its side effects, so only a changed input causes that. Any weaker sign causes a notice.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
@@ -30,9 +31,21 @@ const TIME_PRECISION: i64 = 20_000_000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileStamp {
     name: ByteBuf,
+    role: FileRole,
     /// When the stamp was taken, in nanoseconds since 1970.
     taken: i64,
     state: StampedState,
+}
+
+impl FileStamp {
+    /// The name of a file that all tasks have.
+    pub fn shared_name(&self) -> Option<&Path> {
+        (self.role >= FileRole::Shared).then(|| self.path())
+    }
+
+    fn path(&self) -> &Path {
+        Path::new(OsStr::from_bytes(&self.name))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +59,7 @@ enum StampedState {
     },
     /// The task has deleted its input, so a later file with this name is another one.
     Deleted,
-    /// The task has written the file. This digest of the machine and the path says where it must still exist.
+    /// The task has written the file. This digest of the machine and the path says where it should still exist.
     Output(ByteArray<16>),
 }
 
@@ -102,7 +115,8 @@ pub struct FileStamper {
     directory: PathBuf,
     /// Many tasks may name the same file.
     digests: Mutex<HashMap<FileVersion, ByteArray<16>>>,
-    has_reported_rewrite: AtomicBool,
+    /// The kinds of doubt that have been reported.
+    reported: Mutex<HashSet<&'static str>>,
 }
 
 impl FileStamper {
@@ -126,51 +140,55 @@ impl FileStamper {
         Some(digest)
     }
 
-    /// Says which file has changed. A missing input is no change, because only some machines may have it.
-    pub fn check(&self, stamps: &[FileStamp]) -> Result<(), String> {
-        for FileStamp { name, taken, state } in stamps {
-            let name = Path::new(OsStr::from_bytes(name));
-            let path = self.directory.join(name);
-            let Some(version) = FileVersion::of(&path) else {
-                if matches!(state, StampedState::Output(location) if *location == location_of(&path)) {
-                    return Err(format!("{} is missing", name.display()));
-                }
-                continue;
-            };
-            let is_touched = version.touched.saturating_add(TIME_PRECISION) > *taken;
-            let has_changed = match *state {
-                StampedState::Input { size, modified, digest, .. } => {
-                    let has_other_time = version.modified != modified;
-                    let has_other_sample = || self.digest(&path, version).is_some_and(|own| own != digest);
-                    version.size != size
-                        || (size > WHOLE_BYTES && is_touched && has_other_time)
-                        || ((is_touched || has_other_time) && has_other_sample())
-                }
-                StampedState::Deleted => is_touched,
-                StampedState::Output(_) => false,
-            };
-            if has_changed {
-                return Err(format!("{} has changed", name.display()));
+    /// A missing input is no change, because only some machines may have it.
+    fn has_changed(&self, stamp: &FileStamp) -> bool {
+        let path = self.directory.join(stamp.path());
+        let Some(version) = FileVersion::of(&path) else {
+            return matches!(stamp.state, StampedState::Output(location) if location == location_of(&path));
+        };
+        let is_touched = version.touched.saturating_add(TIME_PRECISION) > stamp.taken;
+        match stamp.state {
+            StampedState::Input { size, modified, digest, .. } => {
+                let has_other_time = version.modified != modified;
+                let has_other_sample = || self.digest(&path, version).is_some_and(|own| own != digest);
+                version.size != size
+                    || (size > WHOLE_BYTES && is_touched && has_other_time)
+                    || ((is_touched || has_other_time) && has_other_sample())
             }
+            StampedState::Deleted => is_touched,
+            StampedState::Output(_) => false,
         }
-        self.report_rewrite(stamps);
-        Ok(())
     }
 
-    /// Nothing shows whether the task or the user has changed a file, and repeating the task could change it twice.
-    fn report_rewrite(&self, stamps: &[FileStamp]) {
-        let is_rewritten =
-            |stamp: &&FileStamp| matches!(stamp.state, StampedState::Input { was_rewritten: true, .. });
-        if let Some(stamp) = stamps.iter().find(is_rewritten)
-            && !self.has_reported_rewrite.swap(true, Ordering::Relaxed)
-        {
-            drop(writeln!(
-                io::stderr(),
-                "standin: {} changed while its task ran, and the result is reused. Unless the task itself changes such \
-                 files, stop and redo it",
-                plain(&String::from_utf8_lossy(&stamp.name))
-            ));
+    /// Says which input has changed. Otherwise reports the first doubt of each kind.
+    pub fn check(&self, stamps: &[FileStamp]) -> Result<(), String> {
+        let mut doubts = vec![];
+        for stamp in stamps {
+            let doubt = match (self.has_changed(stamp), &stamp.state) {
+                (true, StampedState::Output(_)) => {
+                    "is missing, but the task that has written it is not repeated"
+                }
+                (true, _) if stamp.role == FileRole::Possible => {
+                    "has changed, but the tasks that may read it are not repeated"
+                }
+                (true, _) => return Err(format!("{} has changed", stamp.path().display())),
+                (false, StampedState::Input { was_rewritten: true, .. }) => {
+                    "changed while its task ran, which is not repeated because it may have done that itself"
+                }
+                (false, _) => continue,
+            };
+            doubts.push((stamp.path(), doubt));
         }
+        for (name, doubt) in doubts {
+            if self.reported.lock().unwrap_or_else(PoisonError::into_inner).insert(doubt) {
+                let name = plain(&name.to_string_lossy()).to_string();
+                drop(writeln!(
+                    io::stderr(),
+                    "standin: {name} {doubt}; if that is wrong, stop and use --redo"
+                ));
+            }
+        }
+        Ok(())
     }
 
     pub fn for_attempt(&self) -> TaskFiles<'_> {
@@ -179,7 +197,7 @@ impl FileStamper {
 }
 
 /// What a name says about a file. The first role that applies counts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum FileRole {
     /// It is a value of the task.
     Input,
@@ -187,6 +205,8 @@ pub enum FileRole {
     Derived,
     /// All tasks have the name. The file is an input unless the task writes to it.
     Shared,
+    /// The code has this text, which may also be the name of a log.
+    Possible,
 }
 
 /// The files of one attempt.
@@ -209,7 +229,7 @@ impl TaskFiles<'_> {
             let (path, taken) = (self.stamper.directory.join(name), now());
             let last = FileVersion::of(&path);
             let was_rewritten = last != *first;
-            if was_rewritten && (!has_finished || *role == FileRole::Shared) {
+            if was_rewritten && (!has_finished || *role >= FileRole::Shared) {
                 return None;
             }
             let state = match last {
@@ -222,7 +242,7 @@ impl TaskFiles<'_> {
                     StampedState::Input { size, modified, digest, was_rewritten }
                 }
             };
-            Some(FileStamp { name: name.as_os_str().as_bytes().to_vec().into(), taken, state })
+            Some(FileStamp { name: name.as_os_str().as_bytes().to_vec().into(), role: *role, taken, state })
         };
         self.files.iter().filter_map(stamp).collect()
     }

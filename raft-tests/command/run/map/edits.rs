@@ -94,16 +94,16 @@ fn a_part_of_the_list_leaves_the_kept_job_alone_and_discard_deletes_that_of_an_e
 }
 
 #[test]
-fn a_task_runs_again_for_an_input_that_has_returned_or_changed_and_for_a_missing_output() {
+fn a_task_runs_again_for_an_input_that_has_returned_or_changed_but_not_for_a_missing_output() {
     let desk = Desk::with_files("a b c d a.in b.in c.in d.in");
-    let script = r#"echo "$1" >>runs; cat "$1" "$TASK_INPUT.in" >${1}.out && rm "$1""#;
+    let script = r#"echo "$1" >>runs; sort "$1" "$TASK_INPUT.in" -o ${1}.out && rm "$1""#;
     let start = || desk.map_shell("--each x=a,b,c,d,e --attempts 1", script);
     start().exits_with(70);
     ["a", "b.in"].into_iter().for_each(|name| desk.write(name, "new"));
     fs::remove_file(desk.path("c.out")).unwrap();
     desk.take_runs();
-    start().exits(70, &["1 reused", "because a has changed, b.in has changed and c.out is missing"]);
-    assert_eq!(desk.take_runs(), "a b c e");
+    start().exits(70, &["2 reused", "a has changed", "b.in has changed", "c.out is missing, but"]);
+    assert_eq!(desk.take_runs(), "a b e");
 }
 
 #[test]

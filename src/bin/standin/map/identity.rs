@@ -17,6 +17,7 @@ use crate::run::{find_program, hash_of};
 pub const STAGE: &str = "map";
 /// A command may have thousands of files as arguments.
 const MAX_CODE_FILES: usize = 64;
+const QUOTES: &[u8] = b"\"'";
 
 /// The input of a task. Jobs store its digest.
 #[derive(Serialize, Deserialize)]
@@ -42,9 +43,10 @@ fn possible_paths(word: &[u8]) -> impl Iterator<Item = &Path> {
     [word].into_iter().chain(value).map(|name| Path::new(OsStr::from_bytes(name)))
 }
 
-/// The words of a script, without the targets of its redirections.
-fn script_words(script: &[u8]) -> Vec<&[u8]> {
-    let is_separator = |byte: &u8| byte.is_ascii_whitespace() || b"\"'`;|&()<>".contains(byte);
+/// The words of a script, without the targets of its redirections. They also end at each of `quotes`.
+fn script_words<'a>(script: &'a [u8], quotes: &[u8]) -> Vec<&'a [u8]> {
+    let is_separator =
+        |byte: &u8| byte.is_ascii_whitespace() || b"`;|&()<>".contains(byte) || quotes.contains(byte);
     let (mut words, mut is_target) = (vec![], false);
     for piece in script.split_inclusive(is_separator) {
         let word = piece.split(is_separator).next().unwrap_or_default();
@@ -66,7 +68,7 @@ impl CommandCode {
     pub fn read(plan: &CommandPlan) -> Self {
         let (words, programs) = match plan.template() {
             CommandTemplate::Direct(words) => (Vec::from_iter(words.iter().map(|word| &word[..])), 1),
-            CommandTemplate::Shell(script) => (script_words(script), usize::MAX),
+            CommandTemplate::Shell(script) => (script_words(script, QUOTES), usize::MAX),
         };
         let mentions_index = |text: &[u8]| has_word(text, b"TASK_INDEX");
         let mut uses_index = plan.mentions("index") || words.iter().any(|word| mentions_index(word));
@@ -108,7 +110,7 @@ impl CommandCode {
 /// The words of a script that have one of these variables and no other, with the values in their place.
 fn expanded_words(script: &[u8], variables: &[(String, OsString)]) -> Vec<OsString> {
     let expand = |word: &[u8]| {
-        let word = Vec::from_iter(word.iter().copied().filter(|byte| !b"\"'".contains(byte)));
+        let word = Vec::from_iter(word.iter().copied().filter(|byte| !QUOTES.contains(byte)));
         let mut pieces = word.split(|byte| *byte == b'$');
         let mut expanded = pieces.next()?.to_vec();
         for piece in pieces {
@@ -120,8 +122,7 @@ fn expanded_words(script: &[u8], variables: &[(String, OsString)]) -> Vec<OsStri
         }
         Some(OsString::from_vec(expanded))
     };
-    let words = script.split(|byte| byte.is_ascii_whitespace() || b"`;|&()<>".contains(byte));
-    words.filter(|word| word.contains(&b'$')).filter_map(expand).collect()
+    script_words(script, b"").into_iter().filter(|word| word.contains(&b'$')).filter_map(expand).collect()
 }
 
 /// Adds the files that a task's values name, alone or as a part of an argument.
@@ -209,7 +210,7 @@ mod tests {
 
     #[test]
     fn the_targets_of_redirections_are_no_code() {
-        let words = script_words(b"./a \"b\"<c >>d 2> 'e' | f;g");
+        let words = script_words(b"./a \"b\"<c >>d 2> 'e' | f;g", QUOTES);
         assert_eq!(words, ["./a", "b", "c", "2", "f", "g"].map(str::as_bytes));
     }
 
@@ -217,7 +218,7 @@ mod tests {
     fn a_word_of_a_script_is_a_name_if_all_its_variables_are_known() {
         let variables = [("1".into(), "a b".into()), ("TASK_N".into(), "7".into())];
         let words = expanded_words(
-            b"cat d/\"$1\".x $HOME/$1 ${1%.x} $TASK_NN >o/${TASK_N}_$TASK_N; $(f)",
+            b"cat d/\"$1\".x $HOME/$1 ${1%.x} $TASK_NN <o/${TASK_N}_$TASK_N 2>> $1",
             &variables,
         );
         assert_eq!(words, ["d/a b.x", "o/7_7"]);

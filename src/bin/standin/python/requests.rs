@@ -20,6 +20,7 @@ use tokio::net::unix::OwnedWriteHalf;
 
 use super::workers::{StageInUse, WorkerPool};
 use super::{advice, frames, stamped};
+use crate::file_stamps::FileRole;
 use crate::machine::GPU;
 
 #[derive(Deserialize)]
@@ -56,9 +57,10 @@ struct ComputationCall {
     code: BTreeMap<String, String>,
     ignored: Vec<String>,
     note: Option<String>,
-    /// The script's working directory, and the files that the parameters name.
+    /// The script's working directory, and the files that the parameters and the code name.
     directory: Vec<u8>,
     files: Vec<Vec<u8>>,
+    possible_files: Vec<Vec<u8>>,
 }
 
 impl ComputationCall {
@@ -155,7 +157,10 @@ fn start(
         ScriptCall::Stage(call) => {
             let (parameters, path) =
                 (call.computation.parameters(), |name| PathBuf::from(OsString::from_vec(name)));
-            let files = call.computation.files.into_iter().map(path).collect();
+            let possible =
+                call.computation.possible_files.into_iter().map(|name| (path(name), FileRole::Possible));
+            let named = call.computation.files.into_iter().map(|name| (path(name), FileRole::Shared));
+            let files = possible.chain(named).collect();
             let open = pool.open_stage(file, path(call.computation.directory), files);
             let (runner, checker) = (open.runner(), open.runner());
             let mut stage =

@@ -1,5 +1,6 @@
 //! The interpreters that run tasks. Each runs one at a time, and is reused unless that task has failed.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
@@ -47,8 +48,8 @@ pub struct PythonStage {
     /// The function and the inputs.
     file: File,
     stamper: FileStamper,
-    /// The files that the function's variables name.
-    mentioned: Vec<PathBuf>,
+    /// The files that the function's variables and its code name.
+    mentioned: BTreeMap<PathBuf, FileRole>,
     has_ended: AtomicBool,
 }
 
@@ -64,7 +65,7 @@ impl WorkerPool {
         self: &Arc<Self>,
         file: File,
         directory: PathBuf,
-        mentioned: Vec<PathBuf>,
+        mentioned: BTreeMap<PathBuf, FileRole>,
     ) -> StageInUse {
         let (pool, stamper) = (self.clone(), FileStamper::in_directory(directory));
         StageInUse(Arc::new(PythonStage {
@@ -136,7 +137,10 @@ impl PythonWorker {
 impl PythonStage {
     /// Says which file has changed since this result or progress was stored.
     pub fn check_files(&self, stored: &[u8]) -> Result<(), String> {
-        self.stamper.check(&stamped::split(stored).1)
+        let mut stamps = stamped::split(stored).1;
+        // The user may have chosen to ignore a variable since.
+        stamps.retain(|stamp| stamp.shared_name().is_none_or(|name| self.mentioned.contains_key(name)));
+        self.stamper.check(&stamps)
     }
 
     /// Runs one attempt, and returns the pickle of its result.
@@ -152,7 +156,7 @@ impl PythonStage {
             progress.clear();
         }
         let mut files = self.stamper.for_attempt();
-        self.mentioned.iter().for_each(|name| files.add(name, FileRole::Shared));
+        self.mentioned.iter().for_each(|(name, role)| files.add(name, *role));
         let mut worker = self.take_worker(task)?;
         if !worker.serves(self) {
             frames::send_with_file(&worker.socket, frames::STAGE, self.file.as_fd())?;
