@@ -122,7 +122,8 @@ impl ProgramProcess {
 pub async fn main(peer: Peer, record: Arc<Mutex<VersionRecord>>) -> Result<Vec<Vec<u64>>, JobError> {
     let (program, redo) = {
         let record = lock(&record);
-        (record.program.clone(), record.redo.clone())
+        // The manual says to remove the setting, because a process that restarts after the end would apply it again.
+        (record.program.clone(), if record.has_begun { String::new() } else { record.redo.clone() })
     };
     let job = Job::resume_on(peer, &redo).await?;
     lock(&record).has_begun = true;

@@ -55,6 +55,8 @@ struct EditRun {
     /// The executions up to this number belong to earlier versions.
     earlier_executions: u64,
     twins: BTreeSet<TaskIdentity>,
+    /// The machines whose current processes have been frozen or isolated.
+    cut_off: BTreeSet<usize>,
 }
 
 async fn play(seed: u64, trace: Trace) -> Checked {
@@ -66,9 +68,18 @@ async fn play(seed: u64, trace: Trace) -> Checked {
     let record = Arc::new(Mutex::new(record));
     let shared = record.clone();
     let supervisor = Supervisor::start(cluster, move |_, peer| execute::main(peer, shared.clone()));
-    let (finished, twins) = Default::default();
-    let mut run =
-        EditRun { supervisor, machines, random, trace, record, finished, earlier_executions: 0, twins };
+    let (finished, twins, cut_off) = Default::default();
+    let mut run = EditRun {
+        supervisor,
+        machines,
+        random,
+        trace,
+        record,
+        finished,
+        earlier_executions: 0,
+        twins,
+        cut_off,
+    };
     for _ in 0..2 + run.random.below(3) {
         let length = Duration::from_millis(run.random.below(9000));
         run.play_version(length).await?;
@@ -96,6 +107,14 @@ impl EditRun {
             let Some(at) = (0..self.machines).find(|at| self.supervisor.has_ended(*at)) else { continue };
             let Some(outcome) = self.supervisor.outcome(at).await else { continue };
             let outcome = outcome.map_err(|error| format!("no_panic: {error}"))?;
+            // The others begin a new run if only this process had entered the last one.
+            let is_replaced = |error: &JobError| error.to_string().ends_with("restart this process");
+            if outcome.as_ref().is_err_and(is_replaced) && self.cut_off.remove(&at) {
+                self.covers("unreachable processes restarted");
+                self.supervisor.kill(at);
+                self.supervisor.restart(at).await?;
+                continue;
+            }
             let results =
                 outcome.map_err(|error| format!("programs_do_not_fail: peer-{}: {error}", at + 1))?;
             let expected = lock(&self.record).program.evaluate().results;
@@ -143,6 +162,10 @@ impl EditRun {
             Frozen => self.supervisor.cluster.process(at).freeze(),
             Isolated => self.supervisor.cluster.isolate(at),
         }
+        match fault {
+            Killed | Replaced => self.cut_off.remove(&at),
+            Frozen | Isolated => self.cut_off.insert(at),
+        };
         let length = Duration::from_millis(self.random.below(4000));
         let has_finished = self.run_for(length).await?;
         match fault {
@@ -237,6 +260,7 @@ impl EditRun {
             self.finished.retain(|task, _| task.name != redo);
         }
         self.earlier_executions = executions;
+        self.cut_off.clear();
         *lock(&self.record) = VersionRecord { program, redo, executions, ..VersionRecord::default() };
         for at in 0..self.machines {
             self.supervisor.restart(at).await?;
