@@ -74,7 +74,7 @@ fn needs_sshd_map_survives_the_followed_host_and_its_launcher_and_repeats_only_a
     first.exits(130, &["detached"]);
     wait_until("no host is followed", || lab.processes("map-records").is_empty());
     lab.map("--each x=other", &["true"]).exits(1, &["uses port ", "--stop --name map-"]);
-    lab.map(&options.replace("bad", "good"), &command).exits(1, &["its results are not reused"]);
+    lab.map(&options.replace("bad", "good"), &command).exits(1, &["with other arguments", "use --resume"]);
     let output = lab.map(&format!("{options} --timeout 1h"), &command).exits(1, &["use --resume"]);
     assert!(!output.contains("--roll"));
 

@@ -348,9 +348,10 @@ fn continue_job(
     let has_arguments = job.latest.origin.arguments == wanted.origin.arguments
         || job.latest.identity.settings == identity.settings;
     // `standin map` restarts no running task, and starts no process for a result that only needs to be collected.
-    let has_result = job.outcome() == Some(RunEnd::Finished) && !job.has_reached(RunPhase::Reported);
+    let is_finished = job.outcome() == Some(RunEnd::Finished);
+    let has_result = is_finished && !job.has_reached(RunPhase::Reported);
     // If the user has seen the end of the run, its input files may have been corrected since.
-    let is_outdated = job.latest.is_map && has_result && !job.is_open() && job.has_all_hosts();
+    let is_outdated = job.latest.is_map && is_finished && !job.is_open() && job.has_all_hosts();
     let continues = wanted.intent == RunIntent::Continue && !job.is_running() && (is_outdated || !has_result);
     if !(has_arguments || wanted.accepts_other_arguments() || (continues && wanted.ignores_arguments)) {
         let (label, name) = (job.label(), job.latest.describe());
