@@ -17,33 +17,15 @@ from typing import Any
 
 from ._bindings import WithoutInput
 from ._captures import attribute_paths, captures, imported_modules
-from ._definitions import CACHED_FUNCTION, DEFINITION_TYPES, is_importable, is_top_level
+from ._definitions import CACHED_FUNCTION, DEFINITION_TYPES, is_importable, is_top_level, plain_attributes
 from ._files import file_names
 from ._fingerprints import remembered_key
 from ._keys import KeyMaker
-from ._module_values import Mentions, VariablePath, follow, is_generator, variables
+from ._module_values import Mentions, VariablePath, follow, is_generator, variable_key, variables
 from ._modules import ModuleSource
 
 #: Every task checks the files that the function names, and stores their versions.
 _MAX_FILE_NAMES = 256
-#: An object with more attributes is one parameter.
-_MAX_ATTRIBUTES = 256
-_OWN_PICKLING = ("__reduce__", "__reduce_ex__", "__getstate__", "__getnewargs__", "__getnewargs_ex__")
-
-
-def _attributes(value: object) -> dict[str, object] | None:
-    """The state of an object that has nothing else."""
-    bases = type(value).__mro__[:-1]
-    is_plain = type(value) is types.SimpleNamespace or all(
-        "__module__" in vars(base)
-        and not vars(base).get("__slots__")
-        and vars(base).keys().isdisjoint((*_OWN_PICKLING, "__new__"))
-        for base in bases
-    )
-    state = getattr(value, "__dict__", None) if is_plain else None
-    if type(state) is not dict or len(state) > _MAX_ATTRIBUTES or not all(type(name) is str for name in state):
-        return None
-    return state
 
 
 def _positional_names(function: Any) -> Iterator[str]:
@@ -176,7 +158,7 @@ class Computation:
             # Its name may be that of another one.
             if self._maker.is_ambiguous(value):
                 self.add_parameter(name, value)
-        elif (attributes := _attributes(value)) is not None:
+        elif (attributes := plain_attributes(value)) is not None:
             self._add_object(name, value, attributes, {path[0] if path else "" for path in uses})
         else:
             self._add_value(name, value)
@@ -232,15 +214,19 @@ class Computation:
             file = name.replace(".", "/") + ("/__init__.py" if source.is_package else ".py")
             self.add_code(file, hashlib.sha256(source.text).hexdigest())
 
-    def add_module_variables(self, modules: Iterable[str]) -> None:
-        for path, value in variables(modules, self._mentions.names):
+    def add_module_variables(self, modules: Collection[str], are_parameters: bool) -> None:
+        # `getattr` takes a name as text.
+        for path, value in variables(modules, self._mentions.names | self._mentions.constants):
             name = ".".join(path)
-            if is_generator(value):
-                self.generators += [] if self._is_ignored(name) else [name]
+            if self._is_ignored(name):
                 continue
-            self._add_value(name, value)
-            if keys := self._keys["parameters"].get(name):
-                self.module_values[path] = min(keys)
+            if is_generator(value):
+                self.generators.append(name)
+                continue
+            key = self.module_values[path] = variable_key(value)
+            if are_parameters:
+                self._keys["references" if callable(value) else "parameters"].setdefault(name, set()).add(key)
+                self.files.update(() if callable(value) else file_names(value))
 
     def add_constants(self) -> None:
         """Text in the code may name a file, or a variable of the environment."""

@@ -20,6 +20,9 @@ _GLOBAL_GENERATORS = (("random", "_inst"), ("numpy.random.mtrand", "_rand"))
 _MAKER_MODULES = ("types", "abc")
 #: The classes that this process has read from pickles. They have lost the scope in their qualified names.
 loaded_classes: weakref.WeakSet[type] = weakref.WeakSet()
+#: An object with more attributes is one parameter.
+_MAX_ATTRIBUTES = 256
+_OWN_PICKLING = ("__reduce__", "__reduce_ex__", "__getstate__", "__getnewargs__", "__getnewargs_ex__")
 
 
 def look_up(module: str, path: str) -> Any:
@@ -91,3 +94,18 @@ def global_generator_name(value: object) -> tuple[str, str] | None:
         if value is not None and getattr(sys.modules.get(module), name, None) is value:
             return module, name
     return None
+
+
+def plain_attributes(value: object) -> dict[str, object] | None:
+    """The state of an object that has nothing else."""
+    bases = type(value).__mro__[:-1]
+    is_plain = type(value) is types.SimpleNamespace or all(
+        "__module__" in vars(base)
+        and not vars(base).get("__slots__")
+        and vars(base).keys().isdisjoint((*_OWN_PICKLING, "__new__"))
+        for base in bases
+    )
+    state = getattr(value, "__dict__", None) if is_plain else None
+    if type(state) is not dict or len(state) > _MAX_ATTRIBUTES or not all(type(name) is str for name in state):
+        return None
+    return state

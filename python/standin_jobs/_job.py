@@ -262,8 +262,7 @@ class Job:
             computation.add_definitions(writer.used_functions.values(), writer.used_classes.values())
             reached = modules.reached(writer.used_modules | computation.modules)
             computation.add_modules(reached, writer.used_names)
-            if not session.is_positional:
-                computation.add_module_variables(reached)
+            computation.add_module_variables(reached, are_parameters=not session.is_positional)
             call["computation"] = self._describe(computation, function, len(items))
             writer.finish(self._environment(modules, computation))
             responses = peer.request({"stage": call}, file)

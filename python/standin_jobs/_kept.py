@@ -7,22 +7,18 @@ An error after the `with` block must not cost the results, so the directory is d
 import atexit
 import contextlib
 import fcntl
-import functools
 import hashlib
 import os
 import shutil
 import sys
-import threading
 from pathlib import Path
-from typing import Any, NoReturn
 
 from . import _process
+from ._ending import has_crashed
 
 #: A script that runs more jobs in a row deletes the oldest ones early.
 _MAX_HELD = 16
 _held: list["KeptJob"] = []
-exit = sys.exit
-_exit_statuses: list[object] = []
 
 
 class KeptJob:
@@ -86,24 +82,6 @@ class KeptJob:
             self._directory.rename(trash)
         self.release()
         shutil.rmtree(trash, ignore_errors=True)
-
-
-@functools.wraps(sys.exit)
-def _exit(status: Any = None, /) -> NoReturn:
-    """Python does not tell an exit handler the status."""
-    if threading.current_thread() is threading.main_thread():
-        _exit_statuses[:] = [status]
-    exit(status)
-
-
-# `pickle` must still find the original function, which the script may have imported.
-sys.exit, exit.__module__ = _exit, __name__
-
-
-def has_crashed() -> bool:
-    """Whether an exception, or `sys.exit` with an error, is ending the script."""
-    has_error = hasattr(sys, "last_value") or any(status not in (None, 0) for status in _exit_statuses)
-    return has_error and not _process.is_interactive()
 
 
 @atexit.register

@@ -8,16 +8,15 @@ import ast
 import contextlib
 import functools
 import importlib
-import pathlib
+import json
 import random
 import sys
 import types
 import warnings
-from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from collections.abc import Collection, Container, Iterable, Iterator
+from typing import Any, NamedTuple
 
-from ._definitions import global_generator_name, namesakes
-from ._errors import Permanent
+from ._definitions import global_generator_name, namesakes, plain_attributes
 from ._fingerprints import remembered_key
 from ._keys import KeyMaker
 from ._modules import ModuleSource
@@ -25,8 +24,7 @@ from ._modules import ModuleSource
 #: A module's name, and the attributes that lead from it to a value.
 VariablePath = tuple[str, ...]
 
-_SCALARS = {type(None), bool, int, float, complex, str, bytes, pathlib.PosixPath, pathlib.PurePosixPath}
-_MAX_DEPTH = 20
+_MAX_DEPTH = 8
 
 
 class Mentions(NamedTuple):
@@ -76,35 +74,40 @@ def follow(mentions: Mentions, sources: Iterable[ModuleSource]) -> None:
             mentions.constants.update(found.constants)
 
 
-def _is_plain(value: object, depth: int = 0) -> bool:
-    """Only such data has no identity, and belongs to no process."""
-    if isinstance(value, (tuple, list, set, frozenset, dict)) and type(value).__module__ == "builtins":
-        members = [*value, *value.values()] if isinstance(value, dict) else value
-        is_flat = _SCALARS.issuperset(map(type, members))
-        return is_flat or (depth < _MAX_DEPTH and all(_is_plain(it, depth + 1) for it in members))
-    return type(value) in _SCALARS
-
-
 def is_generator(value: object) -> bool:
     numpy = sys.modules.get("numpy.random")
     kinds = (random.Random, numpy.Generator, numpy.RandomState) if numpy else random.Random
     return isinstance(value, kinds) and not isinstance(value, random.SystemRandom) and not global_generator_name(value)
 
 
-def variables(modules: Iterable[str], names: set[str]) -> Iterator[tuple[VariablePath, object]]:
-    """The generators and the public plain data with one of these names in a module, or in its classes and objects."""
+def _has_variables(value: object, modules: Container[str]) -> bool:
+    return value.__module__ in modules if isinstance(value, type) else plain_attributes(value) is not None
 
-    def select(owner: object) -> list[tuple[str, object]]:
+
+def variables(modules: Collection[str], names: set[str]) -> Iterator[tuple[VariablePath, object]]:
+    """The generators and the public values that these names lead to in a module, or in its classes and objects."""
+    waiting: list[tuple[VariablePath, object]] = [((name,), sys.modules.get(name)) for name in modules]
+    visited: set[int] = set()
+    for owner_path, owner in waiting:
         state = getattr(owner, "__dict__", {})
-        used = ((name, state[name]) for name in sorted(names & state.keys()))
-        return [(name, value) for name, value in used if name[0] != "_" or is_generator(value)]
+        for name in sorted(names & state.keys()):
+            path, value = (*owner_path, name), state[name]
+            if (name.startswith("_") and not is_generator(value)) or isinstance(value, types.ModuleType):
+                continue
+            yield path, value
+            if len(path) < _MAX_DEPTH and id(value) not in visited and _has_variables(value, modules):
+                visited.add(id(value))
+                waiting.append((path, value))
 
-    for module in modules:
-        for name, value in select(sys.modules.get(module)):
-            if is_generator(value) or _is_plain(value):
-                yield (module, name), value
-            elif getattr(value, "__module__", None) in (module, "argparse") or type(value) is types.SimpleNamespace:
-                yield from (((module, name, it), member) for it, member in select(value) if _is_plain(member))
+
+def variable_key(value: Any) -> str:
+    """A definition counts by its name. An object counts by its type if it has variables, or if it has no key."""
+    if callable(value) and hasattr(value, "__qualname__"):
+        return f"{getattr(value, '__module__', '')}:{value.__qualname__}"
+    if plain_attributes(value) is None:
+        with contextlib.suppress(Exception):
+            return remembered_key(KeyMaker(namesakes([])), value)
+    return f"a {type(value).__qualname__}"
 
 
 class VariableChecker:
@@ -113,14 +116,23 @@ class VariableChecker:
     def __init__(self) -> None:
         self._agreed: dict[VariablePath, str] = {}
 
-    def check(self, keys: dict[VariablePath, str]) -> None:
+    def compare(self, keys: dict[VariablePath, str]) -> list[VariablePath]:
+        """Returns the variables that have never had the script's value."""
         for path, key in keys.items() - self._agreed.items():
-            own = functools.reduce(lambda it, name: getattr(it, name, it), path[1:], importlib.import_module(path[0]))
-            if not _is_plain(own) or remembered_key(KeyMaker(namesakes([])), own) != key:
-                name = ".".join(path)
-                raise Permanent(
-                    f"`{name}` has another value in the script than in its tasks, which import {path[0]} again. Pass "
-                    f"the value to the task instead. If it affects no result, or the task sets it, pass "
-                    f'ignore=["{name}"]'
-                )
-            self._agreed[path] = key
+            own: object = importlib.import_module(path[0])
+            for name in path[1:]:
+                own = getattr(own, "__dict__", {}).get(name, self)
+            if variable_key(own) == key:
+                self._agreed[path] = key
+        different = {path for path, key in keys.items() if self._agreed.get(path) != key}
+        return sorted(path for path in different if path[:-1] not in different)
+
+
+def describe_differences(paths: list[VariablePath]) -> str:
+    names = [".".join(path) for path in paths]
+    listed = ", ".join(f"`{name}`" for name in names)
+    return (
+        f"{listed} {'has' if len(names) == 1 else 'have'} another value in the script than in its tasks, which import "
+        f"{paths[0][0]} again. Pass the value to the task instead of assigning it. If it affects no result, or the "
+        f"task sets it, pass ignore={json.dumps(names)}"
+    )

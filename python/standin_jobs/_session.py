@@ -5,8 +5,9 @@ import threading
 import weakref
 
 from . import _process, _task
+from ._ending import has_crashed, watch_script
 from ._errors import REFUSED_STATUS, JobError
-from ._kept import KeptJob, has_crashed
+from ._kept import KeptJob
 from ._peer import Peer, ResponseStream
 from ._settings import job_locations
 
@@ -23,6 +24,7 @@ class Session:
             )
         _process.open_standard_streams()
         _process.set_exit_statuses()
+        watch_script()
         self.is_positional = is_positional
         self._is_lazy = _process.is_interactive() and not is_positional
         self._locations = job_locations()

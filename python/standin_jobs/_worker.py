@@ -8,6 +8,7 @@ import signal
 import socket
 import sys
 import traceback
+import warnings
 from collections.abc import Callable
 from typing import Any, BinaryIO
 
@@ -15,7 +16,7 @@ from . import _frames, _process, _task
 from ._errors import Cancelled, Permanent
 from ._files import file_names
 from ._forks import STOP_SIGNALS, on_fork
-from ._module_values import VariableChecker
+from ._module_values import VariableChecker, describe_differences
 from ._modules import SourceFinder
 from ._spawn import InheritedDefinitions
 from ._stage_file import StageReader
@@ -78,7 +79,10 @@ class _Stage:
         for name in os.environ.keys() - wanted.keys():
             del os.environ[name]
         os.environ.update(wanted)
-        _checker.check(environment.module_values)
+        if different := _checker.compare(environment.module_values):
+            if environment.stamps_files:
+                raise Permanent(describe_differences(different))
+            warnings.warn(describe_differences(different), RuntimeWarning, stacklevel=1)
 
     def _load(self) -> Callable[[Any], object]:
         function, definitions = self.reader.load_code()

@@ -194,6 +194,38 @@ def test_the_variables_of_the_scripts_modules_are_compared_with_the_tasks_and_be
     site.spawn([sys.executable, "-c", "from sys import exit; import pickle, standin_jobs; pickle.dumps(exit)"]).exits(0)
 
 
+def test_any_value_that_the_script_assigns_in_a_module_is_refused_with_all_names(site: Site) -> None:
+    (site.root / "config.py").write_text(
+        "import threading, types\nRATE, LOSS, TABLE, DAYS, lock = 1.0, abs, None, {}, threading.Lock()\n"
+        "nested = types.SimpleNamespace(train=types.SimpleNamespace(rate=1))"
+    )
+    script = """
+        import config, datetime, numpy, sqlite3
+        def read(_):
+            return getattr(config, "RATE"), config.LOSS(1), config.TABLE, config.DAYS, config.nested.train.rate
+        {}
+        with standin.{}() as job:
+            job.map(lambda n: config.lock and str(read(n)), [0])
+        """
+    site.run(script.format("", "Job")).exits(0)
+    changes = (
+        "config.RATE, config.LOSS, config.TABLE = numpy.float64(2), float, sqlite3.connect(':memory:'); "
+        "config.DAYS[1] = datetime.date.min; config.nested.train.rate = 2"
+    )
+    names = '["config.DAYS", "config.LOSS", "config.RATE", "config.TABLE", "config.nested.train.rate"]'
+    site.run(script.format(changes, "Job")).exits(70, f"ignore={names}")
+    site.run(script.format(changes, "start")).exits(0, "RuntimeWarning: `config.DAYS`")
+
+
+@pytest.mark.parametrize(
+    ("end", "status"),
+    [("exit(3)", 3), ("raise SystemExit(3)", 3), ("exit()", 0), ("with contextlib.suppress(SystemExit): exit(2)", 0)],
+)
+def test_the_work_is_kept_unless_the_script_ends_successfully(site: Site, end: str, status: int) -> None:
+    site.run(f"import contextlib\nwith standin.Job() as job: job.map(abs, [1])\n{end}").exits(status)
+    assert bool(kept_jobs(site)) == bool(status)
+
+
 def test_files_are_found_in_objects_long_lists_and_code_and_an_exit_with_an_error_keeps_the_work(site: Site) -> None:
     for name in range(203):
         (site.root / str(name)).write_text("1")

@@ -12,18 +12,21 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
+use crate::machine::host_name;
 use crate::screen::plain;
 
 /// The content of a file is compared up to this size. Of a larger one, only both ends and the times are.
 pub const WHOLE_BYTES: u64 = 4 << 20;
 const END_BYTES: u64 = 64 << 10;
 const DIGESTS_KEPT: usize = 1024;
+/// The number of files that are named for each kind of doubt.
+const DOUBTS_SHOWN: usize = 10;
 /// File systems round their times, and use a coarse clock. In nanoseconds.
 const TIME_PRECISION: i64 = 20_000_000;
 
@@ -61,6 +64,8 @@ enum StampedState {
     Deleted,
     /// The task has written the file. This digest of the machine and the path says where it should still exist.
     Output(ByteArray<16>),
+    /// The same, but the file existed before, so it may instead be an input that was edited meanwhile.
+    Rewritten(ByteArray<16>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -92,10 +97,8 @@ fn short_digest(bytes: &[u8]) -> ByteArray<16> {
 }
 
 fn location_of(path: &Path) -> ByteArray<16> {
-    static MACHINE: LazyLock<Vec<u8>> =
-        LazyLock::new(|| fs::read("/proc/sys/kernel/hostname").unwrap_or_default());
     let path = std::path::absolute(path).unwrap_or_default();
-    short_digest(&[&MACHINE[..], path.as_os_str().as_bytes()].concat())
+    short_digest(&[host_name().as_bytes(), b"\n", path.as_os_str().as_bytes()].concat())
 }
 
 /// The content of a file, or both ends of a large one.
@@ -115,8 +118,8 @@ pub struct FileStamper {
     directory: PathBuf,
     /// Many tasks may name the same file.
     digests: Mutex<HashMap<FileVersion, ByteArray<16>>>,
-    /// The kinds of doubt that have been reported.
-    reported: Mutex<HashSet<&'static str>>,
+    /// The files that have been reported for each kind of doubt.
+    reported: Mutex<HashMap<&'static str, HashSet<PathBuf>>>,
 }
 
 impl FileStamper {
@@ -144,7 +147,10 @@ impl FileStamper {
     fn has_changed(&self, stamp: &FileStamp) -> bool {
         let path = self.directory.join(stamp.path());
         let Some(version) = FileVersion::of(&path) else {
-            return matches!(stamp.state, StampedState::Output(location) if location == location_of(&path));
+            let (StampedState::Output(location) | StampedState::Rewritten(location)) = stamp.state else {
+                return false;
+            };
+            return location == location_of(&path);
         };
         let is_touched = version.touched.saturating_add(TIME_PRECISION) > stamp.taken;
         match stamp.state {
@@ -156,36 +162,38 @@ impl FileStamper {
                     || ((is_touched || has_other_time) && has_other_sample())
             }
             StampedState::Deleted => is_touched,
-            StampedState::Output(_) => false,
+            StampedState::Output(_) | StampedState::Rewritten(_) => false,
         }
     }
 
-    /// Says which input has changed. Otherwise reports the first doubt of each kind.
-    pub fn check(&self, stamps: &[FileStamp]) -> Result<(), String> {
+    /// Says which input has changed. Otherwise reports its doubts, with the option that would `redo` the task.
+    pub fn check(&self, stamps: &[FileStamp], redo: &dyn Fn() -> String) -> Result<(), String> {
         let mut doubts = vec![];
         for stamp in stamps {
             let doubt = match (self.has_changed(stamp), &stamp.state) {
-                (true, StampedState::Output(_)) => {
+                (true, StampedState::Output(_) | StampedState::Rewritten(_)) => {
                     "is missing, but the task that has written it is not repeated"
                 }
                 (true, _) if stamp.role == FileRole::Possible => {
                     "has changed, but the tasks that may read it are not repeated"
                 }
                 (true, _) => return Err(format!("{} has changed", stamp.path().display())),
-                (false, StampedState::Input { was_rewritten: true, .. }) => {
+                (false, StampedState::Input { was_rewritten: true, .. } | StampedState::Rewritten(_)) => {
                     "changed while its task ran, which is not repeated because it may have done that itself"
                 }
                 (false, _) => continue,
             };
             doubts.push((stamp.path(), doubt));
         }
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, doubt) in doubts {
-            if self.reported.lock().unwrap_or_else(PoisonError::into_inner).insert(doubt) {
-                let name = plain(&name.to_string_lossy()).to_string();
-                drop(writeln!(
-                    io::stderr(),
-                    "standin: {name} {doubt}; if that is wrong, stop and use --redo"
-                ));
+            let names = reported.entry(doubt).or_default();
+            if names.len() < DOUBTS_SHOWN && names.insert(name.to_owned()) {
+                let end =
+                    if names.len() == DOUBTS_SHOWN { ". Further such files are not listed" } else { "" };
+                let text =
+                    format!("{} {doubt}; if that is wrong, run again with {}{end}", name.display(), redo());
+                drop(writeln!(io::stderr(), "standin: {}", plain(&text)));
             }
         }
         Ok(())
@@ -229,13 +237,14 @@ impl TaskFiles<'_> {
             let (path, taken) = (self.stamper.directory.join(name), now());
             let last = FileVersion::of(&path);
             let was_rewritten = last != *first;
-            if was_rewritten && (!has_finished || *role >= FileRole::Shared) {
+            if was_rewritten && (!has_finished || *role == FileRole::Possible) {
                 return None;
             }
             let state = match last {
-                None => first.map(|_| StampedState::Deleted)?,
-                Some(_) if was_rewritten && (first.is_none() || *role == FileRole::Derived) => {
-                    StampedState::Output(location_of(&path))
+                None => first.filter(|_| *role < FileRole::Shared).map(|_| StampedState::Deleted)?,
+                Some(_) if first.is_none() => StampedState::Output(location_of(&path)),
+                Some(_) if was_rewritten && *role != FileRole::Input => {
+                    StampedState::Rewritten(location_of(&path))
                 }
                 Some(version @ FileVersion { size, modified, .. }) => {
                     let digest = self.stamper.digest(&path, version)?;
@@ -267,7 +276,7 @@ mod tests {
         task(&path);
         let stamps = files.stamps(true);
         edit(&path);
-        stamper.check(&stamps).inspect_err(|why| assert_eq!(why, "a has changed")).is_err()
+        stamper.check(&stamps, &String::new).inspect_err(|why| assert_eq!(why, "a has changed")).is_err()
     }
 
     fn write(path: &Path, byte: u8) {
@@ -297,6 +306,20 @@ mod tests {
     }
 
     #[test]
+    fn every_file_that_changes_during_its_task_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let stamper = FileStamper::in_directory(dir.path().into());
+        for (name, role) in [("a", FileRole::Input), ("b", FileRole::Derived), ("c", FileRole::Shared)] {
+            let mut files = stamper.for_attempt();
+            fs::write(dir.path().join(name), "old").unwrap();
+            files.add(name.as_ref(), role);
+            fs::write(dir.path().join(name), "edited").unwrap();
+            assert_eq!(stamper.check(&files.stamps(true), &String::new), Ok(()));
+        }
+        assert_eq!(stamper.reported.lock().unwrap().values().flatten().count(), 3);
+    }
+
+    #[test]
     fn an_older_copy_of_a_large_file_with_another_time_is_no_change() {
         let dir = tempfile::tempdir().unwrap();
         File::create(dir.path().join("a")).unwrap().set_len(WHOLE_BYTES + 1).unwrap();
@@ -306,6 +329,6 @@ mod tests {
         let mut elsewhere = files.stamps(true).remove(0);
         let StampedState::Input { modified, .. } = &mut elsewhere.state else { panic!("{elsewhere:?}") };
         (*modified, elsewhere.taken) = (5, elsewhere.taken + 1_000_000_000);
-        assert_eq!(stamper.check(&[elsewhere]), Ok(()));
+        assert_eq!(stamper.check(&[elsewhere], &String::new), Ok(()));
     }
 }

@@ -1,11 +1,19 @@
-//! The threads and GPUs of a command that runs tasks in child processes.
+//! The machine of a command that runs tasks in child processes.
 
 use std::fs;
+use std::sync::LazyLock;
 
 use standin::job::Settings;
 use tokio::runtime::{self, Runtime};
 
 pub const GPU: &str = "gpu";
+
+/// It is empty on other systems than Linux.
+pub fn host_name() -> &'static str {
+    static NAME: LazyLock<String> =
+        LazyLock::new(|| fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default());
+    NAME.trim()
+}
 
 pub fn runtime() -> Result<Runtime, String> {
     let built = runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();

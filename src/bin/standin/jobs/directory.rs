@@ -16,6 +16,7 @@ use standin::id::NodeId;
 use standin::report::JobReport;
 use walkdir::WalkDir;
 
+use crate::machine::host_name;
 use crate::map;
 
 pub const DESCRIPTION: &str = "standin-job.json";
@@ -271,9 +272,8 @@ impl JobDirectory {
             b"cancelled" => LocalState::Cancelled,
             _ => LocalState::Stopped,
         };
-        let here = fs::read_to_string("/proc/sys/kernel/hostname").ok();
         let is_remote = |process: ProcessDescription| {
-            process.host.zip(here.as_ref()).is_some_and(|(host, here)| host != here.trim())
+            process.host.is_some_and(|host| !host_name().is_empty() && host != host_name())
         };
         match self.data.first().map_or(LocalState::Stopped, outcome) {
             LocalState::Stopped if self.processes().any(is_remote) => LocalState::Elsewhere,

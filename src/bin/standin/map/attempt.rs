@@ -20,7 +20,7 @@ use walkdir::WalkDir;
 use super::WORK_DIR;
 use super::checkpoint::{self, CheckpointChange, CheckpointWatch, CheckpointWatcher};
 use super::error_log::{self, ErrorLog};
-use super::identity::{self, CommandCode, SourceChecker, TaskInput, TaskSources};
+use super::identity::{self, CommandCode, TaskInput, TaskSources};
 use super::plan::{AttemptPaths, CommandPlan};
 use crate::run::{Console, ScratchDir, remove_tree};
 
@@ -70,7 +70,7 @@ pub struct AttemptRunner {
     data_dir: PathBuf,
     scratch: ScratchDir,
     watcher: CheckpointWatcher,
-    checker: SourceChecker,
+    pub code: Arc<CommandCode>,
     started: AtomicU64,
     empty_dirs: Mutex<Vec<PathBuf>>,
     warnings: RunnerWarnings,
@@ -112,7 +112,7 @@ impl AttemptRunner {
             not_renamed: Once::new(),
         };
         Ok(Self {
-            checker: CommandCode::read(&plan).checker(),
+            code: CommandCode::read(&plan).into(),
             plan,
             variables,
             console,
@@ -176,7 +176,7 @@ impl AttemptRunner {
         let unwritable = |e: io::Error| format!("cannot write to {}: {e}", dir.display());
         fs::create_dir_all(if self.plan.has_output { paths.out } else { dir }).map_err(unwritable)?;
         let index = task.index() as u32;
-        let (words, mut files) = (self.plan.words(index, &paths), self.checker.stamper.for_attempt());
+        let (words, mut files) = (self.plan.words(index, &paths), self.code.stamper.for_attempt());
         identity::add_files(&self.plan, index, &words, &paths, &mut files);
         // An earlier release may have to read the results of its job.
         let has_sources = matches!(input, TaskInput::Values(_));
@@ -224,7 +224,7 @@ impl AttemptRunner {
 
     fn restore(&self, task: &Task<TaskInput>) -> Result<Option<ByteBuf>, TaskError> {
         let Some(SavedCheckpoint { content, sources }) = task.restore()? else { return Ok(None) };
-        let Err(why) = self.checker.check(task.index(), sources.as_ref()) else { return Ok(Some(content)) };
+        let Err(why) = self.code.check(task.index(), sources.as_ref()) else { return Ok(Some(content)) };
         self.console.notify(&format!("task {} starts without its checkpoint, because {why}", task.index()));
         Ok(None)
     }

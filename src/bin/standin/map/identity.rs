@@ -5,13 +5,14 @@ use std::ffi::{OsStr, OsString};
 use std::fmt::Write;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use standin::job::Parameters;
 
 use super::plan::{AttemptPaths, CommandPlan, CommandTemplate, has_word};
 use crate::file_stamps::{FileRole, FileStamp, FileStamper, TaskFiles, WHOLE_BYTES, sample};
-use crate::run::{find_program, hash_of};
+use crate::run::{find_program, hash_of, quoted};
 
 /// The name of the stage. Earlier releases have added the digest of the plan.
 pub const STAGE: &str = "map";
@@ -43,32 +44,42 @@ fn possible_paths(word: &[u8]) -> impl Iterator<Item = &Path> {
     [word].into_iter().chain(value).map(|name| Path::new(OsStr::from_bytes(name)))
 }
 
-/// The words of a script, without the targets of its redirections. They also end at each of `quotes`.
-fn script_words<'a>(script: &'a [u8], quotes: &[u8]) -> Vec<&'a [u8]> {
+/// The words of a script, which also end at each of `quotes`. Each says whether it is the target of a redirection.
+fn script_words<'a>(script: &'a [u8], quotes: &[u8]) -> Vec<(&'a [u8], bool)> {
     let is_separator =
         |byte: &u8| byte.is_ascii_whitespace() || b"`;|&()<>".contains(byte) || quotes.contains(byte);
     let (mut words, mut is_target) = (vec![], false);
     for piece in script.split_inclusive(is_separator) {
         let word = piece.split(is_separator).next().unwrap_or_default();
-        if !word.is_empty() && !std::mem::take(&mut is_target) {
-            words.push(word);
+        if !word.is_empty() {
+            words.push((word, std::mem::take(&mut is_target)));
         }
         is_target |= piece.ends_with(b">");
     }
     words
 }
 
+fn code_words(script: &[u8]) -> Vec<&[u8]> {
+    script_words(script, QUOTES)
+        .into_iter()
+        .filter(|(_, is_target)| !is_target)
+        .map(|(word, _)| word)
+        .collect()
+}
+
 /// The program and the files that the command names for all tasks, as this machine has them.
 pub struct CommandCode {
+    plan: Arc<CommandPlan>,
+    pub stamper: FileStamper,
     digests: BTreeMap<String, String>,
     uses_index: bool,
 }
 
 impl CommandCode {
-    pub fn read(plan: &CommandPlan) -> Self {
+    pub fn read(plan: &Arc<CommandPlan>) -> Self {
         let (words, programs) = match plan.template() {
             CommandTemplate::Direct(words) => (Vec::from_iter(words.iter().map(|word| &word[..])), 1),
-            CommandTemplate::Shell(script) => (script_words(script, QUOTES), usize::MAX),
+            CommandTemplate::Shell(script) => (code_words(script), usize::MAX),
         };
         let mentions_index = |text: &[u8]| has_word(text, b"TASK_INDEX");
         let mut uses_index = plan.mentions("index") || words.iter().any(|word| mentions_index(word));
@@ -89,15 +100,21 @@ impl CommandCode {
                 break;
             }
         }
-        Self { digests, uses_index }
+        Self { plan: plan.clone(), stamper: FileStamper::default(), digests, uses_index }
     }
 
-    pub fn checker(&self) -> SourceChecker {
-        SourceChecker { stamper: FileStamper::default(), uses_index: self.uses_index }
+    /// Says whether the sources of stored work have changed. The work in the job of an earlier release has none.
+    pub fn check(&self, index: usize, sources: Option<&TaskSources>) -> Result<(), String> {
+        let Some(sources) = sources else { return Ok(()) };
+        if self.uses_index && sources.index as usize != index {
+            return Err("the command uses the index, which has changed".into());
+        }
+        let value = || self.plan.values(index as u32).first().map(|value| quoted(value)).unwrap_or_default();
+        self.stamper.check(&sources.files, &|| format!("--redo {}", value()))
     }
 
-    pub fn parameters(&self, plan: &CommandPlan) -> Parameters {
-        let command = Parameters::new().with("the command", &plan.command_digest);
+    pub fn parameters(&self) -> Parameters {
+        let command = Parameters::new().with("the command", &self.plan.command_digest);
         // Without any code, each version of this executable would count as a change.
         let code = self
             .digests
@@ -122,7 +139,12 @@ fn expanded_words(script: &[u8], variables: &[(String, OsString)]) -> Vec<OsStri
         }
         Some(OsString::from_vec(expanded))
     };
-    script_words(script, b"").into_iter().filter(|word| word.contains(&b'$')).filter_map(expand).collect()
+    script_words(script, b"")
+        .into_iter()
+        .map(|(word, _)| word)
+        .filter(|word| word.contains(&b'$'))
+        .filter_map(expand)
+        .collect()
 }
 
 /// Adds the files that a task's values name, alone or as a part of an argument.
@@ -159,23 +181,6 @@ pub struct TaskSources {
     pub files: Vec<FileStamp>,
 }
 
-/// Tells whether those are still the same.
-pub struct SourceChecker {
-    pub stamper: FileStamper,
-    uses_index: bool,
-}
-
-impl SourceChecker {
-    /// The work in the job of an earlier release has no sources.
-    pub fn check(&self, index: usize, sources: Option<&TaskSources>) -> Result<(), String> {
-        let Some(sources) = sources else { return Ok(()) };
-        if self.uses_index && sources.index as usize != index {
-            return Err("the command uses the index, which has changed".into());
-        }
-        self.stamper.check(&sources.files)
-    }
-}
-
 /// The tasks that the values of `--redo` select, in ascending order.
 pub fn chosen_tasks(plan: &CommandPlan, values: &[OsString]) -> Result<Vec<u32>, String> {
     let mut tasks = vec![];
@@ -210,7 +215,7 @@ mod tests {
 
     #[test]
     fn the_targets_of_redirections_are_no_code() {
-        let words = script_words(b"./a \"b\"<c >>d 2> 'e' | f;g", QUOTES);
+        let words = code_words(b"./a \"b\"<c >>d 2> 'e' | f;g");
         assert_eq!(words, ["./a", "b", "c", "2", "f", "g"].map(str::as_bytes));
     }
 
@@ -221,7 +226,7 @@ mod tests {
             b"cat d/\"$1\".x $HOME/$1 ${1%.x} $TASK_NN <o/${TASK_N}_$TASK_N 2>> $1",
             &variables,
         );
-        assert_eq!(words, ["d/a b.x", "o/7_7"]);
+        assert_eq!(words, ["d/a b.x", "o/7_7", "a b"]);
     }
 
     /// Later releases must compute the same inputs.

@@ -195,7 +195,7 @@ impl MapProcess {
         let stage = if self.is_positional {
             self.job.run(&positional_name(&self.plan), (0..total).map(TaskInput::Index), run)
         } else {
-            declared_stage(&self.job, &self.plan, run)
+            declared_stage(&self.job, &self.plan, self.runner.code.clone(), run)
         };
         let stage = stage.attempts(attempts).grace_period(grace).needs(GPU, gpus);
         let stage = jobs.into_iter().fold(stage, |stage, jobs| stage.concurrency(jobs.into()));
@@ -243,24 +243,32 @@ impl MapProcess {
 fn declared_stage(
     job: &Job,
     plan: &CommandPlan,
+    code: Arc<CommandCode>,
     run: impl Fn(&TaskInput, &Task<TaskInput>) -> Result<CommandOutput, TaskError> + Send + Sync + 'static,
 ) -> Map<CommandOutput> {
-    let code = CommandCode::read(plan);
-    let checker = code.checker();
     job.run(STAGE, (0..plan.count()).map(|index| TaskInput::Values(values_text(plan, index))), run)
-        .parameters(code.parameters(plan))
-        .reuse_if(move |index, output| checker.check(index, output.sources.as_ref()))
+        .parameters(code.parameters())
+        .reuse_if(move |index, output| code.check(index, output.sources.as_ref()))
 }
 
 /// What the job with these settings would do. Returns `None` if an earlier release has started it.
-pub async fn preview(plan: &CommandPlan, mut settings: Settings) -> Result<Option<ReusePreview>, MapError> {
+pub async fn preview(
+    plan: &Arc<CommandPlan>,
+    mut settings: Settings,
+) -> Result<Option<ReusePreview>, MapError> {
     settings.job_progress = Some(false);
     let job = Job::start_with(settings.identified_by("map", [&plan.digest]), |peer| peer).await?;
     if check_job(&job, plan).await? {
         eprintln!("standin: all commands are listed, because an earlier release has started the kept job");
         return Ok(None);
     }
-    Ok(Some(declared_stage(&job, plan, |_, _| Err("a dry run runs no task".into())).preview().await?))
+    Ok(Some(
+        declared_stage(&job, plan, CommandCode::read(plan).into(), |_, _| {
+            Err("a dry run runs no task".into())
+        })
+        .preview()
+        .await?,
+    ))
 }
 
 /// The inputs of such a stage are only numbers, so its name keeps it from sharing results with another command or list.

@@ -161,7 +161,7 @@ fn start(
                 call.computation.possible_files.into_iter().map(|name| (path(name), FileRole::Possible));
             let named = call.computation.files.into_iter().map(|name| (path(name), FileRole::Shared));
             let files = possible.chain(named).collect();
-            let open = pool.open_stage(file, path(call.computation.directory), files);
+            let open = pool.open_stage(call.name.clone(), file, path(call.computation.directory), files);
             let (runner, checker) = (open.runner(), open.runner());
             let mut stage =
                 job.run(&call.name, call.keys, move |_, task| runner.run(task)).needs(GPU, call.gpus);
@@ -171,7 +171,9 @@ fn start(
             stage = call.grace_ms.map(Duration::from_millis).into_iter().fold(stage, Map::grace_period);
             stage = match call.bindings {
                 Some(_) => stage.watch(parameters),
-                None => stage.parameters(parameters).reuse_if(move |_, result| checker.check_files(result)),
+                None => stage
+                    .parameters(parameters)
+                    .reuse_if(move |index, result| checker.check_files(index, result)),
             };
             let check = call.bindings.and_then(|bindings| bindings.start(job));
             let started = StartedStage { check, tasks: stage, retry_failed: call.retry_failed, _open: open };

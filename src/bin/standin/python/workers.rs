@@ -20,6 +20,7 @@ use standin::job::{ChildGroup, Task, TaskError};
 use super::{frames, stamped};
 use crate::file_stamps::{FileRole, FileStamper, TaskFiles};
 use crate::machine::GPU;
+use crate::run::{SUPERVISED_VARIABLE, quoted};
 use crate::screen::plain;
 
 const POLL: Duration = Duration::from_millis(50);
@@ -45,6 +46,7 @@ struct PythonWorker {
 
 pub struct PythonStage {
     pool: Arc<WorkerPool>,
+    name: String,
     /// The function and the inputs.
     file: File,
     stamper: FileStamper,
@@ -63,6 +65,7 @@ impl WorkerPool {
 
     pub fn open_stage(
         self: &Arc<Self>,
+        name: String,
         file: File,
         directory: PathBuf,
         mentioned: BTreeMap<PathBuf, FileRole>,
@@ -70,6 +73,7 @@ impl WorkerPool {
         let (pool, stamper) = (self.clone(), FileStamper::in_directory(directory));
         StageInUse(Arc::new(PythonStage {
             pool,
+            name,
             file,
             stamper,
             mentioned,
@@ -136,17 +140,22 @@ impl PythonWorker {
 
 impl PythonStage {
     /// Says which file has changed since this result or progress was stored.
-    pub fn check_files(&self, stored: &[u8]) -> Result<(), String> {
+    pub fn check_files(&self, index: usize, stored: &[u8]) -> Result<(), String> {
         let mut stamps = stamped::split(stored).1;
         // The user may have chosen to ignore a variable since.
         stamps.retain(|stamp| stamp.shared_name().is_none_or(|name| self.mentioned.contains_key(name)));
-        self.stamper.check(&stamps)
+        let option =
+            if std::env::var_os(SUPERVISED_VARIABLE).is_some() { "--redo " } else { "STANDIN_REDO=" };
+        // A file that all tasks have casts doubt on the whole stage.
+        let is_shared = stamps.iter().any(|stamp| stamp.shared_name().is_some());
+        let tasks = || if is_shared { self.name.clone() } else { format!("{}={index}", self.name) };
+        self.stamper.check(&stamps, &|| format!("{option}{}", quoted(tasks().as_ref())))
     }
 
     /// Runs one attempt, and returns the pickle of its result.
     pub fn run(self: &Arc<Self>, task: &Task<String>) -> Result<ByteBuf, TaskError> {
         let mut progress = task.restore::<ByteBuf>()?.unwrap_or_default();
-        if let Err(why) = self.check_files(&progress) {
+        if let Err(why) = self.check_files(task.index(), &progress) {
             drop(writeln!(
                 io::stderr(),
                 "standin: task {} starts without its progress, because {}",

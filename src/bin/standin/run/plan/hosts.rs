@@ -347,11 +347,11 @@ fn continue_job(
     // Release 0.1.1 has stored only the fingerprint, which does not separate the arguments from the settings.
     let has_arguments = job.latest.origin.arguments == wanted.origin.arguments
         || job.latest.identity.settings == identity.settings;
-    // `standin map` restarts no running task, and starts no process for a result that only needs to be collected.
     let is_finished = job.outcome() == Some(RunEnd::Finished);
     let has_result = is_finished && !job.has_reached(RunPhase::Reported);
-    // If the user has seen the end of the run, its input files may have been corrected since.
-    let is_outdated = job.latest.is_map && is_finished && !job.is_open() && job.has_all_hosts();
+    // `standin map` restarts no running task. After its end, only a new run can see whether input files have changed.
+    let is_outdated =
+        job.latest.is_map && is_finished && !(job.is_open() && job.is_running()) && job.has_all_hosts();
     let continues = wanted.intent == RunIntent::Continue && !job.is_running() && (is_outdated || !has_result);
     if !(has_arguments || wanted.accepts_other_arguments() || (continues && wanted.ignores_arguments)) {
         let (label, name) = (job.label(), job.latest.describe());

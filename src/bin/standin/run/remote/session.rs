@@ -263,11 +263,13 @@ impl HostLauncher {
         let (console, id) = (&self.fleet.console, short_id(&self.followed.id));
         let hosts = count(self.fleet.hosts.len() as u64, "host", "hosts");
         let hint = format!("its id is {id}; to inspect it: standin status --job {id}");
+        let is_map = order.intent == RunIntent::Continue;
+        let unchecked = if is_map { ". It does not reflect later changes of the input files" } else { "" };
         console.notify(&match &self.start {
             RunStart::NewJob => format!("starting a new job on {hosts}; {hint}"),
             RunStart::Collect(_) => format!(
                 "the job of an earlier run has ended while no launcher was attached, or was not cleaned up; this is \
-                 the output of {id}"
+                 the output of {id}{unchecked}"
             ),
             _ if self.followed.role == RunRole::Watcher => format!("watching the job on {hosts}; {hint}"),
             RunStart::Attach | RunStart::Roll(_) => format!("reattaching to the job on {hosts}; {hint}"),
