@@ -1,9 +1,10 @@
 //! Divides a process's cores and resource units among its stages. Pure: no I/O, clock or randomness.
 //!
 //! A stage has a *share*, and each of its lanes has a *lease*. `fairness` decides which stage may open a lane next,
-//! and `units` which units that lane gets.
+//! and `units` which units that lane gets. `shortage` limits the lanes of a stage whose tasks do not fit together.
 
 mod fairness;
+mod shortage;
 #[cfg(test)]
 mod tests;
 mod units;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::fairness::{CoreStall, UnitReservation};
+pub use self::shortage::{LaneLimit, ShortageCause};
 use self::units::{UnitRequest, UnitSet};
 use crate::clock::Mono;
 
@@ -24,6 +26,8 @@ const PLAN_INTERVAL: Duration = Duration::from_millis(100);
 pub enum TaskResource {
     /// Unlike other units, a core can be given to a second task.
     Core,
+    /// Its units are alike, so none can be broken.
+    Memory,
     Named(String),
 }
 
@@ -117,6 +121,12 @@ impl UnitAllocator {
         id
     }
 
+    /// Lanes beyond the new limit close after their current tasks.
+    pub fn set_concurrency(&mut self, id: ShareId, concurrency: usize, now: Mono) {
+        self.shares.entry(id).and_modify(|share| share.concurrency = concurrency);
+        self.plan(now);
+    }
+
     /// The stage's leases remain until they are released.
     pub fn leave(&mut self, id: ShareId, now: Mono) {
         self.shares.remove(&id);
@@ -162,6 +172,7 @@ impl UnitAllocator {
             let taken = self.resources.get_mut(resource)?.take(share.request(*count, self.planned_at));
             match resource {
                 TaskResource::Core => self.stall = None,
+                TaskResource::Memory => {}
                 TaskResource::Named(name) => _ = named.insert(name.clone(), taken.clone()),
             }
             units.push((resource.clone(), taken));
@@ -183,7 +194,8 @@ impl UnitAllocator {
                 .is_some_and(|set| units.iter().any(|unit| set.failures_of(*unit) > 0))
         });
         let must_yield = now.since(lease.since) >= TIME_SLICE && self.has_rival(lease.share);
-        !has_failed && !must_yield && !lease.is_overcommitted
+        let is_excess = self.shares.get(&lease.share).is_some_and(|share| share.running > share.concurrency);
+        !has_failed && !must_yield && !lease.is_overcommitted && !is_excess
     }
 
     fn for_each_unit(&mut self, id: UnitLeaseId, mut visit: impl FnMut(&TaskResource, &mut UnitSet, u16)) {

@@ -30,6 +30,12 @@ pub struct JobReport {
     /// It is also 0 for a few seconds after the scheduler has moved, until a restart can be told from a failover.
     #[serde(skip_serializing_if = "is_default")]
     pub reused_tasks: u64,
+    /// The number of results that stages with declared parameters have taken from earlier runs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub inherited_tasks: u64,
+    /// The number of tasks that are done, and that may have started more than once.
+    #[serde(skip_serializing_if = "is_default")]
+    pub repeated_tasks: u64,
     /// The records of recent tasks that have failed an attempt, lost a process, or took at least 10 seconds. They
     /// take at most 56 KiB. The list also has the 64 oldest tasks that have been running for at least a second.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -97,7 +97,7 @@ fn result(task: u32) -> TaskRecord {
 }
 
 fn error(task: u32) -> FailedAttempt {
-    FailedAttempt { task, why: "broken".into(), is_permanent: false }
+    FailedAttempt { task, why: "broken".into(), is_permanent: false, detail: String::new() }
 }
 
 #[test]

@@ -21,6 +21,9 @@ use crate::scheduler::{Scheduler, Step, TaskSet, family_of};
 /// After this time, another process decides too. The first may be slow, or its program may have dropped the stage.
 const DECISION_TIME: Duration = Duration::from_secs(5);
 
+/// Each history enlarges the scheduler's checkpoints.
+const FAILURES_REMEMBERED: usize = 500;
+
 /// The attempts of a closed stage. A task that crashes all processes would otherwise start each run without suspicion.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct InterruptedAttempts {
@@ -64,9 +67,12 @@ impl Stage {
         self.offers.clear();
         self.finished = self.finished.or(self.decided).or(Some(0));
         self.is_handled = true;
-        let is_open = |(task, _): &(&u32, &TaskHistory)| !self.failed.contains(**task);
-        let history = self.history.iter().filter(is_open).map(|(task, it)| (*task, it.clone()));
-        InterruptedAttempts { history: history.collect(), holders }
+        let mut history = self.history.clone();
+        // A failed task starts again with all its attempts, but may find what the earlier ones have left.
+        history
+            .extend(self.failed.iter().take(FAILURES_REMEMBERED).map(|task| (task, TaskHistory::default())));
+        history.retain(|task, it| !self.failed.contains(*task) || *it == TaskHistory::default());
+        InterruptedAttempts { history, holders }
     }
 
     /// Continues the attempts of the tasks that have not been inherited.
@@ -104,6 +110,8 @@ impl Scheduler {
             self.extension.journal.entries.retain(|entry| !is_earlier(&entry.key));
             (self.earlier_stages, self.earlier_tasks) = (0, 0);
             self.extension.restored = Default::default();
+            self.extension.inherited_tasks = 0;
+            self.extension.repeated_tasks = 0;
             self.extension.run = run;
         }
         step.needs_checkpoint = true;
@@ -153,6 +161,9 @@ impl Scheduler {
         self.enter_round(&spec.key, step);
         let mut stage = Stage { family: family_of(&spec.key), ..Stage::new(spec, step.cluster.index) };
         stage.header.record = Some(opening.record);
+        if StagePlace::parse(&spec.key).is_some_and(|place| place.retry == 0) {
+            self.extension.inherited_tasks += u64::from(stage.inherited);
+        }
         let open = stage.fresh.clone();
         if let Some(attempts) = opening.continues.and_then(|key| self.extension.interrupted.remove(&key)) {
             stage.continue_attempts(attempts);

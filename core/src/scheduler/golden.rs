@@ -58,7 +58,7 @@ pub fn samples(to: &mut impl SampleSink, worker: Worker) {
         extension: SpecExtension::default(),
     };
 
-    let error = FailedAttempt { task: 2, why: "no".into(), is_permanent: true };
+    let error = FailedAttempt { task: 2, why: "no".into(), is_permanent: true, detail: String::new() };
     let (saves, results) = (vec![(1, inline.clone())], records.clone());
     let sync = SyncTasks {
         spec: spec.clone(),

@@ -10,7 +10,7 @@ use crate::id::NodeId;
 use crate::report::AttemptOutcome;
 use crate::scheduler::TaskSet;
 use crate::scheduler::messages::{
-    AttemptNote, RECORDED_AFTER_MS, RECORDED_ERROR_BYTES, TaskRecord, TaskResult,
+    AttemptNote, RECORDED_AFTER_MS, RECORDED_ERROR_BYTES, TaskRecord, TaskResult, split_failure,
 };
 use crate::scheduler::stage::{Stage, TaskHolder};
 use crate::util::text::abridge;
@@ -234,7 +234,7 @@ impl TaskJournal {
         for TaskRecord(task, result) in stage.log.tail_from(from) {
             if let TaskResult::Failed(why) = result {
                 let mut entry = self.take(key, stage, *task);
-                entry.explain(why);
+                entry.explain(split_failure(why).0);
                 entry.is_failed = true;
                 self.insert(entry, stage);
             }

@@ -268,6 +268,17 @@ pub struct FailedAttempt {
     pub task: u32,
     pub why: String,
     pub is_permanent: bool,
+    /// Text for the program, which only the task's outcome has. It is empty below log level 8.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub detail: String,
+}
+
+/// Precedes the detail in [`TaskResult::Failed`]. A message has no control characters.
+pub(super) const DETAIL_MARK: char = '\0';
+
+/// The message and the detail of a failed task.
+pub fn split_failure(failure: &str) -> (&str, &str) {
+    failure.split_once(DETAIL_MARK).unwrap_or((failure, ""))
 }
 
 /// What a task's record says about an attempt, in addition to its outcome.

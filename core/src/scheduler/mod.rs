@@ -163,6 +163,9 @@ extension! {
         restored: RestoredWork,
         /// The number of tasks that were done when that last happened.
         reused_tasks: u64,
+        /// The numbers of results that this run's stages have inherited, and that needed several attempts.
+        inherited_tasks: u64,
+        repeated_tasks: u64,
         /// The stages that may have values of interrupted attempts, and the time until those can be deleted.
         orphans_due_ms: BTreeMap<String, u64>,
         /// The newest run with declared parameters, and the attempts that the end of the previous one has interrupted.
@@ -413,6 +416,8 @@ impl Scheduler {
         let has_succeeded = !updates.results.is_empty();
         if has_succeeded {
             self.health.remove(&process);
+            let repeated = updates.results.iter().filter(|record| stage.is_repeated(record.0));
+            self.extension.repeated_tasks += repeated.count() as u64;
             stage.complete(updates.results, &mut self.garbage);
             journal.record_results(&key, stage, logged, &node, &notes);
             held = stage.held_by(process);
@@ -436,13 +441,16 @@ impl Scheduler {
             journal.record(&key, stage, &node, AttemptOutcome::Failed, &note);
         }
         let released = held.common(&updates.released.into_iter().collect());
+        let stopped = Vec::from_iter(notes.values().filter(|note| released.contains(note.task)));
+        // The history tells the next attempt that it is not the first.
+        stopped.iter().for_each(|note| _ = stage.history.entry(note.task).or_default());
         stage.release(&released);
-        for note in notes.values().filter(|note| released.contains(note.task)) {
+        for note in stopped {
             journal.record(&key, stage, &node, AttemptOutcome::Stopped, note);
         }
         for task in released.iter().filter(|_| made(Mistake::ReleaseCountsAsError)) {
             stage.count_error(
-                FailedAttempt { task, why: "released".into(), is_permanent: false },
+                FailedAttempt { task, why: "released".into(), is_permanent: false, detail: String::new() },
                 &node,
                 program,
                 step,

@@ -54,6 +54,8 @@ impl Scheduler {
             unsaved_ms,
             programs: self.programs.to_vec(),
             reused_tasks: if self.extension.restored.is_empty() { self.extension.reused_tasks } else { 0 },
+            inherited_tasks: self.extension.inherited_tasks,
+            repeated_tasks: self.extension.repeated_tasks,
             tasks: self.task_reports(step),
             omitted_tasks: self.extension.journal.omitted,
         }

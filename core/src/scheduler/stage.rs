@@ -14,8 +14,8 @@ use crate::scheduler::history::{HistoryExtension, TaskHistory};
 use crate::scheduler::journal::TaskJournal;
 use crate::scheduler::log::ResultLog;
 use crate::scheduler::messages::{
-    Assignment, FailedAttempt, Payload, RetryPolicy, StageHeader, StageSpec, SyncTasks, TaskDemand,
-    TaskFraction, TaskRecord, TaskResult, ValueRef,
+    Assignment, DETAIL_MARK, FailedAttempt, Payload, RetryPolicy, StageHeader, StageSpec, SyncTasks,
+    TaskDemand, TaskFraction, TaskRecord, TaskResult, ValueRef, split_failure,
 };
 use crate::scheduler::{ConcurrentStarts, Notice, Step, TaskSet};
 use crate::util::extension::extension;
@@ -320,6 +320,11 @@ impl Stage {
         self.held_by(worker.incarnation)
     }
 
+    /// Whether an earlier attempt may have preceded the current one.
+    pub(super) fn is_repeated(&self, task: u32) -> bool {
+        self.history.get(&task).is_some_and(|history| history.current_fence() > 0)
+    }
+
     /// Takes back assigned tasks. This counts against nobody.
     pub(super) fn release(&mut self, tasks: &TaskSet) {
         for task in tasks.iter() {
@@ -389,7 +394,7 @@ impl Stage {
         program: u64,
         step: &mut Step<'_>,
     ) {
-        let FailedAttempt { task, why, is_permanent } = error;
+        let FailedAttempt { task, why, is_permanent, detail } = error;
         self.note_failure(task);
         let history = self.history.entry(task).or_default();
         let (in_a_row, first) = (history.count_error(node), Duration::from_millis(self.retry.backoff_ms));
@@ -399,6 +404,7 @@ impl Stage {
         let (errors, attempts_left) = (history.errors, history.attempts_left(self.retry.attempts));
         history.not_before = step.now + backoff;
         self.show_error(task, node, &why);
+        let why = if detail.is_empty() { why } else { format!("{why}{DETAIL_MARK}{detail}") };
         if is_permanent {
             self.fail(task, format!("permanent error on {node}: {why}"), program, step);
         } else if attempts_left == 0 {
@@ -428,7 +434,11 @@ impl Stage {
         self.failed.add(task);
         self.failures_seen_at = self.failures_seen_at.max(step.cluster.index);
         (self.failures, self.has_changed) = (self.failures + 1, true);
-        step.notices.push(Notice::Failed { stage: self.name.clone(), task, why: why.clone() });
+        step.notices.push(Notice::Failed {
+            stage: self.name.clone(),
+            task,
+            why: split_failure(&why).0.into(),
+        });
         self.log.push(TaskRecord(task, TaskResult::Failed(why)));
     }
 

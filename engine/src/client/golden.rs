@@ -184,6 +184,7 @@ fn reports(to: &mut Samples) {
             software: None,
             incarnation: None,
             slowness: None,
+            host: None,
         };
         (node(&format!("worker-{n}")), member)
     };

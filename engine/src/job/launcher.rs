@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use crate::job::record::{RecordFiles, is_launcher_dir};
 use crate::job::{Job, JobError};
+use crate::limits::MAX_KIND_BYTES;
 use crate::peer::job_host::{Departure, Launch};
 use crate::task::Spawner;
 
@@ -28,6 +29,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The run of this process, if `standin run` has started it on a host with this data directory.
 pub(super) fn own_launch(data_dir: &Path) -> Option<Launch> {
     Launch::parse(&std::env::var(RUN_VARIABLE).ok()?).filter(|_| is_launcher_dir(data_dir))
+}
+
+/// The name under which `standin run` shows the output of this process.
+pub(super) fn host_name(data_dir: &Path) -> Option<String> {
+    std::env::var("_STANDIN_HOST")
+        .ok()
+        .filter(|name| name.len() <= MAX_KIND_BYTES && is_launcher_dir(data_dir))
 }
 
 /// Makes the client port reachable through ssh. That precedes the join, so that a waiting peer can say why it waits.

@@ -98,6 +98,8 @@ use std::sync::atomic::AtomicBool;
 
 pub use crate::actor::ask_all::{Answers, AskAll};
 #[cfg(feature = "job")]
+pub use crate::log::filter_messages;
+#[cfg(feature = "job")]
 pub use children::ChildGroup;
 pub use ending::finish;
 pub use error::JobError;

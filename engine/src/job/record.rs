@@ -21,6 +21,7 @@ use crate::job::settings::host_name;
 use crate::job::{Job, JobError};
 use crate::peer::job_host::JobHost;
 use crate::peer::{Peer, StartError, WaitError};
+use crate::report::JobReport;
 use crate::util::lock::lock;
 
 const LOCK: &str = "standin-job.lock";
@@ -212,6 +213,18 @@ impl RecordFiles {
     }
 }
 
+/// Only a launcher or a filter wants this line, for its summary.
+fn print_totals(job: &JobReport, dir: &Path) {
+    if is_launcher_dir(dir) || crate::log::has_filter() {
+        let (done, reused) = (job.done_tasks(), job.reused_tasks.saturating_add(job.inherited_tasks));
+        let (repeated, failed) =
+            (job.repeated_tasks, job.stages.iter().map(|stage| stage.failed).sum::<u64>());
+        crate::log::print(format_args!(
+            "standin: the run has ended (done={done}, reused={reused}, repeated={repeated}, failed={failed})"
+        ));
+    }
+}
+
 fn private_file() -> OpenOptions {
     let mut options = File::options();
     options.write(true).create(true).truncate(false).mode(0o600);
@@ -242,10 +255,16 @@ impl Job {
                     (known.job, known.is_stale)
                 }
             };
-            let members = self.peer().status().members.into_iter();
-            let addresses = BTreeMap::from_iter(members.map(|(node, member)| (node, member.addr)));
-            let report =
-                json!({ "failure": failure, "job": job, "is_stale": is_stale, "addresses": addresses });
+            if let Some(job) = job.as_ref().filter(|_| !is_stale) {
+                print_totals(job, &record.dir);
+            }
+            let members = self.peer().report().members;
+            let addresses = BTreeMap::from_iter(members.iter().map(|(node, member)| (node, member.addr)));
+            let hosts =
+                BTreeMap::from_iter(members.iter().filter_map(|(node, it)| Some((node, it.host.as_ref()?))));
+            let report = json!({
+                "failure": failure, "job": job, "is_stale": is_stale, "addresses": addresses, "hosts": hosts,
+            });
             record.write(REPORT, &report.to_string());
         };
         // Another caller may be writing, in a task whose runtime no longer polls it.

@@ -100,6 +100,9 @@ impl Job {
         described.builder = setup(described.builder).run_kind_on(JobEnding::KIND, thread);
         described.builder.yield_shared_resources();
         let dir = described.builder.chosen_data_dir();
+        if let Some(host) = dir.as_deref().and_then(launcher::host_name) {
+            described.builder = described.builder.label(crate::report::HOST_LABEL, host);
+        }
         let earlier_outcome = if let Some(dir) = dir.as_deref().filter(|dir| is_launcher_dir(dir)) {
             static HAS_STARTED: AtomicBool = AtomicBool::new(false);
             refuse_second_job(dir, HAS_STARTED.swap(true, Ordering::Relaxed))?

@@ -22,6 +22,25 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// Set once the process has started a job.
 static ERASE_PROGRESS: OnceLock<fn()> = OnceLock::new();
 
+type MessageFilter = dyn Fn(&str) -> String + Send + Sync;
+
+static FILTER: OnceLock<Box<MessageFilter>> = OnceLock::new();
+
+/// Passes each line that the library would print on standard error to `filter`, and prints what that returns instead.
+/// Both include their line ends. Only the first call in a process has an effect.
+///
+/// This is for a tool that reports a job in its own words, so the filter also gets the line `the run has ended`, with
+/// the numbers of tasks. It is called on a dedicated thread. To record events, install a `tracing` subscriber instead.
+#[cfg(feature = "job")]
+pub fn filter_messages(filter: impl Fn(&str) -> String + Send + Sync + 'static) {
+    FILTER.get_or_init(|| Box::new(filter));
+}
+
+#[cfg(feature = "job")]
+pub(crate) fn has_filter() -> bool {
+    FILTER.get().is_some()
+}
+
 /// Prints warnings and errors from now on, whenever there is no subscriber. `erase_progress` runs before each line.
 #[cfg(feature = "job")]
 pub(crate) fn print_warnings(erase_progress: fn()) {
@@ -37,8 +56,11 @@ pub(crate) fn print(text: impl fmt::Display) {
     let line = format!("{}\n", escape(&text.to_string()));
     let bytes = line.len();
     let write = move || {
-        ERASE_PROGRESS.get().inspect(|erase| erase());
-        drop(std::io::stderr().write_all(line.as_bytes()));
+        let text = FILTER.get().map(|filter| filter(&line)).unwrap_or(line);
+        if !text.is_empty() {
+            ERASE_PROGRESS.get().inspect(|erase| erase());
+            drop(std::io::stderr().write_all(text.as_bytes()));
+        }
     };
     STDERR.submit(bytes, Box::new(write));
 }

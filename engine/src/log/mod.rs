@@ -13,11 +13,13 @@ pub(crate) mod tests;
 
 use std::cell::Cell;
 
+#[cfg(feature = "job")]
+pub use console::filter_messages;
 #[cfg(feature = "peer")]
 pub(crate) use console::report_reuse;
 pub(crate) use console::{WarningLine, WarningSite, prints_warnings};
 #[cfg(feature = "job")]
-pub(crate) use console::{print, print_warnings};
+pub(crate) use console::{has_filter, print, print_warnings};
 pub(crate) use forward::{ForwardScope, forwarded};
 pub(crate) use macros::{alert, debug, describe, emit, error, info, warning};
 use queue::OutputQueue;

@@ -285,6 +285,7 @@ mod tests {
                 software: None,
                 incarnation: None,
                 slowness: None,
+                host: None,
             };
             (NodeId::new(name).unwrap(), member)
         };

@@ -129,7 +129,14 @@ pub struct MemberReport {
     /// for only the 16 slowest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slowness: Option<SlownessReport>,
+    /// The name by which the user knows its machine, if `standin run` has started the member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
 }
+
+/// The label of a member that has [`MemberReport::host`].
+#[cfg(feature = "peer")]
+pub(crate) const HOST_LABEL: &str = "standin.host";
 
 /// The state of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

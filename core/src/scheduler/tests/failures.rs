@@ -8,7 +8,10 @@ use crate::scheduler::history::{DeathEvidence, TaskHistory};
 use crate::scheduler::messages::{AttemptNote, FailedAttempt};
 
 fn failed(updates: TaskUpdates, is_permanent: bool) -> TaskUpdates {
-    TaskUpdates { errors: vec![FailedAttempt { task: 0, why: "no".into(), is_permanent }], ..updates }
+    TaskUpdates {
+        errors: vec![FailedAttempt { task: 0, why: "no".into(), is_permanent, detail: String::new() }],
+        ..updates
+    }
 }
 
 impl SchedulerBench {

@@ -16,7 +16,7 @@ fn notes(task: u32, error: &str) -> Vec<AttemptNote> {
 }
 
 fn failed(task: u32, error: &str, is_permanent: bool) -> TaskUpdates {
-    let errors = vec![FailedAttempt { task, why: "summary".into(), is_permanent }];
+    let errors = vec![FailedAttempt { task, why: "summary".into(), is_permanent, detail: String::new() }];
     TaskUpdates { errors, notes: notes(task, error), ..TaskUpdates::default() }
 }
 

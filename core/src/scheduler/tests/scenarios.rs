@@ -85,7 +85,7 @@ fn progress_of_a_superseded_attempt_is_ignored() {
 fn an_error_that_is_reported_twice_counts_once() {
     let mut bench = SchedulerBench::new(1, 1);
     bench.take(1, 1);
-    let error = FailedAttempt { task: 0, why: "no".into(), is_permanent: false };
+    let error = FailedAttempt { task: 0, why: "no".into(), is_permanent: false, detail: String::new() };
     let updates = TaskUpdates { errors: vec![error], ..TaskUpdates::default() };
     let lost = bench.message(1, 1, updates.clone());
     bench.step(|scheduler, step| scheduler.sync(lost, step));
@@ -218,7 +218,7 @@ fn a_task_is_blamed_only_for_crashes_without_tasks_of_other_stages() {
 fn only_the_last_attempt_waits_long_for_another_machine() {
     let mut bench = SchedulerBench::new(2, 2);
     assert_eq!((bench.take(1, 1), bench.take(2, 1)), (vec![0], vec![1]));
-    let error = FailedAttempt { task: 0, why: "no".into(), is_permanent: false };
+    let error = FailedAttempt { task: 0, why: "no".into(), is_permanent: false, detail: String::new() };
     for expected in [&[0][..], &[]] {
         let failed = TaskUpdates { errors: vec![error.clone()], ..TaskUpdates::default() };
         assert!(bench.sync(1, 1, failed).1.is_empty());
@@ -245,7 +245,7 @@ fn a_failure_is_retried_after_a_restart_but_not_after_a_rolling_replacement() {
     {
         let mut bench = SchedulerBench::new(1, 1);
         bench.take(1, 1);
-        let error = FailedAttempt { task: 0, why: "no".into(), is_permanent: true };
+        let error = FailedAttempt { task: 0, why: "no".into(), is_permanent: true, detail: String::new() };
         bench.sync(1, 0, TaskUpdates { errors: vec![error], ..TaskUpdates::default() });
         let successor = bench.admit();
         bench.pass(is_rolling.into());

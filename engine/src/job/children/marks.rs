@@ -11,6 +11,7 @@ use std::process::{Child, Command};
 use std::sync::LazyLock;
 
 use super::procfs::{candidates, is_proc_usable, limit_of, stat_of};
+use super::registry;
 
 /// Group numbers are below this, so that a limit can contain both one and the [`owner`].
 pub(super) const GROUP_NUMBERS: u64 = 1_000_000_000;
@@ -133,7 +134,11 @@ pub(super) struct Descendant {
 /// The living descendants of a child, whose marks have this number. Reaps those that this process has adopted.
 pub(super) fn descendants(child: Pid, number: u64, is_young: bool) -> Vec<Descendant> {
     let examine = |pid: Pid| {
-        let (stat, found) = (stat_of(pid)?, limit_of(pid));
+        let found = limit_of(pid);
+        if found < Some(PROVISIONAL) && is_mark_of_another_group(found, number) {
+            return None;
+        }
+        let stat = stat_of(pid)?;
         let is_in_group = stat.group == child.as_raw_pid();
         let is_provisional = found == Some(limit(number) + PROVISIONAL);
         if stat.is_zombie {
@@ -160,5 +165,6 @@ pub(super) fn descendants(child: Pid, number: u64, is_young: bool) -> Vec<Descen
             .then(|| descendant(is_hidden || stat.has_no_variables || !environment.is_empty()))
     };
     let ids = if is_proc_usable() { candidates(child, is_young) } else { vec![] };
-    ids.into_iter().filter(|pid| *pid != child).filter_map(examine).collect()
+    let others = registry::without_leaders(ids);
+    others.into_iter().filter(|pid| *pid != child).filter_map(examine).collect()
 }

@@ -1,11 +1,15 @@
 //! Reads the facts about other processes that `/proc` shows.
 
 use rustix::process::Pid;
+use std::collections::HashMap;
 use std::fs;
-use std::sync::LazyLock;
+use std::os::unix::fs::DirEntryExt;
+use std::sync::{LazyLock, Mutex};
+
+use crate::util::lock::lock;
 
 /// Above this number of new ids, listing all processes is cheaper than trying each id.
-const MAX_PROBED_IDS: usize = 500;
+const MAX_PROBED_IDS: usize = 200;
 
 /// The id that the kernel has assigned last.
 pub(super) fn newest_id() -> Option<i32> {
@@ -19,7 +23,29 @@ pub(super) fn candidates(child: Pid, is_young: bool) -> Vec<Pid> {
     if let Some(ids) = later.filter(|ids| ids.start <= ids.end && ids.len() <= MAX_PROBED_IDS) {
         return ids.filter_map(Pid::from_raw).collect();
     }
-    ids_in("/proc")
+    started_since(start_of(child).unwrap_or(0))
+}
+
+/// When a process has started, in clock ticks.
+fn start_of(pid: Pid) -> Option<u64> {
+    stat_after_name(pid)?.split_whitespace().nth(19)?.parse().ok()
+}
+
+/// Lists the processes that are not older than this. Most are, so each one's age is read only once.
+fn started_since(ticks: u64) -> Vec<Pid> {
+    /// A process that gets the id of an earlier one has another inode.
+    static STARTS: LazyLock<Mutex<HashMap<(Pid, u64), u64>>> = LazyLock::new(Mutex::default);
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let id =
+        |entry: fs::DirEntry| Some((Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?, entry.ino()));
+    let listed = Vec::from_iter(entries.filter_map(id));
+    let mut starts = lock(&STARTS);
+    // The kernel lists the inode 1 if it could not create one.
+    let start = |id: (Pid, u64)| {
+        Some((id, starts.get(&id).copied().filter(|_| id.1 > 1).or_else(|| start_of(id.0))?))
+    };
+    *starts = listed.into_iter().filter_map(start).collect();
+    starts.iter().filter(|(_, start)| **start >= ticks).map(|((pid, _), _)| *pid).collect()
 }
 
 /// False on other systems than Linux, and if `/proc` shows the ids of another namespace.

@@ -46,6 +46,15 @@ pub(super) fn register(start: impl FnOnce() -> io::Result<Child>) -> io::Result<
     Ok(child)
 }
 
+/// Removes the children of this process, which descend from no other one.
+pub(super) fn without_leaders(mut ids: Vec<Pid>) -> Vec<Pid> {
+    if !ids.is_empty() {
+        let registry = lock(&REGISTRY);
+        ids.retain(|id| !registry.groups.contains(id));
+    }
+    ids
+}
+
 pub(super) fn unregister(group: Pid) {
     let mut registry = lock(&REGISTRY);
     registry.groups.retain(|other| *other != group);

@@ -46,6 +46,7 @@ pub(super) struct TaskAttempt {
     pub(super) started: Mono,
     /// For how long this process had been paused in total at that time.
     pub(super) stalled_before: Duration,
+    pub(super) cores: u16,
     pub(super) slots: Arc<BTreeMap<String, Vec<u16>>>,
     /// Keeps those units reserved after the attempt was abandoned, for as long as its function runs.
     pub(super) abandoned_lease: OnceLock<ResourceLease>,
@@ -128,6 +129,13 @@ impl TaskAttempt {
     pub(super) fn expiry(&self, timeout: Duration) -> Option<Mono> {
         let data = lock(&self.data);
         (!data.is_fetching).then(|| self.started.max(data.timed_from) + timeout)
+    }
+
+    /// Postpones the timeout for a wait that the library causes.
+    #[cfg(feature = "job")]
+    pub(super) fn discount(&self, wait: Duration) {
+        let mut data = lock(&self.data);
+        data.timed_from = self.started.max(data.timed_from) + wait;
     }
 
     /// Postpones the timeout if the process was paused since the runner's last check.

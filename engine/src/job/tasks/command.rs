@@ -97,15 +97,30 @@ impl<T> Task<T> {
     pub fn stream_command(
         &self,
         command: &mut Command,
+        on_event: impl FnMut(CommandEvent<'_>) -> Result<(), TaskError>,
+    ) -> Result<ExitStatus, TaskError> {
+        self.stream_command_accepting(command, &[], on_event)
+    }
+
+    /// Like [`Task::stream_command`], but these exit statuses count as success too, such as the 1 of `grep`.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`Task::stream_command`].
+    pub fn stream_command_accepting(
+        &self,
+        command: &mut Command,
+        statuses: &[u8],
         mut on_event: impl FnMut(CommandEvent<'_>) -> Result<(), TaskError>,
     ) -> Result<ExitStatus, TaskError> {
         self.check()?;
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.envs(self.visible_gpus()?.map(|gpus| (VISIBLE_GPUS, gpus)));
         let started = Instant::now();
-        let status = run(command, &|group| self.supervise(group), &mut on_event)?;
+        let status = run(command, statuses, &|group| self.supervise(group), &mut on_event)?;
         if started.elapsed() >= SETTLING.1 {
-            std::thread::park_timeout((started.elapsed() / SETTLING.0).min(SETTLING.1));
+            let pause = (started.elapsed() / SETTLING.0).min(SETTLING.1);
+            self.execution().discount(pause);
+            std::thread::park_timeout(pause);
         }
         Ok(self.check().map(|()| status)?)
     }
@@ -214,10 +229,15 @@ fn give_up_on(background: &[u32], pipes: &CommandPipes, on_event: EventHandler<'
     Ok(())
 }
 
+fn is_success(status: ExitStatus, accepted: &[u8]) -> bool {
+    status.success() || accepted.iter().any(|code| status.code() == Some((*code).into()))
+}
+
 /// Returns the status once the command has exited, its output has been read, and its background processes have ended.
 fn follow(
     group: &mut ChildGroup,
     pipes: &mut CommandPipes,
+    accepted: &[u8],
     supervise: &dyn Fn(&mut ChildGroup) -> Result<(), ContextError>,
     on_event: EventHandler<'_>,
 ) -> Result<ExitStatus, TaskError> {
@@ -234,7 +254,8 @@ fn follow(
             let is_quiet = pipes.printed.is_none_or(|printed| printed.elapsed() >= LINGER.0);
             let is_late = at.elapsed() >= if is_quiet { LINGER.0 } else { LINGER.1 };
             if is_late || pipes.pipes.iter().all(Option::is_none) {
-                let background = if status.success() { group.background() } else { return Ok(status) };
+                let background =
+                    if is_success(status, accepted) { group.background() } else { return Ok(status) };
                 if is_late {
                     return give_up_on(&background, pipes, on_event).map(|()| status);
                 } else if background.is_empty() {
@@ -262,29 +283,36 @@ fn follow(
 
 fn run(
     command: &mut Command,
+    accepted: &[u8],
     supervise: &dyn Fn(&mut ChildGroup) -> Result<(), ContextError>,
     on_event: EventHandler<'_>,
 ) -> Result<ExitStatus, TaskError> {
     let program = command.get_program().to_string_lossy().into_owned();
-    let mut group =
-        ChildGroup::spawn(command).map_err(|e: io::Error| format!("cannot run {program}: {e}"))?;
+    let mut group = ChildGroup::spawn(command).map_err(|e| {
+        // A limit on the number of processes has this kind.
+        let error = if e.kind() == io::ErrorKind::WouldBlock { TaskError::shortage(e) } else { e.into() };
+        error.context(format_args!("cannot run {program}"))
+    })?;
     let pipes = [group.take_stdout().map(OwnedFd::from), group.take_stderr().map(OwnedFd::from)];
     let mut pipes =
         CommandPipes { pipes, buffer: Vec::with_capacity(READ_BYTES), stderr_tail: vec![], printed: None };
-    let status = follow(&mut group, &mut pipes, supervise, on_event);
+    let status = follow(&mut group, &mut pipes, accepted, supervise, on_event);
     drop(group);
     let (status, ()) = (status?, on_event(CommandEvent::Tick)?);
     let end = match (status.code(), status.signal()) {
-        (Some(0), _) => return Ok(status),
+        _ if is_success(status, accepted) => return Ok(status),
         (Some(141), _) => "exited with status 141, as a pipeline does whose reader stops early".to_owned(),
         (Some(code), _) => format!("exited with status {code}"),
         (None, Some(9)) => "was killed by signal 9, as happens when memory runs out".to_owned(),
         (None, signal) => format!("was killed by signal {}", signal.unwrap_or_default()),
     };
-    Err(match String::from_utf8_lossy(&pipes.stderr_tail).trim() {
-        "" => format!("{program} {end}").into(),
-        tail => format!("{program} {end}: {tail}").into(),
-    })
+    let why = match String::from_utf8_lossy(&pipes.stderr_tail).trim() {
+        "" => format!("{program} {end}"),
+        tail => format!("{program} {end}: {tail}"),
+    };
+    // A shell reports the death of its child with this status.
+    let was_killed = status.signal() == Some(9) || status.code() == Some(128 + 9);
+    Err(if was_killed { TaskError::shortage(why) } else { why.into() })
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! What a task's function can use, and how it reports errors.
 
+use rustix::io::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::error::Error;
 use std::fmt;
+use std::io;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,9 +37,28 @@ const MAX_SPAWNED_BYTES: usize = 256 << 20;
 pub struct TaskError {
     pub(super) message: String,
     pub(super) is_permanent: bool,
+    pub(super) is_shortage: bool,
+    pub(super) detail: String,
 }
 
 impl TaskError {
+    /// The maximum length of a [detail](TaskError::with_detail), in bytes.
+    pub const MAX_DETAIL_BYTES: usize = 4096;
+
+    /// Creates an error for a lack of memory, processes or file descriptors, which an [`std::io::Error`] with such a
+    /// cause also becomes. If other tasks of the stage have run beside this one, the attempt does not count, and fewer
+    /// of them run together in this process.
+    pub fn shortage(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self { is_shortage: true, ..Self::from(error) }
+    }
+
+    /// Attaches text for the program, such as an encoded error value. If the task fails with this error, every process
+    /// gets the text from [`Job::failure_detail`](crate::job::Job::failure_detail). A text that is too long is omitted.
+    #[must_use]
+    pub fn with_detail(self, detail: String) -> Self {
+        if detail.len() <= Self::MAX_DETAIL_BYTES { Self { detail, ..self } } else { self }
+    }
+
     /// Creates an error that a retry cannot fix, such as an invalid input. The task fails immediately.
     pub fn permanent(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self { is_permanent: true, ..Self::from(error) }
@@ -63,8 +84,14 @@ impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for TaskError {
             }
         }
         let is_permanent = error.downcast_ref::<ContextError>().is_some_and(|error| error.is_permanent);
-        Self { message, is_permanent }
+        let is_shortage = error.downcast_ref::<io::Error>().is_some_and(is_shortage);
+        Self { message, is_permanent, is_shortage, detail: String::new() }
     }
+}
+
+fn is_shortage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::OutOfMemory
+        || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 impl fmt::Display for TaskError {
@@ -175,6 +202,17 @@ impl<T> Task<T> {
     /// Returns the number of this attempt, counted from 1. Only errors, panics and timeouts increase it.
     pub fn attempt(&self) -> u32 {
         self.attempt.assignment.errors.saturating_add(1)
+    }
+
+    /// Returns whether the task may have started before, and may find what that attempt has left. Unlike
+    /// [`Task::attempt`], this includes lost machines, shutdowns, and an earlier run with the same inputs.
+    pub fn is_repeated(&self) -> bool {
+        self.attempt.assignment.fence > 0
+    }
+
+    /// Returns the number of cores that are [reserved](crate::job::Map::cores) for this task. It is at least 1.
+    pub fn cores(&self) -> u16 {
+        self.attempt.cores.max(1)
     }
 
     /// Returns the units of a resource that are reserved for this task, such as the indexes of its GPUs. Units are

@@ -17,7 +17,7 @@ use crate::clock::Mono;
 use crate::job::scheduler::TaskSet;
 use crate::job::scheduler::messages::{Assignment, TaskFraction, ValueRef};
 use crate::job::tasks::added_inputs::AddedInputs;
-use crate::job::tasks::allocation::{LaneDemand, LaneSupply};
+use crate::job::tasks::allocation::{LaneDemand, LaneLimit, LaneSupply, ShortageCause};
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::context::TaskError;
 use crate::job::tasks::plan::{ActiveStage, TaskBody, TaskOutput};
@@ -26,7 +26,7 @@ use crate::job::tasks::resources::{ResourceLease, ResourceShare};
 use crate::job::tasks::runner::{LaneLoad, ProcessLoad, RunningAttempt};
 use crate::job::tasks::scope::IN_TASK;
 use crate::job::tasks::stored::why_gone;
-use crate::job::values;
+use crate::job::{codec, values};
 use crate::task::{run_detached, whole_panic_text};
 use crate::util::lock::lock;
 
@@ -71,6 +71,8 @@ struct TaskLane {
     current: Option<Arc<TaskAttempt>>,
     resources: ResourceLease,
     task: Option<AbortHandle>,
+    /// The number of the next lane, if this was the only one when its attempt started.
+    alone_before: Option<u64>,
 }
 
 #[derive(Default)]
@@ -103,6 +105,7 @@ pub(super) struct TaskLanes {
     /// When this process begins to ask for tasks.
     opens_at: Mono,
     table: Mutex<LaneTable>,
+    limit: Mutex<LaneLimit>,
     /// Wakes the runner.
     pub(super) changed: Arc<Notify>,
 }
@@ -111,10 +114,10 @@ impl TaskLanes {
     pub(super) fn new(stage: Arc<ActiveStage>, changed: Arc<Notify>) -> Arc<Self> {
         let key_prefix = format!("{}/{}", stage.plan.name.key, stage.worker.incarnation.0).into();
         let concurrency = stage.concurrency();
-        let share =
-            stage.resources.join(&stage.plan.needs, stage.plan.needs_core(), concurrency, changed.clone());
+        let share = stage.resources.join(stage.units(), concurrency, changed.clone());
         let opens_at = stage.peer.job_host().now() + stage.peer.job_host().start_delay();
-        Arc::new(Self { concurrency, share, stage, key_prefix, opens_at, table: Mutex::default(), changed })
+        let (table, limit) = (Mutex::default(), LaneLimit::new(concurrency).into());
+        Arc::new(Self { concurrency, share, stage, key_prefix, opens_at, table, limit, changed })
     }
 
     pub(super) fn table(&self) -> MutexGuard<'_, LaneTable> {
@@ -210,7 +213,7 @@ impl TaskLanes {
         for resources in self.share.request(demand, table.queue.len()) {
             let id = table.next_lane;
             table.next_lane += 1;
-            table.lanes.insert(id, TaskLane { current: None, resources, task: None });
+            table.lanes.insert(id, TaskLane { current: None, resources, task: None, alone_before: None });
             let Some(first) = self.start_next(&mut table, id) else { return };
             let task = self.stage.peer.job_host().spawn(IN_TASK.scope((), self.clone().run_lane(id, first)));
             table.lanes.entry(id).and_modify(|lane| lane.task = Some(task.abort_handle()));
@@ -220,7 +223,9 @@ impl TaskLanes {
     /// Starts the next queued task on a lane, or closes the lane.
     fn start_next(&self, table: &mut LaneTable, id: u64) -> Option<Arc<TaskAttempt>> {
         let is_backlogged = table.is_backlogged();
+        let alone_before = (table.lanes.len() == 1).then_some(table.next_lane);
         let lane = table.lanes.get_mut(&id)?;
+        lane.alone_before = alone_before;
         let is_new = lane.task.is_none();
         let next = if is_backlogged || !(is_new || lane.resources.may_continue()) {
             None
@@ -239,6 +244,7 @@ impl TaskLanes {
             key_prefix: self.key_prefix.clone(),
             started: self.now(),
             stalled_before: self.stage.peer.job_host().stalled(),
+            cores: self.stage.cores(),
             slots: lane.resources.slots.clone(),
             abandoned_lease: Default::default(),
             cancelled: Default::default(),
@@ -253,8 +259,10 @@ impl TaskLanes {
 
     /// Records how a lane's attempt ended. There is no output if the function did not return.
     fn end(&self, table: &mut LaneTable, id: u64, output: Option<TaskOutput>) {
+        let (others, next_lane) = (table.lanes.len().saturating_sub(1), table.next_lane);
         let Some(lane) = table.lanes.get_mut(&id) else { return };
         let Some(attempt) = lane.current.take() else { return };
+        let neighbours = (lane.alone_before != Some(next_lane)).then_some(others);
         let is_complete = !attempt.has_seen_cancellation.load(Ordering::Acquire);
         let end = match (attempt.cancellation(), output) {
             (Some(Cancellation::TimedOut), _) => {
@@ -265,6 +273,7 @@ impl TaskLanes {
             (None, Some(Err(error))) => AttemptEnd::Failed(error),
             _ => AttemptEnd::Stopped,
         };
+        let end = self.adapt_limit(end, attempt.task(), neighbours);
         let mut data = lock(&attempt.data);
         let has_advanced = data.sent.is_some() || data.has_unsent_progress();
         match &end {
@@ -285,6 +294,29 @@ impl TaskLanes {
         }
         table.pending_bytes += bytes;
         table.ended.push(EndedAttempt { took: self.now().since(attempt.started), attempt, end, bytes });
+    }
+
+    /// Turns a shortage that the task's neighbours may have caused into a stop, which costs no attempt.
+    fn adapt_limit(&self, mut end: AttemptEnd, task: u32, neighbours: Option<usize>) -> AttemptEnd {
+        let mut limit = lock(&self.limit);
+        let before = limit.lanes();
+        match &end {
+            AttemptEnd::Done(_) => limit.note_success(),
+            AttemptEnd::Failed(error)
+                if error.is_shortage
+                    && limit.note_shortage(task, neighbours) == ShortageCause::Neighbours =>
+            {
+                let (stage, input) = (&self.stage.plan.name.title, self.stage.plan.inputs.describe(task));
+                crate::warn!(stage, task, %input, concurrency = limit.lanes(), why = codec::one_line(&error.message),
+                    "a task runs again with fewer others, because the machine may be short of a resource");
+                end = AttemptEnd::Stopped;
+            }
+            AttemptEnd::Failed(_) | AttemptEnd::Stopped => {}
+        }
+        if limit.lanes() != before {
+            self.share.set_concurrency(limit.lanes());
+        }
+        end
     }
 
     fn end_and_continue(&self, id: u64, output: Option<TaskOutput>) -> Option<Arc<TaskAttempt>> {

@@ -458,6 +458,17 @@ impl<R: DeserializeOwned> Map<R> {
         self.with(|plan| plan.needs.extend((count > 0).then(|| (resource.to_owned(), count))))
     }
 
+    /// Reserves this many cores for each task, or all cores of a smaller machine. [`Task::cores`] returns the number.
+    pub fn cores(self, cores: u16) -> Self {
+        self.with(|plan| plan.cores = cores)
+    }
+
+    /// Reserves this many bytes of [memory](Job::task_memory) for each task, rounded up to 64 MiB. Nothing enforces the
+    /// amount. While no machine has that much, the stage waits, and the log and the status report the reason.
+    pub fn memory(self, bytes: u64) -> Self {
+        self.with(|plan| plan.memory_bytes = bytes)
+    }
+
     /// Runs tasks only on machines that have this [label](crate::Builder::label).
     pub fn on_label(self, name: &str, value: &str) -> Self {
         self.with(|plan| drop(plan.labels.insert(name.to_owned(), value.to_owned())))

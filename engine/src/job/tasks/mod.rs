@@ -27,6 +27,7 @@ mod grace;
 mod inputs;
 mod iterate;
 mod lanes;
+mod machine;
 mod map;
 mod notices;
 mod plan;

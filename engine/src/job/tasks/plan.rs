@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use serde_bytes::ByteBuf;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -12,11 +12,13 @@ use crate::clock::millis;
 use crate::job::scheduler::messages::{Payload, RetryPolicy, SpecExtension, StageSpec};
 use crate::job::scheduler::{ProgramSet, TaskSet};
 use crate::job::stored_outcome::StoredOutcome;
+use crate::job::tasks::allocation::UnitCounts;
 use crate::job::tasks::attempt::TaskAttempt;
 use crate::job::tasks::context::TaskError;
 use crate::job::tasks::grace::GraceRules;
 use crate::job::tasks::inputs::AnyInputs;
-use crate::job::tasks::resources::{ResourceNeeds, ResourcePool};
+use crate::job::tasks::resources::{ResourceNeeds, ResourcePool, unit_counts};
+use crate::job::tasks::results::FailureDetail;
 use crate::job::tasks::reuse::{CurrentRun, DeclaredStage, Parameters};
 use crate::job::tasks::scope::{InProgress, StageName};
 use crate::job::tasks::turns::TurnTable;
@@ -78,6 +80,9 @@ pub(super) struct StagePlan {
     pub(super) grace: Option<Duration>,
     pub(super) concurrency: Option<usize>,
     pub(super) needs: ResourceNeeds,
+    /// What each task has declared, or 0.
+    pub(super) cores: u16,
+    pub(super) memory_bytes: u64,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) parameters: Option<Parameters>,
     pub(super) watched: Option<Parameters>,
@@ -110,6 +115,8 @@ impl StagePlan {
             grace: None,
             concurrency: None,
             needs: BTreeMap::new(),
+            cores: 0,
+            memory_bytes: 0,
             labels: BTreeMap::new(),
             parameters: job.parameters.as_deref().filter(|_| !name.0.is_outcome()).cloned(),
             watched: None,
@@ -137,12 +144,6 @@ impl StagePlan {
         Ok(Some(declared))
     }
 
-    /// Whether each task takes one of the cores that the process's stages share. Async tasks mostly wait, and a
-    /// program that sets a limit or needs resources has chosen how many tasks run.
-    pub(super) fn needs_core(&self) -> bool {
-        matches!(*self.body, TaskBody::Blocking(_)) && self.concurrency.is_none() && self.needs.is_empty()
-    }
-
     /// Equal for stages that the same code starts, as in the rounds of a loop.
     pub(super) fn family(&self) -> (u64, Option<String>) {
         (self.site.load(Ordering::Relaxed), self.name.name.clone())
@@ -161,6 +162,8 @@ pub(crate) struct StageMemory {
     /// Set once a stage has declared its parameters.
     pub(in crate::job) run: OnceCell<Arc<CurrentRun>>,
     pub(super) has_failed_tasks: AtomicBool,
+    /// Newest first.
+    pub(super) details: Mutex<VecDeque<FailureDetail>>,
     pub(super) has_announced_final_failure: AtomicBool,
     /// The keys of the stages whose failures the program has received, until the scheduler has made them final.
     pub(in crate::job) failed: Mutex<BTreeSet<String>>,
@@ -238,6 +241,8 @@ impl ActiveStage {
         let StagePlan { name, needs, labels, .. } = &self.plan;
         let needs = needs.iter().map(|(name, count)| format!("{count} of the resource {name:?}"));
         let labels = labels.iter().map(|(name, value)| format!("the label {name:?} = {value:?}"));
+        let memory = self.plan.memory_bytes;
+        let needs = needs.chain((memory > 0).then(|| format!("{} MiB of memory", memory.div_ceil(1 << 20))));
         // A finished job retries nothing.
         let is_final = self.memory.outcome.get().map(|_| name.key.clone());
         StageSpec {
@@ -272,13 +277,28 @@ impl ActiveStage {
         GraceRules { configured: self.plan.grace, departure: self.peer.job_host().time_for_tasks() }
     }
 
+    /// How many of the cores that the process's stages share each task takes. Async tasks mostly wait, and a program
+    /// that sets a limit or needs resources has chosen how many tasks run.
+    pub(super) fn cores(&self) -> u16 {
+        let StagePlan { body, concurrency, needs, cores, .. } = &self.plan;
+        let is_default = matches!(**body, TaskBody::Blocking(_)) && concurrency.is_none() && needs.is_empty();
+        (*cores).max(is_default.into()).min(self.resources.machine.cores)
+    }
+
+    pub(super) fn units(&self) -> UnitCounts {
+        unit_counts(&self.plan.needs, self.cores(), self.plan.memory_bytes)
+    }
+
     /// How many tasks this process runs concurrently.
     pub(super) fn concurrency(&self) -> usize {
         let plan = &self.plan;
         if plan.labels.iter().any(|(name, value)| self.peer.job_host().labels().get(name) != Some(value)) {
             return 0;
         }
-        let default = || if plan.needs.is_empty() { crate::task::cores() } else { usize::MAX };
-        plan.concurrency.unwrap_or_else(default).min(self.resources.capacity(&plan.needs))
+        let machine = &self.resources.machine;
+        let default = if plan.needs.is_empty() { machine.cores.into() } else { usize::MAX };
+        let is_capped = machine.has_fixed_cores && matches!(*plan.body, TaskBody::Blocking(_));
+        let cap = if is_capped { machine.cores.into() } else { usize::MAX };
+        plan.concurrency.unwrap_or(default).min(cap).min(self.resources.capacity(&self.units()))
     }
 }

@@ -112,6 +112,7 @@ impl ValuePacks {
 fn note(attempt: &TaskAttempt, end: &AttemptEnd, took: Duration) -> Option<AttemptNote> {
     let error = match end {
         AttemptEnd::Failed(error) => abridge(&error.message, RECORDED_ERROR_BYTES),
+        AttemptEnd::Stopped => String::new(),
         _ if millis(took) >= RECORDED_AFTER_MS || attempt.assignment.fence > 0 => String::new(),
         _ => return None,
     };
@@ -131,6 +132,7 @@ pub(super) async fn ended(
     let is_inline = all.iter().map(|ended| ended.bytes).sum::<usize>() <= INLINE_BATCH_BYTES;
     let (mut results, mut stored) = (ValuePacks { packs: vec![], is_inline }, vec![]);
     let (mut last_saves, mut lists, mut updates) = (vec![], vec![], vec![]);
+    let has_details = stage.peer.job_host().has_declared_stages();
     for EndedAttempt { attempt, end, took, .. } in all {
         let task = attempt.task();
         if !matches!(end, AttemptEnd::Done(_))
@@ -147,7 +149,8 @@ pub(super) async fn ended(
                 let (node, stage) = (stage.peer.node_id(), &stage.plan.name.title);
                 crate::warn!(%node, stage, task, %input, why, "a task attempt failed");
                 let why = codec::one_line(&error.message);
-                AttemptUpdate::Failed(FailedAttempt { task, why, is_permanent: error.is_permanent })
+                let detail = if has_details { error.detail } else { String::new() };
+                AttemptUpdate::Failed(FailedAttempt { task, why, is_permanent: error.is_permanent, detail })
             }
             AttemptEnd::Done(result) => {
                 let data = std::mem::take(&mut *lock(&attempt.data));

@@ -1,21 +1,26 @@
-//! This machine's cores and counted resources, such as GPUs. All stages of a process share them through `allocation`.
+//! This machine's cores, memory and counted resources, such as GPUs. All stages share them through `allocation`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use crate::clock::Mono;
+use crate::job::Job;
 use crate::job::tasks::allocation::{
     LaneDemand, LaneSupply, NamedUnits, ShareId, TaskResource, UnitAllocator, UnitCounts, UnitLeaseId,
 };
+use crate::job::tasks::machine::MachineSize;
 use crate::peer::{Builder, Peer};
-use crate::task::{cores, cpu_time};
+use crate::task::cpu_time;
 use crate::util::lock::lock;
 
 /// The number of broken units that a warning lists.
 const UNITS_SHOWN: usize = 16;
 /// A resource is a label of the peer, so other members and `standin status` can see it.
 const LABEL_PREFIX: &str = "resource.";
+
+/// Memory is reserved in multiples of this many bytes.
+const MEMORY_UNIT: u64 = 64 << 20;
 
 /// Names of resources, each with a number of units.
 pub(super) type ResourceNeeds = BTreeMap<String, u16>;
@@ -31,8 +36,7 @@ impl Builder {
     /// Gives up all resources if `standin run -n` has given this machine's to another process.
     #[cfg(feature = "job")]
     pub(in crate::job) fn yield_shared_resources(&mut self) {
-        // Programs of earlier releases warn of unknown variables that start with `STANDIN_`.
-        if std::env::var_os("_STANDIN_NO_RESOURCES").is_some() && self.remove_labels(LABEL_PREFIX) {
+        if super::machine::is_given_to_other_process() && self.remove_labels(LABEL_PREFIX) {
             crate::alert!(
                 "this process leaves the machine's resources to process 1, so that no two tasks share one"
             );
@@ -42,7 +46,8 @@ impl Builder {
 
 pub(crate) struct ResourcePool {
     peer: Peer,
-    declared: ResourceNeeds,
+    pub(super) machine: MachineSize,
+    declared: UnitCounts,
     allocator: Mutex<UnitAllocator>,
     runners: Mutex<BTreeMap<ShareId, Arc<Notify>>>,
 }
@@ -60,9 +65,19 @@ pub(super) struct ResourceLease {
     pub(super) slots: Arc<NamedUnits>,
 }
 
-fn unit_counts(named: &ResourceNeeds, cores: u16) -> UnitCounts {
+pub(super) fn unit_counts(named: &ResourceNeeds, cores: u16, memory_bytes: u64) -> UnitCounts {
     let named = named.iter().map(|(name, count)| (TaskResource::Named(name.clone()), *count));
-    named.chain((cores > 0).then_some((TaskResource::Core, cores))).collect()
+    let memory = memory_bytes.div_ceil(MEMORY_UNIT).try_into().unwrap_or(u16::MAX);
+    let own = [(TaskResource::Core, cores), (TaskResource::Memory, memory)];
+    named.chain(own.into_iter().filter(|(_, count)| *count > 0)).collect()
+}
+
+impl Job {
+    /// Returns the memory that this process divides among the tasks that [declare](crate::job::Map::memory) theirs, in
+    /// bytes. That is the machine's memory, or the limit of this process's control group.
+    pub fn task_memory(&self) -> u64 {
+        self.inner.resources.machine.memory_bytes
+    }
 }
 
 impl ResourcePool {
@@ -70,32 +85,29 @@ impl ResourcePool {
         let resource = |(label, count): (&String, &String)| {
             Some((label.strip_prefix(LABEL_PREFIX)?.to_owned(), count.parse().ok()?))
         };
-        let declared: ResourceNeeds = peer.job_host().labels().iter().filter_map(resource).collect();
-        let allocator = UnitAllocator::new(unit_counts(&declared, cores().try_into().unwrap_or(u16::MAX)));
-        Arc::new(Self {
-            peer: peer.clone(),
-            declared,
-            allocator: allocator.into(),
-            runners: Mutex::default(),
-        })
+        let named: ResourceNeeds = peer.job_host().labels().iter().filter_map(resource).collect();
+        let machine = MachineSize::measure();
+        let declared = unit_counts(&named, machine.cores, machine.memory_bytes);
+        let allocator = UnitAllocator::new(declared.clone()).into();
+        Arc::new(Self { peer: peer.clone(), machine, declared, allocator, runners: Mutex::default() })
     }
 
     /// How many such tasks this machine can run concurrently.
-    pub(super) fn capacity(&self, needs: &ResourceNeeds) -> usize {
-        let tasks =
-            |(name, count): (&String, &u16)| self.declared.get(name).unwrap_or(&0).checked_div(*count);
+    pub(super) fn capacity(&self, needs: &UnitCounts) -> usize {
+        let tasks = |(resource, count): (&TaskResource, &u16)| {
+            self.declared.get(resource).unwrap_or(&0).checked_div(*count)
+        };
         needs.iter().filter_map(tasks).min().map_or(usize::MAX, usize::from)
     }
 
     /// `runner` is notified when the stage's supply changes.
     pub(super) fn join(
         self: &Arc<Self>,
-        needs: &ResourceNeeds,
-        needs_core: bool,
+        needs: UnitCounts,
         concurrency: usize,
         runner: Arc<Notify>,
     ) -> ResourceShare {
-        let id = lock(&self.allocator).join(unit_counts(needs, needs_core.into()), concurrency);
+        let id = lock(&self.allocator).join(needs, concurrency);
         lock(&self.runners).insert(id, runner);
         ResourceShare { pool: self.clone(), id }
     }
@@ -132,6 +144,10 @@ impl ResourceShare {
         });
         let lease = |(id, slots)| ResourceLease { pool: self.pool.clone(), id, slots: Arc::new(slots) };
         leases.into_iter().map(lease).collect()
+    }
+
+    pub(super) fn set_concurrency(&self, concurrency: usize) {
+        self.pool.update(|allocator, now| allocator.set_concurrency(self.id, concurrency, now));
     }
 
     pub(super) fn leave(&self) {

@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::canary::{Mistake, made};
+use crate::job::scheduler::messages::split_failure;
 use crate::job::scheduler::{StreamItem, TaskSet};
 use crate::job::tasks::inputs::AnyInputs;
 use crate::job::tasks::plan::{ActiveStage, StagePlan};
@@ -32,6 +33,27 @@ const FINAL_FAILURE: &str = "a restart does not retry this task, because the pro
     before that stage";
 /// A stream whose tasks add tasks fetches results until this many bytes wait for the program.
 const READ_AHEAD_BYTES: usize = 16 << 20;
+
+/// The number of failures whose details a process remembers.
+const DETAILS_KEPT: usize = 64;
+
+/// A [`JobError::Task`] that the program has received, with its detail.
+pub(super) struct FailureDetail {
+    index: usize,
+    why: String,
+    detail: String,
+}
+
+impl Job {
+    /// Returns the [detail](super::TaskError::with_detail) of the task's failure that `error` reports, if it has one.
+    /// A process remembers those of the last 64 failures that its program has received.
+    pub fn failure_detail(&self, error: &JobError) -> Option<String> {
+        let JobError::Task { index, why } = error else { return None };
+        let details = lock(&self.inner.stages.details);
+        let found = details.iter().find(|it| it.index == *index && it.why == *why)?;
+        (!found.detail.is_empty()).then(|| found.detail.clone())
+    }
+}
 
 /// The results of a [`Map`](super::Map), in the order in which tasks finish. That order is the same in every process.
 ///
@@ -292,8 +314,13 @@ impl OutcomeStream {
     }
 
     fn failure(&self, task: u32, why: &str) -> JobError {
+        let (why, detail) = split_failure(why);
         let why = format!("stage {:?}, input {}: {why}", self.name.0.title, self.inputs.describe(task));
         let (index, memory) = (task as usize, &self.job.inner.stages);
+        let mut details = lock(&memory.details);
+        details.truncate(DETAILS_KEPT - 1);
+        details.push_front(FailureDetail { index, why: why.clone(), detail: detail.into() });
+        drop(details);
         lock(&memory.failed).insert(self.name.0.key.clone());
         if self.has_retry {
             return JobError::Task { index, why };

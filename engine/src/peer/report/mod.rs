@@ -230,6 +230,7 @@ impl Shared {
                         .filter(|_| m.standing == Standing::Up || is_distant(node)),
                     software: Some(software_report(m)),
                     incarnation: Some(m.incarnation),
+                    host: m.labels.get(crate::report::HOST_LABEL).cloned(),
                     slowness: slow(node).map(|it| SlownessReport::of(it, self.own.timing.heartbeat)),
                 };
                 (node.clone(), member)
