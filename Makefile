@@ -94,7 +94,7 @@ test-long: ## runs test-upgrade and all test-long-... parts, each of which takes
 
 test-long-soak: ## runs the soak tests of the library and the Python package, and the benchmarks' unit tests
 	@scripts/dev scripts/test long-soak soak_
-	@TESTED_SEEDS=1..21 scripts/dev scripts/test-python -k "random_faults or random_edits"
+	@TESTED_SEEDS=1..21 TESTED_JOBLIB=all scripts/dev scripts/test-python -k "random_faults or random_edits or own_tests"
 	scripts/dev cargo test --locked --manifest-path benches/Cargo.toml --lib --bins
 
 test-long-campaigns: ## runs the simulations of chaos with more seeds and injected bugs

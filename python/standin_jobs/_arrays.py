@@ -73,7 +73,9 @@ class PackedArray:
         self._axes = sorted(range(array.ndim), key=lambda axis: -abs(array.strides[axis] or sys.maxsize))
         self._packed = sys.modules["numpy"].ascontiguousarray(array.transpose(self._axes))
 
-    def reduce(self) -> tuple[Any, ...]:
-        buffer = pickle.PickleBuffer(self._packed.ravel().view("u1"))
+    def reduce(self, is_writable: bool = True) -> tuple[Any, ...]:
+        data = self._packed.ravel().view("u1")
+        data.flags.writeable &= is_writable
+        buffer = pickle.PickleBuffer(data)
         shape = [self._array.shape[axis] for axis in self._axes]
         return _from_buffer, (buffer, type(self._array), self._array.dtype, shape, list(self._axes))

@@ -58,7 +58,7 @@ def _with_aliases(kind: Any, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
     return make, (*arguments[:3], members, *arguments[4:]), (attributes, slots), *rest
 
 
-def _writes_to_file(value: Any) -> bool:
+def writes_to_file(value: Any) -> bool:
     numpy = sys.modules.get("numpy")
     while type(value) in (getattr(numpy, "ndarray", None), getattr(numpy, "memmap", None)):
         if getattr(value, "mode", None) in ("r+", "w+"):
@@ -139,7 +139,7 @@ class CodePickler(ClosurePickler):
             return _cached, (value.__wrapped__, value.cache_parameters())
         if generator := global_generator_name(value):
             return module_attribute, generator
-        if _writes_to_file(value):
+        if writes_to_file(value):
             # A write to the task's copy would be lost without an error.
             return _read_only_array, value.__reduce_ex__(5)
         if type(value) is functools.cached_property:

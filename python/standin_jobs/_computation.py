@@ -98,6 +98,10 @@ class Computation:
         if getattr(function, "__name__", "") == "<lambda>" and not has_name:
             self.add_parameter("<lambda>", function.__code__)
 
+    def add_setup(self, setup: object) -> None:
+        if setup is not None:
+            self._add_callable("initializer", setup)
+
     def _add_callable(self, name: str, function: Any) -> None:
         """The names of its variables start with `name`, which is empty for the stage's own function."""
         prefix = name and f"{name}."

@@ -1,6 +1,8 @@
 """The exceptions of the package."""
 
+import re
 import reprlib
+from typing import Any
 
 TASK_FAILED_STATUS = 70
 #: Tells a supervisor that a restart would not help.
@@ -24,6 +26,8 @@ class TaskFailed(Exception):
     """
 
     __module__ = "standin_jobs"
+    #: The traceback in the task, of which `reason` has at most 1 KiB.
+    _traceback = ""
 
     def __init__(self, index: int, input: object, reason: str) -> None:
         super().__init__(index, input, reason)
@@ -31,10 +35,24 @@ class TaskFailed(Exception):
         self.input = input
         self.reason = reason
 
+    @property
+    def exception(self) -> BaseException | None:
+        """What the last attempt has raised. It is `None` after a timeout or a crash."""
+        return self.__cause__
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Jobs store the keys of failures, so the pickle stays that of earlier releases."""
+        state = {name: value for name, value in vars(self).items() if name != "_traceback"}
+        return TaskFailed, (self.index, self.input, self.reason), state
+
     def __str__(self) -> str:
         short = reprlib.Repr()
         short.maxstring = short.maxother = 200
-        text = f"task {self.index} with the input {short.repr(self.input)} failed: {self.reason}"
+        reason = re.sub(r'^(stage ".*?"), input ".*?": ', r"\1, ", self.reason, count=1)
+        place, has_traceback, _ = reason.partition(": Traceback (most recent call last)")
+        if has_traceback and self._traceback:
+            reason = f"{place}:\n{self._traceback}"
+        text = f"task {self.index} with the input {short.repr(self.input)} failed: {reason}"
         return "".join(c if c.isprintable() or c == "\n" else repr(c)[1:-1] for c in text)
 
 

@@ -19,6 +19,8 @@ PROGRESS = b"P"
 FILES = b"N"
 FRACTION = b"%"
 PERMANENT = b"X"
+SHORTAGE = b"M"
+RETIRING = b"Y"
 CANCELLED = b"C"
 
 

@@ -7,15 +7,15 @@ import math
 import os
 import pickle
 import sys
+import types
 import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
 
-from . import _frames, _process, _values
+from . import _failures, _frames, _logging, _process, _values
 from ._bindings import WithoutInput, bindings_check
 from ._computation import Computation
-from ._definitions import namesakes
+from ._definitions import is_importable, namesakes
 from ._errors import JobError, TaskFailed
 from ._keys import KeyMaker, lambda_outline
 from ._modules import LocalModules
@@ -51,6 +51,13 @@ class StageOptions(TypedDict, total=False):
     grace_period: float | None
     #: The number of GPUs that each task needs.
     gpus: int | None
+    #: The number of cores that each task needs, and of the threads that NumPy and OpenMP use in it.
+    cores: int | None
+    #: The memory that each task needs: in bytes, or as in "4G".
+    memory: int | str | None
+    #: Called with `initargs` in each worker, before its first task.
+    initializer: Callable[..., object] | None
+    initargs: Iterable[object]
     #: Returns what identifies an input, between processes and between runs. By default, the input.
     key: Callable[[Any], object] | None
     #: The names of the function's variables that affect no result, such as a time or a host name.
@@ -107,8 +114,28 @@ def _stage_call(function: object, options: StageOptions, retry_failed: int) -> d
         "timeout_ms": _milliseconds("timeout", options.get("timeout")),
         "grace_ms": _milliseconds("grace_period", options.get("grace_period")),
         "gpus": _count("gpus", options.get("gpus"), 0, 65535) or 0,
+        "cores": _count("cores", options.get("cores"), 1, 65535) or 0,
+        "memory": None if (memory := options.get("memory")) is None else str(memory),
         "retry_failed": _count("retry_failed", retry_failed, 0, 1000) or 0,
     }
+
+
+def _setup(initializer: Callable[..., object] | None, initargs: Iterable[object]) -> "functools.partial[object] | None":
+    if initializer is None:
+        return None
+    if not callable(initializer):
+        raise TypeError(f"`initializer` must be a function, not {type(initializer).__name__}")
+    return functools.partial(initializer, *initargs)
+
+
+def _setup_key(setup: "functools.partial[object] | None", maker: KeyMaker) -> object:
+    """The script's own functions set the variables of one stage, so their workers cannot serve another."""
+    if setup is None:
+        return {"shared": ""}
+    if inspect.isbuiltin(setup.func) or (inspect.isfunction(setup.func) and is_importable(setup.func)):
+        with contextlib.suppress(TypeError, ValueError, RecursionError):
+            return {"shared": maker.key(setup)}
+    return "for_stage"
 
 
 def _keys(inputs: list[Any], key: Callable[[Any], object] | None, maker: KeyMaker) -> list[str]:
@@ -165,7 +192,7 @@ class Results(Generic[R]):
     def __next__(self) -> tuple[int, R | TaskFailed]:
         kind, index, body = next(self._responses)
         if kind == _frames.FAILURE:
-            return index, TaskFailed(index, self._inputs[index], body.decode().replace(_frames.LINE_SEPARATOR, "\n"))
+            return index, _failures.decode(index, self._inputs[index], body, self._definitions)
         self._missing -= 1
         if self._missing == 0:
             self._on_success()
@@ -192,13 +219,25 @@ class Job:
     finished work until the script has succeeded.
 
     A result belongs to its stage's name, its input, and every value that the function reaches. `ignore` names the
-    variables that affect no result of any stage.
+    variables that affect no result of any stage. `initializer` and `initargs` apply to each stage that has none of its
+    own. `verbose` prints the library's whole log, instead of each event once.
     """
 
-    def __init__(self, _session: Session | None = None, /, *, ignore: Collection[str] = ()) -> None:
+    def __init__(
+        self,
+        _session: Session | None = None,
+        /,
+        *,
+        ignore: Collection[str] = (),
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[object] = (),
+        verbose: bool = False,
+    ) -> None:
+        self._setup = _setup(initializer, initargs)
+        self._is_writer: bool | None = None
         self._ignored = _names(ignore)
         LocalModules()
-        self._session = _session or Session(is_positional=False)
+        self._session = _session or Session(is_positional=False, is_verbose=verbose)
         self._variables = dict(os.environ)
         self._classes: dict[str, type] = {}
         self._is_in_block = False
@@ -206,13 +245,24 @@ class Job:
     def __reduce__(self) -> NoReturn:
         raise TypeError("a task cannot use the job; start all stages from the script")
 
-    def _environment(self, modules: LocalModules, computation: Computation) -> TaskEnvironment:
+    def _environment(self, modules: LocalModules, computation: Computation, stage: str) -> TaskEnvironment:
         names = self._variables.keys() | os.environ.keys()
         changed = {name: os.environ.get(name) for name in names if os.environ.get(name) != self._variables.get(name)}
-        path = [os.path.abspath(entry) for entry in sys.path]
-        is_declared, limit = not self._session.is_positional, sys.getrecursionlimit()
-        values = computation.module_values
-        return TaskEnvironment(path, list(sys.argv), os.getcwd(), limit, changed, modules.sources, is_declared, values)
+        is_declared, has_managers = not self._session.is_positional, "multiprocessing.managers" in sys.modules
+        return TaskEnvironment(
+            path=[os.path.abspath(entry) for entry in sys.path],
+            argv=list(sys.argv),
+            directory=os.getcwd(),
+            recursion_limit=sys.getrecursionlimit(),
+            variables=changed,
+            modules=modules.sources,
+            is_declared=is_declared,
+            module_values=computation.module_values,
+            stage=stage,
+            # The tasks of earlier releases have had to call `basicConfig`, which does nothing if there is a handler.
+            loggers=_logging.describe() if is_declared else [],
+            manager_key=bytes(sys.modules["multiprocessing"].current_process().authkey) if has_managers else None,
+        )
 
     def _describe(self, computation: Computation, function: object, inputs: int) -> dict[str, object]:
         """Adds the parameters that are no variables."""
@@ -241,13 +291,14 @@ class Job:
     ) -> Results[R]:
         call, session = _stage_call(function, options, retry_failed), self._session
         name = str(call["name"])
+        setup = _setup(options.get("initializer"), options.get("initargs", ())) or self._setup
         peer, items, modules = session.peer(name), list(inputs), LocalModules()
         if session.is_positional:
             call["bindings"] = bindings_check(name, function if options.get("check_bindings", True) else None)
         with anonymous_file() as file:
-            writer = StageWriter(file)
+            writer = StageWriter(file, keeps_caches=not session.is_positional)
             try:
-                definitions = writer.write(function, items)
+                definitions = writer.write(function, items, setup)
             except (TypeError, pickle.PicklingError) as error:
                 _explain(error, function)
                 raise
@@ -259,12 +310,14 @@ class Job:
             call["keys"] = _keys(items, options.get("key"), maker)
             computation = Computation(maker, [*self._ignored, *_names(options.get("ignore", ()))])
             computation.add_stage_function(function, has_name=options.get("name") not in (None, "", _UNNAMED_ONCE))
+            computation.add_setup(setup)
+            call["setup"] = _setup_key(setup, maker)
             computation.add_definitions(writer.used_functions.values(), writer.used_classes.values())
             reached = modules.reached(writer.used_modules | computation.modules)
             computation.add_modules(reached, writer.used_names)
             computation.add_module_variables(reached, are_parameters=not session.is_positional)
             call["computation"] = self._describe(computation, function, len(items))
-            writer.finish(self._environment(modules, computation))
+            writer.finish(self._environment(modules, computation, name))
             responses = peer.request({"stage": call}, file)
         session.note_start(name, responses)
         return Results(responses, items, definitions, lambda: session.note_success(name))
@@ -314,32 +367,47 @@ class Job:
         """Ends the job, and returns its result: that of the first process to call this."""
         classes = self._classes | _values.classes_in(result)
         peer = self._session.peer()
-        first: R = _decode("the job's result", self._call("finish", _values.dumps(result, classes)), classes)
+        (answer,) = self._call("finish", _values.dumps(result, classes))
+        first: R = _decode("the job's result", answer.body, classes)
+        self._is_writer = bool(answer.number)
         peer.close()
         if not self._is_in_block:
             self._session.close(has_succeeded=True)
         return first
+
+    @property
+    def is_writer(self) -> bool:
+        """Whether this is the one process that should write the results. It is known once the job has finished."""
+        if self._is_writer is None:
+            raise JobError(
+                "the writer is chosen when the job finishes, because any machine may die before; write the results "
+                "after `job.finish`, or below the `with` block"
+            )
+        return self._is_writer
 
     def fail(self, reason: str) -> NoReturn:
         """Fails the job on every machine, and raises `JobError`. Starting the job again retries it."""
         self._call({"fail": str(reason).encode(errors="backslashreplace").decode()})
         raise JobError(f"the job failed: {reason}")
 
-    def _call(self, call: object, data: bytes = b"") -> bytes:
+    def _call(self, call: object, data: bytes = b"") -> list[_frames.Frame]:
         with anonymous_file() as file:
             _frames.write(file, _frames.RESULT, data)
             with contextlib.closing(self._session.peer().request(call, file)) as responses:
-                return b"".join(frame.body for frame in responses)
+                return list(responses)
 
     def __enter__(self) -> "Job":
         self._is_in_block = True
         return self
 
-    def __exit__(self, _kind: object, error: BaseException | None, _frames: TracebackType | None) -> None:
+    def __exit__(self, _kind: object, error: BaseException | None, _frames: types.TracebackType | None) -> None:
         has_succeeded = False
         try:
             if error is None and self._session.is_open():
                 self.finish(None)
+            elif error is None and self._is_writer is None:
+                # A notebook has started no stage.
+                self._is_writer = True
             has_succeeded = error is None or (isinstance(error, SystemExit) and not error.code)
         finally:
             self._session.close(has_succeeded)

@@ -133,6 +133,6 @@ def describe_differences(paths: list[VariablePath]) -> str:
     listed = ", ".join(f"`{name}`" for name in names)
     return (
         f"{listed} {'has' if len(names) == 1 else 'have'} another value in the script than in its tasks, which import "
-        f"{paths[0][0]} again. Pass the value to the task instead of assigning it. If it affects no result, or the "
-        f"task sets it, pass ignore={json.dumps(names)}"
+        f"{paths[0][0]} again. Assign it in an `initializer` too, or only pass it to the task. If it affects "
+        f"no result, or the task sets it, pass ignore={json.dumps(names)}"
     )

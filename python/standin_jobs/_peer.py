@@ -63,10 +63,11 @@ def _socket_pair() -> tuple[socket.socket, socket.socket]:
 
 
 class Peer:
-    def __init__(self, keep: str | None = None, is_restart: bool = False) -> None:
+    def __init__(self, keep: str | None = None, is_restart: bool = False, is_verbose: bool = False) -> None:
         """Returns when the job has started. Without settings, `keep` selects the directory that keeps the job."""
         self._keep = keep
         self._is_restart = is_restart
+        self._is_verbose = is_verbose
         #: Whether the job has only this process, and the directory that the peer has chosen for it.
         self.is_alone = False
         self.directory = ""
@@ -94,6 +95,8 @@ class Peer:
             options = [*options, "--notebook"] if self._keep is None else [*options[:2], "--arguments=", "--notebook"]
         if self._keep is not None:
             options.append(f"--keep={options[2]}\n{os.getcwd()}\n{self._keep}")
+        if self._is_verbose:
+            options.append("--verbose")
         variables = {
             name: value for name, value in os.environ.items() if not self._is_restart or name != "STANDIN_REDO"
         }

@@ -120,7 +120,7 @@ def abort(error: JobError) -> NoReturn:
 def _on_uncaught(kind: type[BaseException], error: BaseException, frames: TracebackType | None) -> None:
     if is_interactive() or sys.flags.inspect or not isinstance(error, (JobError, TaskFailed, KeyboardInterrupt)):
         _previous_hook(kind, error, frames)
-    elif isinstance(error, KeyboardInterrupt):
+    elif not isinstance(error, (JobError, TaskFailed)):
         sys.exit(128 + signal.SIGINT)
     else:
         own = os.path.dirname(__file__)

@@ -16,7 +16,7 @@ _started: set[str] = set()
 
 
 class Session:
-    def __init__(self, is_positional: bool) -> None:
+    def __init__(self, is_positional: bool, is_verbose: bool = False) -> None:
         """`is_positional` is set for `start`, whose stages are identified by their order."""
         if _task.is_worker:
             raise JobError(
@@ -26,6 +26,7 @@ class Session:
         _process.set_exit_statuses()
         watch_script()
         self.is_positional = is_positional
+        self._is_verbose = is_verbose
         self._is_lazy = _process.is_interactive() and not is_positional
         self._locations = job_locations()
         if self._locations & _started and not self._is_lazy:
@@ -51,7 +52,7 @@ class Session:
 
     def _start(self) -> Peer:
         keep = None if self.is_positional else f"{_process.notebook_name() * self._is_lazy}\n{self._first_stage}"
-        self._peer = Peer(keep, is_restart=self._peer is not None)
+        self._peer = Peer(keep, is_restart=self._peer is not None, is_verbose=self._is_verbose)
         atexit.unregister(self._close_at_exit)
         atexit.register(self._close_at_exit)
         self._incomplete = []

@@ -25,14 +25,16 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
+from . import _caches
 from ._arrays import PackedArray, is_numpy, is_plain_array, separated_views
-from ._code import CodePickler, compares_identity, untracked_classes, uses_name
-from ._definitions import DEFINITION_TYPES, global_generator_name, is_importable, look_up
+from ._code import CodePickler, compares_identity, untracked_classes, uses_name, writes_to_file
+from ._definitions import CACHED_FUNCTION, DEFINITION_TYPES, global_generator_name, is_importable, look_up
+from ._logging import LoggerSetup
 from ._module_values import VariablePath
 from ._modules import ModuleSource
 from ._values import PLAIN_TYPES, Definitions, name_classes, name_functions, only_classes
 
-#: Smaller arrays are copied, and stay writable.
+#: Smaller arrays are copied, and stay writable. So does one that belongs to a single input.
 MIN_SHARED_BYTES = 1 << 20
 #: From this size, the file has a value only once, although several inputs contain it.
 _MIN_REPEATED_BYTES = 4 << 10
@@ -60,10 +62,14 @@ class TaskEnvironment:
     #: The variables that the script has changed since it started the job. `None` removes one.
     variables: dict[str, str | None]
     modules: dict[str, ModuleSource]
-    #: Whether a result is stored with the versions of the files that its input names.
-    stamps_files: bool
+    #: False under `start`, whose results are not stored with the versions of their files.
+    is_declared: bool
     #: The variables of those modules, each as its key.
     module_values: dict[VariablePath, str]
+    stage: str
+    loggers: list[LoggerSetup]
+    #: The secret with which the proxies of a `multiprocessing.Manager` connect to it.
+    manager_key: bytes | None
 
 
 @dataclass
@@ -74,6 +80,8 @@ class _Table:
     #: The position of an array with the position of each input.
     inputs: int
     has_links: bool
+    #: The positions of the large buffers that only one input has, and that its task may change.
+    own_buffers: set[int]
 
 
 @dataclass(eq=False)
@@ -145,6 +153,8 @@ class _RecordPickler(CodePickler):
                 self._writer.used_classes[id(value)] = value
             else:
                 self._writer.used_functions[id(value)] = value
+            if self._writer.keeps_caches and isinstance(value, CACHED_FUNCTION) and (kept := _caches.reduce(value)):
+                return kept
         elif isinstance(value, (*DEFINITION_TYPES, types.ModuleType)):
             self._writer.used_modules.add(
                 value.__name__ if isinstance(value, types.ModuleType) else str(value.__module__)
@@ -156,7 +166,7 @@ class _RecordPickler(CodePickler):
         elif is_numpy(value, "ndarray"):
             self.arrays.append(value)
             if is_plain_array(value) and value.nbytes >= MIN_SHARED_BYTES:
-                return self._writer.pack(value).reduce()
+                return self._writer.pack(value).reduce(is_writable=not writes_to_file(value))
         return super().reducer_override(value)
 
 
@@ -191,8 +201,11 @@ class _LinkingUnpickler(pickle.Unpickler):
 
 
 class StageWriter:
-    def __init__(self, file: BinaryIO) -> None:
+    def __init__(self, file: BinaryIO, keeps_caches: bool = False) -> None:
         self._file = file
+        self.keeps_caches = keeps_caches
+        #: For the span of each buffer, the number of inputs that have it. Other records count twice.
+        self._buffer_uses: Counter[bytes] = Counter()
         #: The memo entries of the objects that the inputs contain, by their ids.
         self._input_objects: dict[int, Any] = {}
         #: The ways in which a task may behave differently from a direct call.
@@ -269,6 +282,7 @@ class StageWriter:
                 memo = pickler.memo.copy()
                 self._note_input_objects(pickler)
                 objects = {at: entry for at, entry in memo.items() if entry[1] is member or _has_identity(entry[1])}
+                self._buffer_uses.update(pickler.spans * 2)
                 self._common[id(member)] = _CommonMember(self._write_record(data, pickler.spans), len(data), objects)
                 # Each node of a graph would otherwise get a record with the whole graph.
                 for address in objects:
@@ -292,6 +306,7 @@ class StageWriter:
         pickler = _LinkingPickler(self, linked) if linked else _RecordPickler(self, is_input=True)
         position = self._write_value(value, pickler)
         self._note_input_objects(pickler)
+        self._buffer_uses.update(pickler.spans)
         return position
 
     def _note_input_objects(self, pickler: _RecordPickler) -> None:
@@ -326,14 +341,15 @@ class StageWriter:
                 "Call it in the script, and use that list in the task"
             )
 
-    def write(self, function: object, inputs: Sequence[object]) -> Definitions:
+    def write(self, function: object, inputs: Sequence[object], setup: object = None) -> Definitions:
         """Returns the definitions that results can refer to by name."""
         self._write_common_members(inputs)
         positions = array.array("Q", map(self._write_input, inputs))
         definitions = [definition for definition, _ in self._definitions.values()]
         # The last item is pickled as the classes and functions that the others have used.
         pickler = _RecordPickler(self, is_input=False)
-        code = self._write_value((function, definitions, self), pickler)
+        code = self._write_value((function, setup, definitions, self), pickler)
+        self._buffer_uses.update(pickler.spans * 2)
         self._find_duplicates(pickler)
         self._find_lost_links(pickler)
         self._positions = code, self._append(positions.tobytes())
@@ -341,7 +357,9 @@ class StageWriter:
 
     def finish(self, environment: TaskEnvironment) -> None:
         """Follows `write`. The file is then positioned at its end."""
-        table_position = self._append(pickle.dumps(_Table(environment, *self._positions, bool(self._common))))
+        spans = (_SPAN.unpack(span) for span, uses in self._buffer_uses.items() if uses == 1)
+        own = {at for at, size in spans if size >= MIN_SHARED_BYTES}
+        table_position = self._append(pickle.dumps(_Table(environment, *self._positions, bool(self._common), own)))
         self._file.seek(0)
         self._file.write(_NUMBER.pack(table_position))
         self._file.seek(self._end)
@@ -355,6 +373,8 @@ class StageReader:
         self._table: _Table = pickle.loads(self._memory[_NUMBER.unpack_from(self._memory)[0] :])
         self.environment = self._table.environment
         self.definitions: list[object] = []
+        #: The initializer with its arguments.
+        self.setup: Callable[[], object] | None = None
         #: The names that `load_code` has added to `__main__`.
         self.installed: list[str] = []
 
@@ -362,8 +382,12 @@ class StageReader:
         """Returns the pickle and its buffers."""
         count, length = _HEADER.unpack_from(self._memory, position)
         spans, data = position + _HEADER.size, position + _HEADER.size + count * _SPAN.size
-        views = (self._memory[at : at + size] for at, size in _SPAN.iter_unpack(self._memory[spans:data]))
-        return self._memory[data : data + length], [bytearray(v) if len(v) < MIN_SHARED_BYTES else v for v in views]
+        buffers = [self._buffer(at, size) for at, size in _SPAN.iter_unpack(self._memory[spans:data])] if count else []
+        return self._memory[data : data + length], buffers
+
+    def _buffer(self, at: int, size: int) -> bytearray | memoryview:
+        view = self._memory[at : at + size]
+        return bytearray(view) if size < MIN_SHARED_BYTES or at in self._table.own_buffers else view
 
     def load(self, position: int) -> Any:
         _loading.append(self)
@@ -378,7 +402,7 @@ class StageReader:
     def load_code(self) -> tuple[Callable[[Any], object], Definitions]:
         """Also puts the script's definitions into `__main__`, where `pickle` and `torch.save` look for them."""
         with untracked_classes():
-            function, self.definitions, (by_name, named) = self.load(self._table.code)
+            function, self.setup, self.definitions, (by_name, named) = self.load(self._table.code)
         classes = only_classes(by_name)
         named |= {kind.__name__: kind for name, kind in classes.items() if name == f"__main__:{kind.__name__}"}
         vars(sys.modules["__main__"]).update(named)

@@ -3,6 +3,7 @@
 import contextlib
 import faulthandler
 import gc
+import multiprocessing
 import os
 import signal
 import socket
@@ -12,10 +13,11 @@ import warnings
 from collections.abc import Callable
 from typing import Any, BinaryIO
 
-from . import _frames, _process, _task
-from ._errors import Cancelled, Permanent
+from . import _failures, _frames, _logging, _process, _task
+from ._errors import Permanent
 from ._files import file_names
 from ._forks import STOP_SIGNALS, on_fork
+from ._leaks import LeakWatch, has_left_work, is_ordinary
 from ._module_values import VariableChecker, describe_differences
 from ._modules import SourceFinder
 from ._spawn import InheritedDefinitions
@@ -24,6 +26,8 @@ from ._stage_file import StageReader
 _PACKAGE = os.path.dirname(__file__)
 _finder = SourceFinder()
 _checker = VariableChecker()
+#: The initializer that has run. The peer gives this worker only stages that have the same.
+_set_up: list[object] = []
 
 
 def _on_signal(number: int, _frame: object) -> None:
@@ -56,6 +60,8 @@ class _Stage:
         self._function: Callable[[Any], object] | None = None
         self._definitions: dict[str, object] = {}
         self._inherited = InheritedDefinitions(descriptor, self.reader)
+        #: Whether a failure has left the process in a state in which it should run no other task.
+        self.is_spent = False
 
     def close(self) -> Callable[[], object]:
         """Returns a weak reference to the mapping of the stage's file."""
@@ -79,21 +85,39 @@ class _Stage:
         for name in os.environ.keys() - wanted.keys():
             del os.environ[name]
         os.environ.update(wanted)
-        if different := _checker.compare(environment.module_values):
-            if environment.stamps_files:
-                raise Permanent(describe_differences(different))
-            warnings.warn(describe_differences(different), RuntimeWarning, stacklevel=1)
+        if environment.manager_key:
+            multiprocessing.current_process().authkey = environment.manager_key
 
     def _load(self) -> Callable[[Any], object]:
+        self._apply_environment()
+        environment = self.reader.environment
+        _checker.compare(environment.module_values)
         function, definitions = self.reader.load_code()
         self._definitions.update(definitions)
+        _logging.apply(environment.loggers)
+        if self.reader.setup and not _set_up:
+            self.reader.setup()
+            _set_up.append(self.reader.setup)
+        # The initializer may have given a module the script's values.
+        if different := _checker.compare(environment.module_values):
+            if environment.is_declared:
+                raise Permanent(describe_differences(different))
+            warnings.warn(describe_differences(different), RuntimeWarning, stacklevel=1)
         return function
 
     def _load_input(self, index: int, output: BinaryIO) -> object:
         value = self.reader.load_input(index)
-        if self.reader.environment.stamps_files and (names := file_names(value)):
+        if self.reader.environment.is_declared and (names := file_names(value)):
             _frames.write(output, _frames.FILES, b"".join(name + b"\0" for name in names))
         return value
+
+    def _describe_failure(self, error: BaseException) -> tuple[bytes, bytes]:
+        text = _describe(error)
+        kinds = {Permanent: _frames.PERMANENT, MemoryError: _frames.SHORTAGE}
+        kind = next((kind for base, kind in kinds.items() if isinstance(error, base)), _frames.FAILURE)
+        lines = (line for line in text.replace("\0", "\\0").splitlines() if line.strip(" ~^"))
+        message = _frames.LINE_SEPARATOR.join(lines).encode(errors="backslashreplace")
+        return kind, message + b"\0" + _failures.encode(error, text, self._definitions)
 
     def run(self, index: int, progress: bytes, output: BinaryIO) -> tuple[bytes, bytes]:
         """Returns the kind and the body of the answer."""
@@ -101,17 +125,12 @@ class _Stage:
         try:
             os.chdir(self.reader.environment.directory)
             if self._function is None:
-                self._apply_environment()
                 self._function = self._load()
             result = self._function(self._load_input(index, output))
             answer = _frames.RESULT, _task.encode(result, self._definitions, is_progress=False)
         except BaseException as error:
-            text = _describe(error)
-            if not attempt.is_cancelled and not isinstance(error, Cancelled):
-                _process.report(f"standin: an attempt of task {index} has failed:\n{text}")
-            kind = _frames.PERMANENT if isinstance(error, Permanent) else _frames.FAILURE
-            lines = (line for line in text.splitlines() if line.strip(" ~^"))
-            answer = kind, _frames.LINE_SEPARATOR.join(lines).encode(errors="backslashreplace")
+            answer = self._describe_failure(error)
+            self.is_spent = self._function is None or not is_ordinary(error) or has_left_work()
         # The signal may also have ended a subprocess, whose incomplete output the task has used.
         return (_frames.CANCELLED, b"") if attempt.is_cancelled else answer
 
@@ -131,7 +150,7 @@ def _receive(link: socket.socket) -> tuple[_frames.Frame, list[int]]:
 
 def _serve(link: socket.socket) -> None:
     output, variables, process = link.makefile("wb"), dict(os.environ), os.getpid()
-    stage = None
+    stage, leaks = None, LeakWatch()
     while True:
         frame, files = _receive(link)
         if frame.kind in (_frames.STAGE, _frames.RELEASE):
@@ -149,6 +168,8 @@ def _serve(link: socket.socket) -> None:
             _process.flush()
             if os.getpid() != process:
                 os._exit(0)
+            if stage.is_spent or leaks.has_leaked(stage.reader.environment.stage):
+                _frames.write(output, _frames.RETIRING)
             _frames.write(output, kind, body)
             _task.current = None
             del body, frame
@@ -163,4 +184,3 @@ def main() -> None:
     on_fork(_detach_fork)
     with contextlib.suppress(EOFError, ConnectionError):
         _serve(link)
-    os._exit(0)

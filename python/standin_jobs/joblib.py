@@ -6,17 +6,21 @@ with standin.Job() as job, joblib.parallel_config(backend=Backend(job)):
 
 import copy
 import functools
-import threading
+import multiprocessing
 import types
+import warnings
+import weakref
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import joblib
 from joblib.parallel import ParallelBackendBase, SequentialBackend
 
 from ._definitions import global_generator_name, is_top_level
-from ._job import Job, StageOptions
+from ._errors import TaskFailed
+from ._failures import with_type_of
+from ._job import Job, Results, StageOptions
 from ._keys import cell_contents, public_name
 
 if TYPE_CHECKING:
@@ -28,6 +32,8 @@ ALL_WORKERS = 64
 _SKLEARN_INTERNALS = ("caller", "callback_ctx")
 #: These only affect its messages, and change with the grid. The keys of `start` have them, as in earlier releases.
 _SKLEARN_MESSAGES = ("candidate_progress", "split_progress", "verbose")
+#: These settings of `Parallel` only choose a backend, or tune how joblib's own workers get their data.
+_TUNING = {"context", "max_nbytes", "mmap_mode", "prefer", "require", "temp_folder", "verbose"}
 
 _Call = tuple[Callable[..., object], tuple[Any, ...], dict[str, Any]]
 
@@ -70,59 +76,106 @@ def _key(flat: tuple[Any, ...], ignored: tuple[str, ...] = _SKLEARN_INTERNALS) -
     return function, arguments, relevant
 
 
-@dataclass
 class _ParallelCall:
-    calls: list[_Call] = field(default_factory=list)
-    callbacks: list[Callable[[], object]] = field(default_factory=list)
-    results: list[object] | None = None
+    """One call of `Parallel`. Its batches refer to it, so its stage is cancelled when joblib drops them."""
+
+    def __init__(self, parallel: Any, options: StageOptions, is_ordered: bool) -> None:
+        self.id = parallel._call_id
+        self.options = options
+        self.calls: list[_Call] = []
+        self._is_ordered = is_ordered
+        self._outcomes: Results[object] | None = None
+        self._early: dict[int, object] = {}
+
+    def take(self, job: Job, batch: range) -> list[object]:
+        """Without an order, a batch gets whichever results come next."""
+        if self._outcomes is None:
+            self._outcomes = job.results(_run, _flatten(self.calls), **self.options)
+        try:
+            values = [self._result(self._outcomes, index) for index in batch]
+        except BaseException:
+            self._outcomes.close()
+            raise
+        if batch.stop == len(self.calls):
+            next(self._outcomes, None)
+        return values
+
+    def _result(self, outcomes: Results[object], wanted: int) -> object:
+        while wanted not in self._early:
+            index, outcome = next(outcomes)
+            if isinstance(outcome, TaskFailed):
+                is_late = outcome.exception is None and ": it timed out after " in outcome.reason
+                raise with_type_of(multiprocessing.TimeoutError() if is_late else outcome.exception, outcome)
+            self._early[index if self._is_ordered else wanted] = outcome
+        return self._early.pop(wanted)
 
 
-class _OpenCalls(threading.local):
-    """The generator of one call of `Parallel` can make another."""
+@dataclass
+class _ParallelState:
+    options: StageOptions
+    call: Callable[[], _ParallelCall | None] = lambda: None
 
-    def __init__(self) -> None:
-        self.stack: list[_ParallelCall] = []
+
+@dataclass
+class _Batch:
+    call: _ParallelCall
+    tasks: range
+    callback: Callable[[], Any]
 
 
 class Backend(ParallelBackendBase):  # type: ignore[misc]
-    """Runs each call of `joblib.Parallel` as one stage, with these options. A failure is a `TaskFailed`."""
+    """Runs each call of `joblib.Parallel` as one stage, with these options.
+
+    A failure is a `TaskFailed` that also has the type of the original exception.
+    """
+
+    supports_return_generator = True
+    supports_timeout = True
 
     def __init__(self, job: Job, **options: "Unpack[StageOptions]") -> None:
         super().__init__(nesting_level=0)
         self._job = job
         ignored = _SKLEARN_INTERNALS + (() if job._session.is_positional else _SKLEARN_MESSAGES)
         self._options: StageOptions = {"name": "joblib", "key": functools.partial(_key, ignored=ignored), **options}
-        self._open = _OpenCalls()
+        self._states: weakref.WeakKeyDictionary[object, _ParallelState] = weakref.WeakKeyDictionary()
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         if n_jobs == 0:
-            raise ValueError("n_jobs must not be 0")
+            raise ValueError("n_jobs == 0 in Parallel has no meaning")
         return ALL_WORKERS if n_jobs is not None and n_jobs < 0 else n_jobs or 1
+
+    def configure(self, n_jobs: int | None = 1, parallel: Any = None, **settings: Any) -> int:
+        options = self._options.copy()
+        if settings.get("initializer") is not None:
+            options.update({"initializer": settings["initializer"], "initargs": tuple(settings.get("initargs", ()))})
+        if parallel.timeout is not None:
+            options["timeout"] = parallel.timeout
+        ignored = sorted(settings.keys() - _TUNING - {"initializer", "initargs"})
+        ignored += ["mmap_mode"] if settings.get("mmap_mode") in ("r+", "w+", "c") else []
+        # joblib then runs the calls in the script.
+        if self.effective_n_jobs(n_jobs) == 1:
+            ignored += [f"{name} with n_jobs=1" for name in sorted(options.keys() - self._options.keys())]
+        if ignored:
+            warnings.warn(f"the standin backend ignores {', '.join(ignored)}", RuntimeWarning, stacklevel=4)
+        self._states[parallel] = _ParallelState(options)
+        # A stage needs all its inputs first, and joblib must ask for each batch, because no other thread waits for it.
+        parallel.pre_dispatch, parallel.return_ordered = "all", True
+        return self.effective_n_jobs(n_jobs)
 
     def get_nested_backend(self) -> tuple[object, None]:
         return SequentialBackend(nesting_level=1), None
 
-    def start_call(self) -> None:
-        self._open.stack.append(_ParallelCall())
-
-    def stop_call(self) -> None:
-        self._open.stack.pop()
-
-    def submit(self, batch: Any, callback: Callable[[], object]) -> tuple[_ParallelCall, slice]:
-        call = self._open.stack[-1]
+    def submit(self, batch: Any, callback: Any) -> _Batch:
+        state = self._states[callback.parallel]
+        call = state.call()
+        if call is None or call.id != callback.parallel_call_id:
+            call = _ParallelCall(callback.parallel, state.options, callback.parallel.return_as != "generator_unordered")
+            state.call = weakref.ref(call)
         first = len(call.calls)
         call.calls.extend(batch.items)
-        call.callbacks.append(callback)
-        return call, slice(first, len(call.calls))
+        return _Batch(call, range(first, len(call.calls)), weakref.ref(callback))
 
-    def retrieve_result(self, submitted: tuple[_ParallelCall, slice], timeout: float | None = None) -> list[object]:
-        call, batch = submitted
-        if call.results is None:
-            # Each callback makes joblib submit more calls, until the list has all of them.
-            for callback in call.callbacks:
-                callback()
-            if getattr(getattr(call.callbacks[0], "parallel", None), "_aborting", False):
-                # The generator of the calls has failed, so the list is incomplete. joblib raises its error next.
-                return []
-            call.results = self._job.map(_run, _flatten(call.calls), **self._options)
-        return call.results[batch]
+    def retrieve_result(self, batch: _Batch, timeout: float | None = None) -> list[object]:
+        results = batch.call.take(self._job, batch.tasks)
+        batch.callback()()
+        return results

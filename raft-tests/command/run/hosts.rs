@@ -8,6 +8,7 @@ mod outdated_results;
 mod released;
 mod resume;
 mod roll;
+mod transcripts;
 mod unattended;
 
 use std::fs;

@@ -3,6 +3,7 @@
 mod cluster;
 pub(super) mod edits;
 mod measure;
+mod plain_loop;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -86,7 +87,7 @@ fn any_input_arrives_as_one_argument_and_the_output_is_in_input_order() {
     let mut command = desk.map_command("-0 --inputs inputs --output results -j 7");
     command.env("STANDIN_TOKEN", standin::identity::Token::generate().unwrap().expose());
     let output = command.args(["--", "sh", "-c", script, "sh", "{}", "{out}", "{index}"]).output().unwrap();
-    assert!(output.status.success() && !crate::text(&output.stderr).contains("noise"), "{output:?}");
+    assert!(output.status.success() && crate::text(&output.stderr).contains("\n[-n] noise\n"), "{output:?}");
     assert_eq!(
         output.stdout,
         inputs.map(|input| [input, b"\0", input, b"\0\xff0\n1000\n"].concat()).concat()
@@ -109,7 +110,7 @@ fn the_same_command_runs_only_what_has_failed_even_with_another_script_and_other
         )
     };
     let buggy = r#"case $1 in b*) echo part; echo first >&2; seq 1000 >&2; exit 3 ;; d) kill -9 $$ ;; esac"#;
-    let first = start("", buggy);
+    let first = start("-j 1", buggy);
     let output = first.exits_with(70);
     assert_eq!(first.stdout(), "<a>\n<e>\n");
     for text in

@@ -224,6 +224,11 @@ impl Launcher {
 
     /// Waits for the exit, checks its status and that the output has these texts, and returns the output.
     fn exits(self, status: i32, texts: &[&str]) -> String {
+        self.ends(status, texts)
+    }
+
+    /// Like [`Self::exits`], but the output can be read afterwards.
+    fn ends(&self, status: i32, texts: &[&str]) -> String {
         let output = self.exits_with(status);
         for text in texts {
             assert!(output.contains(text), "{text:?} is not in the output");

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use standin::job::Settings;
 use tokio::runtime::{self, Runtime};
@@ -13,6 +14,11 @@ pub fn host_name() -> &'static str {
     static NAME: LazyLock<String> =
         LazyLock::new(|| fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default());
     NAME.trim()
+}
+
+/// The time in which a process leaves its cluster.
+pub fn leave_within(resolved: &Settings) -> Duration {
+    resolved.leave_within.unwrap_or(Duration::from_secs(15))
 }
 
 pub fn runtime() -> Result<Runtime, String> {

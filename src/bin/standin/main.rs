@@ -13,6 +13,7 @@
 //! - `map`: runs a command for each of many inputs
 //! - `python`: the peer of a Python job
 //! - `jobs`: finds, lists and deletes the jobs on this machine
+//! - `reporter`: what the user sees of a job's log
 //! - `screen`: what reaches a terminal
 #![forbid(unsafe_code)]
 
@@ -27,8 +28,10 @@ mod jobs;
 mod machine;
 mod map;
 mod python;
+mod quantities;
 #[cfg(test)]
 mod reference_tests;
+mod reporter;
 mod rescue;
 mod run;
 mod savepoint;
@@ -52,7 +55,7 @@ use standin::identity::Token;
 
 use access::Access;
 
-/// Inspect and operate a standin cluster.
+/// Run jobs that survive the loss of machines, and inspect and operate their clusters.
 #[derive(Parser)]
 #[command(name = "standin", version, after_help = EXIT_STATUS)]
 struct Cli {
@@ -71,18 +74,12 @@ Exit status:
 
 #[derive(Subcommand)]
 enum Subcommands {
-    /// Create the secret that all machines of a cluster share.
-    #[command(subcommand)]
-    Token(token::TokenCommand),
-    /// Create, inspect and revoke certificates.
-    #[command(subcommand)]
-    Cert(cert::Cert),
+    /// Run a command for each of many inputs, on this machine or on many.
+    Map(map::MapArguments),
     /// Run a job on this machine or over SSH, and supervise its processes.
     Run(run::RunArguments),
     /// Run a program on this machine while its processes are killed, frozen and replaced.
     Chaos(run::ChaosArguments),
-    /// Run a command for each of many inputs, on this machine or on many.
-    Map(map::MapArguments),
     #[command(hide = true)]
     MapHost(map::MapHostArguments),
     #[command(hide = true)]
@@ -174,6 +171,12 @@ enum Subcommands {
     /// Use the surviving disks to rebuild a cluster that has lost its majority.
     #[command(subcommand)]
     Rescue(rescue::RescueCommand),
+    /// Create the secret that all machines of a cluster share.
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+    /// Create, inspect and revoke certificates.
+    #[command(subcommand)]
+    Cert(cert::Cert),
     /// Send one message to one actor, and print its reply.
     Ask {
         /// The actor's kind and key, such as counter/apples.

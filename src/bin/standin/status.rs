@@ -50,7 +50,17 @@ pub fn as_text(report: &Report, screen: &Screen) -> String {
     )
 }
 
+/// Whether this is a healthy job on one machine, which was never meant to survive the loss of that machine.
+fn is_single_process(report: &Report) -> bool {
+    report.members.len() == 1 && report.job.is_some() && verdict(report) == Finding::MustNotDie
+}
+
 pub fn headline(report: &Report, screen: &Screen) -> String {
+    if is_single_process(report) {
+        return screen
+            .coloured("The job runs in one process, and its work is only on this machine.", Tone::Careful)
+            + "\n";
+    }
     let tone = match verdict(report) {
         Finding::Fine => Tone::Good,
         Finding::MustNotDie => Tone::Careful,
@@ -67,12 +77,19 @@ pub fn members(report: &Report, screen: &Screen) -> String {
             !report.holds_lease && matches!(member.state, MemberState::Up | MemberState::Draining);
         let unsaved = UnsavedWork::of(report, std::slice::from_ref(node));
         [
-            node.to_string(),
+            member.host.as_ref().map_or(node.to_string(), |host| format!("{node} ({host})")),
             member.addr.to_string(),
             if is_unknown { format!("unknown, was {}", state(member)) } else { state(member) + leads },
             if member.votes { "yes" } else { "no" }.to_owned(),
             member.actors.to_string(),
-            if report.holds_lease { if_it_dies(member, unsaved) } else { "unknown".to_owned() },
+            match report.holds_lease {
+                true if is_single_process(report) => {
+                    let cost = unsaved.as_cost().map(|cost| format!(", {cost}")).unwrap_or_default();
+                    format!("the job stops until it is started again{cost}")
+                }
+                true => if_it_dies(member, unsaved),
+                false => "unknown".to_owned(),
+            },
         ]
     });
     screen.table(["NODE", "ADDRESS", "STATE", "VOTES", "ACTORS", "IF IT DIES NOW"], &[4], rows.collect())

@@ -12,7 +12,8 @@ use tokio::task::LocalSet;
 use crate::access::Access;
 use crate::jobs::directory::{EndReport, JobDirectory};
 use crate::map::error_log;
-use crate::screen::{Screen, count, json, plain_lines, write};
+use crate::reporter::{ClusterFacts, with_host_names};
+use crate::screen::{Screen, count, json, plain, plain_lines, write};
 use crate::{Finding, tasks, watch};
 
 #[derive(Args)]
@@ -47,14 +48,17 @@ impl TaskQuery {
             let report = visit.client.report().await.map_err(|e| visit.explain(&e, Role::Looker))?;
             let is_stale = tasks::is_stale(&report);
             let finding = warn_if_stale(is_stale);
+            let hosts = ClusterFacts::of(&report).hosts;
             let addresses = report.members.into_iter().map(|(node, member)| (node, member.addr)).collect();
-            write(&self.task(index, &report.job.unwrap_or_default(), &addresses, is_stale, visit.json)?)?;
+            let text =
+                self.task(index, &report.job.unwrap_or_default(), &addresses, &hosts, is_stale, visit.json)?;
+            write(&text)?;
             Ok(finding)
         })
     }
 
     fn show_ended(&self, local: &JobDirectory, is_json: bool) -> Result<Finding, String> {
-        let EndReport { failure, job, is_stale, addresses } = local.end_report().ok_or_else(|| {
+        let EndReport { failure, job, is_stale, addresses, hosts } = local.end_report().ok_or_else(|| {
             format!("the job {} has stopped here without a report; resume it to see its tasks", local.name())
         })?;
         let (mut job, finding) = (job.unwrap_or_default(), warn_if_stale(is_stale));
@@ -70,9 +74,9 @@ impl TaskQuery {
         let outcome = failure.as_ref().map_or("The job has finished.".into(), |why| {
             format!("The job has failed: {}", plain_lines(why))
         });
-        write(&match self.index {
+        let text = match self.index {
             Some(index) => self
-                .task(index, &job, &addresses, is_stale, is_json)
+                .task(index, &job, &addresses, &hosts, is_stale, is_json)
                 .map_err(|why| format!("{why}\n{outcome}"))?,
             None if is_json => {
                 let mut value = serde_json::json!(job);
@@ -80,8 +84,15 @@ impl TaskQuery {
                 value["failure"] = failure.into();
                 json(&value)? + "\n"
             }
-            None => format!("{outcome}\n\n{}", tasks::stages(&job, &Screen::of_stdout())),
-        })?;
+            None => with_host_names(
+                &format!("{outcome}\n\n{}", tasks::stages(&job, &Screen::of_stdout())),
+                &hosts,
+            ),
+        };
+        let log = local.run_log().map(|dir| {
+            format!("The output and the files of failed attempts are in {}.\n", plain(&dir.to_string_lossy()))
+        });
+        write(&if is_json { text } else { text + &log.unwrap_or_default() })?;
         Ok(finding)
     }
 
@@ -90,6 +101,7 @@ impl TaskQuery {
         index: u64,
         job: &JobReport,
         addresses: &BTreeMap<NodeId, SocketAddr>,
+        hosts: &BTreeMap<String, String>,
         is_stale: bool,
         is_json: bool,
     ) -> Result<String, String> {
@@ -112,10 +124,13 @@ impl TaskQuery {
         if is_json {
             return Ok(json(&serde_json::json!({ "tasks": found, "is_stale": is_stale }))? + "\n");
         }
-        let mut text = Vec::from_iter(found.iter().map(|task| task.to_string())).join("\n\n") + "\n";
+        let attempts = Vec::from_iter(found.iter().map(|task| task.to_string())).join("\n\n");
+        let mut text = with_host_names(&attempts, hosts) + "\n";
         for (node, addr) in addresses {
             if found.iter().flat_map(|task| &task.attempts).any(|attempt| attempt.node == *node) {
-                text += &format!("The latest address of {node} is {addr}.\n");
+                let host =
+                    hosts.get(node.as_str()).map(|host| format!(" ({})", plain(host))).unwrap_or_default();
+                text += &format!("The latest address of {node}{host} is {addr}.\n");
             }
         }
         Ok(text)

@@ -5,6 +5,7 @@ use standin::id::NodeId;
 use standin::report::{JobReport, Report, StageReport};
 
 use crate::Finding;
+use crate::reporter::{ClusterFacts, with_host_names};
 use crate::screen::{Screen, count, json, plain, time};
 
 /// The maximum number of stages in the output of `status` and `top`.
@@ -110,7 +111,7 @@ pub fn as_text(report: &Report, screen: &Screen) -> String {
     let Some(job) = report.job.as_ref().filter(|job| !job.stages.is_empty() || job.earlier_stages > 0) else {
         return if is_stale(report) { text } else { format!("{} reports no tasks.\n", report.node) };
     };
-    text + &stages(job, screen)
+    text + &with_host_names(&stages(job, screen), &ClusterFacts::of(report).hosts)
 }
 
 /// The table of a job's stages, and their obstacles and errors.

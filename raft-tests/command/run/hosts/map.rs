@@ -10,13 +10,13 @@ use crate::run::map::COUNTING;
 use crate::run::map::edits::PRINTING;
 
 impl Lab {
-    fn map(&self, options: &str, command: &[&str]) -> Launcher {
+    pub(super) fn map(&self, options: &str, command: &[&str]) -> Launcher {
         let options = format!("--hosts hosts -F ssh-config --port {} {options}", self.port);
         Launcher::start(self.desk.map_command(&options).args(command))
     }
 
     /// The host and the id of each process that has this subcommand.
-    fn processes(&self, subcommand: &str) -> Vec<(usize, u32)> {
+    pub(super) fn processes(&self, subcommand: &str) -> Vec<(usize, u32)> {
         let find = |entry: fs::DirEntry| {
             let line = crate::text(&fs::read(entry.path().join("cmdline")).ok()?);
             let [program, first, ..] = line.split('\0').collect::<Vec<_>>()[..] else { return None };
@@ -28,7 +28,7 @@ impl Lab {
     }
 
     /// Kills a host with its processes, and empties its disk.
-    fn destroy(&mut self, at: usize) {
+    pub(super) fn destroy(&mut self, at: usize) {
         self.servers[at] = None;
         let all = [self.processes("map-host"), self.processes("map-records")].concat();
         let lost = self.desk.path("lost disk");

@@ -104,6 +104,8 @@ pub struct EndReport {
     pub is_stale: bool,
     #[serde(default)]
     pub addresses: BTreeMap<NodeId, SocketAddr>,
+    #[serde(default)]
+    pub hosts: BTreeMap<String, String>,
 }
 
 /// The part of the launcher's `run.json` that is shown.
@@ -233,6 +235,11 @@ impl JobDirectory {
         let better =
             reports.find(|other| newest.is_stale && !other.is_stale && other.failure == newest.failure);
         Some(better.unwrap_or(newest))
+    }
+
+    /// The directory with the log of the last run of `standin map`, if it still exists.
+    pub fn run_log(&self) -> Option<PathBuf> {
+        fs::read_link(self.path.join(map::WORK_DIR).join(map::run_log::LINK)).ok().filter(|dir| dir.is_dir())
     }
 
     /// The standard error of a task of `standin map` that has not succeeded.

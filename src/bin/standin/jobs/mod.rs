@@ -51,10 +51,15 @@ struct JobDeletion {
     dry_run: bool,
 }
 
+const PROGRAM_CHARACTERS: usize = 40;
+
 #[derive(Serialize)]
 struct ListedJob {
     name: String,
     program: Option<String>,
+    /// Tells the jobs of one program apart.
+    #[serde(skip)]
+    command: Option<String>,
     state: &'static str,
     age_ms: u64,
     bytes: u64,
@@ -68,6 +73,7 @@ impl ListedJob {
         Self {
             name: job.name(),
             program: job.program(),
+            command: job.command().filter(|_| job.path.join(crate::map::WORK_DIR).exists()),
             state: state.as_str(),
             age_ms: age(job).as_millis().try_into().unwrap_or(u64::MAX),
             bytes: job.usage().bytes,
@@ -78,7 +84,11 @@ impl ListedJob {
 
     fn row(&self) -> [String; 5] {
         let age = Vec::from_iter(time(self.age_ms).split(' ').take(2)).join(" ");
-        let program = self.program.clone().unwrap_or_else(|| "unknown".into());
+        let program = self.command.as_ref().or(self.program.as_ref()).map_or("unknown", String::as_str);
+        let program = program
+            .char_indices()
+            .nth(PROGRAM_CHARACTERS)
+            .map_or(program.into(), |(at, _)| format!("{}...", &program[..at]));
         [self.name.clone(), program, self.state.into(), age, size(self.bytes)]
     }
 }

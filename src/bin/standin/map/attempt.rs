@@ -1,5 +1,6 @@
 //! Runs one attempt of a task, in a scratch directory of its own.
 
+use std::env;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Once};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -20,9 +21,13 @@ use walkdir::WalkDir;
 use super::WORK_DIR;
 use super::checkpoint::{self, CheckpointChange, CheckpointWatch, CheckpointWatcher};
 use super::error_log::{self, ErrorLog};
+use super::failed_attempts::{ATTEMPT_BYTES, FailedAttempts};
 use super::identity::{self, CommandCode, TaskInput, TaskSources};
 use super::plan::{AttemptPaths, CommandPlan};
-use crate::run::{Console, ScratchDir, remove_tree};
+use super::result::{AttemptRecord, CommandOutput, TaskFile};
+use crate::access::wall_clock;
+use crate::machine::host_name;
+use crate::run::{Console, HOST_VARIABLE, ScratchDir, remove_tree};
 
 /// The limit for the standard output and the files of one task together.
 pub const MAX_OUTPUT_BYTES: u64 = 64 << 20;
@@ -36,25 +41,14 @@ const SAVE_PAUSE_FACTOR: u32 = 4;
 /// The time that a task has to rename its first checkpoint into place, before it causes a warning.
 const RENAME_WITHIN: Duration = Duration::from_secs(60);
 
-/// The result of a task. Jobs store it, so later releases must read it.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CommandOutput {
-    pub stdout: ByteBuf,
-    pub files: Vec<TaskFile>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sources: Option<TaskSources>,
+/// What an attempt has produced so far.
+struct AttemptTrace {
+    log: ErrorLog,
+    stdout: Vec<u8>,
+    record: AttemptRecord,
 }
 
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TaskFile {
-    /// Relative to `--output`.
-    pub path: ByteBuf,
-    /// The permissions.
-    pub mode: u32,
-    pub content: ByteBuf,
-}
-
-/// The progress of a task. Jobs store it too.
+/// The progress of a task. Jobs store it.
 #[derive(Serialize, Deserialize)]
 struct SavedCheckpoint {
     content: ByteBuf,
@@ -69,6 +63,10 @@ pub struct AttemptRunner {
     console: Console,
     data_dir: PathBuf,
     scratch: ScratchDir,
+    /// Has the temporary directories of `--private-tmp`.
+    temporary: Option<ScratchDir>,
+    failed: FailedAttempts,
+    host: String,
     watcher: CheckpointWatcher,
     pub code: Arc<CommandCode>,
     started: AtomicU64,
@@ -113,6 +111,13 @@ impl AttemptRunner {
         };
         Ok(Self {
             code: CommandCode::read(&plan).into(),
+            temporary: plan
+                .limits
+                .has_private_tmp
+                .then(|| ScratchDir::create(&env::temp_dir()))
+                .transpose()?,
+            failed: FailedAttempts::open(data_dir),
+            host: env::var(HOST_VARIABLE).unwrap_or_else(|_| host_name().into()),
             plan,
             variables,
             console,
@@ -127,22 +132,60 @@ impl AttemptRunner {
 
     pub fn run(&self, input: &TaskInput, task: &Task<TaskInput>) -> Result<CommandOutput, TaskError> {
         let (index, dir) = (task.index() as u32, self.next_directory());
-        let (mut log, started) = (ErrorLog::of(&self.data_dir, index), Instant::now());
-        let outcome = self.run_in(&dir, input, task, &mut log);
-        self.release(dir, outcome.is_ok());
+        let (started, started_ms) = (
+            Instant::now(),
+            wall_clock().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64),
+        );
+        let record = AttemptRecord {
+            host: self.host.clone(),
+            started_ms,
+            is_repeated: task.is_repeated(),
+            ..Default::default()
+        };
+        let mut trace = AttemptTrace { log: ErrorLog::of(&self.data_dir, index), stdout: vec![], record };
+        let outcome = self.run_in(&dir, input, task, &mut trace);
+        self.temporary_dir(&dir).inspect(|dir| remove_tree(dir));
+        let AttemptTrace { mut log, stdout, mut record } = trace;
+        record.took_ms = started.elapsed().as_millis() as u64;
         let error = match outcome {
             Ok(output) => {
+                self.release(dir, true);
                 log.remove();
-                return Ok(output);
+                let attempt = output.sources.is_some().then_some(record);
+                return Ok(CommandOutput { stdout: stdout.into(), attempt, ..output });
             }
             Err(error) => error,
         };
         let is_late = self.plan.limits.timeout.is_some_and(|limit| started.elapsed() >= limit);
-        let why = if is_late { "it timed out".into() } else { error.to_string() };
+        let why = match task.check() {
+            _ if is_late => "it timed out".into(),
+            Err(_) => "it was stopped".into(),
+            Ok(()) => error.to_string(),
+        };
         // The rest of the error quotes the log.
-        let cause = why.split_once(": ").filter(|_| !log.is_unused()).map_or(&*why, |(cause, _)| cause);
-        drop(log.append(format!("[attempt {}: {cause}]\n", task.attempt()).as_bytes()));
+        record.status =
+            why.split_once(": ").filter(|_| !log.is_unused()).map_or(&*why, |(cause, _)| cause).into();
+        drop(log.append(format!("[attempt {}: {}]\n", task.attempt(), record.status).as_bytes()));
+        self.failed.keep(index, task.attempt(), &self.remains(&dir, index, stdout, record));
+        self.release(dir, false);
         Err(error.context(self.plan.describe(index)))
+    }
+
+    /// The evidence of a failed attempt: the end of its standard output, and its files if they all fit.
+    fn remains(&self, dir: &Path, index: u32, mut stdout: Vec<u8>, record: AttemptRecord) -> CommandOutput {
+        let limit = if self.failed.has_room_for_output() { ATTEMPT_BYTES } else { 0 };
+        stdout.drain(..stdout.len().saturating_sub(limit as usize));
+        let files = self.plan.has_output.then(|| self.collect_files(dir, index, limit - stdout.len() as u64));
+        CommandOutput {
+            stdout: stdout.into(),
+            files: files.and_then(Result::ok).unwrap_or_default(),
+            sources: Some(TaskSources { index, files: vec![] }),
+            attempt: Some(record),
+        }
+    }
+
+    fn temporary_dir(&self, dir: &Path) -> Option<PathBuf> {
+        Some(self.temporary.as_ref()?.path().join(dir.file_name()?))
     }
 
     /// Renames an empty directory of an earlier attempt, which is cheaper than deleting one and creating another.
@@ -165,15 +208,17 @@ impl AttemptRunner {
         }
     }
 
+    /// Returns the result without what is in the trace.
     fn run_in(
         &self,
         dir: &Path,
         input: &TaskInput,
         task: &Task<TaskInput>,
-        log: &mut ErrorLog,
+        AttemptTrace { log, stdout, record }: &mut AttemptTrace,
     ) -> Result<CommandOutput, TaskError> {
         let paths = AttemptPaths { out: &dir.join(OUT_DIR), checkpoint: &dir.join(checkpoint::FILE_NAME) };
-        let unwritable = |e: io::Error| format!("cannot write to {}: {e}", dir.display());
+        let unwritable =
+            |e: io::Error| TaskError::from(e).context(format_args!("cannot write to {}", dir.display()));
         fs::create_dir_all(if self.plan.has_output { paths.out } else { dir }).map_err(unwritable)?;
         let index = task.index() as u32;
         let (words, mut files) = (self.plan.words(index, &paths), self.code.stamper.for_attempt());
@@ -197,29 +242,37 @@ impl AttemptRunner {
             stray_since: None,
             next_save: Instant::now(),
         };
-        let mut stdout = vec![];
-        let status = task.stream_command(&mut self.command(words, task, &paths), |event| match event {
-            CommandEvent::Stdout(bytes) if (stdout.len() + bytes.len()) as u64 > MAX_OUTPUT_BYTES => {
-                Err(too_much_output())
-            }
-            CommandEvent::Stdout(bytes) => {
-                stdout.extend_from_slice(bytes);
-                Ok(())
-            }
-            // A full disk costs the log, not the task.
-            CommandEvent::Stderr(bytes) => log.append(bytes).or(Ok(())),
-            CommandEvent::Background([pid, ..]) => Err(left_running(*pid)),
-            _ => saver.save(task, task.check().is_err()),
-        });
-        saver.warn_of_stray_file(Duration::ZERO);
-        if let Err(error) = status {
-            saver.save(task, true)?;
-            return Err(error);
+        let mut command = self.command(words, task, &paths)?;
+        if let Some(temporary) = self.temporary_dir(dir) {
+            fs::create_dir(&temporary).map_err(unwritable)?;
+            command.env("TMPDIR", temporary);
         }
+        let status =
+            task.stream_command_accepting(&mut command, &self.plan.limits.ok_statuses, |event| match event {
+                CommandEvent::Stdout(bytes) if (stdout.len() + bytes.len()) as u64 > MAX_OUTPUT_BYTES => {
+                    Err(too_much_output())
+                }
+                CommandEvent::Stdout(bytes) => {
+                    stdout.extend_from_slice(bytes);
+                    Ok(())
+                }
+                CommandEvent::Stderr(bytes) => {
+                    record.add_errors(bytes);
+                    // A full disk costs the log, not the task.
+                    log.append(bytes).or(Ok(()))
+                }
+                CommandEvent::Background([pid, ..]) => Err(left_running(*pid)),
+                _ => saver.save(task, task.check().is_err()),
+            });
+        saver.warn_of_stray_file(Duration::ZERO);
+        record.status = match status {
+            Ok(status) => status.code().unwrap_or(0).to_string(),
+            Err(error) => return saver.save(task, true).and(Err(error)),
+        };
         let room = MAX_OUTPUT_BYTES - stdout.len() as u64;
         let sources = sources(true);
         let files = if self.plan.has_output { self.collect_files(dir, index, room)? } else { vec![] };
-        Ok(CommandOutput { stdout: stdout.into(), files, sources })
+        Ok(CommandOutput { files, sources, ..CommandOutput::default() })
     }
 
     fn restore(&self, task: &Task<TaskInput>) -> Result<Option<ByteBuf>, TaskError> {
@@ -250,12 +303,27 @@ impl AttemptRunner {
         Ok(files)
     }
 
-    fn command(&self, words: Vec<OsString>, task: &Task<TaskInput>, paths: &AttemptPaths<'_>) -> Command {
+    fn command(
+        &self,
+        words: Vec<OsString>,
+        task: &Task<TaskInput>,
+        paths: &AttemptPaths<'_>,
+    ) -> Result<Command, TaskError> {
         let (index, mut words) = (task.index() as u32, words.into_iter());
         let mut command = Command::new(words.next().unwrap_or_default());
         command.args(words).envs(self.variables.iter().cloned()).envs(self.plan.variables(index, paths));
         command.env("TASK_ATTEMPT", task.attempt().to_string());
-        command
+        if self.plan.limits.cores.is_some() {
+            command.env("TASK_CORES", task.cores().to_string());
+        }
+        if let Some(dir) = self.plan.workdir(index, paths) {
+            // Otherwise the error would blame the program.
+            if !dir.is_dir() {
+                return Err(format!("--workdir {} is not a directory", dir.display()).into());
+            }
+            command.env("PWD", std::path::absolute(&dir)?).current_dir(dir);
+        }
+        Ok(command)
     }
 
     fn watch(&self, dir: &Path) -> Option<CheckpointWatch<'_>> {
@@ -359,7 +427,7 @@ fn left_running(pid: u32) -> TaskError {
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).map(|name| format!(" ({})", name.trim()));
     format!(
         "the command has exited while a background process still ran{}, so its output may be incomplete; wait for \
-         that process, kill it, or start it in --setup",
+         that process, kill it, or start it in --setup. In place of `> >(filter)`, write `| filter`",
         name.unwrap_or_default()
     )
     .into()

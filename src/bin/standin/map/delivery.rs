@@ -1,18 +1,22 @@
 //! Gives the user the results of the tasks: each once, and the standard output in the order of the inputs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::attempt::CommandOutput;
+use super::WORK_DIR;
 use super::output_dir::{DUPLICATES, OutputDirectory};
 use super::plan::CommandPlan;
 use super::print_mark::PrintMark;
-use crate::run::{Console, create_private, quoted};
+use super::result::{AttemptRecord, CommandOutput};
+use super::run_log::{self, RunLog};
+use crate::run::{Console, create_private, labelled_lines, quoted};
 use crate::screen::count;
 
 /// The file in `--output` that receives the standard output of a job with several processes.
@@ -20,6 +24,7 @@ const STDOUT_FILE: &str = "stdout";
 /// The console queues a fixed number of pieces.
 const PIECE_BYTES: u64 = 1 << 20;
 const SHOWN_DUPLICATES: u64 = 10;
+const SHOWN_REPETITIONS: usize = 20;
 const LINES_PER_NOTICE: usize = 1000;
 
 /// One bit for each task.
@@ -80,6 +85,18 @@ pub struct Delivery {
     stdout_file: Option<File>,
     print_mark: Option<PrintMark>,
     duplicates: u64,
+    /// The standard error of delivered tasks that has yet to be printed.
+    errors: String,
+    /// The tasks that have started more than once.
+    repeated: BTreeSet<u32>,
+    log: LogState,
+}
+
+enum LogState {
+    /// A command that delivers nothing leaves no log.
+    Unopened,
+    Open(RunLog),
+    Unwritable,
 }
 
 impl Delivery {
@@ -105,6 +122,9 @@ impl Delivery {
             stdout_file: None,
             print_mark: None,
             duplicates: 0,
+            errors: String::new(),
+            repeated: BTreeSet::new(),
+            log: LogState::Unopened,
         })
     }
 
@@ -133,6 +153,43 @@ impl Delivery {
 
     pub fn is_complete(&self) -> bool {
         self.succeeded == self.plan.count()
+    }
+
+    pub fn has_repeated_tasks(&self) -> bool {
+        !self.repeated.is_empty()
+    }
+
+    /// A log that cannot be written does not fail the run.
+    fn write_log(&mut self, write: impl FnOnce(&mut RunLog) -> io::Result<()>) {
+        let log = match std::mem::replace(&mut self.log, LogState::Unwritable) {
+            LogState::Unopened => {
+                RunLog::create(self.plan.log_dir.as_ref().map(|dir| OsStr::from_bytes(dir).as_ref()))
+            }
+            LogState::Open(log) => Ok(log),
+            LogState::Unwritable => return,
+        };
+        match log.and_then(|mut log| write(&mut log).map(|()| log)) {
+            Ok(log) => self.log = LogState::Open(log),
+            Err(e) => self
+                .console
+                .notify(&format!("cannot write the log of this run: {e}. Choose another --log-dir")),
+        }
+    }
+
+    /// Returns the lines of the attempt's standard error.
+    fn log_attempt(&mut self, index: u32, attempt: &AttemptRecord) -> String {
+        let input = self.plan.describe(index);
+        let errors = labelled_lines(&self.plan.label(index), &attempt.stderr);
+        self.write_log(|log| log.add(index, &input, attempt, &errors));
+        errors
+    }
+
+    /// Keeps the evidence of an attempt without a result.
+    pub fn note_attempt(&mut self, index: u32, output: &CommandOutput) {
+        if let Some(attempt) = output.attempt.as_ref().filter(|_| index < self.plan.count()) {
+            self.log_attempt(index, attempt);
+            self.write_log(|log| log.add_output(index, attempt, output));
+        }
     }
 
     /// Delivers a result, unless the task has one. This is cancel safe.
@@ -171,6 +228,11 @@ impl Delivery {
         }
         let spooled = self.spool.put(index, &output.stdout);
         spooled.map_err(|e| format!("cannot keep output until that of earlier tasks has arrived: {e}"))?;
+        if let Some(attempt) = &output.attempt {
+            let errors = self.log_attempt(index, attempt);
+            self.errors += &errors;
+            self.repeated.extend(attempt.is_repeated.then_some(index));
+        }
         self.received.insert(index);
         self.succeeded += 1;
         self.failed.remove(&index);
@@ -193,6 +255,9 @@ impl Delivery {
     }
 
     async fn print_below(&mut self, end: u32) -> Result<(), String> {
+        if !self.errors.is_empty() {
+            self.console.reserve_output().await?.write_errors(std::mem::take(&mut self.errors));
+        }
         while self.spool.held.first_key_value().is_some_and(|(index, _)| *index < end) {
             let unreadable = |e| format!("cannot read output that was kept on disk: {e}");
             if let Some(file) = &mut self.stdout_file {
@@ -223,7 +288,25 @@ impl Delivery {
             }
             files.sync()?;
         }
+        if matches!(self.log, LogState::Open(_)) {
+            self.write_log(RunLog::flush);
+        }
+        self.list_repetitions();
         self.list_failures().await
+    }
+
+    /// A second attempt may accept the incomplete file of the first.
+    fn list_repetitions(&self) {
+        let lines = self.repeated.iter().map(|index| format!("\n  {index}: {}", self.plan.describe(*index)));
+        let mut lines = String::from_iter(lines.take(SHOWN_REPETITIONS));
+        if let more @ 1.. = self.repeated.len().saturating_sub(SHOWN_REPETITIONS) {
+            lines += &format!("\n  and {more} more, which the log lists");
+        }
+        if self.has_repeated_tasks() {
+            let tasks = count(self.repeated.len() as u64, "task has", "tasks have");
+            self.console
+                .notify(&format!("{tasks} started more than once; check any files outside {{out}}:{lines}"));
+        }
     }
 
     async fn list_failures(&self) -> Result<(), String> {
@@ -246,12 +329,23 @@ impl Delivery {
         Ok(())
     }
 
-    /// Says how to inspect the failed tasks of the job in this directory.
-    pub fn advise_on_failures(&self, job_dir: &Path) {
-        if let Some(first) = self.failed.first() {
-            let dir = quoted(job_dir.as_ref());
-            self.console
-                .notify(&format!("to see a task's standard error: standin tasks {first} --job {dir}"));
+    /// Says where to find more. `job` is the value for `--job`.
+    pub fn advice(&self, job: &OsStr) -> Option<String> {
+        match (self.failed.first(), &self.log) {
+            (Some(first), _) => {
+                Some(format!("to see a task's standard error: standin tasks {first} --job {}", quoted(job)))
+            }
+            (None, LogState::Open(log)) => Some(format!("the log is in {}", log.dir.display())),
+            (None, _) => None,
+        }
+    }
+
+    /// Lets `standin tasks` find the log of the job in this directory.
+    pub fn link_log(&self, job_dir: &Path) {
+        if let LogState::Open(log) = &self.log {
+            let link = job_dir.join(WORK_DIR).join(run_log::LINK);
+            drop(std::fs::remove_file(&link));
+            drop(std::os::unix::fs::symlink(&log.dir, link));
         }
     }
 
@@ -274,7 +368,7 @@ mod tests {
     #[tokio::test]
     async fn output_is_in_input_order_and_appears_once_whatever_the_order_of_arrival() {
         let (dir, plan) = (tempfile::tempdir().unwrap(), Arc::new(plan("x", None, &["n=0..6"]).unwrap()));
-        let console = Console::start().unwrap();
+        let console = Console::start(false).unwrap();
         let mut delivery = Delivery::to_stdout(plan, Some(dir.path()), dir.path(), &console).unwrap();
         delivery.redirect_stdout().unwrap();
         let staged = delivery.files.as_ref().unwrap().staged(STDOUT_FILE);

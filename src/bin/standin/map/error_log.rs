@@ -19,6 +19,7 @@ pub fn remove_those_of_other_list(data_dir: &Path, list: &str) {
     let record = data_dir.join(WORK_DIR).join("logs-of");
     if fs::read_to_string(&record).is_ok_and(|earlier| earlier != list) {
         drop(fs::remove_dir_all(directory(data_dir)));
+        drop(fs::remove_dir_all(super::failed_attempts::directory(data_dir)));
     }
     drop(fs::write(record, list));
 }

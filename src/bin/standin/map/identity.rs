@@ -87,8 +87,10 @@ impl CommandCode {
         for (at, name) in
             words.iter().enumerate().flat_map(|(at, word)| possible_paths(word).map(move |it| (at, it)))
         {
-            let program = (at < programs).then(|| find_program(name).ok()).flatten();
-            let path = program.as_deref().unwrap_or(name);
+            let own = plan.shared_workdir().join(name);
+            let is_searched = at < programs && name.parent() == Some("".as_ref());
+            let program = is_searched.then(|| find_program(name).ok()).flatten();
+            let path = program.as_deref().unwrap_or(&own);
             let Some(size) = path.metadata().ok().filter(|file| file.is_file()).map(|file| file.len()) else {
                 continue;
             };
@@ -156,11 +158,17 @@ pub fn add_files(
     files: &mut TaskFiles<'_>,
 ) {
     let values = plan.values(index);
-    values.iter().for_each(|value| files.add(value.as_ref(), FileRole::Input));
+    let dir = plan.workdir(index, paths).unwrap_or_default();
+    for value in &values {
+        files.add(value.as_ref(), FileRole::Input);
+        files.add(&dir.join(value), FileRole::Input);
+    }
     let derived = match plan.template() {
         CommandTemplate::Direct(template) => {
             let replaced = words.iter().zip(template).filter(|(word, fixed)| word.as_bytes() != &fixed[..]);
-            replaced.map(|(word, _)| word.clone()).collect()
+            // In a directory of its own, any word can name a file of the task.
+            let has_own_dir = dir != plan.shared_workdir();
+            if has_own_dir { words.to_vec() } else { replaced.map(|(word, _)| word.clone()).collect() }
         }
         CommandTemplate::Shell(script) => {
             let mut variables = plan.variables(index, paths);
@@ -169,8 +177,9 @@ pub fn add_files(
         }
     };
     let is_scratch = |name: &Path| paths.out.parent().is_some_and(|scratch| name.starts_with(scratch));
-    for name in derived.iter().flat_map(|word| possible_paths(word.as_bytes())).filter(|it| !is_scratch(it)) {
-        files.add(name, FileRole::Derived);
+    let names = derived.iter().flat_map(|word| possible_paths(word.as_bytes())).map(|name| dir.join(name));
+    for name in names.filter(|it| !is_scratch(it)) {
+        files.add(&name, FileRole::Derived);
     }
 }
 

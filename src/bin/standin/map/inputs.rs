@@ -13,7 +13,7 @@ const MAX_VALUE_BYTES: usize = 127 << 10;
 pub const INPUT: &str = "input";
 /// The names of the other replacements and variables.
 const RESERVED: [&str; 6] = [INPUT, "stem", "index", "out", "checkpoint", "attempt"];
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Many values in one allocation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,11 +25,7 @@ pub struct InputList {
 
 impl InputList {
     pub fn read(source: impl Read, is_null_separated: bool) -> Result<Self, String> {
-        let mut bytes = vec![];
-        source.take(MAX_LIST_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
-        if bytes.len() > MAX_LIST_BYTES {
-            return Err("the list is larger than 1 GiB; split it, or check that it is the right file".into());
-        }
+        let bytes = read_bounded(source)?;
         if is_null_separated { Self::of_items(&bytes) } else { Self::of_lines(&without_utf16(bytes)?) }
     }
 
@@ -62,7 +58,7 @@ impl InputList {
         Ok(list)
     }
 
-    fn push(&mut self, value: &[u8]) -> Result<(), String> {
+    pub fn push(&mut self, value: &[u8]) -> Result<(), String> {
         if value.len() > MAX_VALUE_BYTES {
             return Err(
                 "it is longer than the 127 KiB that an argument can have; pass the name of a file".into()
@@ -85,8 +81,17 @@ impl InputList {
     }
 }
 
+pub fn read_bounded(source: impl Read) -> Result<Vec<u8>, String> {
+    let mut bytes = vec![];
+    source.take(MAX_LIST_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
+    if bytes.len() > MAX_LIST_BYTES {
+        return Err("the list is larger than 1 GiB; split it, or check that it is the right file".into());
+    }
+    Ok(bytes)
+}
+
 /// Converts UTF-16 to UTF-8, and leaves other bytes alone: a file name need not be valid text.
-fn without_utf16(bytes: Vec<u8>) -> Result<Vec<u8>, String> {
+pub fn without_utf16(bytes: Vec<u8>) -> Result<Vec<u8>, String> {
     let has_unit = |unit: [u8; 2]| bytes.as_chunks().0.contains(&unit);
     let unit: fn([u8; 2]) -> u16 = match bytes[..] {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
@@ -111,11 +116,18 @@ fn without_utf16(bytes: Vec<u8>) -> Result<Vec<u8>, String> {
 pub struct TaskParameter {
     pub name: String,
     pub values: InputList,
+    /// Whether a task gets the value at the same position as in the previous parameter. Digests omit the default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_further_column: bool,
+}
+
+pub fn is_reserved(name: &str) -> bool {
+    RESERVED.iter().any(|reserved| reserved.eq_ignore_ascii_case(name))
 }
 
 impl TaskParameter {
     pub fn inputs(values: InputList) -> Self {
-        Self { name: INPUT.into(), values }
+        Self { name: INPUT.into(), values, is_further_column: false }
     }
 
     /// Parses the value of `--each`.
@@ -129,7 +141,7 @@ impl TaskParameter {
                 "expected a name of letters, digits and underscores, and values, as in seed=1..20".into()
             );
         };
-        if RESERVED.iter().any(|reserved| reserved.eq_ignore_ascii_case(&name)) {
+        if is_reserved(&name) {
             return Err(format!("`{name}` has another meaning; choose another name"));
         }
         let mut values = InputList::default();
@@ -141,7 +153,7 @@ impl TaskParameter {
                 _ => values.push(item)?,
             }
         }
-        Ok(Self { name, values })
+        Ok(Self { name, values, is_further_column: false })
     }
 }
 

@@ -17,10 +17,10 @@ use super::{WORK_DIR, related};
 use crate::jobs::directory::{OUTCOME, REPORT, is_store};
 use crate::jobs::own::{OwnJob, describes_cluster};
 use crate::machine::{self, gpu_count};
+use crate::reporter::RunSummary;
 use crate::run::{Console, LaunchArguments, find_program, hash_of};
+use crate::screen::size;
 
-/// The default deadline of a shutdown, which gives a task 45% of it.
-const LEAVE_WITHIN: Duration = Duration::from_secs(15);
 /// These differ between the attempts of one task.
 const ATTEMPT_VARIABLES: [&str; 3] = ["TASK_ATTEMPT", "TASK_CHECKPOINT", "TASK_OUT"];
 
@@ -112,8 +112,9 @@ fn own_settings(job: &OwnJob, plan: &CommandPlan, resolved: &Settings) -> Result
     let mut settings = job.settings()?;
     // The directory's name and its records have selected the job.
     settings.ignore_arguments = Some(true);
+    // A shutdown gives a task 45% of its deadline.
     let for_grace = plan.limits.grace.min(Duration::from_hours(1)) * 5 / 2;
-    settings.leave_within = resolved.leave_within.or(Some(LEAVE_WITHIN.max(for_grace)));
+    settings.leave_within = resolved.leave_within.or(Some(machine::leave_within(resolved).max(for_grace)));
     Ok(settings)
 }
 
@@ -131,7 +132,7 @@ pub fn preview(
         return Ok(None);
     }
     let Some(kept) = locate(plan, launch, resumes)?.1.filter(|_| !launch.discard) else { return Ok(None) };
-    let (job, console) = (lock(OwnJob::open_existing(kept))?, super::start_console()?);
+    let (job, console) = (lock(OwnJob::open_existing(kept))?, super::start_console(false)?);
     let settings = own_settings(&job, plan, &resolved)?;
     // A process replaces them, and `standin tasks` still needs those of the last run.
     let records = [OUTCOME, REPORT].map(|name| (job.dir.join(name), fs::read(job.dir.join(name))));
@@ -186,7 +187,8 @@ pub fn run(
     }
     let is_own = !describes_job(&resolved);
     launch.check_without_hosts(is_own)?;
-    let (mut own_job, mut names) = (None, Ok(()));
+    console.take_own_log();
+    let (mut own_job, mut names, mut advice) = (None, Ok(()), None);
     let work = async {
         let _setup = launch.set_up_locally(console).await?;
         let mut settings = Settings::default();
@@ -200,6 +202,10 @@ pub fn run(
         }
         settings.redo.clone_from(&redo);
         let process = MapProcess::start(plan, settings, launch.variables(), console).await?;
+        let (needed, found) = (plan.limits.memory_bytes, process.job.task_memory());
+        if !is_shared && needed > found {
+            return Err(format!("--memory {}: this machine has {}", size(needed), size(found)).into());
+        }
         if !is_own {
             process.check_agreement(resolved.ignore_arguments == Some(true)).await?;
             related::record(plan, process.data_dir(), false);
@@ -212,14 +218,22 @@ pub fn run(
             delivery.refuse_repeated_output(&work_dir)?;
         }
         let outcome = process.run(OutcomeSink::User(&mut delivery)).await;
-        if matches!(outcome, Err(MapError::Job(JobError::Failed(_)))) {
-            delivery.advise_on_failures(process.data_dir());
-        }
+        delivery.link_log(process.data_dir());
+        advice = delivery.advice(process.data_dir().as_ref());
         names = delivery.check_names();
         outcome
     };
     let runtime = machine::runtime()?;
-    let status = runtime.block_on(work).map_or_else(|error| error.report(console), |()| 0);
+    let result = runtime.block_on(work);
+    let status = result.as_ref().map_or_else(|error| error.report(console), |()| 0);
+    let (outcome, reason) = match result {
+        Ok(()) => (Some("the job has finished"), None),
+        Err(MapError::Job(JobError::Failed(why))) => (Some("the job has failed"), Some(why)),
+        Err(_) => (None, None),
+    };
+    if status != 0 || resolved.job_progress != Some(false) {
+        console.summarize(RunSummary { outcome, lost: vec![], advice }, reason);
+    }
     if let Some(job) = own_job.as_ref().filter(|job| status != 0 && is_store(&job.dir)) {
         let dir = job.dir.display();
         let change = match redo {

@@ -1,11 +1,11 @@
 //! `standin map`: runs a command for each of many inputs. docs/start/map.md describes the behavior.
 //!
-//! - `inputs` reads the lists of values, and `plan` turns them and the command into the command lines of the tasks.
+//! - `inputs` and `sheet` read the lists of values, and `plan` turns them and the command into command lines.
 //! - `identity` says when a stored result is still valid.
 //! - `process` is an ordinary job program. It runs each `attempt`, whose `checkpoint` it saves, and whose
-//!   `error_log` it keeps.
+//!   `error_log` it keeps. An attempt returns a `result`, or leaves its evidence among the `failed_attempts`.
 //! - `delivery` prints the results in order, and puts their files into the `output_dir`. A `print_mark`
-//!   keeps it from printing them again after a restore.
+//!   keeps it from printing them again after a restore. It also writes the `run_log`.
 //! - `local` provides the settings of a job on this machine. On hosts, `run` launches the processes, and reads their
 //!   results as `records`.
 //! - `related` finds a kept job that has the same command, but other inputs or other machines.
@@ -14,6 +14,7 @@ mod attempt;
 mod checkpoint;
 pub mod delivery;
 pub mod error_log;
+mod failed_attempts;
 mod identity;
 mod inputs;
 mod local;
@@ -23,6 +24,9 @@ mod print_mark;
 mod process;
 pub mod records;
 mod related;
+mod result;
+pub mod run_log;
+mod sheet;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -34,11 +38,14 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, value_parser};
 use rustix::fs::FileType;
 
+use crate::quantities;
 use crate::run::{Console, HostJob, LaunchArguments, MapLaunch};
 use crate::screen;
 use delivery::Delivery;
+pub use identity::STAGE;
 use inputs::{InputList, TaskParameter};
 use plan::{CommandPlan, CommandTemplate, TaskLimits};
+use sheet::SampleSheet;
 
 /// The directory of this command's files within a data directory.
 pub const WORK_DIR: &str = "standin-map";
@@ -46,14 +53,20 @@ pub const WORK_DIR: &str = "standin-map";
 pub const COMMAND_LINE: &str = "command-line";
 
 const AFTER_HELP: &str = "\
+Examples:
+  standin map --inputs files.txt -- wc -l {}
+  standin map --sheet samples.csv --output bams -- align {fastq} {out}/{sample}.bam
+  standin map --hosts hosts.txt --each seed=1..20 --shell './simulate \"$1\" | tail -1'
+
 Replacements in COMMAND, which are also environment variables:
   {}            TASK_INPUT       the input
   {stem}        TASK_STEM        the input's file name, without its extension
   {index}       TASK_INDEX       the number of the task, counted from 0
   {out}         TASK_OUT         an empty directory, whose files arrive in --output
   {checkpoint}  TASK_CHECKPOINT  a file that follows the task to another machine; replace it by renaming
-  {NAME}        TASK_NAME        the value of --each NAME=VALUES
-If the command has none of the first three and no {NAME}, the task's values are appended to it.
+  {NAME}        TASK_NAME        the value of --each NAME=VALUES, or of a column of --sheet
+  {:dir}, {:base}                the input's directory and file name; also {NAME:dir}, {NAME:base} and {NAME:stem}
+If the command has no value and no {index}, the task's values are appended to it.
 
 Exit status:
   0         every task has succeeded, and the output was delivered
@@ -72,6 +85,9 @@ pub struct MapArguments {
     /// Run one task for each line of this file; by default standard input, which is also named -
     #[arg(long, value_name = "FILE")]
     inputs: Option<PathBuf>,
+    /// Run one task for each row of this CSV or TSV file, whose header names the replacements
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["inputs", "null"])]
+    sheet: Option<PathBuf>,
     /// Separate the inputs by null bytes instead of line ends, as find -print0 does
     #[arg(long, short = '0')]
     null: bool,
@@ -84,21 +100,42 @@ pub struct MapArguments {
     /// Collect the files that tasks write into {out} in this directory
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
+    /// Run each task in this directory, which may have replacements
+    #[arg(long, value_name = "DIR")]
+    workdir: Option<OsString>,
+    /// Count these exit statuses as success too, such as 1 for grep
+    #[arg(long, value_name = "STATUSES", value_delimiter = ',')]
+    ok_status: Vec<u8>,
+    /// Give each attempt its own TMPDIR, and delete that however the attempt ends
+    #[arg(long)]
+    private_tmp: bool,
     /// Number of concurrent tasks on each machine; by default one per core, or as many as there are GPUs for
     #[arg(long, short = 'j', value_name = "N", value_parser = value_parser!(u16).range(1..))]
     jobs: Option<u16>,
     /// Number of failures since its last new checkpoint after which a task has failed
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     attempts: u32,
-    /// Time limit for each attempt, such as 90s or 2h
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    /// Time limit for each attempt, such as 90s, 2h or 01:30:00
+    #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     timeout: Option<Duration>,
     /// Time from SIGTERM to SIGKILL when a task must stop
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = quantities::duration)]
     grace: Duration,
     /// Number of GPUs for each task
     #[arg(long, value_name = "N", default_value_t = 0)]
     gpus: u16,
+    /// Number of cores for each task, which finds it in TASK_CORES. A smaller machine gives all that it has
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
+    cores: Option<u16>,
+    /// Memory for each task, such as 4G. Only as many tasks run together as fit the machine
+    #[arg(long, value_name = "SIZE", value_parser = quantities::memory)]
+    memory: Option<u64>,
+    /// Keep the run's log in this directory; by default ~/.local/state/standin-logs, which keeps ten
+    #[arg(long, value_name = "DIR")]
+    log_dir: Option<PathBuf>,
+    /// Show the whole log of each process, instead of each event once
+    #[arg(long, short)]
+    verbose: bool,
     /// Continue even if the first ten tasks have all failed
     #[arg(long)]
     keep_going: bool,
@@ -128,7 +165,7 @@ impl MapHostArguments {
         if plan.digest != self.digest {
             return Err("the executable contains other tasks than the launcher has started".into());
         }
-        process::run_on_host(Arc::new(plan), &start_console()?)
+        process::run_on_host(Arc::new(plan), &start_console(true)?)
     }
 }
 
@@ -136,8 +173,8 @@ fn is_input_piped() -> bool {
     rustix::fs::fstat(io::stdin()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo)
 }
 
-fn start_console() -> Result<Console, String> {
-    Console::start().map_err(|e| format!("cannot start: {e}"))
+fn start_console(is_verbose: bool) -> Result<Console, String> {
+    Console::start(is_verbose).map_err(|e| format!("cannot start: {e}"))
 }
 
 impl MapArguments {
@@ -147,7 +184,12 @@ impl MapArguments {
         if !self.launch.stops() {
             plan.warnings().iter().for_each(|warning| eprintln!("standin: {}", screen::plain(warning)));
         }
-        if self.inputs.is_none() && !self.each.is_empty() && plan.mentions("") && is_input_piped() {
+        if self.inputs.is_none()
+            && self.sheet.is_none()
+            && !self.each.is_empty()
+            && plan.mentions("")
+            && is_input_piped()
+        {
             eprintln!(
                 "standin: {{}} is the value of --each; to read inputs from the pipe too, add --inputs -"
             );
@@ -166,7 +208,7 @@ impl MapArguments {
             eprintln!("standin: there are no inputs");
             return Ok(0);
         }
-        let (console, output) = (start_console()?, self.output.as_deref());
+        let (console, output) = (start_console(self.verbose)?, self.output.as_deref());
         let redo = identity::redo_setting(&chosen);
         if !self.launch.has_hosts() {
             return local::run(&plan, &self.launch, output, redo, &console);
@@ -232,24 +274,59 @@ impl MapArguments {
 
     fn plan(&self) -> Result<CommandPlan, String> {
         let mut parameters = Vec::from_iter(self.read_inputs()?.map(TaskParameter::inputs));
+        self.warn_of_table(&parameters);
+        parameters.extend(self.read_sheet()?);
         parameters.extend(self.each.iter().cloned());
         let template = match &self.shell {
             Some(script) => CommandTemplate::shell(script),
             None => CommandTemplate::direct(&self.command),
         };
-        let Self { jobs, attempts, timeout, grace, gpus, keep_going, .. } = *self;
-        let limits = TaskLimits { jobs, attempts, timeout, grace, gpus, keep_going };
-        CommandPlan::new(
-            template,
-            parameters,
-            self.output.is_some(),
-            self.launch.digest_of_variables(),
-            limits,
-        )
+        let Self { jobs, attempts, timeout, grace, gpus, keep_going, cores, .. } = *self;
+        let limits = TaskLimits {
+            jobs,
+            attempts,
+            timeout,
+            grace,
+            gpus,
+            keep_going,
+            cores,
+            memory_bytes: self.memory.unwrap_or(0),
+            ok_statuses: self.ok_status.clone(),
+            has_private_tmp: self.private_tmp,
+        };
+        let variables = self.launch.digest_of_variables();
+        let mut plan = CommandPlan::new(template, parameters, self.output.is_some(), variables, limits)?;
+        plan.log_dir = self.log_dir.as_ref().map(|dir| dir.as_os_str().as_encoded_bytes().to_vec().into());
+        self.workdir.iter().try_fold(plan, |plan, dir| plan.in_directory(dir))
+    }
+
+    fn warn_of_table(&self, inputs: &[TaskParameter]) {
+        let extension = self.inputs.as_ref().and_then(|path| path.extension()).unwrap_or_default();
+        let first = inputs.first().map(|it| it.values.get(0).to_string_lossy()).unwrap_or_default();
+        if ["csv", "tsv"].iter().any(|it| extension.eq_ignore_ascii_case(it)) && !self.launch.stops() {
+            let first = screen::plain(&first);
+            eprintln!(
+                "standin: each line is one input, including \"{first}\"; to read columns with a header, use --sheet"
+            );
+        }
+    }
+
+    fn read_sheet(&self) -> Result<Vec<TaskParameter>, String> {
+        let Some(path) = self.sheet.as_ref().filter(|_| !self.launch.stops_by_name()) else {
+            return Ok(vec![]);
+        };
+        let sheet = match path.to_str() {
+            Some("-") => SampleSheet::read(io::stdin()),
+            _ => std::fs::File::open(path).map_err(|e| e.to_string()).and_then(SampleSheet::read),
+        };
+        let sheet = sheet.map_err(|why| format!("--sheet {}: {why}", path.display()))?;
+        sheet.notice.inspect(|notice| eprintln!("standin: {}", screen::plain(notice)));
+        Ok(sheet.columns)
     }
 
     fn reads_stdin(&self) -> bool {
-        !self.launch.stops_by_name() && self.inputs.as_ref().map_or(self.each.is_empty(), |path| path == "-")
+        !self.launch.stops_by_name()
+            && self.inputs.as_ref().map_or(self.each.is_empty() && self.sheet.is_none(), |path| path == "-")
     }
 
     fn read_inputs(&self) -> Result<Option<InputList>, String> {

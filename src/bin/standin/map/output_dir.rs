@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component, Path, PathBuf};
 
-use super::attempt::TaskFile;
+use super::result::TaskFile;
 use crate::run::{ScratchDir, move_into_place};
 
 /// Receives the files whose names other tasks have used, in a directory for each task.
@@ -34,6 +34,11 @@ fn hash(name: &Path) -> [u8; 16] {
     let mut hash = [0; 16];
     blake3::Hasher::new().update(name.as_os_str().as_bytes()).finalize_xof().fill(&mut hash);
     hash
+}
+
+/// Whether a name from another machine stays within a directory.
+pub fn is_relative_name(name: &Path) -> bool {
+    name.file_name().is_some() && name.components().all(|part| matches!(part, Component::Normal(_)))
 }
 
 /// A resumed job delivers its files again, so a file with the same content is not worth a notice.
@@ -80,7 +85,7 @@ impl OutputDirectory {
     /// Stores a file of the task `index`. Returns its name if that was taken, so that the file is in [`DUPLICATES`].
     pub fn store<'a>(&mut self, index: u32, file: &'a TaskFile) -> Result<Option<&'a Path>, String> {
         let name = Path::new(OsStr::from_bytes(&file.path));
-        if name.file_name().is_none() || !name.components().all(|part| matches!(part, Component::Normal(_))) {
+        if !is_relative_name(name) {
             return Err(format!("task {index} has returned the invalid file name {}", name.display()));
         }
         let (is_free, staged) = (self.claim(name), self.staged("file"));

@@ -1,11 +1,13 @@
 //! The tasks of a job: the command line and the variables of each. This module decides, and runs nothing.
 
+mod warnings;
+
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileExt, FileTypeExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -17,9 +19,6 @@ use crate::run::{hash_of, quoted, quoted_line};
 /// The limit of a stage.
 const MAX_TASKS: usize = 100_000_000;
 const SHELL: [&str; 5] = ["bash", "-e", "-o", "pipefail", "-c"];
-/// Replacements of GNU parallel, and words that it passes to a shell or reads itself.
-const FOREIGN_NAMES: [&str; 6] = [".", "/", "//", "/.", "#", "%"];
-const OPERATORS: [&str; 6] = ["|", ">", ">>", "&&", ":::", "::::"];
 /// How much of a task's values a message quotes, in characters.
 const SHOWN_CHARACTERS: usize = 300;
 
@@ -48,6 +47,11 @@ pub struct TaskLimits {
     pub grace: Duration,
     pub gpus: u16,
     pub keep_going: bool,
+    pub cores: Option<u16>,
+    pub memory_bytes: u64,
+    /// The exit statuses that count as success, besides 0.
+    pub ok_statuses: Vec<u8>,
+    pub has_private_tmp: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,6 +65,9 @@ pub struct CommandPlan {
     /// Identifies all of that except for the values.
     pub command_digest: String,
     pub limits: TaskLimits,
+    workdir: Option<ByteBuf>,
+    /// The value of `--log-dir`.
+    pub log_dir: Option<ByteBuf>,
 }
 
 /// The places of one attempt.
@@ -69,8 +76,26 @@ pub struct AttemptPaths<'a> {
     pub checkpoint: &'a Path,
 }
 
+/// Splits the text between braces into a name, and the function that selects a part of its value.
+fn split_name(text: &str) -> (&str, fn(&OsStr) -> &OsStr) {
+    fn dir(value: &OsStr) -> &OsStr {
+        let parent = Path::new(value).parent().map_or(value, Path::as_os_str);
+        if parent.is_empty() { ".".as_ref() } else { parent }
+    }
+    match text.rsplit_once(':') {
+        Some((name, "dir")) => (name, dir),
+        Some((name, "base")) => (name, |value| Path::new(value).file_name().unwrap_or(value)),
+        Some((name, "stem")) => (name, |value| Path::new(value).file_stem().unwrap_or(value)),
+        _ => (text, |value| value),
+    }
+}
+
 /// Replaces each `{NAME}` for which `lookup` has a value, in one pass. `${NAME}` belongs to a shell.
 fn replace<'a>(word: &[u8], mut lookup: impl FnMut(&str) -> Option<&'a OsStr>) -> OsString {
+    let mut lookup = |text: &str| {
+        let (name, select) = split_name(text);
+        lookup(name).map(select)
+    };
     let (mut replaced, mut rest) = (Vec::with_capacity(word.len()), word);
     let mut previous = 0;
     while let [first, after @ ..] = rest {
@@ -100,8 +125,26 @@ impl CommandPlan {
         let command =
             rmp_serde::to_vec(&(&template, names, has_output, variables)).map_err(|e| e.to_string())?;
         let command_digest = hash_of([&command[..]].into_iter());
-        let plan = Self { template, parameters, has_output, digest, command_digest, limits };
+        let plan = Self {
+            template,
+            parameters,
+            has_output,
+            digest,
+            command_digest,
+            limits,
+            workdir: None,
+            log_dir: None,
+        };
         plan.check().map(|()| plan)
+    }
+
+    /// Makes the tasks run in this directory, which may have replacements.
+    pub fn in_directory(mut self, dir: &OsStr) -> Result<Self, String> {
+        for digest in [&mut self.digest, &mut self.command_digest] {
+            *digest = format!("{:.32}", hash_of([digest.as_bytes(), dir.as_bytes()].into_iter()));
+        }
+        self.workdir = Some(ByteBuf::from(dir.as_bytes()));
+        self.check().map(|()| self)
     }
 
     /// Identifies the command and the working directory, whatever the inputs are.
@@ -123,7 +166,7 @@ impl CommandPlan {
     fn check(&self) -> Result<(), String> {
         for (at, TaskParameter { name, .. }) in self.parameters.iter().enumerate() {
             if self.parameters[..at].iter().any(|other| other.name.eq_ignore_ascii_case(name)) {
-                return Err(format!("--each {name} is given twice; list all its values in one option"));
+                return Err(format!("the name {name} is given twice; list all its values in one --each"));
             }
         }
         if self.combinations() > MAX_TASKS {
@@ -150,60 +193,24 @@ impl CommandPlan {
         })
     }
 
-    /// Describes what is probably a mistake.
-    pub fn warnings(&self) -> Vec<String> {
-        let words = match &self.template {
-            CommandTemplate::Shell(script) => return self.script_warnings(script),
-            CommandTemplate::Direct(words) => words,
-        };
-        let foreign = FOREIGN_NAMES.iter().chain(&[INPUT]).filter(|name| self.mentions(name));
-        let mut warnings =
-            Vec::from_iter(foreign.map(|name| format!("{{{name}}} is not replaced; see --help")));
-        let has_operator =
-            words.iter().any(|word| OPERATORS.iter().any(|operator| operator.as_bytes() == &word[..]));
-        if has_operator || words.first().is_some_and(|word| word.contains(&b' ') && word.contains(&b'{')) {
-            warnings
-                .push("no shell reads the command; use --shell for shell code, and --each for values".into());
-        }
-        if !self.appends_values() && self.parameters.len() > 1 {
-            let unused = self.parameters.iter().filter(|it| it.name != INPUT && !self.mentions(&it.name));
-            warnings.extend(unused.map(|TaskParameter { name, .. }| {
-                format!("the command has no {{{name}}}, so it gets that value only as {}", variable(name))
-            }));
-        }
-        warnings
-    }
-
-    fn script_warnings(&self, script: &[u8]) -> Vec<String> {
-        let own = self.parameters.iter().map(|it| it.name.as_str()).filter(|name| *name != INPUT);
-        let names = ["", INPUT, "stem", "index", "out", "checkpoint"].into_iter().chain(own);
-        let mut warnings = Vec::from_iter(names.filter(|name| has_replacement(script, name)).map(|name| {
-            let variable = variable(if name.is_empty() { INPUT } else { name });
-            format!("--shell does not replace {{{name}}}; for that value, write \"${variable}\"")
-        }));
-        if !self.has_output && has_word(script, b"TASK_OUT") {
-            warnings.push("the script uses TASK_OUT, which is set only with --output DIR".into());
-        }
-        for name in [INPUT, "stem"].map(variable) {
-            // A nested job inherits the variables of the outer task.
-            let is_set = self.input_position().is_some() || std::env::var_os(&name).is_some();
-            if !is_set && has_word(script, name.as_bytes()) {
-                warnings.push(format!(
-                    "the script uses {name}, which is set only with --inputs or a single --each"
-                ));
-            }
-        }
-        warnings
-    }
-
     pub fn mentions(&self, name: &str) -> bool {
-        let CommandTemplate::Direct(words) = &self.template else { return false };
-        words.iter().any(|word| has_replacement(word, name))
+        let words = if let CommandTemplate::Direct(words) = &self.template { &words[..] } else { &[] };
+        words.iter().chain(&self.workdir).any(|word| has_replacement(word, name))
+    }
+
+    /// The replacements that tell the tasks apart.
+    fn value_names(&self) -> impl Iterator<Item = &str> {
+        let own = self.parameters.iter().map(|it| it.name.as_str()).filter(|name| *name != INPUT);
+        ["", "stem", "index"].into_iter().chain(own)
+    }
+
+    fn workdir_has_values(&self) -> bool {
+        self.workdir.iter().any(|dir| self.value_names().any(|name| has_replacement(dir, name)))
     }
 
     fn appends_values(&self) -> bool {
-        let own = self.parameters.iter().map(|it| it.name.as_str()).filter(|name| *name != INPUT);
-        !["", "stem", "index"].into_iter().chain(own).any(|name| self.mentions(name))
+        matches!(self.template, CommandTemplate::Shell(_))
+            || !self.value_names().any(|name| self.mentions(name))
     }
 
     /// The parameter that `{}` stands for.
@@ -213,7 +220,10 @@ impl CommandPlan {
     }
 
     fn combinations(&self) -> usize {
-        self.parameters.iter().fold(1, |count, it| it.values.len().saturating_mul(count))
+        self.parameters
+            .iter()
+            .filter(|it| !it.is_further_column)
+            .fold(1, |count, it| it.values.len().saturating_mul(count))
     }
 
     pub fn count(&self) -> u32 {
@@ -224,9 +234,10 @@ impl CommandPlan {
     pub fn program(&self) -> Option<&OsStr> {
         match &self.template {
             CommandTemplate::Shell(_) => Some(SHELL[0].as_ref()),
-            CommandTemplate::Direct(words) => {
-                words.first().filter(|word| !word.contains(&b'{')).map(|word| OsStr::from_bytes(word))
-            }
+            CommandTemplate::Direct(words) => words
+                .first()
+                .filter(|word| !word.contains(&b'{') && (self.workdir.is_none() || !word.contains(&b'/')))
+                .map(|word| OsStr::from_bytes(word)),
         }
     }
 
@@ -248,7 +259,7 @@ impl CommandPlan {
         let take = |parameter: &'_ TaskParameter| {
             let count = parameter.values.len().max(1);
             let at = rest % count;
-            rest /= count;
+            rest /= if parameter.is_further_column { 1 } else { count };
             at
         };
         let positions = Vec::from_iter(self.parameters.iter().rev().map(take));
@@ -275,6 +286,26 @@ impl CommandPlan {
         self.replacements(index, paths).into_iter().map(|(name, value)| (variable(name), value)).collect()
     }
 
+    fn replaced(&self, words: &[ByteBuf], index: u32, paths: &AttemptPaths<'_>) -> Vec<OsString> {
+        let replacements = self.replacements(index, paths);
+        let lookup = |name: &str| {
+            let name = if name.is_empty() { INPUT } else { Some(name).filter(|name| *name != INPUT)? };
+            replacements.iter().find(|(other, _)| *other == name).map(|(_, value)| value.as_os_str())
+        };
+        words.iter().map(|word| replace(word, lookup)).collect()
+    }
+
+    /// The working directory of a task, if `--workdir` gives one.
+    pub fn workdir(&self, index: u32, paths: &AttemptPaths<'_>) -> Option<PathBuf> {
+        self.replaced(std::slice::from_ref(self.workdir.as_ref()?), index, paths).pop().map(PathBuf::from)
+    }
+
+    /// The directory in which the command finds the files that it names for all tasks.
+    pub fn shared_workdir(&self) -> &Path {
+        let fixed = self.workdir.as_ref().filter(|dir| !dir.contains(&b'{'));
+        Path::new(fixed.map_or("".as_ref(), |dir| OsStr::from_bytes(dir)))
+    }
+
     /// The program and its arguments.
     pub fn words(&self, index: u32, paths: &AttemptPaths<'_>) -> Vec<OsString> {
         let mut words = match &self.template {
@@ -282,15 +313,7 @@ impl CommandPlan {
                 let script = [OsStr::from_bytes(script), SHELL[0].as_ref()];
                 SHELL.map(OsStr::new).into_iter().chain(script).map(OsString::from).collect()
             }
-            CommandTemplate::Direct(words) => {
-                let replacements = self.replacements(index, paths);
-                let lookup = |name: &str| {
-                    let name =
-                        if name.is_empty() { INPUT } else { Some(name).filter(|name| *name != INPUT)? };
-                    replacements.iter().find(|(other, _)| *other == name).map(|(_, value)| value.as_os_str())
-                };
-                Vec::from_iter(words.iter().map(|word| replace(word, lookup)))
-            }
+            CommandTemplate::Direct(words) => self.replaced(words, index, paths),
         };
         if self.appends_values() {
             words.extend(self.values(index).into_iter().map(OsString::from));
@@ -301,7 +324,17 @@ impl CommandPlan {
     /// A task's command as a shell would read it.
     pub fn command_line(&self, index: u32) -> String {
         let paths = AttemptPaths { out: "{out}".as_ref(), checkpoint: "{checkpoint}".as_ref() };
-        quoted_line(self.words(index, &paths))
+        let dir = self.workdir(index, &paths).map(|dir| format!("cd {} && ", quoted(dir.as_ref())));
+        dir.unwrap_or_default() + &quoted_line(self.words(index, &paths))
+    }
+
+    /// A task's values, for the start of each line of its standard error.
+    pub fn label(&self, index: u32) -> String {
+        const LABEL_CHARACTERS: usize = 80;
+        let text = self.describe(index);
+        text.char_indices()
+            .nth(LABEL_CHARACTERS)
+            .map_or(text.clone(), |(at, _)| format!("{index}: {}...", &text[..at]))
     }
 
     /// A task's values, for a message.

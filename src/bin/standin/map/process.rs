@@ -8,23 +8,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{Signal, getpid, kill_process};
+use rustix::process::{Resource, Signal, getpid, getrlimit, kill_process};
 use standin::job::{Job, JobError, Map, ReusePreview, Settings, Task, TaskError};
+use standin::report::Report;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
-use super::WORK_DIR;
-use super::attempt::{AttemptRunner, CommandOutput};
+use super::attempt::AttemptRunner;
 use super::delivery::Delivery;
 use super::identity::{CommandCode, STAGE, TaskInput, values_text};
 use super::plan::{CommandPlan, TaskLimits};
 use super::records::{RecordFile, ResultRecord};
-use crate::machine::{GPU, gpu_count, runtime};
+use super::result::CommandOutput;
+use super::{WORK_DIR, failed_attempts};
+use crate::machine::{GPU, gpu_count, leave_within, runtime};
 use crate::run::{Console, progress_of, write_atomically};
 use crate::screen::count;
 
 /// The job stops if this many first tasks have all failed, and no other has succeeded.
 const PROBING_TASKS: u32 = 10;
+/// A task has two pipes and a log.
+const DESCRIPTORS_PER_TASK: u64 = 3;
+const OWN_DESCRIPTORS: u64 = 64;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// From this level of the cluster's log, a stage can declare its parameters.
 const REUSE_LEVEL: u64 = 8;
@@ -57,7 +62,7 @@ impl MapError {
     /// Prints the error, and returns the exit status.
     pub fn report(&self, console: &Console) -> u8 {
         match self {
-            // The library has logged it.
+            // The summary has it.
             Self::Job(JobError::Failed(_)) => {}
             Self::Job(error) => console.notify(&error.to_string()),
             Self::Other(why) => console.notify(why),
@@ -107,6 +112,7 @@ pub struct MapProcess {
     runner: Arc<AttemptRunner>,
     console: Console,
     shows_progress: bool,
+    leave_within: Duration,
     /// Whether the job identifies its tasks by their positions, as earlier releases do.
     is_positional: bool,
 }
@@ -120,6 +126,7 @@ impl MapProcess {
         console: &Console,
     ) -> Result<Self, MapError> {
         let resolved = settings.resolved()?;
+        let leave_within = leave_within(&resolved);
         let gpus = Some(gpu_count(&resolved)).filter(|gpus| plan.limits.gpus > 0 && *gpus > 0);
         // The library's bar would not make way for the output.
         settings.job_progress = Some(false);
@@ -136,7 +143,15 @@ impl MapProcess {
         let runner = AttemptRunner::new(plan.clone(), variables, data_dir, console.clone());
         let runner = Arc::new(runner.map_err(|e| format!("cannot write to {}: {e}", data_dir.display()))?);
         let shows_progress = resolved.job_progress != Some(false);
-        Ok(Self { job, plan: plan.clone(), runner, console: console.clone(), shows_progress, is_positional })
+        Ok(Self {
+            job,
+            plan: plan.clone(),
+            runner,
+            console: console.clone(),
+            shows_progress,
+            leave_within,
+            is_positional,
+        })
     }
 
     /// Refuses to take part in a job that other processes have started with another command or other inputs at the same
@@ -178,8 +193,33 @@ impl MapProcess {
             never = self.inform_user() => never,
         };
         self.console.show_progress(None);
+        match self.end(failure, sink).await {
+            Err(MapError::Other(why)) => {
+                // Once the runtime has ended, the scheduler could not record that the tasks were cancelled, and did not
+                // crash.
+                drop(self.job.peer().leave(self.leave_within).await);
+                Err(why.into())
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn end(
+        &self,
+        failure: Result<Option<String>, MapError>,
+        mut sink: OutcomeSink<'_>,
+    ) -> Result<(), MapError> {
+        if matches!(failure, Ok(_) | Err(MapError::Job(JobError::Failed(_)))) {
+            if let OutcomeSink::User(delivery) = &mut sink {
+                failed_attempts::read_all(self.data_dir())
+                    .for_each(|(index, it)| delivery.note_attempt(index, &it));
+            }
+            sink.finish().await?;
+        }
         let failure = failure?;
-        sink.finish().await?;
+        if matches!(sink, OutcomeSink::User(_)) {
+            self.observe().await;
+        }
         match failure {
             // No stage may follow, because that would make the failures final.
             Some(why) => Err(self.job.fail(why).await.into()),
@@ -187,18 +227,38 @@ impl MapProcess {
         }
     }
 
+    /// Limits the tasks to those for which this process has file descriptors.
+    fn concurrency(&self) -> Option<usize> {
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let fitting = (limit.saturating_sub(OWN_DESCRIPTORS) / DESCRIPTORS_PER_TASK).max(1);
+        let jobs = self.plan.limits.jobs?;
+        if u64::from(jobs).min(self.plan.count().into()) > fitting {
+            self.console.notify(&format!(
+                "only {fitting} tasks run at a time, because of the limit of {limit} open files; raise it with \
+                 `ulimit -n`"
+            ));
+        }
+        Some(u64::from(jobs).min(fitting) as usize)
+    }
+
     /// Returns why the job has failed, if it has.
     async fn run_tasks(&self, sink: &mut OutcomeSink<'_>) -> Result<Option<String>, MapError> {
         let (runner, total) = (self.runner.clone(), self.plan.count());
-        let TaskLimits { jobs, attempts, timeout, grace, gpus, keep_going } = self.plan.limits;
+        let TaskLimits { attempts, timeout, grace, gpus, keep_going, cores, memory_bytes, .. } =
+            self.plan.limits;
         let run = move |input: &_, task: &_| runner.run(input, task);
         let stage = if self.is_positional {
             self.job.run(&positional_name(&self.plan), (0..total).map(TaskInput::Index), run)
         } else {
             declared_stage(&self.job, &self.plan, self.runner.code.clone(), run)
         };
-        let stage = stage.attempts(attempts).grace_period(grace).needs(GPU, gpus);
-        let stage = jobs.into_iter().fold(stage, |stage, jobs| stage.concurrency(jobs.into()));
+        let stage = stage
+            .attempts(attempts)
+            .grace_period(grace)
+            .needs(GPU, gpus)
+            .cores(cores.unwrap_or(0))
+            .memory(memory_bytes);
+        let stage = self.concurrency().into_iter().fold(stage, Map::concurrency);
         let mut results = timeout.into_iter().fold(stage, |stage, limit| stage.timeout(limit)).results();
         let (mut failed, mut failed_probes, mut may_stop) = (0, 0, !keep_going && total > PROBING_TASKS);
         while let Some(outcome) = results.next().await {
@@ -233,10 +293,15 @@ impl MapProcess {
     async fn show_progress<Never>(&self) -> Never {
         loop {
             sleep(PROGRESS_INTERVAL).await;
-            let mut report = self.job.peer().report();
-            (report.job, report.job_is_stale) = (self.job.progress().await.ok(), false);
-            self.console.show_progress(progress_of(&report));
+            self.console.show_progress(progress_of(&self.observe().await));
         }
+    }
+
+    async fn observe(&self) -> Report {
+        let mut report = self.job.peer().report();
+        (report.job, report.job_is_stale) = (self.job.progress().await.ok(), false);
+        self.console.observe(&report);
+        report
     }
 }
 
@@ -246,9 +311,13 @@ fn declared_stage(
     code: Arc<CommandCode>,
     run: impl Fn(&TaskInput, &Task<TaskInput>) -> Result<CommandOutput, TaskError> + Send + Sync + 'static,
 ) -> Map<CommandOutput> {
+    let statuses = Vec::from_iter([0].iter().chain(&plan.limits.ok_statuses).map(u8::to_string));
     job.run(STAGE, (0..plan.count()).map(|index| TaskInput::Values(values_text(plan, index))), run)
         .parameters(code.parameters())
-        .reuse_if(move |index, output| code.check(index, output.sources.as_ref()))
+        .reuse_if(move |index, output| match &output.attempt {
+            Some(attempt) if !statuses.contains(&attempt.status) => Err("--ok-status has changed".into()),
+            _ => code.check(index, output.sources.as_ref()),
+        })
 }
 
 /// What the job with these settings would do. Returns `None` if an earlier release has started it.

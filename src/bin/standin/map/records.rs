@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::attempt::{CommandOutput, MAX_OUTPUT_BYTES};
+use super::attempt::MAX_OUTPUT_BYTES;
 use super::delivery::TaskBitmap;
-use super::{WORK_DIR, error_log};
+use super::result::CommandOutput;
+use super::{WORK_DIR, error_log, failed_attempts};
 use crate::run::is_locked;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -25,6 +26,8 @@ const MAX_BITMAP_BYTES: u64 = 16 << 20;
 pub enum ResultRecord {
     Output(u32, CommandOutput),
     Failure(u32),
+    /// What an attempt without a result has left on the host.
+    Attempt(u32, CommandOutput),
     /// The standard error of a task's attempts on the host.
     Log(u32, Vec<u8>),
     /// Shows each end of the connection that the other is alive.
@@ -60,6 +63,7 @@ impl RecordHeader {
         match fields[0] {
             _ if checksum(fields, &body) != stored => None,
             b'o' => Some(ResultRecord::Output(self.index(), rmp_serde::from_slice(&body).ok()?)),
+            b'a' => Some(ResultRecord::Attempt(self.index(), rmp_serde::from_slice(&body).ok()?)),
             b'f' => Some(ResultRecord::Failure(self.index())),
             b'l' => Some(ResultRecord::Log(self.index(), body)),
             _ => Some(ResultRecord::Heartbeat),
@@ -72,6 +76,9 @@ impl ResultRecord {
         let (kind, index, body) = match self {
             Self::Output(index, output) => {
                 (b'o', index, rmp_serde::to_vec(&output).map_err(io::Error::other)?)
+            }
+            Self::Attempt(index, output) => {
+                (b'a', index, rmp_serde::to_vec(&output).map_err(io::Error::other)?)
             }
             Self::Failure(index) => (b'f', index, vec![]),
             Self::Log(index, text) => (b'l', index, text),
@@ -146,6 +153,10 @@ impl RecordsArguments {
                 ResultRecord::Log(index, error_log::read(&log.path()).unwrap_or_default())
                     .write_to(target)?;
             }
+        }
+        if !self.follow {
+            failed_attempts::read_all(&data_dir)
+                .try_for_each(|(index, it)| ResultRecord::Attempt(index, it).write_to(target))?;
         }
         target.flush()
     }

@@ -13,7 +13,8 @@ const MAX_BODY_BYTES: u64 = 2 << 30;
 
 /// To the script: the index and the pickle of a result. From a worker: the pickle.
 pub const RESULT: u8 = b'R';
-/// To the script: the index and the description of a failed task. From a worker: the error of an attempt.
+/// To the script: the index and the description of a failed task. From a worker: the error of an attempt. A null byte
+/// and the encoded exception may follow either.
 pub const FAILURE: u8 = b'F';
 /// To the script: an exit status, and why the request has failed.
 pub const ERROR: u8 = b'E';
@@ -33,6 +34,10 @@ pub const FILES: u8 = b'N';
 pub const FRACTION: u8 = b'%';
 /// From a worker: an error that no retry can correct.
 pub const PERMANENT: u8 = b'X';
+/// From a worker: an error that is a lack of memory.
+pub const SHORTAGE: u8 = b'M';
+/// From a worker, before its answer: it must get no further task.
+pub const RETIRING: u8 = b'Y';
 /// From a worker: a signal has stopped the task.
 pub const CANCELLED: u8 = b'C';
 

@@ -2,13 +2,14 @@
 //! looks inside a pickle. docs/internals/python.md describes the protocol.
 //!
 //! - `script` is the connection to the Python program, which sends each of its `requests` on a socket of its own.
-//! - `workers` are the interpreters that run the tasks. `stamped` adds the versions of their files to their results.
+//! - `workers` runs the tasks on a `pool` of interpreters. `stamped` adds the versions of their files to their results.
 //! - `directory` keeps the job of a script that has no settings.
 //! - `frames` is the format of all messages, and `advice` puts errors in the terms of Python.
 
 mod advice;
 mod directory;
 mod frames;
+mod pool;
 mod requests;
 mod script;
 mod stamped;
@@ -16,7 +17,7 @@ mod workers;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{env, fs, io};
 
@@ -28,20 +29,20 @@ use standin::WaitError;
 use standin::job::{Job, JobError, Settings};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::jobs::directory::LOCKS;
-use crate::machine::{GPU, gpu_count, runtime};
+use crate::machine::{GPU, gpu_count, leave_within, runtime};
+use crate::reporter::{Reporter, RunSummary};
 use crate::run::SUPERVISED_VARIABLE;
 use directory::ScriptDirectory;
+use pool::WorkerPool;
 use script::{ScriptCommand, ScriptLink};
-use workers::WorkerPool;
 
 /// Tells the script that the cluster is being restored from a savepoint, so it must start again.
 const RESTART_STATUS: u8 = 76;
 /// The time within which a signal to a whole group or service reaches this process too.
 const SIGNAL_DELAY: Duration = Duration::from_millis(100);
-const LEAVE_DEADLINE: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
 pub struct PythonArguments {
@@ -60,6 +61,9 @@ pub struct PythonArguments {
     /// The script is a notebook, whose arguments differ for each kernel.
     #[arg(long)]
     notebook: bool,
+    /// Prints the whole log.
+    #[arg(long)]
+    verbose: bool,
     /// The command that starts a worker.
     #[arg(required = true, last = true)]
     worker: Vec<OsString>,
@@ -90,6 +94,9 @@ impl PythonArguments {
     async fn serve(self, script: &ScriptLink, own: &mut Option<ScriptDirectory>) -> io::Result<u8> {
         let mut relay = SignalRelay::listen()?;
         let commands = script.listen()?;
+        if !self.verbose && env::var_os(SUPERVISED_VARIABLE).is_none() {
+            report_events();
+        }
         let job = match self.start(own).await {
             Ok(job) => job,
             Err(error) => return script.report_start(Err(&error)).map(|()| error.exit_status()),
@@ -97,12 +104,14 @@ impl PythonArguments {
         // The library leaves the file unchanged if a command such as `standin jobs` holds the lock at that moment.
         record_owner(&std::process::id().to_string());
         script.report_start(Ok(own.as_ref()))?;
-        answer(&job, &WorkerPool::new(self.worker), commands, &mut relay).await;
+        let pool = WorkerPool::new(self.worker);
+        answer(&job, &pool, commands, &mut relay).await;
         let peer = job.peer().clone();
         // This fails the job if the script has ended because of a failed task.
         drop(job);
         // Once the runtime has ended, the scheduler could not record that the tasks were cancelled, and did not crash.
-        drop(peer.leave(LEAVE_DEADLINE).await);
+        drop(peer.leave(leave_within(&Settings::default().resolved().unwrap_or_default())).await);
+        pool.close();
         Ok(0)
     }
 
@@ -119,6 +128,22 @@ impl PythonArguments {
         Job::start_with(settings, |peer| gpus.into_iter().fold(peer, |peer, n| peer.task_resource(GPU, n)))
             .await
     }
+}
+
+/// Without a launcher, this process reports to the user. A script in which nothing has happened stays silent.
+fn report_events() {
+    let reporter = Mutex::new(Reporter::new(false));
+    standin::job::filter_messages(move |line| {
+        let mut reporter = reporter.lock().unwrap_or_else(PoisonError::into_inner);
+        let had_ended = reporter.final_totals().is_some();
+        let text = reporter.log_line("", line, Instant::now()).unwrap_or_else(|| line.into());
+        match reporter.final_totals() {
+            Some(it) if !had_ended && it.reused + it.repeated + it.failed > 0 => {
+                reporter.summarize(RunSummary::default())
+            }
+            _ => text,
+        }
+    });
 }
 
 /// A restarted script starts a new process, which `standin run` must not treat as a second job. The lock file says

@@ -18,10 +18,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 
-use super::workers::{StageInUse, WorkerPool};
+use super::pool::{WorkerPool, WorkerSetup};
+use super::workers::StageInUse;
 use super::{advice, frames, stamped};
 use crate::file_stamps::FileRole;
 use crate::machine::GPU;
+use crate::quantities;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -46,6 +48,10 @@ struct StageCall {
     timeout_ms: Option<u64>,
     grace_ms: Option<u64>,
     gpus: u16,
+    cores: u16,
+    /// With or without a unit.
+    memory: Option<String>,
+    setup: WorkerSetup,
     retry_failed: u32,
 }
 
@@ -131,10 +137,10 @@ impl ScriptRequest {
         let work = async move {
             answers.set_nonblocking(true)?;
             let (mut from_script, to_script) = UnixStream::from_std(answers)?.into_split();
-            let mut writer = AnswerWriter(BufWriter::new(to_script));
+            let mut writer = AnswerWriter { socket: BufWriter::new(to_script), job };
             // The script waits for the end of the socket, so the stage is dropped before the next one starts.
             tokio::select! {
-                written = writer.answer(job, started) => written,
+                written = writer.answer(started) => written,
                 _ = from_script.read_u8() => Ok(()),
             }
         };
@@ -161,10 +167,21 @@ fn start(
                 call.computation.possible_files.into_iter().map(|name| (path(name), FileRole::Possible));
             let named = call.computation.files.into_iter().map(|name| (path(name), FileRole::Shared));
             let files = possible.chain(named).collect();
-            let open = pool.open_stage(call.name.clone(), file, path(call.computation.directory), files);
+            let open = StageInUse::open(
+                pool,
+                call.name.clone(),
+                call.setup,
+                file,
+                path(call.computation.directory),
+                files,
+            );
             let (runner, checker) = (open.runner(), open.runner());
             let mut stage =
                 job.run(&call.name, call.keys, move |_, task| runner.run(task)).needs(GPU, call.gpus);
+            let memory = call.memory.as_deref().map_or(Ok(0), quantities::memory);
+            stage = stage
+                .cores(call.cores)
+                .memory(memory.map_err(|why| JobError::Settings(format!("memory: {why}")))?);
             stage = call.concurrency.into_iter().fold(stage, Map::concurrency);
             stage = call.attempts.into_iter().fold(stage, Map::attempts);
             stage = call.timeout_ms.map(Duration::from_millis).into_iter().fold(stage, Map::timeout);
@@ -188,19 +205,28 @@ fn start(
     })
 }
 
-struct AnswerWriter(BufWriter<OwnedWriteHalf>);
+struct AnswerWriter<'a> {
+    socket: BufWriter<OwnedWriteHalf>,
+    job: &'a Job,
+}
 
-impl AnswerWriter {
+impl AnswerWriter<'_> {
     async fn write(&mut self, kind: u8, number: usize, body: &[u8]) -> io::Result<()> {
-        self.0.write_all(&frames::header(kind, number as u64, body)).await?;
-        self.0.write_all(body).await
+        self.socket.write_all(&frames::header(kind, number as u64, body)).await?;
+        self.socket.write_all(body).await
     }
 
     async fn write_outcome(&mut self, outcome: Result<(usize, ByteBuf), JobError>) -> io::Result<()> {
         match outcome {
             Ok((index, pickle)) => self.write(frames::RESULT, index, stamped::split(&pickle).0).await,
-            Err(JobError::Task { index, why }) => {
-                self.write(frames::FAILURE, index, advice::for_python(&why).as_bytes()).await
+            Err(ref error @ JobError::Task { index, ref why }) => {
+                let detail = self.job.failure_detail(error).unwrap_or_default();
+                self.write(
+                    frames::FAILURE,
+                    index,
+                    format!("{}\0{detail}", advice::for_python(why)).as_bytes(),
+                )
+                .await
             }
             Err(error) => self.write_error(&error).await,
         }
@@ -210,18 +236,22 @@ impl AnswerWriter {
         self.write(frames::ERROR, error.exit_status().into(), advice::describe(error).as_bytes()).await
     }
 
-    async fn answer(&mut self, job: &Job, started: Result<StartedCall, JobError>) -> io::Result<()> {
+    async fn answer(&mut self, started: Result<StartedCall, JobError>) -> io::Result<()> {
+        let job = self.job;
         match started {
             Ok(StartedCall::Stage(stage)) => self.run_stage(*stage).await?,
             Ok(StartedCall::Finish(own)) => {
-                self.write_outcome(job.finish(own).await.map(|first| (0, first))).await?
+                let node = job.peer().node_id();
+                let first = job.finish(stamped::sign(own.into_vec(), node.as_str())).await;
+                self.write_outcome(first.map(|it| (stamped::is_signed_by(&it, node.as_str()).into(), it)))
+                    .await?
             }
             Ok(StartedCall::Fail(why)) => self.write_outcome(Err(job.fail(why).await)).await?,
             Ok(StartedCall::Nothing) => {}
             Err(error) => self.write_outcome(Err(error)).await?,
         }
         self.write(frames::DONE, 0, &[]).await?;
-        self.0.flush().await
+        self.socket.flush().await
     }
 
     async fn run_stage(&mut self, stage: StartedStage) -> io::Result<()> {
@@ -256,7 +286,7 @@ impl AnswerWriter {
             let next = match results.next().now_or_never() {
                 Some(next) => next,
                 None => {
-                    self.0.flush().await?;
+                    self.socket.flush().await?;
                     results.next().await
                 }
             };

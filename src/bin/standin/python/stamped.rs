@@ -7,12 +7,23 @@ use serde_bytes::ByteBuf;
 use crate::file_stamps::FileStamp;
 
 const MARK: u8 = 0xff;
+const SIGNED: u8 = 0xfe;
 
 pub fn join(mut pickle: Vec<u8>, stamps: &[FileStamp]) -> ByteBuf {
     if let Some(encoded) = rmp_serde::to_vec(stamps).ok().filter(|_| !stamps.is_empty()) {
         pickle.extend([&encoded[..], &(encoded.len() as u32).to_le_bytes(), &[MARK]].concat());
     }
     pickle.into()
+}
+
+/// Adds to the job's result the node that proposes it. Python ignores what follows a pickle.
+pub fn sign(pickle: Vec<u8>, node: &str) -> ByteBuf {
+    [&pickle[..], &[0], node.as_bytes(), &[SIGNED]].concat().into()
+}
+
+/// The result of an earlier release belongs to every node.
+pub fn is_signed_by(result: &[u8], node: &str) -> bool {
+    result.last() != Some(&SIGNED) || result.ends_with(&sign(vec![], node))
 }
 
 pub fn split(bytes: &[u8]) -> (&[u8], Vec<FileStamp>) {

@@ -1,111 +1,55 @@
-//! The interpreters that run tasks. Each runs one at a time, and is reused unless that task has failed.
+//! Runs the attempts of a stage on the workers of the `pool`.
 
 use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::process::ExitStatus;
+use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
-use standin::job::{ChildGroup, Task, TaskError};
+use standin::job::{Task, TaskError};
 
+use super::pool::{POLL, PoolLease, PythonWorker, WorkerPool, WorkerSetup};
 use super::{frames, stamped};
 use crate::file_stamps::{FileRole, FileStamper, TaskFiles};
-use crate::machine::GPU;
 use crate::run::{SUPERVISED_VARIABLE, quoted};
 use crate::screen::plain;
 
-const POLL: Duration = Duration::from_millis(50);
 /// A supervisor may signal a worker before this process. The attempt waits this many polls for that signal.
 const SETTLING_POLLS: usize = 10;
-/// There is one worker per core, so their libraries must not start one thread per core too.
-const THREAD_VARIABLES: [&str; 4] =
-    ["OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "VECLIB_MAXIMUM_THREADS"];
-const HASH_SEED: &str = "PYTHONHASHSEED";
-
-pub struct WorkerPool {
-    command: Vec<OsString>,
-    idle: Mutex<Vec<PythonWorker>>,
-}
-
-struct PythonWorker {
-    group: ChildGroup,
-    socket: UnixStream,
-    gpus: Vec<u16>,
-    /// The stage whose function it has loaded.
-    stage: Weak<PythonStage>,
-}
 
 pub struct PythonStage {
-    pool: Arc<WorkerPool>,
+    lease: PoolLease,
     name: String,
     /// The function and the inputs.
     file: File,
     stamper: FileStamper,
     /// The files that the function's variables and its code name.
     mentioned: BTreeMap<PathBuf, FileRole>,
-    has_ended: AtomicBool,
 }
 
 /// Dropping it frees the memory and the GPUs that idle workers hold for the stage.
 pub struct StageInUse(Arc<PythonStage>);
 
-impl WorkerPool {
-    pub fn new(command: Vec<OsString>) -> Arc<Self> {
-        Arc::new(Self { command, idle: Mutex::default() })
-    }
-
-    pub fn open_stage(
-        self: &Arc<Self>,
+impl StageInUse {
+    pub fn open(
+        pool: &Arc<WorkerPool>,
         name: String,
+        setup: WorkerSetup,
         file: File,
         directory: PathBuf,
         mentioned: BTreeMap<PathBuf, FileRole>,
-    ) -> StageInUse {
-        let (pool, stamper) = (self.clone(), FileStamper::in_directory(directory));
-        StageInUse(Arc::new(PythonStage {
-            pool,
-            name,
-            file,
-            stamper,
-            mentioned,
-            has_ended: AtomicBool::new(false),
-        }))
+    ) -> Self {
+        let (lease, stamper) = (pool.lease(setup), FileStamper::in_directory(directory));
+        Self(Arc::new(PythonStage { lease, name, file, stamper, mentioned }))
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<PythonWorker>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn spawn(&self, task: &Task<String>) -> Result<PythonWorker, TaskError> {
-        let (program, arguments) = self.command.split_first().ok_or("there is no command for workers")?;
-        let (socket, theirs) = UnixStream::pair()?;
-        socket.set_read_timeout(Some(POLL))?;
-        socket.set_write_timeout(Some(POLL))?;
-        let mut command = Command::new(program);
-        command.args(arguments).stdin(OwnedFd::from(theirs));
-        let unset = THREAD_VARIABLES.into_iter().filter(|name| std::env::var_os(name).is_none());
-        command.envs(unset.map(|name| (name, "1")));
-        // Tasks may partition by `hash`, and progress may depend on the order of a set.
-        if std::env::var_os(HASH_SEED).is_none_or(|seed| seed.is_empty()) {
-            command.env(HASH_SEED, "0");
-        }
-        command.envs(task.visible_gpus()?.map(|gpus| ("CUDA_VISIBLE_DEVICES", gpus)));
-        let group =
-            ChildGroup::spawn(&mut command).map_err(|e| format!("cannot run {}: {e}", program.display()))?;
-        Ok(PythonWorker { group, socket, gpus: task.slots(GPU).to_vec(), stage: Weak::new() })
-    }
-}
-
-impl StageInUse {
     pub fn runner(&self) -> Arc<PythonStage> {
         self.0.clone()
     }
@@ -113,28 +57,7 @@ impl StageInUse {
 
 impl Drop for StageInUse {
     fn drop(&mut self) {
-        let mut idle = self.0.pool.idle();
-        self.0.has_ended.store(true, Ordering::Relaxed);
-        let mut spare = std::thread::available_parallelism().map_or(1, usize::from);
-        let is_useless = |worker: &mut PythonWorker| {
-            let is_useless = worker.serves(&self.0) && !(spare > 0 && worker.release());
-            spare -= usize::from(worker.serves(&self.0) && !is_useless);
-            is_useless
-        };
-        let useless = Vec::from_iter(idle.extract_if(.., is_useless));
-        drop(idle);
-        drop(useless);
-    }
-}
-
-impl PythonWorker {
-    fn serves(&self, stage: &Arc<PythonStage>) -> bool {
-        self.stage.as_ptr() == Arc::as_ptr(stage)
-    }
-
-    /// Returns whether the worker can serve another stage. Only the end of a process frees its memory on a GPU.
-    fn release(&mut self) -> bool {
-        self.gpus.is_empty() && self.socket.write_all(&frames::header(frames::RELEASE, 0, &[])).is_ok()
+        self.0.lease.end();
     }
 }
 
@@ -153,7 +76,7 @@ impl PythonStage {
     }
 
     /// Runs one attempt, and returns the pickle of its result.
-    pub fn run(self: &Arc<Self>, task: &Task<String>) -> Result<ByteBuf, TaskError> {
+    pub fn run(&self, task: &Task<String>) -> Result<ByteBuf, TaskError> {
         let mut progress = task.restore::<ByteBuf>()?.unwrap_or_default();
         if let Err(why) = self.check_files(task.index(), &progress) {
             drop(writeln!(
@@ -166,55 +89,42 @@ impl PythonStage {
         }
         let mut files = self.stamper.for_attempt();
         self.mentioned.iter().for_each(|(name, role)| files.add(name, *role));
-        let mut worker = self.take_worker(task)?;
-        if !worker.serves(self) {
-            frames::send_with_file(&worker.socket, frames::STAGE, self.file.as_fd())?;
-            worker.stage = Arc::downgrade(self);
-        }
-        let result = converse(SupervisedWorker { worker: &mut worker, task }, progress, files);
+        let mut worker = self.lease.take(task, self.file.as_fd())?;
+        let answer = converse(SupervisedWorker { worker: &mut worker, task }, progress, files);
         // A worker that has been told to stop has got SIGTERM.
         task.check()?;
-        let result = result?;
-        let mut idle = self.pool.idle();
-        if !self.has_ended.load(Ordering::Relaxed) {
-            idle.push(worker);
-        }
-        Ok(result)
+        let WorkerAnswer { outcome, is_retiring } = answer?;
+        self.lease.give_back(worker, outcome.is_ok(), is_retiring);
+        outcome
     }
+}
 
-    /// Prefers a worker that has loaded this stage. Ends the idle ones that would be in the way on the task's GPUs.
-    fn take_worker(self: &Arc<Self>, task: &Task<String>) -> Result<PythonWorker, TaskError> {
-        let gpus = task.slots(GPU);
-        let mut idle = self.pool.idle();
-        let fits = |worker: &PythonWorker| worker.gpus == gpus && (gpus.is_empty() || worker.serves(self));
-        let is_useless = |worker: &mut PythonWorker| {
-            let is_in_the_way = !fits(worker) && worker.gpus.iter().any(|unit| gpus.contains(unit));
-            is_in_the_way || !matches!(worker.group.try_wait(), Ok(None))
-        };
-        let useless = Vec::from_iter(idle.extract_if(.., is_useless));
-        let best = (0..idle.len()).filter(|at| fits(&idle[*at])).max_by_key(|at| idle[*at].serves(self));
-        let found = best.map(|at| idle.remove(at));
-        drop(idle);
-        drop(useless);
-        found.map_or_else(|| self.pool.spawn(task), Ok)
-    }
+/// The end of an attempt whose worker is intact.
+struct WorkerAnswer {
+    outcome: Result<ByteBuf, TaskError>,
+    is_retiring: bool,
 }
 
 fn converse(
     mut link: SupervisedWorker<'_>,
     progress: ByteBuf,
     mut files: TaskFiles<'_>,
-) -> Result<ByteBuf, TaskError> {
+) -> Result<WorkerAnswer, TaskError> {
     let (task, (pickle, _)) = (link.task, stamped::split(&progress));
     link.write_all(&frames::header(frames::TASK, task.index() as u64, pickle))?;
     link.write_all(pickle)?;
     drop(progress);
-    let mut link = BufReader::new(link);
-    loop {
+    let (mut link, mut is_retiring) = (BufReader::new(link), false);
+    let outcome = loop {
         let frame = frames::read(&mut link)?;
-        let text = || String::from_utf8_lossy(&frame.body).into_owned();
+        let error = |make: fn(String) -> TaskError| {
+            let text = String::from_utf8_lossy(&frame.body);
+            let (message, detail) = text.split_once('\0').unwrap_or((&text, ""));
+            Err(make(message.into()).with_detail(detail.into()))
+        };
         match frame.kind {
-            frames::RESULT => return Ok(stamped::join(frame.body, &files.stamps(true))),
+            frames::RETIRING => is_retiring = true,
+            frames::RESULT => break Ok(stamped::join(frame.body, &files.stamps(true))),
             frames::FILES => {
                 let names =
                     frame.body.split(|byte| *byte == 0).map(|name| Path::new(OsStr::from_bytes(name)));
@@ -229,15 +139,17 @@ fn converse(
                     return Err(error.into());
                 }
             }
-            frames::FAILURE => return Err(text().into()),
-            frames::PERMANENT => return Err(TaskError::permanent(text())),
+            frames::FAILURE => break error(TaskError::from),
+            frames::PERMANENT => break error(TaskError::permanent),
+            frames::SHORTAGE => break error(TaskError::shortage),
             frames::CANCELLED => {
                 wait_for_cancellation(task);
                 return Err("a signal has stopped the task's Python process".into());
             }
             _ => return Err("the task has written to the socket of its Python process".into()),
         }
-    }
+    };
+    Ok(WorkerAnswer { outcome, is_retiring })
 }
 
 fn wait_for_cancellation(task: &Task<String>) {
@@ -267,7 +179,12 @@ impl SupervisedWorker<'_> {
             };
             // Only now has everything been read that it sent before its exit. Its forks may keep the socket open.
             if let Some(status) = exit {
-                return Err(io::Error::other(self.describe(status)));
+                let kind = if ExitStatus::signal(&status) == Some(9) {
+                    ErrorKind::OutOfMemory
+                } else {
+                    ErrorKind::Other
+                };
+                return Err(io::Error::new(kind, self.describe(status)));
             }
             exit = self.worker.group.try_wait()?;
             if is_closed && exit.is_none() {

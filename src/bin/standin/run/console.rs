@@ -1,10 +1,10 @@
 //! Everything that a run prints. One thread does the writing, so that a blocked output does not stop the supervision.
 
+mod lines;
 mod repeats;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
-use std::mem;
 use std::os::fd::AsFd;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,21 +13,20 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use standin::identity::Token;
+use standin::report::Report;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use crate::screen::{plain, plain_lines};
+use crate::reporter::{ClusterFacts, Reporter, RunSummary};
+use crate::screen::plain_lines;
+use lines::LineSplitter;
 use repeats::{ErrorSource, RepeatFilter};
 
-/// A longer line of a process continues on the next line.
-const MAX_LINE_BYTES: usize = 64 * 1024;
 /// Processes wait while this many of their writes are queued. The rest of the queue is reserved for notices.
 const QUEUED_WRITES: usize = 16;
 const QUEUE_CAPACITY: usize = 4096;
 /// Without a terminal, the progress is printed at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// A line of standard error that a process redraws is printed at most this often.
-const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 /// The user is notified when the output has been blocked for this long.
 const BLOCKED_NOTICE: Duration = Duration::from_secs(30);
 
@@ -45,6 +44,12 @@ pub struct StageProgress {
 
 enum PrintRequest {
     Text(StdStream, String, Option<OwnedSemaphorePermit>),
+    Notice(String),
+    /// A line of this process's own log. The sender is dropped once it has been printed.
+    OwnLog(String, oneshot::Sender<()>),
+    Facts(ClusterFacts),
+    /// It may have the reason why the job has failed.
+    Summary(RunSummary, Option<String>),
     /// Lines from the standard error of a process.
     Errors(ErrorSource, String, Option<OwnedSemaphorePermit>),
     Exited {
@@ -76,10 +81,24 @@ impl OutputPermit {
         let Self(place, write) = self;
         place.send(PrintRequest::Output(bytes, write));
     }
+
+    /// Takes [`labelled_lines`].
+    pub fn write_errors(self, text: String) {
+        let Self(place, write) = self;
+        place.send(PrintRequest::Text(StdStream::Err, text, Some(write)));
+    }
+}
+
+/// The standard error of a task, as whole lines that start with a label.
+pub fn labelled_lines(label: &str, bytes: &[u8]) -> String {
+    let (mut lines, now) = (LineSplitter::new(label, StdStream::Err), Instant::now());
+    let text = lines.push(bytes, now);
+    if lines.is_within_line() { text + &lines.push(b"\n", now) } else { text }
 }
 
 impl Console {
-    pub fn start() -> io::Result<Self> {
+    /// A verbose console shows the log of each process as it is.
+    pub fn start(is_verbose: bool) -> io::Result<Self> {
         let (queue, requests) = mpsc::channel(QUEUE_CAPACITY);
         let output_loss = Arc::<OnceLock<String>>::default();
         let printer = Printer {
@@ -87,6 +106,7 @@ impl Console {
             bar: None,
             printed: None,
             repeats: RepeatFilter::default(),
+            reporter: Reporter::new(is_verbose),
             output_loss: output_loss.clone(),
         };
         std::thread::Builder::new().name("console".into()).spawn(|| printer.serve(requests))?;
@@ -100,8 +120,28 @@ impl Console {
 
     /// Prints a message of the launcher on standard error.
     pub fn notify(&self, text: &str) {
-        let text = format!("standin: {}\n", plain_lines(&Token::redact(text)));
-        drop(self.queue.try_send(PrintRequest::Text(StdStream::Err, text, None)));
+        drop(self.queue.try_send(PrintRequest::Notice(plain_lines(&Token::redact(text)))));
+    }
+
+    /// Prints the log of this process's own job too.
+    pub fn take_own_log(&self) {
+        let queue = self.queue.clone();
+        standin::job::filter_messages(move |line| {
+            let (printed, wait) = oneshot::channel();
+            // The library may end the process next.
+            drop(queue.blocking_send(PrintRequest::OwnLog(Token::redact(line).to_string(), printed)));
+            drop(wait.blocking_recv());
+            String::new()
+        });
+    }
+
+    pub fn observe(&self, report: &Report) {
+        self.send_unless_busy(PrintRequest::Facts(ClusterFacts::of(report)));
+    }
+
+    /// Prints the closing line. `reason` says why the job has failed, if its log has not.
+    pub fn summarize(&self, summary: RunSummary, reason: Option<String>) {
+        drop(self.queue.try_send(PrintRequest::Summary(summary, reason)));
     }
 
     pub fn show_progress(&self, progress: Option<StageProgress>) {
@@ -221,107 +261,12 @@ impl PrefixedOutput {
     /// Prints the last line, if it has no line end. `is_error` omits the end of a standard error that only repeats what
     /// another process or attempt has written. Returns the last line of a standard error.
     pub async fn close(mut self, is_error: bool) -> String {
-        if !self.lines.pending.is_empty() || !self.lines.skipped.is_empty() {
+        if self.lines.is_within_line() {
             self.write(b"\n").await;
         }
         drop(self.console.queue.send(PrintRequest::Exited { source: self.source, is_error }).await);
         self.last_line
     }
-}
-
-/// Turns the bytes of a process into prefixed lines that a terminal shows and does not interpret.
-///
-/// A progress bar redraws its line after a carriage return. Each of its states becomes a line.
-struct LineSplitter {
-    prefix: String,
-    stream: StdStream,
-    pending: Vec<u8>,
-    /// When a state of the current line was last printed. `None` until the line has a carriage return.
-    redrawn: Option<Instant>,
-    /// The latest state of the current line, unless it has been printed.
-    skipped: String,
-}
-
-impl LineSplitter {
-    fn new(label: &str, stream: StdStream) -> Self {
-        Self {
-            prefix: format!("[{}] ", plain(label)),
-            stream,
-            pending: vec![],
-            redrawn: None,
-            skipped: String::new(),
-        }
-    }
-
-    fn push(&mut self, bytes: &[u8], now: Instant) -> String {
-        let mut text = String::new();
-        for &byte in bytes {
-            // A UTF-8 character has up to three continuation bytes, which stay on its line.
-            let limit = if byte & 0xc0 == 0x80 { MAX_LINE_BYTES + 3 } else { MAX_LINE_BYTES };
-            match byte {
-                b'\r' => text += &self.redraw(now),
-                // The inner one of two progress bars has its own line, and moves the cursor back up after each state.
-                b'\n' if self.stream == StdStream::Err && self.pending.ends_with(b"\x1b[A") => {
-                    text += &self.redraw(now);
-                }
-                b'\n' => text += &self.end_line(),
-                // A host pads a log with zeros if it is rotated while it is being sent.
-                0 if self.stream == StdStream::Err => {}
-                _ => {
-                    if self.pending.len() >= limit {
-                        text += &self.end_line();
-                    }
-                    self.pending.push(byte);
-                }
-            }
-        }
-        text
-    }
-
-    fn redraw(&mut self, now: Instant) -> String {
-        self.take_state();
-        // Standard output may be the job's result, so none of it is skipped.
-        let is_due =
-            self.stream == StdStream::Out || self.redrawn.is_none_or(|at| now >= at + REDRAW_INTERVAL);
-        if !is_due || self.skipped.is_empty() {
-            return String::new();
-        }
-        self.redrawn = Some(now);
-        mem::take(&mut self.skipped)
-    }
-
-    fn end_line(&mut self) -> String {
-        if self.redrawn.take().is_some() {
-            self.take_state();
-            return mem::take(&mut self.skipped);
-        }
-        let line = mem::take(&mut self.pending);
-        self.prefixed(&String::from_utf8_lossy(&line))
-    }
-
-    fn take_state(&mut self) {
-        let state = without_control_sequences(&String::from_utf8_lossy(&self.pending));
-        self.pending.clear();
-        if !state.is_empty() {
-            self.skipped = self.prefixed(&state);
-        }
-    }
-
-    fn prefixed(&self, line: &str) -> String {
-        let columns: Vec<String> = Token::redact(line).split('\t').map(plain).collect();
-        format!("{}{}\n", self.prefix, columns.join("\t"))
-    }
-}
-
-/// Removes the sequences with which a progress bar sets colors, erases its line and moves the cursor.
-fn without_control_sequences(text: &str) -> String {
-    let mut parts = text.split("\x1b[");
-    let first = parts.next();
-    let rest = parts.map(|part| {
-        let command = part.trim_start_matches(|c: char| c.is_ascii_digit() || ";?".contains(c));
-        command.strip_prefix(|c: char| c.is_ascii_alphabetic()).unwrap_or(part)
-    });
-    first.into_iter().chain(rest).collect()
 }
 
 struct Printer {
@@ -330,6 +275,7 @@ struct Printer {
     /// The last progress that was printed as a line, and when.
     printed: Option<(String, Instant)>,
     repeats: RepeatFilter,
+    reporter: Reporter,
     output_loss: Arc<OnceLock<String>>,
 }
 
@@ -340,9 +286,22 @@ impl Printer {
         while let Some(request) = requests.blocking_recv() {
             match request {
                 PrintRequest::Text(stream, text, _permit) => self.write_above_bar(stream, &text),
-                PrintRequest::Errors(source, text, _permit) => {
-                    self.write_errors(|repeats| repeats.push(source, &text, Instant::now()));
+                PrintRequest::Notice(text) => {
+                    let text = self.reporter.notice(&text, Instant::now());
+                    self.write_errors(|_| text);
                 }
+                PrintRequest::OwnLog(line, _printed) => {
+                    let text = self.reporter.log_line("", &line, Instant::now()).unwrap_or(line);
+                    self.write_errors(|_| text);
+                }
+                PrintRequest::Facts(facts) => self.reporter.observe(facts),
+                PrintRequest::Summary(summary, reason) => {
+                    self.erase();
+                    reason.inspect(|why| self.reporter.note_failure(why));
+                    let text = self.reporter.summarize(summary);
+                    self.write_errors(|repeats| repeats.take_due(None) + &text);
+                }
+                PrintRequest::Errors(source, text, _permit) => self.report_errors(source, &text),
                 PrintRequest::Exited { source, is_error } => {
                     self.write_errors(|repeats| repeats.end(source, is_error))
                 }
@@ -368,6 +327,18 @@ impl Printer {
                 }
             }
         }
+    }
+
+    fn report_errors(&mut self, source: ErrorSource, text: &str) {
+        let (mut shown, now) = (String::new(), Instant::now());
+        for line in text.split_inclusive('\n') {
+            let (label, line) = line.split_at_checked(source.prefix_bytes).unwrap_or(("", line));
+            shown += &match self.reporter.log_line(label, line, now) {
+                Some(event) => event,
+                None => self.repeats.push(source, &self.reporter.program_line(label, line), now),
+            };
+        }
+        self.write_errors(|_| shown);
     }
 
     fn write_errors(&mut self, take: impl FnOnce(&mut RepeatFilter) -> String) {
@@ -430,52 +401,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_blocked_output_is_reported_and_waited_for() {
         let (queue, _unread) = mpsc::channel(1);
-        let console = Console { queue, ..Console::start().unwrap() };
+        let console = Console { queue, ..Console::start(false).unwrap() };
         assert!(timeout(BLOCKED_NOTICE * 2, console.flush()).await.is_err());
         assert!(console.blocked_notice.is_completed());
-    }
-
-    #[test]
-    fn output_is_prefixed_by_line_and_stays_text() {
-        let mut lines = LineSplitter::new("a\x1b", StdStream::Out);
-        assert_eq!(
-            lines.push(b"one\tcolumn\r\n\ntw\xc3", Instant::now()),
-            "[a\\u{1b}] one\tcolumn\n[a\\u{1b}] \n"
-        );
-        assert_eq!(
-            lines.push(b"\xb6 \x1b[2J\x08\xff\n", Instant::now()),
-            "[a\\u{1b}] twö \\u{1b}[2J\\u{8}\u{fffd}\n"
-        );
-    }
-
-    #[test]
-    fn a_progress_bar_is_shown_before_its_line_ends_and_without_escapes() {
-        let now = Instant::now();
-        let later = now + REDRAW_INTERVAL;
-        let mut lines = LineSplitter::new("1", StdStream::Err);
-        assert_eq!(lines.push(b"\r\x1b[2K1%\r2%\r3%", now), "[1] 1%\n");
-        assert_eq!(lines.push(b"\r\x1b[1;32m4%\r", later), "[1] 3%\n");
-        assert_eq!(lines.push(b"\na\r\n\r\nb\r\n", later), "[1] 4%\n[1] a\n[1] \n[1] b\n");
-        assert_eq!(LineSplitter::new("1", StdStream::Out).push(b"a\rb\rc\n", now), "[1] a\n[1] b\n[1] c\n");
-    }
-
-    #[test]
-    fn a_nested_progress_bar_is_throttled_and_padding_is_dropped() {
-        let mut lines = LineSplitter::new("1", StdStream::Err);
-        let bars = "\n\r5%\x1b[A".repeat(100);
-        assert_eq!(lines.push(format!("\r1%{bars}").as_bytes(), Instant::now()), "[1] 1%\n[1] 5%\n");
-        assert_eq!(LineSplitter::new("1", StdStream::Err).push(b"a\0\0b\n", Instant::now()), "[1] ab\n");
-    }
-
-    #[test]
-    fn a_long_line_is_split_between_characters_and_loses_nothing() {
-        let long = "漢".repeat(MAX_LINE_BYTES);
-        let text =
-            LineSplitter::new("1", StdStream::Out).push(format!("{long}\n").as_bytes(), Instant::now());
-        assert!(text.lines().all(|line| line.len() < MAX_LINE_BYTES + 8));
-        assert_eq!(text.replace("[1] ", "").replace('\n', ""), long);
-        let mut lines = LineSplitter::new("1", StdStream::Out);
-        lines.push(&vec![0x80; 3 * MAX_LINE_BYTES], Instant::now());
-        assert!(lines.pending.len() <= MAX_LINE_BYTES + 3);
     }
 }

@@ -189,6 +189,8 @@ impl LaunchArguments {
             resume,
             redo: Vec::from_iter(map.redo.clone()),
             discard,
+            // The console has the option.
+            verbose: false,
             files,
             remote,
             command,

@@ -12,8 +12,9 @@ use standin::identity::Token;
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 /// The launcher keeps an `ssh` process and its pipes open for each host.
 const MAX_HOSTS: usize = 200;
-/// Open MPI's options for the number of processes. They are ignored, because one process uses all cores.
+/// Open MPI's options for the number of processes. The lowest one becomes the number of cores for tasks.
 const PROCESS_COUNT_OPTIONS: [&str; 3] = ["slots", "max_slots", "max-slots"];
+const CORES_VARIABLE: &str = "_STANDIN_CORES";
 
 /// The options that become settings of one host's process, and their variables.
 const SETTINGS: [(&str, &str); 3] =
@@ -39,6 +40,12 @@ impl HostEntry {
         } else {
             ""
         }
+    }
+
+    fn without_cores(&self) -> Self {
+        let mut host = self.clone();
+        host.variables.remove(CORES_VARIABLE);
+        host
     }
 
     /// The name of the host in the output.
@@ -85,18 +92,44 @@ fn parse(text: &str) -> Result<Vec<HostEntry>, String> {
         if Token::redact(content) != content {
             return Err(invalid("it contains a token; pass a token file as --token-file instead".into()));
         }
-        let mut host = destination(first).map_err(invalid)?;
-        words.try_for_each(|word| set_option(&mut host, word)).map_err(invalid)?;
-        match hosts.iter().find(|other| other.name == host.name && other.port == host.port) {
-            Some(other) if *other == host => {}
-            Some(_) => {
-                return Err(invalid(format!("{first} is already listed with another user or other options")));
+        for name in expand(first).map_err(invalid)? {
+            let mut host = destination(&name).map_err(invalid)?;
+            words.clone().try_for_each(|word| set_option(&mut host, word)).map_err(invalid)?;
+            match hosts.iter().find(|other| other.name == host.name && other.port == host.port) {
+                Some(other) if other.without_cores() == host.without_cores() => {}
+                Some(_) => {
+                    return Err(invalid(format!(
+                        "{name} is already listed with another user or other options"
+                    )));
+                }
+                None if hosts.len() == MAX_HOSTS => {
+                    return Err(format!("it lists more than {MAX_HOSTS} hosts"));
+                }
+                None => hosts.push(host),
             }
-            None if hosts.len() == MAX_HOSTS => return Err(format!("it lists more than {MAX_HOSTS} hosts")),
-            None => hosts.push(host),
         }
     }
     if hosts.is_empty() { Err("it lists no hosts".into()) } else { Ok(hosts) }
+}
+
+/// Expands a range as Slurm writes it, such as `node[01-03,7]`. The brackets of an address start their name.
+fn expand(word: &str) -> Result<Vec<String>, String> {
+    let parts = word.split_once('[').and_then(|(start, rest)| Some((start, rest.split_once(']')?)));
+    let Some((start, (ranges, end))) =
+        parts.filter(|(start, _)| !start.is_empty() && !start.ends_with(['@', '/']))
+    else {
+        return Ok(vec![word.into()]);
+    };
+    let mut names = vec![];
+    for range in ranges.split(',') {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let numbers = first.parse::<u32>().ok().zip(last.parse().ok()).filter(|(from, to)| from <= to);
+        let (from, to) =
+            numbers.ok_or_else(|| format!("\"{word}\" has an invalid range; write it as node[01-03,7]"))?;
+        let room = (MAX_HOSTS + 1).saturating_sub(names.len());
+        names.extend((from..=to).take(room).map(|number| format!("{start}{number:00$}{end}", first.len())));
+    }
+    Ok(names)
 }
 
 fn destination(word: &str) -> Result<HostEntry, String> {
@@ -139,12 +172,14 @@ fn set_option(host: &mut HostEntry, word: &str) -> Result<(), String> {
         host.address.replace(address).is_some()
     } else if let Some((_, variable)) = SETTINGS.iter().find(|(name, _)| *name == key) {
         host.variables.insert((*variable).into(), value.into()).is_some()
-    } else if PROCESS_COUNT_OPTIONS.contains(&key) && value.parse::<u32>().is_ok() {
+    } else if let Some(cores) = value.parse::<u32>().ok().filter(|_| PROCESS_COUNT_OPTIONS.contains(&key)) {
+        let earlier = host.variables.get(CORES_VARIABLE).and_then(|it| it.parse().ok());
+        host.variables.insert(CORES_VARIABLE.into(), earlier.unwrap_or(cores).min(cores).to_string());
         false
     } else {
         return Err(format!(
             "\"{word}\" is not an option; write one host on each line, optionally followed by address=IP, zone=NAME, \
-             stable=true or resources=NAME=COUNT,..."
+             slots=CORES, stable=true or resources=NAME=COUNT,..."
         ));
     };
     if is_repeated { Err(format!("{key} is set twice")) } else { Ok(()) }
@@ -201,7 +236,7 @@ mod tests {
             ["-oProxyCommand=x", "-l@b", "u@-b", "b;c", "b,c", "b c", "b slots=x", "b:0", "b:x", "b:", "@b"];
         let more = [
             "[workers]",
-            "b[1-3]",
+            "b[1:3]",
             "u@a",
             "a zone=b",
             "b zone=",
@@ -214,5 +249,16 @@ mod tests {
         }
         assert_eq!(parse("# none\n").unwrap_err(), "it lists no hosts");
         assert!(parse(&(0..=MAX_HOSTS).map(|n| format!("h{n}\n")).collect::<String>()).is_err());
+    }
+
+    #[test]
+    fn a_range_lists_several_hosts_with_the_same_options() {
+        let hosts = parse("ann@w-[08-10,3].x slots=2 max_slots=4").unwrap();
+        assert_eq!(
+            Vec::from_iter(hosts.iter().map(HostEntry::label)),
+            ["w-08.x", "w-09.x", "w-10.x", "w-3.x"]
+        );
+        assert!(hosts.iter().all(|host| host.variables[CORES_VARIABLE] == "2"));
+        assert!(parse("w[3-1]").is_err() && parse("w[1-999999999]").is_err());
     }
 }

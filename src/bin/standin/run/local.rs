@@ -261,6 +261,10 @@ pub async fn run(
             flushed = console.flush_output() => delivered = flushed,
         }
     }
+    let has_failures = end == RunEnd::Failed || supervisor.has_failed_tasks();
+    let advice =
+        has_failures.then(|| format!("to see the tasks: standin tasks --job {}", quoted(job.path.as_ref())));
+    console.summarize(supervisor.summary(&end, advice), None);
     match supervisor.reason_to_keep(end == RunEnd::Finished && delivered.is_ok()) {
         None => job.delete().unwrap_or_else(|why| console.notify(&why)),
         Some(_) if job.is_unused() => {}
@@ -276,10 +280,6 @@ pub async fn run(
             if let Some(advice) = supervisor.advice_against_resume() {
                 console.notify(&format!("the job's data is kept in {}. {advice}", job.path.display()));
                 return delivered.map(|()| end);
-            }
-            if end == RunEnd::Failed {
-                console
-                    .notify(&format!("to see the tasks: standin tasks --job {}", quoted(job.path.as_ref())));
             }
             let resume = order.next.resume(Some(&job.path));
             console.notify(&format!("the job's data is kept, because {why}. To continue, run:\n  {resume}"));
@@ -384,6 +384,7 @@ impl LocalLauncher {
             .envs(http.map(|addr| ("STANDIN_HTTP", addr.to_string())))
             .envs(cluster_variables(listen, listen, clients, &contacts, contacts.len()))
             .env(SUPERVISED_VARIABLE, format!("{intent}-{:x}", self.command_id))
+            .env(super::HOST_VARIABLE, format!("process {}", label(slot)))
             .envs(self.has_fixed_ids.then(|| ("STANDIN_NODE", node_id(slot))))
             .env("STANDIN_TOKEN_FILE", &self.token_file)
             .env("STANDIN_SETTINGS", &self.settings_file)

@@ -53,11 +53,11 @@ use tokio::task::LocalSet;
 use tokio::time::timeout;
 
 pub use chaos::ChaosArguments;
-pub use console::Console;
+pub use console::{Console, labelled_lines};
 pub use for_map::{HostJob, LaunchArguments, MapLaunch};
 pub use kept::{create_private, default_parent, is_locked, write_atomically};
 pub use next_command::{quoted, quoted_line};
-pub use program::{SUPERVISED_VARIABLE, find_program, hash_of};
+pub use program::{HOST_VARIABLE, SUPERVISED_VARIABLE, find_program, hash_of};
 pub use progress::progress_of;
 pub use route::{ClusterRoute, HostAccess};
 pub use scratch::{ScratchDir, move_into_place, remove_tree};
@@ -122,6 +122,9 @@ pub struct RunArguments {
     /// First delete the job of an earlier run, with all its results
     #[arg(long)]
     discard: bool,
+    /// Show the whole log of each process, instead of each event once
+    #[arg(long, short)]
+    verbose: bool,
     #[command(flatten)]
     files: FileArguments,
     #[command(flatten)]
@@ -203,7 +206,8 @@ impl LauncherSignals {
 impl RunArguments {
     /// Returns the exit status.
     pub fn run(self) -> Result<u8, String> {
-        self.run_with(&Console::start().map_err(|e| format!("cannot start: {e}"))?, None)
+        let console = Console::start(self.verbose).map_err(|e| format!("cannot start: {e}"))?;
+        self.run_with(&console, None)
     }
 
     fn run_with(self, console: &Console, map: Option<&mut MapLaunch>) -> Result<u8, String> {
@@ -213,8 +217,7 @@ impl RunArguments {
             let mut signals = LauncherSignals::listen().map_err(failed)?;
             let end = self.launch(console, &mut signals, map).await;
             match &end {
-                Ok(RunEnd::Finished | RunEnd::Interrupted(_)) => {}
-                Ok(RunEnd::Failed) => console.notify("the job has failed"),
+                Ok(RunEnd::Finished | RunEnd::Failed | RunEnd::Interrupted(_)) => {}
                 Ok(RunEnd::FailedAfterFinish) => {
                     console.notify("the job has finished, but a process failed afterwards")
                 }

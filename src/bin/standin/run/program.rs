@@ -82,6 +82,9 @@ pub const FORWARDED_VARIABLES: [&str; 16] = [
     GIVE_UP_VARIABLE,
 ];
 
+/// The name under which a process's output is shown. The library reports it for the process's member.
+pub const HOST_VARIABLE: &str = "_STANDIN_HOST";
+
 /// The settings file of every process. Naming one keeps a standin.toml from filling in an identity or a node id.
 pub const SETTINGS_FILE: &str = "job-exit-status = true\n";
 

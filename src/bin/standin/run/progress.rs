@@ -53,6 +53,7 @@ pub async fn watch(
                     || may_have_actors(client).await;
                 drop(events.send(RunEvent::JobObserved { is_working }).await);
             }
+            console.observe(&report);
             notices.update(&report, started.elapsed()).iter().for_each(|notice| console.notify(notice));
             console.show_progress(progress_of(&report));
             sleep(POLL_INTERVAL).await;

@@ -30,12 +30,21 @@ fn combinations_are_in_the_order_of_nested_loops_and_unused_values_are_appended(
     assert_eq!(all.describe(2), "b n=1");
     assert_eq!(lines(&plan("x {} {n}", None, &["n=7"]).unwrap()), ["x|7|7"]);
     let misspelled = plan("x {rat} {seed}", None, &["rate=1", "seed=2"]).unwrap();
-    assert_eq!(misspelled.warnings(), ["the command has no {rate}, so it gets that value only as TASK_RATE"]);
+    let unused = "the command has no {rate}, so it gets that value only as TASK_RATE";
+    assert_eq!(misspelled.warnings(), ["{rat} is not replaced; the values are {rate}, {seed}", unused]);
 }
 
 #[test]
 fn habits_from_gnu_parallel_cause_a_warning() {
-    for (command, count) in [("x {.} {/}", 2), ("x {} > y", 1), ("x ::: a", 1), ("awk {print} a>b", 0)] {
+    for (command, count) in [
+        ("x {.} {/}", 2),
+        ("x {} > y", 1),
+        ("x ::: a", 1),
+        ("awk {print} a>b", 0),
+        ("x {2} {1}", 1),
+        ("x o/{sample}.txt {}", 1),
+        ("grep [0-9]{3} {}", 0),
+    ] {
         assert_eq!(plan(command, Some("a"), &[]).unwrap().warnings().len(), count, "{command}");
     }
 }
@@ -75,4 +84,25 @@ fn a_name_without_a_value_causes_a_warning() {
         let plan = CommandPlan::new(template, vec![], has_output, None, TaskLimits::default());
         assert_eq!(plan.unwrap().warnings().len(), count, "{script}");
     }
+}
+
+#[test]
+fn a_script_without_a_value_and_a_range_with_a_dash_cause_a_warning() {
+    for (script, each, count) in
+        [("wc -l", "n=1", 1), ("wc -l <\"$1\"", "n=1-3", 1), ("wc ${1%.x}", "n=2024-01", 0)]
+    {
+        let (template, each) = (CommandTemplate::shell(script.as_ref()), TaskParameter::parse(each).unwrap());
+        let plan = CommandPlan::new(template, vec![each], false, None, TaskLimits::default());
+        assert_eq!(plan.unwrap().warnings().len(), count, "{script}");
+    }
+}
+
+#[test]
+fn a_replacement_can_select_a_part_of_a_path_also_in_the_working_directory() {
+    let parts = plan("x {:dir} {:base} {:stem} {n:dir} {dir}", Some("d/e/a.b.c"), &["n=f"]).unwrap();
+    assert_eq!(lines(&parts), ["x|d/e|a.b.c|a.b|.|{dir}"]);
+    let make = || plan("make", Some("d/a"), &[]).unwrap();
+    let inside = make().in_directory("{:dir}".as_ref()).unwrap();
+    assert_eq!(inside.command_line(0), "cd d && make");
+    assert!(inside.digest != make().digest && inside.command_digest != make().command_digest);
 }

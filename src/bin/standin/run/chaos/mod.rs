@@ -105,7 +105,7 @@ impl ChaosArguments {
     /// Returns the exit status.
     pub fn run(self) -> Result<u8, String> {
         let failed = |e: io::Error| format!("cannot start: {e}");
-        let console = Console::start().map_err(failed)?;
+        let console = Console::start(true).map_err(failed)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         LocalSet::new().block_on(&runtime, async {
             let mut signals = LauncherSignals::listen().map_err(failed)?;

@@ -8,6 +8,7 @@ use super::session::{REMOVED, RESUMED};
 use crate::map::delivery::Delivery;
 use crate::run::RunOrder;
 use crate::run::files::FetchOrder;
+use crate::run::manifest::short_id;
 use crate::run::mark::RunPhase;
 use crate::run::plan::{RunCleanup, RunIntent, RunRole, RunStart};
 use crate::run::ssh::{HostScript, SshError};
@@ -49,9 +50,15 @@ impl RunFinish<'_> {
         if launcher.is_superseded.get() {
             self.end = RunEnd::Stopped;
         }
+        let id = short_id(&launcher.followed.id);
+        let has_failures = self.end == RunEnd::Failed || self.supervisor.has_failed_tasks();
+        let mut advice = has_failures.then(|| format!("to see the tasks: standin tasks --job {id}"));
         let collected = match delivery.map {
             Some(map) => {
-                launcher.collect_records(map, &self.end, self.entry.as_ref().map(OpenEntry::dir)).await
+                let collected =
+                    launcher.collect_records(map, &self.end, self.entry.as_ref().map(OpenEntry::dir)).await;
+                advice = map.advice(id.as_ref());
+                collected
             }
             None if self.supervisor.has_missed_output() && self.end.has_output() => {
                 Err(MISSED_OUTPUT.to_owned())
@@ -76,6 +83,7 @@ impl RunFinish<'_> {
             Ok(false)
         };
         let delivered = collected.and(printed).and(fetched);
+        console.summarize(self.supervisor.summary(&self.end, advice), None);
         self.clean_up(delivered.is_ok() && written.is_ok(), delivered == Ok(true)).await;
         delivered.map(|_| self.end)
     }
@@ -114,7 +122,7 @@ impl RunFinish<'_> {
             return;
         }
         if let Some(entry) = &self.entry {
-            launcher.complete_entry(entry, &self.end).await;
+            launcher.complete_entry(entry).await;
         }
         let why = reason_to_keep
             .unwrap_or_else(|| "it was started on another computer, whose user may collect it".into());

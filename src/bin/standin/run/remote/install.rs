@@ -277,7 +277,10 @@ impl HostLauncher {
             if self.start == RunStart::NewJob { contacts.len() } else { self.fleet.hosts.len() },
         );
         let run = (RUN_VARIABLE, format!("{:.16}.{}", self.followed.id, self.followed.run));
-        let launcher = cluster.into_iter().chain([run]).map(|(name, value)| format!("{name}={value}"));
+        let launcher = cluster
+            .into_iter()
+            .chain([run, (crate::run::HOST_VARIABLE, host.label())])
+            .map(|(name, value)| format!("{name}={value}"));
         let own = host.variables.iter().map(|(name, value)| format!("{name}={value}"));
         let exports =
             ["export".to_owned()].into_iter().chain(source.program.assignments()).chain(own).chain(launcher);

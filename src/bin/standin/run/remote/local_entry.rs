@@ -22,11 +22,10 @@ use crate::run::files::receive;
 use crate::run::kept::{KeptRunRecord, create_private, default_parent, write_json};
 use crate::run::manifest::SHORT_ID;
 use crate::run::mark::{HostMark, RunPhase};
-use crate::run::next_command::{NextCommand, quoted};
+use crate::run::next_command::NextCommand;
 use crate::run::plan::{LocalReceipt, RunRole};
 use crate::run::route::HostAccess;
 use crate::run::ssh::HostScript;
-use crate::run::supervisor::RunEnd;
 
 pub struct LocalEntry {
     pub dir: PathBuf,
@@ -151,7 +150,7 @@ impl HostLauncher {
     }
 
     /// Stores the outcome of a job that stays on the hosts, and the records of its tasks.
-    pub(super) async fn complete_entry(&self, entry: &OpenEntry, end: &RunEnd) {
+    pub(super) async fn complete_entry(&self, entry: &OpenEntry) {
         let mut best = None;
         for slot in self.reachable() {
             let Some((outcome, report)) = self.fetch_report(slot).await else { continue };
@@ -162,12 +161,10 @@ impl HostLauncher {
             }
         }
         let Some((outcome, report)) = best else { return };
-        let stored = write_json(&entry.dir, REPORT, &report)
-            .and_then(|()| fs::write(entry.dir.join(OUTCOME), outcome));
-        if stored.is_ok() && *end == RunEnd::Failed {
-            let text = format!("to see the tasks: standin tasks --job {}", quoted(entry.dir.as_ref()));
-            self.fleet.console.notify(&text);
-        }
+        drop(
+            write_json(&entry.dir, REPORT, &report)
+                .and_then(|()| fs::write(entry.dir.join(OUTCOME), outcome)),
+        );
     }
 
     /// The outcome that the host's process has recorded, and its report.

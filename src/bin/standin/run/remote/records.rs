@@ -87,7 +87,7 @@ impl HostLauncher {
         }
         let mut failures = vec![];
         for slot in self.reachable() {
-            if delivery.is_complete() {
+            if delivery.is_complete() && !delivery.has_repeated_tasks() {
                 break;
             }
             let collect = async || match self.collect_from(slot, delivery, &mut failures, entry).await {
@@ -104,7 +104,7 @@ impl HostLauncher {
         }
         failures.into_iter().for_each(|index| delivery.note_failure(index));
         delivery.finish().await?;
-        entry.inspect(|dir| delivery.advise_on_failures(dir));
+        entry.inspect(|dir| delivery.link_log(dir));
         Ok(())
     }
 
@@ -133,6 +133,7 @@ impl HostLauncher {
                         }),
                     );
                 }
+                Ok(Some(ResultRecord::Attempt(index, output))) => delivery.note_attempt(index, &output),
                 Ok(Some(ResultRecord::Heartbeat)) => {}
                 Ok(None) => return Ok(session.finish().await.map(drop)),
                 Err(error) => return Ok(Err(error)),

@@ -35,6 +35,10 @@ impl CrashHistory {
         self.last = crash;
     }
 
+    pub(super) fn has_any(&self) -> bool {
+        self.last.is_some()
+    }
+
     fn repeated_error(&self) -> Option<&(ProcessExit, String)> {
         let is_error = |(exit, line): &&(ProcessExit, String)| {
             matches!(exit, ProcessExit::Errored(_)) && !line.is_empty()

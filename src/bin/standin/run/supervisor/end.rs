@@ -1,5 +1,8 @@
 //! The outcomes of a run, and their exit statuses.
 
+use super::JobSupervisor;
+use crate::reporter::RunSummary;
+
 /// How a run ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunEnd {
@@ -40,5 +43,22 @@ impl RunEnd {
 
     pub(super) fn stops_processes(&self) -> bool {
         matches!(self, Self::Interrupted(_) | Self::Aborted(_))
+    }
+}
+
+impl JobSupervisor {
+    /// `advice` says how to inspect a job that has failed.
+    pub fn summary(&self, end: &RunEnd, advice: Option<String>) -> RunSummary {
+        let outcome = match end {
+            RunEnd::Finished => Some("the job has finished"),
+            RunEnd::Failed => Some("the job has failed"),
+            _ => None,
+        };
+        let was_cut_short = matches!(end, RunEnd::Interrupted(_) | RunEnd::Aborted(_));
+        let lost = self
+            .slots
+            .iter()
+            .filter(|slot| slot.crashes.has_any() || (slot.last_exit.is_none() && !was_cut_short));
+        RunSummary { outcome, lost: lost.map(|slot| slot.label.clone()).collect(), advice }
     }
 }

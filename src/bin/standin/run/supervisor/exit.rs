@@ -93,7 +93,12 @@ impl ProcessExit {
 
     /// Whether the end of the standard error is the program's account of why it has failed.
     pub fn is_error(&self) -> bool {
-        matches!(self, Self::Errored(_) | Self::Status { code: 1..=128, had_peer: false })
+        matches!(
+            self,
+            Self::Errored(_)
+                | Self::Status { code: FAILED, .. }
+                | Self::Status { code: 1..=128, had_peer: false }
+        )
     }
 
     /// How often in a row a process may exit like this. The function `attempts` in `process.sh` has the same rule.
