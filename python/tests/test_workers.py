@@ -135,8 +135,10 @@ def test_three_processes_get_the_exception_show_one_traceback_and_have_one_write
     command = [site.command, "run", "-n", "3", "--", "python", "job.py"]
     failed = site.spawn(command)
     assert failed.exits(70).count("True 7 b.csv:7\n") == 3
-    text = re.sub(r"(?<=\[)\d(?=\])|(?<=process )\d", "N", re.sub(r"/[^\s\",]+|'127[^']*'", "PATH", failed.err))
-    assert [line for line in text.splitlines() if not re.match(r"standin: score: \d/2 done", line)] == [
+    # These lines depend on the speed of the machine.
+    text = re.sub(r".*(score: \d/2 done|is much slower|does not respond).*\n", "", failed.err)
+    text = re.sub(r"(?<=\[)\d(?=\])|(?<=process )\d", "N", re.sub(r"/[^\s\",]+|'127[^']*'", "PATH", text))
+    assert text.splitlines() == [
         "standin: starting 3 processes; to inspect the job: standin status --token-file PATH --peer PATH",
         "standin: [N] an attempt failed: task 1 of score, 'b.csv': Bad: b.csv:7",
         "[N] Error (PATH, line 23): task 1 with the input 'b.csv' failed: "

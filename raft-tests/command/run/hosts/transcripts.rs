@@ -1,4 +1,4 @@
-//! Everything that `standin map --hosts` prints on standard error, apart from its progress.
+//! Everything that `standin map --hosts` prints on standard error, apart from what depends on the machine's speed.
 
 use super::Lab;
 use super::map::StoppedAtEnd;
@@ -18,6 +18,7 @@ fn transcript(run: &Launcher, status: i32) -> String {
     let line = |line: &str| match line {
         _ if line.starts_with("  ") && line.contains(" --hosts ") => "  COMMAND\n".into(),
         _ if line.starts_with("standin: map: ") && line.contains(" done") => String::new(),
+        _ if line.contains("is much slower") || line.contains("does not respond") => String::new(),
         _ => Vec::from_iter(line.split(' ').map(word)).join(" ") + "\n",
     };
     run.ends(status, &[]).trim_start().lines().map(line).collect()

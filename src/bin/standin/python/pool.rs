@@ -190,13 +190,17 @@ impl PoolLease {
         }
     }
 
-    /// Frees the memory and the GPUs that idle workers hold for the stage. One per core stays, for each of two setups.
+    /// Frees the memory and the GPUs that idle workers hold for the stage. Those of two setups stay: one per core,
+    /// or all that have run an initializer.
     pub fn end(&self) {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let mut idle = lock(&self.pool.idle);
         self.has_ended.store(true, Ordering::Relaxed);
         let mut useless = Vec::from_iter(idle.extract_if(.., |it| self.is_served_by(it) && !it.release()));
-        for (limit, setup) in [(cores, Some(&self.setup)), (2 * cores, None)] {
+        let is_set_up =
+            |it: &&PythonWorker| it.setup == self.setup && it.setup != WorkerSetup::Shared(String::new());
+        let kept = idle.iter().filter(is_set_up).count().max(cores);
+        for (limit, setup) in [(kept, Some(&self.setup)), (kept + cores, None)] {
             let is_spare =
                 |it: &PythonWorker| it.stage.is_none() && setup.is_none_or(|setup| it.setup == *setup);
             let excess = idle.iter().filter(|it| is_spare(it)).count().saturating_sub(limit);
