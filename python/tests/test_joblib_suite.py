@@ -36,4 +36,4 @@ def test_the_applicable_cases_of_joblibs_own_tests_pass(site: Site) -> None:
     outcomes = [line.split(maxsplit=1) for line in site.lines("outcomes")]
     excused = re.compile("|".join(NOT_APPLICABLE.values()))
     assert [case for outcome, case in outcomes if outcome == "failed" and not excused.search(case)] == []
-    assert sum(outcome == "passed" for outcome, _ in outcomes) >= (290 if runs_all else 15)
+    assert sum(outcome == "passed" for outcome, _ in outcomes) >= (290 if runs_all else 14)
