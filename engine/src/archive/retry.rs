@@ -39,7 +39,12 @@ impl Archive {
             };
             *lock(&self.retried) = Arc::downgrade(error);
             if failures == ATTEMPTS / 2 || error.kind() == io::ErrorKind::TimedOut {
-                crate::warn!(location = %self, %error, "a request to the savepoint location has failed; retrying");
+                crate::warn!(
+                    location = %self, %error,
+                    advice = "no action is needed if savepoints complete; otherwise check the store and the \
+                     network",
+                    "a request to the savepoint location has failed; retrying"
+                );
             }
             let (pause, share) =
                 (backoff(RETRY_PAUSE, failures), crate::util::random::u64().unwrap_or(0) % 1000);

@@ -283,7 +283,12 @@ impl Checkpoints {
     /// Gives a copy again to those that lacked a part of it, or all. Whoever does not take it is reported.
     async fn mend(&self, key: CopyKey, copy: EncodedCheckpoint, mut without: BTreeSet<RaftId>) {
         let nodes = self.nodes_of(&without);
-        crate::warn!(actor = %key.actor, seq = key.seq, ?nodes, "copies are missing or corrupt");
+        crate::warn!(
+            actor = %key.actor, seq = key.seq, ?nodes,
+            advice = "an intact copy was used, and these disks get a new one; replace a disk for which this \
+             repeats",
+            "copies are missing or corrupt"
+        );
         let own = self.cluster.admission().map(|a| a.raft_id);
         for disk in without.clone() {
             let mended = match Some(disk) == own {
@@ -335,7 +340,12 @@ impl Checkpoints {
             Err(e) if is_damage(&e) => {
                 let e = reader.report_damage(&fetch.key.digest, &e).await;
                 let why = format!("{e} (the state of {})", fetch.key.actor);
-                crate::error!(savepoint = %name, why, "the savepoint from which the cluster was restored is damaged");
+                crate::error!(
+                    savepoint = %name, why,
+                    advice = "its actor is lost; automatic recovery falls back to the previous savepoint, and \
+                     without it you must restore another savepoint",
+                    "the savepoint from which the cluster was restored is damaged"
+                );
                 // First, or the recovery that follows the actor's loss would use the same savepoint again.
                 archive.set_damage(name, Some(why)).await.map_err(other)
             }
@@ -448,10 +458,18 @@ impl Checkpoints {
         match self.cluster.propose(removal, SAVE_DEADLINE).await {
             Ok(_) if !self.is_newest(key) => {}
             Ok(_) => {
-                crate::warn!(actor = %key.actor, seq = key.seq, ?nodes,
-                    "disks without a valid copy no longer count as holders");
+                crate::warn!(
+                    actor = %key.actor, seq = key.seq, ?nodes,
+                    advice = "an intact copy, if one remains, is replicated to other disks; replace a disk \
+                     for which this repeats",
+                    "disks without a valid copy no longer count as holders"
+                );
             }
-            Err(e) => crate::warn!(%e, "could not report a missing copy; the next restore will report it"),
+            Err(e) => crate::warn!(
+                %e,
+                advice = "no action is needed",
+                "could not report a missing copy; the next restore will report it"
+            ),
         }
     }
 

@@ -45,7 +45,7 @@ fn is_confirmed(key: &CopyKey, line: Option<&ActorRecord>, disk: Option<RaftId>)
 
 fn tell(removed: io::Result<()>) {
     if let Err(e) = removed {
-        crate::warn!(%e, "could not remove old copies");
+        crate::warn!(%e, advice = "check the disk", "could not remove old copies");
     }
 }
 

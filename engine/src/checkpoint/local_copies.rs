@@ -167,7 +167,11 @@ pub(super) fn read_copy(store: &dyn Store, key: &CopyKey) -> io::Result<Option<B
         Err(e) if e.kind() == io::ErrorKind::InvalidData => e.to_string(),
         Err(e) => return Err(e),
     };
-    crate::warn!(actor = %key.actor, seq = key.seq, why, "a copy on this disk is corrupt");
+    crate::warn!(
+        actor = %key.actor, seq = key.seq, why,
+        advice = "check the disk",
+        "a copy on this disk is corrupt"
+    );
     Ok(None)
 }
 
@@ -189,7 +193,11 @@ pub(super) fn read_chunks(
     };
     let checked = store.chunks_get(actor, &names)?.into_iter().zip(chunks).map(check).collect();
     if !spoiled.is_empty() {
-        crate::warn!(%actor, count = spoiled.len(), "chunks of a copy on this disk are corrupt");
+        crate::warn!(
+            %actor, count = spoiled.len(),
+            advice = "they are fetched again; check the disk",
+            "chunks of a copy on this disk are corrupt"
+        );
         store.chunks_delete(actor, &spoiled)?;
     }
     Ok(checked)

@@ -83,7 +83,12 @@ fn read_manifests(store: &dyn Store, keys: &[CopyKey]) -> Vec<Option<Bytes>> {
 }
 
 fn warn_unreadable<T>(key: &CopyKey, error: &io::Error) -> Option<T> {
-    crate::warn!(actor = %key.actor, %error, "a copy on this disk cannot be read for a savepoint");
+    crate::warn!(
+        actor = %key.actor, %error,
+        advice = "another holder uploads the checkpoint, and the copy is repaired; replace the machine if \
+         this repeats",
+        "a copy on this disk cannot be read for a savepoint"
+    );
     None
 }
 

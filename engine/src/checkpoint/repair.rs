@@ -441,8 +441,12 @@ impl Checkpoints {
             while let Some(items) = self.unnamed(&applied, some, place.raft_id).await {
                 let command = Command::AddHolders { items, repair: false };
                 let Err(e) = self.cluster.propose(command, SAVE_DEADLINE).await else { break };
-                crate::warn!(node = %self.settings.node, %e,
-                    "could not register the copies that are already on this disk");
+                crate::warn!(
+                    node = %self.settings.node, %e,
+                    advice = "the cluster does not count them until a retry succeeds; start a majority of \
+                     the voters",
+                    "could not register the copies that are already on this disk"
+                );
                 if !self.cluster.pause(self.settings.retry_pause).await {
                     return;
                 }

@@ -132,6 +132,7 @@ impl Checkpoints {
         if summary.repaired > 0 {
             crate::warn!(
                 count = summary.repaired,
+                advice = "check the disk, and replace it if this repeats",
                 "scrubbing repaired corrupt or missing copies on this disk"
             );
         }
@@ -139,6 +140,8 @@ impl Checkpoints {
             crate::error!(
                 count = summary.unresolved,
                 ?first,
+                advice = "after an I/O error, replace the disk; if no holder has a valid copy, make the \
+                 actor save a new checkpoint before its peer stops",
                 "scrubbing could not read or repair copies on this disk"
             );
         }

@@ -65,7 +65,12 @@ impl SpaceTracker {
         shortage.note_refusal(now, bytes, available);
         drop(shortage);
         if is_first {
-            crate::error!(needed = bytes, "the disk is nearly full: it accepts no more copies");
+            crate::error!(
+                needed = bytes,
+                advice = "other peers store the copies, and checkpoints wait if none has space; free some \
+                 disk space",
+                "the disk is nearly full: it accepts no more copies"
+            );
         }
     }
 

@@ -421,7 +421,12 @@ impl Job {
             if !self.host().is_usable() {
                 return Err(self.why(CallError::not_executed(Reason::Unavailable(why))));
             }
-            crate::warn!(node = %self.peer().node_id(), why, "no savepoint contains the job's result");
+            crate::warn!(
+                node = %self.peer().node_id(), why,
+                advice = "keep the result, and start no more machines: they would compute it again from an \
+                 older savepoint",
+                "no savepoint contains the job's result"
+            );
         }
         Ok(())
     }

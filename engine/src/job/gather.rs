@@ -33,8 +33,12 @@ pub(super) async fn gather(job: &Job, peers: usize) -> Result<(), WaitError> {
         let are_enough = arrived >= peers || (is_quiet && host.may_start_short());
         if are_enough && host.has_expected_voters() {
             if arrived < peers {
-                crate::warn!(node = %peer.node_id(), arrived, peers,
-                    "the job starts with fewer machines than expected; the others can join later");
+                crate::warn!(
+                    node = %peer.node_id(), arrived, peers,
+                    advice = "no action is needed if capacity is short; if the other machines are running, \
+                     read their output",
+                    "the job starts with fewer machines than expected; the others can join later"
+                );
             }
             break;
         }

@@ -84,7 +84,11 @@ impl Job {
 
     fn yield_to_successor(&self) {
         if self.ended_by().is_none() && self.inner.end.cause.set(JobError::Drained).is_ok() {
-            crate::warn!(node = %self.peer().node_id(), "another command has resumed the job, so this process leaves");
+            crate::warn!(
+                node = %self.peer().node_id(),
+                advice = "list this host and reattach, so that it gets the current program",
+                "another command has resumed the job, so this process leaves"
+            );
             self.host().announce_departure();
             self.start_leaving(Departure::Drain);
         }

@@ -208,7 +208,12 @@ impl RecordFiles {
         drop(fs::remove_file(&staged));
         // On a full disk, the block that the file already has can still be written.
         if !path.exists() || overwrite(&path).is_err() {
-            crate::warn!(path = %path.display(), %error, "cannot record the state of the job");
+            crate::warn!(
+                path = %path.display(), %error,
+                advice = "the job is not affected, but the `standin` command may show an outdated state; \
+                 check the free space and the directory's permissions",
+                "cannot record the state of the job"
+            );
         }
     }
 }

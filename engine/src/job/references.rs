@@ -103,6 +103,7 @@ pub(super) async fn sweep(peer: &Peer, rounds: &LoopRounds, known: &KnownLists) 
         let Some(list) = known.read(peer, list).await? else {
             // Any value may be reachable.
             crate::warn!(
+                advice = "watch the free disk space, and raise `value-copies` in later jobs",
                 "the old values of a loop are not deleted, because a list of their references is lost"
             );
             return Ok(());

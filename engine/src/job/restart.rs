@@ -28,7 +28,7 @@ pub(super) fn prepare() -> impl Fn() + Send + Sync + 'static {
         if let Some(pipe) = &pipe {
             let error =
                 format!("its argument {pipe} is a pipe, which cannot be read again; pass a file instead");
-            crate::error!(%error, "cannot restart the program");
+            crate::error!(%error, advice = "start the process again", "cannot restart the program");
             return;
         }
         // The path is preferred, because the process is named after it.
@@ -45,7 +45,7 @@ pub(super) fn prepare() -> impl Fn() + Send + Sync + 'static {
             Ok(Some(input)) => _ = command.stdin(input),
             Ok(None) => {}
             Err(error) => {
-                crate::error!(%error, "cannot restart the program");
+                crate::error!(%error, advice = "start the process again", "cannot restart the program");
                 return;
             }
         }
@@ -53,7 +53,7 @@ pub(super) fn prepare() -> impl Fn() + Send + Sync + 'static {
         log::flush();
         let _no_children = children::end_all();
         let error = command.exec();
-        crate::error!(%error, "cannot restart the program");
+        crate::error!(%error, advice = "start the process again", "cannot restart the program");
     }
 }
 

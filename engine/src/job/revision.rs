@@ -47,6 +47,8 @@ impl RevisionRace {
 fn warn_of_branch(stage: Option<&str>) {
     crate::warn!(
         stage,
+        advice = "call `revise` before you start that branch or after awaiting it, and drop any stream of \
+         results first",
         "a branch was still running when the job was revised; a new process may repeat all later stages"
     );
 }
@@ -97,6 +99,8 @@ impl Job {
                 finished_by = by.program,
                 same_revision = by.revisions == own.revisions,
                 ?programs,
+                advice = "the result is final; if this is not intended, run the job again with empty data \
+                 directories",
                 "other program versions have contributed to the job's result"
             );
         }

@@ -197,6 +197,7 @@ fn log(notice: Notice) {
                 stage,
                 task,
                 machines,
+                advice = "replace the machines, and check whether the task aborts or runs out of memory",
                 "a task may be killing its processes; it now runs in isolation"
             );
         }
@@ -206,16 +207,32 @@ fn log(notice: Notice) {
                 stage,
                 count,
                 ?first,
+                advice = "unless you killed the process, lower the stage's `concurrency` or use machines \
+                 with more memory",
                 "a process with several tasks crashed; fewer now run together, in case they ran out of memory"
             );
         }
         Notice::Failed { stage, task, why } => crate::warn!(stage, task, why, "a task has failed"),
         Notice::Paused { node, pause } => {
-            crate::warn!(%node, ?pause, "tasks keep failing on one machine; it gets no tasks for a while");
+            crate::warn!(
+                %node, ?pause,
+                advice = "look for a missing file, a full disk or a broken device there; `standin tasks` \
+                 shows the last errors",
+                "tasks keep failing on one machine; it gets no tasks for a while"
+            );
         }
-        Notice::Blocked { stage, why } => crate::warn!(stage, why, "some tasks cannot start"),
+        Notice::Blocked { stage, why } => crate::warn!(
+            stage,
+            why,
+            advice = "add a machine with the resource or label, or replace the dead machines",
+            "some tasks cannot start"
+        ),
         Notice::Reused { tasks } => {
-            crate::alert!(tasks, "the job resumes and reuses its finished tasks, except in revised stages");
+            crate::alert!(
+                tasks,
+                advice = "if you have changed a task's function, call `revise` before its stage",
+                "the job resumes and reuses its finished tasks, except in revised stages"
+            );
         }
         Notice::Retried { stage, tasks, program } => {
             let (count, first) = (tasks.count(), Vec::from_iter(tasks.iter().take(TASKS_LOGGED)));

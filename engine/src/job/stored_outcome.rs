@@ -65,6 +65,8 @@ impl Job {
         if outcome.is_some_and(|outcome| self.inner.stages.outcome.set(outcome).is_ok()) {
             crate::alert!(
                 node = %self.peer().node_id(),
+                advice = "to compute a new result, use a new token or empty data directories, and a new \
+                 savepoint location",
                 "this job has already finished; the program receives its stored results"
             );
             self.host().spawn_control(Self::unowned(self.inner.clone()).adopt_actors());

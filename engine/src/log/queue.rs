@@ -132,7 +132,11 @@ impl OutputQueue {
             let Some(QueuedOutput { bytes, write }) = next else { continue };
             let has_panicked = catch_unwind(AssertUnwindSafe(write)).is_err();
             if let count @ 1.. = self.complete(bytes) {
-                crate::warn!(count, "log messages were dropped because the log was blocked or too slow");
+                crate::warn!(
+                    count,
+                    advice = "check the program that reads the log, or log at a less verbose level",
+                    "log messages were dropped because the log was blocked or too slow"
+                );
             }
             // A panic leaves the line in a thread-local buffer of tracing-subscriber, which would grow without limit.
             if has_panicked && self.start_thread() {

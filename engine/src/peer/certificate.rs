@@ -88,8 +88,11 @@ impl Shared {
                         crate::info!(node = %self.own.node, dir = %shown, "switched to the new certificate")
                     }
                     Ok(false) => {}
-                    Err(why) => crate::warn!(node = %self.own.node, dir = %shown, %why,
-                        "cannot use the new certificate; keeping the old one"),
+                    Err(why) => crate::warn!(
+                        node = %self.own.node, dir = %shown, %why,
+                        advice = "correct the files, which the peer reloads automatically",
+                        "cannot use the new certificate; keeping the old one"
+                    ),
                 }
                 dir = Some(found);
             }
@@ -108,7 +111,12 @@ impl Shared {
     fn renew_from_token(&self) {
         let renewal = self.identity.borrow().renewal(identity::now());
         if let Some(Err(why)) = renewal.map(|renewed| self.set_identity(renewed?)) {
-            crate::warn!(node = %self.own.node, %why, "cannot renew the certificate from the token; retrying");
+            crate::warn!(
+                node = %self.own.node, %why,
+                advice = "each certificate is valid for seven days; check the machine's clock and its source \
+                 of random numbers",
+                "cannot renew the certificate from the token; retrying"
+            );
         }
     }
 
@@ -121,8 +129,11 @@ impl Shared {
         {
             *warned = Some(now);
             let (until, days) = (validity.until, end.saturating_sub(now) / DAY);
-            crate::warn!(node = %self.own.node, %until, days,
-                "this peer's certificate expires soon: issue a new one");
+            crate::warn!(
+                node = %self.own.node, %until, days,
+                advice = "once it has expired, other peers reject this peer's new connections",
+                "this peer's certificate expires soon: issue a new one"
+            );
         }
     }
 }

@@ -41,7 +41,12 @@ impl Shared {
                 blocked += ACTOR_PROBE_INTERVAL;
             }
             if blocked == ACTORS_BLOCKED {
-                crate::warn!(node = %self.own.node, "all actor threads are blocked; no actor runs on this peer");
+                crate::warn!(
+                    node = %self.own.node,
+                    advice = "its actors do not fail over; move blocking code out of handlers, for example \
+                     into `spawn_blocking`, and restart the peer if it is deadlocked",
+                    "all actor threads are blocked; no actor runs on this peer"
+                );
             }
             let problem = if blocked >= ACTORS_BLOCKED {
                 Some(RUNTIME_BLOCKED.to_owned())
@@ -112,8 +117,12 @@ impl Shared {
         }
         if hangs {
             let silent_ms = millis(disk.silent);
-            crate::warn!(node = %self.own.node, silent_ms,
-                "the disk is not responding: this peer is giving up its lease");
+            crate::warn!(
+                node = %self.own.node, silent_ms,
+                advice = "its actors wait or fail over; the peer resumes if the disk recovers, and otherwise \
+                 you must replace the disk or the machine",
+                "the disk is not responding: this peer is giving up its lease"
+            );
             self.own.emit(Event::DiskHangs { silent_ms });
         } else {
             crate::info!(node = %self.own.node, "the disk is responding again");

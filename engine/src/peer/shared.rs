@@ -185,7 +185,12 @@ impl Shared {
     pub(crate) fn fail(&self, why: impl std::fmt::Display) {
         self.revoke_lease();
         if self.end_as(Phase::Failed(why.to_string())) {
-            crate::error!(node = %self.own.node, %why, "this peer cannot continue");
+            crate::error!(
+                node = %self.own.node, %why,
+                advice = "unless the program is exiting, fix the cause and restart; if the disk has failed, \
+                 use an empty data directory",
+                "this peer cannot continue"
+            );
             self.own.emit(Event::Failed { why: why.to_string() });
         }
     }

@@ -177,7 +177,12 @@ impl EndpointState {
     /// Says once in a while that somebody was turned away.
     pub(super) fn complain(&self, from: SocketAddr, why: &str) {
         if let Some(kept_back) = self.complaints.pass() {
-            crate::warn!(%from, kept_back, "rejected a connection: {why}");
+            crate::warn!(
+                %from, kept_back,
+                advice = "if the address is yours, check its certificate, its standin release, and whether \
+                 it is in a second cluster by accident; otherwise block it",
+                "rejected a connection: {why}"
+            );
         }
     }
 

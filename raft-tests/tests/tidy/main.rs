@@ -265,17 +265,30 @@ fn nothing_was_left_behind() {
     expect_none(sources().iter().flat_map(leftovers).collect());
 }
 
-/// The texts of a file's warnings and errors, each up to its first value or clause.
-fn log_lines(source: &Source) -> Vec<(usize, String)> {
+/// The fields that say what to do about a warning.
+const ADVICE_FIELDS: [&str; 3] = ["advice = \"", "%advice,", "remedy = \""];
+
+/// The clauses with which a message itself says what to do. One such as "; retrying" does not.
+const ADVICE_CLAUSES: [&str; 9] =
+    ["; add ", "; check ", "; fetch ", "; if ", "; make ", "; set ", "; stop ", "; to ", "; unless "];
+
+/// A file's warnings and errors: the line, the text up to its first value or clause, and whether it has advice.
+fn log_lines(source: &Source) -> Vec<(usize, String, bool)> {
     let code: String = source.shipped().flat_map(|(_, line)| [line.trim_start(), "\n"]).collect();
     let calls = ["crate::warn!(", "crate::error!(", "crate::alert!("];
     let calls = calls.iter().flat_map(|call| code.match_indices(call).map(|(at, _)| at));
-    let text = |at: usize| {
-        let call = code[at..].split(");\n").next().unwrap_or_default().replace("\\\n", "");
-        let text = call.rsplit('"').nth(1).unwrap_or_default();
-        text.split(['{', ';']).next().unwrap_or_default().trim_end_matches([' ', ':']).to_owned()
+    let parse = |at: usize| {
+        // A call is a statement or a match arm.
+        let ends = [");\n", "\"),\n", "\"\n),\n"].into_iter().filter_map(|end| code[at..].find(end));
+        let end = ends.min().map_or(code.len(), |length| at + length + 1);
+        let call = code[at..end].replace("\\\n", "");
+        let message = call.rsplit('"').nth(1).unwrap_or_default();
+        let has_advice = ADVICE_FIELDS.iter().any(|field| call.contains(field))
+            || ADVICE_CLAUSES.iter().any(|clause| message.contains(clause));
+        let text = message.split(['{', ';']).next().unwrap_or_default().trim_end_matches([' ', ':']);
+        (code[..at].lines().count() + 1, text.to_owned(), has_advice)
     };
-    calls.map(|at| (code[..at].lines().count() + 1, text(at))).filter(|(_, text)| !text.is_empty()).collect()
+    calls.map(parse).filter(|(_, text, _)| !text.is_empty()).collect()
 }
 
 #[test]
@@ -315,7 +328,10 @@ fn each_rule_finds_what_it_forbids() {
     let (warning, error) =
         ("crate::warn!(a = %b, \"it is {x}; so\")", "crate::error!(%e, \"one \\\n line: {e}\")");
     let logs = log_lines(&Source::new("engine/src/a.rs".to_owned(), format!("f();\n{warning};\n{error};\n")));
-    assert_eq!(logs, [(2, "it is".to_owned()), (3, "one line".to_owned())]);
+    assert_eq!(logs, [(2, "it is".to_owned(), false), (3, "one line".to_owned(), false)]);
+    let arms = "crate::warn!(\"a\"),\ncrate::warn!(advice = \"b\", \"c\"),\ncrate::warn!(\"d; check e\"),\n";
+    let logs = log_lines(&Source::new("engine/src/a.rs".to_owned(), arms.to_owned()));
+    assert_eq!(logs, [(1, "a".to_owned(), false), (2, "c".to_owned(), true), (3, "d".to_owned(), true)]);
     let parent =
         Source::new("core/src/protocol/mod.rs".to_owned(), "#[cfg(test)]\nmod model;\nmod lease;".to_owned());
     assert_eq!(parent.test_modules(), ["core/src/protocol/model"]);

@@ -179,11 +179,11 @@ fn each_warning_is_explained_to_operators() {
     let mut found = 0;
     let mut faults = Vec::new();
     for source in sources().iter().filter(|s| s.ships() && !s.path.contains("/testing/")) {
-        for (n, text) in log_lines(source) {
+        for (n, text, has_advice) in log_lines(source) {
             found += 1;
-            if !page.contains(&format!("`{text}")) {
-                faults
-                    .push(source.fault(n, format!("{text:?} needs a row in docs/reference/log-messages.md")));
+            if !has_advice && !page.contains(&format!("`{text}")) {
+                let rule = format!("{text:?} needs `advice`, or a row in docs/reference/log-messages.md");
+                faults.push(source.fault(n, rule));
             }
         }
     }

@@ -312,8 +312,12 @@ impl ReliableState {
             return Err(SendError::Full);
         }
         if had_counters_left && self.sender.outbox.is_out_of_counters() {
-            crate::warn!(actor = %self.sender.me,
-                "an eager actor has too many receivers to number their messages separately");
+            crate::warn!(
+                actor = %self.sender.me,
+                advice = "further receivers share one sequence; use `Outbox::Held` for this kind, unless the \
+                 order of its sends is deterministic across all receivers",
+                "an eager actor has too many receivers to number their messages separately"
+            );
         }
         self.sent = true;
         self.sender.has_pending_work |= self.mode == Mode::Eager && self.stamp > self.held_until;
@@ -367,8 +371,12 @@ impl ReliableState {
         if weight > heavy.limit {
             *heavy = Heavy { since: now, limit: weight, pauses: heavy.pauses.saturating_add(1) };
             if heavy.pauses >= PAUSES_BEFORE_WARNING && heavy.pauses.is_power_of_two() {
-                crate::warn!(actor = %self.sender.me, messages = self.sender.outbox.len(),
-                    "an actor is slowed down because its outbox keeps growing");
+                crate::warn!(
+                    actor = %self.sender.me, messages = self.sender.outbox.len(),
+                    advice = "its receivers are down or slower, so check them; if actors send to each other, \
+                     keep the backlog in their states and send it in parts",
+                    "an actor is slowed down because its outbox keeps growing"
+                );
             }
         }
         let until = heavy.since + STALL_PATIENCE;
@@ -428,8 +436,12 @@ impl ReliableState {
             }
         }
         if self.inbox.contradicts(from, reliable) {
-            crate::error!(actor = %self.sender.me, %from,
-                "an eager actor changed the order of its messages in a replay; some may be lost or duplicated");
+            crate::error!(
+                actor = %self.sender.me, %from,
+                advice = "do not trust the receivers' states; use `Outbox::Held` for this kind, and run the \
+                 job again",
+                "an eager actor changed the order of its messages in a replay; some may be lost or duplicated"
+            );
         }
         self.inbox.take(from, reliable.seq);
         if let MessageSource::Client(_) = from {

@@ -179,7 +179,12 @@ impl RunningActor {
         let failing = self.failing.get_or_insert(Failing { since: now, told: Mono(0) });
         if failing.told == Mono(0) || now.since(failing.told) >= FAILING_CHECKPOINTS_TOLD {
             failing.told = now;
-            crate::warn!(actor = %self.activation.id, %error, "the state cannot be encoded");
+            crate::warn!(
+                actor = %self.activation.id, %error,
+                advice = "the actor runs without checkpoints and cannot move; change the representation of \
+                 that part of the state, or make the state smaller",
+                "the state cannot be encoded"
+            );
             let since_ms = millis(now.since(failing.since));
             let (actor, why) = (self.activation.id.clone(), error.to_owned());
             self.instance.ctx().reliable().tell(Event::CheckpointsFail { actor, why, since_ms });
@@ -216,7 +221,12 @@ impl RunningActor {
                 self.note_failure(Some(&error));
                 let is_slow = self.activation.gate.now().since(self.taken_at) >= SLOW_FAILURE;
                 if self.unsaved.is_power_of_two() && (self.unsaved >= FAILURES_BEFORE_WARNING || is_slow) {
-                    crate::warn!(actor = %self.activation.id, %error, "a checkpoint failed; retrying");
+                    crate::warn!(
+                        actor = %self.activation.id, %error,
+                        advice = "the actor keeps running, and earlier checkpoints are intact; look for \
+                         peers that are down, slow disks or stalled transfers",
+                        "a checkpoint failed; retrying"
+                    );
                 } else {
                     crate::debug!(actor = %self.activation.id, %error, "a checkpoint will be retried");
                 }

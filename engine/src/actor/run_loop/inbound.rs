@@ -103,8 +103,11 @@ impl RunningActor {
                 self.crowded = self.crowded.saturating_add(1);
                 if self.crowded.is_power_of_two() {
                     let actor = &self.activation.id;
-                    crate::warn!(%actor, most = MAX_SESSIONS,
-                        "too many live senders; messages from additional senders must wait");
+                    crate::warn!(
+                        %actor, most = MAX_SESSIONS,
+                        advice = "spread the work over several actors",
+                        "too many live senders; messages from additional senders must wait"
+                    );
                 }
                 // Those that have ended go before a checkpoint.
                 self.checkpoints.changed(|| self.activation.gate.now());

@@ -169,8 +169,11 @@ fn announce_absence(peer: &Peer, missing: &[NodeId]) -> bool {
     let absences = missing.iter().filter_map(|node| Some((peer.job_host().downtime(node)?, node)));
     let Some((downtime, absent)) = absences.min() else { return false };
     let seconds = JOB_LINGER.saturating_sub(downtime).as_secs() + 1;
-    crate::warn!(node = %peer.node_id(), %absent, seconds,
-        "the job has ended; waiting briefly in case a lost machine returns for the outcome");
+    crate::warn!(
+        node = %peer.node_id(), %absent, seconds,
+        advice = "no action is needed",
+        "the job has ended; waiting briefly in case a lost machine returns for the outcome"
+    );
     true
 }
 

@@ -153,7 +153,11 @@ fn is_vote_needed(peer: &Peer) -> bool {
 }
 
 fn announce(why: String) -> JobError {
-    crate::error!(%why, "giving up, because give-up-after has passed without progress");
+    crate::error!(
+        %why,
+        advice = "remove the cause, and start the job again",
+        "giving up, because give-up-after has passed without progress"
+    );
     JobError::GaveUp(why)
 }
 

@@ -152,7 +152,10 @@ impl MergedSettings {
             ));
         } else {
             if self.empty_file.is_some() {
-                crate::warn!("standin.toml contains no settings; starting a development cluster");
+                crate::warn!(
+                    advice = "restore the file's contents, or delete it if you want a development cluster",
+                    "standin.toml contains no settings; starting a development cluster"
+                );
             }
             let (mut builder, slot) =
                 development::describe(self.peers(), settings.identifying_program(), arguments)?;
@@ -277,6 +280,7 @@ impl MergedSettings {
         if ![PEER_PORT, 0].contains(&public_port) && self.settings.contacts.iter().any(omits_port) {
             crate::warn!(
                 port = public_port,
+                advice = "add the port to every contact",
                 "contacts without a port use port 7400, but this peer uses another"
             );
         }
@@ -328,7 +332,11 @@ impl MergedSettings {
             ));
         }
         // Programs with certificates may rely on this to run all peers on one machine.
-        crate::warn!(address = %own, "advertising a loopback address, which other machines cannot reach");
+        crate::warn!(
+            address = %own,
+            advice = "set `advertise` to this machine's IP address, or add another machine to `contacts`",
+            "advertising a loopback address, which other machines cannot reach"
+        );
         Ok(())
     }
 

@@ -148,7 +148,12 @@ impl HostNetwork {
             }
             if Instant::now() >= next_log {
                 next_log = Instant::now() + JOB_WAIT_TOLD;
-                crate::warn!(%why, "waiting for a contact to resolve");
+                crate::warn!(
+                    %why,
+                    advice = "no action is needed while machines are starting; otherwise correct `contacts` \
+                     or the DNS",
+                    "waiting for a contact to resolve"
+                );
             }
             sleep(JOB_POLL.1).await;
         }

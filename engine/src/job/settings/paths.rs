@@ -22,7 +22,12 @@ pub(super) fn expand(
     let expanded = expand_text(bare(text), base, home);
     // Such a directory may hold the data of an earlier run.
     if expanded.as_ref() != Ok(&literal) && literal.exists() {
-        crate::warn!(setting, path = %literal.display(), "using a path literally, because it exists");
+        crate::warn!(
+            setting, path = %literal.display(),
+            advice = "if `~`, `$` or quotes should be interpreted, stop the process, move the data to the \
+             intended location, and start it again",
+            "using a path literally, because it exists"
+        );
         return Ok(literal);
     }
     expanded.map_err(|why| format!("setting `{setting}`: {text:?} {why}"))

@@ -54,7 +54,12 @@ async fn refuse_variable(location: &Location) -> Result<(), String> {
     match location.list().await {
         Ok(savepoints) if savepoints.is_empty() => Err(refusal),
         Ok(_) => {
-            crate::warn!(setting = "savepoints", path = %location, "using a path literally, because it exists");
+            crate::warn!(
+                setting = "savepoints", path = %location,
+                advice = "if `~`, `$` or quotes should be interpreted, stop the process, move the data to \
+                 the intended location, and start it again",
+                "using a path literally, because it exists"
+            );
             Ok(())
         }
         Err(e) => {

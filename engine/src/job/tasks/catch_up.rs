@@ -94,6 +94,8 @@ impl StageName {
                 node = %peer.node_id(),
                 stage = self.title,
                 behind = describe_name(name),
+                advice = "no action is needed if each branch has its own stage names and only one calls \
+                 `map`; otherwise give the stages such names",
                 "a concurrent branch is far behind the other processes; no other branch may use its stage names"
             );
         }

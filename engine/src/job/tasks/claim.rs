@@ -56,8 +56,11 @@ impl NameClaim {
         };
         let wait = deadline - Instant::now();
         if wait > SILENT_WAIT {
-            crate::warn!(node = %stage.peer.node_id(), stage = stage.plan.name.title, ?wait,
-                "a replayed stage waits to see whether another concurrent branch uses the same name");
+            crate::warn!(
+                node = %stage.peer.node_id(), stage = stage.plan.name.title, ?wait,
+                advice = "no action is needed; if another branch uses the name meanwhile, both stages fail",
+                "a replayed stage waits to see whether another concurrent branch uses the same name"
+            );
         }
         loop {
             let started = self.scope.started.notified();

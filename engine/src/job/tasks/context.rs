@@ -259,6 +259,7 @@ impl<T> Task<T> {
                 data.progress = None;
                 crate::warn!(
                     task = self.attempt.task(),
+                    advice = "call `task.restore()` in every attempt",
                     "a task has added other inputs than its earlier attempt, so it starts from the beginning"
                 );
             }
@@ -351,6 +352,8 @@ impl<T> Task<T> {
             if data.local_progress.replace(bytes.into()).is_none() {
                 crate::warn!(
                     task = attempt.task(),
+                    advice = "store and spawn the value before `task.restore()`, or keep the data in the \
+                     progress until the end of the task",
                     "a task has passed a new stored value to spawn, so its later progress is not kept"
                 );
             }

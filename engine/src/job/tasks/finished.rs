@@ -51,8 +51,12 @@ pub(super) async fn permit_tasks(
         return Err(finished_error(stage));
     }
     let title = &stage.plan.name.title;
-    crate::warn!(node = %stage.peer.node_id(), stage = title,
-        "the job has finished without the rest of this stage; waiting for the program to abandon it again");
+    crate::warn!(
+        node = %stage.peer.node_id(), stage = title,
+        advice = "no action is needed if the program is unchanged; to compute the remaining results, start a \
+         new job",
+        "the job has finished without the rest of this stage; waiting for the program to abandon it again"
+    );
     let wait = host.track_wait();
     wait.set(WaitCause::new(
         BlockerKind::Program,

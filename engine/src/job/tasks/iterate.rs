@@ -142,8 +142,12 @@ impl Job {
                         self.note_failure(&error);
                         return Err(error);
                     }
-                    crate::warn!(name, round, why = %lost,
-                        "a loop's step runs again because its calls may have been rolled back");
+                    crate::warn!(
+                        name, round, why = %lost,
+                        advice = "fix the actor's handler after a panic; the loop fails if the step causes \
+                         three panics in one round",
+                        "a loop's step runs again because its calls may have been rolled back"
+                    );
                     continue;
                 }
             };

@@ -417,6 +417,7 @@ impl TaskLanes {
                     crate::warn!(
                         stage,
                         task,
+                        advice = "all machines with a copy were lost together; no action is needed",
                         "a task's saved progress is lost; it starts from the beginning"
                     );
                 }
@@ -471,6 +472,8 @@ impl TaskLanes {
                             stage,
                             task,
                             ?grace,
+                            advice = "call `save` more often, use `force_save`, or raise `leave-within` and \
+                             the stage's `grace_period`",
                             "a task was abandoned before it saved its latest progress"
                         );
                     }

@@ -22,8 +22,11 @@ pub(super) fn announce_reuse(stage: &ActiveStage) {
         let is_oldest =
             !workers.iter().any(|other| other.standing == Standing::Up && other.incarnation < own);
         if is_oldest {
-            crate::warn!(node = %peer.node_id(), stage = title,
-                "reusing stored results from before this process started; a changed program does not recompute them");
+            crate::warn!(
+                node = %peer.node_id(), stage = title,
+                advice = "if you have changed a task's function, call `revise` before its stage",
+                "reusing stored results from before this process started; a changed program does not recompute them"
+            );
         }
         is_oldest
     };
@@ -55,9 +58,13 @@ pub(super) fn announce_repeated_name(stage: &ActiveStage, header: &StageHeader) 
         && is_restarted_since(stage, header)
         && !stage.memory.has_announced_repeated_name.swap(true, Ordering::Relaxed)
     {
-        crate::warn!(node = %stage.peer.node_id(), stage = stage.plan.name.title,
-            "a name that is used repeatedly gets stored results by position; they are wrong if the program's list has \
-             changed, unless it declares its parameters");
+        crate::warn!(
+            node = %stage.peer.node_id(), stage = stage.plan.name.title,
+            advice = "unless the program starts the same stages, loops and scopes as before, declare their \
+             parameters",
+            "a name that is used repeatedly gets stored results by position; they are wrong if the program's \
+             list has changed, unless it declares its parameters"
+        );
     }
 }
 
@@ -72,9 +79,12 @@ pub(super) fn announce_watched(stage: &ActiveStage, header: &StageHeader, has_re
     names.retain(|name| announced.len() < NAMES_ANNOUNCED && announced.insert(name.clone()));
     let title = &stage.plan.name.title;
     if !names.is_empty() {
-        crate::alert!(node = %stage.peer.node_id(), stage = title, differences = list_names(&names),
-            "a stage mixes results with those of other values or code, from an earlier run or another process; they \
-             are wrong if the difference affects them");
+        crate::alert!(
+            node = %stage.peer.node_id(), stage = title, differences = list_names(&names),
+            advice = "if it does, use `standin.Job()`, or call `job.revise` before the stage",
+            "a stage mixes results with those of other values or code, from an earlier run or another \
+             process; they are wrong if the difference affects them"
+        );
     }
     if let Some(note) = note.filter(|note| announced.insert((*note).clone())) {
         crate::log::report_reuse(title, note);
@@ -90,8 +100,12 @@ pub(super) fn announce_other_site(stage: &ActiveStage, header: &StageHeader, pro
         && programs.to_vec().iter().all(|program| *program == own)
         && !stage.memory.has_announced_site.swap(true, Ordering::Relaxed)
     {
-        crate::alert!(node = %stage.peer.node_id(), stage = name.title,
-            "a map receives results from another source line; they are wrong if this process has skipped a map");
+        crate::alert!(
+            node = %stage.peer.node_id(), stage = name.title,
+            advice = "unless both lines compute the same results, name the stages with `Job::run`, and start \
+             a new job",
+            "a map receives results from another source line; they are wrong if this process has skipped a map"
+        );
     }
 }
 
@@ -101,7 +115,12 @@ pub(super) fn announce_programs(stage: &ActiveStage, programs: &ProgramSet) {
     for program in programs.to_vec() {
         if lock(&stage.memory.programs).insert(program) && program != own {
             let stage = &stage.plan.name.title;
-            crate::warn!(%node, stage, program, own, "using results that another program version has computed");
+            crate::warn!(
+                %node, stage, program, own,
+                advice = "unless the change is compatible, roll out a program that calls `revise` before the \
+                 stage",
+                "using results that another program version has computed"
+            );
         }
     }
 }

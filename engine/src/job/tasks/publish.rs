@@ -66,7 +66,12 @@ pub(super) async fn confirm_calls(stage: Arc<ActiveStage>, mut ended: EndedAttem
         _ if is_failure => AttemptEnd::Failed(lost.to_string().into()),
         _ => {
             let (stage, task) = (&stage.plan.name.title, ended.attempt.task());
-            crate::warn!(stage, task, why = %lost, "a task runs again because its calls may have been rolled back");
+            crate::warn!(
+                stage, task, why = %lost,
+                advice = "fix the actor's handler after a panic; if the task makes no calls, use \
+                 `ask_durable` in the program's background tasks",
+                "a task runs again because its calls may have been rolled back"
+            );
             AttemptEnd::Stopped
         }
     };

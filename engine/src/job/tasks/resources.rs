@@ -38,6 +38,7 @@ impl Builder {
     pub(in crate::job) fn yield_shared_resources(&mut self) {
         if super::machine::is_given_to_other_process() && self.remove_labels(LABEL_PREFIX) {
             crate::alert!(
+                advice = "no action is needed",
                 "this process leaves the machine's resources to process 1, so that no two tasks share one"
             );
         }
@@ -168,8 +169,11 @@ impl ResourceLease {
     pub(super) fn note_failure(&self) {
         for (resource, mut units) in self.pool.update(|allocator, now| allocator.note_failure(self.id, now)) {
             units.truncate(UNITS_SHOWN);
-            crate::warn!(node = %self.pool.peer.node_id(), resource, ?units,
-                "tasks keep failing on some units of a resource; those units get no tasks for a while");
+            crate::warn!(
+                node = %self.pool.peer.node_id(), resource, ?units,
+                advice = "check the device; the job continues on the other units",
+                "tasks keep failing on some units of a resource; those units get no tasks for a while"
+            );
         }
     }
 

@@ -331,8 +331,11 @@ impl OutcomeStream {
         if self.has_final_failures {
             noted = format!("{why} ({FINAL_FAILURE})");
             if !memory.has_announced_final_failure.swap(true, Ordering::Relaxed) {
-                crate::alert!(node = %self.job.peer().node_id(), stage = self.name.0.title, task, why = FINAL_FAILURE,
-                    "a task's failure is final, because the program had already continued after it");
+                crate::alert!(
+                    node = %self.job.peer().node_id(), stage = self.name.0.title, task, why = FINAL_FAILURE,
+                    advice = "no action is needed if the program handles the failure",
+                    "a task's failure is final, because the program had already continued after it"
+                );
             }
         }
         self.job.note_failure(&JobError::Task { index, why: noted });

@@ -166,6 +166,7 @@ impl UsedNames {
         {
             crate::warn!(
                 stages = describe_name(name),
+                advice = "use `Job::run`, and give each branch its own names",
                 "concurrent branches use one name in an order that depends on timing; a replacement may fail"
             );
         }
@@ -212,6 +213,7 @@ impl UsedNames {
                 crate::warn!(
                     stages = describe_name(name),
                     in_loop = running.title,
+                    advice = "start a round's stages in the step's own future",
                     "a task that was spawned during a loop's step starts stages; a replacement may be unable to join"
                 );
             }
@@ -504,6 +506,7 @@ impl StageName {
             crate::warn!(
                 stages = describe_name(name),
                 in_loop = self.title,
+                advice = "start a round's stages in the step's own future",
                 "a loop's step seems to wait for stages outside its round; a replacement may be unable to join"
             );
         }

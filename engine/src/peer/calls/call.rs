@@ -209,7 +209,12 @@ impl Calls {
     /// Actors that wait for each other are hard to find: so it is told if it was one that waited.
     pub(super) fn note_vain_wait(&self, to: &ActorId) {
         if self.host.is_asked_by(to) {
-            crate::warn!(actor = %to, "an actor asked itself and was deadlocked until the deadline");
+            crate::warn!(
+                actor = %to,
+                advice = "an actor handles one message at a time; call the method directly, or send the \
+                 message without waiting for a reply",
+                "an actor asked itself and was deadlocked until the deadline"
+            );
         } else if tracing::enabled!(tracing::Level::DEBUG)
             && let Some(by) = self.host.asked_by()
         {

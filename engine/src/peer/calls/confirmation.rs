@@ -163,14 +163,24 @@ impl Confirmations {
 
     fn warn_of_wait(&self, actor: &ActorId, waited: Duration) {
         if Self::is_warning_due(&self.wait_warned_at) {
-            crate::warn!(%actor, ?waited, "tasks are waiting for a checkpoint of an actor that they called");
+            crate::warn!(
+                %actor, ?waited,
+                advice = "their results and progress are held back while the actor is busy or there is no \
+                 majority; check `standin status` and the log of the actor's host",
+                "tasks are waiting for a checkpoint of an actor that they called"
+            );
         }
     }
 
     fn warn_of_unsaved_state(&self, actor: &ActorId, why: &CallError) {
         let why = &why.reason;
         if Self::is_warning_due(&self.unsaved_warned_at) {
-            crate::alert!(%actor, %why, "an actor cannot be saved, so a failure would undo tasks' calls");
+            crate::alert!(
+                %actor, %why,
+                advice = "the job's result may be wrong if the actor fails; fix the error, or use \
+                 `CheckpointPolicy::Never` if the state need not survive",
+                "an actor cannot be saved, so a failure would undo tasks' calls"
+            );
         }
     }
 }

@@ -58,7 +58,12 @@ impl DeadActors {
         });
         if let Some(actor) = lost.next() {
             let others = lost.count();
-            crate::warn!(%actor, others, "an actor is lost: no member has a copy of its state");
+            crate::warn!(
+                %actor, others,
+                advice = "restart a replaced machine with its old data directory, restore a savepoint, or \
+                 let the program stop its actor and create it again",
+                "an actor is lost: no member has a copy of its state"
+            );
         }
     }
 

@@ -108,11 +108,20 @@ impl ReliableLink for ReliableDelivery {
         let Some(calls) = self.0.upgrade() else { return };
         match &event {
             Event::DeadLetter { actor, from, message, why } => {
-                crate::error!(%actor, %from, message, why, "a reliable message became a dead letter");
+                crate::error!(
+                    %actor, %from, message, why,
+                    advice = "later messages are handled, but a timer that sent this one is cancelled; fix \
+                     the handler, inspect `Context::dead_letters`, and resend if necessary",
+                    "a reliable message became a dead letter"
+                );
             }
             Event::Undelivered { from, to, messages } => {
-                crate::warn!(%from, %to, messages,
-                    "reliable messages were not delivered; the receiver or the sender was stopped");
+                crate::warn!(
+                    %from, %to, messages,
+                    advice = "no action is needed if this was intended; `Actor::on_undelivered` notifies a \
+                     sender whose receiver was stopped or never existed",
+                    "reliable messages were not delivered; the receiver or the sender was stopped"
+                );
             }
             Event::Postponed { actor, why } => return calls.report_postponed(actor.clone(), why.clone()),
             _ => {}

@@ -64,8 +64,12 @@ impl Calls {
             "Complete the upgrade. To abandon it and discard what waits, run `standin upgrade finalize`.",
         );
         if self.postponed.admits(&why, self.own.now()) {
-            crate::warn!(%actor, why, program = self.program,
-                "a reliable message or durable timer is postponed until a newer program can handle it");
+            crate::warn!(
+                %actor, why, program = self.program,
+                advice = "the sender's later messages wait too; finish the upgrade, or after a rollback \
+                 either roll forward or discard them with `standin upgrade finalize`",
+                "a reliable message or durable timer is postponed until a newer program can handle it"
+            );
             self.own.emit(Event::Postponed { actor, why });
         }
     }

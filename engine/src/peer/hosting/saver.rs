@@ -38,13 +38,21 @@ impl Saver for PeerSaver {
 
     fn restart(&self, actor: &ActorId, epoch: Epoch, panic: String) {
         let Some(hosting) = self.0.upgrade() else { return };
-        crate::warn!(%actor, %panic, "a handler panicked; the actor rolls back to its last checkpoint");
+        crate::warn!(
+            %actor, %panic,
+            advice = "fix the handler",
+            "a handler panicked; the actor rolls back to its last checkpoint"
+        );
         hosting.restart(actor, epoch, false);
     }
 
     fn fail(&self, actor: &ActorId, epoch: Epoch, panic: String) {
         let Some(hosting) = self.0.upgrade() else { return };
-        crate::error!(%actor, %panic, "an actor has failed: its handlers panicked too often");
+        crate::error!(
+            %actor, %panic,
+            advice = "calls to it return `Failed`; fix the handler and call `peer.revive`, or stop the actor",
+            "an actor has failed: its handlers panicked too often"
+        );
         hosting.restart(actor, epoch, true);
     }
 

@@ -187,14 +187,22 @@ impl Hosting {
                     Ok(true) => {}
                     Ok(false) => self.decline(restore).await,
                     Err(e) => {
-                        crate::error!(actor = %restore.actor, %e, "a restore was interrupted; retrying");
+                        crate::error!(
+                            actor = %restore.actor, %e,
+                            advice = "this is normal during a shutdown; if it repeats, report it as a bug",
+                            "a restore was interrupted; retrying"
+                        );
                         return false;
                     }
                 }
             }
             Err(why @ FetchError::Unreadable(_)) => {
                 let actor = &restore.actor;
-                crate::error!(%actor, %why, "unsupported checkpoint format; this peer cannot run the actor");
+                crate::error!(
+                    %actor, %why,
+                    advice = "restart this peer with the newer standin release that wrote the checkpoint",
+                    "unsupported checkpoint format; this peer cannot run the actor"
+                );
                 self.own.problems.note_restore_error(actor.kind(), why.to_string());
                 self.decline(restore).await;
             }
@@ -202,7 +210,11 @@ impl Hosting {
                 self.restores.note_failure(&restore.actor, why.to_string(), self.own.now());
                 // It may be so for hours: each line says as much as all before it.
                 if !matches!(why, FetchError::Gone) && (restore.failures + 1).is_power_of_two() {
-                    crate::warn!(actor = %restore.actor, e = %why, "cannot restore the actor yet; retrying");
+                    crate::warn!(
+                        actor = %restore.actor, e = %why,
+                        advice = "restart or reconnect one of the peers that store its latest checkpoint",
+                        "cannot restore the actor yet; retrying"
+                    );
                 }
                 return false;
             }
@@ -248,7 +260,12 @@ impl Hosting {
                 return true;
             }
             Err(e) => {
-                crate::error!(actor = %id, %e, "this actor is down until a peer that can read its state takes over");
+                crate::error!(
+                    actor = %id, %e,
+                    advice = "calls to it time out; restart this peer with a program that registers its kind \
+                     and can decode this version of its state",
+                    "this actor is down until a peer that can read its state takes over"
+                );
                 self.own.problems.note_restore_error(id.kind(), e.to_string());
                 return false;
             }

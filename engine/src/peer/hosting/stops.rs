@@ -163,7 +163,12 @@ impl Hosting {
                 Some(outbox)
             }
             Err(why) => {
-                crate::warn!(actor = %id, why, "cannot read the outbox of an actor that is being stopped");
+                crate::warn!(
+                    actor = %id, why,
+                    advice = "the actor stops anyway, and its undelivered reliable messages are dropped; \
+                     check whether its receivers have missed any",
+                    "cannot read the outbox of an actor that is being stopped"
+                );
                 None
             }
         }

@@ -46,7 +46,12 @@ impl DelayDuty {
         for SlowMember { node, delays, .. } in slow.iter().filter(|it| it.is_outlier) {
             if !own.slowness.is_outlier(node) {
                 let why = delays.describe(own.timing.heartbeat);
-                crate::warn!(%node, why, "a member is much slower than the others");
+                crate::warn!(
+                    %node, why,
+                    advice = "it does not lead or schedule tasks; unless the load is temporary, repair or \
+                     replace the machine",
+                    "a member is much slower than the others"
+                );
             }
         }
         if now >= self.next_transfer

@@ -75,6 +75,7 @@ pub(super) async fn run<A: LocalActor>(
                 return crate::error!(
                     actor = type_name::<A>(),
                     text,
+                    advice = "fix the handler",
                     "a local actor panicked and has stopped"
                 );
             }

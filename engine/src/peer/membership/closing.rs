@@ -187,7 +187,11 @@ impl Shared {
                 }
                 sleep(self.own.timing.heartbeat * stuck).await;
             }
-            crate::warn!(node = %self.own.node, "the cluster stops with fewer copies of some states than configured");
+            crate::warn!(
+                node = %self.own.node,
+                advice = "keep every data directory until the cluster has restarted",
+                "the cluster stops with fewer copies of some states than configured"
+            );
         };
         let changes = async {
             let is_followed = || self.leader.leadership.is_followed(self.own.now() - self.own.lease());

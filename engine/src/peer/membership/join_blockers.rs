@@ -72,8 +72,11 @@ impl Shared {
         let usual = BLOCKED_AFTER.max(self.own.timing.lease * USUAL_START_LEASES);
         let is_due = self.joining.is_provisional() && waited >= usual;
         if is_due {
-            crate::warn!(node = %self.own.node, longest = ?MAX_NAME_WAIT,
-                "waiting for the node id of a member that is leaving, or is silent and may only be paused");
+            crate::warn!(
+                node = %self.own.node, longest = ?MAX_NAME_WAIT,
+                advice = "no action is needed",
+                "waiting for the node id of a member that is leaving, or is silent and may only be paused"
+            );
         }
         is_due
     }

@@ -274,8 +274,11 @@ impl Shared {
             fresh.write(self.store.as_ref()).await?;
         } else {
             if self.own.consensus().is_some() {
-                crate::warn!(node = %self.own.node,
-                    "this disk is not the node's most recent one; discarding its log");
+                crate::warn!(
+                    node = %self.own.node,
+                    advice = "no action is needed: the peer joins as if its disk were empty",
+                    "this disk is not the node's most recent one; discarding its log"
+                );
                 self.stop_consensus().await;
             }
             fresh.renew(self.store.as_ref()).await?;

@@ -79,11 +79,19 @@ impl Shared {
             let is_own_work = |claim: &DiskClaim| claim.incarnation.0 == 0 && claim.asked == [self.nonce];
             if own.claim.as_ref().is_some_and(is_own_work) {
                 // This process found the directory empty, so the newer run belongs to another cluster.
-                crate::error!(node = %self.own.node,
-                    "this peer bootstrapped a second cluster while the first one is running; it does not vote");
+                crate::error!(
+                    node = %self.own.node,
+                    advice = "stop this peer, empty its data directory, and restart it with a running member \
+                     among its contacts",
+                    "this peer bootstrapped a second cluster while the first one is running; it does not vote"
+                );
             } else {
-                crate::error!(node = %self.own.node, newest = run.incarnation.0,
-                    "this data directory is an outdated copy; this peer does not vote");
+                crate::error!(
+                    node = %self.own.node, newest = run.incarnation.0,
+                    advice = "start a majority of the other peers, and this one joins with an empty log; \
+                     never restore or clone a data directory",
+                    "this data directory is an outdated copy; this peer does not vote"
+                );
                 self.own.emit(Event::OldDisk { newest: run.incarnation });
             }
         }

@@ -198,7 +198,12 @@ impl RpcClient {
             if !link.is_reported && failing_for >= self.own.timing.lease * REPORTED_AFTER_LEASES {
                 link.is_reported = true;
                 let (node, seconds, relayed) = (&self.own.node, failing_for.as_secs(), self.relays.has(to));
-                crate::warn!(%node, %to, seconds, relayed, %why, "cannot connect to a peer that is up");
+                crate::warn!(
+                    %node, %to, seconds, relayed, %why,
+                    advice = "calls between the two fail unless a third peer relays them; check the \
+                     firewall, the routes, and that peer's `advertise` address",
+                    "cannot connect to a peer that is up"
+                );
             }
             failing.insert(to.clone(), link);
         }

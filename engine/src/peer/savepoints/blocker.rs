@@ -40,7 +40,11 @@ impl Shared {
                 None => warn_at = None,
                 Some(why) if now >= *warn_at.get_or_insert(now + WARNING_DELAY) => {
                     warn_at = Some(now + WARNING_INTERVAL);
-                    crate::warn!(node = %self.own.node, why, "the cluster is taking no savepoints");
+                    crate::warn!(
+                        node = %self.own.node, why,
+                        advice = "fix the cause; until then, only the machines' disks have the new work",
+                        "the cluster is taking no savepoints"
+                    );
                 }
                 Some(_) => {}
             }

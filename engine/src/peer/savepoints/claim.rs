@@ -193,8 +193,12 @@ impl Shared {
             let failed = Some(records.recoveries_since(head.index)).filter(|n| *n >= CRASH_LOOP_RECOVERIES);
             lock(&savepoints.claim).failed_recoveries = failed;
             if let Some(recoveries) = failed {
-                crate::warn!(node = %self.own.node, savepoint = %head.name(), recoveries,
-                    "the cluster keeps being lost before its next savepoint; a task may be killing its machine");
+                crate::warn!(
+                    node = %self.own.node, savepoint = %head.name(), recoveries,
+                    advice = "find out why the machines die, for example from lack of memory, and keep their \
+                     data directories across restarts",
+                    "the cluster keeps being lost before its next savepoint; a task may be killing its machine"
+                );
             }
         }
         Ok(has_won)
@@ -223,7 +227,11 @@ impl Shared {
         let Some((cluster_id, &Generation { base, .. })) = newest else { return Ok(()) };
         let (head, skipped) = Catalog::read(&savepoints.archive).await?.best(records).await?;
         for why in skipped {
-            crate::warn!(node = %self.own.node, why, "recovering from an older savepoint");
+            crate::warn!(
+                node = %self.own.node, why,
+                advice = "find out what changes or deletes files in the savepoint location",
+                "recovering from an older savepoint"
+            );
         }
         self.check_software(&head)?;
         let (state, reader) = match savepoints.archive.load(&head).await {

@@ -135,8 +135,11 @@ impl Shared {
         disk.is_old = false;
         disk.write(self.store.as_ref()).await?;
         self.note_own_disk(&disk);
-        crate::warn!(node = %disk.node, savepoint = name, age = ?age_by_date(head.taken_at_ms),
-            "restored the cluster from a savepoint; all later work is rolled back");
+        crate::warn!(
+            node = %disk.node, savepoint = name, age = ?age_by_date(head.taken_at_ms),
+            advice = "check for external side effects, which may be repeated when the work is redone",
+            "restored the cluster from a savepoint; all later work is rolled back"
+        );
         Ok(disk)
     }
 

@@ -180,7 +180,12 @@ impl Shared {
         let problem = read.as_ref().err().map(|e| savepoints.describe(e));
         match (&problem, &contact.problem) {
             (Some(why), None) => {
-                crate::warn!(node = %self.own.node, why, "cannot read the savepoint location");
+                crate::warn!(
+                    node = %self.own.node, why,
+                    advice = "fix the store or the credentials; with automatic recovery, this peer's actors \
+                     pause within a minute",
+                    "cannot read the savepoint location"
+                );
             }
             (None, Some(_)) => {
                 crate::info!(node = %self.own.node, "the savepoint location is reachable again")

@@ -93,7 +93,11 @@ impl Shared {
                 for (peer, took) in plan.offer_overdue(self.own.now(), self.own.lease()) {
                     let why =
                         self.poll_uploader(cut, peer).describe(&format!("not finished after {took:.0?}"));
-                    crate::warn!(why, "an upload for a savepoint is slow; other holders may take it over");
+                    crate::warn!(
+                        why,
+                        advice = "if this repeats, check that machine's link to the store",
+                        "an upload for a savepoint is slow; other holders may take it over"
+                    );
                 }
                 continue;
             };

@@ -73,6 +73,8 @@ impl Shared {
                 let kilobytes_per_second = (rate / 1000.0).round();
                 crate::warn!(
                     kilobytes_per_second,
+                    advice = "the uplink is saturated, and savepoints take longer; reduce the load, or set \
+                     `timing` to `wan`",
                     "uploads of savepoints are throttled, because lease renewals are late"
                 );
                 warned_at = Some(Instant::now());

@@ -91,7 +91,12 @@ impl Shared {
             .err()
             .map(|e| savepoints.describe(format!("cannot delete old savepoints: {e}")));
         if let Some(why) = &problem {
-            crate::warn!(node = %self.own.node, why, "could not delete old savepoints");
+            crate::warn!(
+                node = %self.own.node, why,
+                advice = "allow the machines to list, read and delete objects; remove a savepoint that stays \
+                 unreadable with `standin savepoint delete`, unless it was restored last",
+                "could not delete old savepoints"
+            );
         }
         lock(&savepoints.contact).prune_problem = problem;
     }

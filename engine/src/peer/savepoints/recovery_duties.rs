@@ -87,8 +87,12 @@ impl Shared {
                 let cause = (!is_damage(&e))
                     .then(|| store_wait(&why, "Lost actors are restored once this is fixed."));
                 watch.store_wait.get_or_insert_with(|| self.own.waits.track()).set(cause);
-                crate::error!(node = %self.own.node, why,
-                    "actors are lost, and the cluster cannot be restored from a savepoint");
+                crate::error!(
+                    node = %self.own.node, why,
+                    advice = "fix the store; if all savepoints are damaged, calls to the lost actors fail, \
+                     so stop those actors",
+                    "actors are lost, and the cluster cannot be restored from a savepoint"
+                );
             }
         }
     }
@@ -145,8 +149,11 @@ impl Shared {
             base: records.next_base(head.index),
             kind: GenerationKind::Closed { savepoint: None },
         };
-        crate::warn!(node = %self.own.node, savepoint = %head.name(),
-            "all copies of some actors are lost; rolling the cluster back to a savepoint");
+        crate::warn!(
+            node = %self.own.node, savepoint = %head.name(),
+            advice = "no action is needed; more copies make this less likely",
+            "all copies of some actors are lost; rolling the cluster back to a savepoint"
+        );
         savepoints.generations.append(&records, &record).await.map(drop)
     }
 

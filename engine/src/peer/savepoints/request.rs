@@ -193,7 +193,12 @@ impl Shared {
             let advice = "Fix the savepoint location. Otherwise this process leaves without it.";
             wait.set(WaitCause::new(BlockerKind::SlowTask, format!("a last savepoint ({why})"), advice));
         }
-        crate::warn!(node = %self.own.node, why, "leaving without a new savepoint");
+        crate::warn!(
+            node = %self.own.node, why,
+            advice = "if all disks are lost, the work since the previous savepoint is repeated; keep the \
+             data directories, and check the location or raise `leave-within`",
+            "leaving without a new savepoint"
+        );
     }
 
     /// Describes the wait for a download from the last savepoint, if no member has space for it.

@@ -129,7 +129,12 @@ impl Shared {
                     why.truncate(why.floor_char_boundary(MAX_OBSTACLE_BYTES));
                     // A download is expected after a recovery, and `watch_store` warns of a long one.
                     if !why.ends_with(NOT_DOWNLOADED) && before.is_none_or(|(_, before)| before != *why) {
-                        crate::warn!(%node, why = why.as_str(), "could not take a savepoint");
+                        crate::warn!(
+                            %node, why = why.as_str(),
+                            advice = "unless a machine has just been lost, fix the cause; until a retry \
+                             succeeds, a recovery would roll back more and more work",
+                            "could not take a savepoint"
+                        );
                     }
                 }
             }

@@ -117,7 +117,11 @@ impl ChunkPacks {
         for number in numbers {
             // What is left is removed when the store is opened again.
             if let Err(e) = fs::remove_file(self.file(*number)) {
-                crate::warn!(error = %e, "cannot reclaim the disk space of removed chunks");
+                crate::warn!(
+                    error = %e,
+                    advice = "check the disk, and restart the peer",
+                    "cannot reclaim the disk space of removed chunks"
+                );
             }
         }
     }

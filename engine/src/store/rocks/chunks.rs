@@ -209,7 +209,11 @@ impl RocksStore {
         self.disk.sweep_chunks();
         // Nothing is lost where that does not work but room.
         if let Err(e) = self.merge_packs() {
-            crate::warn!(error = %e, "cannot reclaim the disk space of removed chunks");
+            crate::warn!(
+                error = %e,
+                advice = "check the disk, and restart the peer",
+                "cannot reclaim the disk space of removed chunks"
+            );
         }
         Ok(())
     }
@@ -339,7 +343,12 @@ impl Disk {
         let unnamed: Vec<_> = files.into_keys().filter(|number| !needed.has(*number)).collect();
         packs.remove(&unnamed);
         if !lost.is_empty() {
-            crate::error!(count = lost.len(), "chunk files are missing from this disk");
+            crate::error!(
+                count = lost.len(),
+                advice = "their contents are fetched again when needed; find out what deleted files in the \
+                 store's `packs` directory",
+                "chunk files are missing from this disk"
+            );
             // Nobody is to rely on them.
             self.write(StoreBatch::of(|batch| {
                 lost.into_iter().for_each(|name| batch.delete(Column::Chunks, name));

@@ -183,7 +183,7 @@ impl RocksStore {
                 .read(Column::Copies, &bundle_key(number), what, |value| self.live_in(number, value))
             {
                 Ok(live) => copies.extend(live.transpose()?.unwrap_or_default()),
-                Err(e) => crate::warn!(%e, "a copy on this disk is corrupt"),
+                Err(e) => crate::warn!(%e, advice = "check the disk", "a copy on this disk is corrupt"),
             }
         }
         if copies.is_empty() {
@@ -240,7 +240,11 @@ impl Disk {
                     parse_bundle_key(key).ok_or_else(|| corrupt("the name of a bundle is malformed"))?;
                 index.is_used(number);
                 if let Err(e) = index_bundle(&mut index, number, key, value) {
-                    crate::error!(%e, "copies on this disk are corrupt");
+                    crate::error!(
+                        %e,
+                        advice = "they are fetched again when needed; check the disk",
+                        "copies on this disk are corrupt"
+                    );
                     index.is_torn = true;
                 }
                 from = number.saturating_add(1);
@@ -249,7 +253,11 @@ impl Disk {
             match stored.status().map_err(io_error) {
                 Ok(()) => break,
                 Err(e) if e.kind() == io::ErrorKind::InvalidData => {
-                    crate::error!(%e, "copies on this disk are corrupt");
+                    crate::error!(
+                        %e,
+                        advice = "they are fetched again when needed; check the disk",
+                        "copies on this disk are corrupt"
+                    );
                     index.is_torn = true;
                 }
                 Err(e) => return Err(e),

@@ -108,7 +108,12 @@ impl Database {
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         let (begun, mut failed) = (BootClock.now(), opening);
         if self.openings() == opening {
-            crate::warn!(error = %first, "the store is waiting for disk space or a file descriptor");
+            crate::warn!(
+                error = %first,
+                advice = "the store retries for 10 seconds; free some disk space, or raise the limit on open \
+                 files with `ulimit -n`",
+                "the store is waiting for disk space or a file descriptor"
+            );
         }
         while BootClock.now().since(begun) < SHORTAGE_PATIENCE {
             if self.openings() == failed {

@@ -150,7 +150,11 @@ impl Disk {
     pub(super) fn sweep_chunks(&self) {
         // Nothing is lost where that does not work but room.
         if let Err(e) = self.try_sweep_chunks() {
-            crate::warn!(error = %e, "cannot reclaim the disk space of removed chunks");
+            crate::warn!(
+                error = %e,
+                advice = "check the disk, and restart the peer",
+                "cannot reclaim the disk space of removed chunks"
+            );
         }
     }
 

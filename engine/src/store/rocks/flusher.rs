@@ -179,7 +179,11 @@ impl FlusherState {
         drop(work);
         self.pulse.paid(owed);
         done.map_err(|e| {
-            crate::error!(error = %e, "the store could not sync and rejects further writes");
+            crate::error!(
+                error = %e,
+                advice = "the peer stops; free some disk space and restart it, or replace the machine",
+                "the store could not sync and rejects further writes"
+            );
             lock(&self.queue).failure.get_or_insert_with(|| FirstFailure::new(&e)).clone()
         })
     }

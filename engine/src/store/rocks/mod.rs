@@ -159,7 +159,11 @@ impl RocksStore {
     }
 
     fn stop(&self, e: &io::Error) {
-        crate::error!(error = %e, "the store could not write and rejects further writes");
+        crate::error!(
+            error = %e,
+            advice = "the peer stops; free some disk space and restart it, or replace the machine",
+            "the store could not write and rejects further writes"
+        );
         self.flusher.fail(e);
     }
 
@@ -234,7 +238,12 @@ impl RocksStore {
 fn warn_of_few_files() {
     let allowed = getrlimit(Resource::Nofile).current;
     if let Some(allowed) = allowed.filter(|allowed| *allowed < OPEN_FILES) {
-        crate::warn!(allowed, wanted = OPEN_FILES, "the limit on open files is too low: the store may fail");
+        crate::warn!(
+            allowed,
+            wanted = OPEN_FILES,
+            advice = "raise it with `ulimit -n` before you start the program",
+            "the limit on open files is too low: the store may fail"
+        );
     }
 }
 

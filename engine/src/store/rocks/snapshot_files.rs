@@ -108,7 +108,11 @@ impl SnapshotFiles {
     pub(super) fn remove(&self, number: u64) {
         // What is left is removed when the store is opened again.
         if let Err(e) = fs::remove_file(self.file(number)) {
-            crate::warn!(error = %e, "cannot reclaim the disk space of an old snapshot");
+            crate::warn!(
+                error = %e,
+                advice = "check the disk, and restart the peer",
+                "cannot reclaim the disk space of an old snapshot"
+            );
         }
     }
 }

@@ -84,8 +84,12 @@ impl StageScope {
     /// This cannot be an error, because a program that has handled the stream's error looks the same.
     pub(in crate::job) fn warn_of_stopped_stream(&self) {
         let Some(error) = lock(&self.root().last_errors).drain(..).next() else { return };
-        crate::alert!(%error,
-            "the job's result may be incomplete, because the program stopped reading results at an error");
+        crate::alert!(
+            %error,
+            advice = "if the program has handled the error, read until `None` to avoid this warning; \
+             otherwise discard the result, correct the loop, and start a new job",
+            "the job's result may be incomplete, because the program stopped reading results at an error"
+        );
     }
 
     /// A stage has other inputs in this process than in the others. In the root, the program may still revise.
